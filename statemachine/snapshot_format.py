@@ -8,24 +8,29 @@
     SHA-256 digest of all preceding bytes (32 bytes)
 
 A reader verifies the checksum of the whole file first.
+
+In a backup for an earlier command line, a section can be wrapped in a carrier, which is followed by a stand-in that
+only earlier releases read. See `ringrift_cluster.replication.older_backups`.
 """
 
 from __future__ import annotations
 
 import gc
 import hashlib
-from collections.abc import Collection, Iterator
-from itertools import islice
+from collections.abc import Collection, Iterable, Iterator
+from itertools import chain, islice
 from typing import Any, BinaryIO, TypeVar, cast
 
 import msgspec
 from msgspec import Struct
 from msgspec.structs import force_setattr
 
+from statemachine.artifacts.backups import BackupSelection, select_backup_artifacts
 from statemachine.errors import UNDECODABLE
 from statemachine.machine import StateMachine
 from statemachine.schema import TABLES, Row
 from statemachine.schema.work import Work
+from statemachine.state import State
 from statemachine.table_copies import SnapshotTableCopies
 
 #: For each table, the fields whose values are interned because many rows share them. Empty dicts are also shared.
@@ -84,7 +89,12 @@ MAX_FRAME_BYTES = 64 * 1024 * 1024
 CHECKSUM_BYTES = 32
 _CHUNK_BYTES = 1 << 20
 #: The name of the last section, which differs from every table name.
-_END = "end"
+END = "end"
+#: A carrier is a section of this table whose only row has this additional field, with an encoded section.
+CARRIER_TABLE, CARRIER_FIELD = "cluster", "original_section"
+
+#: The name of a table and its encoded rows, or END and the encoded number of rows.
+Section = tuple[str, msgspec.Raw]
 
 T = TypeVar("T")
 
@@ -107,10 +117,14 @@ class SnapshotHeader(Struct, frozen=True):
     chain: bytes
     #: The number of rows in each table, for display only.
     rows: dict[str, int] = {}
+    #: The encoded `BackupSelection` of this state, which only a client decodes. Empty in snapshots of 0.7.0 or earlier.
+    backup_selection: bytes = b""
 
 
 _head = msgspec.msgpack.Decoder(SnapshotHeader)
-_section = msgspec.msgpack.Decoder(tuple[str, msgspec.Raw])
+_section = msgspec.msgpack.Decoder(Section)
+_plain_rows = msgspec.msgpack.Decoder(list[dict[str, Any]])
+_backup_selection = msgspec.msgpack.Decoder(BackupSelection)
 _number = msgspec.msgpack.Decoder(int)
 
 
@@ -124,6 +138,7 @@ class FrozenState(Struct, frozen=True):
     tables: dict[str, Collection[Row]]
     #: The table copies that stay frozen until `release`, or None if this view has its own lists of rows.
     copies: SnapshotTableCopies | None
+    backup_selection: bytes
 
     def release(self) -> None:
         """Release the view after it has been written. Call this on the thread that applies entries."""
@@ -145,7 +160,15 @@ def freeze_state(machine: StateMachine) -> FrozenState:
         for name, rows in state.tables.items()
     }
     copies = state.copies if frozen_copies is not None else None
-    return FrozenState(machine.index, machine.term, machine.chain, state.cluster.feature_level, tables, copies)
+    level, selection = state.cluster.feature_level, _encode_backup_selection(state)
+    return FrozenState(machine.index, machine.term, machine.chain, level, tables, copies, selection)
+
+
+def _encode_backup_selection(state: State) -> bytes:
+    try:
+        return _encoder.encode(select_backup_artifacts(state))
+    except Exception:  # noqa: BLE001 - a voter must still compact its log; a backup repeats the selection and reports it
+        return b""
 
 
 def build_header(frozen: FrozenState, cluster_id: str, voters: tuple[str, ...]) -> SnapshotHeader:
@@ -159,33 +182,37 @@ def build_header(frozen: FrozenState, cluster_id: str, voters: tuple[str, ...]) 
         feature_level=frozen.feature_level,
         chain=frozen.chain,
         rows={name: len(rows) for name, rows in frozen.tables.items()},
+        backup_selection=frozen.backup_selection,
     )
 
 
 def write(frozen: FrozenState, head: SnapshotHeader, out: BinaryIO) -> bytes:
     """Write the snapshot to a stream and return its SHA-256 digest. The caller must sync the file to disk."""
-    digest = hashlib.sha256()
+    for chunk in encode_file(head, _split_into_sections(frozen)):
+        out.write(chunk)
+    return chunk
 
-    def write_and_hash(data: bytes) -> None:
-        digest.update(data)
-        out.write(data)
 
-    def write_frame(value: object) -> None:
-        body = _encoder.encode(value)
-        write_and_hash(len(body).to_bytes(4, "big") + body)
-
-    write_and_hash(MAGIC)
-    write_frame(head)
+def _split_into_sections(frozen: FrozenState) -> Iterator[object]:
     total = 0
     for name, rows in frozen.tables.items():
         total += len(rows)
         row_iterator = iter(rows)
         while batch := list(islice(row_iterator, FRAME_ROWS)):
-            write_frame((name, batch))
-    write_frame((_END, total))
-    checksum = digest.digest()
-    out.write(checksum)
-    return checksum
+            yield name, batch
+    yield END, total
+
+
+def encode_file(head: SnapshotHeader, sections: Iterable[object]) -> Iterator[bytes]:
+    """Yield the bytes of a snapshot file. The last chunk is the checksum."""
+    digest = hashlib.sha256(MAGIC)
+    yield MAGIC
+    for value in chain([head], sections):
+        body = _encoder.encode(value)
+        frame = len(body).to_bytes(4, "big") + body
+        digest.update(frame)
+        yield frame
+    yield digest.digest()
 
 
 def read_header(src: BinaryIO) -> SnapshotHeader:
@@ -198,20 +225,35 @@ def read_header(src: BinaryIO) -> SnapshotHeader:
     return _decode_header(src.read(size))
 
 
+def read_sections(src: BinaryIO) -> tuple[SnapshotHeader, Iterator[Section]]:
+    """Verify a snapshot's checksum in constant memory. Return its header, and an iterator that reads its sections.
+
+    No row is decoded, so the snapshot can have any feature level. `src` must be seekable. Raises SnapshotDamaged.
+    """
+    end = _verify_checksum(src)
+    src.seek(len(MAGIC))
+    frames = _read_frames(src, end)
+    return _decode_header(next(frames, b"")), _decode_sections(frames)
+
+
+def decode_backup_selection(head: SnapshotHeader) -> BackupSelection | None:
+    """Return the artifacts that the node has selected for a backup of a snapshot, if any. Raises SnapshotDamaged."""
+    if not head.backup_selection:
+        return None
+    return _decode_or_raise_damaged(_backup_selection, head.backup_selection, "the list of files")
+
+
 def read_snapshot_stream(src: BinaryIO) -> tuple[SnapshotHeader, StateMachine]:
     """Verify a snapshot and load it into a new state machine. `src` must be seekable, because it is read twice.
 
     Raises SnapshotDamaged. The caller adds the file name to the message.
     """
-    end = _verify_checksum(src)
-    src.seek(len(MAGIC))
-    frames = _read_frames(src, end)
-    head = _decode_header(next(frames, b""))
+    head, sections = read_sections(src)
     gc_was_enabled = gc.isenabled()
     # Loading creates no garbage, and repeated garbage collections would take longer than the loading itself.
     gc.disable()
     try:
-        return head, _load_state_machine(head, frames)
+        return head, _load_state_machine(head, sections)
     finally:
         if gc_was_enabled:
             gc.enable()
@@ -243,7 +285,18 @@ def _read_frames(src: BinaryIO, end: int) -> Iterator[bytes]:
         yield src.read(size)
 
 
-def _load_state_machine(head: SnapshotHeader, frames: Iterator[bytes]) -> StateMachine:
+def _decode_sections(frames: Iterator[bytes]) -> Iterator[Section]:
+    """Yield each section, or the original section of a carrier."""
+    for frame in frames:
+        name, raw = _decode_or_raise_damaged(_section, frame, "a section")
+        rows = _decode_or_raise_damaged(_plain_rows, raw, f"a row of table {name}") if name == CARRIER_TABLE else []
+        if rows and isinstance(original := rows[0].get(CARRIER_FIELD), bytes):
+            next(frames, None)  # Skips the stand-in.
+            name, raw = _decode_or_raise_damaged(_section, original, "a section")
+        yield name, raw
+
+
+def _load_state_machine(head: SnapshotHeader, sections: Iterator[Section]) -> StateMachine:
     tables: dict[str, list[Row]] = {name: [] for name in TABLES}
     decoders: dict[str, msgspec.msgpack.Decoder[Any]] = {
         name: msgspec.msgpack.Decoder(list[kind])  # type: ignore[valid-type]
@@ -251,12 +304,11 @@ def _load_state_machine(head: SnapshotHeader, frames: Iterator[bytes]) -> StateM
     }
     pool = StringInterner()
     count = 0
-    for frame in frames:
-        name, raw = _decode_or_raise_damaged(_section, frame, "a section")
-        if name == _END:
+    for name, raw in sections:
+        if name == END:
             if (
                 _decode_or_raise_damaged(_number, raw, "the end-of-snapshot marker") != count
-                or next(frames, None) is not None
+                or next(sections, None) is not None
             ):
                 raise SnapshotDamaged(f"the end-of-snapshot marker does not match the contents (rows read: {count})")
             break

@@ -45,15 +45,27 @@ def read_client_level(call: RequestContext) -> int:
     return min(int(text), SUPPORTED_FEATURE_LEVEL)
 
 
+def _is_unversioned_command_line(call: RequestContext) -> bool:
+    """Only the command lines of 0.6.0 and earlier send neither a level nor a user agent."""
+    return _HEADER not in call.headers and b"user-agent" not in call.headers
+
+
+def find_level_of_backup_loader(call: RequestContext) -> int | None:
+    """Return the level of a client that may load the state of its backup, or None if the client only saves it."""
+    level = read_client_level(call)
+    is_known_client = _HEADER in call.headers or _is_unversioned_command_line(call)
+    # Release 0.7.0, the first whose clients state their level, is the last whose command line loads the state.
+    return level if is_known_client and level <= VERSIONED_CLIENTS else None
+
+
 def choose_level_of_setting_list(call: RequestContext, values: Iterable[Struct]) -> int:
     """Return the level whose fields the list of all settings has for this client.
 
     The command line of 0.5.0 decodes every config of the list, and refuses the fields of level 6. Its requests equal
-    those of 0.6.0, which fills in omitted defaults. Only these clients send neither a level nor a user agent.
+    those of 0.6.0, which fills in omitted defaults.
     """
-    is_unversioned_command_line = _HEADER not in call.headers and b"user-agent" not in call.headers
     level = read_client_level(call)
-    if is_unversioned_command_line:
+    if _is_unversioned_command_line(call):
         visible_values = [reset_later_fields(value, level) for value in values]
         if minimum_feature_level(visible_values) < INDEPENDENT_STAGES:
             return INDEPENDENT_STAGES - 1

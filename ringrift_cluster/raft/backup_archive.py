@@ -25,30 +25,14 @@ from executors.storage.errors import WrongDigest
 from executors.storage.store import BlobStore
 from executors.text import decoder_errors
 from statemachine import snapshot_format
+from statemachine.artifacts.backups import BackupArtifact
 from statemachine.errors import UNDECODABLE
 from statemachine.machine import StateMachine
 from statemachine.snapshot_format import SnapshotDamaged, SnapshotHeader
-from statemachine.types import Digest
 
 FORMAT = 1
 STATE, MANIFEST, ARTIFACTS = "state.snap", "manifest.json", "artifacts"
 CHUNK_BYTES = 1024 * 1024
-
-
-class BackupArtifact(Struct, frozen=True, omit_defaults=True):
-    """An artifact that belongs in a backup."""
-
-    digest: Digest
-    size_bytes: int
-    #: Why the backup includes the artifact, such as "champion of hex8_2p".
-    role: str
-    #: Whether the backup is incomplete without the artifact.
-    required: bool
-    #: Why the artifact could not be included. Empty if it was included.
-    error: str = ""
-
-    def __str__(self) -> str:
-        return f"{self.digest[:12]} ({self.role})"
 
 
 class BackupManifest(Struct, frozen=True):

@@ -11,7 +11,7 @@ from typing import Any
 from urllib.parse import parse_qsl
 
 import msgspec
-from starlette.responses import FileResponse, Response
+from starlette.responses import FileResponse, Response, StreamingResponse
 
 from ringrift_cluster.connections.limits import BODY_WRITER
 from ringrift_cluster.protocol.http_ranges import drop_unsupported_range_header
@@ -25,6 +25,7 @@ from ringrift_cluster.protocol.problems import (
 )
 from ringrift_cluster.replication import protocol
 from ringrift_cluster.replication.broadcast import TOKEN_VALID, FollowerStream, LogBroadcaster
+from ringrift_cluster.replication.older_backups import BACKUP_LOADER_LEVEL, stream_backup_for_level
 from ringrift_cluster.replication.protocol import ReplicationSource
 from statemachine import replica as rp
 from statemachine.snapshot_format import SnapshotDamaged, SnapshotHeader, read_header
@@ -82,7 +83,8 @@ class ReplicationApp:
             case ("GET", "backup"):
                 # A linearizable read ensures that the backup includes every write acknowledged before this request.
                 await self._source.read(lambda state: None, consistency=rp.Consistency.LINEARIZABLE)
-                return await self._build_snapshot_response(scope, max_behind=0)
+                loader_level = scope.get("extensions", {}).get(BACKUP_LOADER_LEVEL)
+                return await self._build_snapshot_response(scope, max_behind=0, loader_level=loader_level)
             case ("GET", "entries"):
                 return self._build_entries_response(dict(parse_qsl(scope["query_string"].decode("latin-1"))), scope)
             case (_, "snapshot" | "entries" | "backup"):
@@ -96,7 +98,9 @@ class ReplicationApp:
 
     # Snapshot
 
-    async def _build_snapshot_response(self, scope: Any, max_behind: int = 5_000) -> Response:
+    async def _build_snapshot_response(
+        self, scope: Any, max_behind: int = 5_000, loader_level: int | None = None
+    ) -> Response:
         if not self._source.status().cluster_id:
             # A snapshot includes the cluster ID, which is assigned by the first leader.
             raise Problem("not_ready", "the cluster has not been assigned an ID yet; retry shortly")
@@ -105,16 +109,19 @@ class ReplicationApp:
             head = await asyncio.to_thread(_read_snapshot_header, file.path)
         except (OSError, SnapshotDamaged) as error:
             raise Problem("not_ready", f"cannot read the snapshot: {error}; retry the request") from error
-        size = file.path.stat().st_size
         headers = {
-            # The ETag includes the node ID because nodes may serialize the same state differently, and a range request
-            # must resume the same file.
-            "etag": f'"{head.index}-{head.term}-{size}-{self._source.status().node_id}"',
             "ringrift-cluster": head.cluster_id,
             "ringrift-index": str(head.index),
             "ringrift-term": str(head.term),
             "ringrift-chain": head.chain.hex(),
         }
+        if loader_level is not None and loader_level < head.feature_level:
+            chunks = stream_backup_for_level(file.path, loader_level)
+            return StreamingResponse(chunks, headers=headers, media_type="application/octet-stream")
+        size = file.path.stat().st_size
+        # The ETag includes the node ID because nodes may serialize the same state differently, and a range request must
+        # resume the same file.
+        headers["etag"] = f'"{head.index}-{head.term}-{size}-{self._source.status().node_id}"'
         drop_unsupported_range_header(scope["headers"], size, "the snapshot")
         return FileResponse(file.path, headers=headers, media_type="application/octet-stream")
 

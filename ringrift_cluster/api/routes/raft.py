@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Mapping
 from typing import Annotated, Any
 
 import msgspec
@@ -12,6 +12,7 @@ from msgspec import Meta, Struct
 from executors.text import decoder_errors
 from ringrift_cluster.api.admission.encoded_commands import admit_encoded_command
 from ringrift_cluster.api.dependencies import NODE, READ, CurrentCall, Query
+from ringrift_cluster.api.older_clients import find_level_of_backup_loader
 from ringrift_cluster.api.openapi import declare_binary_body, declare_response_media
 from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.protocol.base import build_struct_from_attributes
@@ -20,6 +21,7 @@ from ringrift_cluster.protocol.voters import Leader, RaftStatus
 from ringrift_cluster.raft.options import RaftLimits
 from ringrift_cluster.relay.asgi_request import AsgiApp
 from ringrift_cluster.replication.broadcast import TOKEN_VALID
+from ringrift_cluster.replication.older_backups import BACKUP_LOADER_LEVEL
 from statemachine.commands import ValidatedCommandBytes, encode_command
 from statemachine.commands.base import MAX_COMMAND_BYTES
 from statemachine.errors import UNDECODABLE, Code
@@ -32,15 +34,15 @@ MSGPACK = "application/msgpack"
 
 
 class AsgiAppDelegatingResponse(Response):
-    """A response that delegates to another ASGI application and lets it recheck the caller's token."""
+    """A response that delegates to another ASGI application, with additional extensions in its scope."""
 
-    def __init__(self, app: AsgiApp, is_token_still_valid: Callable[[], bool]) -> None:
+    def __init__(self, app: AsgiApp, extensions: Mapping[str, object]) -> None:
         super().__init__()
         self._app = app
-        self._is_token_still_valid = is_token_still_valid
+        self._extensions = extensions
 
     async def __call__(self, scope: Any, receive: Any, send: Any) -> None:
-        scope["extensions"] = {**scope.get("extensions", {}), TOKEN_VALID: self._is_token_still_valid}
+        scope["extensions"] = {**scope.get("extensions", {}), **self._extensions}
         await self._app(scope, receive, send)
 
 
@@ -79,7 +81,8 @@ async def serve_replication_feed(call: CurrentCall) -> AsgiAppDelegatingResponse
     """The format is binary and intended for other nodes. For JSON, use `GET /state/dump` or `GET /events`."""
     if call.services.links.feed is None:
         raise Problem(Code.NOT_FOUND, "this node does not serve the replication stream; send the request to a voter")
-    return AsgiAppDelegatingResponse(call.services.links.feed, call.is_token_still_valid)
+    extensions = {TOKEN_VALID: call.is_token_still_valid, BACKUP_LOADER_LEVEL: find_level_of_backup_loader(call)}
+    return AsgiAppDelegatingResponse(call.services.links.feed, extensions)
 
 
 router = APIRouter(tags=["raft"], route_class=ApiRoute)

@@ -35,9 +35,10 @@ from ringrift_cluster.client import Client
 from ringrift_cluster.client.destinations import resolve_symlinks, write_stream_via_draft_file, write_via_draft_file
 from ringrift_cluster.config.members import LOOPBACK, Member, SettingsError, normalized_host, parse_member
 from ringrift_cluster.raft import backup_archive
-from ringrift_cluster.raft.backup_archive import ArchiveWriter, BackupArtifact, BackupManifest
-from statemachine.machine import StateMachine
-from statemachine.snapshot_format import SnapshotDamaged, SnapshotHeader, read_snapshot_stream
+from ringrift_cluster.raft.backup_archive import ArchiveWriter, BackupManifest
+from statemachine import snapshot_format
+from statemachine.artifacts.backups import BackupArtifact, BackupSelection, select_backup_artifacts
+from statemachine.snapshot_format import SnapshotDamaged, SnapshotHeader
 from statemachine.types import VoterInfo
 
 if TYPE_CHECKING:
@@ -95,13 +96,18 @@ def back_up_cluster(
             _write_backup_stream_via_draft(file, label) if is_streamed else _write_backup_file_via_draft(file) as draft
         ):
             with call.connect() as client:
-                header, machine = _download_and_verify_snapshot(client.backup(), draft)
+                header = _download_and_verify_snapshot(client.backup(), draft)
             if with_files:
+                selection = _read_backup_selection(header, draft)
                 with call.connect(retry_s=DOWNLOAD_RETRY_S) as client:
-                    manifest = _bundle_artifacts_with_snapshot(client, machine, draft)
+                    manifest = _bundle_artifacts_with_snapshot(client, selection, draft)
             if not allow_missing:
                 _fail_on_missing_artifacts(manifest)
             size_bytes = draft.stat().st_size
+    except SnapshotDamaged as error:
+        raise fail(
+            f"the downloaded backup is incomplete or corrupt: {error}; run the command again.", EXIT_UNAVAILABLE
+        ) from error
     except OSError as error:
         problem = diagnose_error(Path(file), error)
         advice = " (a backup for a stream is prepared in TMPDIR)" if is_streamed and problem.is_full else ""
@@ -163,20 +169,26 @@ def _create_private_file(path: Path) -> Iterator[BinaryIO]:
         sync_descriptor(out.fileno())
 
 
-def _download_and_verify_snapshot(chunks: Iterator[bytes], draft: Path) -> tuple[SnapshotHeader, StateMachine]:
+def _download_and_verify_snapshot(chunks: Iterator[bytes], draft: Path) -> SnapshotHeader:
+    """Verify only the checksum and the header, because the state can be large, and newer than this release."""
     with _create_private_file(draft) as out:
         out.writelines(chunks)
-    try:
-        with draft.open("rb") as source:
-            return read_snapshot_stream(source)
-    except SnapshotDamaged as error:
-        raise fail(
-            f"the downloaded backup is incomplete or corrupt: {error}; run the command again.", EXIT_UNAVAILABLE
-        ) from error
+    with draft.open("rb") as source:
+        header, _ = snapshot_format.read_sections(source)
+    return header
 
 
-def _bundle_artifacts_with_snapshot(client: Client, machine: StateMachine, draft: Path) -> BackupManifest:
-    """Replace the snapshot in `draft` by an archive that contains it and the artifacts that its state needs."""
+def _read_backup_selection(header: SnapshotHeader, snapshot: Path) -> BackupSelection:
+    if (selection := snapshot_format.decode_backup_selection(header)) is not None:
+        return selection
+    # Nodes of 0.7.0 and earlier select no artifacts. This release can load all of their states.
+    with snapshot.open("rb") as source:
+        _, machine = snapshot_format.read_snapshot_stream(source)
+    return select_backup_artifacts(machine.state)
+
+
+def _bundle_artifacts_with_snapshot(client: Client, selection: BackupSelection, draft: Path) -> BackupManifest:
+    """Replace the snapshot in `draft` by an archive that contains it and the selected artifacts."""
     # The name is fixed so that the next backup removes the leftovers of a killed backup.
     scratch = draft.with_suffix(".download")
     scratch.mkdir(mode=0o700, exist_ok=True)
@@ -185,7 +197,7 @@ def _bundle_artifacts_with_snapshot(client: Client, machine: StateMachine, draft
         draft.replace(snapshot)
         with _create_private_file(draft) as out:
             archive = ArchiveWriter(out, snapshot)
-            manifest = backup_files.download_artifacts_into_archive(client, machine.state, archive, download)
+            manifest = backup_files.download_artifacts_into_archive(client, selection, archive, download)
             archive.finish(manifest)
     finally:
         snapshot.unlink(missing_ok=True)

@@ -19,6 +19,7 @@ from executors.storage.disk_errors import diagnose_error
 from ringrift_cluster.cli.core.exit_codes import EXIT_USAGE, fail
 from ringrift_cluster.raft import backup_archive
 from ringrift_cluster.raft.backup_archive import CHUNK_BYTES, BackupContents
+from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from statemachine.snapshot_format import SnapshotDamaged
 
 STDIN = "-"
@@ -64,6 +65,12 @@ def open_backup(name: str) -> Iterator[VerifiedBackup]:
             raise fail(f"the backup {name} cannot be read ({diagnose_error(path, error)}).", EXIT_USAGE) from error
         except (SnapshotDamaged, DecompressionError) as error:
             raise fail(f"the backup {name} is damaged: {error}; use another backup.", EXIT_USAGE) from error
+        if contents.header.feature_level > SUPPORTED_FEATURE_LEVEL:
+            raise fail(
+                f"the backup {name} has feature level {contents.header.feature_level}, but this release supports "
+                f"levels up to {SUPPORTED_FEATURE_LEVEL} and would lose data; restore it with a newer release.",
+                EXIT_USAGE,
+            )
         yield VerifiedBackup(name, path, contents)
 
 

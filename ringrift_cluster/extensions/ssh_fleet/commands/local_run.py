@@ -26,11 +26,12 @@ from ringrift_cluster.config.settings_loader import load_node_settings
 from ringrift_cluster.extensions.ssh_fleet.workflows.carry_over import CarriedRun, LocalBackup
 from ringrift_cluster.fleet.errors import InvalidFleetInputError, OperationAbortedError
 from ringrift_cluster.node.local_node import OtherClusterError, find_stored_local_voter
-from ringrift_cluster.raft.backup_archive import ArchiveWriter, BackupArtifact, BackupManifest
+from ringrift_cluster.raft.backup_archive import ArchiveWriter, BackupManifest
 from ringrift_cluster.raft.data_dir import DataDir
 from ringrift_cluster.raft.errors import RaftError
 from ringrift_cluster.raft.recovery import RecoveredState, read_state_offline, read_surviving_state
 from ringrift_cluster.raft.snapshot_store import write_snapshot
+from statemachine.artifacts.backups import BackupArtifact
 from statemachine.snapshot_format import build_header, freeze_state
 from statemachine.state import State
 

@@ -6,6 +6,12 @@ retry() { until "$@"; do [ $SECONDS -lt 60 ] || return 1; sleep 0.2; done; }
 # Print a Python expression of `value`, which is the JSON value on standard input.
 query() { python -I -S -c 'import json, sys; value = json.load(sys.stdin); print(eval(sys.argv[1]))' "$1"; }
 
+# Succeed if a Python condition of `key` and `row` holds for a row of a table: has_row TABLE CONDITION
+has_row() {
+    [ "$(ringrift-node state dump --table "$1" --json |
+        query "any($2 for key, row in value['tables']['$1'].items())")" = True ]
+}
+
 # Keep controllers from changing the state between the steps.
 disable_controllers() {
     for name; do ringrift-node settings set "controller/$name" '{"enabled": false}' || return; done
