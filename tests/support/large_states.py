@@ -135,7 +135,7 @@ class _Rows:
         for n in range(self.size.nodes):
             gpus = tuple(Gpu(f"GPU-{n}-{k}", CARDS[n % len(CARDS)], 80 * GIB) for k in range(self.size.gpus))
             facts = PeerFacts(cpu_slots=32, ram_bytes=256 * GIB, disk_free_bytes=1_000 * GIB, gpus=gpus)
-            where = f"http://10.0.{n // 250}.{n % 250}:8770"
+            where = f"http://node-{n}.invalid:8770"  # A real node that loads this state contacts its peers.
             self._add("peers", Peer(f"node-{n}", 1, "b", "follower", where, facts, PeerStatus.ALIVE, 0, NOW_MS))
 
     def _models(self, number: int, key: str) -> None:
