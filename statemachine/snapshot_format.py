@@ -10,7 +10,8 @@
 A reader verifies the checksum of the whole file first.
 
 In a backup for an earlier command line, a section can be wrapped in a carrier, which is followed by a stand-in that
-only earlier releases read. See `ringrift_cluster.replication.older_backups`.
+only earlier releases read. That is format version 4, which only the carriers state, because those releases refuse any
+other version in the header. See `ringrift_cluster.replication.older_backups`.
 """
 
 from __future__ import annotations
@@ -91,7 +92,7 @@ _CHUNK_BYTES = 1 << 20
 #: The name of the last section, which differs from every table name.
 END = "end"
 #: A carrier is a section of this table whose only row has this additional field, with an encoded section.
-CARRIER_TABLE, CARRIER_FIELD = "cluster", "original_section"
+CARRIER_TABLE, CARRIER_FIELD = "cluster", "format_4_section"
 
 #: The name of a table and its encoded rows, or END and the encoded number of rows.
 Section = tuple[str, msgspec.Raw]

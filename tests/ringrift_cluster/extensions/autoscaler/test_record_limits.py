@@ -48,7 +48,7 @@ def test_only_the_oldest_records_of_departed_machines_are_dropped() -> None:
     existing, departed = build_records(50, "e"), build_records(2_000, gone=True)
     in_inventory = next(iter(departed))
     rentals = Rentals(existing | departed, MONTH_OF_COSTS)
-    kept = drop_excess_records(rentals, {in_inventory}, 7)
+    kept = drop_excess_records(rentals, {in_inventory}, LARGE_SETTINGS - 1)
     assert kept.machines.keys() == {*existing, in_inventory, *list(departed)[-MAX_DEPARTED_RECORDS:]}
     assert compute_rental_costs(kept, YEAR_MS + HOUR_MS) == compute_rental_costs(rentals, YEAR_MS + HOUR_MS)
 
@@ -59,10 +59,16 @@ def test_records_of_departed_machines_and_then_of_old_types_make_room() -> None:
         for number in range(100)
     }
     existing = build_records(50, "e")
-    kept = drop_excess_records(Rentals(existing | build_records(50, gone=True), MONTH_OF_COSTS, {}, types), (), 7)
+    kept = drop_excess_records(
+        Rentals(existing | build_records(50, gone=True), MONTH_OF_COSTS, {}, types), (), LARGE_SETTINGS - 1
+    )
     assert kept.machines == existing
     assert list(kept.types) == list(types)[-len(kept.types) :]
-    assert get_max_setting_chars(7) - 1_500 < count_chars(kept) <= get_max_setting_chars(7)
+    assert (
+        get_max_setting_chars(LARGE_SETTINGS - 1) - 1_500
+        < count_chars(kept)
+        <= get_max_setting_chars(LARGE_SETTINGS - 1)
+    )
 
 
 def test_the_records_of_500_pilots_fit_from_level_8() -> None:
@@ -168,9 +174,9 @@ async def test_a_rejected_command_holds_up_no_requested_termination(rejects_reco
 
 
 async def test_a_cluster_whose_records_are_full_recovers() -> None:
-    site = BilledSite(3, level=7)
+    site = BilledSite(3, level=LARGE_SETTINGS - 1)
     departed = build_records(400, gone=True)
-    while count_chars(Rentals(departed)) > get_max_setting_chars(7):
+    while count_chars(Rentals(departed)) > get_max_setting_chars(LARGE_SETTINGS - 1):
         departed.popitem()
     site.replica.commit_commands(change_setting("rentals", Rentals(departed)))
     await site.run_minutes(10)
