@@ -15,11 +15,10 @@ from collections.abc import Callable, Iterable
 from pathlib import Path, PurePosixPath
 
 from executors.jobs import checkpoint_archive
-from executors.process.log_names import is_explicit_log
+from executors.process.log_names import TEXT_SUFFIXES, is_explicit_log
 
 #: Files up to this size are compared by content. Larger files are compared by size and modification time.
 SMALL_FILE_BYTES = 16 * 1024
-_TEXT_SUFFIXES = (".cfg", ".csv", ".ini", ".json", ".jsonl", ".md", ".toml", ".tsv", ".txt", ".yaml", ".yml")
 
 
 def hash_directory_contents(directory: Path) -> tuple[str, str]:
@@ -57,4 +56,4 @@ def _hash_members(members: Iterable[tarfile.TarInfo], read: Callable[[tarfile.Ta
 
 def _is_text_file(file: tarfile.TarInfo) -> bool:
     suffix = PurePosixPath(file.name).suffix
-    return suffix in _TEXT_SUFFIXES or (not suffix and file.size <= SMALL_FILE_BYTES)
+    return suffix in TEXT_SUFFIXES or (not suffix and file.size <= SMALL_FILE_BYTES)

@@ -11,6 +11,8 @@ import re
 _EXPLICIT_LOG_NAME = r"\.(log|out|err|lock|pid|wandb)$|tfevents|(^|[._-])(logs?|stdout|stderr)([._-].*)?\.txt$"
 #: Formats to which monitors and metric loggers append lines.
 _LINE_FORMAT_SUFFIXES = (".csv", ".jsonl", ".tsv", ".txt")
+#: Formats of settings and notes, which accompany a model or a program's state.
+TEXT_SUFFIXES = (".cfg", ".csv", ".ini", ".json", ".jsonl", ".md", ".toml", ".tsv", ".txt", ".yaml", ".yml")
 
 
 def is_log(name: str) -> bool:

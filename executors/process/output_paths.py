@@ -57,11 +57,10 @@ class OutputPaths:
         return self.must_be_complete(relative_path)
 
     def must_be_complete(self, relative_path: str) -> bool:
-        match = self._find_output(relative_path)
-        return match is not None and not self._is_log(relative_path, *match)
+        return any(not self._is_log(relative_path, *match) for match in self._find_outputs(relative_path))
 
     def is_published(self, relative_path: str) -> bool:
-        return self._find_output(relative_path) is not None
+        return bool(self._find_outputs(relative_path))
 
     def may_be_published_later(self, relative_path: str) -> bool:
         """Return whether a result command, which runs after the shim, could list a file that must be complete."""
@@ -83,15 +82,15 @@ class OutputPaths:
                 continue  # The node reports an invalid path.
         return ""
 
-    def _find_output(self, relative_path: str) -> tuple[dict[str, Any], str] | None:
-        """Return the pattern and the path of the output that is the given file or contains it, or None."""
+    def _find_outputs(self, relative_path: str) -> list[tuple[dict[str, Any], str]]:
+        """Return the pattern and the path of each output that is the given file or contains it."""
         parts = relative_path.split("/")
-        for pattern in self.patterns:
-            glob_parts = os.path.normpath(pattern["glob"]).split("/")
-            for length in range(1 if pattern["is_directory"] else len(parts), len(parts) + 1):
-                if _matches_glob(parts[:length], glob_parts):
-                    return pattern, "/".join(parts[:length])
-        return None
+        return [
+            (pattern, "/".join(parts[:length]))
+            for pattern in self.patterns
+            for length in range(1 if pattern["is_directory"] else len(parts), len(parts) + 1)
+            if _matches_glob(parts[:length], os.path.normpath(pattern["glob"]).split("/"))
+        ]
 
     def _is_log(self, relative_path: str, pattern: dict[str, Any], output_path: str) -> bool:
         """Return whether a published file may be cut off. What the job declares takes precedence over the name."""
@@ -103,7 +102,7 @@ class OutputPaths:
         is_in_directory = relative_path != output_path
         # A stage after training turns the training job's directory into the model.
         if is_in_directory and (kind == STATE_KIND or kind in MODEL_KINDS or self._is_training):
-            return not log_names.may_be_saved_state(name) or _has_other_than_logs(f"{self._job_dir}/{output_path}")
+            return _is_log_beside_model(name, f"{self._job_dir}/{output_path}", is_state=kind == STATE_KIND)
         return kind not in MODEL_KINDS and not self._is_taken(pattern, output_path)
 
     def _is_taken(self, pattern: dict[str, Any], output_path: str) -> bool:
@@ -116,8 +115,15 @@ class OutputPaths:
         return "" in self._taken_outputs and not any(earlier["is_required"] for earlier in earlier_patterns)
 
 
-def _has_other_than_logs(directory: str) -> bool:
-    return any(not log_names.is_log(name) for _, _, names in os.walk(directory) for name in names)
+def _is_log_beside_model(name: str, directory: str, *, is_state: bool) -> bool:
+    """Return whether a file with the name of a log cannot itself be the model or the state that a directory holds."""
+    other_names = [other for _, _, names in os.walk(directory) for other in names if not log_names.is_log(other)]
+    if is_state:
+        return bool(other_names) or not log_names.may_be_saved_state(name)
+    if log_names.may_be_saved_state(name):
+        # A `model.txt` can have a `config.json` beside it.
+        return any(not other.endswith(log_names.TEXT_SUFFIXES) for other in other_names)
+    return bool(other_names)
 
 
 def _list_result_patterns(result: dict[str, Any]) -> list[dict[str, Any]]:

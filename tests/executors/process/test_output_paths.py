@@ -70,12 +70,26 @@ def test_a_log_inside_a_directory(
     assert outputs.is_output(f"{directory}/net.pt")
 
 
-@pytest.mark.parametrize("directory", ["inputs/state", "out/net"])
-def test_a_text_file_is_the_model_if_the_directory_has_nothing_else(tmp_path: Path, directory: str) -> None:
-    names = ("weights.txt", "gpu.csv", "stdout.txt")
+@pytest.mark.parametrize(
+    ("directory", "names", "protected_names"),
+    [
+        ("inputs/state", ["weights.txt", "gpu.csv", "stdout.txt"], ["weights.txt"]),
+        ("out/net", ["weights.csv", "model.out", "train.log"], ["weights.csv", "model.out"]),
+        ("out/net", ["config.json", "model.txt", "gpu.csv", "stdout.txt"], ["config.json", "model.txt"]),
+    ],
+)
+def test_a_text_file_is_the_model_if_the_directory_has_no_other(
+    tmp_path: Path, directory: str, names: list[str], protected_names: list[str]
+) -> None:
     create_files(tmp_path / directory, *names)
     outputs = OutputPaths(str(tmp_path), build_order(OutputRule("net", "model", directory=True)))
-    assert [name for name in names if outputs.is_output(f"{directory}/{name}")] == ["weights.txt"]
+    assert [name for name in names if outputs.is_output(f"{directory}/{name}")] == protected_names
+
+
+def test_games_inside_another_output_are_protected(tmp_path: Path) -> None:
+    order = build_order(OutputRule("run", "data", directory=True), OutputRule("run/*.jsonl", "games"))
+    outputs = OutputPaths(str(tmp_path), order)
+    assert (outputs.is_output("out/run/games.jsonl"), outputs.is_output("out/run/gpu.csv")) == (True, False)
 
 
 @pytest.mark.parametrize(("is_optional", "is_protected"), [(False, False), (True, True)])
