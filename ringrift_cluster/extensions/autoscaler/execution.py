@@ -97,6 +97,13 @@ class ScalingPlanExecutor:
         self.last_termination_ms = -1
         #: Machine types that failed to launch, with the time until which each is skipped and the error.
         self._launch_failures: dict[str, tuple[float, str]] = {}
+        #: The rejection of the latest launch's join token, and the time until which it counts as a failure.
+        self._token_rejection: tuple[float, CommandRejected] | None = None
+
+    def get_recent_token_rejection(self) -> CommandRejected | None:
+        """Return why launches fail. The polls between two failed launches must not count as successes."""
+        until_s, rejection = self._token_rejection or (0.0, None)
+        return rejection.with_traceback(None) if rejection and until_s > self._monotonic_s() else None
 
     def get_unavailable_machine_types(self) -> dict[str, str]:
         """Return the error of each machine type that is skipped because it has recently failed to launch."""
@@ -179,7 +186,7 @@ class ScalingPlanExecutor:
                 await call()
             except (ReplicaError, ProviderFailed) as error:
                 failure = str(error)
-                created_nothing = isinstance(error, MachineTypeUnavailable)
+                created_nothing = isinstance(error, MachineTypeUnavailable | CommandRejected)
                 log.warning("event=machine_failed machine=%s call=%s error=%s", name, verb, error)
             finally:
                 self.calls[name] = ProviderCall(verb, self._replica.status().clock_ms, failure, created_nothing)
@@ -237,7 +244,10 @@ class ScalingPlanExecutor:
                 uses=1,
             )
         if not await self._writer.propose_command(command):
-            raise CommandRejected(f"{name} was not launched, because its join token was rejected")
+            rejection = CommandRejected(f"{name} was not launched, because its join token was rejected")
+            self._token_rejection = self._monotonic_s() + SOLD_OUT_RETRY_S, rejection
+            raise rejection
+        self._token_rejection = None
         return secret
 
 

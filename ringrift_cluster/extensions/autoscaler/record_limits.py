@@ -13,10 +13,11 @@ from statemachine.settings import codec as settings_codec
 from statemachine.settings.autoscaling import MachineTypeRecord
 
 #: Every change sends the whole setting to every node, so few records of departed machines are kept even if more fit.
-MAX_DEPARTED_RECORDS = 100
+#: The number is at least twice `max_nodes`, because a faulty listing makes the whole fleet seem to have left.
+MIN_DEPARTED_RECORDS = 100
 
 
-def drop_excess_records(rentals: Rentals, inventory: Collection[str], level: int) -> Rentals:
+def drop_excess_records(rentals: Rentals, inventory: Collection[str], level: int, max_nodes: int = 0) -> Rentals:
     """Drop the oldest records of departed machines, and then of machine types, until the setting fits.
 
     The budgets need neither: the cost of a departed machine is in `cent_ms`. A machine that reappears without a record
@@ -38,7 +39,7 @@ def drop_excess_records(rentals: Rentals, inventory: Collection[str], level: int
     def fits_after_dropping(count: int) -> bool:
         return len(settings_codec.encode(drop_oldest(count)).encode()) <= get_max_setting_chars(level)
 
-    drop_count = max(len(departed) - MAX_DEPARTED_RECORDS, 0)
+    drop_count = max(len(departed) - max(MIN_DEPARTED_RECORDS, 2 * max_nodes), 0)
     if not fits_after_dropping(drop_count):
         all_count = len(departed) + len(machine_types)
         if not fits_after_dropping(all_count):

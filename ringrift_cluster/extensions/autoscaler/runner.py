@@ -158,7 +158,7 @@ class Autoscaler:
             await self._executor.execute_plan(provider, policy, plan, may_rent=has_saved_records and failure is None)
         elif policy.enabled and (plan.decision.rent or plan.decision.end):
             log.info("event=scaling_not_done detail=%s", report.does)
-        rejection = self._writer.pop_rejection()
+        rejection = self._writer.pop_rejection() or self._executor.get_recent_token_rejection()
         if error_of_round := failure or rejection:
             raise error_of_round
 
@@ -193,7 +193,7 @@ class Autoscaler:
             all_offers=self._offers,
         )
         plan = build_scaling_plan(state, policy, leader_state, view)
-        self._rentals_update = _compute_rentals_update(state, plan.leader_state.rentals)
+        self._rentals_update = _compute_rentals_update(state, policy, plan.leader_state.rentals)
         self._leader_state = plan.leader_state
         executor.prune_finished_provider_calls(plan)
         return plan
@@ -239,14 +239,14 @@ class Autoscaler:
             yield f"no machines are launched because the provider failed: {failure}"
 
 
-def _compute_rentals_update(state: State, rentals: Rentals) -> tuple[Rentals, int] | None:
+def _compute_rentals_update(state: State, policy: Autoscaling, rentals: Rentals) -> tuple[Rentals, int] | None:
     """Return the `rentals` setting to store and the version that it replaces, or None if there is nothing to store."""
     if not state.cluster.supports(RENTAL_RECORDS):
         return None
     if not state.cluster.supports(MACHINE_TYPE_RECORDS):
         rentals = replace(rentals, types={})
     if rentals != state.rentals:
-        rentals = drop_excess_records(rentals, state.machines(), state.cluster.feature_level)
+        rentals = drop_excess_records(rentals, state.machines(), state.cluster.feature_level, policy.max_nodes)
     return None if rentals == state.rentals else (rentals, _get_rentals_version(state))
 
 

@@ -10,7 +10,7 @@ from statemachine.commands import Command, command_wire_name, encode_command
 from statemachine.commands.cluster import ChangeSetting, get_max_setting_chars
 from statemachine.errors import Code, Rejected
 from statemachine.feature_levels import LARGE_SETTINGS
-from statemachine.replica import TRANSIENT_ERRORS, Replica, ReplicaError
+from statemachine.replica import TRANSIENT_ERRORS, Busy, Replica, ReplicaError
 from statemachine.settings import Machine, Rentals
 from statemachine.settings import codec as settings_codec
 from statemachine.state import State
@@ -26,9 +26,9 @@ class ScalingStateWriter:
 
     def __init__(self, replica: Replica) -> None:
         self._replica = replica
-        self._rejection: CommandRejected | None = None
+        self._rejection: ReplicaError | None = None
 
-    def pop_rejection(self) -> CommandRejected | None:
+    def pop_rejection(self) -> ReplicaError | None:
         """Return the first rejection since the last call."""
         rejection, self._rejection = self._rejection, None
         return rejection
@@ -72,6 +72,10 @@ class ScalingStateWriter:
         """Propose a command and return whether it was accepted."""
         try:
             (result,) = (await self._replica.propose([encode_command(command)])).results
+        except Busy as error:
+            # A leader with a full disk stays busy, and can still terminate the machines that are already drained.
+            self._rejection = self._rejection or error
+            return False
         except TRANSIENT_ERRORS:
             raise
         except ReplicaError as error:

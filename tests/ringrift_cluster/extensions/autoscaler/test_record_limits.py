@@ -12,20 +12,25 @@ from msgspec.structs import replace
 
 from ringrift_cluster.extensions.autoscaler.costs import DAY_MS, HOUR_MS, compute_rental_costs
 from ringrift_cluster.extensions.autoscaler.execution import AutoscalerNodeSettings
-from ringrift_cluster.extensions.autoscaler.record_limits import MAX_DEPARTED_RECORDS, drop_excess_records
+from ringrift_cluster.extensions.autoscaler.record_limits import MIN_DEPARTED_RECORDS, drop_excess_records
 from ringrift_cluster.extensions.autoscaler.runner import Autoscaler
 from ringrift_cluster.fleet.inventory import mark_for_termination
 from ringrift_cluster.supervise import PERSISTENT_FAILURE_COUNT, CommandRejected
 from statemachine.cluster import control
 from statemachine.commands import required_feature_level
+from statemachine.commands.artifacts import RegisterArtifact
 from statemachine.commands.cluster import get_max_setting_chars
 from statemachine.commands.jobs import CompleteJob
+from statemachine.commands.peers import DrainPeer
+from statemachine.commands.tokens import CreateToken
 from statemachine.feature_levels import LARGE_SETTINGS, SUPPORTED_FEATURE_LEVEL
-from statemachine.settings import Rental, Rentals, codec
+from statemachine.replica import Busy
+from statemachine.settings import Limits, Rental, Rentals, codec
 from statemachine.settings.autoscaling import MachineFailure, MachineSize, MachineTypeRecord
+from statemachine.types import Scope
 from tests.ringrift_cluster.extensions.autoscaler.cloud_site import MINUTE_MS
 from tests.ringrift_cluster.extensions.autoscaler.rented_site import L4, Behavior, RentedSite
-from tests.support.state_machine import change_setting
+from tests.support.state_machine import CONFIG, change_setting, digest_of
 
 CENTS = 100
 SOLD_OUT = ("a10", "a100", "h100", "l40s", "rtx3090", "rtx4090")
@@ -49,8 +54,9 @@ def test_only_the_oldest_records_of_departed_machines_are_dropped() -> None:
     in_inventory = next(iter(departed))
     rentals = Rentals(existing | departed, MONTH_OF_COSTS)
     kept = drop_excess_records(rentals, {in_inventory}, LARGE_SETTINGS - 1)
-    assert kept.machines.keys() == {*existing, in_inventory, *list(departed)[-MAX_DEPARTED_RECORDS:]}
+    assert kept.machines.keys() == {*existing, in_inventory, *list(departed)[-MIN_DEPARTED_RECORDS:]}
     assert compute_rental_costs(kept, YEAR_MS + HOUR_MS) == compute_rental_costs(rentals, YEAR_MS + HOUR_MS)
+    assert len(drop_excess_records(rentals, (), LARGE_SETTINGS, max_nodes=150).machines) == 50 + 300
 
 
 def test_records_of_departed_machines_and_then_of_old_types_make_room() -> None:
@@ -73,7 +79,7 @@ def test_records_of_departed_machines_and_then_of_old_types_make_room() -> None:
 
 def test_the_records_of_500_pilots_fit_from_level_8() -> None:
     pilots = build_records(500, ending_ms=YEAR_MS, queued_ms=YEAR_MS, started_ms=YEAR_MS)
-    rentals = Rentals(pilots | build_records(MAX_DEPARTED_RECORDS, "d", gone=True), MONTH_OF_COSTS)
+    rentals = Rentals(pilots | build_records(MIN_DEPARTED_RECORDS, "d", gone=True), MONTH_OF_COSTS)
     assert drop_excess_records(rentals, pilots, LARGE_SETTINGS) == rentals
     assert pilots.items() <= drop_excess_records(rentals, pilots, LARGE_SETTINGS - 1).machines.items()
     command = change_setting("rentals", rentals)
@@ -115,7 +121,7 @@ class BilledSite(RentedSite):
             try:
                 await self.poll()
                 self.report.record_success(0.0)
-            except CommandRejected as error:
+            except (CommandRejected, Busy) as error:
                 self.report.record_failure(error)
             self.replica.advance_time(MINUTE_MS, MINUTE_MS)
             self.replica.proposed.clear()
@@ -171,6 +177,39 @@ async def test_a_rejected_command_holds_up_no_requested_termination(rejects_reco
     await site.run_minutes(PERSISTENT_FAILURE_COUNT)
     assert second not in site.cloud.machines
     assert site.report.persistent_error
+
+
+async def test_a_drained_machine_is_terminated_while_the_leader_accepts_no_write() -> None:
+    site = BilledSite(1)
+    await site.run_minutes(10)
+    ((name, machine),) = site.machines.items()
+    ending = mark_for_termination(machine, "done", may_lose_files=False, level=SUPPORTED_FEATURE_LEVEL)
+    site.replica.commit_commands(change_setting(f"machine/{name}", ending), DrainPeer(name, True))
+    site.replica.proposal_error = Busy("the disk is full")
+    await site.run_minutes(3)
+    assert not site.cloud.machines
+
+
+async def test_launches_without_a_join_token_cost_nothing_and_are_a_persistent_failure() -> None:
+    site = BilledSite(1)
+    site.replica.commit_commands(CreateToken("only", Scope.READ, "0" * 64), change_setting("limits", Limits(tokens=1)))
+    await site.run_minutes(2 * PERSISTENT_FAILURE_COUNT)
+    assert site.report.persistent_error
+    assert (site.cloud.created, site.state.rentals.cent_ms) == ([], {})
+    site.replica.commit_commands(change_setting("limits", Limits()))
+    await site.run_minutes(4)
+    assert site.cloud.machines
+    assert not site.report.persistent_error
+
+
+async def test_games_that_cannot_be_copied_outlast_no_budget_while_records_cannot_be_saved() -> None:
+    site = BilledSite(1, day_budget_cents=250)
+    await site.run_minutes(10)
+    (name,) = site.machines
+    site.replica.commit_commands(RegisterArtifact(digest_of("games"), 1, "games", CONFIG, name))
+    site.replica.frozen_settings = {"rentals"}
+    await site.run_minutes(140)
+    assert not site.cloud.machines
 
 
 async def test_a_cluster_whose_records_are_full_recovers() -> None:
