@@ -22,6 +22,7 @@ from statemachine.schema.figures import ProgressGapHistory
 from statemachine.schema.jobs import Job
 from statemachine.state import State
 from statemachine.txn import Txn
+from statemachine.work.pinned_templates import get_source_template_name
 
 #: Maximum and minimum number of recorded intervals in a history. Below the minimum, hangs are not detected.
 MAX_GAP_SAMPLES = 15
@@ -31,7 +32,10 @@ NEW_NODE_HANG_FACTOR = 2 * MAX_NODE_SLOWDOWN
 
 
 def _build_empty_history(state: State, job: Job) -> ProgressGapHistory:
-    template = state.work[job.work].spec.template if state.cluster.supports(TEMPLATE_PACES) else ""
+    template = ""
+    if state.cluster.supports(TEMPLATE_PACES):
+        # Each code version has its own pinned copy, and a history for each copy would stay forever.
+        template = get_source_template_name(state, state.work[job.work].spec.template)
     return ProgressGapHistory(job.work_type, job.config, template=template or UNSET)
 
 

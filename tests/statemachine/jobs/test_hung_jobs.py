@@ -8,6 +8,7 @@ import pytest
 
 from statemachine.commands.jobs import CompleteJob, FailJob
 from statemachine.commands.peers import RecordHeartbeats
+from statemachine.commands.plans import PinTemplate
 from statemachine.feature_levels import SPEED_GROUPS, SUPPORTED_FEATURE_LEVEL, TEMPLATE_PACES
 from statemachine.jobs import hung_jobs
 from statemachine.schema.figures import ProgressGapHistory
@@ -116,6 +117,14 @@ def test_a_job_is_compared_only_with_the_jobs_of_its_template(level):
     state = cluster.copy_via_snapshot().state
     assert hung_jobs.explain_if_hung(state, cluster.job("same"))
     assert bool(hung_jobs.explain_if_hung(state, cluster.job("other"))) == (level < TEMPLATE_PACES)
+
+
+def test_the_pinned_copies_of_a_template_share_its_history():
+    cluster = fleet().when(define_template())
+    pinned_name = cluster.apply_steps(PinTemplate(TEMPLATE, CONFIG))
+    cluster.apply_steps(add_work("w", template=pinned_name), assign_work("w", "a"), start_job("w"), complete_job("w"))
+    assert pinned_name != TEMPLATE
+    assert list(cluster.state.paces) == [KIND]
 
 
 def test_nothing_hangs_while_its_node_is_not_heard_nor_right_after_it_came_back():
