@@ -11,17 +11,26 @@ from msgspec.structs import replace
 from ringrift_cluster.controllers.garbage_collection import expire_artifacts
 from ringrift_cluster.raft.recovery import read_state_offline
 from statemachine.cluster import control
-from statemachine.commands import encode_command
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.peers import RecordHeartbeats
-from statemachine.entries import encode_entry
-from statemachine.errors import Done
-from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
+from statemachine.feature_levels import BASE_LEVEL, PROGRAM_LIMITS, SUPPORTED_FEATURE_LEVEL
 from statemachine.schema.peers import PeerStatus
 from statemachine.types import Beat
+from statemachine.work import window_size
 from tests.compat.released.interface import list_closed_sets, lost, metrics, offered
 from tests.support.node_processes import NodeProcess, free_ports
 from tests.support.preloaded import run_cli
+from tests.support.state_machine import (
+    StateMachineCluster,
+    add_work,
+    assign_work,
+    complete_job,
+    define_game_config,
+    define_template,
+    digest_of,
+    games_file,
+    join_node,
+)
 from tests.support.waiting import wait_until
 
 HOUR_MS = 3_600_000
@@ -94,39 +103,43 @@ def test_every_row_that_a_release_stored_is_there(release, data):
 
 
 def collect_surviving_rows(directory, *, raises_level):
-    """Run retention for 40 days on upgraded nodes, and return the keys of the rows that exist on each day."""
-    machine = read_state_offline(directory, None)
+    """Add games beyond the initial window, run retention for 40 days, and return the keys of each day's rows."""
+    cluster = StateMachineCluster()
+    machine = cluster.machine = read_state_offline(directory, None)
     state = machine.state
-
-    def commit(*commands, elapsed_ms=0):
-        cluster = state.cluster
-        encoded_commands = [encode_command(command) for command in commands]
-        entry = encode_entry(cluster.clock_term, cluster.clock_elapsed_ms + elapsed_ms, encoded_commands)
-        return machine.apply(machine.index + 1, machine.term, entry)
-
-    nodes = [peer for peer in state.peers.values() if peer.status is not PeerStatus.DEAD]
+    cluster.index, cluster.term, cluster.elapsed_ms = machine.index, machine.term, state.cluster.clock_elapsed_ms
+    growth_percent = 100 if state.cluster.feature_level > BASE_LEVEL else 0
+    config = define_game_config("grown", window_games=10, games_between=10, window_growth_percent=growth_percent)
+    cluster.apply_steps(join_node("new"), define_template(), config)
+    for name in (f"play{number}" for number in range(20)):
+        cluster.apply_steps(add_work(name, config="grown"), assign_work(name, "new"))
+        cluster.apply_steps(complete_job(name, counts={"games": 10}, outputs=(games_file(name, 10),)))
     beats = RecordHeartbeats(
         tuple(
             Beat(peer.peer, peer.incarnation, replace(peer.facts, feature_level=SUPPORTED_FEATURE_LEVEL))
-            for peer in nodes
+            for peer in state.peers.values()
+            if peer.status is not PeerStatus.DEAD
         )
     )
-    commit(beats)
-    if raises_level:
-        assert [type(result) for result in commit(RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL))] == [Done]
+    cluster.apply_steps(beats, *([RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL)] if raises_level else []))
     surviving_rows = set()
     for hour in range(40 * 24):
-        commit(beats, elapsed_ms=HOUR_MS)
-        commit(*expire_artifacts(state))
+        cluster.elapsed_ms += HOUR_MS
+        cluster.apply(beats)
         if hour % 24 == 0:
+            cluster.apply(*expire_artifacts(state))
             surviving_rows |= {(hour, table, key) for table, keys in state.tables.items() for key in keys}
     return {row for row in surviving_rows if row[1] != "events"}
 
 
 def test_raising_the_feature_level_expires_no_additional_file_or_row(data, monkeypatch):
+    def report_small_trainer(state, key, config):
+        return 1 if state.cluster.supports(PROGRAM_LIMITS) else None
+
+    monkeypatch.setattr(window_size, "find_memory_capacity", report_small_trainer)
     monkeypatch.setattr(control, "MAX_STEP_MS", HOUR_MS)
     kept_rows = collect_surviving_rows(data / "v1", raises_level=False)
-    assert any(table == "artifacts" for _, table, _ in kept_rows)
+    assert (39 * 24, "artifacts", digest_of("play19")) in kept_rows
     assert kept_rows - collect_surviving_rows(data / "v1", raises_level=True) == set()
 
 

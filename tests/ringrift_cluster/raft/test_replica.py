@@ -68,6 +68,13 @@ async def test_a_node_whose_release_cannot_read_the_log_is_not_let_in(tmp_path):
         assert (await voter.read(lambda s: list(s.peers))).value == ["f1"]
 
 
+async def test_a_cluster_that_has_not_been_created_serves_no_snapshot(tmp_path):
+    async with Loopback(tmp_path) as cluster:
+        await cluster.start("a")
+        with pytest.raises(Stale):
+            await cluster.running["a"].snapshot_file()
+
+
 async def test_many_callers_on_several_loops_share_entries(tmp_path):
     async with Loopback(tmp_path) as cluster:
         await cluster.start()
