@@ -57,7 +57,11 @@ class OutputPaths:
         return self.must_be_complete(relative_path)
 
     def must_be_complete(self, relative_path: str) -> bool:
-        return any(not self._is_log(relative_path, *match) for match in self._find_outputs(relative_path))
+        matches = self._find_outputs(relative_path)
+        # A rule that declares the file itself as a log takes precedence over the rules after it.
+        if any(pattern["kind"] in LOG_KINDS and path == relative_path for pattern, path in matches[:1]):
+            return False
+        return any(not self._is_log(relative_path, *match) for match in matches)
 
     def is_published(self, relative_path: str) -> bool:
         return bool(self._find_outputs(relative_path))
@@ -117,13 +121,14 @@ class OutputPaths:
 
 def _is_log_beside_model(name: str, directory: str, *, is_state: bool) -> bool:
     """Return whether a file with the name of a log cannot itself be the model or the state that a directory holds."""
-    other_names = [other for _, _, names in os.walk(directory) for other in names if not log_names.is_log(other)]
+    all_names = [other for _, _, names in os.walk(directory) for other in names]
+    data_names = [other for other in all_names if not log_names.is_log(other)]
     if is_state:
-        return bool(other_names) or not log_names.may_be_saved_state(name)
+        return bool(data_names) or not log_names.may_be_saved_state(name)
     if log_names.may_be_saved_state(name):
         # A `model.txt` can have a `config.json` beside it.
-        return any(not other.endswith(log_names.TEXT_SUFFIXES) for other in other_names)
-    return bool(other_names)
+        return any(not other.endswith(log_names.TEXT_SUFFIXES) for other in data_names)
+    return any(map(log_names.may_be_saved_state, all_names))
 
 
 def _list_result_patterns(result: dict[str, Any]) -> list[dict[str, Any]]:

@@ -74,6 +74,7 @@ def test_a_log_inside_a_directory(
     ("directory", "names", "protected_names"),
     [
         ("inputs/state", ["weights.txt", "gpu.csv", "stdout.txt"], ["weights.txt"]),
+        ("out/net", ["weights.txt", "gpu.csv", "nohup.out", "stdout.txt"], ["weights.txt"]),
         ("out/net", ["weights.csv", "model.out", "train.log"], ["weights.csv", "model.out"]),
         ("out/net", ["config.json", "model.txt", "gpu.csv", "stdout.txt"], ["config.json", "model.txt"]),
     ],
@@ -84,6 +85,11 @@ def test_a_text_file_is_the_model_if_the_directory_has_no_other(
     create_files(tmp_path / directory, *names)
     outputs = OutputPaths(str(tmp_path), build_order(OutputRule("net", "model", directory=True)))
     assert [name for name in names if outputs.is_output(f"{directory}/{name}")] == protected_names
+
+
+def test_a_file_that_is_declared_as_a_log_stays_one_inside_a_model(tmp_path: Path) -> None:
+    order = build_order(OutputRule("net/gpu.dat", "log"), OutputRule("net", "model", directory=True))
+    assert not OutputPaths(str(tmp_path), order).is_output("out/net/gpu.dat")
 
 
 def test_games_inside_another_output_are_protected(tmp_path: Path) -> None:
