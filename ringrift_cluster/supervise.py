@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 
 from executors.backoff import Backoff
-from statemachine.replica import TRANSIENT_ERRORS, ReplicaError
+from statemachine.replica import TRANSIENT_ERRORS
 
 log = logging.getLogger("ringrift.supervise")
 
@@ -23,7 +23,7 @@ HEALTHY_RUN_S = 60.0
 PERSISTENT_FAILURE_COUNT = 5
 
 
-class CommandRejected(ReplicaError):  # noqa: N818 - named like the other replica errors
+class CommandRejected(Exception):  # noqa: N818 - named like the errors of the replica
     """A task's command was invalid or was rejected, and would be again."""
 
 

@@ -184,7 +184,7 @@ class ScalingPlanExecutor:
             created_nothing = False
             try:
                 await call()
-            except (ReplicaError, ProviderFailed) as error:
+            except (ReplicaError, CommandRejected, ProviderFailed) as error:
                 failure = str(error)
                 created_nothing = isinstance(error, MachineTypeUnavailable | CommandRejected)
                 log.warning("event=machine_failed machine=%s call=%s error=%s", name, verb, error)

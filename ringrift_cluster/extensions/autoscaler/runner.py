@@ -30,7 +30,7 @@ from ringrift_cluster.extensions.autoscaler.reconcile import (
 )
 from ringrift_cluster.extensions.autoscaler.record_limits import drop_excess_records
 from ringrift_cluster.extensions.autoscaler.state_writer import ScalingStateWriter
-from ringrift_cluster.supervise import TaskReport
+from ringrift_cluster.supervise import CommandRejected, TaskReport
 from statemachine.feature_levels import MACHINE_TYPE_RECORDS, PILOTS, RENTAL_RECORDS
 from statemachine.replica import Replica, ReplicaError
 from statemachine.settings import Autoscaling, Rentals
@@ -108,7 +108,7 @@ class Autoscaler:
                 try:
                     await self.poll(report)
                     report.record_success(self._wall_s())
-                except (ReplicaError, ProviderFailed) as error:
+                except (ReplicaError, CommandRejected, ProviderFailed) as error:
                     report.record_failure(error)
                     log.warning("event=scaling_failed error=%s", error)
                 await self._wait_for_next_poll()
@@ -123,7 +123,10 @@ class Autoscaler:
                     return
 
     async def poll(self, report: TaskReport) -> None:
-        """Compute one scaling plan, describe it in `report` and execute it. Raises ReplicaError or ProviderFailed."""
+        """Compute one scaling plan, describe it in `report` and execute it.
+
+        Raises ReplicaError, CommandRejected or ProviderFailed.
+        """
         setting = (await self._replica.read(lambda state: state.autoscaling)).value
         if setting != self._setting:
             rentals = replace(self._leader_state.rentals, types={})

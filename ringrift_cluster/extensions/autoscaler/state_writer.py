@@ -26,9 +26,9 @@ class ScalingStateWriter:
 
     def __init__(self, replica: Replica) -> None:
         self._replica = replica
-        self._rejection: ReplicaError | None = None
+        self._rejection: CommandRejected | Busy | None = None
 
-    def pop_rejection(self) -> ReplicaError | None:
+    def pop_rejection(self) -> CommandRejected | Busy | None:
         """Return the first rejection since the last call."""
         rejection, self._rejection = self._rejection, None
         return rejection

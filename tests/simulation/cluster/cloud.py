@@ -18,7 +18,7 @@ from ringrift_cluster.extensions.autoscaler.offers import MachineOffer
 from ringrift_cluster.extensions.autoscaler.provider import LaunchRequest, ProviderFailed
 from ringrift_cluster.extensions.autoscaler.runner import Autoscaler
 from ringrift_cluster.security.secret_text import hash_secret
-from ringrift_cluster.supervise import TaskReport
+from ringrift_cluster.supervise import CommandRejected, TaskReport
 from statemachine.commands import decode_command
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.replica import NoLeader, ReplicaError
@@ -186,7 +186,7 @@ class Scaling:
         self._provider.charge_step()
 
     async def _poll(self) -> None:
-        with contextlib.suppress(ReplicaError, ProviderFailed):
+        with contextlib.suppress(ReplicaError, CommandRejected, ProviderFailed):
             await self._autoscaler.poll(TaskReport("scaling"))
         await asyncio.sleep(0)  # Lets the provider calls run, which the poll starts as tasks.
 
