@@ -33,7 +33,8 @@ from tests.support.state_machine import (
 )
 from tests.support.waiting import wait_until
 
-HOUR_MS = 3_600_000
+#: Shorter than `retention.dead_peer_ms`, so that a heartbeat after each step keeps a node.
+STEP_MS = 6 * 3_600_000
 RELEASES = sorted(path.parent for path in Path(__file__).parent.glob("*/interface.json"))
 
 
@@ -103,7 +104,7 @@ def test_every_row_that_a_release_stored_is_there(release, data):
 
 
 def collect_surviving_rows(directory, *, raises_level):
-    """Add games beyond the initial window, run retention for 40 days, and return the keys of each day's rows."""
+    """Add games beyond the initial window, run retention for ten days, and return the keys of each step's rows."""
     cluster = StateMachineCluster()
     machine = cluster.machine = read_state_offline(directory, None)
     state = machine.state
@@ -123,12 +124,11 @@ def collect_surviving_rows(directory, *, raises_level):
     )
     cluster.apply_steps(beats, *([RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL)] if raises_level else []))
     surviving_rows = set()
-    for hour in range(40 * 24):
-        cluster.elapsed_ms += HOUR_MS
+    for step in range(40):
+        cluster.elapsed_ms += STEP_MS
         cluster.apply(beats)
-        if hour % 24 == 0:
-            cluster.apply(*expire_artifacts(state))
-            surviving_rows |= {(hour, table, key) for table, keys in state.tables.items() for key in keys}
+        cluster.apply(*expire_artifacts(state))
+        surviving_rows |= {(step, table, key) for table, keys in state.tables.items() for key in keys}
     return {row for row in surviving_rows if row[1] != "events"}
 
 
@@ -137,9 +137,10 @@ def test_raising_the_feature_level_expires_no_additional_file_or_row(data, monke
         return 1 if state.cluster.supports(PROGRAM_LIMITS) else None
 
     monkeypatch.setattr(window_size, "find_memory_capacity", report_small_trainer)
-    monkeypatch.setattr(control, "MAX_STEP_MS", HOUR_MS)
+    monkeypatch.setattr(control, "MAX_STEP_MS", STEP_MS)
     kept_rows = collect_surviving_rows(data / "v1", raises_level=False)
-    assert (39 * 24, "artifacts", digest_of("play19")) in kept_rows
+    assert (39, "artifacts", digest_of("play19")) in kept_rows
+    assert (39, "peers", "new") in kept_rows
     assert kept_rows - collect_surviving_rows(data / "v1", raises_level=True) == set()
 
 
