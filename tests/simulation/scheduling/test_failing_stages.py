@@ -23,6 +23,7 @@ from statemachine.types import Output
 from statemachine.work.chains import NEXT_ITEM
 from tests.simulation.scheduling.test_throughput import KEY, build_learner_config
 from tests.simulation.scheduling.throughput import ProgramCosts, ThroughputSimulation
+from tests.support.copy_plans import CREATE_CLUSTER
 from tests.support.state_machine import TEMPLATE, change_setting, define_template, digest_of
 
 pytestmark = pytest.mark.system
@@ -162,6 +163,7 @@ def test_a_size_that_fails_returns_to_one_that_works(size: str, max_size: int, e
 def test_the_window_and_the_stored_games_follow_the_memory_of_the_trainer() -> None:
     config = build_learner_config()
     fleet = FailingFleet(replace(config, training=replace(config.training, window_growth_percent=100)))
+    fleet.apply(CREATE_CLUSTER)
     fleet.max_training_games = 1_500
     fleet.run(3 * HOUR_S)
     assert fleet.count_stored_games() < 5 * fleet.max_training_games

@@ -7,14 +7,21 @@ from msgspec.structs import replace
 
 from statemachine import settings as st
 from statemachine.cluster.control import MAX_STEP_MS, undecodable_setting_error
-from statemachine.commands import IdempotentCommand
-from statemachine.commands.cluster import ChangeSetting, ConfigureVoters, PauseCluster, RaiseFeatureLevel
+from statemachine.commands import IdempotentCommand, encode_command, explain_invalid_command, required_feature_level
+from statemachine.commands.cluster import (
+    ChangeSetting,
+    ConfigureVoters,
+    PauseCluster,
+    RaiseFeatureLevel,
+    get_max_setting_chars,
+)
 from statemachine.commands.configs import ChangeConfig
 from statemachine.commands.work import CancelWork, ClaimWork
 from statemachine.errors import Code, Done
 from statemachine.feature_levels import (
     CONTROLLER_SETTING_REMOVAL,
     EVENT_DETAILS,
+    LARGE_SETTINGS,
     MACHINE_INVENTORY,
     SUPPORTED_FEATURE_LEVEL,
 )
@@ -393,3 +400,20 @@ def test_a_template_that_names_exit_codes_is_written_with_all_its_fields():
     decoded = settings_codec.decode_setting_json("template/t", text)
     assert settings_codec.decode_setting_json("template/t", settings_codec.encode(decoded)) == decoded
     assert '"exit_codes":{"1":"verdict","3":"user"}' in settings_codec.encode(decoded)
+
+
+def test_a_cluster_is_created_by_its_first_voter_configuration():
+    cluster = given()
+    assert not cluster.state.is_created
+    cluster.apply_steps(ConfigureVoters((VoterInfo("a", "a:1"),)))
+    assert cluster.state.is_created
+
+
+@pytest.mark.parametrize("level", [LARGE_SETTINGS - 1, SUPPORTED_FEATURE_LEVEL])
+def test_a_level_accepts_settings_up_to_its_limit(level):
+    def is_accepted(length):
+        command = ChangeSetting("timing", " " * length)
+        return not explain_invalid_command(encode_command(command)) and required_feature_level(command) <= level
+
+    limit = get_max_setting_chars(level)
+    assert (is_accepted(limit), is_accepted(limit + 1)) == (True, False)
