@@ -24,6 +24,7 @@ from tests.bench.goodput.simulation import KEY, MATCH_CONTROLLERS, OMITTED_GAME_
 from tests.bench.goodput.workloads import Workload
 from tests.simulation.scheduling.simulation import FIRST_MODEL_ELO, GIB
 from tests.simulation.scheduling.throughput import H100, ThroughputSimulation
+from tests.support.copy_plans import CREATE_CLUSTER
 from tests.support.state_machine import change_setting
 
 FAST, OTHER_FAST, SLOW = H100, "NVIDIA GH200 480GB", "NVIDIA GeForce RTX 3060"
@@ -69,6 +70,8 @@ class GenerationsSimulation(ThroughputSimulation):
         self._ended_work_types: set[str] = set()
         self._other_controllers_due_s = 0
         self._game_bytes = workload.game_bytes
+        # Only a new cluster limits its stored games to the trainer's memory.
+        self.apply(CREATE_CLUSTER)
         # Jobs that shared a GPU would not slow each other down here, so the fleet could exceed its capacity.
         self.apply(change_setting("limits", Limits(jobs_per_gpu=1)))
         self.set_config(KEY, workload.config)
