@@ -11,6 +11,7 @@ from statemachine.commands.gauntlets import ConcludeGauntlet
 from statemachine.commands.growth import SwitchNetwork
 from statemachine.commands.models import PromoteModel, SkipCandidate
 from statemachine.evaluation.reviews import get_review
+from statemachine.tallies import total_games
 from tests.simulation.cluster.findings import Rule
 from tests.simulation.cluster.world import World
 
@@ -66,4 +67,5 @@ class PromotionOracle:
         test = state.gauntlets.get(self._won_tests.get(digest, ""))
         if test is None or test.status != "accepted" or get_review(test).is_status_withdrawn:
             return False
-        return test.spec.opponent.startswith(champion)
+        # A user can void the games of a win before the leader has withdrawn the verdict.
+        return test.spec.opponent.startswith(champion) and total_games(test.tally) >= config.gate.floor_games
