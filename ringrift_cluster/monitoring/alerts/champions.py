@@ -7,7 +7,7 @@ from itertools import islice
 
 from ringrift_cluster.controllers.config_advice import describe_champion_replacement
 from ringrift_cluster.diagnostics.error_lines import summarize_error
-from ringrift_cluster.monitoring.alerts.kinds import AlertKind
+from ringrift_cluster.monitoring.alerts.kinds import AlertKind, format_other_configs
 from statemachine.evaluation.gauntlets import get_regression_check_name_and_opponent
 from statemachine.evaluation.validations import iter_candidates_with_failed_evaluation
 from statemachine.models.names import format_model_name
@@ -42,32 +42,36 @@ def find_failed_gating_alerts(state: State) -> Iterator[Alarm]:
         retry_hint = f"; to retry now, run {command}" if champion_digest(state, key) else ""
         subject = "model is" if len(undecided) == 1 else "models are"
         text = f"{len(undecided)} candidate {subject} undecided because gating failed (latest: {name} of {key})"
+        text += format_other_configs(key, (config for _, config in undecided))
         cause = f": {summarize_error(reason) or 'no reason was given'}"
         advice = f"; gating is retried when the config or its template changes{retry_hint}"
         yield FAILED_TESTS.build_alert(len(undecided), text, cause + advice)
 
 
 def find_unavailable_champion_alerts(state: State) -> Iterator[Alarm]:
-    unavailable_champions = [
-        (config, digest)
+    configs = [
+        config
         for config, digest in state.index.champions.items()
         if is_artifact_unavailable(state, digest)
         or (digest not in state.artifacts and state.config(config) is not None)
     ]
-    if unavailable_champions:
-        yield _build_unavailable_champion_alert(state, *min(unavailable_champions), len(unavailable_champions))
+    if configs:
+        yield _build_unavailable_champion_alert(state, configs)
 
 
 UNSERVED_CHAMPION = AlertKind("unserved_champion", "No reachable node has the file of a champion.")
 
 
-def _build_unavailable_champion_alert(state: State, config: str, digest: str, count: int) -> Alarm:
+def _build_unavailable_champion_alert(state: State, configs: list[str]) -> Alarm:
     """Build the alert for champions whose file no node can serve, which blocks self-play and gating tests."""
+    config, count = min(configs), len(configs)
+    digest = state.index.champions[config]
     holders = state.artifacts[digest].holders if digest in state.artifacts else ()
     cause = f"the nodes that store it ({', '.join(holders)}) are unavailable" if holders else "no node stores it"
     name = format_model_name(state, config, digest)
     subject = "model is" if count == 1 else "models are"
     text = f"{count} champion {subject} not available from any live node; {name} of {config}: {cause}"
+    text += format_other_configs(config, configs)
     alternative = describe_champion_replacement(state, config)
     return UNSERVED_CHAMPION.build_alert(count, text, f"; start a node that has the file, or {alternative}")
 
@@ -92,4 +96,5 @@ def find_rollback_alerts(state: State) -> Iterator[Alarm]:
             f"champion (latest: {key}); generation {generation} lost to its predecessor "
             f"(see `ringrift-node tests show {name}`)"
         )
+        text += format_other_configs(key, (config for _, config, _, _ in rollbacks))
         yield ROLLED_BACK.build_alert(len(rollbacks), text, "; the next promotion clears this alert")

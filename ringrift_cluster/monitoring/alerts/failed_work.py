@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from ringrift_cluster.diagnostics.bad_games import suggest_game_files_to_remove
 from ringrift_cluster.diagnostics.error_lines import summarize_item_error
-from ringrift_cluster.monitoring.alerts.kinds import AlertKind
+from ringrift_cluster.monitoring.alerts.kinds import AlertKind, format_other_configs
 from statemachine.commands.origins import Purpose
 from statemachine.feature_levels import CLEARED_FAILURES
 from statemachine.origins import has_purpose
@@ -111,6 +111,7 @@ def find_missing_template_alerts(state: State) -> Iterator[Alarm]:
             f"{len(missing_templates)} pipeline {subject} no job template; {config} needs the missing setting "
             f"template/{template}, so no work is queued for that stage"
         )
+        text += format_other_configs(config, dict(missing_templates))
         advice = f"; add it with `ringrift-node settings set template/{template} VALUE`"
         yield NO_TEMPLATE.build_alert(len(missing_templates), text, advice)
 

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from ringrift_cluster.diagnostics.error_lines import summarize_item_error
 from ringrift_cluster.monitoring.alerts.failed_work import format_next_commands
-from ringrift_cluster.monitoring.alerts.kinds import AlertKind
+from ringrift_cluster.monitoring.alerts.kinds import AlertKind, format_other_configs
 from ringrift_cluster.scheduler.selfplay_failures import find_selfplay_failures
 from statemachine.query_results import Alarm
 from statemachine.state import State
@@ -27,7 +27,7 @@ def find_failing_selfplay_alerts(state: State) -> Iterator[Alarm]:
         text = (
             f"self-play keeps failing for {len(failing_configs)} "
             f"{'config' if len(failing_configs) == 1 else 'configs'}; "
-            f"{key}: {first.describe_throttling(state.now_ms)}"
+            f"{key}: {first.describe_throttling(state.now_ms)}{format_other_configs(key, dict(failing_configs))}"
         )
         item = state.work[first.work]
         details = f"; {summarize_item_error(state, item)}; {format_next_commands(item)}"

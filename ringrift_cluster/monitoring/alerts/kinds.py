@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import NamedTuple
 
 from statemachine.query_results import Alarm, Reason
@@ -10,6 +11,8 @@ from statemachine.query_results import Alarm, Reason
 MAX_EXPLAINED = 3
 #: Maximum number of further nodes that an alert names. The rest are only counted.
 MAX_NAMED = 5
+#: The same for configs. Each can need its own remedy, so the limit lies above the number that a cluster trains.
+MAX_NAMED_CONFIGS = 30
 
 
 class AlertKind(NamedTuple):
@@ -33,7 +36,16 @@ class AlertKind(NamedTuple):
 
 
 def format_other_nodes(nodes: list[str]) -> str:
-    if not nodes:
+    return _format_others(nodes, MAX_NAMED)
+
+
+def format_other_configs(described_config: str, configs: Iterable[str]) -> str:
+    """Name the affected configs apart from the one that an alert describes."""
+    return _format_others(sorted(set(configs) - {described_config}), MAX_NAMED_CONFIGS)
+
+
+def _format_others(names: list[str], limit: int) -> str:
+    if not names:
         return ""
-    remainder = f" and {len(nodes) - MAX_NAMED} more" if len(nodes) > MAX_NAMED else ""
-    return f" (also affected: {', '.join(nodes[:MAX_NAMED])}{remainder})"
+    remainder = f" and {len(names) - limit} more" if len(names) > limit else ""
+    return f" (also affected: {', '.join(names[:limit])}{remainder})"

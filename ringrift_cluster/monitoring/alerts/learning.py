@@ -13,7 +13,7 @@ from itertools import islice, pairwise
 
 from ringrift_cluster.controllers.evaluation.trend_verdicts import describe_finding
 from ringrift_cluster.diagnostics.error_lines import summarize_error
-from ringrift_cluster.monitoring.alerts.kinds import AlertKind
+from ringrift_cluster.monitoring.alerts.kinds import AlertKind, format_other_configs
 from statemachine.accounting.pause_limits import has_trained_last_generation
 from statemachine.commands.trends import Trend, TrendVerdict
 from statemachine.earlier_levels.regressions import check_ungated_champions_for_regression
@@ -76,6 +76,7 @@ def find_training_progress_alerts(state: State) -> Iterator[Alarm]:
             f"(loss {loss} versus {constant_loss}). The models are overfitting: increase `{window_setting}`, "
             "train for fewer steps, or lower `learning_rate`"
         )
+        text += format_other_configs(key, dict(worse))
         yield WORSE_THAN_GUESSING.build_alert(len(worse), text, work_type="training")
     yield from _find_decline_alerts(state, enabled)
     yield from _find_champion_regression_alerts(state, enabled)
@@ -84,6 +85,7 @@ def find_training_progress_alerts(state: State) -> Iterator[Alarm]:
     if stuck:
         key, reasons = stuck[0]
         text = f"{_format_config_count(len(stuck), 'is', 'are')} not improving; {key}: {reasons[0].detail}"
+        text += format_other_configs(key, dict(stuck))
         other_reasons = "".join(f"; {reason.detail}" for reason in reasons[1:])
         yield NOT_LEARNING.build_alert(len(stuck), text, other_reasons, work_type="training", reasons=reasons)
 
@@ -97,6 +99,7 @@ def _find_decline_alerts(state: State, keys: list[str]) -> Iterator[Alarm]:
         key, trend = declines[0]
         count = _format_config_count(len(declines), "has", "have")
         text = f"{count} become weaker; {key}: {describe_finding(trend.finding)}"
+        text += format_other_configs(key, dict(declines))
         yield REGRESSION.build_alert(len(declines), text, _advise_on_decline(state, key, trend), work_type="training")
 
 
@@ -123,6 +126,7 @@ def _find_champion_regression_alerts(state: State, keys: list[str]) -> Iterator[
             f"{_format_config_count(len(regressed), 'has', 'have')} a champion that regressed; in {key}, "
             f"g{model.generation} won {won}, drew {drawn} and lost {lost} games against g{reference.generation}"
         )
+        text += format_other_configs(key, dict(regressed))
         advice = (
             f"; the alert clears when a later champion is as strong as g{reference.generation}. To restore that model, "
             f"run `ringrift-node models rollback {key} g{reference.generation} --reason regression`"
@@ -140,6 +144,7 @@ def _find_collapse_alerts(state: State, keys: list[str]) -> Iterator[Alarm]:
     key, series = collapses[0]
     name = f"g{state.models[series.latest.model].generation}"
     text = f"{_format_config_count(len(collapses), 'has', 'have')} a model that collapsed; {name} of {key}"
+    text += format_other_configs(key, dict(collapses))
     advice = f": {summarize_error(series.latest.reason)}"
     if state.training_lines[key].collapse is not None:
         advice += "; the champion plays all games until a later model finishes a gating match without a large loss"

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from itertools import islice, pairwise
 
-from ringrift_cluster.monitoring.alerts.kinds import AlertKind
+from ringrift_cluster.monitoring.alerts.kinds import AlertKind, format_other_configs
 from statemachine.champions.periods import iter_stored_periods_newest_first
 from statemachine.evaluation import reviews
 from statemachine.evaluation.node_comparison import count_faults
@@ -182,12 +182,13 @@ def _find_exhausted_book_alerts(tests: list[TwoPlayerTest]) -> Iterator[Alarm]:
     for test in tests:
         if isinstance(test, Gauntlet) and not is_test_running(test):
             latest_by_config.setdefault(test.spec.config, test)
-    notes = []
+    notes: dict[str, str] = {}
     for config, test in latest_by_config.items():
         if test.status is GauntletStatus.INCONCLUSIVE and get_test_reason_code(test) is ReasonCode.BOOK_EXHAUSTED:
-            notes.append(f"gating test {test.spec.gauntlet} of {config} is {get_test_reason(test)}")
+            notes[config] = f"gating test {test.spec.gauntlet} of {config} is {get_test_reason(test)}"
     if notes:
-        yield EXHAUSTED_BOOKS.build_alert(len(notes), notes[0])
+        config = next(iter(notes))
+        yield EXHAUSTED_BOOKS.build_alert(len(notes), notes[config] + format_other_configs(config, notes))
 
 
 WITHDRAWN_VERDICTS = AlertKind(
