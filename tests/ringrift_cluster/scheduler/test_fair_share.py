@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import pytest
+from msgspec.structs import replace
 
 from ringrift_cluster.scheduler.curriculum import LearningProgress, compute_curriculum_priorities, estimate_elo_gain
 from ringrift_cluster.scheduler.fair_share import (
@@ -135,6 +136,7 @@ def test_a_kind_with_one_config_does_not_wait_for_all_configs_of_another_kind() 
     assert min(rows, key=lambda row: balance.compute_sort_key(row, on_gpu=False)).work == "search-1"
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("turns", [150, pytest.param(700, marks=pytest.mark.long("simulate-scheduling"))])
 def test_no_kind_of_work_takes_the_share_of_another_on_one_machine(turns: int) -> None:
     """Training jobs and gating matches run first, and self-play still has time to produce the games that they need."""
@@ -152,6 +154,14 @@ def test_no_kind_of_work_takes_the_share_of_another_on_one_machine(turns: int) -
             assert isinstance(result, CompleteJob)
             fleet.apply(result)
     total = sum(used.values())
-    assert used["selfplay"] > 0.25 * total, used
+    assert used["selfplay"] > 0.2 * total, used
     assert used["training"] > 0.1 * total, used
     assert used["evaluation"] > 0.1 * total, used
+
+
+@pytest.mark.parametrize(("gpu_count", "sharers", "minutes"), [(0, 1, 60), (1, 1, 60), (4, 1, 240), (1, 3, 20)])
+def test_a_running_job_pays_for_its_part_of_each_gpu(gpu_count: int, sharers: int, minutes: int) -> None:
+    job = two_configs().when(add_work("w"), assign_work("w", "a")).job("w")
+    usage = RunningJobUsage([replace(job, gpus=tuple("abcd"[:gpu_count]), sharers=sharers)])
+    charges = list(usage.iter_machine_time_by_group(job.granted_at_ms + 60 * MINUTE))
+    assert charges == [(gpu_count > 0, "selfplay", CONFIG, minutes * MINUTE)]

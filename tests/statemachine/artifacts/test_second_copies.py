@@ -8,10 +8,11 @@ from ringrift_cluster.api.routes.artifact_replication import _build_sync_status
 from ringrift_cluster.monitoring.alerts.current import find_state_alerts
 from statemachine.artifacts.last_copies import COPY_MS
 from statemachine.artifacts.replication import FALLBACK_FOR, plan_copies
-from statemachine.artifacts.second_copies import SecondCopies
+from statemachine.artifacts.second_copies import ESSENTIAL_CANDIDATES, SecondCopies
 from statemachine.artifacts.shortfall import measure_shortfall
 from statemachine.commands.artifacts import AddHolder, RegisterArtifact, ReleaseHolder, ReportCorruptCopy
 from statemachine.commands.branches import BranchSpec, EndBranch, StartBranches
+from statemachine.commands.gauntlets import ConcludeGauntlet
 from statemachine.commands.jobs import StartOutputUpload
 from statemachine.commands.models import PromoteModel
 from statemachine.commands.origins import Purpose
@@ -28,6 +29,7 @@ from statemachine.work.project_versions import PROJECT
 from tests.support import state_machine as steps
 from tests.support.copy_plans import join_voter, list_planned_targets, make_planned_copies
 from tests.support.state_machine import CONFIG, StateMachineCluster, change_setting, digest_of, given, join_node
+from tests.support.training_lines import LineCluster, digest_of_state
 
 FORMER, CHAMPION, HEAD = map(digest_of, "012")
 ESSENTIAL = {CHAMPION, HEAD, digest_of("state 1"), digest_of("state 2")}
@@ -165,3 +167,21 @@ def test_a_single_copy_raises_an_alert_only_if_another_permanent_machine_exists(
     cluster.apply_steps(RemovePeer("b"))
     assert count_alerted_files(cluster) == 0
     assert measure_shortfall(cluster.state).digests == []
+
+
+def test_only_the_newest_candidates_are_essential() -> None:
+    cluster = LineCluster(keeps_state=False)
+    names = [f"g{number}" for number in range(1, ESSENTIAL_CANDIDATES + 4)]
+    cluster.train(*names)
+    expected_names = ("g0", *names[-ESSENTIAL_CANDIDATES:])
+    assert SecondCopies(cluster.state).essential_digests == set(map(digest_of, expected_names))
+
+
+def test_the_state_of_a_head_that_has_lost_its_test_is_essential() -> None:
+    cluster = LineCluster()
+    cluster.train("g1")
+    test = cluster.play_gating_games("g1", wins=20, losses=30)
+    evidence = Evidence("gauntlet", test, games=100, groups=50, llr_milli=-9, lower_milli=-3)
+    cluster.apply_steps(ConcludeGauntlet(test, "rejected", evidence))
+    assert cluster.status("g1") == "rejected"
+    assert SecondCopies(cluster.state).essential_digests == {digest_of("g0"), digest_of("g1"), digest_of_state("g1")}
