@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
+from functools import cached_property
 from itertools import product
 from string import ascii_lowercase
 from typing import Any, Literal
@@ -81,7 +82,6 @@ class StoneBoard(DrawnBoard):
     def __init__(self, game: OpenSpielGame, name: str) -> None:
         self._game = game
         self._name = name
-        self._owners = self._map_observation_planes_to_players()
         #: OpenSpiel's first row is always row 1, which Go and Gomoku have at the bottom.
         self._is_first_row_at_bottom = name in ("go", "gomoku")
         self.appearance = self._choose_appearance()
@@ -143,7 +143,8 @@ class StoneBoard(DrawnBoard):
         """Return the observation tensor of the first seat, bool [planes, cells]."""
         return np.array(state.observation_tensor(0)).reshape(-1, self._game.cells) > 0
 
-    def _map_observation_planes_to_players(self) -> Array:
+    @cached_property
+    def _owners(self) -> Array:
         """Return the player (from 1) whose stones each plane shows, or 0, by watching random games."""
         game, generator = self._game, np.random.default_rng(0)
         owners = np.zeros(game.tensor_planes, np.int64)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections import Counter
 from pathlib import Path
 
 import pytest
@@ -54,7 +55,8 @@ def test_every_alert_kind_is_described(source: str) -> None:
     assert len(names) == len(set(names))
     assert source.count("Alarm.of(") == 1, "only `AlertKind.build_alert` builds an alert"
     constants = re.findall(r"^(\w+) = AlertKind\(", source, flags=re.MULTILINE)
-    assert [name for name in constants if len(re.findall(rf"\b{name}\b", source)) < 2] == []
+    mentions = Counter(re.findall(r"\b[A-Z_]+\b", source))
+    assert [name for name in constants if mentions[name] < 2] == []
 
 
 def test_every_metric_of_a_node_part_is_described(source: str) -> None:
@@ -62,6 +64,7 @@ def test_every_metric_of_a_node_part_is_described(source: str) -> None:
     assert set(re.findall(r'"([a-z]+_\w+)"[]:]', "".join(bodies))) == PROCESS_METRICS.keys()
 
 
+@pytest.mark.system
 def test_every_page_that_the_source_names_exists(source: str) -> None:
     pages = set(re.findall(r"\bdocs/[\w/-]+\.md", source))
     assert pages
