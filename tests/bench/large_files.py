@@ -40,7 +40,6 @@ from tests.support.node_processes import NodeProcess, TestCluster, free_ports
 from tests.support.pki import Authority
 
 MIB = 1 << 20
-MAX_GROWTH_MIB, MAX_STALL_RATIO = 64, 0.25
 #: The pause between two writes of the client that keeps the Raft log busy.
 WRITE_PAUSE_S = 0.05
 
@@ -226,9 +225,8 @@ def print_report(results: dict[Release, list[Round]]) -> None:
             f"elections {sum(result.elections for result in rounds)}, "
             f"largest growth since the start {max(result.total_growth_bytes for result in rounds) / MIB:.0f} MiB"
         )
-    print(f"target for the growth: at most {MAX_GROWTH_MIB} MiB")
     for release in sync_s.keys() - {CURRENT}:
-        print(f"stall: {sync_s[CURRENT] / sync_s[release]:.2f} times {release.name}; target: at most {MAX_STALL_RATIO}")
+        print(f"stall: {sync_s[CURRENT] / sync_s[release]:.2f} times {release.name}")
 
 
 def parse_options(arguments: list[str] | None) -> argparse.Namespace:

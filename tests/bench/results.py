@@ -14,25 +14,17 @@ Figures = dict[str, float]
 
 @dataclass(frozen=True)
 class Row:
-    """One of our measurements, compared with that of a reference system or, if there is none, with a target."""
+    """One of our measurements, with that of a reference system if there is one."""
 
     text: str
     ours: str
     anchor: str
-    at_most: float | None = None
-    at_least: float | None = None
-    unit: str = ""
+    unit: str
 
     def line(self, figures: Figures) -> tuple[str, ...]:
         ours, anchor = figures.get(self.ours), figures.get(self.anchor)
-        goal = f"<= {self.at_most:g}" if self.at_most is not None else f">= {self.at_least:g}"
-        goal += " x" if self.anchor else f" {self.unit}"
-        if ours is None or (self.anchor and not anchor):
-            return self.text, shown(ours, self.unit), shown(anchor, self.unit) if self.anchor else "", "", goal, "-"
-        compared = ours / anchor if anchor else ours
-        reached = compared <= self.at_most if self.at_most is not None else compared >= (self.at_least or 0.0)
-        ratio = f"{compared:.2f} x" if anchor else ""
-        return self.text, shown(ours, self.unit), shown(anchor, self.unit), ratio, goal, "yes" if reached else "no"
+        ratio = f"{ours / anchor:.2f} x" if ours is not None and anchor else "-"
+        return self.text, shown(ours, self.unit), shown(anchor, self.unit), ratio
 
 
 def shown(value: float | None, unit: str) -> str:
@@ -42,23 +34,23 @@ def shown(value: float | None, unit: str) -> str:
 
 
 ROWS = (
-    Row("in process, one client, p50", "propose.1.p50_ms", "etcd.1.p50_ms", at_most=1.0, unit="ms"),
-    Row("in process, 64 in flight", "propose.64.per_s", "etcd.64.per_s", at_least=1.5, unit="/s"),
-    Row("in process, 512 in flight", "propose.512.per_s", "etcd.512.per_s", at_least=4.0, unit="/s"),
-    Row("HTTP, one client, one add, p50", "http.1.p50_ms", "etcd.1.p50_ms", at_most=2.0, unit="ms"),
-    Row("HTTP, 64 clients, single adds", "http.64.per_s", "etcd.64.per_s", at_least=0.6, unit="/s"),
-    Row("HTTP, batches of 100, operations", "http.batch.ops_per_s", "etcd.512.per_s", at_least=6.0, unit="/s"),
-    Row("full cycles, batches of 100", "http.batch.cycles_per_s", "postgres.cycles_per_s", at_least=1.2, unit="/s"),
-    Row("failover after kill -9, median", "failover.kill.median_s", "etcd.kill.median_s", at_most=0.4, unit="s"),
-    Row("failover after kill -9, worst", "failover.kill.worst_s", "etcd.kill.median_s", at_most=1.0, unit="s"),
-    Row("a silent leader, median", "failover.silent.median_s", "etcd.silent.median_s", at_most=1.0, unit="s"),
-    Row("feed, 1,000 followers: commands taken", "feed.per_s", "", at_least=195.0, unit="/s"),
-    Row("feed: arrival p99", "feed.arrival_p99_ms", "", at_most=500.0, unit="ms"),
-    Row("feed: add p99, with against without", "feed.add_p99_ms", "feed.alone_add_p99_ms", at_most=2.0, unit="ms"),
-    Row("feed: idle voter", "feed.idle_cpu_percent", "", at_most=30.0, unit="% of a core"),
-    Row("heartbeats of 10,000 peers: busiest voter", "heartbeats.cpu_percent", "", at_most=25.0, unit="% of a core"),
-    Row("longest stall of a consensus thread, fsync apart", "stall.consensus_ms", "", at_most=100.0, unit="ms"),
-    Row("longest stall of an HTTP loop", "stall.http_ms", "", at_most=100.0, unit="ms"),
+    Row("in process, one client, p50", "propose.1.p50_ms", "etcd.1.p50_ms", "ms"),
+    Row("in process, 64 in flight", "propose.64.per_s", "etcd.64.per_s", "/s"),
+    Row("in process, 512 in flight", "propose.512.per_s", "etcd.512.per_s", "/s"),
+    Row("HTTP, one client, one add, p50", "http.1.p50_ms", "etcd.1.p50_ms", "ms"),
+    Row("HTTP, 64 clients, single adds", "http.64.per_s", "etcd.64.per_s", "/s"),
+    Row("HTTP, batches of 100, operations", "http.batch.ops_per_s", "etcd.512.per_s", "/s"),
+    Row("full cycles, batches of 100", "http.batch.cycles_per_s", "postgres.cycles_per_s", "/s"),
+    Row("failover after kill -9, median", "failover.kill.median_s", "etcd.kill.median_s", "s"),
+    Row("failover after kill -9, worst", "failover.kill.worst_s", "etcd.kill.median_s", "s"),
+    Row("a silent leader, median", "failover.silent.median_s", "etcd.silent.median_s", "s"),
+    Row("feed, 1,000 followers: commands taken", "feed.per_s", "", "/s"),
+    Row("feed: arrival p99", "feed.arrival_p99_ms", "", "ms"),
+    Row("feed: add p99, with against without", "feed.add_p99_ms", "feed.alone_add_p99_ms", "ms"),
+    Row("feed: idle voter", "feed.idle_cpu_percent", "", "% of a core"),
+    Row("heartbeats of 10,000 peers: busiest voter", "heartbeats.cpu_percent", "", "% of a core"),
+    Row("longest stall of a consensus thread, fsync apart", "stall.consensus_ms", "", "ms"),
+    Row("longest stall of an HTTP loop", "stall.http_ms", "", "ms"),
 )
 
 
@@ -93,7 +85,7 @@ class Results:
 
     def table(self) -> str:
         """Render the table as Markdown, omitting rows in which neither side was measured."""
-        head = ("figure (3 voters, clients on the same machine)", "ours", "anchor", "ratio", "goal", "reached")
+        head = ("figure (3 voters, clients on the same machine)", "ours", "reference", "ratio")
         rows = [row.line(self.figures) for row in ROWS if {row.ours, row.anchor} & set(self.figures)]
         lines = [f"| {' | '.join(cells)} |" for cells in (head, ("---",) * len(head), *rows)]
         return "\n".join([*lines, *(f"Not measured: {sentence}" for sentence in self.missing)])

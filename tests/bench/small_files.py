@@ -189,16 +189,16 @@ def measure_waits(release: Release, file_count: int) -> dict[str, float]:
 
 
 def format_replication_rows(old: Replication, new: Replication, file_count: int) -> list[tuple[str, ...]]:
-    title, target = f"Time until {file_count:,} files are replicated", ">= 15 x faster"
+    title = f"Time until {file_count:,} files are replicated"
     if new.copied_files < file_count:
-        return [(title, f"{old.copied_files} copied", f"{new.copied_files} copied", "time limit reached", target)]
+        return [(title, f"{old.copied_files} copied", f"{new.copied_files} copied", "time limit reached")]
     new_text, speedup = f"{new.total_s:.1f} s", f"{old.total_s / new.total_s:.0f} x faster"
     if old.copied_files == file_count:
-        return [(title, f"{old.total_s:.0f} s", new_text, speedup, target)]
+        return [(title, f"{old.total_s:.0f} s", new_text, speedup)]
     old_text = f"> {old.elapsed_s:.0f} s ({old.copied_files} copied)"
     return [
-        (f"{title}, lower bound", old_text, new_text, f"> {old.elapsed_s / new.total_s:.0f} x faster", target),
-        (f"{title}, extrapolated", f"{old.total_s:.0f} s", new_text, speedup, target),
+        (f"{title}, lower bound", old_text, new_text, f"> {old.elapsed_s / new.total_s:.0f} x faster"),
+        (f"{title}, extrapolated", f"{old.total_s:.0f} s", new_text, speedup),
     ]
 
 
@@ -215,15 +215,15 @@ def compare_releases(baseline: Release, file_count: int, rounds: int, limit_s: f
                 for name, value in figures.items():
                     samples[name, release].append(value)
         rows = format_replication_rows(old_replication.result(), new_replication, file_count)
-    for name, title, unit, target in (
-        ("sender", "CPU time per file, sender", "ms", ""),
-        ("receiver", "CPU time per file, receiver", "ms", ""),
-        ("both", "CPU time per file, both", "ms", "<= 0.4 x"),
-        ("warm", f"Wait of a training job for {file_count // 2:,} new game files", "s", "<= 0.25 x"),
-        ("cold", f"Wait of a job for {file_count // 2:,} files that were not prefetched", "s", ""),
+    for name, title, unit in (
+        ("sender", "CPU time per file, sender", "ms"),
+        ("receiver", "CPU time per file, receiver", "ms"),
+        ("both", "CPU time per file, both", "ms"),
+        ("warm", f"Wait of a training job for {file_count // 2:,} new game files", "s"),
+        ("cold", f"Wait of a job for {file_count // 2:,} files that were not prefetched", "s"),
     ):
         old, new = (statistics.median(samples[name, release]) for release in (baseline, CURRENT))
-        rows.append((title, f"{old:.2f} {unit}", f"{new:.2f} {unit}", f"{new / old:.2f} x" if old > 0 else "-", target))
+        rows.append((title, f"{old:.2f} {unit}", f"{new:.2f} {unit}", f"{new / old:.2f} x" if old > 0 else "-"))
     return rows
 
 
@@ -237,7 +237,7 @@ def main() -> None:
         parser.error("--files must be from 2 to 2000, and --rounds at least 1")
     with unpack_baseline() as baseline:
         rows = compare_releases(baseline, options.files, options.rounds, options.limit_s)
-    for row in (("Measurement", baseline.name, CURRENT.name, "Ratio", "Target"), ("---",) * 5, *rows):
+    for row in (("Measurement", baseline.name, CURRENT.name, "Ratio"), ("---",) * 4, *rows):
         print(f"| {' | '.join(row)} |")
 
 

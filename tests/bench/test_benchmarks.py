@@ -36,8 +36,8 @@ def test_table_compares_results_and_lists_missing_measurements() -> None:
     results.record("etcd.1.p50_ms", 1.0)
     results.not_measured("PostgreSQL is not installed")
     table = results.table().splitlines()
-    assert "| in process, 64 in flight | 15,000 /s | 7,500 /s | 2.00 x | >= 1.5 x | yes |" in table
-    assert "| in process, one client, p50 | 2.00 ms | 1.00 ms | 2.00 x | <= 1 x | no |" in table
+    assert "| in process, 64 in flight | 15,000 /s | 7,500 /s | 2.00 x |" in table
+    assert "| in process, one client, p50 | 2.00 ms | 1.00 ms | 2.00 x |" in table
     assert not any("cycles" in line for line in table)
     assert table[-1] == "Not measured: PostgreSQL is not installed"
 
