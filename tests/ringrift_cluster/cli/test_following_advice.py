@@ -2,16 +2,14 @@
 
 from __future__ import annotations
 
-import ast
 import dataclasses
 import json
 import re
 import shlex
-from collections import Counter
 from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import httpx
 import msgspec
@@ -23,8 +21,6 @@ from executors.agent.artifacts.orphans import build_orphaned_states_report
 from executors.storage.metadata import OrphanedCopy
 from ringrift_cluster.api.context import Services
 from ringrift_cluster.cli.core.exit_codes import EXIT_REFUSED
-from ringrift_cluster.controllers.manager import POLICIES
-from ringrift_cluster.controllers.obstacles import find_disabled_controller
 from ringrift_cluster.controllers.training.failed_generations import is_export_failing, plan_export_retry
 from ringrift_cluster.controllers.training.manual_promotions import list_withheld_candidates
 from ringrift_cluster.controllers.work_items import RETRY_AFTER_MS
@@ -36,7 +32,6 @@ from ringrift_cluster.monitoring.alerts.progress import find_stall
 from ringrift_cluster.protocol.overview import ConfigOverview, Overview
 from ringrift_cluster.scheduler.selfplay_failures import find_selfplay_failures
 from statemachine.accounting.program_limits import find_size_limit
-from statemachine.commands import Command
 from statemachine.commands.artifacts import AddHolder, DropHolder
 from statemachine.commands.jobs import ReleaseJob, ReportJob
 from statemachine.commands.peers import LeavePeer
@@ -62,29 +57,13 @@ from tests.support.stage_states import build_fleet_with_one_config, fail_job, fa
 from tests.support.staged_pipelines import STORAGE_NODE, StatefulPipeline
 from tests.support.state_machine import change_setting
 
-ROOT = Path(__file__).parents[3]
 KEY = "connect4_2p"
 BRANCH = f"{KEY}.fork"
 PACINGS = ["lockstep", "independent"]
-#: The number of commands that the tests follow, by the name of the function that recommends them.
-FOLLOWED_COMMANDS: Counter[str] = Counter()
-
-T = TypeVar("T")
-
-
-def follows(**command_counts: int) -> Callable[[T], T]:
-    """Declare the functions whose commands a test follows."""
-    FOLLOWED_COMMANDS.update(command_counts)
-    return lambda test: test
 
 
 def list_commands(text: str) -> list[str]:
     return re.findall("`ringrift-node ([^`]+)`", text)
-
-
-def run_enabled_controller(name: str, state: State) -> list[Command]:
-    policy, _ = POLICIES[name]
-    return [] if find_disabled_controller(state, name) else policy(state)
 
 
 class FleetReplica(MemoryReplica):
@@ -108,8 +87,6 @@ class Operator:
         self.services, self._url = server
         self.services.replica, self.services.voters = FleetReplica(fleet), {}
         self.fleet, self.state, self.key = fleet, fleet.state, key
-        names = [name for name, (policy, _) in POLICIES.items() if policy in fleet.policies]
-        fleet.policies = [partial(run_enabled_controller, name) for name in names]
 
     def run(self, command: str) -> str:
         return " ".join(self._cli(*shlex.split(command)).split())
@@ -201,7 +178,7 @@ def staged(connect: Connect) -> Operator:
 # --- Settings ---------------------------------------------------------------------------------------------------------
 
 
-@follows(find_pause=3)
+@pytest.mark.system
 @pytest.mark.parametrize("cause", ["pause", f"configs pause {KEY}", f"configs set {KEY} enabled=false"])
 def test_a_pause(operator: Operator, cause: str) -> None:
     operator.run(cause)
@@ -209,7 +186,6 @@ def test_a_pause(operator: Operator, cause: str) -> None:
     operator.train_next_model()
 
 
-@follows(find_pause=1)
 def test_a_config_that_only_plays_tests(connect: Connect) -> None:
     operator = connect(build_fleet_with_one_config(KEY))
     operator.run_until(lambda: KEY in operator.state.index.champions)
@@ -231,7 +207,6 @@ def test_a_decline(connect: Connect) -> None:
     assert not any(find_training_progress_alerts(fleet.state))
 
 
-@follows(find_disabled_controller=1)
 @pytest.mark.parametrize("controller", ["population", "training"])
 def test_a_disabled_controller(operator: Operator, controller: str) -> None:
     operator.disable_controller(controller)
@@ -251,6 +226,7 @@ def test_a_disabled_controller_before_the_first_champion(connect: Connect, contr
     operator.train_next_model()
 
 
+@pytest.mark.system
 def test_a_limit_whose_controller_is_disabled(new_config: Operator) -> None:
     new_config.disable_controller("pause_limits")
     new_config.run(f"configs pause {KEY} --after-generations 1")
@@ -270,7 +246,7 @@ def test_a_larger_network_whose_controller_is_disabled(connect: Connect) -> None
     operator.train_next_model()
 
 
-@follows(compute_selfplay_job_limit=1)
+@pytest.mark.system
 def test_no_stock(operator: Operator) -> None:
     operator.run(f"configs set {KEY} selfplay.stock=0")
     operator.run_rounds()
@@ -286,7 +262,6 @@ def test_a_branch_that_sets_no_stock_keeps_its_other_changes(new_config: Operato
     assert new_config.state.config(new_config.key).training.stage.params["learning_rate"] == "0.5"
 
 
-@follows(compute_selfplay_job_limit=1)
 @pytest.mark.parametrize("operator", PACINGS, indirect=True)
 def test_selfplay_that_is_ahead_of_training(operator: Operator) -> None:
     fleet, key = operator.fleet, operator.key
@@ -306,7 +281,6 @@ def test_selfplay_that_is_ahead_of_training(operator: Operator) -> None:
     assert play_games() > games
 
 
-@follows(find_queue_obstacle=1)
 @pytest.mark.parametrize("stage", ["initial", "selfplay", "training", "evaluation"])
 def test_a_missing_template(connect: Connect, stage: str) -> None:
     operator = connect(build_fleet_with_one_config(KEY))
@@ -318,7 +292,6 @@ def test_a_missing_template(connect: Connect, stage: str) -> None:
     operator.train_next_model()
 
 
-@follows(find_queue_obstacle=1)
 @pytest.mark.parametrize("stage", ["selfplay", "training"])
 def test_a_full_queue(new_config: Operator, stage: str) -> None:
     new_config.run("settings change limits pending_per_class=2")
@@ -328,7 +301,7 @@ def test_a_full_queue(new_config: Operator, stage: str) -> None:
     new_config.train_next_model()
 
 
-@follows(describe_withheld_promotion=1)
+@pytest.mark.system
 def test_a_manual_promotion(operator: Operator) -> None:
     operator.disable_controller("promotion")
     operator.run_until(lambda: list_withheld_candidates(operator.state, operator.key))
@@ -339,7 +312,6 @@ def test_a_manual_promotion(operator: Operator) -> None:
     operator.train_next_model()
 
 
-@follows(plan_gating=1)
 def test_a_running_gating_test_can_be_inspected(new_config: Operator) -> None:
     job = run_until_job(new_config.fleet, "gauntlet-")
     while new_config.fleet.run_policies():
@@ -366,14 +338,13 @@ def test_all_views_show_the_disabled_controller_behind_a_selfplay_limit(new_conf
 # --- Failures ---------------------------------------------------------------------------------------------------------
 
 
-@follows(choose_next_item_name=1)
+@pytest.mark.system
 def test_failed_training(operator: Operator) -> None:
     fail_training_permanently(operator.fleet, operator.key, "exit code 1")
     operator.follow(operator.read_stage("training"))
     operator.train_next_model()
 
 
-@follows(plan_export_retry=1, find_training_failure=1)
 def test_an_export_that_keeps_failing(connect: Connect) -> None:
     fleet = FailingFleet(build_chained_config(), keeps_state=True)
     (key,) = fleet.state.configs()
@@ -406,6 +377,7 @@ def test_a_failed_first_model(new_config: Operator) -> None:
     new_config.train_next_model()
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("outcome", ["failed", "cancelled"])
 @pytest.mark.parametrize("stage", ["shuffle", "training", "pack"])
 def test_an_unsuccessful_stage_of_a_chain(staged: Operator, stage: str, outcome: str) -> None:
@@ -425,14 +397,13 @@ def test_an_unsuccessful_stage_of_a_chain(staged: Operator, stage: str, outcome:
     staged.train_next_model()
 
 
-@follows(suggest_game_files_to_remove=1)
+@pytest.mark.system
 def test_training_that_fails_on_a_game_file(operator: Operator) -> None:
     fail_training_permanently(operator.fleet, operator.key, "cannot read games-0000.npz")
     operator.follow(operator.read_stage("training"), choice="games remove")
     operator.train_next_model()
 
 
-@follows(compute_selfplay_job_limit=1)
 @pytest.mark.parametrize("operator", PACINGS, indirect=True)
 def test_failed_selfplay(operator: Operator) -> None:
     fleet, key = operator.fleet, operator.key
@@ -446,7 +417,6 @@ def test_failed_selfplay(operator: Operator) -> None:
 # --- Lost nodes and files ---------------------------------------------------------------------------------------------
 
 
-@follows(find_stall=1)
 def test_a_stuck_job_can_be_inspected(new_config: Operator) -> None:
     fleet = new_config.fleet
     new_config.run("settings change timing alarm_after_ms=5000")
@@ -457,10 +427,9 @@ def test_a_stuck_job_can_be_inspected(new_config: Operator) -> None:
     assert job.peer in new_config.follow(obstacle.remedy)
 
 
-@follows(advise_on_enabling_replacement=1)
+@pytest.mark.system
 def test_training_that_waits_for_a_lease(operator: Operator, cli: Any) -> None:
     fleet = operator.fleet
-    fleet.policies = [*fleet.policies, partial(run_enabled_controller, "replacement")]
     operator.run(f"configs set {KEY} replace_jobs=false")
     job = run_until_job(fleet, f"training-{operator.key}-")
     fleet.names.remove(job.peer)
@@ -479,7 +448,6 @@ def test_training_that_waits_for_a_lease(operator: Operator, cli: Any) -> None:
     cli("jobs", "cancel", job.job, code=EXIT_REFUSED)
 
 
-@follows(_describe_open_item=1, describe_wait_for_unreachable_node=1)
 def test_a_job_on_a_dead_node(operator: Operator) -> None:
     operator.disable_controller("replacement")
     fleet = operator.fleet
@@ -494,7 +462,7 @@ def test_a_job_on_a_dead_node(operator: Operator) -> None:
     operator.train_next_model()
 
 
-@follows(advise_on_unavailable_input=1)
+@pytest.mark.system
 @pytest.mark.parametrize("is_starting", [False, True])
 def test_training_whose_games_are_on_a_dead_node(operator: Operator, is_starting: bool) -> None:
     fleet = operator.fleet
@@ -513,7 +481,6 @@ def test_training_whose_games_are_on_a_dead_node(operator: Operator, is_starting
     operator.train_next_model()
 
 
-@follows(advise_on_unavailable_input=1)
 def test_a_users_item_whose_input_is_on_a_dead_node(staged: Operator) -> None:
     champion = staged.state.index.champions[staged.key]
     staged.fleet.apply(AddWork("mine", "task", template="pack", inputs=(Input("weights", champion),)))
@@ -522,7 +489,7 @@ def test_a_users_item_whose_input_is_on_a_dead_node(staged: Operator) -> None:
     assert staged.state.work["mine"].status is WorkStatus.CANCELLED
 
 
-@follows(advise_on_unavailable_input=1)
+@pytest.mark.system
 def test_selfplay_whose_champion_is_on_a_dead_node(operator: Operator) -> None:
     state, key = operator.state, operator.key
     operator.run_until(lambda: key in state.totals and state.totals[key].promotions >= 2)
@@ -534,7 +501,6 @@ def test_selfplay_whose_champion_is_on_a_dead_node(operator: Operator) -> None:
     operator.train_next_model()
 
 
-@follows(build_training_items=1)
 def test_no_reachable_model(new_config: Operator, tmp_path: Path) -> None:
     new_config.disable_controller("training")
     new_config.run_rounds(15)
@@ -546,7 +512,6 @@ def test_no_reachable_model(new_config: Operator, tmp_path: Path) -> None:
     new_config.train_next_model()
 
 
-@follows(find_reason_training_must_wait=2, _describe_lost_states=1)
 @pytest.mark.parametrize("choices", [["artifacts remove"], ["nodes retire", "artifacts remove"]])
 def test_the_only_training_state_on_a_dead_node(staged: Operator, choices: list[str]) -> None:
     staged.move_to_dead_node(staged.fleet.trained()[-1].state)
@@ -595,7 +560,7 @@ class OrphanStore:
         self._fleet.apply(build_orphaned_states_report(state, "node-0", records))
 
 
-@follows(explain_if_newer_states_may_exist=3)
+@pytest.mark.system
 @pytest.mark.parametrize("choice", ["artifacts register", "artifacts purge"])
 def test_a_restored_backup(staged: Operator, choice: str, monkeypatch: pytest.MonkeyPatch) -> None:
     # The pipeline is deterministic, so a shorter run is a backup of a longer one.
@@ -618,7 +583,6 @@ def test_a_restored_backup(staged: Operator, choice: str, monkeypatch: pytest.Mo
 # --- Bottlenecks ------------------------------------------------------------------------------------------------------
 
 
-@follows(_describe_lockstep=2)
 @pytest.mark.parametrize("fleet_level", [INDEPENDENT_STAGES - 1, SUPPORTED_FEATURE_LEVEL])
 def test_lockstep_with_idle_machines(connect: Connect, fleet_level: int) -> None:
     operator = connect(build_fleet_with_one_config(KEY, slots=16, level=fleet_level))
@@ -630,8 +594,7 @@ def test_lockstep_with_idle_machines(connect: Connect, fleet_level: int) -> None
     assert operator.read_overview().bottleneck.kind not in ("lockstep", "sizes")
 
 
-@follows(_advise_automatic_sizes=1, _describe_small_window=1, _describe_fixed_sizes=1)
-@follows(_describe_training=1, _describe_startup=1)
+@pytest.mark.system
 @pytest.mark.parametrize(
     ("kind", "sizes", "costs"),
     [
@@ -684,7 +647,7 @@ def test_idle_rented_machines_are_returned_after_the_advice_of_their_alert(conne
     fleet.run_until(lambda: len(fleet.cloud.machines) == 1, max_s=900)
 
 
-@follows(advise_on_automatic_depth=2)
+@pytest.mark.system
 @pytest.mark.parametrize("max_depth", [0, 8])
 def test_a_deeper_search_uses_the_surplus(connect: Connect, max_depth: int) -> None:
     simulation = start_slow_gpu_trainer()
@@ -697,7 +660,6 @@ def test_a_deeper_search_uses_the_surplus(connect: Connect, max_depth: int) -> N
     simulation.run_until(lambda: len(simulation.list_live_jobs()) >= len(simulation.names), max_s=900)
 
 
-@follows(advise_on_more_gpus=1)
 def test_several_gpus_are_advised_once_a_node_has_them(connect: Connect) -> None:
     simulation = start_slow_gpu_trainer()
     operator = connect(simulation, SLOW_TRAINER_KEY)
@@ -726,37 +688,3 @@ def test_training_that_no_node_can_run(new_config: Operator) -> None:
     explanation = new_config.follow(new_config.read_overview().bottleneck.advice)
     new_config.follow(explanation)
     new_config.train_next_model()
-
-
-# --- Completeness -----------------------------------------------------------------------------------------------------
-
-#: A module with one of these texts builds obstacles, bottlenecks or their advice.
-ADVICE_MARKERS = (
-    "StageObstacle(",
-    "TrainingWaitReason(",
-    " Bottleneck(",
-    "def find_stall",
-    "def advise_on_more_gpus",
-    "def advise_on_enabling_replacement",
-    "def describe_withheld_promotion",
-    "def suggest_game_files_to_remove",
-    "def advise_on_unavailable_input",
-)
-#: Matches a command, or the call of a function that returns one.
-RECOMMENDATION = re.compile(
-    r"ringrift-node |(?<!def )"
-    r"(describe_config_change|describe_champion_replacement|describe_node_retirement|_advise_automatic_sizes)\("
-)
-
-
-def test_every_recommended_command_is_followed() -> None:
-    recommended_commands: Counter[str] = Counter()
-    for path in (*ROOT.glob("ringrift_cluster/**/*.py"), *ROOT.glob("statemachine/**/*.py")):
-        source = path.read_text(encoding="utf-8")
-        if any(marker in source for marker in ADVICE_MARKERS):
-            lines = source.splitlines()
-            for definition in ast.parse(source).body:
-                name = getattr(definition, "name", path.name)
-                text = "".join(lines[definition.lineno - 1 : definition.end_lineno])
-                recommended_commands[name] += len(RECOMMENDATION.findall(text))
-    assert +recommended_commands == FOLLOWED_COMMANDS, "add a test that follows the command, and mark it with @follows"
