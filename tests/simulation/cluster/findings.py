@@ -26,7 +26,7 @@ class Rule(StrEnum):
     CHECKPOINTS = "checkpoints"
     #: A replica that is restored from a snapshot stays identical.
     REPLICAS = "replicas"
-    #: Every config keeps producing models, unless it needs an operator or lacks a suitable machine.
+    #: After the faults, every config produces a model again.
     PROGRESS = "progress"
     #: The pipeline continues within minutes without an unreachable machine and its files.
     RECOVERY = "recovery"

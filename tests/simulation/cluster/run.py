@@ -22,6 +22,7 @@ from tests.simulation.cluster.promotions import PromotingUser
 from tests.simulation.cluster.scenario import (
     CONFIGS,
     Scenario,
+    build_additional_machines,
     draw_trainer,
     make_depth_automatic,
     make_stages_independent,
@@ -129,12 +130,14 @@ class RandomRun(Simulation):
         """Stop the faults. The bad node and manual promotions stay, and must not keep any config from training."""
         self.agents.failure_chance = self.provider.failure_chance = 0
         self.programs.curve.collapse_chance = 0
-        self._users.end_surplus_branches()
+        self._users.end_branches()
         self._users.is_active = False
         self._pausing_user.remove_pauses_and_limits()
         self._growth_user.stop()
         self._faults.heal()
         self.administrator.undrain_nodes()
+        # With enough GPUs, the time until the next model does not depend on the competition among the configs.
+        self.world.machines.update((machine.name, machine) for machine in build_additional_machines())
         self.require_new_models()
 
     def step(self) -> None:

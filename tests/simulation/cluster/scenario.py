@@ -192,6 +192,13 @@ def build_tokens_and_templates() -> list[Command]:
     ]
 
 
+def build_additional_machines() -> list[Machine]:
+    return [
+        Machine(name, build_facts(name, gpus=2, labels=(GANG_NETWORK,)), join_token=NODE_JOIN_TOKEN)
+        for name in ("gpu-3", "gpu-4")
+    ]
+
+
 def build_game_config(*, nodes: int, promote: str, has_stages: bool, keeps_state: bool = True) -> GameConfig:
     shared_gpu = Needs(gpus=1, vram_bytes=4 * GIB)
     # The machines have 4 cores, so a job gets fewer cores than it asks for if its machine has two GPUs.

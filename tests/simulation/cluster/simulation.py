@@ -6,14 +6,12 @@ import asyncio
 import logging
 import math
 import random
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from types import SimpleNamespace
 from unittest.mock import patch
 
 from statemachine.query_results import Alarm
-from statemachine.schema.figures import Totals
-from statemachine.schema.peers import PeerStatus
 from tests.simulation.cluster.administrator import Administrator
 from tests.simulation.cluster.agents import Agents
 from tests.simulation.cluster.cloud import Provider, Scaling
@@ -76,8 +74,6 @@ THRESHOLDS = {
     "ringrift_cluster.scheduler.placement.MAX_PLACEMENTS": 6,
     "ringrift_cluster.scheduler.offer_cache.MAX_TIED_NODES": 2,
 }
-#: The time without faults in which every config must produce a model, whatever the alerts say.
-RECOVERY_HOURS = 3
 #: The time after the shutdown in which every token, machine and test must end.
 SHUTDOWN_HOURS = 5
 
@@ -126,7 +122,6 @@ class Simulation:
         self._alert_kinds: set[str] = set()
         self.agents.start_observers.append(training.observe_start)
         self.agents.start_observers.append(self._replacements.observe_start)
-        self.agents.start_observers.append(self.progress.observe_start)
         retries = RetriesOracle(world)
         self.agents.start_observers.append(retries.observe_start)
         memory_kills = MemoryKillOracle(world)
@@ -169,45 +164,12 @@ class Simulation:
     def require_new_models(self) -> None:
         """Run until every config has produced another model. No alert excuses a config that fails to."""
         started_at_ms = self.world.now_ms
-        totals_at_start = dict(self.world.state.totals)
-
-        while late_configs := self.progress.list_configs_without_model(started_at_ms):
-            overdue_ms = self.world.now_ms - started_at_ms - RECOVERY_HOURS * HOUR_MS
-            for key in late_configs:
-                if overdue_ms > 0 and overdue_ms > self._compute_extra_ms(key, totals_at_start):
-                    self.progress.report_no_model(key, f"in {RECOVERY_HOURS} hours without faults")
-            if self.world.findings.by_rule:
-                return
+        while not self.progress.check_new_models(started_at_ms) and not self.world.findings.by_rule:
             self.step()
-
-    def _compute_extra_ms(self, key: str, earlier_totals: Mapping[str, Totals]) -> int:
-        if self._lacks_capacity(key, earlier_totals) or self._is_slowed_by_branches(key, earlier_totals):
-            return RECOVERY_HOURS * HOUR_MS
-        return self.progress.compute_extra_ms(key)
-
-    def _is_slowed_by_branches(self, key: str, earlier_totals: Mapping[str, Totals]) -> bool:
-        """Return whether a config has played new games, while two or more of its branches have trained on its share."""
-        state = self.world.state
-
-        def count_increase(name: str, figure: str) -> int:
-            earlier = earlier_totals.get(name, Totals(name))
-            return getattr(state.totals.get(name, earlier), figure) - getattr(earlier, figure)
-
-        trained_branches = [
-            name for name in state.index.branches.get(key, {}) if count_increase(name, "training_jobs") > 0
-        ]
-        return count_increase(key, "games") > 0 and len(trained_branches) >= 2
-
-    def _lacks_capacity(self, key: str, earlier_totals: Mapping[str, Totals]) -> bool:
-        """Return whether a config has played new games, and shares at most two GPUs with at least three others."""
-        state = self.world.state
-        gpu_count = sum(len(peer.facts.gpus) for peer in state.peers.values() if peer.status is PeerStatus.ALIVE)
-        has_played = state.totals[key].games > earlier_totals.get(key, Totals(key)).games
-        return has_played and gpu_count <= 2 and sum(config.enabled for config in state.configs().values()) >= 4
 
     def shut_down(self) -> None:
         self.administrator.shut_down()
-        self.progress.stop()
+        self.progress.expected_configs.clear()
         # Queued imports need machines for their training even after self-play has stopped.
         queued_files = math.inf
         while self._count_queued_imports() < queued_files:
@@ -231,7 +193,7 @@ class Simulation:
         self._transfers.check_deadlines()
         self._results.check_waiting_jobs()
         self.agents.step()
-        world.cluster.run_controllers()
+        world.cluster.run_controllers(world.now_ms)
         self._scaling.step()
         self._files.check_step()
         self._checkpoints.check_step()
@@ -262,7 +224,6 @@ class Simulation:
             if alert.kind not in self._alert_kinds:
                 self.world.record_event(f"alert {alert.kind}", alert.sentence)
         self._alert_kinds = {alert.kind for alert in alerts}
-        self.progress.check_alerts(alerts)
         self._idleness.check_alerts(alerts)
         self._learning.check_alerts(alerts)
         self._spending.check_alerts(alerts)

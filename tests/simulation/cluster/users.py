@@ -198,12 +198,10 @@ class Users:
             name = f"test-{self._world.next_serial()}"
             self._send(StartPlan2(name, config, Format.SEQUENTIAL, players, 600, sprt=OneSidedSprt(0, 40_000)))
 
-    def end_surplus_branches(self) -> None:
-        """Leave no more branches than the few GPUs can train beside their parents without starving a config."""
-        branches = self._world.state.branches.values()
-        running = [branch.branch for branch in branches if not branch.finished_at_ms and not branch.growth]
-        for name in running[:-2]:
-            self._send(EndBranch(name, "cancelled", REASON))
+    def end_branches(self) -> None:
+        for branch in list(self._world.state.branches.values()):
+            if not branch.finished_at_ms and not branch.growth:
+                self._send(EndBranch(branch.branch, "cancelled", REASON))
 
     def _void_matches_of_node(self) -> None:
         """Void the recent matches, or all matches, of a node that has played lately. The node may be healthy."""

@@ -23,25 +23,17 @@ from tests.simulation.cluster.world import World
 REFUSAL_DELAYS_MS = {3: 10 * MINUTE_MS, 4: 20 * MINUTE_MS, 5: 40 * MINUTE_MS, 6: 80 * MINUTE_MS}
 
 
-def needs_operator(world: World, alerts: Iterable[Alarm], key: str) -> bool:
+def needs_operator(alerts: Iterable[Alarm], key: str) -> bool:
     """Return whether an alert reports one of the cases that `docs/internals/guarantees.md` leaves to an operator."""
-    return any(_asks_for_operator(world, alert, key) for alert in alerts)
+    return any(_asks_for_operator(alert, key) for alert in alerts)
 
 
-def _asks_for_operator(world: World, alert: Alarm, key: str) -> bool:
+def _asks_for_operator(alert: Alarm, key: str) -> bool:
     if alert.kind == "no_program":
         return True  # Without the code, no config can run, so this alert need not name one.
     if alert.kind == "dead_letters":
         return alert.config == key and alert.work_type in BREAKABLE_STAGES  # No other program keeps failing.
-    if alert.kind == "unserved_champion" and alert.count > 1 and _is_champion_unreachable(world, key):
-        return True  # The alert counts all such champions, but names only one.
     return alert.kind in ("unserved_champion", "training_state_unavailable") and is_about_config(alert, key)
-
-
-def _is_champion_unreachable(world: World, key: str) -> bool:
-    champion = world.state.index.champions.get(key)
-    disks = (machine.disk for machine in world.machines.values() if machine.is_reachable)
-    return champion is not None and not any(champion in disk.files for disk in disks)
 
 
 def is_delayed_by_refused_models(world: World, key: str) -> bool:

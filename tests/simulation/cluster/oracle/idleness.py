@@ -58,7 +58,7 @@ class IdlenessOracle:
         idle_share = self._count_gpus(idle_nodes) / max(self._count_gpus(healthy_nodes), 1)
         waiting_keys = []
         for key, config in state.configs().items():
-            may_play = self._may_fill_fleet(key, config) and not needs_operator(world, alerts, key)
+            may_play = self._may_fill_fleet(key, config) and not needs_operator(alerts, key)
             sample = self._take_sample(key, idle_share) if may_play else Sample()
             self._samples[key].append(sample)
             self._check_share(key)

@@ -188,5 +188,4 @@ def _denies_progress(alert: Alarm) -> bool:
 
 
 def _reports_decline(alert: Alarm, key: str) -> bool:
-    """An alert about several configs names only the first."""
-    return alert.kind in ("regression", "collapse") and (alert.count > 1 or is_about_config(alert, key))
+    return alert.kind in ("regression", "collapse") and is_about_config(alert, key)

@@ -103,7 +103,7 @@ class RecoveryOracle:
             # An alert can end just before the limit, so it is also read half way.
             if waited_ms < wait.limit_ms and waited_ms != wait.limit_ms // 2:
                 continue
-            if wait.config and needs_operator(world, collect_all_alerts(world.state), wait.config):
+            if wait.config and needs_operator(collect_all_alerts(world.state), wait.config):
                 self._waiting_since_ms[wait] = world.now_ms
             elif waited_ms >= wait.limit_ms:
                 world.findings.report(Rule.RECOVERY, f"for {wait.limit_ms / MINUTE_MS:g} min, {wait.description}")
@@ -116,7 +116,7 @@ class RecoveryOracle:
             if not self._is_reachable(job.peer):
                 yield Wait(f"{job.job} has kept its item on the unreachable {job.peer}", self._choose_limit_ms(job))
         pending_items = [state.work[name] for _, _, group in state.index.groups() for _, _, name in group.queue]
-        for key in self._progress.list_expected_configs():
+        for key in self._progress.expected_configs:
             if key in state.paused_configs or not state.controller("population").enabled:
                 continue
             own_items = [item for item in pending_items if item.spec.config == key and is_pipeline_item(item)]

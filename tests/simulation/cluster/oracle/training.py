@@ -18,7 +18,7 @@ from statemachine.commands.models import PromoteModel, RefuseModel, RollbackMode
 from statemachine.commands.origins import Purpose
 from statemachine.commands.orphans import RegisterOrphan
 from statemachine.commands.populations import EndRound, StartPopulation
-from statemachine.commands.work import AddWork, CancelWork
+from statemachine.commands.work import AddWork
 from statemachine.models.training_line import get_training_lines, has_model
 from statemachine.origins import get_test_origin, is_pipeline_test
 from statemachine.schema.artifacts import TRAINING_STATE
@@ -81,7 +81,6 @@ class TrainingOracle:
         self.change_observers: list[Callable[[str], None]] = []
         #: When each config last got a model that continues its line, and when such a change last cost it a job.
         self.trained_at_ms: dict[str, int] = {}
-        self.overtaken_at_ms: dict[str, int] = {}
         world.cluster.observers.append(self._observe_command)
 
     def exists(self, digest: str) -> bool:
@@ -120,8 +119,6 @@ class TrainingOracle:
                     self._overtaken_items.add(chains.find_originating_training_item(state, item).work)
             case AddWork(work=name, work_type="training") if not is_from_user(state.work[name]):
                 self._check_model_of_new_item(state.work[name])
-            case CancelWork(work=name):
-                self._observe_cancellation(state.work[name])
             case CompleteJob(job=name):
                 self._observe_result(state.jobs[name])
             case RefuseModel(config=key, model=digest) if digest not in self._evaluated_models:
@@ -405,19 +402,11 @@ class TrainingOracle:
                 self._observe_recovered_model(model)
         self._record_progress(key, models)
 
-    def _observe_cancellation(self, item: Work) -> None:
-        job, key = self._world.state.jobs.get(item.job), item.spec.config
-        start = self._starts.get(job.fence) if job is not None else None
-        if start is not None and start.line is not self._lines[key].current:
-            self.overtaken_at_ms[key] = self._world.now_ms
-
     def _record_progress(self, key: str, models: list[str]) -> None:
         for model in models:
             if self.is_in_current_line(key, model):
                 self.trained_at_ms[key] = self._world.now_ms
                 self.models_by_state[self._programs.weights[model].state] = model
-            else:
-                self.overtaken_at_ms[key] = self._world.now_ms
 
     def _continues_line(self, training: Work, start: Start) -> bool:
         key = training.spec.config
