@@ -1,4 +1,4 @@
-"""Run the checks that the current commit has not passed yet. Succeed only if the commit has passed all checks."""
+"""Run the checks that have not passed with the files that they depend on. Succeed only if all checks have passed."""
 
 from __future__ import annotations
 
@@ -14,8 +14,9 @@ from pathlib import Path
 
 import msgspec
 
-from tests.support.release_check.catalog import CHECK_VARIABLES, ROOT, Plan, build_release_plan
+from tests.support.release_check.catalog import CHECK_VARIABLES, RECIPES, ROOT, Plan, build_release_plan
 from tests.support.release_check.checkout import CheckoutError, read_clean_commit, read_commit
+from tests.support.release_check.dependencies import Dependencies
 from tests.support.release_check.record import format_summary, load_record
 from tests.support.release_check.runner import Runner
 
@@ -35,26 +36,32 @@ def main(
         commit = read_commit(checkout) if options.list else read_clean_commit(checkout)
     except CheckoutError as error:
         parser.error(str(error))
-    plan = build_plan(commit)
+    dependencies = Dependencies(checkout)
+    product_digest = dependencies.hash_common_files()
+    plan = build_plan(product_digest)
     if options.list:
         _print_plan(plan)
         return 0
-    record_path = checkout / RESULTS_DIRECTORY / commit[:12] / "results.json"
+    inputs_by_check = {
+        check: dependencies.hash_files(dependencies.list_files(check.name, RECIPES.get(check.name, ""), check.paths))
+        for check in plan.checks
+    }
+    record_path = checkout / RESULTS_DIRECTORY / product_digest / "results.json"
     record_path.parent.mkdir(parents=True, exist_ok=True)
     with (checkout / RESULTS_DIRECTORY / "lock").open("w") as lock:
         try:
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-            record = load_record(record_path, commit)
+            record = load_record(record_path)
         except BlockingIOError:
             parser.error(f"another release check or one of its checks holds {lock.name}; wait for it, or stop it")
         except msgspec.DecodeError as error:
             parser.error(f"cannot read {record_path}: {error}; delete the file to run all checks again")
-        asyncio.run(_run_until_interrupted(Runner(checkout, record, record_path, lock.fileno()), plan))
+        runner = Runner(checkout, commit, inputs_by_check, record, record_path, lock.fileno())
+        asyncio.run(_run_until_interrupted(runner, plan))
         # A process that a finished check has left behind must not block the next run.
         fcntl.flock(lock, fcntl.LOCK_UN)
-    names = [check.name for check in plan.checks]
-    print(f"\n== {record_path.relative_to(checkout)}\n{format_summary(record, names)}")
-    return 0 if all(map(record.has_passed, names)) else 1
+    print(f"\n== {record_path.relative_to(checkout)}\n{format_summary(record, commit, inputs_by_check)}")
+    return 0 if all(record.has_passed(check, inputs) for check, inputs in inputs_by_check.items()) else 1
 
 
 def _print_plan(plan: Plan) -> None:

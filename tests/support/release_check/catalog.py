@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import shutil
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
@@ -14,6 +15,9 @@ from tests.system.power_cuts import loop_disk
 
 ROOT = Path(__file__).resolve().parents[3]
 MAKEFILES = (ROOT / "Makefile", ROOT / "tests" / "long_checks.mk")
+_RULE = re.compile(r"^([a-z][a-z0-9_-]*):(?!=).*\n((?:\t.*\n)*)", re.MULTILINE)
+#: The commands of each make target.
+RECIPES = dict(_RULE.findall("".join(file.read_text() for file in MAKEFILES).replace("\\\n", " ")))
 #: Returns the reason why this machine cannot run a check, or an empty string.
 Requirement = Callable[[], str]
 #: Variables that would change what a check tests.
@@ -30,6 +34,8 @@ class Check:
     name: str
     command: tuple[str, ...]
     requirements: tuple[Requirement, ...] = ()
+    #: The prefixes of the tests and pages that the check reads, apart from those that `dependencies` finds.
+    paths: tuple[str, ...] = ()
 
     def find_skip_reason(self) -> str:
         """Return everything that this machine lacks for the check, or an empty string."""
@@ -49,10 +55,10 @@ class Plan:
         return [check for lane in (self.first, *self.lanes) for check in lane]
 
 
-def define_check(target: str, *requirements: Requirement, **variables: object) -> Check:
+def define_check(target: str, *requirements: Requirement, paths: tuple[str, ...] = (), **variables: object) -> Check:
     """Return the check that runs a make target with these make variables."""
     assignments = (f"{name}={value}" for name, value in variables.items())
-    return Check(target, ("make", target, *assignments), requirements)
+    return Check(target, ("make", target, *assignments), requirements, paths)
 
 
 def require_root() -> str:
@@ -81,46 +87,52 @@ _ENGINES = ("/usr/games/stockfish", "/usr/games/gnugo", "/usr/games/gtp-rhino")
 _NEMESIS_SCENARIOS = "kill-all kill-in-snapshot pause-leader partition full-disk wiped-disk change-voters-faults random"
 
 
-def build_release_plan(commit: str) -> Plan:
-    """Return the checks of a commit. Each commit explores new seeds, and repeats them when its run resumes."""
-    seed = int(commit[:7], 16)
-    # The two workers of this lane use the CPU time that the other lane leaves.
+def build_release_plan(product_digest: str) -> Plan:
+    """Return the checks of a release. Each version of the product explores new seeds, and repeats them in every run."""
+    seed = int(product_digest[:7], 16)
+    # The workers of this lane use the CPU time that the other lanes leave.
     computation = (
-        define_check("simulate-cluster", SEEDS=16, FIRST_SEED=seed),
-        define_check("simulate-raft", SEEDS=8, FIRST_SEED=seed),
+        define_check("simulate-cluster", SEEDS=8, FIRST_SEED=seed),
         define_check("simulate-scheduling"),
-        define_check("simulate-generations"),
+        define_check("simulate-raft", SEEDS=8, FIRST_SEED=seed),
+        define_check("test-statemachine", paths=("tests/statemachine/",)),
         define_check("test-fuzz", EXAMPLES=10),
         define_check("test-gpu", require_programs("cc")),
         define_check("test-slow", require_programs("etcd", "sshd")),
         define_check("test-engines", require_programs(*_ENGINES)),
         define_check("test-learning"),
-        define_check("test-behaviour"),
-        define_check("test-races", require_programs("sshd"), REPEAT=2, LOAD=0),
     )
-    # The real processes of this lane mostly wait.
-    processes = (
-        define_check("test-nemesis", network.missing, require_programs("cc"), SCENARIO=_NEMESIS_SCENARIOS, SEED=seed),
+    # The real processes of the other lanes mostly wait.
+    faults = (
         define_check("test-chaos", network.missing, SEED=seed, ITEMS=200, JOBS=1),
+        define_check("test-nemesis", network.missing, require_programs("cc"), SCENARIO=_NEMESIS_SCENARIOS, SEED=seed),
         define_check("test-recovery", network.missing),
         define_check("test-power-cuts", loop_disk.find_missing_requirement),
         define_check("test-upgrade", require_no_systemd, JOBS=1),
+        define_check("test-behaviour"),
+    )
+    tutorial_programs = require_programs("unshare", "nsenter", "ip", "curl")
+    procedures = (
         define_check("test-fleet-lifecycle", require_no_systemd, require_programs("sshd"), JOBS=1),
-        define_check("test-tutorials", require_root, require_programs("unshare", "nsenter", "ip", "curl")),
+        define_check("test-tutorials", require_root, tutorial_programs, paths=("docs/tutorials/",)),
         define_check("test-dashboard", require_programs("npm", "chromedriver", _BROWSER), JOBS=1),
-        define_check("docs", require_programs("npm")),
+        define_check("docs", require_programs("npm"), paths=("docs/", "mkdocs.yml")),
         define_check("test-python-versions", require_programs("micromamba")),
     )
     alone = (
-        Check("ci", ("bash", ".ci/run", "--without-seeds"), (require_root,)),
+        Check("packages", ("bash", ".ci/run", "--only-packages"), (require_root,)),
+        # The linters and the checks of the manual read all files.
+        define_check("test", paths=("",)),
+        define_check("test-system"),
         define_check("test-real-fleet", network.find_missing_for_wide_area, ARGS="--minutes=10"),
     )
-    return Plan(alone, [computation, processes])
+    return Plan(alone, [computation, faults, procedures])
 
 
 #: The checks that run only when their code or their pinned software changes.
 SEPARATE_CHECKS = (
     *("test-openspiel", "test-gpu-variants", "simulate-sprt", "simulate-ratings"),  # These take too long.
+    *("simulate-generations", "simulate-coverage", "test-races"),  # So do these, and other checks cover their code.
     "test-unattended",  # This check needs the whole machine for 90 minutes.
     *("test-ringrift", "test-katago", "test-fastchess"),  # These need outside checkouts.
     *("test-machine", "test-containers", "test-kubernetes", "test-slurm"),  # These need a specially prepared machine.
@@ -128,7 +140,7 @@ SEPARATE_CHECKS = (
 )
 #: The make targets that are not long checks.
 OTHER_TARGETS = (
-    *("test", "lint", "test-suite", "test-system", "test-statemachine", "quick"),  # .ci/run covers these.
+    *("lint", "quick"),  # make test covers these.
     *("snapshots", "reference", "pictures", "update-constraints", "clean"),  # These change files.
     "bench",  # A benchmark measures, and neither passes nor fails.
     *("help", "demo", "release-check"),

@@ -22,6 +22,12 @@ def read_clean_commit(directory: Path) -> str:
     return read_commit(directory)
 
 
+def list_file_hashes(directory: Path) -> dict[str, str]:
+    """Return the mode and the hash of each file of the commit that is checked out, by path."""
+    entries = (entry.partition("\t") for entry in _run_git(directory, "ls-tree", "-rz", "HEAD").split("\0") if entry)
+    return {path: description for description, _, path in entries}
+
+
 def require_commit(directory: Path, expected_commit: str) -> None:
     """Raise CheckoutError unless the checkout still has the files of this commit."""
     commit = read_clean_commit(directory)

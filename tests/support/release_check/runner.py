@@ -8,7 +8,7 @@ import shlex
 import signal
 import time
 from collections import deque
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 
@@ -26,8 +26,18 @@ _MAKE_VARIABLES = ("MAKEFLAGS", "MFLAGS", "MAKELEVEL")
 
 
 class Runner:
-    def __init__(self, checkout: Path, record: Record, record_path: Path, lock_descriptor: int) -> None:
+    def __init__(
+        self,
+        checkout: Path,
+        commit: str,
+        inputs_by_check: Mapping[Check, str],
+        record: Record,
+        record_path: Path,
+        lock_descriptor: int,
+    ) -> None:
         self._checkout = checkout
+        self._commit = commit
+        self._inputs_by_check = inputs_by_check
         self._record = record
         self._record_path = record_path
         self._lock_descriptor = lock_descriptor
@@ -43,7 +53,7 @@ class Runner:
 
     async def _run_lane(self, lane: Iterable[Check]) -> None:
         for check in lane:
-            if self._record.has_passed(check.name):
+            if self._record.has_passed(check, self._inputs_by_check[check]):
                 continue
             if reason := check.find_skip_reason():
                 self._add_result(check, Status.SKIPPED, 0.0, reason)
@@ -58,7 +68,7 @@ class Runner:
         started_s = time.monotonic()
         try:
             failure = await self._run_command(check.command, log)
-            require_commit(self._checkout, self._record.commit)
+            require_commit(self._checkout, self._commit)
         except (asyncio.CancelledError, CheckoutError):
             self._add_result(check, Status.INTERRUPTED, time.monotonic() - started_s)
             raise
@@ -94,7 +104,8 @@ class Runner:
         return f"exit code {exit_code}" if exit_code else ""
 
     def _add_result(self, check: Check, status: Status, duration_s: float, reason: str = "") -> None:
-        result = Result(check.name, shlex.join(check.command), status, round(duration_s, 1), reason)
+        command, inputs = shlex.join(check.command), self._inputs_by_check[check]
+        result = Result(check.name, command, self._commit, inputs, status, round(duration_s, 1), reason)
         self._record.results.append(result)
         self._record.duration_s = round(time.monotonic() - self._started_s, 1)
         save_record(self._record_path, self._record)

@@ -16,6 +16,7 @@ from tests.support.release_check.catalog import (
     CHECK_VARIABLES,
     MAKEFILES,
     OTHER_TARGETS,
+    RECIPES,
     ROOT,
     SEPARATE_CHECKS,
     build_release_plan,
@@ -23,8 +24,6 @@ from tests.support.release_check.catalog import (
     require_root,
 )
 
-RULE = re.compile(r"^([a-z][a-z0-9_-]*):(?!=).*\n((?:\t.*\n)*)", re.MULTILINE)
-RECIPES = dict(RULE.findall("".join(file.read_text() for file in MAKEFILES).replace("\\\n", " ")))
 RELEASE_TARGETS = [check.name for check in build_release_plan("0" * 40).checks if check.command[0] == "make"]
 MARKER = re.compile(r"\bmark\.long\(([^)]*)\)")
 
@@ -48,9 +47,9 @@ def test_every_variable_that_the_release_check_sets_reaches_its_recipe() -> None
             assert f"$({assignment.partition('=')[0]})" in recipe, check
 
 
-def test_the_commit_determines_the_seeds() -> None:
-    def list_commands(commit: str) -> list[tuple[str, ...]]:
-        return [check.command for check in build_release_plan(commit).checks]
+def test_the_product_determines_the_seeds() -> None:
+    def list_commands(digest: str) -> list[tuple[str, ...]]:
+        return [check.command for check in build_release_plan(digest).checks]
 
     assert list_commands("a" * 40) == list_commands("a" * 40) != list_commands("b" * 40)
 
@@ -101,5 +100,5 @@ def test_a_requirement_names_what_is_missing(monkeypatch: pytest.MonkeyPatch) ->
 def test_the_checks_that_start_openssh_report_a_missing_server(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(shutil, "which", lambda name, path=None: None)
     checks = {check.name: check for check in build_release_plan("0" * 40).checks}
-    for name in ("test-slow", "test-races", "test-fleet-lifecycle"):
+    for name in ("test-slow", "test-fleet-lifecycle"):
         assert "sshd" in checks[name].find_skip_reason()

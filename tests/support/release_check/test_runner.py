@@ -16,6 +16,7 @@ from tests.support.release_check import runner
 from tests.support.release_check.__main__ import main
 from tests.support.release_check.catalog import CHECK_VARIABLES, Check, Plan, define_check
 from tests.support.release_check.checkout import read_clean_commit
+from tests.support.release_check.dependencies import Dependencies
 from tests.support.selection import NO_SKIPS_VARIABLE
 
 pytestmark = pytest.mark.skipif(not all(map(shutil.which, ("git", "make"))), reason="git or make is not installed")
@@ -56,7 +57,7 @@ def project(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 
 def run_lanes(project: Path, *lanes: list[Check]) -> int:
-    return main([], lambda commit: Plan([FIRST], lanes), project)
+    return main([], lambda digest: Plan([FIRST], lanes), project)
 
 
 def read_record(project: Path) -> dict:
@@ -75,7 +76,7 @@ def list_runs(project: Path) -> list[str]:
 def test_the_lanes_run_at_the_same_time_after_the_first_check(project: Path) -> None:
     assert run_lanes(project, [define_check("writer")], [define_check("reader")]) == 0
     record = read_record(project)
-    assert record["commit"] == read_clean_commit(project)
+    assert {result["commit"] for result in record["results"]} == {read_clean_commit(project)}
     assert {result["command"] for result in record["results"]} == {"make first", "make writer", "make reader"}
     assert all(result["duration_s"] <= record["duration_s"] for result in record["results"])
 
@@ -124,15 +125,52 @@ def test_an_interruption_ends_all_processes_and_the_next_run_resumes(project: Pa
 
 def test_a_hung_check_fails(project: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(runner, "LIMIT_S", 0.0)
-    assert main([], lambda commit: Plan([define_check("hanging")], []), project) == 1
+    assert main([], lambda digest: Plan([define_check("hanging")], []), project) == 1
     assert read_statuses(project, "hanging") == ["failed"]
 
 
-def test_a_new_commit_runs_all_checks_again(project: Path) -> None:
-    assert run_lanes(project) == 0
-    subprocess.run(COMMIT, shell=True, cwd=project, check=True)
-    assert run_lanes(project) == 0
-    assert list_runs(project) == ["first", "first"]
+def commit_files(project: Path, files: dict[str, str]) -> None:
+    for name, text in files.items():
+        (project / name).parent.mkdir(parents=True, exist_ok=True)
+        (project / name).write_text(text)
+    subprocess.run(f"git add . && {COMMIT}", shell=True, cwd=project, check=True)
+
+
+#: The check `good` has one marked test. `first` reads a directory of the manual.
+FILES = {
+    **{f"tests/{package}__init__.py": "" for package in ("", "a/", "b/", "c/", "c/d/", "e/", "unrelated/")},
+    "tests/a/test_marked.py": f'mark.{"long"}("good")\nfrom tests.b import (\n    test_builder,\n)\nPAGE = "read.md"',
+    "tests/b/test_builder.py": 'ARGUMENTS = ["-m", "tests.c.d"]',
+    "tests/c/d/__main__.py": 'patch("tests.e.rules.LIMIT")  # See `docs/other.md`.',
+}
+
+
+@pytest.mark.parametrize(
+    ("changed_file", "repeated_checks"),
+    [
+        *((name, ["first", "good"]) for name in ("product/code.py", "product/README.md", "constraints.txt")),
+        *((name, ["first", "good"]) for name in ("tests/unrelated/data.json", "tests/unrelated/files/program.py")),
+        *((name, ["good"]) for name in ("tests/b/test_builder.py", "tests/c/d/__main__.py", "tests/e/rules.py")),
+        *((name, ["good"]) for name in ("tests/a/program.py", "tests/c/conftest.py", "docs/read.md")),
+        ("docs/tutorials/new.md", ["first"]),
+        *((name, []) for name in ("docs/other.md", "CHANGELOG.md", "tests/a/README.md")),
+        *((name, []) for name in ("tests/a/test_other.py", "tests/unrelated/helper.py")),
+    ],
+)
+def test_a_commit_repeats_only_the_checks_that_depend_on_its_changes(
+    project: Path, changed_file: str, repeated_checks: list[str]
+) -> None:
+    plan = Plan([define_check("first", paths=("docs/tutorials/",)), GOOD], [])
+    for files in (FILES, {changed_file: "changed"}):
+        commit_files(project, files)
+        assert main([], lambda digest: plan, project) == 0
+    assert list_runs(project) == ["first", "good", *repeated_checks]
+
+
+def test_a_check_with_other_options_runs_again(project: Path) -> None:
+    for seed_count in (1, 2, 2):
+        assert run_lanes(project, [define_check("good", SEEDS=seed_count)]) == 0
+    assert list_runs(project) == ["first", "good", "good"]
 
 
 @pytest.mark.parametrize("target", ["editing", "committing"])
@@ -146,7 +184,7 @@ def test_no_result_counts_after_the_files_have_changed(project: Path, target: st
 def test_a_run_whose_result_would_be_unreliable_is_refused(
     project: Path, monkeypatch: pytest.MonkeyPatch, obstacle: str
 ) -> None:
-    directory = project / ".release-check" / read_clean_commit(project)[:12]
+    directory = project / ".release-check" / Dependencies(project).hash_common_files()
     directory.mkdir(parents=True)
     with (directory.parent / "lock").open("w") as lock:
         match obstacle:
@@ -165,6 +203,6 @@ def test_a_run_whose_result_would_be_unreliable_is_refused(
 
 def test_the_list_runs_nothing_and_allows_changed_files(project: Path, capsys: pytest.CaptureFixture[str]) -> None:
     (project / "conftest.py").touch()
-    assert main(["--list"], lambda commit: Plan([FIRST], [[GOOD]]), project) == 0
+    assert main(["--list"], lambda digest: Plan([FIRST], [[GOOD]]), project) == 0
     assert {"first", "good"} <= set(capsys.readouterr().out.split())
     assert not list_runs(project)
