@@ -2,59 +2,37 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable
+
+from msgspec.structs import replace
 
 from ringrift_cluster.config import settings_profiles
-from ringrift_cluster.controllers.evaluation.match_plans import advance_match_plans
-from ringrift_cluster.controllers.evaluation.ratings import queue_missing_rating_games
-from ringrift_cluster.controllers.experiments.branches import end_over_budget_or_failing_branches
-from ringrift_cluster.controllers.experiments.growth import grow_stalled_networks
-from ringrift_cluster.controllers.experiments.populations import advance_population_rounds
-from ringrift_cluster.controllers.garbage_collection import expire_artifacts
-from ringrift_cluster.controllers.training.pause_limits import pause_configs_at_limits
-from ringrift_cluster.controllers.training.promotion import run_gauntlets
-from ringrift_cluster.controllers.training.rollback import check_champion_regressions
-from ringrift_cluster.controllers.training.selfplay import queue_selfplay
-from ringrift_cluster.controllers.training.sizing import resize_configs
-from ringrift_cluster.controllers.training.train import queue_training
-from ringrift_cluster.controllers.training.validation import advance_candidate_baseline_checks
-from ringrift_cluster.extensions.searches.generations import advance_parameter_searches
-from ringrift_cluster.extensions.searches.heuristics import start_ab_tests_of_new_weights
-from ringrift_cluster.scheduler.placement import place_work
-from ringrift_cluster.scheduler.preemption import preempt_selfplay
+from ringrift_cluster.controllers.manager import RUN_WHILE_PAUSED
+from ringrift_cluster.controllers.obstacles import find_disabled_controller
 from statemachine.accounting.speeds import get_params_with_job_game_count
 from statemachine.commands import Command, encode_command
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.jobs import CompleteJob, ReportJob
 from statemachine.commands.peers import JoinPeer, RecordHeartbeats
 from statemachine.entries import encode_entry
-from statemachine.errors import Result
+from statemachine.errors import Rejected, Result
 from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
+from statemachine.jobs.results import AUDITED
 from statemachine.machine import StateMachine
 from statemachine.schema.jobs import Job
 from statemachine.state import State
 from statemachine.types import Beat, MatchResult, Output, PeerFacts, Tally
+from tests.support.extensions import ALL_POLICIES
 from tests.support.state_machine import digest_of
 
-POLICIES: Sequence[Callable[[State], list[Command]]] = (
-    resize_configs,
-    queue_selfplay,
-    place_work,
-    preempt_selfplay,
-    queue_training,
-    advance_candidate_baseline_checks,
-    run_gauntlets,
-    check_champion_regressions,
-    queue_missing_rating_games,
-    expire_artifacts,
-    advance_parameter_searches,
-    start_ab_tests_of_new_weights,
-    advance_match_plans,
-    end_over_budget_or_failing_branches,
-    advance_population_rounds,
-    grow_stalled_networks,
-    pause_configs_at_limits,
-)
+
+def list_due_controllers(earlier_ms: int, now_ms: int) -> list[str]:
+    """Return the controllers whose interval in the product's schedule ends between two times."""
+    return [
+        name
+        for name, (_, interval_s) in ALL_POLICIES.items()
+        if earlier_ms // (interval_s * 1_000) < now_ms // (interval_s * 1_000)
+    ]
 
 
 class Fleet:
@@ -72,7 +50,8 @@ class Fleet:
         self.machine = StateMachine()
         self.elapsed_ms = 0
         self.score = score
-        self.policies = POLICIES
+        #: The product's controllers by name. A test may remove or replace some.
+        self.policies = {name: policy for name, (policy, _) in ALL_POLICIES.items()}
         self.refused: list[tuple[Command, Result]] = []
         self.names: list[str] = []
         self.apply(RaiseFeatureLevel(level))
@@ -96,20 +75,23 @@ class Fleet:
         self.names.append(name)
         self.apply(JoinPeer(name, 1, f"boot-{name}", "follower", f"http://{name}", facts))
 
-    def run_policies(self, step_ms: int = 100) -> int:
-        """Run every controller once and return the number of commands that they produced."""
-        if self.state.cluster.paused:
-            return 0
+    def keep_policies(self, *names: str) -> None:
+        self.policies = {name: self.policies[name] for name in names}
+
+    def run_policies(self, step_ms: int = 100, names: Iterable[str] | None = None) -> int:
+        """Run each controller once, or only the named ones, and return the number of their commands."""
         command_count = 0
-        for policy in self.policies:
-            commands = policy(self.state)
-            command_count += len(commands)
-            if commands:
-                results = self.apply(*commands, step_ms=step_ms)
-                self.refused += [
-                    (c, r) for c, r in zip(commands, results, strict=True) if type(r).__name__ == "Rejected"
-                ]
+        for name in self.policies if names is None else names:
+            is_paused = self.state.is_paused and name not in RUN_WHILE_PAUSED
+            if name in self.policies and not is_paused and not find_disabled_controller(self.state, name):
+                commands = self.policies[name](self.state)
+                command_count += len(commands)
+                self._propose_decision(name, commands, step_ms)
         return command_count
+
+    def _propose_decision(self, controller: str, commands: list[Command], step_ms: int) -> None:
+        results = self.apply(*commands, step_ms=step_ms) if commands else []
+        self.refused += [pair for pair in zip(commands, results, strict=True) if isinstance(pair[1], Rejected)]
 
     def send_heartbeats(self, step_ms: int = 1_000) -> None:
         self.apply(RecordHeartbeats(tuple(Beat(name, 1) for name in self.names)), step_ms=step_ms)
@@ -128,6 +110,7 @@ class Fleet:
             "training": self._model,
             "selfplay": self._games,
             "evaluation": self._match,
+            "audit": self._audit,
             "export": self._export,
         }[spec.work_type]
         return done(job)
@@ -166,6 +149,11 @@ class Fleet:
         tally = Tally(seats_a=1, seats_b=players - 1, wins_a=won, wins_b=groups * size - won, draws=0)
         match = MatchResult(spec.params["participant_a"], spec.params["participant_b"], (tally,), tuple(histogram))
         return CompleteJob(job.job, job.fence, counts={"games": groups * size, "groups": groups}, match=match)
+
+    def _audit(self, job: Job) -> CompleteJob:
+        """A healthy node repeats the result of the audited match."""
+        audited_match = self.state.matches[self.state.work[job.work].spec.params[AUDITED]]
+        return replace(self._match(job), match=audited_match.result)
 
     def run_round(self) -> None:
         """Run the controllers, then finish all assigned jobs."""

@@ -8,7 +8,7 @@ from ringrift_cluster.config.settings_profiles import GPU_BATCH_SIZE, TRAINING_R
 from statemachine.commands.peers import RecordHeartbeats
 from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage, Training
 from statemachine.types import Beat, Needs
-from tests.simulation.scheduling.simulation import GIB
+from tests.simulation.scheduling.step_loop import GIB
 from tests.simulation.scheduling.throughput import H100, ProgramCosts, ThroughputSimulation
 
 SLOW_TRAINER_KEY = "connect4_2p"

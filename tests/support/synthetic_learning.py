@@ -32,7 +32,7 @@ GAME = "connect4_2p"
 RATE = "training.stage.params.learning_rate"
 NAME = f"{GAME}.rates"
 #: The duration of each job type, in two-second turns.
-TURNS = {"selfplay": 4, "training": 2, "evaluation": 1, "initial": 1}
+TURNS = {"selfplay": 4, "training": 2, "evaluation": 1, "audit": 1, "initial": 1}
 TURN_MS = 2_000
 GAMES_A_JOB = 384
 BEST_RATE = 1e-3

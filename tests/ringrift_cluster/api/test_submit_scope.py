@@ -12,7 +12,6 @@ from msgspec.structs import asdict, replace
 from ringrift_cluster.api.admission.encoded_commands import admit_encoded_command
 from ringrift_cluster.api.authorizer import Authorizer, Caller
 from ringrift_cluster.controllers.evaluation.gauntlets import build_gating_match_command
-from ringrift_cluster.controllers.training.train import queue_training
 from ringrift_cluster.protocol.problems import Problem
 from statemachine.commands import COMMAND_TYPES, AttributedCommand, Command, unwrap_command
 from statemachine.commands.gauntlets import StartGauntlet
@@ -54,7 +53,7 @@ class Target(StatefulPipeline):
         super().__init__(score=0, promote=promote)
         self.apply(define_template())
         *_, self.model = self.train(3)
-        self.policies = tuple(policy for policy in self.policies if policy is not queue_training)
+        del self.policies["training"]
         for _ in range(15):
             self.run_round()
         self.champion = self.state.index.champions[self.key]

@@ -45,7 +45,7 @@ class History(Fleet):
             return random.Random(f"{seed} {match_name}").choice((1, 3, 4))
 
         super().__init__(peers=3, slots=2, score=score)
-        self.policies = [policy for policy in self.policies if policy is not expire_artifacts]
+        del self.policies["retention"]
         for key, config in self.state.configs().items():
             training = replace(config.training, window_games=800, window_growth_percent=rng.choice((0, 20)))
             steps = (Step("export", Stage("training")),)
@@ -123,6 +123,7 @@ class History(Fleet):
             self.expire()
 
 
+@pytest.mark.system
 @pytest.mark.parametrize(
     "seed", [*range(3), *(pytest.param(seed, marks=pytest.mark.long("test-slow")) for seed in range(3, 6))]
 )
@@ -154,6 +155,7 @@ def test_nothing_needed_is_deleted_and_nothing_else_is_kept_forever(seed: int) -
         assert max(kept.count("rejected"), kept.count("skipped")) <= state.retention.rejected_models + 1
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("seed", range(3))
 def test_an_import_never_makes_a_played_file_expire(seed: int) -> None:
     history = History(seed)

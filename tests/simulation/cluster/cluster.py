@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-import math
 import random
 from collections import Counter
 from collections.abc import Callable
 
 from ringrift_cluster.controllers.manager import STALE_STATE_CODES
-from ringrift_cluster.controllers.obstacles import find_disabled_controller
 from ringrift_cluster.controllers.wall_time import WallTimeReporter
 from statemachine.commands import Command, encode_command, explain_invalid_command, unwrap_command
 from statemachine.commands.cluster import ConfigureVoters
@@ -18,8 +16,7 @@ from statemachine.machine import StateMachine
 from statemachine.types import VoterInfo
 from tests.simulation.cluster.findings import Findings, Rule
 from tests.simulation.cluster.units import STEP_MS
-from tests.support.extensions import ALL_POLICIES
-from tests.support.fleet import Fleet
+from tests.support.fleet import Fleet, list_due_controllers
 from tests.support.snapshots import restore_from_snapshot
 
 VOTER = VoterInfo("voter", "voter:8771")
@@ -46,7 +43,6 @@ class SimulatedCluster(Fleet):
         #: Whether the leader has yet to compare its wall clock with the cluster clock.
         self.has_just_elected = False
         self._wall_time_reporter = WallTimeReporter()
-        self._passes = 0
         #: A replica that loaded a snapshot, and has applied every entry since.
         self._follower: StateMachine | None = None
         #: Called with each accepted command, whoever proposed it.
@@ -111,24 +107,22 @@ class SimulatedCluster(Fleet):
             self.apply_encoded([encode_command(report) for report in reports], TICK_MS)
         self.has_just_elected = False
 
-    def run_controllers(self) -> None:
+    def run_controllers(self, now_ms: int) -> None:
         """Run the controllers that are due. A failover drops the commands that the old leader has not proposed yet."""
-        self._passes += 1
-        for name, (policy, interval_s) in ALL_POLICIES.items():
-            if find_disabled_controller(self.state, name) or name in self.crashing_controllers:
-                continue
-            if self._passes % math.ceil(interval_s * 1_000 / STEP_MS):
-                continue
-            commands = policy(self.state)
-            for observe_decision in self.decision_observers:
-                observe_decision(name, list(map(unwrap_command, commands)))
-            results = []
-            for start in range(0, len(commands), PROPOSAL_COMMANDS):
-                results += self._propose_for_controller(name, commands[start : start + PROPOSAL_COMMANDS])
-                if self.count_leader_proposal():
-                    return
-            for observe_results in self.result_observers:
-                observe_results(name, results)
+        term = self.term
+        names = (name for name in list_due_controllers(now_ms - STEP_MS, now_ms) if self.term == term)
+        self.run_policies(names=(name for name in names if name not in self.crashing_controllers))
+
+    def _propose_decision(self, controller: str, commands: list[Command], step_ms: int) -> None:
+        for observe_decision in self.decision_observers:
+            observe_decision(controller, list(map(unwrap_command, commands)))
+        results = []
+        for start in range(0, len(commands), PROPOSAL_COMMANDS):
+            results += self._propose_for_controller(controller, commands[start : start + PROPOSAL_COMMANDS])
+            if self.count_leader_proposal():
+                return
+        for observe_results in self.result_observers:
+            observe_results(controller, results)
 
     def _propose_for_controller(self, controller: str, commands: list[Command]) -> list[tuple[Command, Result]]:
         for command in commands:

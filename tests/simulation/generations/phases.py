@@ -19,8 +19,6 @@ from ringrift_cluster.extensions.learner.openspiel_settings import choose_defaul
 from ringrift_cluster.monitoring.alerts.current import find_state_alerts
 from statemachine.accounting.durations import estimate_duration
 from statemachine.models.networks import list_growth_attempts
-from tests.bench.goodput.simulation import KEY
-from tests.bench.goodput.workloads import Workload, build_othello, build_project
 from tests.simulation.generations.simulation import (
     FAST,
     MAX_STEP_S,
@@ -29,6 +27,7 @@ from tests.simulation.generations.simulation import (
     GenerationsSimulation,
     compute_diminishing_gain,
 )
+from tests.simulation.generations.workloads import KEY, Workload, build_othello, build_project
 
 HOUR_S, DAY_S = 3_600, 86_400
 START_S = 10

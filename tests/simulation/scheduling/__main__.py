@@ -25,9 +25,9 @@ def main() -> None:
         return
     simulation = Simulation(read(options.fleet), options.seed)
     if options.branches:
-        simulation.run(min(1, options.hours))
+        simulation.run_until_hour(min(1, options.hours))
         simulation.branch("hex8_2p", [f"way-{n}" for n in range(1, options.branches + 1)], hours=10)
-    simulation.run(options.hours)
+    simulation.run_until_hour(options.hours)
     print(simulation.report())
 
 

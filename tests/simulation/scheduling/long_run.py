@@ -50,7 +50,7 @@ class LongRun(Simulation):
         for key in self.configs:
             changes = {"steps": [export], "training": training} if key in CONFIGS else {"enabled": False}
             self.change(f"config/{key}", changes)
-        self.fleet.policies = [policy for policy in self.fleet.policies if policy is not expire_artifacts]
+        del self.policies["retention"]
         #: For each config's latest export: games required by the settings, games read, and files read.
         self.last_read = dict.fromkeys(CONFIGS, (0, 0, 0))
         #: Peak storage of any config, as a multiple of its training window.
@@ -59,19 +59,19 @@ class LongRun(Simulation):
 
     def window(self, key: str, games: int | None = None) -> int:
         """Return a config's training window in games, either now or after `games` games had been played."""
-        state = self.fleet.state
+        state = self.state
         return compute_window_size_in_games(
             state.configs()[key].training, state.totals[key].games if games is None else games
         )
 
     def stored_bytes(self, key: str) -> int:
-        return sum(row.size_bytes for row in self.fleet.state.artifacts.values() if row.config == key)
+        return sum(row.size_bytes for row in self.state.artifacts.values() if row.config == key)
 
-    def _start(self, job: Job) -> None:
-        super()._start(job)
+    def _start_job(self, job: Job) -> None:
+        super()._start_job(job)
         if job.work_type != "export":
             return
-        state = self.fleet.state
+        state = self.state
         files = state.work[job.work].reads
         games = sum(state.artifacts[digest].counts["games"] for digest in files)
         played = int(state.work[job.work.removesuffix("-export")].spec.params["games_seen"])
@@ -83,11 +83,11 @@ class LongRun(Simulation):
 
     def run_hour(self) -> None:
         """Simulate one hour, let retention catch up, and check the stored bytes."""
-        self.run(self.elapsed_s / 3600 + 1)
-        state = self.fleet.state
+        self.run(3600)
+        state = self.state
         while commands := expire_artifacts(state):
             before = len(state.artifacts)
-            self.fleet.apply(*commands, step_ms=0)
+            self.apply(*commands, step_ms=0)
             assert len(state.artifacts) == before - len(commands), "retention proposed to delete a needed file"
         for key in filter(state.totals.__contains__, CONFIGS):
             # An automatic window holds a whole generation, and games are kept while they may wait for training.
@@ -100,7 +100,7 @@ class LongRun(Simulation):
 
     def report_days(self, days: int) -> Iterator[str]:
         """Run for `days` days, and yield the rows of a table about the first config as they become available."""
-        key, state = CONFIGS[0], self.fleet.state
+        key, state = CONFIGS[0], self.state
         yield f"{len(self.cards)} GPUs; files and models of both configs, the other columns of {key}"
         yield "day   files  models    window  games read  files read  exports  stored windows  retention ms"
         for day in range(1, days + 1):
@@ -118,5 +118,5 @@ class LongRun(Simulation):
                 )
         yield (
             f"Every training read its whole window. No config stored more than {self.most_windows:.1f} windows. "
-            f"{len(self.fleet.refused)} refused commands, {self.fleet.machine.internal_errors} internal errors."
+            f"{len(self.refused)} refused commands, {self.machine.internal_errors} internal errors."
         )

@@ -9,10 +9,9 @@ from msgspec.structs import replace
 
 from statemachine.schema.jobs import Job
 from statemachine.types import Gpu, Needs, PeerFacts
-from tests.bench.goodput.simulation import KEY
-from tests.bench.goodput.workloads import Workload
 from tests.simulation.generations.simulation import FAST, SLOW, GenerationsSimulation
-from tests.simulation.scheduling.simulation import GIB
+from tests.simulation.generations.workloads import KEY, Workload
+from tests.simulation.scheduling.step_loop import GIB
 
 FAST_SPEED, SLOW_SPEED = 1, 0.1
 #: The GPU of a machine by its speed, for each kind of fleet.
@@ -73,12 +72,12 @@ class MixedFleet(GenerationsSimulation):
         """Count the finished part of each running job too, so that a short period gives an accurate rate."""
         games: float = self.state.totals[KEY].games
         for job in self.list_live_jobs():
-            if job.work_type == "selfplay" and job.job in self._ends_s:
+            if job.work_type == "selfplay" and job.job in self._remaining_s:
                 run_s = (self.state.now_ms - job.granted_at_ms) / 1_000
-                games += (job.games or 0) * run_s / (run_s + self._ends_s[job.job] - self.elapsed_s)
+                games += (job.games or 0) * run_s / (run_s + self._remaining_s[job.job][1])
         return games
 
-    def _start_job(self, job: Job) -> int:
+    def _start_job(self, job: Job) -> None:
         if job.work_type == "training":
             self.training_nodes.append(job.peer)
-        return super()._start_job(job)
+        super()._start_job(job)

@@ -59,8 +59,7 @@ class RentedFleet(ThroughputSimulation):
         super().step()
         if self.elapsed_s % POLL_S:
             return
-        while self.run_policies(step_ms=0):
-            pass
+        self.run_controllers()
         asyncio.run(self._poll())
         self._join_new_machines()
         draining_nodes = [name for name in self.names if self.state.peers[name].draining]

@@ -5,7 +5,7 @@ from __future__ import annotations
 import random
 import statistics
 import tomllib
-from collections import defaultdict
+from collections import Counter, defaultdict
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
@@ -18,24 +18,16 @@ from ringrift_cluster.scheduler.gpu_performance import estimate_relative_gpu_pow
 from statemachine.accounting.speeds import get_params_with_job_game_count
 from statemachine.commands.branches import BranchSpec, StartBranches
 from statemachine.commands.cluster import ChangeSetting
-from statemachine.commands.jobs import CompleteJob, FailJob, ReportJob
-from statemachine.evaluation.elo import expected_score
-from statemachine.models.registry import participant_model_digest
+from statemachine.commands.jobs import FailJob, ReportJob
 from statemachine.schema.jobs import Desired, Job
 from statemachine.types import Gpu, PeerFacts
-from tests.support.fleet import Fleet
+from tests.simulation.scheduling.step_loop import GIB, SteppedFleet
 
 DEFAULT = Path(__file__).with_name("fleet.toml")
-GIB = 1 << 30
 #: Interval between heartbeats and between controller passes.
 STEP_S = 10
-TICK_S = 2
 #: Compute power of the fastest GPU, to which job durations refer.
 FASTEST = 2000
-#: The Elo of a first model. The baselines have 0.
-FIRST_MODEL_ELO = 190
-#: The equally likely Elo gains of a model over its parent. With two players, it scores 25%, 50% or 75%.
-ELO_GAINS = (-190, 0, 190, 190)
 
 
 @dataclass
@@ -73,81 +65,34 @@ class Running:
     whole_s: float
 
 
-class HealthyFleet(Fleet):
-    """A fleet in which each model has a fixed strength, and each game is an independent draw on any node.
-
-    If a whole job had one random score, the nodes would disagree, and the tests would exclude them as faulty.
-    """
-
-    def __init__(self, seed: int, profile: Profile | None = Profile.FLEET) -> None:
-        super().__init__(peers=0, profile=profile)
-        self._rng = random.Random(f"games-{seed}")
-        self._elo_by_model: dict[str, float] = {"": 0}
-
-    def _get_elo(self, digest: str) -> float:
-        if digest not in self._elo_by_model:
-            parent = self.state.models[digest].parent
-            elo = self._get_elo(parent) + self._rng.choice(ELO_GAINS) if parent else FIRST_MODEL_ELO
-            self._elo_by_model[digest] = elo
-        return self._elo_by_model[digest]
-
-    def _match(self, job: Job) -> CompleteJob:
-        result = super()._match(job)
-        assert result.match is not None
-        match = result.match
-        elo_a, elo_b = (self._get_elo(participant_model_digest(player)) for player in (match.a, match.b))
-        (tally,) = match.tally
-        players = tally.seats_a + tally.seats_b
-        # In each group, a side plays the single seat as often as it plays all the other seats.
-        probabilities = {seats: expected_score(elo_a - elo_b, seats / players) for seats in (1, players - 1)}
-        games, groups = result.counts["games"], result.counts["groups"]
-        histogram = [0] * len(match.histogram)
-        seating_games = games // len(probabilities)
-        wins_by_seats = dict.fromkeys(probabilities, 0)
-        for _ in range(groups):
-            group_wins = 0
-            for seats, probability in probabilities.items():
-                wins = sum(self._rng.random() < probability for _ in range(seating_games // groups))
-                wins_by_seats[seats] += wins
-                group_wins += wins
-            histogram[2 * group_wins] += 1
-        tallies = tuple(
-            replace(tally, seats_a=seats, seats_b=players - seats, wins_a=wins, wins_b=seating_games - wins)
-            for seats, wins in wins_by_seats.items()
-        )
-        return replace(result, match=replace(match, tally=tallies, histogram=tuple(histogram)))
-
-
-class Simulation:
+class Simulation(SteppedFleet):
     """Simulates the machines of a fleet description, starting from their first minute."""
 
     def __init__(self, description: dict[str, Any], seed: int = 1, step_s: int = STEP_S) -> None:
+        super().__init__(seed, step_s, Profile.FLEET)
         self.description = description
-        self.step_s = step_s
         self.rng = random.Random(seed)
-        self.fleet = HealthyFleet(seed)
         for name, changes in description.get("settings", {}).items():
             self.change(name, changes)
         self.cards: dict[str, Card] = {}
         for machines in description["machines"]:
             self._join(machines)
-        self.configs = {key: Config(config.weight) for key, config in self.fleet.state.configs().items()}
+        self.configs = {key: Config(config.weight) for key, config in self.state.configs().items()}
         self.running: dict[str, Running] = {}
         self.waited_s: list[float] = []
-        self.elapsed_s = 0.0
 
     def change(self, name: str, changes: dict[str, Any]) -> None:
         """Change fields of a setting, including nested fields."""
-        row = self.fleet.state.settings.get(name)
+        row = self.state.settings.get(name)
         value = msgspec.json.encode(_merged(msgspec.json.decode(row.value) if row else {}, changes)).decode()
-        (answer,) = self.fleet.apply(ChangeSetting(name, value))
+        (answer,) = self.apply(ChangeSetting(name, value))
         if type(answer).__name__ != "Done":
             raise ValueError(f"the setting {name!r} of the description is refused: {answer}")
 
     def branch(self, parent: str, names: list[str], hours: int) -> None:
         """Create experiment branches of a config, each with a budget of `hours` on the fastest GPU."""
         specs = tuple(BranchSpec(f"{parent}.{name}", parent, name, machine_ms=hours * 3_600_000) for name in names)
-        (answer,) = self.fleet.apply(StartBranches(specs))
+        (answer,) = self.apply(StartBranches(specs))
         if type(answer).__name__ != "Done":
             raise ValueError(f"branches of {parent} are refused: {answer}")
         weight = self.configs[parent].weight
@@ -164,58 +109,42 @@ class Simulation:
             memory = machines["vram_gib"] * GIB
             gpus = tuple(Gpu(f"GPU-{name}-{k}", machines["gpu"], memory) for k in range(machines.get("gpus", 1)))
             facts = PeerFacts(cpu_slots=machines["cores"], ram_bytes=machines["ram_gib"] * GIB, gpus=gpus)
-            self.fleet.join(name, facts)
+            self.join(name, facts)
             for gpu in gpus:
                 power = estimate_relative_gpu_power(gpu.name, gpu.memory_bytes)
                 self.cards[gpu.uuid] = Card(gpu.name, (power / FASTEST) ** 0.5 * self._luck(gpu.name), power)
 
-    def run(self, hours: float) -> None:
-        while self.elapsed_s < hours * 3600:
-            self.step()
+    def run_until_hour(self, hour: float) -> None:
+        self.run(hour * 3600 - self.elapsed_s)
         for config in self.configs.values():
             config.longest_without_s = max(config.longest_without_s, self.elapsed_s - config.last_games_s)
 
-    def step(self) -> None:
-        """Run the controllers, then advance every job to the next heartbeat."""
-        while self.fleet.run_policies(step_ms=0):
-            pass
-        self.elapsed_s += self.step_s
-        jobs = self.fleet.list_live_jobs()
-        sharers: dict[str, int] = defaultdict(int)
-        for job in jobs:
-            if job.job not in self.running:
-                self._start(job)
-            if self.running[job.job].start_s <= 0:
-                for uuid in job.gpus:
-                    sharers[uuid] += 1
+    def _advance_jobs(self, jobs: list[Job], step_s: int) -> None:
+        sharers = Counter(uuid for job in jobs if self.running[job.job].start_s <= 0 for uuid in job.gpus)
         for uuid, card in self.cards.items():
-            card.busy_s += self.step_s * (uuid in sharers)
+            card.busy_s += step_s * (uuid in sharers)
         for uuid in {uuid for job in jobs for uuid in job.gpus} - sharers.keys():
-            self.cards[uuid].starting_s += self.step_s
-        for _ in range(self.step_s // TICK_S):
-            # A single entry advances the cluster clock by at most one tick.
-            self.fleet.apply(step_ms=TICK_S * 1_000)
-        self.fleet.send_heartbeats(step_ms=self.step_s % TICK_S * 1_000)
+            self.cards[uuid].starting_s += step_s
         for job in jobs:
             self._advance(job, sharers)
 
-    def _start(self, job: Job) -> None:
-        work = self.fleet.state.work[job.work]
+    def _start_job(self, job: Job) -> None:
+        work = self.state.work[job.work]
         whole_s = self._duration_s(job) * self.rng.uniform(0.9, 1.1)
         self.running[job.job] = Running(self.description["jobs"]["start_s"], whole_s, whole_s)
         for uuid in job.gpus:
             self.cards[uuid].work[job.work_type] += 1
         if job.work_type == "training":
-            self.waited_s.append((self.fleet.state.now_ms - work.created_at_ms) / 1_000)
-        self.fleet.apply(ReportJob(job.job, job.fence, "starting"), step_ms=0)
+            self.waited_s.append((self.state.now_ms - work.created_at_ms) / 1_000)
+        self.apply(ReportJob(job.job, job.fence, "starting"), step_ms=0)
 
     def _duration_s(self, job: Job) -> float:
-        params = get_params_with_job_game_count(self.fleet.state.work[job.work], job)
+        params = get_params_with_job_game_count(self.state.work[job.work], job)
         board = self.description["boards"][job.config.rpartition("_")[0]]
         if job.work_type == "selfplay":
             return int(params["games"]) * float(board["selfplay_game_s"])
-        if job.work_type == "evaluation":
-            players = self.fleet.state.configs()[job.config].players
+        if job.work_type in ("evaluation", "audit"):
+            players = self.state.configs()[job.config].players
             games = int(params["groups"]) * (2 if players == 2 else 2 * players)
             return games * float(board["evaluation_game_s"])
         return float(board["training_s"]) if job.work_type == "training" else 1.0
@@ -225,7 +154,7 @@ class Simulation:
         if progress.start_s > 0:
             progress.start_s -= self.step_s
             if progress.start_s <= 0:
-                self.fleet.apply(ReportJob(job.job, job.fence, "running"), step_ms=0)
+                self.apply(ReportJob(job.job, job.fence, "running"), step_ms=0)
         else:
             together = self.description["jobs"]["together"]
             shares = {uuid: together[min(n, len(together)) - 1] / n for uuid, n in sharers.items()}
@@ -234,32 +163,32 @@ class Simulation:
             progress.left_s -= done_s
             config.work_s += done_s
         if job.config in self.description["jobs"].get("fail", ()) and job.work_type == "selfplay":
-            self.fleet.apply(FailJob(job.job, job.fence, "user", "its program is broken"), step_ms=0)
+            self.apply(FailJob(job.job, job.fence, "user", "its program is broken"), step_ms=0)
         elif progress.left_s <= 0:
-            self.fleet.apply(self.fleet.result(job), step_ms=0)
+            self.apply(self.result(job), step_ms=0)
         elif job.desired is Desired.STOP:
             self._stop(job, 1 - progress.left_s / progress.whole_s)
         else:
             return
         del self.running[job.job]
-        if self.fleet.state.jobs[job.job].counts.get("games") and job.work_type == "selfplay":
+        if self.state.jobs[job.job].counts.get("games") and job.work_type == "selfplay":
             config.longest_without_s = max(config.longest_without_s, self.elapsed_s - config.last_games_s)
             config.last_games_s = self.elapsed_s
 
     def _stop(self, job: Job, share: float) -> None:
         """End a job early; selfplay keeps the games that it has played."""
-        result = self.fleet.result(job)
+        result = self.result(job)
         games = int(result.counts.get("games", 0) * share) if job.work_type == "selfplay" else 0
         if not games:
-            self.fleet.apply(FailJob(job.job, job.fence, "stopped", "it kept nothing"), step_ms=0)
+            self.apply(FailJob(job.job, job.fence, "stopped", "it kept nothing"), step_ms=0)
             return
         counts = {"games": games, "positions": 20 * games}
         outputs = tuple(replace(output, counts=counts) for output in result.outputs)
-        self.fleet.apply(replace(result, counts=counts, outputs=outputs, stopped=True), step_ms=0)
+        self.apply(replace(result, counts=counts, outputs=outputs, stopped=True), step_ms=0)
 
     def verdicts_s(self) -> list[float]:
         """Return the seconds from each evaluated model's creation to the end of its first gating match."""
-        state = self.fleet.state
+        state = self.state
         found = []
         for model in state.models.values():
             ends = [state.gauntlets[test].finished_at_ms for test in state.index.tests.get(model.digest, ())]
@@ -284,13 +213,13 @@ class Simulation:
 
     def report(self) -> str:
         """Return a human-readable summary of the simulation."""
-        totals = self.fleet.state.totals
+        totals = self.state.totals
         used = sum(card.busy_s > 0 for card in self.cards.values())
         starved = [key for key, config in self.configs.items() if config.longest_without_s > 3_600]
         verdicts = self.verdicts_s()
         work_s = sum(config.work_s for config in self.configs.values()) or 1
         lines = [
-            f"{self.elapsed_s / 3600:.0f} hours, {len(self.cards)} GPUs in {len(self.fleet.names)} machines",
+            f"{self.elapsed_s / 3600:.0f} hours, {len(self.cards)} GPUs in {len(self.names)} machines",
             f"busy       {self.busy():.1%} of all GPU time; {used} GPUs had work",
             f"starts     {self.starting():.1%} of all GPU time, in which programs only started",
             f"work       {work_s / 3600:,.0f} hours of the fastest card",

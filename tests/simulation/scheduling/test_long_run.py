@@ -16,6 +16,6 @@ def test_stored_bytes_stay_proportional_to_the_window_and_every_training_reads_a
     for key in CONFIGS:
         wanted, games, _ = run.last_read[key]
         assert games >= wanted > 2_000
-        assert run.fleet.state.totals[key].games > 4 * run.window(key)
+        assert run.state.totals[key].games > 4 * run.window(key)
     assert run.most_windows > 3
-    assert run.fleet.refused == []
+    assert run.refused == []

@@ -6,9 +6,8 @@ from dataclasses import replace
 
 import pytest
 
-from tests.bench.goodput.simulation import KEY
-from tests.bench.goodput.workloads import WORKLOADS, Workload, build_othello, build_project
 from tests.simulation.generations.simulation import MAX_STEP_S
+from tests.simulation.generations.workloads import KEY, WORKLOADS, Workload, build_othello, build_project
 from tests.simulation.scheduling.mixed_fleet import FAST_SPEED, SLOW_SPEED, Measurement, MixedFleet
 
 pytestmark = pytest.mark.system
@@ -32,6 +31,7 @@ def measure_busy_fleet(fleet: MixedFleet, seconds: int) -> Measurement:
     return measurement
 
 
+@pytest.mark.long("simulate-scheduling")
 @pytest.mark.parametrize(
     ("workload", "kind", "slow_count", "seconds"),
     [("project", "gpu types", 28, 1_500), ("project", "cpu", 3, 5_000), ("othello", "one gpu type", 3, 5_000)],
@@ -48,6 +48,7 @@ def test_fast_machines_join_and_leave_a_slow_fleet(workload: str, kind: str, slo
     measure_busy_fleet(fleet, seconds)
 
 
+@pytest.mark.long("simulate-scheduling")
 @pytest.mark.parametrize(("workload", "kind"), [("project", "cpu"), ("othello", "gpu types")])
 def test_slow_machines_raise_the_rate_and_do_not_attract_training(workload: str, kind: str) -> None:
     fleet = MixedFleet(WORKLOADS[workload](3, START_S), kind)
@@ -60,6 +61,7 @@ def test_slow_machines_raise_the_rate_and_do_not_attract_training(workload: str,
     assert set(fleet.training_nodes) == {training_node}
 
 
+@pytest.mark.long("simulate-scheduling")
 def test_the_fixed_work_of_a_trainer_does_not_lengthen_generations() -> None:
     games_between, training_percent = {}, {}
     for work_s in (1, 100):
@@ -73,6 +75,7 @@ def test_the_fixed_work_of_a_trainer_does_not_lengthen_generations() -> None:
     assert training_percent[1] <= 1 < 10 <= training_percent[100]
 
 
+@pytest.mark.long("simulate-scheduling")
 def test_generations_grow_to_hide_the_loading_of_a_large_window() -> None:
     fleet = MixedFleet(build_othello(3, START_S), "gpu types")
     fleet.add_machines(3, FAST_SPEED)
@@ -88,6 +91,7 @@ def build_trainer_near_its_limit() -> Workload:
     return replace(workload, costs=replace(workload.costs, step_s=0.005, gpu_step=None))
 
 
+@pytest.mark.long("simulate-scheduling")
 def test_a_trainer_that_barely_keeps_up_leaves_no_machine_idle() -> None:
     fleet = MixedFleet(build_trainer_near_its_limit(), "gpu types")
     fleet.add_machines(28, SLOW_SPEED)
@@ -95,6 +99,7 @@ def test_a_trainer_that_barely_keeps_up_leaves_no_machine_idle() -> None:
     measure_busy_fleet(fleet, 8_000)
 
 
+@pytest.mark.long("simulate-scheduling")
 def test_a_trainer_that_falls_slightly_behind_is_the_bottleneck() -> None:
     fleet = MixedFleet(replace(build_trainer_near_its_limit(), max_training_games=150_000), "gpu types")
     fleet.add_machines(27, SLOW_SPEED)
@@ -104,6 +109,7 @@ def test_a_trainer_that_falls_slightly_behind_is_the_bottleneck() -> None:
         assert fleet.find_bottleneck(KEY).kind == "training"
 
 
+@pytest.mark.long("simulate-scheduling")
 def test_training_stays_on_one_of_several_equal_busy_machines() -> None:
     fleet = MixedFleet(build_othello(3, START_S), "gpu types")
     fleet.add_machines(6, FAST_SPEED)

@@ -23,23 +23,22 @@ def step_s(request: pytest.FixtureRequest) -> int:
 
 def after(hours: float, seed: int = 1) -> Simulation:
     simulation = Simulation(read(), seed)
-    simulation.run(hours)
+    simulation.run_until_hour(hours)
     return simulation
 
 
 def on_strong_gpus(simulation: Simulation, board: str) -> float:
     """Return the fraction of a board's selfplay that ran on the strongest third of the GPUs."""
     powers = sorted(card.power for card in simulation.cards.values())
-    jobs = [job for job in simulation.fleet.state.jobs.values() if job.config.startswith(f"{board}_")]
+    jobs = [job for job in simulation.state.jobs.values() if job.config.startswith(f"{board}_")]
     gpus = [uuid for job in jobs if job.work_type == "selfplay" for uuid in job.gpus]
     return sum(simulation.cards[uuid].power >= powers[-len(powers) // 3] for uuid in gpus) / len(gpus)
 
 
 def placed_jobs(simulation: Simulation) -> int:
     """Return the number of live jobs, after replacing those that ended in the last step."""
-    while simulation.fleet.run_policies(step_ms=0):
-        pass
-    return len(simulation.fleet.list_live_jobs())
+    simulation.run_controllers()
+    return len(simulation.list_live_jobs())
 
 
 def consumer_cards(step_s: int, **jobs: object) -> Simulation:
@@ -68,21 +67,23 @@ def test_every_gpu_works_all_configs_get_games_and_trainings_have_the_strongest_
     assert on_strong_gpus(fleet, "hexagonal") > 0.5 > on_strong_gpus(fleet, "hex8"), fleet.report()
 
 
+@LONG
 def test_gating_matches_on_healthy_nodes_exclude_no_node() -> None:
     fleet = Simulation(read(), step_s=3 * STEP_S)
     for key in fleet.configs.keys() - {"hex8_2p", "hex8_4p"}:
         fleet.change(f"config/{key}", {"enabled": False})
-    fleet.run(2.5)
+    fleet.run_until_hour(2.5)
     assert len(fleet.verdicts_s()) >= 4, fleet.report()
-    assert not any(get_review(match).excluded for match in fleet.fleet.state.gauntlets.values())
+    assert not any(get_review(match).excluded for match in fleet.state.gauntlets.values())
 
 
+@LONG
 def test_selfplay_backlog_scales_with_fleet_size() -> None:
     description = read()
     for machines in description["machines"]:
         machines["count"] = 3 * machines.get("count", 1)
     fleet = Simulation(description)
-    fleet.run(0.4)
+    fleet.run_until_hour(0.4)
     assert len(fleet.cards) == 3 * 34
     assert fleet.busy() > 0.9, fleet.report()
 
@@ -90,12 +91,12 @@ def test_selfplay_backlog_scales_with_fleet_size() -> None:
 @LONG
 def test_the_weight_of_a_config_is_its_share_of_the_machines_soon_after_it_was_changed(step_s: int) -> None:
     fleet = consumer_cards(step_s)
-    fleet.run(0.5)
+    fleet.run_until_hour(0.5)
     before = {key: config.work_s for key, config in fleet.configs.items()}
     fleet.change("config/square19_2p", {"weight": 50})
-    fleet.run(2.5)
+    fleet.run_until_hour(2.5)
     did = {key: config.work_s - before[key] for key, config in fleet.configs.items()}
-    weights = sum(config.weight for config in fleet.fleet.state.configs().values())
+    weights = sum(config.weight for config in fleet.state.configs().values())
     assert did["square19_2p"] / sum(did.values()) == pytest.approx(50 / weights, abs=0.08), fleet.report()
     assert min(did.values()) > 0.015 * sum(did.values()), fleet.report()
 
@@ -104,11 +105,11 @@ def test_the_weight_of_a_config_is_its_share_of_the_machines_soon_after_it_was_c
 def test_jobs_share_a_gpu_only_when_throughput_improves() -> None:
     gaining, losing = consumer_cards(STEP_S, together=[1.0, 1.7, 1.8]), consumer_cards(STEP_S, together=[1.0, 0.7, 0.5])
     for fleet in (gaining, losing):
-        fleet.run(2)
+        fleet.run_until_hour(2)
     cards = set(gaining.classes())
-    most = build_max_jobs_per_gpu_function(gaining.fleet.state)
+    most = build_max_jobs_per_gpu_function(gaining.state)
     assert {most(card) for card in cards} <= {2, 3}, gaining.report()
-    most = build_max_jobs_per_gpu_function(losing.fleet.state)
+    most = build_max_jobs_per_gpu_function(losing.state)
     assert {most(card) for card in cards} == {1}, losing.report()
     worked = [sum(config.work_s for config in fleet.configs.values()) for fleet in (gaining, losing)]
     assert worked[0] > 1.4 * worked[1]
@@ -117,7 +118,7 @@ def test_jobs_share_a_gpu_only_when_throughput_improves() -> None:
 @LONG
 def test_a_config_whose_jobs_always_fail_takes_little_from_the_others(step_s: int) -> None:
     fleet = consumer_cards(step_s, fail=["hex8_2p"])
-    fleet.run(1.5)
+    fleet.run_until_hour(1.5)
     others = [config for key, config in fleet.configs.items() if key != "hex8_2p"]
     assert fleet.busy() > 0.85, fleet.report()
     assert max(config.longest_without_s for config in others) <= 3_600, fleet.report()
@@ -132,9 +133,9 @@ def test_machines_without_a_gpu_are_filled_too(step_s: int) -> None:
     description["machines"] = [nodes]
     description["settings"] = {f"config/hex8_{players}p": changes for players in (2, 3, 4)}
     fleet = Simulation(description, step_s=step_s)
-    fleet.run(4)
+    fleet.run_until_hour(4)
     assert placed_jobs(fleet) == 32, fleet.report()
-    assert all(fleet.fleet.state.totals[key].games for key in ("hex8_2p", "hex8_3p", "hex8_4p")), fleet.report()
+    assert all(fleet.state.totals[key].games for key in ("hex8_2p", "hex8_3p", "hex8_4p")), fleet.report()
 
 
 def test_a_description_with_a_setting_that_is_refused_says_which() -> None:
@@ -146,12 +147,12 @@ def test_a_description_with_a_setting_that_is_refused_says_which() -> None:
 @LONG
 def test_no_gpu_idles_because_of_branches_and_other_games_do_not_pay_for_them(step_s: int) -> None:
     fleet = Simulation(read(), step_s=step_s)
-    fleet.run(0.3)
+    fleet.run_until_hour(0.3)
     fleet.branch("hex8_2p", ["slow", "wide", "deep"], hours=4)
     before = {uuid: card.busy_s for uuid, card in fleet.cards.items()}
     done = {key: config.work_s for key, config in fleet.configs.items()}
     begin_s = fleet.elapsed_s
-    fleet.run(1)
+    fleet.run_until_hour(1)
     assert all(card.busy_s - before[uuid] > 0.9 * (fleet.elapsed_s - begin_s) for uuid, card in fleet.cards.items())
     work = {key: config.work_s - done[key] for key, config in fleet.configs.items()}
     family = sum(spent for key, spent in work.items() if key.startswith("hex8_2p"))
@@ -176,9 +177,9 @@ def test_a_single_config_shares_a_gpu_as_far_as_that_pays_off(
         for key in fleet.configs.keys() - {"square19_2p"}:
             fleet.change(f"config/{key}", {"enabled": False})
         fleet.change("config/square19_2p", {"training": {"games_between": 100_000}, "selfplay": {"ahead_games": 0}})
-        fleet.run(3)
+        fleet.run_until_hour(3)
         (card,) = fleet.classes()
-        job_limits.append(build_max_jobs_per_gpu_function(fleet.fleet.state)(card))
+        job_limits.append(build_max_jobs_per_gpu_function(fleet.state)(card))
         jobs_per_gpu.append(placed_jobs(fleet) / len(fleet.cards))
     assert median(job_limits) in expected, job_limits
     assert median(jobs_per_gpu) >= min(expected), jobs_per_gpu

@@ -32,7 +32,8 @@ def build_config(max_depth: int) -> GameConfig:
 
 
 def start_fleet(machine_count: int, max_depth: int, **policy: object) -> RentedFleet:
-    fleet = RentedFleet(COSTS, [OFFER], idle_ms=600_000, down_pause_ms=60_000, **policy)
+    # The search needs about ten minutes to occupy all machines.
+    fleet = RentedFleet(COSTS, [OFFER], idle_ms=900_000, down_pause_ms=60_000, **policy)
     fleet.add_rented_machines(machine_count, OFFER)
     fleet.set_config(KEY, build_config(max_depth))
     return fleet
@@ -69,6 +70,7 @@ def test_a_deep_search_without_any_node_gets_one_machine() -> None:
     assert len(fleet.cloud.created) == 1
 
 
+@pytest.mark.long("simulate-scheduling")
 def test_the_budget_is_used_and_lost_machines_are_replaced() -> None:
     fleet = start_fleet(1, 2_048, fill_budget=True, budget_cents=20 * OFFER.cents)
     fleet.run(1.5 * HOUR_S)
@@ -104,6 +106,7 @@ def test_only_a_config_that_keeps_an_unused_share_stops_rentals_for_a_deeper_sea
     assert count_wanted_jobs() == usable_jobs
 
 
+@pytest.mark.long("simulate-scheduling")
 def test_the_search_takes_the_rented_machines_that_another_config_cannot_use() -> None:
     fleet = start_fleet(1, 2_048, fill_budget=True, budget_cents=20 * OFFER.cents)
     fleet.set_config("fixed", build_config(0))

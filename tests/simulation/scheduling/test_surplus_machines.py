@@ -41,6 +41,7 @@ def measure_training_use(fleet: RentedFleet) -> float:
     return games * fleet.costs.read_game_s / (fleet.elapsed_s - start_s)
 
 
+@pytest.mark.long("simulate-scheduling")
 def test_surplus_machines_are_returned_and_rented_again_only_for_a_faster_trainer() -> None:
     fleet = start_project(fill_budget=True)
     fleet.run(HOUR_S)
@@ -53,8 +54,11 @@ def test_surplus_machines_are_returned_and_rented_again_only_for_a_faster_traine
     fleet.run_until(lambda: len(fleet.cloud.machines) >= 10, max_s=3 * HOUR_S)
 
 
+@pytest.mark.long("simulate-scheduling")
 def test_the_recommended_search_uses_the_surplus_for_as_many_games() -> None:
     fleet = start_project(failed_checks=5)
+    # These programs report no progress, so the first jobs that take four times as long would count as hung.
+    del fleet.policies["hung"]
     fleet.run(HOUR_S)
     (factor,) = re.findall(r"\d+\.\d", fleet.find_bottleneck(KEY).advice)
     fleet.costs = replace_costs(COSTS, selfplay_game_s=float(factor) * COSTS.selfplay_game_s)

@@ -19,8 +19,9 @@ from statemachine.schema.jobs import Desired, Job
 from statemachine.settings.game_configs import GameConfig
 from statemachine.settings.templates import Template
 from statemachine.types import Gpu, PeerFacts
-from tests.simulation.scheduling.simulation import FIRST_MODEL_ELO, GIB, TICK_S, HealthyFleet
+from tests.simulation.scheduling.healthy_fleet import FIRST_MODEL_ELO
 from tests.simulation.scheduling.step_costs import GpuStepCosts
+from tests.simulation.scheduling.step_loop import GIB, SteppedFleet
 from tests.support.state_machine import change_setting
 
 H100 = "NVIDIA H100 80GB HBM3"
@@ -63,7 +64,7 @@ class TimeSpent:
         return self.start_s + self.work_s.total()
 
 
-class ThroughputSimulation(HealthyFleet):
+class ThroughputSimulation(SteppedFleet):
     """Jobs that share a GPU do not slow each other down, because their cores limit them."""
 
     def __init__(
@@ -71,13 +72,11 @@ class ThroughputSimulation(HealthyFleet):
         costs: ProgramCosts,
         *,
         seed: int = 1,
-        step_s: int = TICK_S,
+        step_s: int = 2,
         templates: Mapping[str, Template] | None = None,
     ) -> None:
-        super().__init__(seed, profile=None)
+        super().__init__(seed, step_s, profile=None)
         self.costs = costs
-        self.step_s = step_s
-        self.elapsed_s = 0
         self.spent = TimeSpent()
         #: Returns the Elo that a model gains over its parent, given its generation.
         self.draw_elo_gain: Callable[[int], float] = lambda generation: self._rng.choice(ELO_GAINS)
@@ -124,36 +123,17 @@ class ThroughputSimulation(HealthyFleet):
             self.apply(*(AddHolder(digest, self.names[0]) for digest in digests), step_ms=0)
             self.names.remove(name)
 
-    def run(self, seconds: float) -> None:
-        end_s = self.elapsed_s + seconds
-        while self.elapsed_s < end_s:
-            self.step()
+    def _start_job(self, job: Job) -> None:
+        work_s = self._compute_work_s(job) / self._speeds[job.peer] * self._noise.uniform(0.9, 1.1)
+        self._remaining_s[job.job] = [self.costs.start_s, work_s]
+        self.apply(ReportJob(job.job, job.fence, "running"), step_ms=0)
 
-    def run_until(self, is_done: Callable[[], object], max_s: float = 7_200) -> None:
-        end_s = self.elapsed_s + max_s
-        while not is_done():
-            assert self.elapsed_s < end_s, f"the condition is still false after {max_s} s"
-            self.step()
-
-    def step(self) -> None:
-        while self.run_policies(step_ms=0):
-            pass
-        jobs = self.list_live_jobs()
+    def _advance_jobs(self, jobs: list[Job], step_s: int) -> None:
         for job in jobs:
-            if job.job not in self._remaining_s:
-                work_s = self._compute_work_s(job) / self._speeds[job.peer] * self._noise.uniform(0.9, 1.1)
-                self._remaining_s[job.job] = [self.costs.start_s, work_s]
-                self.apply(ReportJob(job.job, job.fence, "running"), step_ms=0)
-        self.elapsed_s += self.step_s
-        for _ in range(self.step_s // TICK_S):
-            self.apply(step_ms=TICK_S * 1_000)
-        self.send_heartbeats(step_ms=self.step_s % TICK_S * 1_000)
-        for job in jobs:
-            self._advance_job(job)
+            self._advance_job(job, step_s)
 
     def find_bottleneck(self, key: str) -> Bottleneck | None:
-        while self.run_policies(step_ms=0):
-            pass
+        self.run_controllers()
         return BottleneckFinder(self.state).find_bottleneck(key, self.state.configs()[key])
 
     def _compute_work_s(self, job: Job) -> float:
@@ -163,7 +143,7 @@ class ThroughputSimulation(HealthyFleet):
                 int(params.get("simulations", costs.simulations)) / costs.simulations if costs.simulations else 1
             )
             return int(params["games"]) * costs.selfplay_game_s * depth_ratio
-        if job.work_type == "evaluation":
+        if job.work_type in ("evaluation", "audit"):
             return int(params["games"]) * costs.match_game_s
         games = sum(self._count_games_by_file(job).values())
         step_s = costs.step_s
@@ -175,13 +155,13 @@ class ThroughputSimulation(HealthyFleet):
         files = (self.state.artifacts[digest] for digest in self.state.work[job.work].reads)
         return {file.digest: file.counts["games"] for file in files if file.kind == "games"}
 
-    def _advance_job(self, job: Job) -> None:
+    def _advance_job(self, job: Job, step_s: int) -> None:
         remaining_s = self._remaining_s[job.job]
-        start_s = min(remaining_s[0], self.step_s)
+        start_s = min(remaining_s[0], step_s)
         remaining_s[0] -= start_s
-        remaining_s[1] -= self.step_s - start_s
+        remaining_s[1] -= step_s - start_s
         self.spent.start_s += start_s
-        self.spent.work_s[job.work_type] += self.step_s - start_s
+        self.spent.work_s[job.work_type] += step_s - start_s
         if job.desired is Desired.STOP:
             self.apply(FailJob(job.job, job.fence, "stopped", "the job kept nothing"), step_ms=0)
         elif max(remaining_s) <= 0:

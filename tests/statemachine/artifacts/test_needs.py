@@ -5,7 +5,6 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from ringrift_cluster.controllers.garbage_collection import expire_artifacts
 from statemachine.artifacts.needs import FileNeeds, NeedCode, iter_needs_to_continue, list_resume_points_by_config
 from statemachine.artifacts.training_needs import collect_training_states_to_retain
 from statemachine.commands.artifacts import AddHolder, ForgetArtifact, RegisterArtifact
@@ -76,6 +75,7 @@ def test_a_pinned_model_and_the_code_of_a_project_are_irreplaceable():
     assert len(list_roles(fleet.state, unused)) == 1
 
 
+@pytest.mark.system
 def test_an_ended_branch_needs_only_the_state_of_its_champion():
     fleet = StatefulPipeline(score=3)
     fleet.train(2)
@@ -130,7 +130,7 @@ def test_a_branch_needs_the_games_of_its_parent_and_keeps_its_own_until_it_can_n
 
 def test_the_resume_points_are_the_retained_states_that_still_have_a_holder():
     fleet = StatefulPipeline(score=0)
-    fleet.policies = tuple(policy for policy in fleet.policies if policy is not expire_artifacts)
+    del fleet.policies["retention"]
     *_, oldest, older, newest = fleet.train(5)
     fleet.apply(replace(STORAGE_NODE, facts=PeerFacts(labels=("storage",))))
     fleet.apply(AddHolder(oldest.state, "nas"), AddHolder(oldest.digest, "nas"), ForgetArtifact(older.digest, "a test"))

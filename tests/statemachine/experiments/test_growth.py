@@ -90,9 +90,7 @@ def test_a_switch_needs_an_undisputed_win_of_a_running_attempt():
         return [command for command in grow_stalled_networks(state) if not isinstance(command, SwitchNetwork)]
 
     fleet = GrowingFleet()
-    fleet.policies = [
-        grow_without_switching if policy is grow_stalled_networks else policy for policy in fleet.policies
-    ]
+    fleet.policies["growth"] = grow_without_switching
     fleet.apply(start_attempt(fleet))
     switch = SwitchNetwork(fleet.run_until_test())
     assert find_refusal(fleet, switch) == Code.EVIDENCE

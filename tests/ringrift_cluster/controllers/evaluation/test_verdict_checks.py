@@ -13,9 +13,7 @@ from msgspec.structs import replace
 from ringrift_cluster.controllers.evaluation.match_plans import advance_match_plans
 from ringrift_cluster.controllers.evaluation.verdict_checks import CONFIRMATION_TIMEOUT_MS
 from ringrift_cluster.controllers.training.promotion import run_gauntlets
-from ringrift_cluster.controllers.training.validation import advance_candidate_baseline_checks
 from ringrift_cluster.monitoring.alerts.current import find_state_alerts
-from ringrift_cluster.scheduler.placement import place_work
 from statemachine import queries
 from statemachine.commands import Command
 from statemachine.commands.artifacts import RegisterArtifact
@@ -91,7 +89,7 @@ class MixedFleet(Fleet):
 
     def __init__(self, behaviors: dict[str, Behavior], *, max_attempts: int = 3, **gate_settings: object) -> None:
         super().__init__(peers=0, profile=None)
-        self.policies = (advance_candidate_baseline_checks, run_gauntlets, advance_match_plans, place_work)
+        self.keep_policies("validation", "promotion", "plans", "placement")
         self.behaviors = behaviors
         self.round_number = 0
         stage = Stage("referee", max_attempts=max_attempts)
@@ -209,6 +207,7 @@ def test_a_player_is_not_blamed_while_the_other_node_is_briefly_unreachable(bad)
     assert fleet.finish_test(None) == ("completed", "patch")
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("max_attempts", [1, 3])
 def test_a_test_outlasts_the_maintenance_of_its_only_working_node(max_attempts):
     fleet = MixedFleet({"good": STRONGER}, max_attempts=max_attempts)
@@ -290,6 +289,7 @@ def test_a_test_that_is_in_doubt_at_twice_its_game_limit_has_no_winner(favors_fi
     assert "bad" in plan.reason
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("favors_first_player", [False, True])
 def test_a_gate_that_is_in_doubt_at_twice_its_game_limit_is_inconclusive_and_waits_again(favors_first_player):
     fleet = build_fleet_whose_verdict_needs_one_node(favors_first_player, floor_games=64, cap_games=96, elo1=70)
@@ -319,6 +319,7 @@ def test_a_suspect_node_does_not_extend_a_test_of_fixed_length():
     assert fleet.count_games() == 96
 
 
+@pytest.mark.system
 def test_two_nodes_that_disagree_wait_for_a_third():
     fleet = MixedFleet({"bad": ALWAYS_LOSES, "good": STRONGER})
     fleet.apply(SPRT)
@@ -332,6 +333,7 @@ def test_two_nodes_that_disagree_wait_for_a_third():
     assert fleet.finish_test(None) == ("completed", "patch")
 
 
+@pytest.mark.system
 def test_a_gate_whose_two_nodes_disagree_is_abandoned_after_a_while():
     fleet = MixedFleet({"bad": ALWAYS_LOSES, "good": STRONGER})
     fleet.add_models()

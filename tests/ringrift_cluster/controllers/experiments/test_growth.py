@@ -214,11 +214,11 @@ def test_a_new_champion_of_the_parent_must_be_beaten_too():
 
 def test_an_attempt_survives_a_leader_that_commits_only_one_command_at_a_time():
     fleet = GrowingFleet()
-    others = [policy for policy in fleet.policies if policy is not grow_stalled_networks]
-    fleet.policies = [*others, lambda state: grow_stalled_networks(state)[:1]]
+    fleet.policies["growth"] = lambda state: grow_stalled_networks(state)[:1]
     assert fleet.run_until_attempt_ends().status is BranchStatus.TAKEN_OVER
 
 
+@pytest.mark.system
 def test_an_attempt_takes_its_machine_time_from_its_parent_and_not_from_other_configs():
     fleet = GrowingFleet(slots=1)
     fleet.apply(change_setting("config/other", build_growing_config(None)))
@@ -231,7 +231,7 @@ def test_an_attempt_takes_its_machine_time_from_its_parent_and_not_from_other_co
     for _ in range(120):
         fleet.send_heartbeats(10_000)
     fleet.finish_job(*fleet.list_live_jobs())
-    fleet.policies = (queue_selfplay, grow_stalled_networks, place_work)
+    fleet.keep_policies("population", "growth", "placement")
     fleet.run_policies()
     fleet.run_policies()
     assert [job.config for job in fleet.list_live_jobs()] == ["other"]
@@ -244,13 +244,13 @@ def test_an_attempt_adds_no_demand_for_machines():
     fleet = GrowingFleet(slots=1)
     fleet.run_until_attempt()
     fleet.change_config(selfplay=replace(fleet.config.selfplay, stock=4, ahead_games=0))
-    fleet.policies = (queue_selfplay, grow_stalled_networks)
+    fleet.keep_policies("population", "growth")
     fleet.run_policies()
     assert list_items(fleet)
     pending_items = [item for item in list_items(fleet, KEY) if item.status == "pending"]
     assert count_demand() == len(pending_items)
 
-    fleet.policies = (queue_selfplay, place_work)
+    fleet.policies = {"population": queue_selfplay, "placement": place_work}
     run_until_attempt_has_job(fleet)
     demand_during_attempt = count_demand()
     fleet.apply(EndBranch(ATTEMPT, "cancelled", "compare"))
@@ -275,6 +275,7 @@ def test_the_default_maximum_fits_the_reserved_gpu_memory():
     assert estimate_training_bytes(NetworkSize(small_board.max_channels, small_board.max_blocks), 64, 512) < 3 * GIB
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("beats_head", [True, False])
 def test_a_larger_network_must_also_beat_the_head_of_independent_stages(beats_head: bool) -> None:
     fleet = GrowingFleet()

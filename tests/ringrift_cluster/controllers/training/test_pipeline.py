@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from statemachine import queries
 from statemachine.commands.artifacts import AddHolder
 from statemachine.commands.gauntlets import ConcludeGauntlet, StartGauntlet
@@ -9,7 +11,7 @@ from statemachine.commands.jobs import FailJob, ReportJob
 from statemachine.schema.gauntlets import GauntletStatus
 from statemachine.schema.models import ModelStatus
 from statemachine.types import Evidence
-from tests.support.fleet import POLICIES, Fleet
+from tests.support.fleet import Fleet
 
 
 def test_a_fresh_cluster_reaches_its_first_promotions_without_help() -> None:
@@ -23,6 +25,7 @@ def test_a_fresh_cluster_reaches_its_first_promotions_without_help() -> None:
     assert fleet.refused == []
 
 
+@pytest.mark.system
 def test_games_in_the_totals_are_the_games_of_the_counted_files() -> None:
     fleet = Fleet()
     for _ in range(40):
@@ -39,9 +42,10 @@ def test_controllers_propose_nothing_when_the_state_is_unchanged() -> None:
         fleet.run_round()
     while fleet.run_policies():
         pass
-    assert [policy(fleet.state) for policy in POLICIES] == [[] for _ in POLICIES]
+    assert not any(policy(fleet.state) for policy in fleet.policies.values())
 
 
+@pytest.mark.system
 def test_a_candidate_that_only_draws_level_is_not_promoted() -> None:
     fleet = Fleet(score=lambda work: 2)
     for _ in range(80):
@@ -52,6 +56,7 @@ def test_a_candidate_that_only_draws_level_is_not_promoted() -> None:
     assert all(g.status in (GauntletStatus.REJECTED, GauntletStatus.INCONCLUSIVE) for g in ended)
 
 
+@pytest.mark.system
 def test_training_goes_on_after_a_rejected_candidate() -> None:
     fleet = Fleet(score=lambda work: 1 if "gauntlet" in work else 3)
     for _ in range(80):
@@ -60,6 +65,7 @@ def test_training_goes_on_after_a_rejected_candidate() -> None:
     assert len(rejected) >= 3
 
 
+@pytest.mark.system
 def test_evaluations_that_fail_promote_nobody_and_hold_nothing_up() -> None:
     fleet = Fleet()
     for _ in range(400):
@@ -80,6 +86,7 @@ def test_evaluations_that_fail_promote_nobody_and_hold_nothing_up() -> None:
     assert fleet.state.totals["connect4_2p"].promotions == 0
 
 
+@pytest.mark.system
 def test_every_champion_gets_a_rating_against_the_pinned_baseline() -> None:
     # Rating games use only the machine time that gating matches leave, and a gate that always promotes leaves none.
     fleet = Fleet(peers=6, score=lambda work: 2 if work.startswith("gauntlet-") and "-g3-" in work else 3)
@@ -97,6 +104,7 @@ def test_every_champion_gets_a_rating_against_the_pinned_baseline() -> None:
     assert all(rated(key) >= 2 and queries.champion_digest(fleet.state, key) for key in fleet.state.configs())
 
 
+@pytest.mark.system
 def test_a_lost_node_costs_time_but_no_game_is_counted_twice() -> None:
     fleet = Fleet(peers=2)
     held = []
@@ -121,6 +129,7 @@ def test_a_lost_node_costs_time_but_no_game_is_counted_twice() -> None:
     assert fleet.state.work[held[0].work].job != held[0].job
 
 
+@pytest.mark.system
 def test_training_goes_on_without_the_files_that_died_with_their_node() -> None:
     fleet = Fleet(peers=2)
     while min((t.training_jobs for t in fleet.state.totals.values()), default=0) < 1:
@@ -141,6 +150,7 @@ def test_training_goes_on_without_the_files_that_died_with_their_node() -> None:
     assert not {i.digest for i in newest.spec.inputs} & set(lost)
 
 
+@pytest.mark.system
 def test_a_training_that_became_a_dead_letter_is_tried_again_by_itself_after_a_while() -> None:
     fleet = Fleet()
     mended = False

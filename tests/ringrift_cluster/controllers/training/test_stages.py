@@ -129,15 +129,12 @@ def test_the_state_is_kept_and_no_training_starts_while_the_export_waits() -> No
 
 def test_a_new_leader_queues_the_export_that_its_predecessor_did_not() -> None:
     fleet = Pipeline(score=0)
-    policies, fleet.policies = (
-        fleet.policies,
-        tuple(policy for policy in fleet.policies if policy is not queue_training),
-    )
+    del fleet.policies["training"]
     fleet.run_until(lambda: queue_training(fleet.state))
     *queued, export = queue_training(fleet.state)
     fleet.apply(*queued)
     assert queue_training(fleet.state) == [export]
-    fleet.policies = policies
+    fleet.policies["training"] = queue_training
     fleet.run_until(fleet.trained)
 
 

@@ -27,6 +27,7 @@ def states_of(models: list[Model]) -> list[str]:
     return [model.state or "" for model in models]
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("unreachable", ["newest state", "all states", "newest model"])
 def test_training_waits_during_an_outage_and_nothing_is_deleted(unreachable: str) -> None:
     fleet = StatefulPipeline(score=0)
@@ -50,7 +51,7 @@ def test_training_waits_during_an_outage_and_nothing_is_deleted(unreachable: str
 def test_states_that_only_a_suspect_node_holds_supersede_no_older_state() -> None:
     fleet = StatefulPipeline(score=0)
     fleet.train(2)
-    fleet.policies = tuple(policy for policy in fleet.policies if policy is not expire_artifacts)
+    del fleet.policies["retention"]
     *_, oldest, older, newest = states_of(fleet.train(4))
     fleet.run_until(lambda: oldest not in collect_training_states_to_retain(fleet.state))
     fleet.apply(STORAGE_NODE, AddHolder(older, "nas"), AddHolder(newest, "nas"))
@@ -62,6 +63,7 @@ def test_states_that_only_a_suspect_node_holds_supersede_no_older_state() -> Non
     assert oldest in collect_training_states_to_retain(fleet.state)
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("way_out", ["retire", "remove"])
 def test_a_queued_item_is_not_replaced_by_one_with_an_older_state_until_an_operator_acts(way_out: str) -> None:
     fleet = StatefulPipeline(score=0)
@@ -122,6 +124,7 @@ def test_a_running_job_is_not_cancelled_when_its_state_is_lost() -> None:
     assert queue_training(fleet.state) == []
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("score", [0, 4])
 def test_the_model_of_a_stopped_job_inherits_the_input_state(score: int) -> None:
     fleet = StatefulPipeline(score)
@@ -149,6 +152,7 @@ def test_training_continues_from_a_state_whose_export_failed() -> None:
     assert (inputs["state"], inputs["init"]) == (digest_of(f"{training.work} 2"), model.digest)
 
 
+@pytest.mark.system
 def test_the_state_of_the_previous_champion_is_retained_for_a_rollback() -> None:
     fleet = StatefulPipeline(score=0)
 
@@ -194,6 +198,7 @@ def test_a_branch_resumes_from_its_newest_state_after_a_take_over_is_undone() ->
     assert fleet.next_state(branch) == newest.state
 
 
+@pytest.mark.system
 def test_a_state_is_superseded_only_by_one_that_has_its_copies() -> None:
     fleet = StatefulPipeline(score=0)
     storage_node = replace(STORAGE_NODE, facts=PeerFacts(labels=("storage",)))

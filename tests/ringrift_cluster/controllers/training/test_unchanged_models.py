@@ -10,7 +10,6 @@ from statemachine.commands.jobs import CompleteJob
 from statemachine.schema.jobs import Job
 from statemachine.schema.work import WorkStatus
 from statemachine.types import Output
-from tests.support.fleet import POLICIES
 from tests.support.staged_pipelines import StatefulPipeline
 from tests.support.state_machine import change_setting
 
@@ -40,14 +39,14 @@ def test_training_continues_with_the_next_games_after_an_unchanged_model():
 def test_an_unchanged_model_is_reported_and_trained_again_after_a_change_of_the_config():
     fleet = UnchangedModels(score=0)
     config = fleet.state.configs()[fleet.key]
-    fleet.policies = tuple(policy for policy in fleet.policies if policy.__name__ != "queue_training")
+    queue_training = fleet.policies.pop("training")
     fleet.run_until(
         lambda: fleet.key in fleet.state.totals and fleet.state.totals[fleet.key].games >= config.training.games_between
     )
     stopped = replace(config, selfplay=replace(config.selfplay, stock=0))
     fleet.apply(change_setting(f"config/{fleet.key}", stopped))
     fleet.run_until(lambda: not fleet.state.index.group("selfplay", fleet.key))
-    fleet.policies = POLICIES
+    fleet.policies["training"] = queue_training
     fleet.run_until(fleet.list_exports)
     fleet.run_round()
     assert "g0" in find_stage_obstacle(fleet.state, fleet.key, "training").cause

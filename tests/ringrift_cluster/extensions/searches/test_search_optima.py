@@ -47,7 +47,7 @@ class MatchFleet(Fleet):
         target: str = "",
     ) -> None:
         super().__init__(peers=1, slots=16, level=level, profile=None)
-        self.policies = (advance_parameter_searches, place_work)
+        self.keep_policies("searches", "placement")
         self.rng, self.report = Random(seed), report
         #: The mean of each optimizer step, and a mean that replaces it.
         self.means: list[tuple[str, ...]] = []
@@ -92,6 +92,7 @@ class MatchFleet(Fleet):
         return [self.state.work[f"search/s/confirm/{number}"].spec.params for number in range(4)]
 
 
+@pytest.mark.system
 def test_the_optimum_is_stronger_than_the_luckiest_candidate_and_its_estimate_is_unbiased() -> None:
     searches = [MatchFleet(seed, generations=10).finish_search() for seed in range(12)]
     optimum_score = fmean(compute_true_score(search.optimum) for search in searches)

@@ -11,7 +11,6 @@ from msgspec.structs import replace
 from ringrift_cluster.compat.cli_names import setting_display_name
 from ringrift_cluster.controllers.training import train
 from ringrift_cluster.controllers.training.promotion import run_gauntlets
-from ringrift_cluster.controllers.training.train import queue_training
 from ringrift_cluster.diagnostics import node_survey
 from ringrift_cluster.diagnostics.idle_nodes import explain_node
 from ringrift_cluster.diagnostics.waits import has_idle_node
@@ -101,7 +100,7 @@ def test_a_disabled_controller_is_named_after_five_minutes(fleet: Fleet, control
 
 
 def test_a_controller_that_never_proposes_its_commands_is_noticed(fleet: Fleet) -> None:
-    fleet.policies = [policy for policy in fleet.policies if policy is not queue_training]
+    del fleet.policies["training"]
     assert run_for(fleet, 8) == {"", "leader"}
 
 
@@ -109,7 +108,7 @@ def test_the_leader_has_time_to_restart_a_test_that_new_code_has_ended() -> None
     fleet = build_fleet_with_one_config(CONFIG, slots=4)
     fleet.apply(ChangeConfig(CONFIG, limits=(NewLimit(LimitKind.GENERATIONS, 1),)))
     run_until_job(fleet, "gauntlet-")
-    fleet.policies = []
+    fleet.policies.clear()
     for _ in range(6 * 60_000 // TICK_MS):
         fleet.send_heartbeats(TICK_MS)
     for job in fleet.list_live_jobs():
@@ -138,6 +137,7 @@ def test_the_views_outlast_a_crashing_controller(fleet: Fleet, monkeypatch: pyte
 
 
 def test_a_job_on_a_silent_node_is_no_progress(fleet: Fleet) -> None:
+    del fleet.policies["replacement"]
     job = start_training(fleet)
     run_for(fleet, 3)
     fleet.names.remove(job.peer)
@@ -147,6 +147,7 @@ def test_a_job_on_a_silent_node_is_no_progress(fleet: Fleet) -> None:
     assert describe_config(fleet, CONFIG).state is ConfigState.WAITING
 
 
+@pytest.mark.system
 def test_a_long_job_is_progress_until_its_reports_stop(fleet: Fleet) -> None:
     start_training(fleet)
     assert run_for(fleet, 9, lambda job: report_steps(fleet, job, fleet.state.now_ms, 10**9)) == {""}
@@ -154,6 +155,7 @@ def test_a_long_job_is_progress_until_its_reports_stop(fleet: Fleet) -> None:
     assert run_for(fleet, 2) == {"", "work"}
 
 
+@pytest.mark.system
 def test_the_upload_of_a_model_is_progress_while_it_advances(fleet: Fleet) -> None:
     job, digest = start_training(fleet), "ab" * 32
     fleet.apply(StartOutputUpload(job.job, job.fence, digest, 10**12, "voter"))
@@ -165,6 +167,7 @@ def test_the_upload_of_a_model_is_progress_while_it_advances(fleet: Fleet) -> No
     assert run_for(fleet, 7) == {"", "work"}
 
 
+@pytest.mark.system
 def test_a_job_is_stuck_sooner_if_earlier_jobs_show_its_pace(fleet: Fleet) -> None:
     for _ in range(3):
         fleet.finish_job(start_training(fleet))
@@ -177,6 +180,7 @@ def test_a_job_is_stuck_sooner_if_earlier_jobs_show_its_pace(fleet: Fleet) -> No
     assert run_for(fleet, 3) == {"work"}, "the retry hangs too"
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("has_failed", [False, True])
 def test_a_long_job_without_reports_is_progress_even_if_it_must_be_retried(fleet: Fleet, has_failed: bool) -> None:
     job = start_training(fleet)
@@ -189,6 +193,7 @@ def test_a_long_job_without_reports_is_progress_even_if_it_must_be_retried(fleet
     assert run_for(fleet, 1) == {""}
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("run_times_s", [(0, 0, 0), (70, 150, 10)])
 def test_the_alert_outlasts_failing_attempts_and_keeps_their_output_from_the_webhook(
     fleet: Fleet, run_times_s: tuple[int, ...]
@@ -226,6 +231,7 @@ def test_other_work_on_all_nodes_neither_ends_the_alert_nor_hides_the_obstacle(f
     assert find_alert(fleet).reasons[0].detail in explain_node(explainer, fleet.state.peers["node-0"]).sentence
 
 
+@pytest.mark.system
 @pytest.mark.parametrize(("cpu_slots", "is_stalled"), [(8, False), (9, True)])
 def test_training_may_wait_for_a_busy_node_but_not_for_a_missing_one(
     fleet: Fleet, cpu_slots: int, is_stalled: bool
@@ -242,6 +248,7 @@ def test_training_may_wait_for_a_busy_node_but_not_for_a_missing_one(
     assert SchedulingExplainer(fleet.state).pipelines.list_first_queued_items(CONFIG, "training")
 
 
+@pytest.mark.system
 @pytest.mark.parametrize(
     ("pause", "resume"), [(PauseConfig(CONFIG), ResumeConfig(CONFIG)), (PauseCluster(True), PauseCluster(False))]
 )

@@ -164,7 +164,7 @@ def _restart_all_voters(run: DirectedRun) -> None:
             run.agents.run_programs_offline(machine)
     world.machines["voter"].power_on()
     world.cluster.restart_voters()
-    world.cluster.run_controllers()
+    world.cluster.run_controllers(world.now_ms)
 
 
 def restart_voters_during_training(run: DirectedRun) -> None:

@@ -83,7 +83,7 @@ REVERTS = {
     "test-outlives-branch": Revert(
         Rule.LEFTOVERS,
         matches.end_branch_during_test,
-        {"tests.simulation.cluster.cluster.ALL_POLICIES": _replace_plan_controller()},
+        {"tests.support.fleet.ALL_POLICIES": _replace_plan_controller()},
     ),
     "item-returns-to-small-shared-memory": Revert(
         Rule.RETRIES, jobs.exhaust_shared_memory, {"statemachine.work.shared_memory.SHARED_MEMORY_FAILURES": NEVER}

@@ -16,7 +16,7 @@ from statemachine.types import Needs
 from tests.bench.fleet_scaling import OTHELLO_COSTS
 from tests.simulation.scheduling.throughput import ProgramCosts
 
-MB = 1_000_000
+KEY = "game"
 
 
 @dataclass(frozen=True)
@@ -25,13 +25,6 @@ class Workload:
     templates: Mapping[str, Template]
     costs: ProgramCosts
     game_bytes: int
-    model_bytes: int
-    #: The size of a checkpoint, and of a training state: the weights and two moments of the optimizer.
-    checkpoint_bytes: int
-    #: The interval at which the training program writes its checkpoint.
-    save_interval_s: float
-    #: Whether a self-play program that is stopped keeps its finished games.
-    keeps_partial_games: bool
     #: The games that fit into the trainer's memory.
     max_training_games: int = 10**12
 
@@ -45,10 +38,6 @@ def build_othello(machine_count: int, start_s: float) -> Workload:
         openspiel_settings.build_openspiel_job_templates(),
         replace(OTHELLO_COSTS, start_s=start_s),
         game_bytes=4_000,
-        model_bytes=6 * MB,
-        checkpoint_bytes=18 * MB,
-        save_interval_s=500 * OTHELLO_COSTS.step_s,
-        keeps_partial_games=True,
         max_training_games=690_000,
     )
 
@@ -70,16 +59,7 @@ def build_project(machine_count: int, start_s: float) -> Workload:
     templates = {
         stage: Template(argv=(stage,), needs=Needs(gpus=1), state=stage == "training") for stage in ("initial", *game_s)
     }
-    return Workload(
-        msgspec.convert(fields, GameConfig),
-        templates,
-        costs,
-        game_bytes=20_000,
-        model_bytes=100 * MB,
-        checkpoint_bytes=300 * MB,
-        save_interval_s=60,
-        keeps_partial_games=False,
-    )
+    return Workload(msgspec.convert(fields, GameConfig), templates, costs, game_bytes=20_000)
 
 
 WORKLOADS = {"othello": build_othello, "project": build_project}
