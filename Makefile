@@ -23,8 +23,11 @@ export OMP_NUM_THREADS ?= 1
 unexport PYTHONDONTWRITEBYTECODE
 
 ARGS ?=
-# Tests also wait, so two cores need more than two workers. A file stays on one worker, because its tests share fixtures.
-SUITE := $(BIN)/python -m pytest -q --dist loadfile --no-loadscope-reorder --durations 20 --durations-min 5
+# Tests also wait, so two cores need more than two processes. Each process runs a part of the test files.
+SHARDS := 1 2 3
+SUITE = $(BIN)/python -m pytest -q --durations 10 --durations-min 2 --shard $*/$(words $(SHARDS)) --suite
+# The output of each process appears when that process ends.
+IN_PARALLEL := --no-print-directory --jobs --keep-going --output-sync
 MERMAID := 12.4.1
 # The areas that most changes touch and that finish in seconds.
 QUICK := tests/statemachine tests/docs/snapshots tests/docs/test_architecture.py \
@@ -40,11 +43,12 @@ demo: $(DEMO) ## start a local cluster that trains models (ARGS="--until-promoti
 	@$(BIN)/ringrift-node demo $(ARGS)
 
 test: $(STAMP) ## run the linters, the type checker and the test suite
-	@$(MAKE) --no-print-directory --jobs 2 lint test-suite; status=$$?; \
+	@echo "== running the linters and $(words $(SHARDS)) parts of the tests side by side; this takes about 4 minutes on two cores"
+	@$(MAKE) $(IN_PARALLEL) lint $(SHARDS:%=.test-%); status=$$?; \
 		echo "== user and system CPU time, of this shell and of the checks"; times; exit $$status
 
 test-system: $(STAMP) ## run the expensive tests: real processes, SSH servers, a browser, training and simulations
-	$(SUITE) -n 4 --suite test-system
+	@$(MAKE) $(IN_PARALLEL) $(SHARDS:%=.system-%)
 
 test-statemachine: $(STAMP) ## check that the tests of the state machine take all its branches
 	$(BIN)/coverage run -m pytest -q -m 'not many_cases' tests/statemachine
@@ -52,7 +56,7 @@ test-statemachine: $(STAMP) ## check that the tests of the state machine take al
 
 quick: $(STAMP) ## run ruff and the fastest tests
 	$(BIN)/ruff check .
-	$(BIN)/python -m pytest -n 2 --dist loadfile -q -m 'not many_cases' $(QUICK)
+	$(BIN)/python -m pytest -n 2 --dist loadfile -q --suite test $(QUICK)
 
 lint: $(STAMP) ## check style, types and import rules
 	@echo "== ruff, mypy, import-linter"
@@ -84,9 +88,11 @@ clean: ## remove the virtual environments, caches and demo data
 	rm -rf $(VENV) .venv-* .demo .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache .coverage site \
 		.release-check .pictures
 
-# The part of make test that runs beside the linters.
-test-suite: $(STAMP)
-	$(SUITE) -n 3 --suite test
+.test-%:
+	$(SUITE) test
+
+.system-%:
+	$(SUITE) test-system
 
 $(DEMO): pyproject.toml constraints.txt executors/machine/torch_builds.py
 	@echo "== installing into $(VENV) (once; torch is the large part)"

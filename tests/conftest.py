@@ -12,6 +12,7 @@ from inspect import iscoroutinefunction
 from typing import Any
 
 import pytest
+from hypothesis.internal.conjecture import providers
 
 pytest_plugins = ["pytester", "tests.support.isolation.plugin", "tests.support.selection"]
 
@@ -23,10 +24,14 @@ LIMIT_S = 120.0
 GC_THRESHOLD = 50_000
 
 
-def pytest_configure() -> None:
+def pytest_configure(config: pytest.Config) -> None:
     # A run in the background ignores SIGINT, and so would the commands that the tests interrupt.
     signal.signal(signal.SIGINT, signal.default_int_handler)
     gc.set_threshold(GC_THRESHOLD)
+    if not config.getoption("--long"):
+        # Hypothesis would parse every imported file for constants to try. That takes each process 5 to 10 seconds, and
+        # makes the examples depend on the other files of its shard.
+        providers._get_local_constants = lambda: providers._local_constants
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:

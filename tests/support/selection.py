@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+import zlib
 from collections.abc import Generator
 from functools import cache
 from pathlib import Path
@@ -19,7 +20,7 @@ FUZZ_EXAMPLES = int(os.environ.get("RINGRIFT_FUZZ_EXAMPLES", "100"))
 MARKERS = (
     "long(target): runs in `make TARGET` instead of `make test`",
     "system: an expensive test that runs in `make test-system` instead of `make test`, as those in tests/system do",
-    "smoke: a system test that also runs in `make test`",
+    "smoke: a test that runs in `make test`, although its file or directory belongs to `make test-system`",
 )
 SUITES = ("test", "test-system")
 #: A marker that takes all tests of a file out of `make test`.
@@ -29,6 +30,15 @@ _FILE_MARKER = re.compile(r"^pytestmark = .*(\n .*)*mark\.(system|long)\b", re.M
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--long", metavar="TARGET", help="run only the tests marked long(TARGET); `all` runs every one")
     parser.addoption("--suite", choices=SUITES, help="run only the tests of this make target")
+    # Every worker of xdist imports all files, and its controller needs CPU time for every test.
+    parser.addoption("--shard", type=_parse_shard, metavar="NUMBER/COUNT", help="import only a part of the test files")
+
+
+def _parse_shard(text: str) -> tuple[int, int]:
+    number, count = map(int, text.split("/"))
+    if not 1 <= number <= count:
+        raise ValueError(text)
+    return number, count
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -37,17 +47,20 @@ def pytest_configure(config: pytest.Config) -> None:
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
-    """Skip the files that have no test of the target, because importing all files takes each worker 20 seconds."""
-    target = config.getoption("--long") or config.getoption("--suite")
-    if target in (None, "all") or not collection_path.match("test_*.py"):
+    """Skip the files of other shards and targets, because importing all files takes 20 seconds."""
+    if not collection_path.match("test_*.py"):
         return None
-    return None if _may_have_tests_of(target, collection_path, config.rootpath) else True
+    number, count = config.getoption("--shard") or (1, 1)
+    if zlib.crc32(os.path.relpath(collection_path, config.rootpath).encode()) % count != number - 1:
+        return True
+    target = config.getoption("--long") or config.getoption("--suite")
+    return None if target in (None, "all") or may_have_tests_of(target, collection_path, config.rootpath) else True
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     selected, deselected = [], []
     for item in items:
-        is_selected = _is_selected(_list_targets(item), config) or _find_target_that_misses(item)
+        is_selected = _is_selected(_find_target(item), config) or _is_missed_by_its_target(item)
         (selected if is_selected else deselected).append(item)
     config.hook.pytest_deselected(items=deselected)
     items[:] = selected
@@ -55,37 +68,32 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_runtest_setup(item: pytest.Item) -> None:
-    if target := _find_target_that_misses(item):
-        message = f"`make {target}` would not find this test; write its marker in its file or in a conftest.py"
+    if _is_missed_by_its_target(item):
+        message = f"`make {_find_target(item)}` would miss this test; write its marker in its file or in a conftest.py"
         pytest.fail(message, pytrace=False)
 
 
-def _list_targets(item: pytest.Item) -> tuple[str, ...]:
-    """Return the make targets that run a test."""
+def _find_target(item: pytest.Item) -> str:
+    """Return the make target that runs a test."""
     if marker := item.get_closest_marker("long"):
-        return (marker.args[0],)
-    if not item.get_closest_marker("system") and not _is_in_system_directory(item.path, item.config.rootpath):
-        return ("test",)
-    return SUITES if item.get_closest_marker("smoke") else ("test-system",)
+        return marker.args[0]
+    is_system_test = item.get_closest_marker("system") or _is_in_system_directory(item.path, item.config.rootpath)
+    return "test-system" if is_system_test and not item.get_closest_marker("smoke") else "test"
 
 
-def _is_selected(targets: tuple[str, ...], config: pytest.Config) -> bool:
-    is_long = targets[0] not in SUITES
+def _is_selected(target: str, config: pytest.Config) -> bool:
+    is_long = target not in SUITES
     if long_target := config.getoption("--long"):
-        return is_long and long_target in (*targets, "all")
-    return not is_long and config.getoption("--suite") in (*targets, None)
+        return is_long and long_target in (target, "all")
+    return not is_long and config.getoption("--suite") in (target, None)
 
 
-def _find_target_that_misses(item: pytest.Item) -> str:
-    """Return a target of a test that would not import the test's file, or an empty string."""
-    for target in _list_targets(item):
-        if not _may_have_tests_of(target, item.path, item.config.rootpath):
-            return target
-    return ""
+def _is_missed_by_its_target(item: pytest.Item) -> bool:
+    return not may_have_tests_of(_find_target(item), item.path, item.config.rootpath)
 
 
 @cache
-def _may_have_tests_of(target: str, path: Path, root: Path) -> bool:
+def may_have_tests_of(target: str, path: Path, root: Path) -> bool:
     """Decide whether a target must import a file, from its text and that of each conftest.py above it."""
     source = path.read_text()
     is_system_file = _is_in_system_directory(path, root)

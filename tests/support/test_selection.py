@@ -31,6 +31,7 @@ def plain_environment(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("PYTEST_DISABLE_PLUGIN_AUTOLOAD", "1")
 
 
+@pytest.mark.system
 @pytest.mark.parametrize(
     ("variable", "arguments", "outcomes"),
     [
@@ -55,7 +56,7 @@ def test_selection(pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch, v
     ("arguments", "names"),
     [
         (["--suite", "test"], {"unit", "smoke"}),
-        (["--suite", "test-system"], {"marked", "node", "smoke", "page"}),
+        (["--suite", "test-system"], {"marked", "node", "page"}),
         ([], {"unit", "marked", "node", "smoke", "page"}),
     ],
 )
@@ -101,3 +102,17 @@ def test_a_marker_that_its_target_cannot_see_is_refused(pytester: pytest.Pyteste
         test_second="from test_first import LONG\n@LONG\ndef test_hidden(): pass",
     )
     pytester.inline_run("-p", "tests.support.selection", "--suite", "test").assertoutcome(failed=1)
+
+
+def test_the_shards_run_every_test_once(pytester: pytest.Pytester) -> None:
+    pytester.makepyfile(**{f"test_{number}": "def test_one(): pass" for number in range(20)})
+    runs = [pytester.inline_run("-p", "tests.support.selection", f"--shard={number}/3") for number in (1, 2, 3)]
+    shards = [[report.nodeid for report in run.listoutcomes()[0]] for run in runs]
+    assert all(shards)
+    assert sum(map(len, shards)) == len(set().union(*shards)) == 20
+
+
+@pytest.mark.parametrize("shard", ["0/3", "4/3", "1", "a/b"])
+def test_an_invalid_shard_is_refused(pytester: pytest.Pytester, shard: str) -> None:
+    result = pytester.runpytest_inprocess("-p", "tests.support.selection", f"--shard={shard}")
+    assert result.ret == pytest.ExitCode.USAGE_ERROR
