@@ -43,7 +43,10 @@ simulate-cluster: $(STAMP) ## simulate all features together under faults (SEEDS
 	$(BIN)/python -m tests.simulation.cluster --seeds $(SEEDS) --first-seed $(FIRST_SEED) --jobs $(JOBS) $(ARGS)
 	$(if $(ARGS),,$(LONG_TESTS))
 
-simulate-scheduling: $(STAMP) ## simulate 12 hours of scheduling on 34 mixed GPUs (ARGS="--hours 24 --fleet FILE --seed 2", or "--days 60")
+simulate-coverage: $(STAMP) ## check that the seeds of simulate-cluster still reach every feature and fault; takes 10 minutes
+	$(LONG_TESTS)
+
+simulate-scheduling: $(STAMP) ## simulate 12 hours on 34 mixed GPUs, then check throughput and shares without faults (ARGS="--hours 24 --fleet FILE --seed 2", or "--days 60")
 	@$(BIN)/python -m tests.simulation.scheduling $(ARGS)
 	$(if $(ARGS),,$(LONG_TESTS))
 

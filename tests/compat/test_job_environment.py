@@ -55,6 +55,7 @@ def run_program(folder: Path, *argv: str, **fields: object) -> trial.Report:
     return trial.Trial(folder, Template(argv, **fields), {}, {}).run()
 
 
+@pytest.mark.system
 @pytest.mark.parametrize(("fields", "kinds"), [({}, "cpp"), ({"stdio": "files"}, "c--")], ids=["default", "files"])
 async def test_the_environment_of_a_job(tmp_path: Path, fields: dict[str, str], kinds: str) -> None:
     (tmp_path / "report.py").write_text(REPORTS_ENVIRONMENT)
@@ -82,6 +83,7 @@ async def test_the_environment_of_a_job(tmp_path: Path, fields: dict[str, str], 
     assert set(spec_fields) >= SPEC_FIELDS
 
 
+@pytest.mark.system
 @pytest.mark.parametrize(
     ("script", "games"),
     [

@@ -15,6 +15,7 @@ from tests.conventions.sources import ROOT, parse_sources
 PYTHON_WRITER = r"csv\.writer|DictWriter|from csv import|import csv as|\.to_csv\(|savetxt\(|text/csv|text/tab-sep"
 
 
+@pytest.mark.system
 def test_only_one_module_writes_csv() -> None:
     assert [path for path, _ in parse_sources(PYTHON_WRITER)] == ["ringrift_cluster/cli/render/csv_table.py"]
     scripts = (ROOT / "ringrift_cluster/dashboard").rglob("*.js")

@@ -78,6 +78,7 @@ def find_unnamed_levels(tree: ast.AST) -> Iterator[str]:
             yield f"{node.lineno}: {ast.unparse(node)}"
 
 
+@pytest.mark.system
 def test_the_source_names_a_rule_instead_of_a_level():
     findings = [f"{path}:{finding}" for path, tree in parse_users_of_levels() for finding in find_unnamed_levels(tree)]
     assert findings == [], "declare a rule in statemachine/feature_levels.py, and use its constant"
@@ -112,6 +113,7 @@ def test_a_named_rule_is_accepted(code):
     assert not list(find_unnamed_levels(ast.parse(code)))
 
 
+@pytest.mark.system
 def test_every_rule_is_used():
     used_names = {name_of(node) for _, tree in parse_users_of_levels() for node in ast.walk(tree)}
     assert RULES.keys() - used_names == set()

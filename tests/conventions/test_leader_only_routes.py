@@ -41,6 +41,7 @@ def find_unrelayed_functions(source: str) -> list[str]:
     return [function.name for function in functions if function.name not in accepted and needs_leader(function)]
 
 
+@pytest.mark.system
 def test_code_that_needs_the_leader_runs_through_the_relay() -> None:
     paths = [*API.rglob("*.py"), *API.with_name("extensions").glob("*/routes.py")]
     sources = {f"{path.parent.name}/{path.name}": path.read_text() for path in paths if path.name != "leader_relay.py"}

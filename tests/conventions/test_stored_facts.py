@@ -83,6 +83,7 @@ def find_inferred_facts(tree: ast.AST) -> Iterator[str]:
     return (ast.unparse(node) for node in ast.walk(tree) if infers_fact(node))
 
 
+@pytest.mark.system
 def test_python_code_reads_stored_origins_and_reason_codes():
     sources = ((path, tree) for path, tree in parse_sources() if not path.startswith(OWNERS))
     findings = {(path, expression) for path, tree in sources for expression in find_inferred_facts(tree)}

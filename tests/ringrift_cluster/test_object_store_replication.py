@@ -59,6 +59,7 @@ def gone(node: StorageNode) -> None:
         node.site.cluster.apply_commands(ReleaseHolder(digest, node.name))
 
 
+@pytest.mark.system
 def test_file_is_uploaded_to_the_bucket_and_restored_from_it(run: Callable[..., None]) -> None:
     async def go(made: StorageSite, bucket: Callable[[], S3ObjectStore]) -> None:
         gate, worker = made.node("gate", object_store=bucket()), made.node("worker")

@@ -33,6 +33,7 @@ def calls_of_httpx() -> Iterator[tuple[str, ast.Call]]:
                     yield f"{path.relative_to(ROOT)}:{node.lineno}", node
 
 
+@pytest.mark.system
 def test_every_client_in_the_source_ignores_the_environment() -> None:
     clients = []
     for where, call in calls_of_httpx():
@@ -68,6 +69,7 @@ def test_a_client_goes_straight_to_its_node(proxy: str, tmp_path: Path, monkeypa
         assert asyncio.run(ask(url)) == "leader"
 
 
+@pytest.mark.system
 def test_cli_command_bypasses_the_proxy(tmp_path: Path) -> None:
     environment = {**os.environ, **dict.fromkeys(NAMES, "socks5://127.0.0.1:9")}
     with serve_app(create_app(build_services(FakeVoter("a", tmp_path), {}))) as url:

@@ -109,6 +109,7 @@ def test_the_state_machine_cannot_be_imported_while_a_command_has_no_transition(
     assert "AddWork99" in error
 
 
+@pytest.mark.system
 def test_a_class_and_a_transition_are_enough_to_add_a_command() -> None:
     process = run_python(
         NEW_COMMAND

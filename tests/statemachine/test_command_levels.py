@@ -55,6 +55,7 @@ def test_one_heartbeat_sets_the_level_of_its_batch():
     assert required_feature_level(RecordHeartbeats((Beat("a", 1), Beat("b", 1, idle_gpus=())))) == IDLE_GPU_REPORTS
 
 
+@pytest.mark.system
 @pytest.mark.many_cases
 def test_a_release_of_the_required_level_decodes_every_random_command():
     for _, _, entry in generate_history(seed=5, entries=400):

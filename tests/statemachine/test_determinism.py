@@ -92,6 +92,7 @@ def runs() -> list[Run]:
     return runs
 
 
+@pytest.mark.system
 @pytest.mark.many_cases
 def test_the_logs_of_these_tests_reach_every_command_table_and_status(runs):
     assert not unreached(runs), (
@@ -114,6 +115,7 @@ def test_a_history_replays_the_same_under_other_hash_seeds_and_through_a_snapsho
         assert json.loads(output) == [run.digests for run in runs]
 
 
+@pytest.mark.system
 @pytest.mark.many_cases
 @pytest.mark.parametrize(
     "at",
@@ -141,6 +143,7 @@ def test_there_is_a_golden_log_for_each_feature_level_that_is_released():
     assert [folder.name for folder in GOLDEN] in (levels, levels[:-1])
 
 
+@pytest.mark.system
 @pytest.mark.many_cases
 @pytest.mark.parametrize(
     "level",

@@ -144,6 +144,7 @@ _histories = strategies.lists(
 )
 
 
+@pytest.mark.system
 @pytest.mark.many_cases
 @hypothesis.settings(max_examples=50)
 @hypothesis.given(_histories)

@@ -123,6 +123,7 @@ def copy_attributes(state: State) -> dict[tuple[str, str], object]:
     return values | {("index", name): repr(value) for name, value in indexes.items() if name in INDEX_SOURCES}
 
 
+@pytest.mark.system
 @pytest.mark.many_cases
 def test_an_attribute_changes_only_together_with_one_of_its_source_tables():
     machine = StateMachine()

@@ -71,6 +71,7 @@ def log():
     return generate_history(seed=3, entries=500)
 
 
+@pytest.mark.system
 @pytest.mark.many_cases
 def test_no_transition_depends_on_the_order_of_unordered_rows(log):
     machine, twin = StateMachine(), StateMachine()
@@ -82,6 +83,7 @@ def test_no_transition_depends_on_the_order_of_unordered_rows(log):
     assert machine.state.cluster.feature_level == SUPPORTED_FEATURE_LEVEL
 
 
+@pytest.mark.system
 @pytest.mark.many_cases
 def test_snapshots_have_the_live_row_order_although_commands_are_refused_after_their_last_write(log):
     machine = StateMachine()

@@ -51,6 +51,7 @@ def test_a_later_field_of_a_row_is_not_written_while_it_is_not_set(table):
     assert not written, f"{kind.__name__}.{written[0]} must be UNSET by default; {HOW} says why"
 
 
+@pytest.mark.system
 @pytest.mark.many_cases
 @pytest.mark.parametrize("level", range(1, SUPPORTED_FEATURE_LEVEL + 1))
 def test_a_release_of_a_level_reads_every_row_of_that_level_whole(level):
@@ -99,6 +100,7 @@ def holding(needs: type[Struct]) -> type[Struct]:
     return msgspec.defstruct("AddWork", [("needs", needs)], namespace=namespace, tag_field="kind", tag="work.add")
 
 
+@pytest.mark.system
 @pytest.mark.many_cases
 @pytest.mark.parametrize(
     ("change", "named"),
@@ -125,6 +127,7 @@ def test_a_field_that_does_not_say_its_level_is_named_with_the_page_that_says_ho
     assert HOW in said
 
 
+@pytest.mark.system
 @pytest.mark.many_cases
 def test_a_field_that_says_its_level_changes_no_earlier_one():
     before, newest = build_shapes(SUPPORTED_FEATURE_LEVEL), SUPPORTED_FEATURE_LEVEL + 1

@@ -33,6 +33,7 @@ def listed(tables: object) -> dict[str, list[Row]]:
     return {name: list(rows) for name, rows in tables.items()}
 
 
+@pytest.mark.system
 @pytest.mark.many_cases
 @settings(max_examples=15, suppress_health_check=[HealthCheck.function_scoped_fixture])
 @everything(some.lists(some.tuples(some.integers(0, 40), some.integers(0, 40)), max_size=6))

@@ -132,6 +132,7 @@ def collect_surviving_rows(directory, *, raises_level):
     return {row for row in surviving_rows if row[1] != "events"}
 
 
+@pytest.mark.system
 def test_raising_the_feature_level_expires_no_additional_file_or_row(data, monkeypatch):
     def report_small_trainer(state, key, config):
         return 1 if state.cluster.supports(PROGRAM_LIMITS) else None

@@ -57,6 +57,7 @@ async def test_the_shim_learns_which_outputs_are_data(tmp_path: Path) -> None:
         assert (order["taken_outputs"], order["is_training"]) == (["*"], True)
 
 
+@pytest.mark.system
 @pytest.mark.parametrize(("work_type", "lease_s", "outage_s"), [("task", 300, 220), ("training", 900, 820)])
 async def test_the_longest_disconnection_that_a_job_survives_by_default(
     tmp_path: Path, work_type: str, lease_s: int, outage_s: int
@@ -225,6 +226,7 @@ async def test_jobs_assigned_on_a_stale_view_are_requeued_after_a_delay(tmp_path
         await wait_until_async(runs_both)
 
 
+@pytest.mark.system
 async def test_a_gpu_is_not_used_again_before_its_memory_has_come_back(tmp_path: Path) -> None:
     marker = tmp_path / "started"
     gpus = FilledByProgram(marker, 70 << 30)
@@ -284,6 +286,7 @@ async def test_agent_error_in_one_job_is_reported_and_spares_other_jobs(
         assert (row.error_class, "defect-marker" in row.error) == ("infrastructure", True)
 
 
+@pytest.mark.system
 async def test_many_attempts_leak_no_tasks_entries_or_rows(tmp_path: Path) -> None:
     async with run_agent_node(tmp_path) as one:
         one.cluster.change_setting("template/t", build_python_template(GAMES))

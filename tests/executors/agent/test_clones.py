@@ -24,6 +24,7 @@ from tests.support.memory_cluster import MemoryCluster
 from tests.support.waiting import wait_until_async
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("boot_id", ["", "another machine"], ids=["same host", "other host"])
 async def test_a_copy_of_a_running_node_is_refused_and_its_job_goes_on(
     tmp_path: Path, boot_id: str, caplog: pytest.LogCaptureFixture

@@ -92,6 +92,7 @@ def test_a_handover_does_not_trust_a_lagging_replica(
     run_async_test(test)
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("notice", ["the machine is shutting down", "the provider reclaims the machine"])
 async def test_the_event_of_a_stopped_job_names_the_notice(tmp_path: Path, notice: str) -> None:
     async with run_agent_node(tmp_path) as node:

@@ -16,6 +16,7 @@ from tests.support.waiting import wait_until_async
 MODEL = GAMES.replace('"kind": "games"', '"kind": "model"')
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("restarts", [False, True])
 async def test_the_job_completes_with_one_copy_after_the_time_limit(tmp_path: Path, restarts: bool) -> None:
     async with run_agent_node(tmp_path, PATIENT, role="voter") as node:

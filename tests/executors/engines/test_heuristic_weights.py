@@ -14,6 +14,7 @@ from executors.engines.modes import get_heuristic_weight_arguments
 SELFPLAY = ("{python}", "-m", "executors.workloads.selfplay")
 
 
+@pytest.mark.system
 @given(st.dictionaries(st.text(max_size=20), st.floats(-MAX_ABS_WEIGHT, MAX_ABS_WEIGHT), max_size=8))
 def test_weights_are_read_as_they_were_written(weights: dict[str, float]) -> None:
     assert decode_weights(encode_weights({name: repr(value) for name, value in weights.items()})) == weights

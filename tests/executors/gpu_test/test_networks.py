@@ -11,6 +11,7 @@ from executors.gpu_test.networks import BUILT_IN_NETWORK, OPENSPIEL_NETWORK, cho
 from ringrift_cluster.extensions.learner import openspiel_settings
 
 
+@pytest.mark.system
 def test_the_network_is_that_of_a_default_openspiel_config_on_gpus() -> None:
     game = measure_game_properties(OPENSPIEL_NETWORK.openspiel)
     sizes = openspiel_settings.choose_default_hyperparameters(game, gpu=True)

@@ -27,6 +27,7 @@ TEMPLATE = Template(("run",), summary=r"Played (?P<games>\d+) games", progress=r
 NOISE = b"a line that says nothing\n" * 100_000
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("max_log_bytes", [100_000, 100_000_000], ids=["discarded", "stored"])
 def test_lines_before_a_flood_of_output_are_found(tmp_path: Path, max_log_bytes: int) -> None:
     epochs = b"".join(b"epoch %d/9 loss: 0.%d\n" % (epoch, epoch) for epoch in (1, 2, 3))

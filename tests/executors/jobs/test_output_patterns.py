@@ -35,6 +35,7 @@ def test_a_pattern_that_takes_too_long_is_refused(pattern: str, monkeypatch: pyt
     assert "[^0-9]*" in wrong
 
 
+@pytest.mark.system
 def test_other_threads_run_while_a_slow_pattern_is_matched_and_its_time_is_limited() -> None:
     ended, turns = threading.Event(), []
 

@@ -89,6 +89,7 @@ def test_a_span_is_given_on_its_day_and_no_longer(begin: int, end: int, day: int
     assert (hours.describe_current_unavailability(now) == "") == (since < ((end - begin) % 1440 or 1440))
 
 
+@pytest.mark.system
 async def test_when_the_hours_end_jobs_save_and_stop_and_the_node_works_again_later(tmp_path: Path) -> None:
     now = [at("Mon 12:00")]
 

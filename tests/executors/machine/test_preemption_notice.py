@@ -287,6 +287,7 @@ def test_invalid_url_is_not_a_notice_and_stops_nothing(url: str) -> None:
     assert asyncio.run(PreemptionNoticePoller(url=url).poll()) == ""
 
 
+@pytest.mark.system
 async def test_notice_stops_jobs_keeps_their_results_and_blocks_new_work(tmp_path: Path) -> None:
     file = tmp_path / "terminate"
 

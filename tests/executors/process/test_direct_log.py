@@ -31,6 +31,7 @@ def print_output(log: DirectLog, data: bytes) -> None:
     log.discard_excess_output()
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("copy", [".", "gateway"])
 @pytest.mark.parametrize("seed", range(6))
 def test_readers_get_each_byte_once_or_a_marker(tmp_path: Path, log: DirectLog, seed: int, copy: str) -> None:

@@ -36,6 +36,7 @@ class FailingDisk:
         raise OSError(errno.ENOSPC, "the disk is full")
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("is_mirrored", [False, True])
 @pytest.mark.parametrize("seed", range(15))
 def test_readers_get_each_byte_once_or_a_marker(
@@ -118,6 +119,7 @@ def test_a_marker_that_a_job_prints_does_not_move_the_position() -> None:
     assert position.offset == len(text)
 
 
+@pytest.mark.system
 def test_frequent_lines_are_sampled_and_displace_no_rare_line(tmp_path: Path) -> None:
     frequent_lines = b"".join(b"step %d loss 0.5\n" % step for step in range(200_000))
     write_log(tmp_path, b"result 7\n" + frequent_lines + b"noise\n" * 50_000, 200_000, ["loss", "result"])

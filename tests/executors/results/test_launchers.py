@@ -90,6 +90,7 @@ def test_script_that_kills_its_helper_after_an_error_keeps_the_error(tmp_path: P
     assert diagnose(run_script(tmp_path, shell, script, signal.SIGKILL))[:2] == ("user", 1)
 
 
+@pytest.mark.system
 @pytest.mark.parametrize(
     "call",
     [

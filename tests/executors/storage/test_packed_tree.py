@@ -126,6 +126,7 @@ def test_an_archive_that_leaves_its_folder_or_contradicts_itself_leaves_nothing(
     assert files_below(tmp_path) == ["packed"]
 
 
+@pytest.mark.system
 @given(at=st.floats(0, 1, exclude_max=True), flip=st.integers(0, 255), cut=st.booleans(), whole=st.booleans())
 def test_a_damaged_archive_is_unpacked_or_refused_and_then_leaves_nothing(tmp_path_factory, at, flip, cut, whole):
     place = tmp_path_factory.mktemp("damaged")

@@ -39,6 +39,7 @@ def test_settings_and_options_differ_only_in_short_units_and_rounding(
     assert (parse_size_setting(text), parse_size_option(text)) == (in_settings, in_options)
 
 
+@pytest.mark.system
 @seed(1)
 @given(amount=AMOUNTS, space=SPACES, unit=st.sampled_from(["", *sorted(ByteSize.byte_sizes)]), case=CASES)
 def test_a_size_setting_has_the_value_that_pydantic_gives_it(amount, space, unit, case) -> None:
@@ -46,6 +47,7 @@ def test_a_size_setting_has_the_value_that_pydantic_gives_it(amount, space, unit
     assert parse_size_setting(f"{amount}{space}{case(unit)}") == released
 
 
+@pytest.mark.system
 @seed(2)
 @given(
     amount=AMOUNTS,
@@ -60,6 +62,7 @@ def test_a_size_option_is_binary_unless_its_unit_is_decimal(amount, space, power
     assert parse_size_option(f"{amount}{space}{unit}") == round(float(amount) * base**power)
 
 
+@pytest.mark.system
 @seed(3)
 @given(
     amount=AMOUNTS,

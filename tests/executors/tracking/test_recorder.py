@@ -60,6 +60,7 @@ def test_printed_losses_are_kept_while_the_program_runs(folder: Path) -> None:
     assert kept(folder)[2:] == [(3, {"train_loss": 0.125})]
 
 
+@pytest.mark.system
 def test_tensorboard_shows_the_recorded_losses_of_a_run(folder: Path) -> None:
     event_multiplexer = pytest.importorskip("tensorboard.backend.event_processing.event_multiplexer")
     add(folder / "stdout.log", "step 1 policy_loss 2.5 value_loss 0.75\n")

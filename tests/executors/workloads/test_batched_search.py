@@ -80,6 +80,7 @@ class ReferenceSearchNode:
         return scores
 
 
+@pytest.mark.system
 @pytest.mark.parametrize(
     ("key", "rules", "simulations"),
     [("connect4_2p", "", 30), ("hex8_3p", "", 5), ("game", "mancala", 21), ("game", "pentago", 40)],

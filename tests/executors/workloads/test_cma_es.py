@@ -42,6 +42,7 @@ def found(search: StartSearch, cost, generations: int) -> tuple[float, tuple[str
     return best
 
 
+@pytest.mark.system
 def test_numbers_integers_and_choices_are_searched_together():
     def cost(one: tuple[str, ...]) -> float:
         rate, blocks, width, engine = one
@@ -128,6 +129,7 @@ def test_program_reports_a_missing_request(tmp_path: Path):
     assert not (tmp_path / "result.json").exists()
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("space", [MIXED, MIXED[3:], MIXED[1:2], MIXED[::-1]], ids=["mixed", "choice", "int", "back"])
 def test_the_mean_approaches_the_optimum_in_every_kind_of_dimension(space: tuple[Dimension, ...]) -> None:
     optimum = {"rate": 0.01, "blocks": 12, "width": 200}

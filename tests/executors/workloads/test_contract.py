@@ -52,6 +52,7 @@ def test_a_loss_that_is_no_number_is_written_as_text(tmp_path: Path) -> None:
     assert json.loads((tmp_path / "result.json").read_text())["metrics"] == {"loss": "inf", "rate": 3.0}
 
 
+@pytest.mark.system
 @pytest.mark.parametrize(
     ("command", "threads"),
     [

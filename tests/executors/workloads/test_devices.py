@@ -97,6 +97,7 @@ def test_a_hidden_gpu_cannot_be_requested() -> None:
         devices.select("cuda")
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("program", [selfplay, evaluation, training], ids=lambda program: program.__name__)
 def test_each_program_reports_its_device_and_never_falls_back_to_the_cpu(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, program: Any
@@ -135,6 +136,7 @@ def test_inference_uses_the_half_precision_that_the_gpu_supports(
     assert net.half_precision(torch.device("cuda")) is precision
 
 
+@pytest.mark.system
 def test_a_network_answers_the_same_in_float16(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(net, "half_precision", lambda device: torch.float16)
     game = games.load("hexagonal_4p")

@@ -60,6 +60,7 @@ def test_two_processes_stop_together_and_resume_to_the_loss_of_one(
     assert float(together["metrics"]["loss"]) == pytest.approx(float(alone["metrics"]["loss"]), abs=0.05)
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("rules", ["", "tic_tac_toe"])
 def test_a_part_holds_the_same_rows_as_in_the_whole_batch(tmp_path: Path, rules: str) -> None:
     split_steps.play_games(tmp_path, rules)

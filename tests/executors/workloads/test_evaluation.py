@@ -67,6 +67,7 @@ def test_the_heuristic_beats_random_play_and_the_order_of_names_matters(tmp_path
     assert shares[1] < 0.2
 
 
+@pytest.mark.system
 def test_a_model_against_itself_without_randomness_wins_as_often_as_it_loses(tmp_path: Path) -> None:
     words = ["--config", "connect4_2p", "--channels", "4", "--blocks", "1", "--job-dir", str(tmp_path / "m")]
     assert init.main(words, StopSignal()) == 0
@@ -119,6 +120,7 @@ def test_zero_finished_groups_are_an_error_and_no_result(tmp_path: Path) -> None
     assert evaluation.main(words, StopSignal()) == 0
 
 
+@pytest.mark.system
 def test_each_side_uses_its_own_settings(tmp_path: Path) -> None:
     words = ["--config", "connect4_2p", "--channels", "4", "--blocks", "1", "--job-dir", str(tmp_path / "m")]
     assert init.main(words, StopSignal()) == 0
@@ -147,6 +149,7 @@ def test_an_error_says_which_player_cannot_play(tmp_path: Path) -> None:
 TUNED = heuristic_weights.encode_weights({"centre": "0.5", "build": "1", "block": "1"})
 
 
+@pytest.mark.system
 def test_the_heuristic_with_better_weights_beats_the_one_with_its_own(tmp_path: Path) -> None:
     file = tmp_path / "weights"
     file.write_text(TUNED)

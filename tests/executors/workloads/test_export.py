@@ -69,6 +69,7 @@ def evaluate_from_description(session: Any, states: list[Any]) -> list[Array]:
     return session.run(["policy", "value"], inputs)
 
 
+@pytest.mark.system
 @pytest.mark.parametrize(
     "rules",
     [

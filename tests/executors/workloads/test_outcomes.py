@@ -25,6 +25,7 @@ def play_random_games(game: AnyGame, opening_plies: int = 0) -> tuple[dict[str, 
     return sum_outcome_reports(outcomes.build_reports(), game.players), recorder.drain()
 
 
+@pytest.mark.system
 @pytest.mark.parametrize(("key", "rules"), [("hex8_2p", ""), ("square8_3p", ""), ("ttt", "tic_tac_toe")])
 def test_the_counts_agree_with_the_recorded_games(key: str, rules: str) -> None:
     if rules:

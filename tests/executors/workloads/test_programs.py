@@ -62,6 +62,7 @@ def test_a_missing_file_is_named_before_anything_is_written(
     assert not list(tmp_path.iterdir())
 
 
+@pytest.mark.system
 def test_program_error_prints_one_line_on_stderr_and_exits_1(tmp_path: Path) -> None:
     process = programs.start(tmp_path, "evaluation", "--config", "chess_2p", "--a", "random", "--b", "random")
     code, errors = programs.finish(process)

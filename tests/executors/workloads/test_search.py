@@ -92,6 +92,7 @@ def test_with_three_players_each_seat_wants_its_own_win() -> None:
     assert search.run(state, quiet(game, state)).action.tolist() == [4]
 
 
+@pytest.mark.system
 def test_the_improved_policy_is_a_distribution_over_legal_actions() -> None:
     game = games.load("hex8_3p")
     generator = np.random.default_rng(1)

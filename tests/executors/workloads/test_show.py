@@ -20,6 +20,7 @@ def played(folder: Path, key: str, engine: str, count: int = 3) -> Path:
     return folder / "out/games-00000.npz"
 
 
+@pytest.mark.system
 @pytest.mark.parametrize(
     ("key", "engine"), [("connect4_2p", "gumbel-mcts"), ("hex8_3p", "random"), ("square8_4p", "heuristic")]
 )

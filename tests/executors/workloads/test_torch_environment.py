@@ -23,6 +23,7 @@ def run_python(folder: Path, arguments: list[str], user_value: str | None = None
     return output.splitlines()
 
 
+@pytest.mark.system
 @pytest.mark.parametrize(
     ("arguments", "user_value", "expected_value"),
     [

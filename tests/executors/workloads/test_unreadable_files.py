@@ -21,6 +21,7 @@ def train(folder: Path, paths: list[Path], *options: str) -> dict[str, str]:
     return programs.result(folder)["metrics"]
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("damage", ["observation", "policy", "text", "other game"])
 def test_training_gives_the_same_model_as_without_the_file(tmp_path: Path, damage: str) -> None:
     good_path = write_random_games(tmp_path / "good.npz", KEY, 4)

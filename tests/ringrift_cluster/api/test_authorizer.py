@@ -176,6 +176,7 @@ async def test_without_a_configured_token_everything_is_open(client: httpx.Async
         assert (await client.post("/admin/pause", json={"paused": False}, headers=headers)).status_code == 200
 
 
+@pytest.mark.system
 async def test_only_the_probes_are_open_where_tokens_are_asked_for(auth_client: httpx.AsyncClient) -> None:
     assert {e.path for e in ENDPOINTS if e.scope is None} == {"/health", "/ready"}
     assert (await auth_client.get("/openapi.json")).status_code == 401

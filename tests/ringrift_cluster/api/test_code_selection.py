@@ -119,6 +119,7 @@ def test_every_command_of_the_submit_scope_is_classified():
     assert {kind for kind in COMMAND_TYPES if kind.required_scope is Scope.SUBMIT} == checked | start_nothing
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("name", SHIPPED)
 def test_only_administrators_change_the_program_of_a_shipped_template(
     name: str, guarded: Services, replica: MemoryReplica

@@ -88,6 +88,7 @@ async def test_unsupported_route_parameter_is_a_programming_error() -> None:
         APIRouter(route_class=ApiRoute).get("/cage")(one)
 
 
+@pytest.mark.system
 async def test_the_document_has_the_docstring_the_types_the_example_and_the_problems(zoo: httpx.AsyncClient) -> None:
     document = msgspec.json.decode(api.build_openapi_json.__wrapped__("1", EXTENSION_PARTS))
     built = document["paths"]["/zoo/cages"]["post"]

@@ -185,6 +185,7 @@ async def test_missing_copies_are_counted_and_listed_in_order_on_all_pages(
     assert alarm["waited_ms"] == replica.machine.state.now_ms - 1
 
 
+@pytest.mark.system
 async def test_an_item_is_not_called_impossible_if_one_node_of_many_could_run_it(
     client: httpx.AsyncClient, replica: MemoryReplica
 ) -> None:

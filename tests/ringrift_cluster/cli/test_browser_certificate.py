@@ -12,6 +12,7 @@ from ringrift_cluster.fleet.certificate_files import read_key_pair
 from tests.ringrift_cluster.security.test_tls import shakes_hands
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("is_own_cluster", [True, False])
 def test_renewal_covers_new_hosts_and_drops_revoked_ones(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], is_own_cluster: bool

@@ -40,6 +40,7 @@ def run_in_crowded_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator
         yield lambda command: runner.invoke(app, command.split(), env={"RINGRIFT_API": url})
 
 
+@pytest.mark.system
 @pytest.mark.parametrize(
     ("command", "total"),
     [
@@ -64,6 +65,7 @@ def test_more_recent_jobs_than_the_limit_leave_a_cursor(run_in_crowded_cluster: 
     assert (len(jobs["ended_jobs"]), jobs["next"]) == (3, jobs["ended_jobs"][-1]["job"])
 
 
+@pytest.mark.system
 def test_a_prefix_is_compared_with_all_active_jobs(run_in_crowded_cluster: RunCommand) -> None:
     job = json.loads(run_in_crowded_cluster(f"jobs show active-{ROWS - 1:05}. --json").stdout)["job"]
     assert job["work"] == f"active-{ROWS - 1:05}"
@@ -87,6 +89,7 @@ def test_departed_ephemeral_nodes_do_not_hide_a_dead_node(cli: Any, voter: FakeV
     assert f"why {DEAD_NODE}" in cli("status", "--check", code=1)
 
 
+@pytest.mark.system
 def test_revoking_a_join_token_counts_all_nodes_that_used_it(cli: Any, voter: FakeVoter) -> None:
     voter.adopt(build_state(tokens=build_tokens()))
     assert ROWS - 1 in numbers_in(cli("cluster", "tokens", "revoke", JOIN_TOKEN))

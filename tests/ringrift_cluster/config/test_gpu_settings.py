@@ -33,6 +33,7 @@ def test_a_count_or_anything_else_that_names_no_gpu_is_refused(tmp_path: Path, v
         load(tmp_path, value)
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("board", settings_profiles.BOARDS)
 def test_a_training_reserves_its_activations_and_a_margin(board: str) -> None:
     import torch

@@ -131,6 +131,7 @@ ADDED = st.one_of(
 )
 
 
+@pytest.mark.system
 @settings(max_examples=150, deadline=None, derandomize=True)
 @given(st.lists(ADDED, max_size=5), st.randoms(use_true_random=False), st.sampled_from(["GET", "POST"]))
 def test_a_request_is_answered_only_when_each_of_its_headers_allows_it(said: Any, random: Any, method: str) -> None:
@@ -166,6 +167,7 @@ async def port_of(services: Services) -> AsyncIterator[httpx.AsyncClient]:
             await serving
 
 
+@pytest.mark.system
 async def test_every_route_and_every_error_is_refused_to_a_rebound_name(
     services: Services, replica: MemoryReplica, caplog: pytest.LogCaptureFixture
 ) -> None:

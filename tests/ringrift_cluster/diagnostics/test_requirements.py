@@ -215,6 +215,7 @@ def test_the_job_or_the_memory_that_occupies_a_gpu_is_named(sharing: GpuSharing 
     assert mentions(explain(cluster), *expected)
 
 
+@pytest.mark.system
 def test_following_the_advice_ends_with_a_running_item_on_any_fleet() -> None:
     rng = random.Random(1)
     for _ in range(60):

@@ -55,6 +55,7 @@ def test_a_healthy_pipeline_that_shares_few_slots_has_progress_and_never_a_probl
     assert not states & PROBLEMS
 
 
+@pytest.mark.system
 @pytest.mark.parametrize(
     ("stage", "stem"), [("selfplay", "selfplay"), ("training", "training"), ("gating", "gauntlet")]
 )

@@ -11,6 +11,7 @@ from tests.support.slow_trainers import SLOW_TRAINER_KEY, add_large_node, start_
 from tests.support.state_machine import change_setting
 
 
+@pytest.mark.system
 @pytest.mark.parametrize(
     ("argv", "batch_size", "ram_gib", "gpu_counts"),
     [

@@ -135,6 +135,7 @@ work = st.lists(
 )
 
 
+@pytest.mark.system
 @settings(max_examples=40, derandomize=True, deadline=None)
 @drawn(machines, work, work, st.integers(0, 700))
 def test_the_reasons_of_a_fleet_are_what_placement_does(

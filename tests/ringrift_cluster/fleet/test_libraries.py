@@ -161,6 +161,7 @@ def test_pip_uses_only_the_package_sources_of_an_image(
     assert os.environ == original_variables
 
 
+@pytest.mark.system
 @pytest.mark.usefixtures("release")
 def test_the_repair_command_replaces_torch_from_its_index_and_the_dependencies_from_pypi(tmp_path: Path) -> None:
     environment = tmp_path / "my env"
@@ -311,6 +312,7 @@ def test_the_extras_of_the_real_release_name_only_other_packages() -> None:
     assert "ringrift-cluster" not in names
 
 
+@pytest.mark.system
 def test_a_release_carries_the_tested_versions() -> None:
     with zipfile.ZipFile(io.BytesIO(wheel.build_wheel_from_running_code().data)) as archive:
         assert archive.read(PINS_FILE) == (Path(__file__).parents[3] / "constraints.txt").read_bytes()

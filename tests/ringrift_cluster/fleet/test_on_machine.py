@@ -138,6 +138,7 @@ def test_a_damaged_release_is_reported_and_replaced_but_an_edited_release_is_kep
     assert node.collect_machine_info({})["next_release"] == made.release
 
 
+@pytest.mark.system
 def test_a_disk_without_room_is_named_before_anything_is_installed(
     node: NodeInstallation, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -204,6 +205,7 @@ def test_a_folder_that_python_cannot_use_is_refused(tmp_path: Path, root: str, n
         NodeInstallation(root if root[0] == "~" else str(tmp_path / root), name)
 
 
+@pytest.mark.system
 def test_a_wheel_is_found_by_its_name_or_refused(tmp_path: Path) -> None:
     made = wheel_of("1.0")
     path = tmp_path / made.filename

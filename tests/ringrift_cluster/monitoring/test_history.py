@@ -46,6 +46,7 @@ def test_a_value_counts_until_the_next_one_and_a_long_silence_is_a_gap() -> None
     assert compute_mean_per_interval([], 0, 0, 5) == []
 
 
+@pytest.mark.system
 def test_unchanged_values_use_little_storage(store: HistoryStore, tmp_path: Path) -> None:
     for minute in range(NOW_MIN, NOW_MIN + 600):
         store.add_samples(minute, {"jobs": 12.0, "pending": float(minute % 7)})
@@ -58,6 +59,7 @@ def test_unchanged_values_use_little_storage(store: HistoryStore, tmp_path: Path
     assert counts == {"jobs": 60, "pending": 600}
 
 
+@pytest.mark.system
 def test_a_week_is_kept_and_less_when_it_needs_too_much_room(tmp_path: Path) -> None:
     store = HistoryStore(tmp_path / "small.sqlite", max_bytes=200_000)
     for minute in range(NOW_MIN, NOW_MIN + 240):
@@ -80,6 +82,7 @@ def test_the_load_of_a_machine_is_kept_where_it_is_known() -> None:
     assert not {"node/old/cpu_busy", "node/old/memory_free"} & set(found)
 
 
+@pytest.mark.system
 @settings(max_examples=20)
 @given(
     st.lists(st.integers(0, 500), min_size=60, max_size=60), st.integers(0, 59), st.integers(0, 59), st.integers(0, 40)

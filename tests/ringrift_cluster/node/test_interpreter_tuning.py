@@ -88,6 +88,7 @@ ctypes.CDLL(None).malloc_stats()
 """
 
 
+@pytest.mark.system
 @pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="only glibc has this setting")
 def test_threads_share_one_malloc_arena() -> None:
     statistics = subprocess.run([sys.executable, "-c", COUNT_ARENAS], check=True, capture_output=True, text=True).stderr

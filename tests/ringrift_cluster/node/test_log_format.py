@@ -154,6 +154,7 @@ def complaint(call: ast.Call) -> str | None:
     return None
 
 
+@pytest.mark.system
 def test_each_log_call_is_an_event_with_its_fields() -> None:
     found = list(calls())
     assert len(found) > 100

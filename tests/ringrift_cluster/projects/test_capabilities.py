@@ -98,6 +98,7 @@ def test_a_trial_that_ctrl_c_has_stopped_is_not_reported_as_failed(tmp_path: Pat
     observer.on_trial_finished.assert_not_called()
 
 
+@pytest.mark.system
 def test_a_baseline_that_plays_stays_and_seats_that_do_not_rotate_are_found(tmp_path: Path) -> None:
     # A selfplay program that seeds its own random numbers needs no seed option.
     checkout, found = found_in(tmp_path, {" chance={seed}": "", 'random.seed(given["chance"])': "random.seed()"})

@@ -64,6 +64,7 @@ def count_findings(choose_opening: OpeningRule, **odds: float) -> Counter[Variet
     return Counter(check_project(project, choose_opening, **odds)[0].variety for project in range(PROJECTS))
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("choose_opening", [choose_opening_per_game, choose_opening_per_pair])
 @pytest.mark.parametrize(("trained_score", "draw_rate"), [(0.5, 0), (0.95, 0), (1, 0), (0, 0), (0.6, 0.5)])
 def test_a_healthy_evaluation_gets_no_note(choose_opening: OpeningRule, trained_score: float, draw_rate: float) -> None:
@@ -79,6 +80,7 @@ def test_games_that_are_all_drawn_leave_the_question_open() -> None:
     assert check_project(0, choose_opening_per_pair, draw_rate=1)[0].variety is Variety.UNDETERMINED
 
 
+@pytest.mark.system
 @pytest.mark.parametrize(
     ("choose_opening", "variety"),
     [

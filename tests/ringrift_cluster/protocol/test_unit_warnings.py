@@ -83,6 +83,7 @@ def test_clear_and_legitimately_small_values_get_no_warning(field, texts):
     assert [text for text in texts.split() if find_doubt(assign_field(*field, text))] == []
 
 
+@pytest.mark.system
 def test_every_suggestion_has_one_meaning_and_gets_no_warning():
     rng = Random(1)
     duration_units, size_units = ["", "M", "m", "k", "ms", "s"], ["", "B", "k", "K", "M", "g", "G", "T", "KB", "PiB"]

@@ -403,6 +403,7 @@ def test_verify_reports_the_corruption_that_prevents_startup(name: str, samples:
         assert bool(report.notes) == (name in ("mark missing", "mark empty", "mark of garbage"))
 
 
+@pytest.mark.system
 @pytest.mark.parametrize(
     ("sample", "file", "step"),
     [("stopped", "journal.db", 97), ("killed", "journal.db-wal", 997), ("stopped", "journal.mark", 1)],

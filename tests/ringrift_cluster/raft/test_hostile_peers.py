@@ -445,6 +445,7 @@ class TestABadVoter:
         hs.builds(ForwardProposals, hs.lists(hs.tuples(natural, hs.lists(blob, max_size=3), natural), max_size=3)),
     )
 
+    @pytest.mark.system
     @settings(max_examples=60, suppress_health_check=[HealthCheck.function_scoped_fixture])
     @given(sent=hs.lists(hs.tuples(hs.sampled_from(["b", "c"]), messages), max_size=6), leads=hs.booleans())
     def test_arbitrary_voter_messages_raise_only_raft_errors(self, tmp_path, sent, leads):

@@ -83,6 +83,7 @@ async def test_one_voter_becomes_three_and_one_again(tmp_path: Path):
         assert leader.status().voters == (last,)
 
 
+@pytest.mark.system
 async def test_moved_voters_are_found_through_settings_and_update_the_log(tmp_path: Path):
     async with Growing(tmp_path, "abc") as cluster:
         await cluster.start()

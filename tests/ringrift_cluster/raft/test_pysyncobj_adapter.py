@@ -39,6 +39,7 @@ def test_patched_names_exist_and_are_patched_only_in_our_copy(name):
     assert getattr(pysyncobj.syncobj, name) is not pysyncobj_adapter.REPLACED[name]
 
 
+@pytest.mark.system
 def test_a_program_that_runs_a_voter_can_use_pysyncobj_for_itself(tmp_path):
     code = """
 import socket, sys

@@ -72,6 +72,7 @@ async def serve_alone(root: Path, name: str, begun: RecoveredClusterInfo) -> Non
 
 @pytest.mark.usefixtures("old_cluster")
 class TestRecover:
+    @pytest.mark.system
     async def test_one_of_three_voters_recovers_with_all_its_data(self, old_cluster, tmp_path):
         _, last = old_cluster
         found = read_surviving_state(tmp_path / "b", "b")

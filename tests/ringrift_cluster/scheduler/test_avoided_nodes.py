@@ -168,6 +168,7 @@ def test_no_node_is_suspended_if_jobs_fail_to_start_on_most_nodes() -> None:
     assert placements(cluster) == {"w1": {"c"}, "w2": {"a"}, "w3": {"b"}}
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("nodes", [1, 2])
 def test_an_alert_names_the_node_although_the_item_is_nearly_always_claimed(nodes: int) -> None:
     cluster = cluster_of(*(BAD, "good")[:nodes])

@@ -161,6 +161,7 @@ def test_a_stream_of_more_urgent_training_does_not_starve_a_gang(work_type: str)
     assert number > 1, "the gang did not have to wait"
 
 
+@pytest.mark.system
 @pytest.mark.parametrize(
     ("work", "work_type", "goes_first"),
     [("sweep", "training", False), ("sweep", "task", False), (f"training-{CONFIG}-g1-0", "training", True)],

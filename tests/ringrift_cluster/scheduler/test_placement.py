@@ -50,6 +50,7 @@ def test_the_higher_priority_goes_first_when_there_is_one_slot(fleet: Fleet) -> 
     assert placements(fleet) == [("high", "a")]
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("backlog", [1, 50])
 def test_an_item_that_waits_long_has_its_turn_before_more_urgent_ones_of_its_class(fleet: Fleet, backlog: int) -> None:
     """Gating matches are always pending. Rating items, whether 1 or 50, still run, and gating gets most turns."""
@@ -327,6 +328,7 @@ def join_with_gpus(fleet: Fleet, name: str, gpu_count: int) -> None:
     fleet.join(name, PeerFacts(cpu_slots=32, gpus=gpus))
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("demand_count", [1, 2, 6])
 @pytest.mark.parametrize("gpus_per_node", [1, 4])
 def test_no_gpu_is_shared_while_the_idle_gpus_of_a_large_fleet_await_evaluation(

@@ -14,6 +14,7 @@ from statemachine.types import Needs
 from tests.support.fleet import Fleet
 
 
+@pytest.mark.system
 @pytest.mark.parametrize(
     "seed", [*range(3), *(pytest.param(seed, marks=pytest.mark.long("simulate-scheduling")) for seed in range(3, 8))]
 )

@@ -24,6 +24,7 @@ from tests.support.storage_nodes import InProcessNetwork, StorageNode, StorageSi
 RELEASED_HEADERS = {"ringrift-spread": "1"}
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("headers", [{}, RELEASED_HEADERS])
 async def test_a_holder_serves_fifty_workers_while_others_are_stalled(
     site: StorageSite, headers: dict[str, str]

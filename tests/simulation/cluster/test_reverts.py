@@ -45,6 +45,7 @@ def test_reverts_cover_every_assertion_about_a_feature():
     assert {revert.rule for revert in REVERTS.values()} == set(Rule) - {Rule.CONSISTENCY}
 
 
+@pytest.mark.system
 def test_a_scenario_fails_if_it_does_not_reach_its_situation():
     def wait_for_training_without_config(run: DirectedRun) -> None:
         run.start_cluster(gpu_nodes=0)

@@ -25,7 +25,6 @@ from tests.support.state_machine import change_setting
 
 pytestmark = pytest.mark.system
 
-LONG = pytest.mark.long("simulate-cluster")
 #: The faults, commands and alerts that a few seeds must include, or a feature has dropped out of the simulation.
 COVERAGE = {
     "shutdown",
@@ -100,7 +99,7 @@ def test_invalid_options_are_refused(arguments):
         main(arguments)
 
 
-@LONG
+@pytest.mark.long("simulate-cluster")
 def test_a_seed_reproduces_its_run_in_another_process():
     program = "from tests.simulation.cluster.run import simulate; print(simulate(3, 4).chain)"
     simulate(seed=2, hours=1)  # An earlier run in the same process must leave nothing behind.
@@ -110,11 +109,13 @@ def test_a_seed_reproduces_its_run_in_another_process():
     assert output.decode().strip() == chain
 
 
-@LONG
+@pytest.mark.long("simulate-coverage")
 def test_a_few_seeds_cover_the_features_and_faults():
     counts: Counter[str] = Counter()
     for seed in range(20):
-        counts += simulate(seed, hours=12).counts
+        outcome = simulate(seed, hours=12)
+        assert outcome.findings == [], seed
+        counts += outcome.counts
         if counts.keys() >= COVERAGE:
             break
     assert COVERAGE - counts.keys() == set()

@@ -9,12 +9,16 @@ import pytest
 
 from tests.simulation.ratings.outcomes import average_outcomes, list_scenarios, simulate_run
 
-pytestmark = pytest.mark.system
 LONG = pytest.mark.long("simulate-ratings")
 
 
 @pytest.mark.parametrize(
-    ("generations", "runs"), [(10, 12), pytest.param(100, 8, marks=LONG), pytest.param(1000, 2, marks=LONG)]
+    ("generations", "runs"),
+    [
+        pytest.param(10, 12, marks=pytest.mark.long("simulate-scheduling")),
+        pytest.param(100, 8, marks=LONG),
+        pytest.param(1000, 2, marks=LONG),
+    ],
 )
 def test_the_gain_of_the_second_half_is_accurate_and_the_intervals_hold(generations: int, runs: int) -> None:
     """A short run, or one without a gate, has too few games for 30 Elo. The mean of several runs must be accurate."""

@@ -81,6 +81,7 @@ def build_chained_config(pacing: str = "independent") -> GameConfig:
     )
 
 
+@pytest.mark.long("simulate-scheduling")
 @pytest.mark.parametrize(
     ("stage", "pacing", "keeps_state"),
     [
@@ -131,6 +132,7 @@ def test_models_that_always_fail_their_check_slow_the_loop_down_until_one_passes
     fleet.run_until(fleet.wants_machines)
 
 
+@pytest.mark.long("simulate-scheduling")
 @pytest.mark.parametrize(
     ("size", "max_size", "error_class", "nodes"),
     [
@@ -160,6 +162,7 @@ def test_a_size_that_fails_returns_to_one_that_works(size: str, max_size: int, e
     assert sum(item.status is WorkStatus.FAILED and item.created_at_ms > since_ms for item in state.work.values()) <= 2
 
 
+@pytest.mark.long("simulate-scheduling")
 def test_the_window_and_the_stored_games_follow_the_memory_of_the_trainer() -> None:
     config = build_learner_config()
     fleet = FailingFleet(replace(config, training=replace(config.training, window_growth_percent=100)))
@@ -174,6 +177,7 @@ def test_the_window_and_the_stored_games_follow_the_memory_of_the_trainer() -> N
         assert capacity <= fleet.state.derivations[digest].window.games < 1.6 * capacity
 
 
+@pytest.mark.long("simulate-scheduling")
 @pytest.mark.parametrize(
     ("settings", "bad_file", "error_class"),
     [

@@ -70,6 +70,7 @@ def test_the_depth_falls_when_other_configs_take_their_share(fleet: ThroughputSi
     assert 2 * depths[-1] <= depths[0]
 
 
+@pytest.mark.long("simulate-scheduling")
 def test_the_waiting_games_of_a_shallow_search_do_not_stop_a_deeper_search() -> None:
     facts = measure_game_properties(KEY)
     sizes = openspiel_settings.choose_default_hyperparameters(facts, gpu=True)

@@ -98,6 +98,7 @@ def test_a_fixed_lead_is_kept_and_named() -> None:
     assert (bottleneck.kind, "ahead_games=auto" in bottleneck.advice) == ("sizes", True)
 
 
+@pytest.mark.long("simulate-scheduling")
 @pytest.mark.parametrize("start_s", [10, 60])
 def test_a_mature_config_spends_at_most_a_tenth_on_start_up(start_s: int) -> None:
     costs = ProgramCosts(start_s, selfplay_game_s=0.5, match_game_s=0.3, read_game_s=0.01, save_s=5)
@@ -110,6 +111,7 @@ def test_a_mature_config_spends_at_most_a_tenth_on_start_up(start_s: int) -> Non
     assert simulation.find_bottleneck(KEY).machine_time.startup <= 12
 
 
+@pytest.mark.long("simulate-scheduling")
 def test_a_slow_start_on_one_slot_does_not_make_generations_last_all_day() -> None:
     costs = ProgramCosts(120, selfplay_game_s=0.5, match_game_s=0.3, read_game_s=0.01, save_s=5)
     simulation = start(costs, build_project_config(costs), slots=1, step_s=60)
@@ -146,6 +148,7 @@ def count_reversals(values: list[int]) -> int:
     return sum(first != second for first, second in pairwise(directions))
 
 
+@pytest.mark.long("simulate-scheduling")
 def test_sizes_do_not_oscillate_on_mixed_machines_and_follow_a_shrinking_fleet() -> None:
     simulation = start(PROJECT_COSTS, build_project_config(PROJECT_COSTS), slots=2)
     leaving_nodes = simulation.add_nodes(2, slots=6, speed=3) + simulation.add_nodes(2, slots=6, speed=0.5)
@@ -160,6 +163,7 @@ def test_sizes_do_not_oscillate_on_mixed_machines_and_follow_a_shrinking_fleet()
     simulation.run_until(lambda: simulation.state.totals[KEY].generations > generations, max_s=1_800)
 
 
+@pytest.mark.long("simulate-scheduling")
 @pytest.mark.parametrize("reports_step_time", [True, False])
 def test_generations_shrink_no_more_than_the_speed_of_a_busy_machine(reports_step_time: bool) -> None:
     costs = replace_costs(LEARNER_COSTS, selfplay_game_s=0.2, reports_step_time=reports_step_time)
@@ -186,6 +190,7 @@ def test_twelve_configs_share_the_machines_and_keep_training() -> None:
     assert measure(simulation, 100).total_s > 0.95 * 24 * 100
 
 
+@pytest.mark.long("simulate-scheduling")
 @pytest.mark.parametrize(("slots", "samples", "limit"), [(4, 4, "selfplay"), (20, 2, "selfplay"), (80, 1, "training")])
 def test_positions_are_sampled_less_often_before_self_play_waits(slots: int, samples: int, limit: str) -> None:
     simulation = start(LEARNER_COSTS, build_learner_config(), slots, step_s=4)
@@ -280,6 +285,7 @@ def test_jobs_shorten_before_a_time_limit() -> None:
     assert simulation.state.config(KEY).selfplay.job_ms < long_job_ms / 2
 
 
+@pytest.mark.long("simulate-scheduling")
 def test_generations_stop_growing_at_the_memory_of_the_trainer() -> None:
     simulation = start(LEARNER_COSTS, build_learner_config(), slots=40, step_s=4)
     simulation.max_training_games = 2_000
@@ -290,6 +296,7 @@ def test_generations_stop_growing_at_the_memory_of_the_trainer() -> None:
     assert median(windows[-20:]) < 1.4 * simulation.max_training_games
 
 
+@pytest.mark.long("simulate-scheduling")
 def test_expensive_gates_do_not_starve_regression_checks() -> None:
     simulation = start(replace_costs(LEARNER_COSTS, match_game_s=2), build_learner_config(), slots=4, step_s=4)
     simulation.draw_elo_gain = lambda generation: 30 if generation < 8 else 0

@@ -37,6 +37,7 @@ def test_elo_and_score_convert_into_each_other():
     assert score_to_elo(1.0, ScoreSample()) == pytest.approx(2_000)
 
 
+@pytest.mark.system
 @pytest.mark.many_cases
 @pytest.mark.parametrize(
     "elo",

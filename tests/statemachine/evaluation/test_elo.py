@@ -319,6 +319,7 @@ _counts = some.integers(0, 60)
 _games = some.lists(some.tuples(some.integers(0, 5), some.integers(0, 5), _counts, _counts, _counts), max_size=12)
 
 
+@pytest.mark.system
 @pytest.mark.many_cases
 @hypothesis.given(_games, some.permutations(("D1", "Z1", "a", "m", "x", "0")), some.randoms(), some.booleans())
 def test_the_ratings_of_a_tournament_are_the_same_under_any_names_and_in_any_order(games, names, rng, anchored):

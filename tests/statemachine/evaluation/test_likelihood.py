@@ -49,6 +49,7 @@ def test_the_llr_agrees_with_fishtest(counts, elo0, elo1, logistic, normalized):
     assert normalized_llr(sample_of(counts), elo0, elo1) == pytest.approx(normalized, abs=1e-5)
 
 
+@pytest.mark.system
 def test_the_llr_is_finite_and_symmetric_for_any_counts_and_bounds():
     rng = Random(1)
     for _ in range(40):

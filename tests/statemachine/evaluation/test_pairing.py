@@ -14,6 +14,7 @@ from statemachine.evaluation.pairing import minimize_rematches
 PLAYERS = tuple("abcdefghij")
 
 
+@pytest.mark.system
 @pytest.mark.many_cases
 @settings(max_examples=200, deadline=None)
 @given(st.integers(1, 5), st.integers(0, 2**45 - 1))

@@ -41,6 +41,7 @@ def verdict(rng: Random, elo: float, players: int, seats: str, draws: float) -> 
     return said
 
 
+@pytest.mark.system
 @pytest.mark.many_cases
 @pytest.mark.parametrize("draws", [pytest.param(0.0, marks=pytest.mark.long("test-fuzz")), 0.3])
 @pytest.mark.parametrize(("players", "seats"), [(2, ONE), (3, ONE), (3, BOTH), (4, ONE), (4, BOTH)])

@@ -47,6 +47,7 @@ def matches(form: Format, players: int) -> tuple[int, int]:
     }[form]
 
 
+@pytest.mark.system
 @pytest.mark.many_cases
 @pytest.mark.parametrize("form", TOURNAMENTS)
 @pytest.mark.parametrize(
@@ -95,6 +96,7 @@ def test_the_order_of_results_does_not_matter(form: Format):
         assert compute_plan_state(row, dict(shuffled)) == reading
 
 
+@pytest.mark.system
 @pytest.mark.many_cases
 @pytest.mark.parametrize("form", TOURNAMENTS)
 def test_two_hundred_and_fifty_six_players_are_read_quickly(form: Format):

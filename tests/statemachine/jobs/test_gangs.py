@@ -382,6 +382,7 @@ def random_command(cluster: StateMachineCluster, rng: random.Random) -> Command:
     return rng.choice(trouble if rng.random() < (0.7 if job.desired == "stop" else 0.08) else progress)
 
 
+@pytest.mark.system
 @pytest.mark.many_cases
 @pytest.mark.parametrize("seeds", [range(6), pytest.param(range(6, 300), marks=pytest.mark.long("test-fuzz"))])
 def test_any_order_of_commands_keeps_gangs_whole_with_one_result_per_item(seeds: range) -> None:

@@ -113,6 +113,7 @@ def fleet(*nodes, **limits):
 CLASSES = ("user", "no_output", "oom", "cuda", "timeout", "hung", "infrastructure", "preempted", "stopped")
 
 
+@pytest.mark.system
 @pytest.mark.many_cases
 @pytest.mark.parametrize("error_class", [*CLASSES, ""])
 def test_a_program_that_fails_everywhere_becomes_dead_letters_and_holds_no_node_back_whatever_way_it_ends(error_class):

@@ -146,6 +146,7 @@ steps = st.one_of(
 )
 
 
+@pytest.mark.system
 @pytest.mark.many_cases
 @settings(max_examples=60, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 @given(st.lists(steps, max_size=40))

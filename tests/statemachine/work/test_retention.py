@@ -176,6 +176,7 @@ def test_an_earlier_feature_level_refuses_the_limit():
     assert isinstance(cluster.last, Rejected)
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("seed", range(3))
 def test_the_state_stays_bounded_and_a_restarted_replica_deletes_the_same_items(seed):
     rng = random.Random(seed)

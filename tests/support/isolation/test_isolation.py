@@ -69,6 +69,7 @@ def test_this_run_guards_the_default_port(pytestconfig: pytest.Config, event: st
     assert take_port_violations(pytestconfig.stash[PORT_LOG])
 
 
+@pytest.mark.system
 def test_a_run_leaves_the_user_alone(
     pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch, tmp_path: Path, user_cluster: socket.socket
 ) -> None:
@@ -113,6 +114,7 @@ def test_another_network_namespace_has_its_own_ports(
     assert was_contacted(user_cluster)
 
 
+@pytest.mark.system
 @pytest.mark.parametrize(("program", "exit_code"), [(CONNECT, 1), ("import sys; sys.exit(int(sys.argv[1]))", 7)])
 def test_a_check_without_pytest_is_isolated(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path, user_cluster: socket.socket, program: str, exit_code: int

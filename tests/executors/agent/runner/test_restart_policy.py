@@ -103,6 +103,7 @@ failures = st.builds(
 )
 
 
+@pytest.mark.system
 @given(policy=policies, what=failures, now_s=st.floats(0, 2_000), draw=st.floats(0, 1, exclude_max=True))
 def test_a_restart_is_within_its_budget_its_bounds_its_lease_and_its_time(
     policy: Restart, what: ProcessFailureDetails, now_s: float, draw: float

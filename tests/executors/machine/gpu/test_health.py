@@ -191,6 +191,7 @@ def test_a_device_on_which_several_programs_fail_is_to_blame_when_nothing_can_be
 BROKEN = "raise SystemExit('RuntimeError: CUDA error: device-side assert triggered')"
 
 
+@pytest.mark.system
 async def test_a_template_with_a_bug_drains_no_gpu_until_it_works_on_another(tmp_path: Path, driver: Driver) -> None:
     """Real programs fail on a GPU; their results on other GPUs determine whether this GPU is drained."""
     looking = AgentOptions(upkeep_every_s=0.05, tick_s=0.1, disk_floor=FreeSpaceThreshold(0.0, 0))

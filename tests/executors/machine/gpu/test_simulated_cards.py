@@ -70,6 +70,7 @@ def test_an_ssh_host_and_a_node_report_the_same_cards(
         assert [reading.single_process for reading in scan.readings.values()] == [exclusive, exclusive]
 
 
+@pytest.mark.system
 def test_another_process_finds_the_cards_of_a_simulated_machine(tmp_path: Path) -> None:
     environment = os.environ | simulate_gpu_machine(tmp_path, L4, L4, machine=7)
     code = "from executors.machine.gpu.nvml import NvmlScanner; print(*(gpu.uuid for gpu in NvmlScanner().scan().gpus))"

@@ -39,6 +39,7 @@ def random_playout(game: DropK, seed: int, count: int) -> tuple[list[Array], Dro
     return moves, state
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("plies", [8, pytest.param(9, marks=pytest.mark.long("test-fuzz"))])
 def test_connect_four_has_the_published_number_of_positions_after_each_ply(plies: int) -> None:
     game = games.load("connect4_2p")
@@ -53,6 +54,7 @@ def test_connect_four_has_the_published_number_of_positions_after_each_ply(plies
     assert counts == DISTINCT_AFTER[: plies + 1]
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("key", CONFIGS)
 def test_the_batch_agrees_with_a_scalar_reference_player(key: str) -> None:
     game = games.load(key)
@@ -81,6 +83,7 @@ def test_the_batch_agrees_with_a_scalar_reference_player(key: str) -> None:
         assert sum(row) == pytest.approx(1)
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("key", CONFIGS)
 def test_mirrored_moves_give_the_mirrored_game(key: str) -> None:
     game = games.load(key)

@@ -32,6 +32,7 @@ def counted(player: ReferencePlayer) -> Counter[tuple[int, int, int]]:
     return found
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("key", ["connect4_2p", "square8_4p", "hex8_3p", "square19_2p", "hexagonal_3p"])
 def test_free_cell_features_count_the_lines_a_player_can_still_complete(key: str) -> None:
     game, player, rng = games.load(key), ReferencePlayer(key), random.Random(1)

@@ -25,6 +25,7 @@ CASES = [
 ]
 
 
+@pytest.mark.system
 @pytest.mark.parametrize(("rules", "suffix"), CASES)
 def test_an_export_imports_as_the_positions_that_were_played(tmp_path: Path, rules: str, suffix: str) -> None:
     played_path = write_random_games(tmp_path / "played.npz", rules, 2 if rules == "chess" else 4)
@@ -43,6 +44,7 @@ def test_an_export_imports_as_the_positions_that_were_played(tmp_path: Path, rul
     assert set(stored.policy.max(1)) == set(stored.policy.sum(1)) == {1}
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("rules", ["othello", "connect4_2p", "hex8_3p"])
 def test_a_game_with_a_random_opening_keeps_its_final_position(tmp_path: Path, rules: str) -> None:
     played_path = write_random_games(tmp_path / "played.npz", rules, 5, opening_plies=12)
@@ -51,6 +53,7 @@ def test_a_game_with_a_random_opening_keeps_its_final_position(tmp_path: Path, r
         assert show.read(stored_path, number)[-1] == show.read(played_path, number)[-1]
 
 
+@pytest.mark.system
 @pytest.mark.parametrize(("rules", "suffix"), [(GO, ".sgf"), ("chess", ".pgn"), ("othello", ".txt")])
 def test_an_export_names_the_model_that_played(tmp_path: Path, rules: str, suffix: str) -> None:
     played_path = write_random_games(tmp_path / "played.npz", rules, 1)
@@ -85,6 +88,7 @@ def test_games_are_divided_among_shards_of_a_bounded_size(tmp_path: Path, monkey
     assert imported.report.left_out == {Reason.DUPLICATE: 5}
 
 
+@pytest.mark.system
 @pytest.mark.parametrize(("rules", "suffix"), [(GO, ".sgf"), ("othello", ".pgn"), ("othello", ".txt")])
 def test_damage_to_one_game_never_raises_an_error_or_costs_a_distant_game(
     tmp_path: Path, rules: str, suffix: str

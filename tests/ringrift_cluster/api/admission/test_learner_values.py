@@ -67,6 +67,7 @@ def cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Cluster
         yield made
 
 
+@pytest.mark.system
 def test_every_command_refuses_a_value_that_the_program_would_refuse(cluster: Cluster) -> None:
     for text in ("0", "-8", "10000", "8.5", "many", ""):
         assert "4,096" in cluster.expect_refusal("configs", "set", "hex", f"selfplay.simulations={text}")
@@ -134,6 +135,7 @@ def test_an_invalid_value_of_an_earlier_release_does_not_prevent_other_changes(c
     assert (cluster.get_config().weight, cluster.get_config().selfplay.stage.params["simulations"]) == (5, "0")
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("options", [(), ("--gpu",)])
 @pytest.mark.parametrize("simulations", ["12", "32"])
 def test_simulations_gives_the_same_search_in_every_command(

@@ -243,6 +243,7 @@ async def test_setting_needs_feature_level_only_when_new_fields_are_used(
     assert (await client.get("/settings/controller/placement")).json()["value"]["note"] == "new"
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("level", [BASE_LEVEL])
 async def test_settings_that_came_later_are_not_shown_before(client: httpx.AsyncClient, replica: MemoryReplica) -> None:
     client.headers[FEATURE_LEVEL_HEADER] = str(SUPPORTED_FEATURE_LEVEL)
@@ -482,6 +483,7 @@ async def test_bodies_and_headers_are_bounded(services: Services) -> None:
         assert (wide.status_code, wide.json()["code"]) == (431, "headers_too_large")
 
 
+@pytest.mark.system
 async def test_template_that_cannot_be_rendered_is_rejected(client: httpx.AsyncClient) -> None:
     answer = await client.put("/settings/template/broken", json={"value": {"argv": ["python", "{not a name"]}})
     assert answer.status_code == 400

@@ -124,6 +124,7 @@ async def test_versions_that_play_a_match_stay_in_the_list_until_it_is_over(
     assert first not in [one.digest for one in replica.machine.state.projects()["othello"].versions]
 
 
+@pytest.mark.system
 async def test_a_list_that_is_full_of_versions_in_use_accepts_a_version_once_one_is_released(
     client: httpx.AsyncClient, replica: MemoryReplica
 ) -> None:

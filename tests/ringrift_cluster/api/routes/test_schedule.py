@@ -40,6 +40,7 @@ async def test_each_config_is_listed_with_its_share_and_factors(client: httpx.As
     assert {node["node"] for node in answer["nodes"]} >= {"gpu-1"}
 
 
+@pytest.mark.system
 def test_after_some_hours_speeds_progress_and_diversity_are_known() -> None:
     fleet = Fleet(peers=2, slots=2)
     for _ in range(150):

@@ -145,6 +145,7 @@ def test_restore_brings_back_the_training_state_to_continue_and_that_of_the_cham
     assert (model.digest, model.state) == (digests[continued], digests[f"{continued} state"])
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("problem", ["none", "state is gone", "retention overtakes"])
 def test_a_backup_has_the_newest_training_state_that_it_can_get(
     cli: Any, voter: FakeVoter, store: BlobStore, file: Path, monkeypatch: pytest.MonkeyPatch, problem: str
@@ -188,6 +189,7 @@ def test_a_plain_backup_is_a_bare_snapshot(cli: Any, file: Path) -> None:
     assert backup_archive.read_backup(file).manifest is None
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("name", [*REQUIRED, *OPTIONAL])
 @pytest.mark.parametrize("damaged", [False, True])
 def test_a_missing_or_damaged_file_is_never_left_out_silently(
@@ -217,6 +219,7 @@ def rewrite(file: Path, change: Callable[[dict[str, bytes]], object]) -> None:
             tar.addfile(member, io.BytesIO(content))
 
 
+@pytest.mark.system
 @pytest.mark.parametrize(
     "damage",
     [
@@ -237,6 +240,7 @@ def test_a_damaged_archive_changes_nothing(
     assert not (tmp_path / "new").exists()
 
 
+@pytest.mark.system
 @pytest.mark.usefixtures("digests")
 def test_random_damage_is_detected_or_loses_nothing(cli: Any, file: Path) -> None:
     cli("backup", str(file), "--with-files")
@@ -271,6 +275,7 @@ def test_a_restore_that_fills_the_disk_leaves_no_voter_and_can_be_repeated(
     assert json.loads(restore(cli, file))["files"]
 
 
+@pytest.mark.system
 @pytest.mark.usefixtures("digests")
 def test_files_are_streamed(cli: Any, voter: FakeVoter, store: BlobStore, file: Path) -> None:
     size_bytes = 64 << 20
@@ -371,6 +376,7 @@ def test_a_stream_that_also_receives_stderr_is_refused(url: str, file: Path, mon
     assert MAGIC not in file.read_bytes()
 
 
+@pytest.mark.system
 @COMPRESSORS
 @WITH_AND_WITHOUT_FILES
 @pytest.mark.usefixtures("digests")

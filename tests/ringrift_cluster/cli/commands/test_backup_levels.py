@@ -108,6 +108,7 @@ def test_a_damaged_snapshot_gets_no_new_checksum(voter: FakeVoter, monkeypatch: 
         list(stream_backup_for_level(snapshot, 6))
 
 
+@pytest.mark.system
 def test_a_large_state_of_a_later_level_is_saved_without_being_loaded(
     cli: Any, voter: FakeVoter, model: str, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:

@@ -50,6 +50,7 @@ def cli(url: str) -> Cli:
     return call
 
 
+@pytest.mark.system
 def test_a_branch_is_started_shown_taken_over_and_back_and_ended(cli: Cli, fleet: Fleet) -> None:
     said = cli("start", GAME, "slow", f"{RATE}=3e-4", "--gpu-hours", "40")
     assert mentions(said, f"{GAME}.slow 40")
@@ -76,6 +77,7 @@ def test_a_branch_is_started_shown_taken_over_and_back_and_ended(cli: Cli, fleet
     assert cli("end", GAME, "slow", "--reason", "enough") != ended
 
 
+@pytest.mark.system
 @pytest.mark.parametrize(
     "command", [("status",), ("elo",), ("elo", "--history"), ("pipeline",), ("cost",), ("schedule",)]
 )
@@ -163,6 +165,7 @@ def test_a_budget_of_one_hour_is_singular(cli: Cli) -> None:
         assert re.findall(r"\b1 machine (hours?)", output) == ["hour"]
 
 
+@pytest.mark.system
 def test_a_population_is_started_and_its_history_is_read_and_its_strongest_taken_over(cli: Cli, fleet: Fleet) -> None:
     wanted = ("population", GAME, "--size", "3", "--vary", f"{RATE}=1e-4..1e-2,log", "--gpu-hours", "0.02")
     said = cli(*wanted)

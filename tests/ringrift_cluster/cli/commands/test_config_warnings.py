@@ -56,6 +56,7 @@ def list_suggested_commands(text: str) -> list[list[str]]:
     ]
 
 
+@pytest.mark.system
 def test_a_late_change_of_the_network_leads_to_a_branch_with_a_true_control(cli: Cli, fleet: Fleet) -> None:
     for command in (("configs", "set", GAME), ("settings", "change", f"config/{GAME}")):
         assert len(json.loads(cli(*command, f"{CHANNELS}=64", "--json"))["warnings"]) == 1

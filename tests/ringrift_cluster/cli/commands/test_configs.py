@@ -299,6 +299,7 @@ def test_a_project_update_warns_of_an_edit_that_a_set_value_overrides(cli, tmp_p
     assert mentions(output.rpartition("warning:")[2], "gate.stage.params.depth 91 27 --reset")
 
 
+@pytest.mark.system
 def test_a_project_update_keeps_a_set_value_and_applies_the_others(cli, voter, tmp_path):
     project = tmp_path / "project"
     project.mkdir()

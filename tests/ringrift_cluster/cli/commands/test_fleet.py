@@ -120,6 +120,7 @@ def _bad(file: Path) -> Path:
     return file
 
 
+@pytest.mark.system
 def test_machines_are_given_back_and_forgotten_by_name(fleet: Callable[..., str], tmp_path: Path) -> None:
     file = tmp_path / "hosts.yaml"
     file.write_text(HOSTS)
@@ -231,6 +232,7 @@ def test_unknown_machine_name_gets_a_usage_hint():
         resolve_machine("gpu-3", KNOWN)
 
 
+@pytest.mark.system
 @pytest.mark.parametrize(
     ("given", "said"),
     [

@@ -166,6 +166,7 @@ def test_every_way_to_run_a_command_needs_an_administrator(voter: FakeVoter):
         explain_why_command_needs_admin(state, RetryWork("not-replicated-yet"))
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("content", [b"", b"print(1)\n"])
 @pytest.mark.parametrize("source", ["file", "pipe"])
 def test_unread_standard_input_causes_a_warning_and_is_not_consumed(

@@ -72,6 +72,7 @@ def set_value(request, client, cli, url):
     return send_change
 
 
+@pytest.mark.system
 def test_each_changed_size_becomes_fixed(set_value, state):
     expected_sizes = set()
     for path, size in SIZE_NAMES.items():

@@ -37,6 +37,7 @@ def complete(voter: FakeVoter, item: AddWork, **result: Any) -> None:
     voter.commit_commands(CompleteJob(job.job, job.fence, **result))
 
 
+@pytest.mark.system
 def test_a_one_sided_test_shows_its_llr_history_bounds_and_pairs(cli: Any, voter: FakeVoter, url: str) -> None:
     cli(*START, "--sprt", "-1.75,0.25", "--normalized")
     results = [
@@ -124,6 +125,7 @@ def test_a_search_takes_names_with_spaces_and_shows_its_estimate(cli: Any, voter
     assert voter.machine.state.template("probe").defaults == {"Skill Level": "7"}
 
 
+@pytest.mark.system
 @pytest.mark.parametrize(
     "target",
     [

@@ -165,6 +165,7 @@ def test_ctrl_c_just_after_the_creation_pauses_the_new_config(
         assert {view.config: view.paused for view in client.configs().configs} == {"go": False, "hex": True}
 
 
+@pytest.mark.system
 @pytest.mark.parametrize(
     ("winner_options", "options", "code"),
     [(None, [], 0), ([], [], 0), (["--gpu"], [], 0)],
@@ -297,6 +298,7 @@ def test_only_ctrl_c_pauses_a_cluster_that_the_command_has_not_started(
     assert voter.machine.state.jobs[f"{training}.1"].desired == "run"
 
 
+@pytest.mark.system
 def test_a_game_can_have_a_named_config(url: str, cli: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(TrainingView, "refresh", interrupt)
     for words in (["tic_tac_toe"], ["tic_tac_toe", "--config", "second"], ["tic_tac_toe", "--config", "second"]):
@@ -306,6 +308,7 @@ def test_a_game_can_have_a_named_config(url: str, cli: Any, monkeypatch: pytest.
         assert {view.config: view.paused for view in client.configs().configs} == {"second": True, "tic_tac_toe": True}
 
 
+@pytest.mark.system
 def test_the_hint_about_an_unused_gpu_moves_the_run_to_it(
     voter: FakeVoter, cli: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -98,12 +98,14 @@ tables = names.flatmap(
 )
 
 
+@pytest.mark.system
 @settings(max_examples=50, derandomize=True, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 @given(tables, st.integers(120, 250))
 def test_any_row_fits_any_terminal(table: Table, width: int) -> None:
     check(table, list(table.render_lines(width)), width)
 
 
+@pytest.mark.system
 @settings(max_examples=50, derandomize=True, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 @given(tables)
 def test_in_a_pipe_every_row_is_one_whole_line(table: Table) -> None:
@@ -118,6 +120,7 @@ def test_in_a_pipe_every_row_is_one_whole_line(table: Table) -> None:
         assert all(escape_to_one_line(str(cell)).rstrip() in line for cell in row)
 
 
+@pytest.mark.system
 def test_the_first_digits_of_a_model_name_it_as_an_input(url: str) -> None:
     def ringrift(*words: str) -> Result:
         return CliRunner().invoke(app, words, env={"RINGRIFT_API": url})

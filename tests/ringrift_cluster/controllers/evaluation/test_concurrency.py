@@ -112,6 +112,7 @@ def arena_with(*steps: object, **options: int) -> Arena:
     return arena
 
 
+@pytest.mark.system
 @pytest.mark.parametrize(
     "start",
     [

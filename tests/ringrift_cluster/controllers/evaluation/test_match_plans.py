@@ -106,6 +106,7 @@ def test_an_evaluation_has_the_files_of_both_players_and_names_its_match() -> No
     assert usual.params["b"] == "random"
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("level", [TEST_CONDITIONS - 1, SUPPORTED_FEATURE_LEVEL])
 def test_a_long_match_is_split_and_pending_parts_are_limited(level: int) -> None:
     cluster = arena(Format.FIXED, PLAYERS[:2], games=10_000, level=level)

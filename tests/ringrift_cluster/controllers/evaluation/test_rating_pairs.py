@@ -41,6 +41,7 @@ def test_no_games_are_chosen_if_every_result_is_certain() -> None:
     assert choose([*links, (name(0), "random", 40, 0, 0)], ["random"]) is None
 
 
+@pytest.mark.system
 @pytest.mark.many_cases
 @pytest.mark.parametrize("step", [30, 80])
 def test_chosen_games_make_a_ladder_more_certain_than_games_of_the_newest_champion(step: int) -> None:

@@ -13,6 +13,7 @@ def collect_verdicts(trends: list[Trend]) -> set[TrendVerdict]:
     return {trend.finding.verdict for trend in trends}
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("conditions", [{}, {"scatter": 50}, {"players": 4}, {"games": 20}, {"seat_bias": 80}], ids=str)
 def test_slow_progress_is_neither_a_plateau_nor_a_decline(conditions: dict[str, int]) -> None:
     trends = list(iter_trends([0.2 * generation for generation in range(2_000)], every=20, **conditions))
@@ -20,6 +21,7 @@ def test_slow_progress_is_neither_a_plateau_nor_a_decline(conditions: dict[str, 
     assert len(trends[-1].points) == MAX_POINTS
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("seat_bias", [0, 80])
 def test_a_plateau_is_reported_until_progress_resumes(seat_bias: int) -> None:
     levels = [50 * min(generation, 10) + 3 * max(generation - 450, 0) for generation in range(520)]
@@ -28,6 +30,7 @@ def test_a_plateau_is_reported_until_progress_resumes(seat_bias: int) -> None:
     assert [verdicts[generation] for generation in (60, 450, 515)] == ["unknown", "plateau", "improving"]
 
 
+@pytest.mark.system
 @pytest.mark.parametrize(("gain", "peak"), [(150, 5), (0.2, 60)])
 def test_a_slow_decline_is_reported_before_100_elo_are_lost_and_until_they_are_regained(gain: float, peak: int) -> None:
     losses = [*range(0, 100, 2), *[100] * 30, *[0] * 15]

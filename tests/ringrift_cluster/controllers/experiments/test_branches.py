@@ -41,6 +41,7 @@ def learning(*specs, peers=4, slots=1):
     return fleet
 
 
+@pytest.mark.system
 def test_a_branch_learns_beside_its_parent_on_as_much_machine_time():
     # On several nodes, the counts would also depend on which gating matches wait for a second node.
     fleet = learning(BranchSpec(SLOW, GAME, "slow", CHANGES), peers=1, slots=4)
@@ -93,6 +94,7 @@ def test_the_champion_of_a_promoted_branch_plays_no_rating_games_against_itself(
     assert all(len(set(pair)) == len(pair) for pair in pairs)
 
 
+@pytest.mark.system
 def test_a_branch_ends_when_its_machine_time_is_used():
     fleet = learning(BranchSpec(SLOW, GAME, "slow", CHANGES, machine_ms=20_000))
     for _ in range(400):
@@ -121,6 +123,7 @@ def fail(fleet, *configs):
     fleet.send_heartbeats(step_ms=2_000)
 
 
+@pytest.mark.system
 def test_a_branch_that_is_broken_ends_and_says_why():
     fleet = learning(BranchSpec(SLOW, GAME, "slow", CHANGES))
     for _ in range(200):
@@ -131,6 +134,7 @@ def test_a_branch_that_is_broken_ends_and_says_why():
     assert "no such rate" in row.reason
 
 
+@pytest.mark.system
 def test_a_branch_goes_on_while_its_parent_has_the_same_trouble():
     fleet = learning(BranchSpec(SLOW, GAME, "slow", CHANGES))
     for _ in range(120):
@@ -205,6 +209,7 @@ def test_a_branch_waits_for_its_parent_to_be_enabled_and_names_the_setting_that_
     assert populations.WEAK not in said
 
 
+@pytest.mark.system
 def test_a_branch_whose_machine_time_is_used_says_also_what_failed():
     fleet = learning(BranchSpec(SLOW, GAME, "slow", CHANGES, machine_ms=28_000))
     for _ in range(60):

@@ -124,6 +124,7 @@ def test_a_comparison_states_its_difference_and_interval(
     assert {difference, *interval} <= numbers_in(comparison.sentence)
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("runs", [2, 3, 5])
 @pytest.mark.parametrize("spreads", [(20, 20), (40, 80)])
 def test_at_most_one_in_twenty_equal_settings_is_called_different(runs: int, spreads: tuple[int, int]) -> None:
@@ -133,6 +134,7 @@ def test_at_most_one_in_twenty_equal_settings_is_called_different(runs: int, spr
     assert rates(compare)["undecided"] >= 0.945
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("runs", [2, 3, 5])
 def test_earlier_runs_help_to_find_a_difference_and_add_no_error(runs: int) -> None:
     def compare(rng: np.random.Generator, elo: float, with_earlier: bool) -> EloComparisonResult:
@@ -146,6 +148,7 @@ def test_earlier_runs_help_to_find_a_difference_and_add_no_error(runs: int) -> N
     assert rates(lambda rng: compare(rng, finds, False))["better"] < 0.77
 
 
+@pytest.mark.system
 @pytest.mark.parametrize(("runs", "spread", "elo"), [(2, 20, 251), (3, 20, 86), (3, 80, 284), (5, 40, 88)])
 def test_the_stated_detectable_difference_has_80_percent_power(runs: int, spread: int, elo: int) -> None:
     finds = estimate_detectable_elo_difference(runs, RunToRunEloDeviation(math.hypot(spread, RATING)))

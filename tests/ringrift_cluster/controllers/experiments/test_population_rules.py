@@ -43,6 +43,7 @@ def test_more_members_play_more_games() -> None:
     assert [round(compute_significant_rating_gap(members), 2) for members in (2, 4, 8, 16)] == [1.96, 2.57, 3.03, 3.43]
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("members", [2, 4, 8])
 def test_equally_strong_members_are_replaced_in_at_most_one_round_of_twenty(members: int) -> None:
     rng = Random(1)
@@ -64,6 +65,7 @@ def test_the_weakest_is_replaced_in_every_round_only_on_request() -> None:
     assert choose_member_replacement(dict.fromkeys("ab", (5.0, 0.0)), always=True) is None
 
 
+@pytest.mark.system
 @given(ENDS, ENDS, st.booleans(), st.integers(1, 12), st.integers(0, 99))
 def test_no_value_leaves_its_range_and_whole_numbers_stay_whole(
     low: float, high: float, log: bool, members: int, seed: int

@@ -51,6 +51,7 @@ def train_to_limit(fleet: Fleet, generations: int) -> list[Model]:
     return [fleet.state.models[digest] for _, digest in fleet.state.index.models[CONFIG]]
 
 
+@pytest.mark.system
 @pytest.mark.parametrize(("promote", "is_upgraded"), [("test", False), ("always", False), ("always", True)])
 def test_a_new_config_trains_to_its_limit_and_keeps_the_newest_candidate_that_passed(
     fleet: Fleet, promote: str, is_upgraded: bool
@@ -71,6 +72,7 @@ def test_a_new_config_trains_to_its_limit_and_keeps_the_newest_candidate_that_pa
     assert not list_withheld_candidates(fleet.state, CONFIG)
 
 
+@pytest.mark.system
 def test_weaker_successors_are_rejected_and_do_not_displace_a_candidate_that_passed(fleet: Fleet) -> None:
     run_until(fleet, lambda: list_withheld_candidates(fleet.state, CONFIG))
     (passed,) = list_withheld_candidates(fleet.state, CONFIG)
@@ -80,6 +82,7 @@ def test_weaker_successors_are_rejected_and_do_not_displace_a_candidate_that_pas
     assert passed in fleet.state.artifacts
 
 
+@pytest.mark.system
 def test_a_candidate_that_passed_outlasts_the_absence_of_its_file(fleet: Fleet) -> None:
     run_until(fleet, lambda: list_withheld_candidates(fleet.state, CONFIG))
     (passed,) = list_withheld_candidates(fleet.state, CONFIG)
@@ -93,6 +96,7 @@ def test_a_candidate_that_passed_outlasts_the_absence_of_its_file(fleet: Fleet) 
     assert fleet.state.models[passed].status is ModelStatus.CANDIDATE
 
 
+@pytest.mark.system
 def test_the_model_of_a_user_is_never_skipped(fleet: Fleet) -> None:
     run_until(fleet, lambda: queries.champion_digest(fleet.state, CONFIG))
     fleet.apply(RegisterArtifact(digest_of("imported"), 1_000, "model", CONFIG, "node-0"))

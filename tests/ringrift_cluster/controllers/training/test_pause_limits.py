@@ -22,6 +22,7 @@ def run_until_paused(fleet: Fleet, key: str) -> None:
     pytest.fail("the config did not pause")
 
 
+@pytest.mark.system
 @pytest.mark.parametrize(("score", "champion_generation"), [(3, 2), (1, 0), (2, 0)], ids=["wins", "loses", "ties"])
 def test_a_generation_limit_pauses_after_the_last_model_is_evaluated(score, champion_generation):
     fleet = Fleet(peers=3, score=lambda work: score if work.startswith("gauntlet") else 3)

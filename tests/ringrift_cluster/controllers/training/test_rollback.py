@@ -22,6 +22,8 @@ from statemachine.tallies import total_games
 from tests.support.fleet import Fleet
 from tests.support.messages import numbers_in
 
+pytestmark = pytest.mark.system
+
 KEY = "connect4_2p"
 #: Regression checks use only the capacity left over by the self-play that training needs.
 WIDE = 8

@@ -43,6 +43,7 @@ def register(fleet: StatefulPipeline, orphans: list[OrphanedFile]) -> None:
     fleet.apply(*build_registration_commands(select_files_to_register(orphans)))
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("score", [0, 4])
 @pytest.mark.parametrize("release", ["0.4.0", "current"])
 def test_training_waits_after_a_restore_and_continues_from_the_newest_orphaned_state(score: int, release: str) -> None:
@@ -85,6 +86,7 @@ def test_a_config_and_its_branches_wait_for_the_orphaned_states_of_any_of_them(o
     ]
 
 
+@pytest.mark.system
 @pytest.mark.parametrize(("first_generation", "expiring_kind"), [(1, TRAINING_STATE), (5, "model")])
 def test_registered_orphans_expire_only_after_their_nodes_had_time_to_see_them_listed(
     first_generation: int, expiring_kind: str

@@ -338,6 +338,7 @@ def test_the_schedule_takes_the_place_of_the_stages_parameters() -> None:
     assert (params["steps"], params["learning_rate"], params["batch_size"]) == ("120", "0.002", "64")
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("steps", [(), (Step("export", Stage("run")),)])
 @pytest.mark.parametrize(("level", "files"), [(LARGE_TRAINING_WINDOWS - 1, 1_000), (SUPPORTED_FEATURE_LEVEL, 5_000)])
 def test_a_training_reads_the_newest_files_and_from_level_4_its_whole_window(

@@ -28,6 +28,8 @@ from tests.support.fleet import Fleet
 from tests.support.messages import numbers_in
 from tests.support.state_machine import digest_of
 
+pytestmark = pytest.mark.system
+
 KEY = "connect4_2p"
 NOISE = digest_of("noise")
 

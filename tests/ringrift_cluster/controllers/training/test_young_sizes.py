@@ -49,6 +49,7 @@ def resize_after_uploads(simulation: ThroughputSimulation, usual_s: int, last_s:
     simulation.apply(*sizing.resize_configs(state))
 
 
+@pytest.mark.system
 def test_no_slot_is_idle_from_the_first_model_to_the_second() -> None:
     simulation = start(slots=25)
     while len(simulation.state.models) < 2:
@@ -65,6 +66,7 @@ def test_the_first_round_keeps_a_lead_that_is_fixed_or_would_lengthen_training(t
     assert start(slots=25, **training).state.config(KEY).selfplay.ahead_games == 800
 
 
+@pytest.mark.system
 def test_the_lead_rents_few_machines_while_the_limit_of_the_trainer_is_unknown() -> None:
     simulation = start(slots=10)
     demands_by_model_count = defaultdict(set)
@@ -86,6 +88,7 @@ def test_new_machines_justify_no_further_machines_before_the_next_training_job_e
     assert SelfplayDemand(state, Autoscaling(fill_budget=True), state.peers.values(), ()).jobs == {}
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("departure", [{"draining": True}, {"status": PeerStatus.DEAD}])
 def test_the_jobs_of_a_departing_node_do_not_enlarge_the_fleet(departure: dict[str, object]) -> None:
     simulation = start(slots=10)
@@ -99,12 +102,14 @@ def test_the_jobs_of_a_departing_node_do_not_enlarge_the_fleet(departure: dict[s
     assert SelfplayDemand(state, Autoscaling(fill_budget=True), staying_nodes, ()).jobs == {}
 
 
+@pytest.mark.system
 def test_selfplay_stops_if_the_first_training_job_never_ends() -> None:
     simulation = start(slots=10, training_s=10**6)
     simulation.run_until(lambda: not count_selfplay_jobs(simulation), max_s=1_200)
     assert len(simulation.state.models) == 1
 
 
+@pytest.mark.system
 @pytest.mark.parametrize(
     ("usual_s", "last_s", "promotions", "is_enlarged"),
     [(80, 80, 1, True), (80, 80, 0, False), (9, 9, 1, False), (2, 600, 1, False), (80, 2, 1, False)],
@@ -120,6 +125,7 @@ def test_only_uploads_that_are_always_slow_enlarge_a_young_generation(
     assert state.config(KEY).training.games_between == pytest.approx(4_600 if is_enlarged else 400, rel=0.15)
 
 
+@pytest.mark.system
 @pytest.mark.parametrize(("upload_s", "budget_games", "job_s"), [(2, math.inf, 50), (60, math.inf, 150), (60, 500, 50)])
 def test_slow_uploads_lengthen_the_jobs_of_a_large_young_fleet(
     monkeypatch: pytest.MonkeyPatch, upload_s: int, budget_games: float, job_s: int

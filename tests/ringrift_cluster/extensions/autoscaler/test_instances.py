@@ -114,6 +114,7 @@ def test_a_machine_that_its_provider_renames_is_known_by_its_id():
     )
 
 
+@pytest.mark.system
 @hypothesis.given(strategies.lists(strategies.integers(1, 200), min_size=1, max_size=6), strategies.integers(1, 9_999))
 def test_cost_is_independent_of_polling_frequency(minutes, cents):
     cluster = given(change_setting("machine/r", replace(MACHINE, rented=Rented("small", cents, 1_000))))

@@ -97,6 +97,7 @@ class PilotSite(Site):
         )
 
 
+@pytest.mark.system
 async def test_a_pilot_that_waits_for_hours_costs_nothing_and_still_joins():
     site = PilotSite()
     name = await site.submit()
@@ -261,6 +262,7 @@ async def test_jobs_are_not_requeued_without_proof_that_the_pilot_has_stopped(ca
     assert site.state.index.live_jobs_of(name)
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("has_notice", [True, False])
 async def test_a_requeued_pilot_waits_again_and_rejoins_with_its_token(has_notice):
     site = PilotSite()

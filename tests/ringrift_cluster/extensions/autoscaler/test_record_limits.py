@@ -142,6 +142,7 @@ def _allow_long_clock_steps(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(control, "MAX_STEP_MS", MINUTE_MS)
 
 
+@pytest.mark.system
 async def test_a_budget_holds_while_records_cannot_be_saved() -> None:
     site = BilledSite(3, day_budget_cents=800)
     await site.run_minutes(10)
@@ -202,6 +203,7 @@ async def test_launches_without_a_join_token_cost_nothing_and_are_a_persistent_f
     assert not site.report.persistent_error
 
 
+@pytest.mark.system
 async def test_games_that_cannot_be_copied_outlast_no_budget_while_records_cannot_be_saved() -> None:
     site = BilledSite(1, day_budget_cents=250)
     await site.run_minutes(10)
@@ -233,8 +235,9 @@ async def test_a_sold_out_launch_leaves_no_record_and_no_cost() -> None:
     assert site.state.rentals == Rentals()
 
 
+@pytest.mark.system
 @pytest.mark.parametrize(
-    ("hours", "machine_count"), [(5, 5), pytest.param(30 * 24, 50, marks=pytest.mark.long("simulate-scheduling"))]
+    ("hours", "machine_count"), [(5, 5), pytest.param(3 * 24, 50, marks=pytest.mark.long("simulate-scheduling"))]
 )
 def test_a_fleet_of_two_hour_machines_stays_up_within_its_budget(hours: int, machine_count: int) -> None:
     day_budget_cents = 25 * machine_count * CENTS

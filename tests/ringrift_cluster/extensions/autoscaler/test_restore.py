@@ -33,6 +33,7 @@ def restore(site: Site) -> None:
     site.scaler = site.another()
 
 
+@pytest.mark.system
 @pytest.mark.parametrize(
     ("level", "in_backup"),
     [(SUPPORTED_FEATURE_LEVEL, False), (SUPPORTED_FEATURE_LEVEL, True), (EARLIER_CLUSTER_IDS - 1, True)],

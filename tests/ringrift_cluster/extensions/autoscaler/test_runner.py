@@ -142,6 +142,7 @@ async def test_types_that_the_provider_does_not_have_are_answered_with_those_it_
     assert all(value in site.report.does for value in ("types", "small", "large"))
 
 
+@pytest.mark.system
 async def test_the_shipped_provider_says_what_it_has(monkeypatch: pytest.MonkeyPatch, tmp_path: Path):
     monkeypatch.setenv("RINGRIFT_LOCAL_MACHINES", str(tmp_path))
     provider = Provider((sys.executable, str(Path(__file__).parents[4] / "deploy" / "providers" / "local.py")))
@@ -214,6 +215,7 @@ async def test_a_machine_that_takes_longer_than_the_idle_time_is_waited_for():
     assert len(site.machines) == 1
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("level", [RENTAL_RECORDS - 1, SUPPORTED_FEATURE_LEVEL])
 async def test_a_type_whose_machines_never_join_costs_two_machines(level):
     site = Site(level, types=("small",))
@@ -225,6 +227,7 @@ async def test_a_type_whose_machines_never_join_costs_two_machines(level):
     assert ("machines_without_node" in kinds) == (level >= RENTAL_RECORDS)
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("name", ["rented-memory-0badcafe", "rented-0badcafe"])
 async def test_a_machine_that_the_log_never_had_is_reported_and_ends_only_when_an_operator_says_so(name):
     site = Site(pending_per_node=100)

@@ -27,6 +27,7 @@ from tests.support.http_server import serve_app
 HEX = ("--openspiel", "hex( board_size = 3 )")
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("options", [(), ("--gpu", "--blocks", "0")])
 def test_a_game_is_created_once_and_bad_input_changes_nothing(tmp_path: Path, options: tuple[str, ...]) -> None:
     voter = FakeVoter("a", tmp_path, level=OPENSPIEL_GAMES - 1)
@@ -78,6 +79,7 @@ def test_a_game_is_created_once_and_bad_input_changes_nothing(tmp_path: Path, op
         assert [(defaults | stage.params)["architecture"] for stage in initial_stages] == ["1", "2"]
 
 
+@pytest.mark.system
 def test_the_warnings_about_a_game_are_shown_as_text_and_as_json(tmp_path: Path) -> None:
     voter = FakeVoter("a", tmp_path, level=OPENSPIEL_CORRECTIONS - 1)
     with serve_app(create_app(build_services(voter, {"a": "http://127.0.0.1:1"}))) as url:

@@ -31,6 +31,7 @@ def test_only_the_batch_changes_when_a_config_matures(cluster: Cluster) -> None:
     assert compute_training_params(cluster.get_config(), mature_games) == young_params | {"batch_size": "256"}
 
 
+@pytest.mark.system
 @pytest.mark.parametrize(
     ("words", "batch_size"),
     [

@@ -138,6 +138,7 @@ class Troubled(Searching):
         return super().finish_job(job)
 
 
+@pytest.mark.system
 @pytest.mark.parametrize(
     ("function", "target"),
     [
@@ -165,6 +166,7 @@ def test_a_search_ends_when_its_generations_are_over_or_bring_nothing():
     assert (row.status, row.generation, numbers_in(row.reason)) == ("completed", 5, {4})
 
 
+@pytest.mark.system
 def test_a_search_ends_when_its_optimizer_expects_nothing_better():
     row = Searching(sphere, space=(Dimension("x0", "0", "1"),), generations=1_000).run()
     assert row.status == "completed"

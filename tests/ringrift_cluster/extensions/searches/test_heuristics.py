@@ -75,6 +75,7 @@ class Tuning(fleet.Fleet):
         return {one.digest for name in new for one in self.state.work[name].spec.inputs if one.name == "weights"}
 
 
+@pytest.mark.system
 def test_winning_weights_are_used_in_selfplay_and_as_the_next_opponent():
     tuning = Tuning(better=True)
     first = tuning.search("one")
@@ -104,6 +105,7 @@ def test_winning_weights_are_used_in_selfplay_and_as_the_next_opponent():
     assert tuning.weights_of_selfplay() == set(), "an operator wants the heuristic's own"
 
 
+@pytest.mark.system
 def test_weights_that_lose_their_test_change_nothing():
     tuning = Tuning(better=False)
     found = tuning.search("one")

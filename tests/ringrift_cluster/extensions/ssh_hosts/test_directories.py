@@ -41,6 +41,7 @@ def check_second_job(outputs: tuple[Output, ...], blobs: BlobStore, place: Path)
     }
 
 
+@pytest.mark.system
 async def test_on_a_node(tmp_path: Path) -> None:
     async with run_agent_node(tmp_path) as local:
         cluster = local.cluster

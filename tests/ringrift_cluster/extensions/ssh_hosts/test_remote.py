@@ -127,6 +127,7 @@ def test_interrupted_transfer_resumes_before_the_in_flight_chunks() -> None:
     ]
 
 
+@pytest.mark.system
 def test_what_is_sent_to_hosts_is_python_3_8_and_needs_the_standard_library_alone() -> None:
     sources = read_module_sources_for_host()
     for name, text in sources.items():

@@ -71,6 +71,7 @@ def fleet(odd_score: float, nodes: int = 5, seed: int = 1) -> StateMachineCluste
     return cluster
 
 
+@pytest.mark.system
 @pytest.mark.many_cases
 def test_honest_nodes_fit_whatever_their_luck():
     for seed in range(60):

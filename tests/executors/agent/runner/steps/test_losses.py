@@ -20,6 +20,7 @@ for step in (2, 3):
 """
 
 
+@pytest.mark.system
 def test_the_losses_of_a_training_are_kept_while_it_runs_and_to_its_end(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

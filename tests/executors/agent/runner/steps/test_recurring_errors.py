@@ -13,6 +13,7 @@ from tests.executors.agents import run_agent_node
 from tests.support.waiting import wait_until_async
 
 
+@pytest.mark.system
 @pytest.mark.parametrize(
     ("error", "final_class"),
     [

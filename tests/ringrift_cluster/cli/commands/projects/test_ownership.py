@@ -47,6 +47,7 @@ def runs_changed_code(voter: FakeVoter, config: str) -> bool:
     return "changed" in " ".join(state.template(state.stored_configs[config].selfplay.stage.template).argv)
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("place", ["experiment/engine", "main/renamed"])
 @pytest.mark.parametrize("command", [["train"], ["projects", "add", "--no-try"]])
 @pytest.mark.parametrize("choice", ["continue", "start another"])
@@ -71,6 +72,7 @@ def test_a_copy_is_refused_with_two_working_commands(
     assert [runs_changed_code(voter, key) for key in owners] == ([] if choice == "continue" else [True])
 
 
+@pytest.mark.system
 def test_a_moved_project_keeps_its_templates_and_needs_the_option_only_once(
     voter: FakeVoter, cli: Any, original: Path, tmp_path: Path
 ) -> None:

@@ -54,6 +54,7 @@ def test_a_suffix_that_changes_the_players_of_a_config_is_reported(cli, voter, p
     assert mentions(warnings[-1], "ludo_4p 3 4")
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("gpus", [0, 1])
 @pytest.mark.parametrize("baselines", [(), ("random",)])
 def test_a_reset_without_trials_keeps_the_findings_of_earlier_trials(
@@ -113,6 +114,7 @@ def test_only_a_deleted_config_may_refuse_the_first_model(cli, url, project, tmp
             upload_model("second")
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("value", [None, False, True])
 def test_only_a_new_config_starts_to_replace_jobs(cli, voter, project, value):
     state = voter.machine.state

@@ -55,6 +55,7 @@ def test_a_new_project_gets_main_unless_a_stage_declares_group(cli, voter, tmp_p
     assert list_main_templates(voter) == {"p-initial", "p-selfplay", "p-evaluation"}
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("level", [STOP_TARGETS - 1])
 def test_an_older_project_keeps_group_until_it_declares_main(cli, voter, tmp_path):
     assert register(cli, "adopt", write_project(tmp_path))

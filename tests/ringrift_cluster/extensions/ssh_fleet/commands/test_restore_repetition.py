@@ -163,6 +163,7 @@ def test_a_restore_continues_after_each_step(
     assert last_step > 50
 
 
+@pytest.mark.system
 @NEEDS_PROC
 def test_a_restored_cluster_is_continued_or_left_alone(disaster: Disaster) -> None:
     site = disaster.site
@@ -187,6 +188,7 @@ def test_a_restored_cluster_is_continued_or_left_alone(disaster: Disaster) -> No
     site.refuses(*disaster.command, "--replace-logs")
 
 
+@pytest.mark.system
 @NEEDS_PROC
 def test_starting_over_has_the_guards_of_a_new_restore(disaster: Disaster) -> None:
     site = disaster.site
