@@ -18,6 +18,8 @@ from tests.support.selection import may_have_tests_of
 
 #: An import, or a name in a string, such as the module of a child process.
 _MODULE_NAME = re.compile(r"\b(tests(?:\.\w+)+)(?: import (\([^)]*\)|.*))?")
+#: Python and pytest run these modules without an import.
+_IMPLICIT_MODULES = ("__init__.py", "__main__.py", "conftest.py")
 _PAGE_NAME = re.compile(r"""([\w-]+\.md)["']""")
 _PAGE_PATH = re.compile(r"docs/.*|mkdocs\.yml|((tests|examples)/.*/)?[^/]+\.md")
 
@@ -51,15 +53,18 @@ class Dependencies:
         """Return the files of a make target. `paths` are the prefixes of further files that the target reads."""
         waiting = [name for name in self._hashes if name.startswith(paths) or self._has_tests_of(target, name)]
         waiting += self._iter_named_files(recipe)
-        found: set[str] = set()
+        used: set[str] = set()
+        # A module can run a helper beside it by its path.
+        helpers: set[str] = set()
         while waiting:
             name = waiting.pop()
-            if name not in found and name in self._modules:
+            if name not in used and name in self._modules:
                 waiting += self._iter_named_files((self._checkout / name).read_text())
                 for directory in PurePosixPath(name).parents:
-                    waiting += self._helpers_by_directory[directory]
-            found.add(name)
-        return found | self._common_files
+                    helpers.update(self._helpers_by_directory[directory])
+                    waiting += self._modules.intersection(f"{directory}/{file}" for file in _IMPLICIT_MODULES)
+            used.add(name)
+        return used | helpers | self._common_files
 
     def _has_tests_of(self, target: str, name: str) -> bool:
         is_test_file = name in self._modules and PurePosixPath(name).match("test_*.py")
