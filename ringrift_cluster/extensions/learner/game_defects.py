@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from executors.game_rules.openspiel_defects import find_defect
-from ringrift_cluster.monitoring.alerts.kinds import AlertKind
+from ringrift_cluster.monitoring.alerts.kinds import AlertKind, format_other_configs
 from statemachine.query_results import Alarm
 from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
@@ -29,7 +29,6 @@ def find_game_defect_alerts(state: State) -> Iterator[Alarm]:
     }
     if defects:
         key = min(defects)
-        others = f" and {len(defects) - 1} more" if len(defects) > 1 else ""
-        headline = f"OpenSpiel plays the game of {key}{others} wrongly"
+        headline = f"OpenSpiel plays the game of {key} wrongly{format_other_configs(key, defects)}"
         details = f"; {defects[key]}; run `ringrift-node pause {key}`, and create another config"
         yield DEFECTIVE_GAME.build_alert(len(defects), headline, details)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 
-from ringrift_cluster.monitoring.alerts.kinds import AlertKind
+from ringrift_cluster.monitoring.alerts.kinds import AlertKind, format_other_configs
 from ringrift_cluster.monitoring.champion_history import Periods, find_position_at
 from statemachine.evaluation.abtests import critical_z_value
 from statemachine.evaluation.elo import compute_ratings_relative_to
@@ -94,7 +94,7 @@ STRENGTH_FALLING = AlertKind(
 
 
 def build_decline_alerts(declines: Iterable[RatingDecline | None]) -> tuple[Alarm, ...]:
-    """Return one alert that names the largest decline of all configs, or no alert."""
+    """Return one alert that describes the largest decline of all configs, or no alert."""
     found_declines = [decline for decline in declines if decline is not None]
     if not found_declines:
         return ()
@@ -103,6 +103,7 @@ def build_decline_alerts(declines: Iterable[RatingDecline | None]) -> tuple[Alar
         f"the champion of {config} is rated {champion_elo:.0f}, which is {elo:.0f} Elo below the 24-hour peak "
         f"(g{peak_generation})"
     )
+    text += format_other_configs(config, (decline.config for decline in found_declines))
     compare = f"compare the models with `ringrift-node elo {config}`"
     advice = f"; {compare}, and restore an earlier champion with `ringrift-node models rollback`"
     return (STRENGTH_FALLING.build_alert(len(found_declines), text, advice),)
