@@ -20,7 +20,10 @@ from tests.support.selection import may_have_tests_of
 _MODULE_NAME = re.compile(r"\b(tests(?:\.\w+)+)(?: import (\([^)]*\)|.*))?")
 #: Python and pytest run these modules without an import.
 _IMPLICIT_MODULES = ("__init__.py", "__main__.py", "conftest.py")
-_PAGE_NAME = re.compile(r"""([\w-]+\.md)["']""")
+#: The end of a path in a string, such as a page, a program or a test that is passed to pytest.
+_FILE_NAME = re.compile(r"""([\w-]+(?:/[\w-]+)*\.(?:md|py))(?:["']|::)""")
+#: The modules of this directory are unrelated to each other, and are used only by name.
+_SHARED_HELPERS = PurePosixPath("tests/support")
 _PAGE_PATH = re.compile(r"docs/.*|mkdocs\.yml|((tests|examples)/.*/)?[^/]+\.md")
 
 
@@ -32,9 +35,13 @@ class Dependencies:
         self._modules = set(filter(self._is_test_package_module, self._hashes))
         self._common_files = self._hashes.keys() - self._pages - self._modules
         self._helpers_by_directory: dict[PurePosixPath, list[str]] = defaultdict(list)
-        for path in map(PurePosixPath, self._modules):
-            if not path.match("test_*.py"):
+        self._files_by_name: dict[str, list[str]] = defaultdict(list)
+        for path in map(PurePosixPath, self._modules | self._pages):
+            if path.suffix == ".py" and not path.match("test_*.py") and path.parent != _SHARED_HELPERS:
                 self._helpers_by_directory[path.parent].append(str(path))
+            # Tests create files with these names, and do not mean those of the package `tests`.
+            if not (path.is_relative_to("tests") and path.name in (*_IMPLICIT_MODULES, "README.md")):
+                self._files_by_name[path.name].append(str(path))
 
     def _is_test_package_module(self, name: str) -> bool:
         """The programs in other directories are found by their paths, so any check may run them."""
@@ -54,7 +61,7 @@ class Dependencies:
         waiting = [name for name in self._hashes if name.startswith(paths) or self._has_tests_of(target, name)]
         waiting += self._iter_named_files(recipe)
         used: set[str] = set()
-        # A module can run a helper beside it by its path.
+        # A module can load a helper beside it by a computed name.
         helpers: set[str] = set()
         while waiting:
             name = waiting.pop()
@@ -77,5 +84,5 @@ class Dependencies:
                 # The name can continue with an attribute of the module.
                 stems = (path, path / "__init__", *path.parents)
                 yield from self._modules.intersection(f"{stem}.py" for stem in stems)
-        page_names = set(_PAGE_NAME.findall(text))
-        yield from (page for page in self._pages if page.rpartition("/")[2] in page_names)
+        for ending in _FILE_NAME.findall(text):
+            yield from (name for name in self._files_by_name[PurePosixPath(ending).name] if name.endswith(ending))

@@ -138,10 +138,12 @@ def commit_files(project: Path, files: dict[str, str]) -> None:
 
 #: The check `good` has one marked test. `first` reads a directory of the manual.
 FILES = {
-    **{f"tests/{package}__init__.py": "" for package in ("", "a/", "b/", "c/", "c/d/", "e/", "unrelated/")},
+    **{f"tests/{package}__init__.py": "" for package in ("", "a/", "b/", "c/", "c/d/", "e/", "support/", "unrelated/")},
     "tests/a/test_marked.py": f'mark.{"long"}("good")\nfrom tests.b import (\n    test_builder,\n)\nPAGE = "read.md"',
-    "tests/b/test_builder.py": 'ARGUMENTS = ["-m", "tests.c.d"]',
+    "tests/b/test_builder.py": 'ARGUMENTS = ["-m", "tests.c.d", "tests/e/test_guard.py::TestOne"]',
     "tests/c/d/__main__.py": 'patch("tests.e.rules.LIMIT")  # See `docs/other.md`.',
+    "tests/e/__init__.py": "import tests.support.used",
+    "tests/support/used.py": "",
 }
 
 
@@ -152,9 +154,10 @@ FILES = {
         *((name, ["first", "good"]) for name in ("tests/unrelated/data.json", "tests/unrelated/files/program.py")),
         *((name, ["good"]) for name in ("tests/b/test_builder.py", "tests/c/d/__main__.py", "tests/e/rules.py")),
         *((name, ["good"]) for name in ("tests/a/program.py", "tests/c/conftest.py", "docs/read.md")),
+        *((name, ["good"]) for name in ("tests/e/test_guard.py", "tests/support/used.py")),
         ("docs/tutorials/new.md", ["first"]),
         *((name, []) for name in ("docs/other.md", "CHANGELOG.md", "tests/a/README.md")),
-        *((name, []) for name in ("tests/a/test_other.py", "tests/unrelated/helper.py")),
+        *((name, []) for name in ("tests/a/test_other.py", "tests/unrelated/helper.py", "tests/support/unused.py")),
     ],
 )
 def test_a_commit_repeats_only_the_checks_that_depend_on_its_changes(
