@@ -45,7 +45,8 @@ demo: $(DEMO) ## start a local cluster that trains models (ARGS="--until-promoti
 test: $(STAMP) ## run the linters, the type checker and the test suite
 	@echo "== running the linters and $(words $(SHARDS)) parts of the tests side by side; this takes about 4 minutes on two cores"
 	@$(MAKE) $(IN_PARALLEL) lint $(SHARDS:%=.test-%); status=$$?; \
-		echo "== user and system CPU time, of this shell and of the checks"; times; exit $$status
+		echo "== user and system CPU time, of this shell and of the checks"; times; \
+		[ $$status = 0 ] || echo "== a check has failed; its output is above"; exit $$status
 
 test-system: $(STAMP) ## run the expensive tests: real processes, SSH servers, a browser, training and simulations
 	@$(MAKE) $(IN_PARALLEL) $(SHARDS:%=.system-%)

@@ -35,7 +35,7 @@ def pytest_configure(config: pytest.Config) -> None:
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Run the slowest files first; started last, they would prolong `make test` while a core is idle."""
+    """Run the slowest files first; their processes wait often, and the linters can use the cores meanwhile."""
     items.sort(key=lambda item: not item.nodeid.startswith(LONGEST))
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import argparse
 import os
 import re
 import zlib
@@ -31,14 +32,14 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--long", metavar="TARGET", help="run only the tests marked long(TARGET); `all` runs every one")
     parser.addoption("--suite", choices=SUITES, help="run only the tests of this make target")
     # Every worker of xdist imports all files, and its controller needs CPU time for every test.
-    parser.addoption("--shard", type=_parse_shard, metavar="NUMBER/COUNT", help="import only a part of the test files")
+    parser.addoption("--shard", type=_parse_shard, metavar="NUMBER/COUNT", help="run a part of each directory's files")
 
 
 def _parse_shard(text: str) -> tuple[int, int]:
-    number, count = map(int, text.split("/"))
-    if not 1 <= number <= count:
-        raise ValueError(text)
-    return number, count
+    match = re.fullmatch(r"(\d+)/(\d+)", text)
+    if not match or not 1 <= int(match[1]) <= int(match[2]):
+        raise argparse.ArgumentTypeError(f"{text!r} is not a shard; give a number from 1 to the count, as in 2/3")
+    return int(match[1]), int(match[2])
 
 
 def pytest_configure(config: pytest.Config) -> None:
