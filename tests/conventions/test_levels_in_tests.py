@@ -62,7 +62,6 @@ def find_fixed_levels(source: str) -> list[int]:
     return sorted({value.lineno for value in values if ast.unparse(value).isdigit() or name_of(value) in RULES})
 
 
-@pytest.mark.system
 def test_no_test_stays_behind_when_a_level_opens():
     findings = []
     for path in sorted((ROOT / "tests").rglob("*.py")):

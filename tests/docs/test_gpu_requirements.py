@@ -163,7 +163,6 @@ def test_the_manual_lists_the_simulated_cards() -> None:
     assert_page_contains_table(PAGE, format_table(("Card", "GPU memory", "RAM of its machine", "State"), rows))
 
 
-@pytest.mark.system
 def test_the_manual_says_where_each_template_and_preset_is_scheduled(decisions: Decisions) -> None:
     names_by_row: dict[tuple[str, ...], list[str]] = {}
     for requirement, cells in decisions.items():

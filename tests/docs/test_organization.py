@@ -61,7 +61,6 @@ def test_an_installation_by_name_is_recognized(command: str, is_by_name: bool) -
     assert bool(INSTALLATION_BY_NAME.search(command)) == is_by_name
 
 
-@pytest.mark.system
 def test_no_page_or_message_installs_the_project_by_name() -> None:
     sources = [path for package in ("ringrift_cluster", "executors") for path in (ROOT / package).rglob("*.py")]
     assert [path for path in (*DOCS, *sources) if INSTALLATION_BY_NAME.search(path.read_text())] == []
@@ -82,7 +81,6 @@ def test_the_links_outside_the_manual_lead_to_files_and_headings() -> None:
     assert {document: links for document in documents if (links := broken_links(document, document.read_text()))} == {}
 
 
-@pytest.mark.system
 def test_the_pages_that_the_source_names_exist() -> None:
     directories = ("ringrift_cluster", "statemachine", "executors", "examples")
     patterns = ("*.py", "*.toml", "*.md", "*.yml", "*.yaml")

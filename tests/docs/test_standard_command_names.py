@@ -3,8 +3,6 @@
 import re
 from pathlib import Path
 
-import pytest
-
 from ringrift_cluster.compat import cli_names
 
 ROOT = Path(__file__).parents[2]
@@ -28,7 +26,6 @@ def find_hidden_names(text: str, *, is_script: bool = False) -> set[str]:
     return {" ".join(words[:length]) for words in commands for length in range(1, 4)} & HIDDEN_PATHS
 
 
-@pytest.mark.system
 def test_no_source_file_or_document_recommends_a_hidden_name() -> None:
     files = [
         file

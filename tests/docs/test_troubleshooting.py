@@ -7,8 +7,6 @@ import re
 from collections.abc import Iterator
 from pathlib import Path
 
-import pytest
-
 from ringrift_cluster.node import lifecycle
 from tests.docs.reference.alert_kinds import list_alert_kinds
 
@@ -42,7 +40,6 @@ def given(source: str) -> Iterator[str]:
                 pass
 
 
-@pytest.mark.system
 def test_every_alert_exit_code_and_error_of_the_log_is_documented() -> None:
     signs = {sign for path in SOURCES for sign in given(path.read_text(encoding="utf-8"))}
     signs |= {kind.name for kind in list_alert_kinds()}

@@ -81,7 +81,6 @@ def test_no_agent_test_sleeps_for_a_fixed_time() -> None:
     assert list_findings(paths, find_fixed_sleeps) == [], "advance the clock, or wait for a condition"
 
 
-@pytest.mark.system
 def test_no_test_changes_the_internals_of_a_running_agent() -> None:
     paths = list_executor_test_files()
     assert list_findings(paths, find_changed_internals) == [], "advance the clock, or change the agent's environment"

@@ -64,7 +64,6 @@ def test_every_metric_of_a_node_part_is_described(source: str) -> None:
     assert set(re.findall(r'"([a-z]+_\w+)"[]:]', "".join(bodies))) == PROCESS_METRICS.keys()
 
 
-@pytest.mark.system
 def test_every_page_that_the_source_names_exists(source: str) -> None:
     pages = set(re.findall(r"\bdocs/[\w/-]+\.md", source))
     assert pages

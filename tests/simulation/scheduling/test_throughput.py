@@ -355,6 +355,7 @@ def test_the_bottleneck_names_a_small_window_and_a_trainer_without_a_node() -> N
 
 
 @pytest.mark.parametrize("pacing", ["independent", "lockstep"])
+@pytest.mark.smoke
 def test_the_bottleneck_names_a_trainer_that_waits_for_a_file_of_an_unreachable_node(pacing: str) -> None:
     config = build_project_config(PROJECT_COSTS, pacing=pacing, fixed_sizes=("ahead_games",))
     simulation = start(PROJECT_COSTS, config, slots=8)

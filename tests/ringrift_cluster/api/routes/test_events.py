@@ -145,7 +145,6 @@ async def test_a_filter_by_work_type_needs_event_details(client: httpx.AsyncClie
     assert f"feature-level {EVENT_DETAILS}" in response.json()["detail"]
 
 
-@pytest.mark.system
 def test_the_kinds_of_events_are_those_that_the_state_machine_emits() -> None:
     home = Path(__file__).parents[4]
     calls = (

@@ -163,6 +163,7 @@ def test_every_tab_press_of_a_new_zsh_completes(tmp_path: Path, before: bytes) -
     assert (tmp_path / "lines").read_text().split()[1::2] == ["doctor", "undrain", "pipeline"]
 
 
+@pytest.mark.smoke
 def test_fish_completion_follows_xdg_config_home(tmp_path: Path) -> None:
     env = {"HOME": str(tmp_path), "XDG_CONFIG_HOME": str(tmp_path / "xdg"), "SHELL": "/bin/fish"}
     assert CliRunner().invoke(app, ["--install-completion"], env=env).exit_code == 0

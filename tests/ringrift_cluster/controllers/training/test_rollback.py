@@ -67,6 +67,7 @@ def test_a_champion_that_loses_to_its_predecessor_is_rolled_back_once() -> None:
     assert fleet.refused == []
 
 
+@pytest.mark.smoke
 def test_an_operator_who_brings_the_loser_back_is_not_overruled() -> None:
     fleet = Fleet(
         peers=WIDE, score=lambda work: 1 if work.startswith(f"watch-{KEY}-g1-") else 2 if "gauntlet" in work else 3
