@@ -142,7 +142,7 @@ FILES = {
     "tests/a/test_marked.py": f'mark.{"long"}("good")\nfrom tests.b import (\n    test_builder,\n)\nPAGE = "read.md"',
     "tests/b/test_builder.py": 'ARGUMENTS = ["-m", "tests.c.d", "tests/e/test_guard.py::TestOne"]',
     "tests/c/d/__main__.py": 'patch("tests.e.rules.LIMIT")  # See `docs/other.md`.',
-    "tests/e/__init__.py": "import tests.support.used",
+    "tests/c/__init__.py": "import tests.support.used",
     "tests/support/used.py": "",
 }
 
