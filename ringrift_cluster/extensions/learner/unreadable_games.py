@@ -11,7 +11,7 @@ from ringrift_cluster.controllers.work_items import (
     get_next_generation,
     list_numbered_items_and_next_names,
 )
-from ringrift_cluster.monitoring.alerts.kinds import MAX_EXPLAINED, AlertKind
+from ringrift_cluster.monitoring.alerts.kinds import MAX_EXPLAINED, AlertKind, format_other_configs
 from statemachine.query_results import Alarm
 from statemachine.schema.artifacts import Artifact
 from statemachine.schema.work import Work
@@ -32,6 +32,7 @@ def find_unreadable_game_alerts(state: State) -> Iterator[Alarm]:
     shown_files = [file for file in files.values() if file.config == key][:MAX_EXPLAINED]
     names = ", ".join(f"{file.digest[:12]} ({file.name!r})" for file in shown_files)
     headline = f"training has omitted {format_count(len(files), 'unreadable game file')}; in {key}: {names}"
+    headline += format_other_configs(key, (file.config for file in files.values()))
     digests = " ".join(file.digest[:12] for file in shown_files)
     advice = f"; the training job's log has the reason; run `ringrift-node games remove {key} {digests}`"
     yield UNREADABLE_GAMES.build_alert(len(files), headline, advice, work_type="training")

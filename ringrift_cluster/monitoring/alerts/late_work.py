@@ -13,7 +13,7 @@ from ringrift_cluster.diagnostics.error_lines import summarize_error
 from ringrift_cluster.diagnostics.node_survey import copy_node_as_healthy
 from ringrift_cluster.diagnostics.waits import PrecedenceCheck
 from ringrift_cluster.diagnostics.why import MAX_ITEMS, SchedulingExplainer
-from ringrift_cluster.monitoring.alerts.kinds import MAX_EXPLAINED, AlertKind
+from ringrift_cluster.monitoring.alerts.kinds import MAX_EXPLAINED, AlertKind, format_other_configs
 from ringrift_cluster.monitoring.alerts.progress import find_stall
 from ringrift_cluster.scheduler.aging import STARVATION_THRESHOLD_MS
 from statemachine.cluster.pinned_versions import list_pinned_templates_in_use
@@ -106,6 +106,7 @@ def _find_starved_config_alerts(state: State, reasons: SchedulingExplainer) -> I
             f"configs whose work is waiting while other configs run: {len(overdue)}; the longest wait is "
             f"{waited_ms // 60_000} min, for {spec.work_type} of {spec.config or 'no config'}"
         )
+        text += format_other_configs(spec.config, (other.spec.config for other in overdue if other.spec.config))
         explanation = reasons.explain_item(item)
         yield STARVED.build_alert(
             len(overdue),

@@ -213,6 +213,7 @@ def _find_withdrawn_verdict_alerts(state: State) -> Iterator[Alarm]:
     spec, model = gauntlet.spec, state.models[gauntlet.spec.candidate]
     action = "promoted" if gauntlet.status is GauntletStatus.ACCEPTED else "rolled back"
     text = f"the verdict of {spec.gauntlet}, which {action} g{model.generation} of {spec.config}, is withdrawn"
+    text += format_other_configs(spec.config, (other.spec.config for other in gauntlets.values()))
     digests = (model.digest, spec.opponent.partition("@")[0])
     players = " ".join(format_model_name(state, spec.config, digest) for digest in digests)
     advice = (
