@@ -118,11 +118,16 @@ def test_the_cost_of_a_write_is_compared_with_the_release(capsys: pytest.Capture
 @pytest.mark.cluster
 @pytest.mark.long("test-slow")
 @pytest.mark.parametrize(
-    "command_line", ["million --items 2000 --seconds 0.5", "state_machine", "api_requests", "aged_state"]
+    "command_line",
+    [
+        "tests.bench.million --items 2000 --seconds 0.5",
+        "tests.bench.state_machine",
+        "tests.bench.api_requests",
+        "tests.bench.aged_state",
+    ],
 )
 def test_a_benchmark_with_its_own_table_runs(command_line: str) -> None:
-    module, *arguments = command_line.split()
-    command = [sys.executable, "-m", f"tests.bench.{module}", *arguments]
+    command = [sys.executable, "-m", *command_line.split()]
     result = subprocess.run(command, capture_output=True, text=True, check=False)
     assert result.returncode == 0, result.stderr
 

@@ -34,6 +34,7 @@ def test_telemetry_is_off_before_a_library_is_imported(tmp_path: Path, library: 
     assert subprocess.run(command, env=environment, capture_output=True, text=True, check=True).stdout == "1\n"
 
 
+@pytest.mark.smoke
 def test_no_other_file_imports_these_libraries() -> None:
     statement = re.compile(rf"^\s*(?:import|from) ({'|'.join(LIBRARIES)})\b", re.MULTILINE)
     imports = {
