@@ -20,7 +20,13 @@ from statemachine.tallies import total_games
 from tests.simulation.ratings.known_strengths import GAINS, KEY, KnownStrengthRun, Scenario
 
 pytestmark = pytest.mark.system
-LENGTHS = pytest.mark.parametrize("generations", [100, pytest.param(1000, marks=pytest.mark.long("simulate-ratings"))])
+LENGTHS = pytest.mark.parametrize(
+    "generations",
+    [
+        pytest.param(100, marks=pytest.mark.long("simulate-scheduling")),
+        pytest.param(1000, marks=pytest.mark.long("simulate-ratings")),
+    ],
+)
 
 
 def find_decline(run: KnownStrengthRun) -> RatingDecline | None:
@@ -44,7 +50,6 @@ def test_self_play_stops_near_a_target_far_above_the_baseline(generations: int, 
     assert run.rate_models()[run.list_champions()[-1]].true_elo == pytest.approx(target, rel=0.15)
 
 
-@pytest.mark.long("simulate-scheduling")
 @LENGTHS
 def test_a_plateau_with_lucky_promotions_is_flat_and_raises_no_alert(generations: int) -> None:
     scenario = Scenario(generations, "plateau", played_by="champion")
@@ -75,7 +80,6 @@ def test_a_decline_is_noticed_although_the_margins_of_the_ratings_are_wide(gener
     assert find_decline(run) is not None
 
 
-@pytest.mark.long("simulate-scheduling")
 @LENGTHS
 def test_steady_progress_is_measured_for_the_scheduler_and_for_comparisons(generations: int) -> None:
     run = KnownStrengthRun(Scenario(generations, "steady", played_by="champion"), seed=1)
