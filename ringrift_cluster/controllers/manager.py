@@ -32,11 +32,11 @@ from ringrift_cluster.controllers.health.replacement import replace_jobs_of_unre
 from ringrift_cluster.controllers.health.suspect_probes import SuspectNode
 from ringrift_cluster.controllers.input_watcher import InputWatcher
 from ringrift_cluster.controllers.obstacles import find_disabled_controller
+from ringrift_cluster.controllers.sizing.controller import resize_configs
 from ringrift_cluster.controllers.training.pause_limits import pause_configs_at_limits
 from ringrift_cluster.controllers.training.promotion import run_gauntlets
 from ringrift_cluster.controllers.training.rollback import check_champion_regressions
 from ringrift_cluster.controllers.training.selfplay import queue_selfplay
-from ringrift_cluster.controllers.training.sizing import resize_configs
 from ringrift_cluster.controllers.training.train import queue_training
 from ringrift_cluster.controllers.training.validation import advance_candidate_baseline_checks
 from ringrift_cluster.scheduler.placement import place_work

@@ -9,13 +9,13 @@ from executors.text.plurals import format_count
 from ringrift_cluster.config.settings_profiles import runs_builtin_program
 from ringrift_cluster.controllers.config_advice import is_set_by_branch
 from ringrift_cluster.controllers.obstacles import StageObstacle
-from ringrift_cluster.controllers.training.failed_generations import find_training_failure
-from ringrift_cluster.controllers.training.machine_shares import compute_usable_shares
-from ringrift_cluster.controllers.training.selfplay_fleet import (
+from ringrift_cluster.controllers.sizing.fleet import (
     SelfplayFleet,
     compute_mean_games_per_job,
     measure_selfplay_fleets,
 )
+from ringrift_cluster.controllers.sizing.shares import compute_usable_shares
+from ringrift_cluster.controllers.training.failed_generations import find_training_failure
 from ringrift_cluster.controllers.training.selfplay_limits import fills_cluster
 from ringrift_cluster.controllers.training.train import find_unfinished_training_item
 from ringrift_cluster.diagnostics.pipeline import PipelineInspector

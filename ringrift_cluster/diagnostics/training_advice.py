@@ -6,13 +6,13 @@ from msgspec.structs import replace
 
 from ringrift_cluster.config.settings_profiles import GPU_BATCH_SIZE, runs_builtin_program
 from ringrift_cluster.controllers.config_advice import describe_config_change, is_set_by_branch
-from ringrift_cluster.controllers.training.search_depth import (
+from ringrift_cluster.controllers.sizing.fleet import SelfplayFleet
+from ringrift_cluster.controllers.sizing.search import (
     can_use_spare_machines,
     compute_depth_allowed_by_timeout,
     compute_remaining_depth_factor,
 )
-from ringrift_cluster.controllers.training.selfplay_fleet import SelfplayFleet
-from ringrift_cluster.controllers.training.throughput import count_slots_taken_by_training, measure_slow_upload_ms
+from ringrift_cluster.controllers.sizing.trainer import count_slots_taken_by_training, measure_slow_upload_ms
 from ringrift_cluster.diagnostics.size_limits import describe_size_limits
 from ringrift_cluster.scheduler.surplus import get_usable_job_count
 from statemachine.feature_levels import AUTOMATIC_DEPTH

@@ -38,13 +38,18 @@ def count_games_allowed_by_age(state: State, key: str) -> int:
 
 def count_regular_job_games(state: State, key: str, estimate: DurationEstimate, job_ms: int) -> int:
     """Return the number of games of a job that is no probe. If `job_ms` is 0, that is the config's own number."""
-    config = state.stored_configs[key]
     if not job_ms:
-        return limit_job_games(state, key, config.selfplay.games_per_job)
-    max_games = min(count_games_allowed_by_age(state, key), max(MAX_JOB_GAMES, config.training.games_between))
-    if not config.training.is_automatic("games_between"):
-        max_games = min(max_games, config.training.games_between)
-    return limit_job_games(state, key, min(estimate.estimate_size(job_ms), max_games))
+        return limit_job_games(state, key, state.stored_configs[key].selfplay.games_per_job)
+    return min(estimate.estimate_size(job_ms), count_max_job_games(state, key))
+
+
+def count_max_job_games(state: State, key: str) -> int:
+    """Return the most games of a job that is sized by its duration."""
+    training = state.stored_configs[key].training
+    max_games = min(count_games_allowed_by_age(state, key), max(MAX_JOB_GAMES, training.games_between))
+    if not training.is_automatic("games_between"):
+        max_games = min(max_games, training.games_between)
+    return limit_job_games(state, key, max_games)
 
 
 def choose_job_games(state: State, key: str, config: GameConfig, device: str, node: str, item: Work) -> int:

@@ -6,6 +6,7 @@ The size is computed with floats, so no transition may depend on it.
 from __future__ import annotations
 
 import math
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
@@ -58,27 +59,44 @@ def find_memory_capacity(state: State, key: str, config: GameConfig) -> int | No
     return estimate_memory_capacity(get_program_limits(state, key), state.resource_needs(config.training.stage))
 
 
-def count_trainable_games(state: State, key: str, config: GameConfig, steps_per_game: float) -> float:
-    """Return the largest generation that the trainer can read and take steps for, or infinity if no limit is known."""
+class TrainerLimits(NamedTuple):
+    """The limits of one training job. Each is infinite if it is unknown."""
+
+    #: The games that the trainer can read, and the optimizer steps that failures allow.
+    games: float = math.inf
+    steps: float = math.inf
+    #: After a delay, a job takes several generations. Its timeout would reveal too many steps only hours later.
+    steps_within_timeout: float = math.inf
+    #: The generation that the timeout never reduces.
+    initial_games: int = 0
+
+    def count_games(self, steps_per_game: float) -> float:
+        """Return the largest generation that the trainer can read and take steps for."""
+        if not steps_per_game:
+            return self.games
+        games_within_timeout = max(self.steps_within_timeout / steps_per_game, self.initial_games)
+        return min(self.games, self.steps / steps_per_game, games_within_timeout)
+
+
+def read_trainer_limits(state: State, key: str, config: GameConfig) -> TrainerLimits:
     if not state.cluster.supports(PROGRAM_LIMITS):
-        return infer_memory_capacity(state, key, config) or math.inf
-    games = find_memory_capacity(state, key, config) or math.inf
-    if window_limit := find_size_limit(state, key, WINDOW_GAMES):
-        games = min(games, window_limit.size)
-    if steps_per_game and (steps_limit := find_size_limit(state, key, STEPS)):
-        games = min(games, steps_limit.size / steps_per_game)
-    return min(games, _count_games_within_time_limit(state, key, config, steps_per_game))
+        return TrainerLimits(infer_memory_capacity(state, key, config) or math.inf)
+    window_limit, steps_limit = find_size_limit(state, key, WINDOW_GAMES), find_size_limit(state, key, STEPS)
+    return TrainerLimits(
+        min(find_memory_capacity(state, key, config) or math.inf, window_limit.size if window_limit else math.inf),
+        steps_limit.size if steps_limit else math.inf,
+        _count_steps_within_timeout(state, key, config),
+        state.stored_configs[key].training.games_between,
+    )
 
 
-def _count_games_within_time_limit(state: State, key: str, config: GameConfig, steps_per_game: float) -> float:
-    """After a delay, a job takes several generations. Its timeout would reveal too many steps only hours later."""
+def _count_steps_within_timeout(state: State, key: str, config: GameConfig) -> float:
     row = state.timings.get(key)
-    if not steps_per_game or row is None or row.training is None or row.training.unit != STEPS:
+    if row is None or row.training is None or row.training.unit != STEPS:
         return math.inf
     estimate = estimate_duration(row.training, get_selfplay_fixed_ms(row))
     timeout_ms = config.training.stage.timeout_ms or state.timing.job_timeout_ms("training")
-    steps = MAX_TIMEOUT_SHARE * timeout_ms * estimate.size / estimate.work_ms
-    return max(steps / steps_per_game, state.stored_configs[key].training.games_between)
+    return MAX_TIMEOUT_SHARE * timeout_ms * estimate.size / estimate.work_ms
 
 
 def count_games_to_retain(state: State, key: str, config: GameConfig, totals: Totals) -> int:

@@ -9,7 +9,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from ringrift_cluster.api.admission.config_parameters import ConfigParameters
-from ringrift_cluster.controllers.training.selfplay_fleet import compute_mean_games_per_job
+from ringrift_cluster.controllers.sizing.fleet import compute_mean_games_per_job
 from ringrift_cluster.protocol.configs import ChangedValue
 from ringrift_cluster.protocol.problems import Problem
 from statemachine.accounting.depth_scaling import find_current_depth

@@ -14,7 +14,7 @@ from collections.abc import Mapping
 
 from executors.jobs.templates import derive_seed_from_id
 from ringrift_cluster.controllers.obstacles import Decision, StageObstacle, Wait, find_disabled_controller, get_commands
-from ringrift_cluster.controllers.training.selfplay_fleet import compute_mean_games_per_job
+from ringrift_cluster.controllers.sizing.fleet import compute_mean_games_per_job
 from ringrift_cluster.controllers.training.selfplay_limits import (
     compute_selfplay_job_limit,
     count_games_waiting_for_training,

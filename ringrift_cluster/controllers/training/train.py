@@ -76,7 +76,7 @@ from statemachine.state import State
 from statemachine.types import Input, ReasonCode, Take
 from statemachine.work import chains
 from statemachine.work.window import build_numbered_game_file_inputs, select_training_window, totals_with_shared_games
-from statemachine.work.window_size import count_games_of_generation, count_trainable_games, count_window_games
+from statemachine.work.window_size import count_games_of_generation, count_window_games, read_trainer_limits
 
 #: Clusters below feature level 6 recognize this text, so it must not change.
 OUTDATED_STATE_REASON = "it might not start from the newest training state"
@@ -260,7 +260,7 @@ def _count_max_new_games(state: State, key: str, config: GameConfig) -> float:
         return config.training.games_between
     if not config.training.is_independent:
         return math.inf
-    games = count_trainable_games(state, key, config, config.training.steps_per_thousand_games / 1_000)
+    games = read_trainer_limits(state, key, config).count_games(config.training.steps_per_thousand_games / 1_000)
     return max(games, state.stored_configs[key].training.games_between)
 
 

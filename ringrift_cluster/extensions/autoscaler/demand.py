@@ -13,10 +13,10 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from ringrift_cluster.controllers.obstacles import StageObstacle
+from ringrift_cluster.controllers.sizing.fleet import compute_mean_games_per_job, measure_selfplay_fleets
+from ringrift_cluster.controllers.sizing.search import count_jobs_of_deeper_search, is_deepened_item
+from ringrift_cluster.controllers.sizing.shares import compute_machine_shares, compute_max_share
 from ringrift_cluster.controllers.training.failed_generations import find_training_failure
-from ringrift_cluster.controllers.training.machine_shares import compute_machine_shares, compute_max_share
-from ringrift_cluster.controllers.training.search_depth import count_jobs_of_deeper_search, is_deepened_item
-from ringrift_cluster.controllers.training.selfplay_fleet import compute_mean_games_per_job, measure_selfplay_fleets
 from ringrift_cluster.controllers.training.selfplay_limits import compute_selfplay_job_limit
 from ringrift_cluster.scheduler.gpu_sharing import build_max_jobs_per_gpu_function, count_selfplay_jobs_fitting_node
 from ringrift_cluster.scheduler.selfplay_failures import find_selfplay_failures

@@ -7,7 +7,7 @@ from collections import Counter
 import pytest
 from msgspec.structs import replace
 
-from ringrift_cluster.controllers.training.selfplay_fleet import measure_selfplay_fleets
+from ringrift_cluster.controllers.sizing.fleet import measure_selfplay_fleets
 from ringrift_cluster.diagnostics.idle_nodes import explain_node
 from ringrift_cluster.diagnostics.waits import has_idle_node
 from ringrift_cluster.diagnostics.why import SchedulingExplainer

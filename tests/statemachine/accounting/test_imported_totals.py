@@ -6,7 +6,7 @@ import pytest
 from msgspec import UNSET
 from msgspec.structs import replace
 
-from ringrift_cluster.controllers.training.throughput import compute_min_steps_percent
+from ringrift_cluster.controllers.sizing.trainer import compute_min_steps_percent
 from statemachine.commands.artifacts import AddGames, QueueGames, RemoveArtifacts
 from statemachine.feature_levels import IMPORTED_GAME_COUNTS
 from statemachine.settings.game_configs import Stage

@@ -2,19 +2,19 @@
 
 from __future__ import annotations
 
+import math
+
 import pytest
 from msgspec import UNSET
 from msgspec.structs import replace
 
 from executors.engines import learner_parameters
-from ringrift_cluster.controllers.training.search_depth import (
-    MIN_GAMES_PER_CORE,
-    SIMULATIONS_BY_POSITIONS,
-    choose_depth,
-)
+from ringrift_cluster.controllers.sizing.choices import MIN_GAMES_PER_CORE
+from ringrift_cluster.controllers.sizing.controller import resize_configs
+from ringrift_cluster.controllers.sizing.depth import SIMULATIONS_BY_POSITIONS, choose_depth
+from ringrift_cluster.controllers.sizing.fleet import measure_selfplay_fleets
+from ringrift_cluster.controllers.sizing.measurements import measure_config
 from ringrift_cluster.controllers.training.selfplay import queue_selfplay
-from ringrift_cluster.controllers.training.selfplay_fleet import measure_selfplay_fleets
-from ringrift_cluster.controllers.training.sizing import resize_configs
 from statemachine.accounting.depth_scaling import find_current_depth
 from statemachine.commands.branches import BranchSpec, StartBranches
 from statemachine.commands.configs import ResizeConfig
@@ -235,7 +235,8 @@ def test_a_mature_config_keeps_its_depth_when_it_moves_to_gpus() -> None:
     selfplay = replace(config.selfplay, stage=replace(config.selfplay.stage, needs=Needs(gpus=1)))
     cluster.apply_steps(*resize_configs(cluster.state))
     cluster.apply_steps(change_setting(f"config/{CONFIG}", replace(config, selfplay=selfplay)))
-    assert choose_depth(cluster.state, CONFIG, fleet, share=1) == depth
+    measured = measure_config(cluster.state, CONFIG, fleet, {CONFIG: 1}, run_ms_per_loss=math.inf)
+    assert choose_depth(measured, measured.depths).value == depth
 
 
 def test_a_job_of_a_deep_search_has_enough_games() -> None:

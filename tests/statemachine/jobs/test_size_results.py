@@ -7,8 +7,8 @@ import math
 import pytest
 from msgspec.structs import replace
 
+from ringrift_cluster.controllers.sizing.trainer import measure_trainer
 from ringrift_cluster.controllers.training import imported_games
-from ringrift_cluster.controllers.training.throughput import measure_trainer
 from ringrift_cluster.controllers.training.train import queue_training
 from statemachine.accounting.durations import add_sample
 from statemachine.accounting.program_limits import (
@@ -33,9 +33,9 @@ from statemachine.work import chains
 from statemachine.work.window import select_training_window
 from statemachine.work.window_size import (
     count_games_to_retain,
-    count_trainable_games,
     count_window_games,
     find_memory_capacity,
+    read_trainer_limits,
 )
 from tests.support.copy_plans import CREATE_CLUSTER
 from tests.support.gangs import assign_gang, join_gang_node, start_gang
@@ -117,7 +117,7 @@ class SizedCluster(LineCluster):
         return count_games_to_retain(self.state, CONFIG, self.state.config(CONFIG), totals)
 
     def count_trainable(self) -> float:
-        return count_trainable_games(self.state, CONFIG, self.state.config(CONFIG), steps_per_game=1)
+        return read_trainer_limits(self.state, CONFIG, self.state.config(CONFIG)).count_games(steps_per_game=1)
 
 
 def build_limited_cluster() -> SizedCluster:
@@ -415,13 +415,14 @@ def test_the_steps_of_a_generation_fit_into_the_time_limit(unit: str, timeout_ms
     cluster = build_timed_cluster(unit)
     config = cluster.state.config(CONFIG)
     config = replace(config, training=replace(config.training, stage=replace(STAGE, timeout_ms=timeout_ms)))
-    assert count_trainable_games(cluster.state, CONFIG, config, steps_per_game=1) == games
+    assert read_trainer_limits(cluster.state, CONFIG, config).count_games(steps_per_game=1) == games
 
 
 @pytest.mark.parametrize(("unit", "is_measured"), [(STEPS, True), ("games", False)])
 def test_jobs_from_before_a_step_schedule_do_not_measure_the_trainer(unit: str, is_measured: bool) -> None:
     state = build_timed_cluster(unit).state
-    trainer = measure_trainer(state, CONFIG, state.config(CONFIG), AGED, steps_percent=100)
+    state.totals[CONFIG] = AGED
+    trainer = measure_trainer(state, CONFIG, state.config(CONFIG))
     assert (trainer is not None) == is_measured
 
 

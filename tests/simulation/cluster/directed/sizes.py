@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from ringrift_cluster.controllers.training.sizing import GENERATION_START_SHARE
-from ringrift_cluster.controllers.training.throughput import measure_trainer
+from ringrift_cluster.controllers.sizing.choices import GENERATION_START_SHARE
+from ringrift_cluster.controllers.sizing.trainer import measure_trainer
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.feature_levels import PROGRAM_LIMITS, SUPPORTED_FEATURE_LEVEL
 from statemachine.settings import Autoscaling
@@ -125,7 +125,7 @@ def train_with_fixed_steps(run: DirectedRun) -> None:
 
 def _estimate_training_ms_per_game(run: DirectedRun) -> float:
     state = run.state
-    trainer = measure_trainer(state, SOLO_CONFIG, state.configs()[SOLO_CONFIG], state.totals[SOLO_CONFIG], 100)
+    trainer = measure_trainer(state, SOLO_CONFIG, state.configs()[SOLO_CONFIG])
     assert trainer is not None
     return trainer.game_ms
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from ringrift_cluster.controllers.training.search_depth import SIMULATIONS_BY_POSITIONS
+from ringrift_cluster.controllers.sizing.depth import SIMULATIONS_BY_POSITIONS
 from statemachine.commands import Command
 from statemachine.commands.configs import ResizeConfig
 from statemachine.commands.jobs import CompleteJob, FailJob

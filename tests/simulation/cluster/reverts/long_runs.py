@@ -152,6 +152,6 @@ REVERTS = {
     "fixed-steps-count-as-start-up": Revert(
         Rule.SIZES,
         sizes.train_with_fixed_steps,
-        {f"{CONTROLLERS}.training.sizing.estimate_training_start_ms": lambda *_: MAX_TRAINING_START_MS},
+        {f"{CONTROLLERS}.sizing.measurements.estimate_training_start_ms": lambda *_: MAX_TRAINING_START_MS},
     ),
 }

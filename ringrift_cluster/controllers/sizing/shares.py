@@ -6,12 +6,12 @@ import math
 from collections import defaultdict
 from collections.abc import Mapping
 
-from ringrift_cluster.controllers.training.search_depth import (
+from ringrift_cluster.controllers.sizing.fleet import SelfplayFleet
+from ringrift_cluster.controllers.sizing.search import (
     compute_remaining_depth_factor,
     does_depth_follow_machines,
 )
-from ringrift_cluster.controllers.training.selfplay_fleet import SelfplayFleet
-from ringrift_cluster.controllers.training.throughput import count_slots_taken_by_training
+from ringrift_cluster.controllers.sizing.trainer import count_slots_taken_by_training
 from ringrift_cluster.scheduler.surplus import get_usable_job_count
 from statemachine.accounting.pause_limits import has_trained_last_generation
 from statemachine.evaluation.elo import describe_if_target_elo_reached

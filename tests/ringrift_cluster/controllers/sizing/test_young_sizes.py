@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-import math
 from collections import defaultdict
 
 import pytest
 from msgspec.structs import replace
 
-from ringrift_cluster.controllers.training import sizing
+from ringrift_cluster.controllers.sizing.controller import resize_configs
 from ringrift_cluster.diagnostics.bottlenecks import BottleneckFinder
 from ringrift_cluster.extensions.autoscaler.demand import SelfplayDemand
 from statemachine.schema.peers import PeerStatus
@@ -46,7 +45,7 @@ def resize_after_uploads(simulation: ThroughputSimulation, usual_s: int, last_s:
     timing = replace(timing, recent=(replace(timing.smallest, prepare_ms=1000 * usual_s),))
     state.timings[KEY] = replace(state.timings[KEY], training=timing, training_upload_ms=1000 * last_s)
     state.totals[KEY] = replace(state.totals[KEY], promotions=promotions)
-    simulation.apply(*sizing.resize_configs(state))
+    simulation.apply(*resize_configs(state))
 
 
 @pytest.mark.system
@@ -123,18 +122,6 @@ def test_only_uploads_that_are_always_slow_enlarge_a_young_generation(
     resize_after_uploads(simulation, usual_s, last_s, promotions)
     # A slot plays 200 games in 70 seconds, and so about 4,600 games in the time of twenty uploads.
     assert state.config(KEY).training.games_between == pytest.approx(4_600 if is_enlarged else 400, rel=0.15)
-
-
-@pytest.mark.system
-@pytest.mark.parametrize(("upload_s", "budget_games", "job_s"), [(2, math.inf, 50), (60, math.inf, 150), (60, 500, 50)])
-def test_slow_uploads_lengthen_the_jobs_of_a_large_young_fleet(
-    monkeypatch: pytest.MonkeyPatch, upload_s: int, budget_games: float, job_s: int
-) -> None:
-    monkeypatch.setattr(sizing, "_count_games_allowed_by_budgets", lambda *_: budget_games)
-    simulation = start(slots=25)
-    simulation.run_until(lambda: len(simulation.state.models) > 1)
-    resize_after_uploads(simulation, upload_s, upload_s, promotions=1)
-    assert simulation.state.config(KEY).selfplay.job_ms == pytest.approx(1000 * job_s, rel=0.4)
 
 
 @pytest.mark.parametrize(("usual_s", "last_s", "is_shown"), [(83, 83, True), (37, 37, False), (2, 600, False)])

@@ -3,20 +3,20 @@
 from __future__ import annotations
 
 import math
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from statistics import median_low
 
 from msgspec import structs
 
-from ringrift_cluster.controllers.training.selfplay_fleet import SelfplayFleet
+from ringrift_cluster.controllers.sizing.fleet import SelfplayFleet
 from ringrift_cluster.controllers.work_items import get_params_scheduled_at_game_count
-from statemachine.accounting.durations import estimate_duration, get_selfplay_fixed_ms
+from statemachine.accounting.durations import DurationEstimate, estimate_duration, get_selfplay_fixed_ms
 from statemachine.jobs.timings import STEPS
 from statemachine.schema.figures import Totals
 from statemachine.schema.timings import Timing
 from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
-from statemachine.work.window_size import count_trainable_games, count_window_games
+from statemachine.work.window_size import TrainerLimits, count_window_games, read_trainer_limits
 
 #: The largest part of a training job's duration that is work. Longer generations would add little throughput.
 MAX_TRAINING_WORK_SHARE = 0.9
@@ -38,16 +38,44 @@ def count_slots_taken_by_training(state: State, config: GameConfig, fleet: Selfp
 class Trainer:
     """A training job for a generation of G games takes `start_ms` + `game_ms` * max(G, `min_games`)."""
 
-    start_ms: float
-    game_ms: float
-    #: The window, if the trainer works through all of it. 0 if it takes optimizer steps for its new games.
-    min_games: int
-    #: The most games that a job can read, because of a fixed window or of the trainer's memory.
-    max_games: float
-    #: False until a trainer without a step schedule has run with two sizes. Its duration may not depend on the size.
-    is_limit_known: bool
+    #: The duration of a job by its optimizer steps, or by its games if `min_games` is set.
+    estimate: DurationEstimate
+    #: The config's own setting, or 0 if the trainer has no step schedule.
+    steps_per_thousand_games: int
     #: The window before a large generation enlarges it.
     window_games: int
+    limits: TrainerLimits
+    #: The window, if the trainer works through all of it. 0 if it takes optimizer steps for its new games.
+    min_games: int = 0
+    #: False until a trainer without a step schedule has run with two sizes. Its duration may not depend on the size.
+    is_start_up_known: bool = True
+    #: The fewest steps that the trainer may take, and the steps that it takes, as percentages of the setting.
+    min_steps_percent: int = 100
+    steps_percent: int = 100
+
+    def apply_steps(self, percent: int) -> Trainer:
+        return replace(self, steps_percent=percent)
+
+    @property
+    def _steps_per_game(self) -> float:
+        return self.steps_per_thousand_games * self.steps_percent / 100_000
+
+    @property
+    def start_ms(self) -> int:
+        return self.estimate.start_ms
+
+    @property
+    def game_ms(self) -> float:
+        return (1 if self.min_games else self._steps_per_game) * self.estimate.work_ms / self.estimate.size
+
+    @property
+    def max_games(self) -> float:
+        """The largest generation that may be planned."""
+        return self.limits.count_games(self._steps_per_game) / GENERATION_MARGIN
+
+    @property
+    def is_limit_known(self) -> bool:
+        return self.is_start_up_known or self.max_games < math.inf
 
     def estimate_duration_ms(self, games: float) -> float:
         return max(self.start_ms + self.game_ms * max(games, self.min_games), 1)
@@ -67,30 +95,30 @@ class Trainer:
     def max_games_per_ms(self) -> float:
         return self.largest_generation / self.estimate_duration_ms(self.largest_generation)
 
+    def estimate_peak_games_per_ms(self) -> float | None:
+        """Return the rate at which the trainer reads games with its fewest steps, or None if that is unknown."""
+        trainer = self.apply_steps(self.min_steps_percent)
+        return trainer.max_games_per_ms if trainer.is_limit_known else None
 
-def measure_trainer(state: State, key: str, config: GameConfig, totals: Totals, steps_percent: int) -> Trainer | None:
+
+def measure_trainer(state: State, key: str, config: GameConfig) -> Trainer | None:
     """Return the trainer of a config with these stored settings, or None if none of its jobs has been measured."""
-    timing = state.timings[key].training
+    timing, totals = state.timings[key].training, state.totals[key]
     if timing is None or _predates_step_schedule(timing, config):
         return None
-    steps_per_game = config.training.steps_per_thousand_games * steps_percent / 100_000
+    step_rate = config.training.steps_per_thousand_games
     window_games = count_window_games(state, key, config, structs.replace(totals, games_at_training=totals.games))
-    max_games = count_trainable_games(state, key, config, steps_per_game)
+    limits = read_trainer_limits(state, key, config)
     if not config.training.is_automatic("window_games"):
-        max_games = min(max_games, window_games)
-    max_games /= GENERATION_MARGIN
-    if timing.unit == STEPS and steps_per_game:
+        limits = limits._replace(games=min(limits.games, window_games))
+    min_steps_percent = compute_min_steps_percent(state, config, totals)
+    if timing.unit == STEPS and step_rate:
         estimate = estimate_duration(timing, get_selfplay_fixed_ms(state.timings[key]))
-        return Trainer(
-            estimate.start_ms, steps_per_game * estimate.work_ms / estimate.size, 0, max_games, True, window_games
-        )
+        return Trainer(estimate, step_rate, window_games, limits, min_steps_percent=min_steps_percent)
     # The whole duration counts as fixed until it is measured. Otherwise generations would never grow to show that.
     estimate = estimate_duration(timing, assumed_fixed_ms=max(sample.run_ms for sample in timing.recent))
     min_games = max(min(window_games, totals.champion_game_count), 1)
-    is_limit_known = timing.fixed_ms is not None or max_games < math.inf
-    return Trainer(
-        estimate.start_ms, estimate.work_ms / estimate.size, min_games, max_games, is_limit_known, window_games
-    )
+    return Trainer(estimate, step_rate, window_games, limits, min_games, timing.fixed_ms is not None, min_steps_percent)
 
 
 def _predates_step_schedule(timing: Timing, config: GameConfig) -> bool:

@@ -6,7 +6,7 @@ import math
 
 import pytest
 
-from ringrift_cluster.controllers.training.sizing import settle_usable_jobs
+from ringrift_cluster.controllers.sizing.controller import settle_usable_jobs
 
 
 @pytest.mark.parametrize(

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from ringrift_cluster.controllers.training.throughput import compute_min_steps_percent
+from ringrift_cluster.controllers.sizing.trainer import compute_min_steps_percent
 from statemachine.schema.figures import Totals
 from statemachine.settings.game_configs import Stage
 from statemachine.types import Needs

@@ -8,14 +8,15 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import cache, partial
 
 from ringrift_cluster.scheduler.node_cache import NodeCache, get_node_cache
 from ringrift_cluster.scheduler.surplus import sort_nodes_for_packing
 from statemachine.accounting.depth_scaling import count_units_per_game, find_current_depth
 from statemachine.accounting.durations import DurationEstimate, estimate_duration, get_selfplay_fixed_ms
-from statemachine.accounting.job_sizes import count_regular_job_games
+from statemachine.accounting.job_sizes import count_max_job_games
+from statemachine.accounting.program_limits import limit_job_games
 from statemachine.accounting.speed_groups import find_group
 from statemachine.accounting.speeds import CPU_DEVICE
 from statemachine.state import State
@@ -26,12 +27,14 @@ from statemachine.types import Needs
 class SelfplayFleet:
     """The machines that can play a config's games. A slot runs one job."""
 
-    state: State
     key: str
     #: The number of slots of each speed group, with the duration of a job there.
     groups: list[tuple[int, DurationEstimate]]
     #: The number of GPUs with these slots.
     gpus: int
+    #: The games of a job that is not sized by its duration, and the most games of a job that is.
+    fixed_job_games: int
+    max_job_games: int
     #: The slots of each node and device type, with the duration of a job there.
     nodes: Sequence[tuple[str, int, DurationEstimate]] = ()
 
@@ -69,7 +72,8 @@ class SelfplayFleet:
     def count_slots_for_rate(self, games_per_ms: float, job_ms: int, training_slots: float, share: float) -> float:
         """Return the slots for training and for this rate of self-play, on the machines that are not surplus.
 
-        The mean speed of all machines would give too few slots if the cheapest machines are slow.
+        The mean speed of all machines would give too few slots if the cheapest machines are slow. The fleet must
+        come from `sort_fleet_for_packing`.
         """
         mean_rate = self.estimate_games_per_slot_ms(job_ms, training_slots)
         slot_count = games_per_ms / mean_rate + training_slots
@@ -77,7 +81,7 @@ class SelfplayFleet:
             return slot_count
         slot_count, missing_rate = training_slots, games_per_ms
         estimate_slot_rate = cache(partial(self._estimate_slot_rate, job_ms=job_ms))
-        for _, slots, estimate in self._sort_nodes_for_packing():
+        for _, slots, estimate in self.nodes:
             taken_slots = min(training_slots, share * slots)
             training_slots -= taken_slots
             slot_rate = estimate_slot_rate(estimate)
@@ -85,14 +89,6 @@ class SelfplayFleet:
             slot_count += playing_slots
             missing_rate -= playing_slots * slot_rate
         return slot_count + missing_rate / mean_rate
-
-    def _sort_nodes_for_packing(self) -> list[tuple[str, int, DurationEstimate]]:
-        state = self.state
-        needs = state.resource_needs(state.stored_configs[self.key].selfplay.stage)
-        capacities = {name: slots for name, slots, _ in self.nodes}
-        names = sort_nodes_for_packing(state, capacities, needs, [state.timings[self.key].training_node or ""])
-        positions = {name: position for position, name in enumerate(names)}
-        return sorted(self.nodes, key=lambda node: positions[node[0]])
 
     def estimate_games_per_machine_ms(self, job_ms: int) -> float:
         """Return the mean rate of one GPU, or of one slot if self-play needs no GPU."""
@@ -108,7 +104,18 @@ class SelfplayFleet:
         return games / max(estimate.estimate_duration_ms(games), 1)
 
     def _count_job_games(self, estimate: DurationEstimate, job_ms: int) -> int:
-        return count_regular_job_games(self.state, self.key, estimate, job_ms)
+        return min(estimate.estimate_size(job_ms), self.max_job_games) if job_ms else self.fixed_job_games
+
+
+def sort_fleet_for_packing(state: State, fleet: SelfplayFleet) -> SelfplayFleet:
+    """Return the fleet with its nodes in the order in which the config takes them."""
+    if len(fleet.groups) == 1:
+        return fleet
+    needs = state.resource_needs(state.stored_configs[fleet.key].selfplay.stage)
+    capacities = {name: slots for name, slots, _ in fleet.nodes}
+    names = sort_nodes_for_packing(state, capacities, needs, [state.timings[fleet.key].training_node or ""])
+    positions = {name: position for position, name in enumerate(names)}
+    return replace(fleet, nodes=sorted(fleet.nodes, key=lambda node: positions[node[0]]))
 
 
 @dataclass(frozen=True, slots=True)
@@ -173,7 +180,8 @@ def _measure_fleet(state: State, key: str, capacity: _Capacity) -> SelfplayFleet
     }
     groups = [(slots, estimates[group]) for group, slots in measured_slots.items()]
     nodes = [(node, slots, estimates.get(group, estimates[largest_group])) for node, slots, group in node_groups]
-    return SelfplayFleet(state, key, groups, capacity.gpus, nodes)
+    fixed_job_games = limit_job_games(state, key, state.stored_configs[key].selfplay.games_per_job)
+    return SelfplayFleet(key, groups, capacity.gpus, fixed_job_games, count_max_job_games(state, key), nodes)
 
 
 def compute_mean_games_per_job(state: State, nodes: NodeCache | None = None) -> dict[str, float]:

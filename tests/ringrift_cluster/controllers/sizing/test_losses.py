@@ -7,13 +7,13 @@ import math
 import pytest
 from msgspec.structs import replace
 
-from ringrift_cluster.controllers.training.machine_losses import compute_least_wasteful_job_ms
-from ringrift_cluster.controllers.training.sizing import MIN_JOB_TO_START_RATIO
+from ringrift_cluster.controllers.sizing.choices import MIN_JOB_TO_START_RATIO
+from ringrift_cluster.controllers.sizing.losses import estimate_run_ms_per_loss
 from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage, Training
 from tests.simulation.scheduling.throughput import ProgramCosts, ThroughputSimulation
 from tests.support.state_machine import StateMachineCluster, add_work, assign_work, given, join_node, start_job
 
-START_MS, LIFETIME_MS = 2_000, 100_000
+LIFETIME_MS = 100_000
 
 
 def lose_nodes(node_count: int, jobs_per_node: int) -> StateMachineCluster:
@@ -27,14 +27,14 @@ def lose_nodes(node_count: int, jobs_per_node: int) -> StateMachineCluster:
 
 
 @pytest.mark.parametrize("jobs_per_node", [1, 4])
-def test_the_duration_follows_the_lifetime_of_machines_of_any_size(jobs_per_node: int) -> None:
+def test_the_estimate_is_the_lifetime_of_machines_of_any_size(jobs_per_node: int) -> None:
     state = lose_nodes(3, jobs_per_node).state
-    assert compute_least_wasteful_job_ms(state, START_MS) == pytest.approx(22_000, rel=0.02)
+    assert estimate_run_ms_per_loss(state) == pytest.approx(LIFETIME_MS, rel=0.04)
 
 
 @pytest.mark.parametrize("node_count", [0, 2])
 def test_the_loss_of_a_few_nodes_sets_no_limit(node_count: int) -> None:
-    assert compute_least_wasteful_job_ms(lose_nodes(node_count, 4).state, START_MS) == math.inf
+    assert estimate_run_ms_per_loss(lose_nodes(node_count, 4).state) == math.inf
 
 
 @pytest.mark.system

@@ -1,4 +1,4 @@
-"""Limits the duration of self-play jobs on short-lived machines, which take their unfinished games with them."""
+"""Estimates how often machines are lost, and take their unfinished games with them."""
 
 from __future__ import annotations
 
@@ -14,16 +14,11 @@ JOBS_PER_LIVE_JOB, MIN_EXAMINED_JOBS, MAX_EXAMINED_JOBS = 8, 500, 10_000
 MIN_LOST_NODES = 3
 
 
-def compute_least_wasteful_job_ms(state: State, start_ms: float) -> float:
-    """Return the duration at which start-ups and lost games together cost least, or infinity if losses are rare.
+def estimate_run_ms_per_loss(state: State) -> float:
+    """Return the time for which self-play runs per lost job, or infinity if losses are rare.
 
-    This is Young's formula for the interval between checkpoints, with a job's start-up as the cost of a checkpoint.
+    The estimate uses the rows of jobs, because the row of a lost ephemeral node is removed within minutes.
     """
-    return start_ms + math.sqrt(2 * max(start_ms, 1) * _estimate_run_ms_per_loss(state))
-
-
-def _estimate_run_ms_per_loss(state: State) -> float:
-    """Use the rows of jobs, because the row of a lost ephemeral node is removed within minutes."""
     live_count = sum(map(len, state.index.live_jobs.values()))
     examined_count = min(max(JOBS_PER_LIVE_JOB * live_count, MIN_EXAMINED_JOBS), MAX_EXAMINED_JOBS)
     now_ms = state.now_ms

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from ringrift_cluster.controllers.training.machine_shares import compute_share_of_busiest_trainer, compute_usable_shares
-from ringrift_cluster.controllers.training.selfplay_fleet import SelfplayFleet
+from ringrift_cluster.controllers.sizing.fleet import SelfplayFleet
+from ringrift_cluster.controllers.sizing.shares import compute_share_of_busiest_trainer, compute_usable_shares
 from ringrift_cluster.diagnostics.training_advice import advise_on_more_machines
 from ringrift_cluster.scheduler.surplus import get_usable_job_count
 from statemachine.accounting.durations import DurationEstimate
@@ -20,12 +20,12 @@ from tests.support.state_machine import CONFIG, change_setting
 from tests.support.training_lines import BRANCH
 
 
-def build_fleet(state: State, key: str = CONFIG) -> SelfplayFleet:
-    return SelfplayFleet(state, key, [(100, DurationEstimate(1_000, 10, 9_000, 10_000, 10))], gpus=0)
+def build_fleet(key: str = CONFIG) -> SelfplayFleet:
+    return SelfplayFleet(key, [(100, DurationEstimate(1_000, 10, 9_000, 10_000, 10))], 0, 10, 1_000)
 
 
 def compute_shares(state: State) -> dict[str, float]:
-    return compute_usable_shares(state, state.configs(), {key: build_fleet(state, key) for key in state.configs()})
+    return compute_usable_shares(state, state.configs(), {key: build_fleet(key) for key in state.configs()})
 
 
 @pytest.mark.parametrize(
@@ -44,7 +44,7 @@ def test_branches_that_share_games_supply_each_trainer_together(shares_games, sh
     cluster = SearchingCluster()
     specs = (BranchSpec(f"{CONFIG}.{name}", CONFIG, "group", {}, shares_games=shares_games) for name in "abc")
     cluster.apply_steps(StartBranches(tuple(specs)))
-    fleet, shares = build_fleet(cluster.state), compute_shares(cluster.state)
+    fleet, shares = build_fleet(), compute_shares(cluster.state)
     assert compute_share_of_busiest_trainer(cluster.state, CONFIG, fleet, shares) == pytest.approx(share)
 
 
@@ -60,4 +60,4 @@ def test_the_usable_jobs_of_a_branch_follow_its_depth(depth, jobs) -> None:
 def test_more_machines_are_recommended_below_the_highest_depth(depth, is_recommended) -> None:
     cluster = SearchingCluster()
     cluster.set_depth(depth)
-    assert bool(advise_on_more_machines(cluster.state, CONFIG, build_fleet(cluster.state))) == is_recommended
+    assert bool(advise_on_more_machines(cluster.state, CONFIG, build_fleet())) == is_recommended

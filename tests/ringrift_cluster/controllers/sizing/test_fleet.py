@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from ringrift_cluster.controllers.training.selfplay_fleet import compute_mean_games_per_job, measure_selfplay_fleets
+from ringrift_cluster.controllers.sizing.fleet import compute_mean_games_per_job, measure_selfplay_fleets
 from statemachine.commands.peers import DrainPeer
 from statemachine.feature_levels import SPEED_GROUPS, SUPPORTED_FEATURE_LEVEL
 from tests.support.state_machine import CONFIG
