@@ -23,7 +23,7 @@ function parameterRow(parameter) {
   const meaning = parameter.meaning || parameter.field_meaning;
   return h("li", { key: path, "data-path": path },
     h("code", { title: join([path, allowedValues]) }, name),
-    h("span", { class: "value" }, h("strong", null, shortenDigests(value) || "–"), note && [" ", h("span", { class: "tag" }, note)]),
+    h("span", { class: "value" }, h("strong", null, shortenDigests(value) || "–"), note && [" ", h("span", { class: "tag", title: parameter.automatic_reason || null }, note)]),
     meaning && h("span", { class: "dim" }, withInlineCode(meaning)));
 }
 

@@ -92,6 +92,8 @@ class ConfigParameter(Struct, frozen=True, kw_only=True):
     field_meaning: str = ""
     #: For a size that the config's programs cannot exceed, the limit and its reason. Otherwise empty.
     limit_text: str = ""
+    #: For a size that the cluster adjusts, a few words on why it has its current value. Otherwise empty.
+    automatic_reason: str = ""
 
 
 class NetworkView(Struct, frozen=True):

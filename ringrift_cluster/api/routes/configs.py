@@ -26,6 +26,7 @@ from ringrift_cluster.api.writes import commit_command, commit_deduplicated
 from ringrift_cluster.controllers.training.first_model import INITIAL_PARAMS, read_first_model_params
 from ringrift_cluster.diagnostics.growth import build_network_view
 from ringrift_cluster.diagnostics.size_limits import describe_size_limits
+from ringrift_cluster.diagnostics.size_reasons import describe_size_reasons
 from ringrift_cluster.projects.manifest_schema import describe_config_field
 from ringrift_cluster.protocol.base import View
 from ringrift_cluster.protocol.configs import (
@@ -91,6 +92,7 @@ def _build_view_with_parameters(state: State, name: str, call: RequestContext) -
     overridden_paths = _list_overridden_paths(view.overrides, values, list_changed_requirements(state, config))
     automatic_values = format_automatic_sizes(state, name, config)
     limit_texts = describe_size_limits(state, name, config)
+    reasons = describe_size_reasons(state, name, config)
     entries = [
         ConfigParameter(
             name=parameters.find_shortest_name(path),
@@ -104,6 +106,7 @@ def _build_view_with_parameters(state: State, name: str, call: RequestContext) -
             scheduled_text=scheduled_values.get(path),
             automatic_text=automatic_values.get(path),
             limit_text=limit_texts.get(path, ""),
+            automatic_reason=reasons.get(path, "follows the search depth") if path in automatic_values else "",
             meaning=declaration.meaning if declaration else "",
             allowed_values=declaration.allowed_values if declaration else "",
         )

@@ -34,7 +34,7 @@ class ConfigDetails(PipelineStatus, frozen=True):
     config: ConfigView
 
 
-#: The fields that are shown without `-o wide`, in addition to job parameters and the values that a user has set.
+#: The fields that are shown without `-o wide`, in addition to job parameters, automatic sizes and set values.
 MAIN_FIELDS = ("weight", "selfplay.games_per_job", "training.games_between", "training.window_games", "gate.cap_games")
 
 
@@ -117,15 +117,16 @@ def _format_details(call: CliContext, details: ConfigDetails) -> Iterable[Printa
 
 
 def _build_parameter_table(parameters: Sequence[ConfigParameter]) -> Table:
-    """List the parameters. The first sentence of a built-in parameter's meaning is more useful than its path."""
-    if not any(entry.meaning for entry in parameters):
+    """List the parameters. A reason or a meaning is more useful than a path, and a narrow terminal has room for one."""
+    notes = [entry.automatic_reason or entry.meaning.partition(".")[0] for entry in parameters]
+    if not any(notes):
         rows = ([entry.name, format_parameter_value(entry), entry.path] for entry in parameters)
         return Table(["parameter", "value", "path"], rows)
     rows = (
-        [entry.name, format_parameter_value(entry), entry.meaning.partition(".")[0], entry.allowed_values, entry.path]
-        for entry in parameters
+        [entry.name, format_parameter_value(entry), note, entry.allowed_values, entry.path]
+        for entry, note in zip(parameters, notes, strict=True)
     )
-    return Table(["parameter", "value", "meaning", "+allowed", "+path"], rows)
+    return Table(["parameter", "value", "meaning or reason", "+allowed", "+path"], rows)
 
 
 def _find_played_config(view: ConfigView) -> str:
@@ -137,7 +138,7 @@ def _find_played_config(view: ConfigView) -> str:
 
 
 def _is_shown_by_default(parameter: ConfigParameter, played_config: str) -> bool:
-    if parameter.is_overridden or parameter.path in MAIN_FIELDS:
+    if parameter.is_overridden or parameter.automatic_text is not None or parameter.path in MAIN_FIELDS:
         return True
     repeats_played_config = parameter.path.endswith(f".params.{CONFIG}") and parameter.text == played_config
     return parameter.is_job_parameter and not repeats_played_config

@@ -11,6 +11,8 @@ class Bound(Enum):
     """The value is the reason that `configs show` prints."""
 
     UNMEASURED = "not measured yet"
+    KEPT = "kept while nothing is measured"
+    PARENT = "follows the parent"
     INITIAL = "the initial value"
     AGE = "follows the config's age"
     UPLOAD = "hides a slow upload"
@@ -27,10 +29,13 @@ class Bound(Enum):
     LOSSES = "machines are lost often"
     PAUSE_LIMIT = "a pause limit is near"
     LONGEST_JOB = "the longest job"
+    LARGEST_JOB = "the largest job for this config"
 
     LOADING = "hides the loading of the window"
     HALF_WINDOW = "half of the window"
     LONGEST_GENERATION = "the longest generation"
+    FIXED_SIZE = "fits a fixed size"
+    WHOLE_GENERATION = "holds a whole generation"
 
     FIRST_TRAINING = "covers the first training job"
     TRAINING_TIME = "covers a training job"

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from collections.abc import Container
 from typing import NamedTuple
 
 from msgspec.structs import replace
@@ -34,29 +35,30 @@ MAX_MISSING_SHARE = 0.1
 
 class Decision(NamedTuple):
     sizes: Sizes
-    #: The bound that decided each size, by its field in `Sizes`. A size without measurements has none.
+    #: The bound that decided each size, by its field in `Sizes` or as `job_games`. An unmeasured size has none.
     bounds: dict[str, Bound]
 
 
 def resize_configs(state: State) -> list[Command]:
     """Adjust the jobs, the generations and the lead of self-play to the measured speeds of the current machines."""
-    decisions = decide_sizes(state).items()
+    decisions = decide_sizes(state, state.configs()).items()
     return [ResizeConfig(key, sizes) for key, (sizes, _) in decisions if sizes != _get_current_sizes(state, key)]
 
 
-def decide_sizes(state: State) -> dict[str, Decision]:
-    """Return the next sizes of the enabled configs that have their own, and for which any are known."""
+def decide_sizes(state: State, keys: Container[str]) -> dict[str, Decision]:
+    """Return the next sizes of these configs, except for those that are disabled or follow their parent."""
     configs = {key: config for key, config in state.configs().items() if config.enabled}
     fleets = measure_selfplay_fleets(state)
     shares = compute_usable_shares(state, configs, fleets)
     run_ms_per_loss = estimate_run_ms_per_loss(state) if fleets else math.inf
-    owners = [key for key in configs if state.find_owner_of_sizes(key) == key]
+    owners = [key for key in configs if key in keys and state.find_owner_of_sizes(key) == key]
     decisions = {}
     for key in sorted(owners, key=fleets.__contains__):
         current = _get_current_sizes(state, key)
         if key in fleets:
             decisions[key] = settle_sizes(measure_config(state, key, fleets[key], shares, run_ms_per_loss), current)
-        elif lead_games := _count_lead_of_first_round(state, key, shares[key]):
+        elif key not in state.totals or not state.totals[key].played_game_count:
+            lead_games = _count_lead_of_first_round(state, key, shares[key]) or current.lead_games
             decisions[key] = Decision(replace(current, lead_games=lead_games), {})
     return decisions
 
@@ -67,10 +69,8 @@ def _get_current_sizes(state: State, key: str) -> Sizes:
 
 def _count_lead_of_first_round(state: State, key: str, share: float) -> int:
     """Return a larger lead with which every slot of a config's share plays before the first measurement, or 0."""
-    config, totals = state.configs()[key], state.totals.get(key)
+    config = state.configs()[key]
     training = config.training
-    if totals and totals.played_game_count:
-        return 0
     if not training.is_automatic("ahead_games") or training.steps_per_thousand_games:
         return 0
     nodes = get_node_cache(state)
@@ -97,6 +97,7 @@ def _settle_sizes_at_current_depth(measured: Measurements, current: Sizes) -> De
     """Each size is chosen for the settled values of the sizes before it."""
     settings, fleet, bounds = measured.settings, measured.fleet, {}
     job_ms, bounds["job_ms"] = _settle_job_ms(measured, current)
+    bounds["job_games"] = Bound.LARGEST_JOB if fleet.are_jobs_capped(job_ms) else bounds["job_ms"]
     if measured.trainer is None and settings.training.steps_per_thousand_games:
         # A large fleet would otherwise give the first training job hours of steps for games of an untrained model.
         return Decision(Sizes(job_ms=job_ms), bounds)

@@ -50,6 +50,10 @@ class SelfplayFleet:
         """Return the games of one job on every slot."""
         return sum(slots * self._count_job_games(estimate, job_ms) for slots, estimate in self.groups)
 
+    def are_jobs_capped(self, job_ms: int) -> bool:
+        """Return whether `max_job_games` keeps all jobs shorter than this duration."""
+        return bool(job_ms) and all(estimate.estimate_size(job_ms) > self.max_job_games for _, estimate in self.groups)
+
     def estimate_job_ms(self, games: int) -> float:
         """Return the mean duration of a job with this many games."""
         return sum(slots * estimate.estimate_duration_ms(games) for slots, estimate in self.groups) / self.slots

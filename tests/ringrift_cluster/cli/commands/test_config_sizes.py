@@ -7,6 +7,7 @@ import json
 import pytest
 from msgspec.structs import replace
 
+from ringrift_cluster.controllers.sizing.bounds import Bound
 from statemachine.commands.artifacts import RegisterArtifact
 from statemachine.commands.configs import ResizeConfig
 from statemachine.commands.models import PromoteModel
@@ -122,3 +123,13 @@ def test_status_names_the_command_for_a_config_that_leaves_machines_idle(cli, vo
     if level >= INDEPENDENT_STAGES:
         set_values(cli, SWITCH)
         assert SWITCH not in cli("status")
+
+
+def test_each_automatic_size_is_shown_with_its_reason(cli, state):
+    set_values(cli, SWITCH, "groups_per_job=5")
+    parameters = json.loads(cli("configs", "show", "othello", "--json"))["config"]["parameters"]
+    reasons = {entry["name"]: entry["automatic_reason"] for entry in parameters if entry["automatic_reason"]}
+    assert reasons.keys() == {entry["name"] for entry in parameters if entry["automatic_text"]}
+    assert (reasons["games_between"], "groups_per_job" in reasons) == (Bound.UNMEASURED.value, False)
+    rows = {line.split()[0]: line for line in cli("configs", "show", "othello").splitlines() if line}
+    assert all(reason in rows[name] for name, reason in reasons.items())
