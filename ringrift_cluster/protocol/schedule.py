@@ -22,7 +22,7 @@ class KindShare(Struct, frozen=True):
 
 
 class ConfigShare(Struct, frozen=True):
-    """The self-play share of one config, as a fraction of 1, and the terms that add up to its priority."""
+    """One config's share of the machine time, as a fraction of 1, and the terms that add up to its priority."""
 
     config: str
     #: The target share.
@@ -39,7 +39,7 @@ class ConfigShare(Struct, frozen=True):
     curriculum: float
     #: The priority term from the config's `boost` setting.
     boost: float
-    #: The priority term that grows while the config has no self-play jobs, from 0 to 5.
+    #: The priority term that grows while the config neither plays nor trains, from 0 to 5.
     starvation: float
     #: Recent Elo gain per machine hour of all the config's jobs. Null if there is too little data.
     elo_per_gpu_hour: float | None

@@ -11,10 +11,10 @@ five terms:
 
 - `boost`: 0 to 6, set by the operator.
 
-- `starvation`: 0 to 5, one point for every 12 minutes without self-play.
+- `starvation`: 0 to 5, one point for every 12 minutes without a job, unless training is waiting.
 
 Usage is the machine time of running jobs plus that of finished jobs, which decays over time. The jobs of a growth
-attempt count as self-play of its parent config.
+attempt count as self-play of its parent config. All of a config's jobs count against its share of self-play.
 """
 
 from __future__ import annotations
@@ -33,6 +33,7 @@ from ringrift_cluster.scheduler.curriculum import (
     compute_curriculum_priorities,
     estimate_learning_progress,
 )
+from statemachine import generated_ids
 from statemachine.accounting import usage
 from statemachine.schema.jobs import Job
 from statemachine.schema.work import Work
@@ -92,9 +93,14 @@ def compute_config_priorities(
 
 
 def _compute_starvation_bonus(state: State, key: str) -> float:
-    """Return the starvation term, which grows while a config that has run self-play before has no self-play jobs."""
-    end_times = [record.at_ms for record in state.index.usage.get(key, {}).values() if record.work_type == "selfplay"]
-    if not end_times or state.index.count_live_jobs("selfplay", key):
+    """Return the starvation term, which grows while a config that has played before has no job.
+
+    A config that trains, or waits to train, lacks no games, and a bonus would enlarge its share for good.
+    """
+    records = state.index.usage.get(key, {}).values()
+    end_times = [record.at_ms for record in records if record.work_type in ("selfplay", "training")]
+    is_training = generated_ids.build_unique_name(generated_ids.TRAINING, key) in state.index.unique
+    if not end_times or is_training or state.index.count_live_jobs("selfplay", key):
         return 0.0
     return min((state.now_ms - max(end_times)) / STARVATION_MS_PER_POINT, 5.0)
 
@@ -225,6 +231,9 @@ class FairShareBalance:
         def get_config_share(config: str) -> float:
             return shares.get(config, DEFAULT_PRIORITY)
 
+        self._plays_on_gpu = {
+            key: state.resource_needs(config.selfplay.stage).gpus > 0 for key, config in state.configs().items()
+        }
         self.configs: dict[tuple[bool, str], ShareTracker] = defaultdict(lambda: ShareTracker(get_config_share))
         for record in state.usage.values():
             cost_ms: float = usage.decayed_usage_ms(record, state.now_ms)
@@ -251,6 +260,24 @@ class FairShareBalance:
         work_type, config = self.get_account(work_type, config)
         self.types[on_gpu].add_usage(work_type, cost_ms)
         self.configs[on_gpu, work_type].add_usage(config, cost_ms)
+        if work_type != "selfplay" and self._plays_on_gpu.get(config) is on_gpu:
+            self.get_config_tracker(on_gpu=on_gpu).add_usage(config, cost_ms)
+
+    def get_config_tracker(self, *, on_gpu: bool) -> ShareTracker:
+        """Return the usage by which self-play is divided, which includes the other jobs of each config."""
+        return self.configs[on_gpu, "selfplay"]
+
+    def get_config_usage_per_weight(self, config: str) -> float:
+        return self.get_config_tracker(on_gpu=self._plays_on_gpu.get(config, True)).get_usage_per_weight(config)
+
+    def is_config_below_share(self, config: str, *, on_gpu: bool) -> bool:
+        return self.get_config_tracker(on_gpu=on_gpu).get_usage_to_share_ratio(config) < 1
+
+    def list_configs_below_share(self, *, on_gpu: bool) -> list[str]:
+        """Return the configs that have had less than their share, starting with the one that has had least."""
+        tracker = self.get_config_tracker(on_gpu=on_gpu)
+        keys = (key for key in tracker.used if self.is_config_below_share(key, on_gpu=on_gpu))
+        return sorted(keys, key=tracker.get_usage_per_weight)
 
     def is_work_type_over_share(self, work_type: str, *, on_gpu: bool) -> bool:
         """Return whether a work type has exceeded its fair share."""

@@ -125,6 +125,9 @@ class NodeCache:
         """Return the fair-share usage of all work types and configs, including running jobs."""
         return FairShareBalance(state, self._running_usage, self.share)
 
+    def count_gpus(self) -> int:
+        return self._gpu_count_by_power.total()
+
     def count_selfplay_job_capacity(self, state: State, needs: Needs) -> int:
         """Return how many self-play jobs with these resource needs the cluster should run if it has no other work.
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from ringrift_cluster.scheduler.interrupted_work import is_interrupted, list_interrupted_items
+from ringrift_cluster.scheduler.long_training import find_precedence
 from ringrift_cluster.scheduler.node_cache import get_node_cache
 from ringrift_cluster.scheduler.reservation_offers import is_preemptible
 from ringrift_cluster.scheduler.training_placement import is_overdue, reserve_resources_for_training
@@ -21,7 +22,8 @@ def preempt_selfplay(state: State) -> list[Command]:
     nodes.refresh(state)
     balance = nodes.build_fair_share_balance(state)
     commands: list[Command] = []
-    for item, allocation in reserve_resources_for_training(state, nodes.for_reservations, balance):
+    postponed_configs = find_precedence(state, nodes, balance).postponed_configs
+    for item, allocation in reserve_resources_for_training(state, nodes.for_reservations, balance, postponed_configs):
         if not is_overdue(state, item):
             continue
         # A gang that also waits for other jobs could not start, so stopping self-play would only waste its work.

@@ -1,13 +1,14 @@
 """Chooses the next work item from the heads of all queues.
 
-Items are ordered by `FairShareBalance.compute_sort_key`. A placement changes only the rank of its own queue, and
-occasionally the ranks of queues that were over their share, so the cost stays low even with hundreds of configs.
+Items are ordered by `FairShareBalance.compute_sort_key`. A placement changes only the ranks of its own queue and of its
+config's self-play, and occasionally the ranks of queues that were over their share, so the cost stays low even with
+hundreds of configs.
 """
 
 from __future__ import annotations
 
 import math
-from heapq import heapify, heappop, heappush
+from heapq import heapify, heappop, heappush, heapreplace
 
 from ringrift_cluster.scheduler.critical_path import CriticalPathRank, is_urgent_work_about_to_be_queued
 from ringrift_cluster.scheduler.fair_share import FairShareBalance, ShareTracker, UrgencyKey
@@ -83,8 +84,10 @@ class _WorkTypeQueueHeads:
             self._rebuild_threshold = math.inf
             self._ranks = [self._rank_queue_head(queue_index) for queue_index in self.items]
             heapify(self._ranks)
-        queue_index = self._ranks[0][-1]
-        return self.items[queue_index]
+        # A job of another work type can only have lowered a queue's rank, so checking the first queue is enough.
+        while self._ranks[0] != (rank := self._rank_queue_head(self._ranks[0][-1])):
+            heapreplace(self._ranks, rank)
+        return self.items[rank[-1]]
 
     def pop_most_urgent(self) -> tuple[int, Work]:
         queue_index = heappop(self._ranks)[-1]

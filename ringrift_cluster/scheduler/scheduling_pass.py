@@ -9,6 +9,7 @@ from itertools import islice
 from ringrift_cluster.scheduler import gang_selection
 from ringrift_cluster.scheduler.aging import AGING_PERIOD, STARVATION_THRESHOLD_MS, is_aging_pass
 from ringrift_cluster.scheduler.critical_path import CriticalPathRank
+from ringrift_cluster.scheduler.long_training import find_precedence
 from ringrift_cluster.scheduler.node_cache import get_node_cache
 from ringrift_cluster.scheduler.node_selection import (
     Allocation,
@@ -22,6 +23,7 @@ from ringrift_cluster.scheduler.training_placement import (
     find_best_reservation,
     needs_more_resources,
     reserve_resources_for_training,
+    reserve_resources_for_training_queues,
 )
 from ringrift_cluster.scheduler.training_room import list_room_for_next_training, may_keep_room
 from statemachine.commands import Command
@@ -66,15 +68,39 @@ class SchedulingPass:
         self.is_large_aging_period = period_number % AGING_PERIOD == AGING_PERIOD - 1
         self.lacks_reliable_copy = cache(partial(availability.lacks_reliable_copy, state))
         self._place_urgent_commands(max_placements)
-        for training, allocation in reserve_resources_for_training(state, nodes.for_reservations, self.balance):
-            # If jobs must finish first, the resources that they free are not assigned to other items.
-            self.place_or_reserve(training, allocation)
+        self._place_training(max_placements)
         #: The config for whose next training job a node keeps room.
         self.awaited_trainers: dict[str, str] = {}
         for key, settings in state.configs().items():
             self._keep_room_for_training(key, settings)
         #: The items that were served before the queues are scanned.
         self.served_first = set(self.allocations)
+
+    def _place_training(self, max_placements: int) -> None:
+        """If jobs must finish first, the resources that they free are not assigned to other items."""
+        state, offers, balance = self.state, self._reservation_offers, self.balance
+        owed_configs, postponed_configs = find_precedence(state, self._nodes, balance)
+        for training, allocation in reserve_resources_for_training(state, offers, balance, postponed_configs):
+            self.place_or_reserve(training, allocation)
+        if not postponed_configs:
+            return
+        for key in owed_configs:
+            self._place_selfplay_up_to_share(key, max_placements)
+        served_queues = {(state.work[name].spec.work_type, state.work[name].spec.config) for name in self.allocations}
+        for training, allocation in reserve_resources_for_training_queues(state, offers, balance, served_queues):
+            self.place_or_reserve(training, allocation)
+
+    def _place_selfplay_up_to_share(self, key: str, max_placements: int) -> None:
+        group = self.state.index.group("selfplay", key)
+        for _, _, name in islice(group.queue if group else (), max(max_placements - len(self.commands), 0)):
+            item = self.state.work[name]
+            if not self.balance.is_config_below_share(key, on_gpu=self.needs_gpu(item)):
+                return
+            jobs = self._place_if_possible(item)
+            if not jobs:
+                return
+            for job in jobs:
+                self._reservation_offers.set_planned_jobs(job.peer, self._offers.get_node_jobs(job.peer))
 
     def _keep_room_for_training(self, key: str, config: GameConfig) -> None:
         has_surplus = bool(self.surplus.machine_counts.get(key))
@@ -94,14 +120,19 @@ class SchedulingPass:
         if group is None or not len(group.queue):
             return
         _, _, name = next(iter(group.queue))
-        item = self.state.work[name]
-        if name in self.allocations or not item.spec.template or not self.is_runnable(item):
-            return
+        self._place_if_possible(self.state.work[name])
+
+    def _place_if_possible(self, item: Work) -> list[Job]:
+        """Place an item ahead of the scan of the queues, if resources are free. Return its jobs."""
+        if item.work in self.allocations or not item.spec.template or not self.is_runnable(item):
+            return []
         if find_unavailable_input_obstacle(item, self.lacks_reliable_copy):
-            return
-        if allocation := self.find_best_allocation(item, unmet=set()):
-            for job in self.place_or_reserve(item, allocation):
-                self.balance.charge_job(job)
+            return []
+        allocation = self.find_best_allocation(item, unmet=set())
+        jobs = self.place_or_reserve(item, allocation) if allocation else []
+        for job in jobs:
+            self.balance.charge_job(job)
+        return jobs
 
     def _place_urgent_commands(self, max_placements: int) -> None:
         """Give free resources to the commands that a person waits for, before training can take them."""

@@ -7,6 +7,7 @@ stopping jobs count as finished, so every pass chooses the same resources until 
 
 The pipeline's training, and a preprocessing step that reads its games, prefer their previous node (see
 `training_affinity`). The pipeline's interrupted work of any type is overdue at once (see `interrupted_work`).
+A long training job can be postponed for the share of another config (see `long_training`).
 
 Any other work item gets a reservation only when a smaller item is about to overtake it. The item waits for the fewest
 jobs, of any type, that free enough capacity. None of these jobs is stopped.
@@ -17,7 +18,7 @@ them again and again, so a gang that has waited too long gets its reservation be
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Container, Iterator
 from functools import cache, partial
 from itertools import islice
 
@@ -55,20 +56,40 @@ GANG_STARVATION_MS = 1_800_000
 
 
 def reserve_resources_for_training(
-    state: State, offers: NodeOfferCache[ReservationRequirements], balance: FairShareBalance
+    state: State,
+    offers: NodeOfferCache[ReservationRequirements],
+    balance: FairShareBalance,
+    postponed_configs: Collection[str],
+) -> list[tuple[Work, Allocation]]:
+    """Reserve for interrupted items and starving gangs of any type, and then for training that is not postponed."""
+    reservations = _reserve_resources_for_interrupted_items(state, offers, balance)
+    reservations += _reserve_nodes_for_starving_gangs(state, offers, balance, [item for item, _ in reservations])
+    skipped_queues = {(item.spec.work_type, item.spec.config) for item, _ in reservations}
+    skipped_queues.update(("training", key) for key in postponed_configs)
+    return reservations + reserve_resources_for_training_queues(state, offers, balance, skipped_queues)
+
+
+def reserve_resources_for_training_queues(
+    state: State,
+    offers: NodeOfferCache[ReservationRequirements],
+    balance: FairShareBalance,
+    skipped_queues: Container[tuple[str, str]],
 ) -> list[tuple[Work, Allocation]]:
     """Return each config's first runnable training item and its allocation, until training exceeds its fair share.
 
-    Interrupted items and starving gangs of any work type come first.
+    The config that has had the smallest part of its share chooses first.
     """
-    reservations = _reserve_resources_for_interrupted_items(state, offers, balance)
-    reservations += _reserve_nodes_for_starving_gangs(state, offers, balance, [item for item, _ in reservations])
-    served_queues = {(item.spec.work_type, item.spec.config) for item, _ in reservations}
+    reservations = []
     is_unavailable = cache(partial(availability.lacks_reliable_copy, state))
     unmet: set[tuple[Needs, tuple[str, ...]]] = set()
-    for work_type, config, group in state.index.groups():
-        if not _is_training_queue(state, work_type, config) or (work_type, config) in served_queues:
-            continue
+    queues = [
+        (work_type, config, group)
+        for work_type, config, group in state.index.groups()
+        if len(group.queue)
+        and (work_type, config) not in skipped_queues
+        and _is_training_queue(state, work_type, config)
+    ]
+    for work_type, config, group in sorted(queues, key=lambda queue: balance.get_config_usage_per_weight(queue[1])):
         # The first item may be blocked for another reason, and must not block the items behind it.
         for _, _, name in islice(group.queue, MAX_EXAMINED):
             item = state.work[name]

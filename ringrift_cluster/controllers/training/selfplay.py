@@ -126,7 +126,8 @@ def _compute_target_queue_depths(state: State, configs: Mapping[str, GameConfig]
         total = sum(config.selfplay.stock for config in group.values())
         if any(fills_cluster(state, key) for key in group):
             capacity = nodes.count_selfplay_job_capacity(state, needs)
-            total = max(total, capacity + len(group))
+            # With a single item, a config would have no successor waiting, and would lose its slot after every job.
+            total = max(total, capacity + len(group), 2 * len(group) if capacity else 0)
             limits = {key: min(limit, _limit_jobs_before_turn(state, key, capacity)) for key, limit in limits.items()}
         shares = {key: nodes.share[key] for key in group}
         targets |= divide_items_among_configs_by_share(total, shares, limits)

@@ -94,6 +94,22 @@ def test_a_config_whose_selfplay_stands_still_rises() -> None:
     assert compute_config_priorities(cluster.state)[CONFIG].starvation == 0
 
 
+def test_a_config_that_trains_is_not_starving() -> None:
+    cluster = two_configs()
+    cluster.apply_steps(add_work("w"), assign_work("w", "a"), start_job("w"), complete_job("w"))
+    cluster.apply_steps(add_work("t", "training", unique=f"training/{CONFIG}"))
+    assert compute_config_priorities(cluster.advance_time(24 * MINUTE, beating=("a",)).state)[CONFIG].starvation == 0
+
+
+def test_the_other_jobs_of_a_config_count_against_its_selfplay() -> None:
+    cluster = two_configs()
+    cluster.apply_steps(add_work("export", "export"), assign_work("export", "a"))
+    cluster.apply_steps(add_work("own"), add_work("others", config="hex8_2p"))
+    balance = FairShareBalance(cluster.state, RunningJobUsage(cluster.state.jobs.values()))
+    rows = [cluster.state.work[name] for name in ("own", "others")]
+    assert min(rows, key=lambda row: balance.compute_sort_key(row, on_gpu=False)).work == "others"
+
+
 def test_every_config_has_a_quarter_of_the_mean_at_least() -> None:
     given_parts = compute_config_shares({"a": ConfigPriority(1000, 0, 0, 0, 0), "b": ConfigPriority(0, 0, -2, 0, 0)})
     assert given_parts == {"a": 1000, "b": 125}

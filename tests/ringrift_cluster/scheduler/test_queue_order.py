@@ -10,8 +10,10 @@ from ringrift_cluster.scheduler.fair_share import FairShareBalance, RunningJobUs
 from ringrift_cluster.scheduler.node_selection import build_placeholder_job
 from ringrift_cluster.scheduler.queue_order import QueueHeads
 from statemachine.commands.work import AddWork
+from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage, Training
 from statemachine.types import Needs
 from tests.support.fleet import Fleet
+from tests.support.state_machine import change_setting
 
 
 @pytest.mark.system
@@ -22,6 +24,9 @@ def test_the_next_item_is_the_one_of_the_least_urgency_whatever_was_placed_befor
     rng = random.Random(seed)
     fleet = Fleet(peers=0)
     names = [f"board{n}" for n in range(12)]
+    stage = Stage("selfplay", needs=Needs(gpus=1))
+    config = GameConfig(stage, Selfplay(stage), Training(stage), Gate(stage))
+    fleet.apply(*(change_setting(f"config/{name}", config) for name in names[:8]))
     for number in range(300):
         kind, on_gpu = rng.choice((("selfplay", 1), ("selfplay", 1), ("evaluation", 1), ("search", 0)))
         needs = Needs(gpus=on_gpu, cpu_slots=1 - on_gpu)

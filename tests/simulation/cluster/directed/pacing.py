@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections import Counter
+
 from msgspec.structs import replace
 
 from statemachine import settings
@@ -61,6 +63,24 @@ def train_on_only_large_machine(run: DirectedRun) -> None:
         waited_ms = job.granted_at_ms - run.state.work[preprocessing].finished_at_ms
         if waited_ms > MINUTE_MS:
             run.world.findings.report(Rule.PACING, f"{job.work} waited {waited_ms // 1_000} s for its only node")
+
+
+def share_gpu_with_slow_trainer(run: DirectedRun) -> None:
+    """One config trains after every self-play job, and the other only plays."""
+    run.start_cluster(gpu_nodes=1)
+    _add_independent_config(run, games_between=50, fixed_sizes=("games_between",))
+    config = run.state.stored_configs[SOLO_CONFIG]
+    training = replace(config.training, games_between=100_000, window_games=100_000)
+    selfplay = replace(config.selfplay, ahead_games=200_000)
+    run.send(change_setting("config/other", replace(config, selfplay=selfplay, training=training)))
+    gpu_minutes: Counter[str] = Counter()
+    for _ in range(180):
+        run.run_for(minutes=1)
+        jobs = [run.state.jobs[name] for name in run.state.index.live_jobs_of("gpu-1")]
+        for job in jobs:
+            gpu_minutes[job.config] += 1 / len(jobs)
+    if min(gpu_minutes[SOLO_CONFIG], gpu_minutes["other"]) < 0.8 * gpu_minutes.total() / 2:
+        run.world.findings.report(Rule.PACING, f"two configs of equal weight got these GPU minutes: {gpu_minutes}")
 
 
 def collapse_training(run: DirectedRun) -> None:

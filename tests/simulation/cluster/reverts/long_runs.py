@@ -7,6 +7,7 @@ from statistics import mean
 
 from ringrift_cluster.controllers.training.selfplay_limits import count_games_waiting_for_training
 from ringrift_cluster.controllers.training.train import find_unfinished_training_item
+from ringrift_cluster.scheduler.fair_share import ShareTracker
 from ringrift_cluster.scheduler.surplus import Surplus
 from statemachine.accounting.durations import estimate_duration
 from statemachine.accounting.job_sizes import count_regular_job_games
@@ -145,6 +146,15 @@ REVERTS = {
         Rule.PACING,
         pacing.train_on_only_large_machine,
         {"ringrift_cluster.scheduler.scheduling_pass.list_room_for_next_training": lambda *_, **__: []},
+    ),
+    "training-is-free": Revert(
+        Rule.PACING,
+        pacing.share_gpu_with_slow_trainer,
+        {
+            "ringrift_cluster.scheduler.fair_share.FairShareBalance.get_config_tracker": (
+                lambda *_, **__: ShareTracker(lambda key: 1)
+            )
+        },
     ),
     "larger-batch-keeps-old-timing": Revert(
         Rule.SIZES, sizes.reach_scheduled_batch, {"statemachine.jobs.timings.TRAINING_SETUPS": NEVER}
