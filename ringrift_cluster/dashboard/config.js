@@ -31,7 +31,7 @@ const percent = (fraction) => `${(100 * fraction).toFixed(fraction < 0.1 ? 1 : 0
 function schedulingDetails(schedule) {
   const terms = [["weight", schedule.weight], ["Elo", schedule.elo], ["curriculum", schedule.curriculum], ["boost", schedule.boost], ["starvation", schedule.starvation]];
   return [
-    ["Self-play share", `${percent(schedule.had)} recently, target ${percent(schedule.wanted)}; ${pluralize(schedule.running, "active job")}`],
+    ["Machine share", `${percent(schedule.had)} recently, target ${percent(schedule.wanted)}; ${pluralize(schedule.running, "active job")}`],
     ["Priority", terms.filter(([, value]) => value).map(([name, value]) => `${signed(value, Number.isInteger(value) ? 0 : 1)} ${name}`).join("  ")],
     ["Elo gain", schedule.elo_per_gpu_hour !== null && `${signed(schedule.elo_per_gpu_hour, 1)} ± ${margin95(schedule.error).toFixed(1)} Elo per machine hour (95 % CI)`],
   ];

@@ -10,7 +10,7 @@ from statemachine.settings.game_configs import GameConfig
 from statemachine.settings.search_depth import DEPTH_PATH
 from statemachine.state import State
 from statemachine.work.window import totals_with_shared_games
-from statemachine.work.window_size import compute_window_size_in_games, count_window_games
+from statemachine.work.window_size import compute_window_size_in_games, count_games_of_generation, count_window_games
 
 #: The key in `Decision.bounds` of each size that the controller chooses, by field path.
 _DECIDED_SIZES = {
@@ -30,6 +30,8 @@ def describe_size_reasons(state: State, key: str, config: GameConfig) -> dict[st
     if not config.training.is_independent:
         return {}
     bounds = _find_bounds(state, key, config) | {"training.window_games": _find_bound_of_window(state, key, config)}
+    if not config.selfplay.stock:
+        bounds["selfplay.stock"] = Bound.INITIAL
     if key in state.branches:
         bounds[DEPTH_PATH] = Bound.PARENT
     return {path: bounds.get(path, Bound.UNMEASURED).value for path in (*SIZE_NAMES, DEPTH_PATH)}
@@ -51,6 +53,8 @@ def _find_bound_of_window(state: State, key: str, config: GameConfig) -> Bound:
     totals = totals_with_shared_games(state, key) or Totals(key)
     games = count_window_games(state, key, config, totals)
     scheduled_games = compute_window_size_in_games(config.training, totals.champion_game_count)
-    if games != scheduled_games:
-        return Bound.WHOLE_GENERATION if games > scheduled_games else Bound.TRAINER_LIMIT
+    if games < max(scheduled_games, config.training.games_between, count_games_of_generation(config, totals)):
+        return Bound.TRAINER_LIMIT
+    if games > scheduled_games:
+        return Bound.WHOLE_GENERATION
     return Bound.AGE if games > config.training.window_games else Bound.INITIAL

@@ -94,7 +94,10 @@ class SchedulingExplainer:
         """Explain a work item's current status."""
         if item.status is WorkStatus.PENDING:
             explanation = self.explain_pending_item(item)
-            return replace(explanation, sentence=explanation.sentence + describe_replaced_job(self.state, item))
+            sentence = explanation.sentence + describe_replaced_job(self.state, item)
+            if explanation.reasons and self.is_postponed(item):
+                sentence += "; the job needs more machines than its config's share, so other configs may play first"
+            return replace(explanation, sentence=sentence)
         if item.status not in LIVE_WORK:
             reason = item.reason or f"it is {item.status}"
             return Why(item.status, reason + describe_automatic_retry(self.state, item))
@@ -114,6 +117,12 @@ class SchedulingExplainer:
                 f" node, last error ({restarts.error_class}): {restarts.error}"
             )
         return self._explain_live_item(item, job, message)
+
+    def is_postponed(self, item: Work) -> bool:
+        """Return whether a training item gives way to the shares of other configs."""
+        if item.spec.work_type != "training" or self.find_cluster_wide_obstacle() or self.find_item_obstacle(item):
+            return False
+        return self.forecast.next_pass.postponed_training.get(item.spec.config) is item
 
     def _explain_live_item(self, item: Work, job: Job, message: str) -> Why:
         """Complete the description of a live job with the file and the node that it waits for."""

@@ -128,7 +128,7 @@ class Schedule(Struct, frozen=True):
 
     #: The share of each work type.
     kinds: list[KindShare]
-    #: The self-play share of each config.
+    #: The share of each config.
     configs: list[ConfigShare]
     #: The target number of self-play jobs on each node.
     nodes: list[NodeTarget]

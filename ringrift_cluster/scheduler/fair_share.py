@@ -270,15 +270,6 @@ class FairShareBalance:
     def get_config_usage_per_weight(self, config: str) -> float:
         return self.get_config_tracker(on_gpu=self._plays_on_gpu.get(config, True)).get_usage_per_weight(config)
 
-    def is_config_below_share(self, config: str, *, on_gpu: bool) -> bool:
-        return self.get_config_tracker(on_gpu=on_gpu).get_usage_to_share_ratio(config) < 1
-
-    def list_configs_below_share(self, *, on_gpu: bool) -> list[str]:
-        """Return the configs that have had less than their share, starting with the one that has had least."""
-        tracker = self.get_config_tracker(on_gpu=on_gpu)
-        keys = (key for key in tracker.used if self.is_config_below_share(key, on_gpu=on_gpu))
-        return sorted(keys, key=tracker.get_usage_per_weight)
-
     def is_work_type_over_share(self, work_type: str, *, on_gpu: bool) -> bool:
         """Return whether a work type has exceeded its fair share."""
         return self.types[on_gpu].is_over_share(work_type)

@@ -6,10 +6,10 @@ the config's share: a running job is never stopped, so such trainers could occup
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator
-from typing import NamedTuple
+from collections.abc import Iterator
 
-from ringrift_cluster.scheduler.fair_share import FairShareBalance
+from ringrift_cluster.scheduler.fair_share import ShareTracker
+from ringrift_cluster.scheduler.interrupted_work import is_interrupted
 from ringrift_cluster.scheduler.node_cache import NodeCache
 from statemachine.commands.origins import Purpose
 from statemachine.origins import has_purpose
@@ -20,58 +20,75 @@ from statemachine.state import State
 MIN_LONG_TRAINING_MS = 300_000
 
 
-class Precedence(NamedTuple):
-    #: The configs whose self-play goes first, starting with the config that is furthest below its share.
-    owed_configs: Collection[str] = ()
-    #: The configs whose training follows that self-play, and stops no job.
-    postponed_configs: Collection[str] = ()
+def find_postponed_training(state: State, nodes: NodeCache) -> dict[str, Work]:
+    """Return the training item of each config that gives way to other configs, and that stops no job.
+
+    The result does not depend on usage, which jumps whenever a job starts or ends.
+    """
+    items = list(_iter_waiting_training(state)) if len(nodes.share) > 1 else []
+    longest_ms = max(_get_last_training_ms(state, key) for key in nodes.share) if items else 0
+    if longest_ms < MIN_LONG_TRAINING_MS:
+        return {}
+    postponed_items: dict[str, Work] = {}
+    for on_gpu in (True, False):
+        shares = _get_active_shares(state, nodes, on_gpu=on_gpu)
+        total_share, long_items = sum(shares.values()), {}
+        for item in items:
+            key = item.spec.config
+            if key not in shares or (state.resource_needs(item.spec).gpus > 0) != on_gpu:
+                continue
+            # Before its first job, a trainer is assumed to be like the slowest of the others.
+            duration_ms = _get_last_training_ms(state, key) or longest_ms
+            if _must_give_way(state, nodes, item, duration_ms, shares[key] / total_share):
+                long_items[key] = item
+        if len(long_items) < len(shares):
+            postponed_items |= long_items
+    return postponed_items
 
 
-def find_precedence(state: State, nodes: NodeCache, balance: FairShareBalance) -> Precedence:
-    if len(nodes.share) < 2:
-        return Precedence()
-    long_configs: dict[bool, list[str]] = {True: [], False: []}
-    for item in _iter_waiting_training(state):
-        if _is_beyond_share(state, nodes, balance, item):
-            long_configs[state.resource_needs(item.spec).gpus > 0].append(item.spec.config)
-    owed_configs, postponed_configs = [], []
-    for on_gpu, keys in long_configs.items():
-        below_share = balance.list_configs_below_share(on_gpu=on_gpu) if keys else []
-        if wanting_configs := [key for key in below_share if key not in keys and _has_work(state, key)]:
-            owed_configs += wanting_configs
-            postponed_configs += keys
-    return Precedence(owed_configs, postponed_configs)
+def compute_owed_usage(state: State, nodes: NodeCache, tracker: ShareTracker, *, on_gpu: bool) -> dict[str, float]:
+    """Return the usage that each config below its share is entitled to, starting with the one that has had least."""
+    shares = _get_active_shares(state, nodes, on_gpu=on_gpu)
+    usage_per_share = sum(tracker.used.get(key, 0) for key in shares) / (sum(shares.values()) or 1)
+    keys = (key for key in shares if tracker.get_usage_per_weight(key) < usage_per_share)
+    return {key: usage_per_share * shares[key] for key in sorted(keys, key=tracker.get_usage_per_weight)}
+
+
+def _get_active_shares(state: State, nodes: NodeCache, *, on_gpu: bool) -> dict[str, float]:
+    """Return the shares of the configs that have work, and whose self-play uses this kind of machine."""
+
+    def is_active(key: str) -> bool:
+        groups = (state.index.group(work_type, key) for work_type in ("selfplay", "training"))
+        has_work = any(group and (group.live or len(group.queue)) for group in groups)
+        return has_work and (state.resource_needs(state.configs()[key].selfplay.stage).gpus > 0) == on_gpu
+
+    return {
+        key: share for key, share in nodes.share.items() if key not in state.index.growth_parents and is_active(key)
+    }
 
 
 def _iter_waiting_training(state: State) -> Iterator[Work]:
-    for key, group in state.index.classes.get("training", {}).items():
-        if len(group.queue) and state.config(key) is not None and key not in state.index.growth_parents:
+    for group in state.index.classes.get("training", {}).values():
+        if len(group.queue):
             _, _, name = next(iter(group.queue))
-            if has_purpose(state.work[name], Purpose.TRAINING):
-                yield state.work[name]
+            item = state.work[name]
+            if has_purpose(item, Purpose.TRAINING) and not is_interrupted(state, item):
+                yield item
 
 
-def _is_beyond_share(state: State, nodes: NodeCache, balance: FairShareBalance, item: Work) -> bool:
-    """An item has its turn once its config's share has paid for the job during the wait."""
-    key, needs = item.spec.config, state.resource_needs(item.spec)
-    # Before its first job, a trainer is assumed to be like the slowest of the others.
-    duration_ms = _get_last_training_ms(state, key) or max(_get_last_training_ms(state, name) for name in nodes.share)
-    if duration_ms < MIN_LONG_TRAINING_MS:
-        return False
+def _must_give_way(state: State, nodes: NodeCache, item: Work, duration_ms: int, fraction: float) -> bool:
+    """An item waits at most until its config's share has earned the machine time of the job."""
+    needs = state.resource_needs(item.spec)
     # Usage counts a job without GPUs as one machine, whatever its number of slots.
-    selfplay_needs = state.resource_needs(state.configs()[key].selfplay.stage)
+    selfplay_needs = state.resource_needs(state.configs()[item.spec.config].selfplay.stage)
     machines = nodes.count_gpus() if needs.gpus else nodes.count_selfplay_job_capacity(state, selfplay_needs)
-    own_machines = machines * balance.get_config_tracker(on_gpu=needs.gpus > 0).get_target_fraction(key)
-    training_machines = max(needs.gpus, 1) * needs.nodes
+    own_machines, training_machines = fraction * machines, max(needs.gpus, 1) * needs.nodes
+    if duration_ms < MIN_LONG_TRAINING_MS or not own_machines < training_machines <= machines:
+        return False
     waited_ms = state.now_ms - max(item.created_at_ms, item.ready_at_ms)
-    return training_machines > own_machines and waited_ms * own_machines < duration_ms * training_machines
+    return waited_ms * own_machines < duration_ms * training_machines
 
 
 def _get_last_training_ms(state: State, key: str) -> int:
     timing = state.timings[key].training if key in state.timings else None
     return timing.recent[-1].run_ms + (timing.recent[-1].load_ms or 0) if timing is not None else 0
-
-
-def _has_work(state: State, key: str) -> bool:
-    groups = (state.index.group(work_type, key) for work_type in ("selfplay", "training"))
-    return key not in state.paused_configs and any(group and (group.live or len(group.queue)) for group in groups)

@@ -4,7 +4,8 @@ There is one queue for each (work type, config) pair, ordered by priority and th
 places the commands of `run` that outrank the pipeline, and reserves resources for interrupted work and for training.
 It then repeatedly takes the most urgent of the items at the heads of the queues.
 Items on the critical path come first (see `critical_path`), then items within their fair share (see `fair_share`). Ties
-are broken by priority, and then by the lowest usage relative to the share.
+are broken by priority, and then by the lowest usage relative to the share. Postponed training is served between these
+two groups (see `long_training`).
 
 To prevent starvation, about one pass in five moves the oldest long-waiting item of each queue to its head, unless the
 current head blocks a gating decision or the next model. If the queue has no job, that item also overtakes the other
@@ -20,6 +21,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+from ringrift_cluster.scheduler.critical_path import CriticalPathRank, is_urgent_work_about_to_be_queued
 from ringrift_cluster.scheduler.node_selection import (
     Allocation,
 )
@@ -77,11 +79,21 @@ def plan_scheduling_pass(state: State, *, everywhere: bool = False) -> Schedulin
 
     for queue_index in range(len(queues)):
         advance_queue(queue_index)
+    is_training_waiting = bool(plan.postponed_training) and not is_urgent_work_about_to_be_queued(state)
     while len(plan.commands) < MAX_PLACEMENTS:
         candidate = _pop_next_candidate(plan, heads)
+        if is_training_waiting and (candidate is None or not _precedes_postponed_training(plan, candidate.item)):
+            is_training_waiting = False
+            plan.place_postponed_training(MAX_PLACEMENTS)
+            if candidate is not None:
+                heads.add_head(candidate.queue_index, candidate.item, on_gpu=plan.needs_gpu(candidate.item))
+            continue
         if candidate is None:
             break
         queue_index, item, allocation = candidate
+        if item.work in plan.served_first:
+            advance_queue(queue_index)
+            continue
         if allocation is not None and plan.reserve_for_blocked_items(item):
             allocation = plan.find_best_allocation(item)
         if allocation is not None:
@@ -91,6 +103,12 @@ def plan_scheduling_pass(state: State, *, everywhere: bool = False) -> Schedulin
             plan.record_blocked_item(item)
         advance_queue(queue_index)
     return plan
+
+
+def _precedes_postponed_training(plan: SchedulingPass, item: Work) -> bool:
+    """A verdict or a next model does, but an item that has only waited for long does not."""
+    urgency = plan.balance.get_urgency_ignoring_shares(item)
+    return urgency.critical_rank is CriticalPathRank.VERDICT or urgency.blocked_result <= CriticalPathRank.MODEL
 
 
 class _PlacementCandidate(NamedTuple):

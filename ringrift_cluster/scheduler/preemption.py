@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from ringrift_cluster.scheduler.interrupted_work import is_interrupted, list_interrupted_items
-from ringrift_cluster.scheduler.long_training import find_precedence
+from ringrift_cluster.scheduler.long_training import find_postponed_training
 from ringrift_cluster.scheduler.node_cache import get_node_cache
 from ringrift_cluster.scheduler.reservation_offers import is_preemptible
 from ringrift_cluster.scheduler.training_placement import is_overdue, reserve_resources_for_training
@@ -22,7 +22,7 @@ def preempt_selfplay(state: State) -> list[Command]:
     nodes.refresh(state)
     balance = nodes.build_fair_share_balance(state)
     commands: list[Command] = []
-    postponed_configs = find_precedence(state, nodes, balance).postponed_configs
+    postponed_configs = find_postponed_training(state, nodes)
     for item, allocation in reserve_resources_for_training(state, nodes.for_reservations, balance, postponed_configs):
         if not is_overdue(state, item):
             continue

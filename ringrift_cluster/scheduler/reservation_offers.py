@@ -46,7 +46,7 @@ def compute_reservation_offer(
     remaining = []
     for job in node_jobs:
         # Placeholder jobs have no job ID. They hold resources that this pass has already assigned.
-        is_displaceable = is_preemptible(job) if demand.preempts else bool(job.job)
+        is_displaceable = bool(job.job) and (is_preemptible(job) or not demand.preempts)
         is_awaited_match = demand.awaits_matches and job.work_type in ("evaluation", "audit") and bool(job.job)
         if is_displaceable or is_awaited_match:
             displaceable.append(job)

@@ -9,7 +9,7 @@ from itertools import islice
 from ringrift_cluster.scheduler import gang_selection
 from ringrift_cluster.scheduler.aging import AGING_PERIOD, STARVATION_THRESHOLD_MS, is_aging_pass
 from ringrift_cluster.scheduler.critical_path import CriticalPathRank
-from ringrift_cluster.scheduler.long_training import find_precedence
+from ringrift_cluster.scheduler.long_training import compute_owed_usage, find_postponed_training
 from ringrift_cluster.scheduler.node_cache import get_node_cache
 from ringrift_cluster.scheduler.node_selection import (
     Allocation,
@@ -68,39 +68,41 @@ class SchedulingPass:
         self.is_large_aging_period = period_number % AGING_PERIOD == AGING_PERIOD - 1
         self.lacks_reliable_copy = cache(partial(availability.lacks_reliable_copy, state))
         self._place_urgent_commands(max_placements)
-        self._place_training(max_placements)
+        #: The training items that `place_postponed_training` serves, by config.
+        self.postponed_training = find_postponed_training(state, nodes)
+        reservations = reserve_resources_for_training(
+            state, nodes.for_reservations, self.balance, self.postponed_training
+        )
+        for training, allocation in reservations:
+            # If jobs must finish first, the resources that they free are not assigned to other items.
+            self.place_or_reserve(training, allocation)
         #: The config for whose next training job a node keeps room.
         self.awaited_trainers: dict[str, str] = {}
         for key, settings in state.configs().items():
             self._keep_room_for_training(key, settings)
-        #: The items that were served before the queues are scanned.
-        self.served_first = set(self.allocations)
+        #: The items that the scan of the queues skips.
+        self.served_first = {*self.allocations, *(item.work for item in self.postponed_training.values())}
 
-    def _place_training(self, max_placements: int) -> None:
-        """If jobs must finish first, the resources that they free are not assigned to other items."""
-        state, offers, balance = self.state, self._reservation_offers, self.balance
-        owed_configs, postponed_configs = find_precedence(state, self._nodes, balance)
-        for training, allocation in reserve_resources_for_training(state, offers, balance, postponed_configs):
+    def place_postponed_training(self, max_placements: int) -> None:
+        """Place the self-play of the configs below their share, and then reserve what remains for the training."""
+        state, balance, owed_configs = self.state, self.balance, set()
+        for on_gpu in sorted(set(map(self.needs_gpu, self.postponed_training.values()))):
+            tracker = balance.get_config_tracker(on_gpu=on_gpu)
+            for key, owed_usage in compute_owed_usage(state, self._nodes, tracker, on_gpu=on_gpu).items():
+                group = state.index.group("selfplay", key)
+                if group is None or key in self.postponed_training:
+                    continue
+                owed_configs.add(key)
+                for _, _, name in islice(group.queue, max(max_placements - len(self.commands), 0)):
+                    if tracker.used.get(key, 0) >= owed_usage or not self._place_if_possible(state.work[name]):
+                        break
+                    self.served_first.add(name)
+        self._update_reservation_offers()
+        queues = [("training", key) for key in self.postponed_training]
+        offers = self._reservation_offers
+        for training, allocation in reserve_resources_for_training_queues(state, offers, balance, queues, owed_configs):
             self.place_or_reserve(training, allocation)
-        if not postponed_configs:
-            return
-        for key in owed_configs:
-            self._place_selfplay_up_to_share(key, max_placements)
-        served_queues = {(state.work[name].spec.work_type, state.work[name].spec.config) for name in self.allocations}
-        for training, allocation in reserve_resources_for_training_queues(state, offers, balance, served_queues):
-            self.place_or_reserve(training, allocation)
-
-    def _place_selfplay_up_to_share(self, key: str, max_placements: int) -> None:
-        group = self.state.index.group("selfplay", key)
-        for _, _, name in islice(group.queue if group else (), max(max_placements - len(self.commands), 0)):
-            item = self.state.work[name]
-            if not self.balance.is_config_below_share(key, on_gpu=self.needs_gpu(item)):
-                return
-            jobs = self._place_if_possible(item)
-            if not jobs:
-                return
-            for job in jobs:
-                self._reservation_offers.set_planned_jobs(job.peer, self._offers.get_node_jobs(job.peer))
+            self.served_first.add(training.work)
 
     def _keep_room_for_training(self, key: str, config: GameConfig) -> None:
         has_surplus = bool(self.surplus.machine_counts.get(key))
@@ -245,11 +247,7 @@ class SchedulingPass:
                 if other.work_type == spec.work_type and other.config == spec.config:
                     return
         self._reservation_attempts += 1
-        assigned_nodes = list(self.awaited_trainers)
-        for assigned in self.allocations.values():
-            assigned_nodes.extend(part.peer.peer for part in assigned.parts)
-        for node in dict.fromkeys(assigned_nodes):
-            self._reservation_offers.set_planned_jobs(node, self._offers.get_node_jobs(node))
+        self._update_reservation_offers()
         missing_programs = programs_missing_on_nodes(state, spec.template, spec.config)
         demand = ReservationRequirements(
             spec.work_type, state.resource_needs(spec), waits=True, missing_programs=missing_programs, preempts=False
@@ -257,6 +255,14 @@ class SchedulingPass:
         allocation = find_best_reservation(state, self._reservation_offers, demand, item)
         if allocation is not None:
             self.place_or_reserve(item, allocation)
+
+    def _update_reservation_offers(self) -> None:
+        """Make a reservation account for the resources that this pass has already assigned."""
+        assigned_nodes = list(self.awaited_trainers)
+        for assigned in self.allocations.values():
+            assigned_nodes.extend(part.peer.peer for part in assigned.parts)
+        for node in dict.fromkeys(assigned_nodes):
+            self._reservation_offers.set_planned_jobs(node, self._offers.get_node_jobs(node))
 
     def place_or_reserve(self, item: Work, allocation: Allocation) -> list[Job]:
         """Place a work item, or reserve its allocation until the jobs that occupy it have finished."""

@@ -18,7 +18,7 @@ them again and again, so a gang that has waited too long gets its reservation be
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Container, Iterator
+from collections.abc import Callable, Collection, Container, Iterable, Iterator
 from functools import cache, partial
 from itertools import islice
 
@@ -63,33 +63,36 @@ def reserve_resources_for_training(
 ) -> list[tuple[Work, Allocation]]:
     """Reserve for interrupted items and starving gangs of any type, and then for training that is not postponed."""
     reservations = _reserve_resources_for_interrupted_items(state, offers, balance)
-    reservations += _reserve_nodes_for_starving_gangs(state, offers, balance, [item for item, _ in reservations])
+    served_items = [item for item, _ in reservations]
+    reservations += _reserve_nodes_for_starving_gangs(state, offers, balance, served_items, postponed_configs)
     skipped_queues = {(item.spec.work_type, item.spec.config) for item, _ in reservations}
     skipped_queues.update(("training", key) for key in postponed_configs)
-    return reservations + reserve_resources_for_training_queues(state, offers, balance, skipped_queues)
+    queues = [
+        (work_type, config)
+        for work_type, config, group in state.index.groups()
+        if len(group.queue) and (work_type, config) not in skipped_queues
+    ]
+    return reservations + reserve_resources_for_training_queues(state, offers, balance, queues)
 
 
 def reserve_resources_for_training_queues(
     state: State,
     offers: NodeOfferCache[ReservationRequirements],
     balance: FairShareBalance,
-    skipped_queues: Container[tuple[str, str]],
+    queues: Iterable[tuple[str, str]],
+    owed_configs: Container[str] = (),
 ) -> list[tuple[Work, Allocation]]:
     """Return each config's first runnable training item and its allocation, until training exceeds its fair share.
 
-    The config that has had the smallest part of its share chooses first.
+    The config that has had the smallest part of its share chooses first. No item waits for a job of `owed_configs`,
+    whose next job would take the same place while the rest of the reservation stayed idle.
     """
     reservations = []
     is_unavailable = cache(partial(availability.lacks_reliable_copy, state))
     unmet: set[tuple[Needs, tuple[str, ...]]] = set()
-    queues = [
-        (work_type, config, group)
-        for work_type, config, group in state.index.groups()
-        if len(group.queue)
-        and (work_type, config) not in skipped_queues
-        and _is_training_queue(state, work_type, config)
-    ]
-    for work_type, config, group in sorted(queues, key=lambda queue: balance.get_config_usage_per_weight(queue[1])):
+    training_queues = (queue for queue in queues if _is_training_queue(state, *queue))
+    for work_type, config in sorted(training_queues, key=lambda queue: balance.get_config_usage_per_weight(queue[1])):
+        group = state.index.classes[work_type][config]
         # The first item may be blocked for another reason, and must not block the items behind it.
         for _, _, name in islice(group.queue, MAX_EXAMINED):
             item = state.work[name]
@@ -116,8 +119,9 @@ def reserve_resources_for_training_queues(
                 if not find_nodes_short_of_shared_memory(state, item):  # Other items may use those nodes.
                     unmet.add((needs, missing_programs))
                 continue
-            reservations.append((item, allocation))
-            _add_reservation_to_planned_jobs(state, offers, balance, item, allocation)
+            if not any(job.config in owed_configs for job in allocation.jobs):
+                reservations.append((item, allocation))
+                _add_reservation_to_planned_jobs(state, offers, balance, item, allocation)
             break
     return reservations
 
@@ -195,12 +199,17 @@ def _reserve_resources_for_interrupted_items(
 
 
 def _reserve_nodes_for_starving_gangs(
-    state: State, offers: NodeOfferCache[ReservationRequirements], balance: FairShareBalance, served_items: list[Work]
+    state: State,
+    offers: NodeOfferCache[ReservationRequirements],
+    balance: FairShareBalance,
+    served_items: list[Work],
+    postponed_configs: Collection[str],
 ) -> list[tuple[Work, Allocation]]:
     """Reserve nodes for the gangs that have waited too long, oldest first. A gang that can never fit gets none."""
     reservations: list[tuple[Work, Allocation]] = []
     served_specs = (item.spec for item in served_items)
     exclusive_queues = {(spec.work_type, spec.config) for spec in served_specs if spec.work_type in EXCLUSIVE_TYPES}
+    exclusive_queues.update(("training", key) for key in postponed_configs)
     unmet: set[ReservationRequirements] = set()
     is_unavailable = partial(availability.lacks_reliable_copy, state)
     for item in sorted(_iter_starving_gangs(state), key=lambda item: item.seq):

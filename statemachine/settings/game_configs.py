@@ -204,7 +204,7 @@ class GameConfig(Struct, frozen=True, forbid_unknown_fields=True):
     #: Number of players per game. An evaluation plays each opening 2 times with two players, and 2n times with n > 2
     #: players.
     players: PlayerCount = 2
-    #: The config's share of self-play, relative to the weights of the other configs.
+    #: The config's share of the machine time, relative to the weights of the other configs.
     weight: Annotated[int, Meta(ge=0, le=1000)] = 10
     #: Preprocessing stages between self-play and training, in order. The first stage reads the games. Each later stage,
     #: and the training job, reads the outputs of the previous stage.

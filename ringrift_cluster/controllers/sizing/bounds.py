@@ -11,7 +11,7 @@ class Bound(Enum):
     """The value is the reason that `configs show` prints."""
 
     UNMEASURED = "not measured yet"
-    KEPT = "kept while nothing is measured"
+    KEPT = "the last chosen value"
     PARENT = "follows the parent"
     INITIAL = "the initial value"
     AGE = "follows the config's age"

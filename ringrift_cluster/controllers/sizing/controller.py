@@ -98,6 +98,8 @@ def _settle_sizes_at_current_depth(measured: Measurements, current: Sizes) -> De
     settings, fleet, bounds = measured.settings, measured.fleet, {}
     job_ms, bounds["job_ms"] = _settle_job_ms(measured, current)
     bounds["job_games"] = Bound.LARGEST_JOB if fleet.are_jobs_capped(job_ms) else bounds["job_ms"]
+    if not job_ms and fleet.fixed_job_games < settings.selfplay.games_per_job:
+        bounds["job_games"] = Bound.FAILURE
     if measured.trainer is None and settings.training.steps_per_thousand_games:
         # A large fleet would otherwise give the first training job hours of steps for games of an untrained model.
         return Decision(Sizes(job_ms=job_ms), bounds)
@@ -123,7 +125,8 @@ def _settle_sizes_at_current_depth(measured: Measurements, current: Sizes) -> De
         usable_jobs=settle_usable_jobs(current.usable_jobs, usable_jobs, slots),
         takes_turns=fleet.gpus > 0 and measured.training_slots >= fleet.slots,
     )
-    bounds["usable_jobs"] = Bound.TRAINER_SPEED if 0 < sizes.usable_jobs < slots else Bound.BUSY_SLOTS
+    is_limited = 0 < sizes.usable_jobs < slots and settings.training.is_automatic("ahead_games")
+    bounds["usable_jobs"] = Bound.TRAINER_SPEED if is_limited else Bound.BUSY_SLOTS
     return Decision(sizes, bounds | {"lead_games": lead.bound, "groups_per_job": groups.bound})
 
 

@@ -29,7 +29,8 @@ def choose_depth(measured: Measurements, depths: DepthRange) -> Choice:
         machine_depth = next((depth for depth in DEPTHS if depth >= wanted_depth), DEPTHS[-1])
     else:
         machine_depth = 0
-    return lowest.at_least(machine_depth, Bound.BUSY_SLOTS).at_most(*depths.choose_highest_now())
+    machine_bound = Bound.KEPT if load is None else Bound.BUSY_SLOTS
+    return lowest.at_least(machine_depth, machine_bound).at_most(*depths.choose_highest_now())
 
 
 def _compute_training_load(measured: Measurements) -> float | None:

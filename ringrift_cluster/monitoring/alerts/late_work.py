@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from ringrift_cluster.controllers.obstacles import Wait
 from ringrift_cluster.diagnostics.error_lines import summarize_error
 from ringrift_cluster.diagnostics.node_survey import copy_node_as_healthy
-from ringrift_cluster.diagnostics.waits import PrecedenceCheck
+from ringrift_cluster.diagnostics.waits import PrecedenceCheck, is_item_blocked
 from ringrift_cluster.diagnostics.why import MAX_ITEMS, SchedulingExplainer
 from ringrift_cluster.monitoring.alerts.kinds import MAX_EXPLAINED, AlertKind, format_other_configs
 from ringrift_cluster.monitoring.alerts.progress import find_stall
@@ -77,7 +77,7 @@ def _find_stalled_work_alerts(state: State, reasons: SchedulingExplainer) -> lis
         if item is None:
             continue
         counts[work_type] += group.counts[WorkStatus.PENDING]
-        if _is_overdue(state, item, precedence):
+        if _is_overdue(state, item, precedence) and not _waits_for_share(reasons, item):
             oldest = oldest_by_type.setdefault(work_type, item)
             if item.ready_at_ms < oldest.ready_at_ms:
                 oldest_by_type[work_type] = item
@@ -96,9 +96,8 @@ def _find_starved_config_alerts(state: State, reasons: SchedulingExplainer) -> I
     active_by_type = state.index.count_live_jobs_by_type()
     groups = [group for kind, _, group in state.index.groups() if active_by_type.get(kind) and not group.live]
     items = [item for group in groups if (item := _find_first_runnable_item(state, group.queue)) is not None]
-    overdue = [
-        item for item in items if state.now_ms - item.ready_at_ms >= STARVED_FACTOR * state.timing.alarm_after_ms
-    ]
+    cutoff_ms = state.now_ms - STARVED_FACTOR * state.timing.alarm_after_ms
+    overdue = [item for item in items if item.ready_at_ms <= cutoff_ms and not _waits_for_share(reasons, item)]
     if overdue:
         item = min(overdue, key=lambda item: (item.ready_at_ms, item.seq))
         spec, waited_ms = item.spec, state.now_ms - item.ready_at_ms
@@ -125,6 +124,10 @@ def _find_first_runnable_item(state: State, queue: Iterable[tuple[int, int, str]
         if find_item_obstacle(state, item, state.now_ms) is None:
             return item
     return None
+
+
+def _waits_for_share(explainer: SchedulingExplainer, item: Work) -> bool:
+    return explainer.is_postponed(item) and not is_item_blocked(explainer, item)
 
 
 def _is_overdue(state: State, item: Work, precedence: PrecedenceCheck) -> bool:

@@ -3,23 +3,25 @@
 from __future__ import annotations
 
 import pytest
-from msgspec.structs import replace
 
+from ringrift_cluster.monitoring.alerts.late_work import find_late_work_alerts
+from ringrift_cluster.scheduler.critical_path import NEXT_STEP_MS
 from ringrift_cluster.scheduler.placement import place_work
 from ringrift_cluster.scheduler.preemption import preempt_selfplay
 from statemachine.commands.configs import PauseConfig
 from statemachine.types import Needs
-from tests.support.state_machine import add_work, assign_work, change_setting, complete_job, start_job
+from tests.support.state_machine import CONFIG, add_work, assign_work, change_setting, complete_job, start_job
 from tests.support.timed_jobs import TimedPipeline
 
 MINUTE_MS, OTHER = 60_000, "other"
 
 
-def train_beside_other_config(minutes: int, other_weight: int = 10, gpu: str = "H100") -> TimedPipeline:
+def train_beside_other_config(minutes: int, gpu: str = "H100") -> TimedPipeline:
     pipeline = TimedPipeline({"a": gpu})
-    pipeline.cluster.apply_steps(change_setting(f"config/{OTHER}", replace(pipeline.config, weight=other_weight)))
+    pipeline.cluster.apply_steps(change_setting(f"config/{OTHER}", pipeline.config))
     pipeline.play("a", 20)
     pipeline.train("a", minutes * MINUTE_MS)
+    pipeline.wait(2 * NEXT_STEP_MS)
     return pipeline
 
 
@@ -36,11 +38,11 @@ def list_placed_types(pipeline: TimedPipeline) -> list[str]:
     ("training_minutes", "waited_minutes", "work_type"),
     [(6, 0, "selfplay"), (4, 0, "training"), (6, 9, "selfplay"), (6, 13, "training")],
 )
-def test_long_training_waits_at_most_until_its_share_has_paid_for_the_job(
+def test_long_training_waits_at_most_until_its_share_has_earned_the_time(
     gpu: str, training_minutes: int, waited_minutes: int, work_type: str
 ) -> None:
     pipeline = train_beside_other_config(training_minutes, gpu=gpu)
-    pipeline.queue("training")
+    pipeline.queue("training", unique=f"training/{CONFIG}")
     pipeline.wait(waited_minutes * MINUTE_MS)
     queue_other_selfplay(pipeline)
     assert list_placed_types(pipeline) == [work_type]
@@ -58,15 +60,37 @@ def test_long_training_leaves_no_machine_to_a_config_that_cannot_claim_it(cause:
         queue_other_selfplay(pipeline, needs=Needs(gpus=2) if cause == "no suitable node" else None)
     if cause == "paused":
         pipeline.cluster.apply_steps(PauseConfig(OTHER))
-    pipeline.queue("training")
+    pipeline.queue("training", unique=f"training/{CONFIG}")
     assert list_placed_types(pipeline) == ["training"]
 
 
-@pytest.mark.parametrize(("other_weight", "is_stopped"), [(10, True), (100, False)])
-def test_long_training_stops_selfplay_only_beyond_the_share_of_its_config(other_weight: int, is_stopped: bool) -> None:
-    pipeline = train_beside_other_config(6, other_weight)
+@pytest.mark.parametrize(("waited_minutes", "is_late"), [(55, False), (65, True)])
+def test_postponed_training_stops_no_job_and_raises_no_alert(waited_minutes: int, is_late: bool) -> None:
+    pipeline = train_beside_other_config(30)
     queue_other_selfplay(pipeline)
     pipeline.cluster.apply_steps(assign_work("play", "a", ("gpu0",)), start_job("play"))
-    pipeline.queue("training")
-    pipeline.wait(11 * MINUTE_MS)
-    assert bool(preempt_selfplay(pipeline.state)) is is_stopped
+    pipeline.queue("training", unique=f"training/{CONFIG}")
+    pipeline.wait(waited_minutes * MINUTE_MS)
+    assert bool(preempt_selfplay(pipeline.state)) is is_late
+    assert any(alert.work_type == "training" for alert in find_late_work_alerts(pipeline.state)) is is_late
+
+
+def test_urgent_work_precedes_the_selfplay_of_a_config_below_its_share() -> None:
+    pipeline = train_beside_other_config(6)
+    pipeline.queue("training", unique=f"training/{CONFIG}")
+    queue_other_selfplay(pipeline)
+    pipeline.cluster.apply_steps(add_work("match", "evaluation", OTHER, needs=pipeline.needs, priority=101))
+    assert list_placed_types(pipeline) == ["evaluation"]
+
+
+def test_paused_configs_do_not_reduce_the_share_of_another() -> None:
+    pipeline = train_beside_other_config(6)
+    for key in (OTHER, "third", "fourth"):
+        pipeline.cluster.apply_steps(change_setting(f"config/{key}", pipeline.config))
+        pipeline.cluster.apply_steps(add_work(key, config=key, needs=pipeline.needs), assign_work(key, "a", ("gpu0",)))
+        pipeline.wait(4 * MINUTE_MS if key == OTHER else 1_000)
+        pipeline.cluster.apply_steps(start_job(key), complete_job(key))
+    pipeline.cluster.apply_steps(PauseConfig("third"), PauseConfig("fourth"))
+    pipeline.queue("training", unique=f"training/{CONFIG}")
+    queue_other_selfplay(pipeline)
+    assert list_placed_types(pipeline) == ["selfplay"]

@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Mapping
 
 from ringrift_cluster.projects.sizing import ProgramSpeed, choose_pipeline_sizes
-from statemachine.schema.jobs import Job
+from statemachine.schema.jobs import Desired, Job
 from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage, Training
 from statemachine.types import Needs
 from tests.simulation.scheduling.step_loop import GIB
@@ -17,11 +17,15 @@ WHOLE_GPU, QUARTER_GPU = Needs(gpus=1), Needs(cpu_slots=8, gpus=1, vram_bytes=GI
 
 
 class SharedFleet(ThroughputSimulation):
+    """Each node has two GPUs."""
+
     def __init__(self, gpus: int, training_s: Mapping[str, int], needs: Needs = WHOLE_GPU, seed: int = 1) -> None:
         super().__init__(COSTS, seed=seed, step_s=30)
         self._training_s = training_s
         self._gpu_s: Counter[str] = Counter()
-        self.add_nodes(gpus, gpu=H100)
+        self.stopped_job_count = 0
+        self._gpu_count = gpus
+        self.add_nodes(gpus // 2, gpu=H100, gpu_count=2)
         for key, seconds in training_s.items():
             speeds = {
                 "selfplay": ProgramSpeed(COSTS.start_s, COSTS.selfplay_game_s),
@@ -38,7 +42,7 @@ class SharedFleet(ThroughputSimulation):
         """Run, and return each config's part of the time of all GPUs. The rest of that time was idle."""
         self._gpu_s.clear()
         self.run(3_600 * hours)
-        return {key: self._gpu_s[key] / (3_600 * hours * len(self.names)) for key in self._training_s}
+        return {key: self._gpu_s[key] / (3_600 * hours * self._gpu_count) for key in self._training_s}
 
     def _compute_work_s(self, job: Job) -> float:
         return self._training_s[job.config] if job.work_type == "training" else super()._compute_work_s(job)
@@ -47,4 +51,5 @@ class SharedFleet(ThroughputSimulation):
         job_counts = Counter(job.gpus for job in jobs)
         for job in jobs:
             self._gpu_s[job.config] += step_s * len(job.gpus) / job_counts[job.gpus]
+        self.stopped_job_count += sum(job.desired is Desired.STOP for job in jobs)
         super()._advance_jobs(jobs, step_s)

@@ -29,4 +29,5 @@ def test_each_config_gets_four_fifths_of_its_share(gpus: int, slow_count: int, q
         assert min(shares.values()) >= 0.8 / len(shares), shares
         assert sum(shares.values()) > 0.97
     assert min(totals.training_jobs for totals in fleet.state.totals.values()) >= 2
+    assert fleet.stopped_job_count < 0.02 * len(fleet.state.jobs)
     assert fleet.refused == []
