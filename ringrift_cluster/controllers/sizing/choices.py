@@ -15,8 +15,6 @@ MIN_JOB_TO_START_RATIO, MATURE_JOB_TO_START_RATIO = 5, 20
 MATCH_JOB_TO_START_RATIO = 4
 #: A young config's jobs are not shortened below this duration, and no job is lengthened beyond the other.
 SHORT_JOB_MS, MAX_JOB_MS = 20_000, 1_800_000
-#: A generation ends with a whole job, so a longer job would make it much larger than planned.
-MIN_JOBS_PER_GENERATION = 2
 #: Jobs are long enough that the whole fleet completes at most one in this time.
 MIN_COMPLETION_INTERVAL_MS = 200
 #: A search process evaluates the positions of all its games together. With fewer games, each position costs much more.
@@ -43,8 +41,8 @@ LEAD_MARGIN = 1.3
 TRAINING_MARGIN = 3
 
 
-def choose_job_ms(measured: Measurements, usable_jobs: int) -> Choice:
-    """Return the duration of a self-play job. `usable_jobs` is the current limit on such jobs, or 0."""
+def choose_job_ms(measured: Measurements) -> Choice:
+    """Return the duration of a self-play job."""
     fleet, initial_ms = measured.fleet, estimate_initial_job_ms(measured)
     shortest = (
         Choice(min(initial_ms, SHORT_JOB_MS), Bound.SHORTEST_JOB)
@@ -58,8 +56,7 @@ def choose_job_ms(measured: Measurements, usable_jobs: int) -> Choice:
     )
     mature = Choice(MATURE_JOB_TO_START_RATIO * fleet.start_ms, Bound.START_UP).at_least(initial_ms, Bound.INITIAL)
     generation = _choose_largest_generation(measured)
-    busy_part = min(measured.share, (usable_jobs or fleet.slots) / fleet.slots)
-    job_games = generation.value / max(busy_part * fleet.slots, MIN_JOBS_PER_GENERATION)
+    job_games = generation.value / max(measured.share * fleet.slots, 1)
     young_ms = fleet.slots * job_games / fleet.estimate_games_per_ms(int(mature.value))
     search_games = min(MIN_GAMES_PER_CORE * measured.deep_search_cores, measured.settings.selfplay.games_per_job)
     # This is Young's formula for the interval between checkpoints, with a job's start-up as the cost of a checkpoint.
@@ -98,8 +95,7 @@ def choose_steps_percent(measured: Measurements, job_ms: int) -> Choice:
     trainer, games_per_ms = measured.trainer, _estimate_rate_beside_training(measured, job_ms)
     if trainer is None or trainer.min_games or not games_per_ms:
         return Choice(math.inf, Bound.INITIAL)
-    start_share = max(1 - MAX_TRAINING_WORK_SHARE, games_per_ms * trainer.start_ms / trainer.max_games)
-    return Choice(max(100 * (1 - start_share) / (games_per_ms * trainer.game_ms), 1), Bound.TRAINER_SPEED)
+    return Choice(max(100 * MAX_TRAINING_WORK_SHARE / (games_per_ms * trainer.game_ms), 1), Bound.TRAINER_SPEED)
 
 
 def limit_steps_percent(measured: Measurements, job_ms: int, wanted: Choice, current_percent: int) -> Choice:
@@ -159,11 +155,8 @@ def choose_generation_games(measured: Measurements, job_ms: int, trainer: Traine
 def choose_first_lead_games(measured: Measurements, job_ms: int) -> Choice:
     """Return the lead until training has been measured. Its job is assumed to take as long as a self-play job."""
     fleet = measured.fleet
-    games_in_flight = fleet.count_games_in_flight(job_ms)
-    games = games_in_flight * (1 + 1 / fleet.slots)
-    games += TRAINING_MARGIN * games_in_flight * max(measured.share - measured.training_slots / fleet.slots, 0)
-    initial_games = measured.settings.training.games_between
-    return Choice(LEAD_MARGIN * games, Bound.FIRST_TRAINING).at_least(initial_games, Bound.INITIAL)
+    jobs_per_slot = 1 + TRAINING_MARGIN * max(measured.share - measured.training_slots / fleet.slots, 0)
+    return Choice(LEAD_MARGIN * jobs_per_slot * fleet.count_games_in_flight(job_ms), Bound.FIRST_TRAINING)
 
 
 def choose_lead_games(
@@ -177,21 +170,16 @@ def choose_lead_games(
     # The next job takes the games of the departed machines, and its node may be much slower.
     moved_training_ms = MAX_NODE_SLOWDOWN * trainer.estimate_duration_ms(max(generation_games, backlog_games))
     waiting = (
-        Choice(fleet_rate * (TRAINING_MARGIN * trainer.estimate_duration_ms(generation_games)), Bound.TRAINING_TIME)
+        Choice(fleet_rate * TRAINING_MARGIN * trainer.estimate_duration_ms(generation_games), Bound.TRAINING_TIME)
         .at_least(fleet_rate * moved_training_ms if measured.has_training_node_left else 0, Bound.NEW_TRAINING_NODE)
-        # The generations of a trainer that barely keeps up are much larger than `games_between`.
-        .at_least(trainer.count_games_to_keep_up(_estimate_rate_beside_training(measured, job_ms)), Bound.TRAINER_SPEED)
         .at_most(trainer.largest_generation, Bound.TRAINER_LIMIT)
         .at_least(generation_games, Bound.BUSY_SLOTS)
     )
-    running_games = fleet.count_games_in_flight(job_ms) * (usable_part + 1 / fleet.slots)
+    running_games = fleet.count_games_in_flight(job_ms) * usable_part
     # After machines have left or the search has deepened, the earlier games must not stop the machines.
     earlier_games = min(backlog_games, trainer.max_games) - generation_games if usable_part == 1 else 0
-    return (
-        Choice(LEAD_MARGIN * (running_games + (waiting.value - generation_games)), waiting.bound)
-        .at_least(LEAD_MARGIN * (earlier_games / LEAD_MARGIN), Bound.BACKLOG)
-        .at_least(measured.settings.training.games_between, Bound.INITIAL)
-    )
+    lead_games = LEAD_MARGIN * (running_games + waiting.value - generation_games)
+    return Choice(lead_games, waiting.bound).at_least(earlier_games, Bound.BACKLOG)
 
 
 def choose_match_groups(measured: Measurements) -> Choice:

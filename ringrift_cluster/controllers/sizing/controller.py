@@ -136,7 +136,7 @@ def _settle_job_ms(measured: Measurements, current: Sizes) -> tuple[int, Bound]:
     if not measured.settings.training.is_automatic("games_per_job"):
         return own_ms, Bound.INITIAL
     initial_ms = choices.estimate_initial_job_ms(measured)
-    target_ms, bound = choices.choose_job_ms(measured, current.usable_jobs)
+    target_ms, bound = choices.choose_job_ms(measured)
     job_ms = _settle(current.job_ms or initial_ms, target_ms)
     return (own_ms, Bound.INITIAL) if not current.job_ms and job_ms == initial_ms else (job_ms, bound)
 

@@ -80,11 +80,6 @@ class Trainer:
     def estimate_duration_ms(self, games: float) -> float:
         return max(self.start_ms + self.game_ms * max(games, self.min_games), 1)
 
-    def count_games_to_keep_up(self, games_per_ms: float) -> float:
-        """Return the smallest generation whose start-up and work take no longer than its self-play."""
-        spare_share = 1 - games_per_ms * self.game_ms
-        return games_per_ms * self.start_ms / spare_share if spare_share > 0 else math.inf
-
     @property
     def largest_generation(self) -> float:
         """The number of games per job with which the trainer is at its limit."""

@@ -71,7 +71,7 @@ def assert_choice(choice: Choice, value: float, bound: Bound) -> None:
         ({"fleet": build_fleet(start_s=1)}, 60, Bound.INITIAL),
         ({"age_games": 1_520}, 100, Bound.AGE),
         ({"age_games": 760, "share": 0.5}, 100, Bound.AGE),
-        ({"age_games": 400, "share": 0.125}, 105, Bound.AGE),
+        ({"age_games": 190, "share": 0.05}, 100, Bound.AGE),
         ({"age_games": 400}, 50, Bound.SHORTEST_JOB),
         ({"age_games": 400, "fleet": build_fleet(50, start_s=1)}, 20, Bound.SHORTEST_JOB),
         ({"age_games": 400, "fleet": build_fleet(400)}, 80, Bound.COMPLETION_RATE),
@@ -90,11 +90,7 @@ def assert_choice(choice: Choice, value: float, bound: Bound) -> None:
     ],
 )
 def test_the_duration_of_a_job(changes: dict[str, object], seconds: float, bound: Bound) -> None:
-    assert_choice(choices.choose_job_ms(replace(MATURE, **changes), usable_jobs=0), 1_000 * seconds, bound)
-
-
-def test_a_young_job_is_sized_for_the_slots_that_training_can_use() -> None:
-    assert_choice(choices.choose_job_ms(replace(MATURE, age_games=760), usable_jobs=4), 100_000, Bound.AGE)
+    assert_choice(choices.choose_job_ms(replace(MATURE, **changes)), 1_000 * seconds, bound)
 
 
 @pytest.mark.parametrize(
@@ -123,15 +119,13 @@ def test_the_games_of_a_generation(changes: dict[str, object], games: float, bou
 @pytest.mark.parametrize(
     ("changes", "games", "bound"),
     [
-        ({"trainer": build_trainer(start_s=20)}, 4_446, Bound.BUSY_SLOTS),
-        ({"trainer": build_trainer(start_s=120)}, 8_872, Bound.TRAINING_TIME),
-        ({"has_training_node_left": True}, 15_709, Bound.NEW_TRAINING_NODE),
-        ({"has_training_node_left": True, "untrained_games": 10_000}, 27_960, Bound.NEW_TRAINING_NODE),
-        ({"fleet": build_fleet(46), "trainer": build_trainer(start_s=60)}, 64_271, Bound.TRAINER_SPEED),
+        ({"trainer": build_trainer(start_s=20)}, 3_952, Bound.BUSY_SLOTS),
+        ({"trainer": build_trainer(start_s=120)}, 8_378, Bound.TRAINING_TIME),
+        ({"has_training_node_left": True}, 15_215, Bound.NEW_TRAINING_NODE),
+        ({"has_training_node_left": True, "untrained_games": 10_000}, 27_466, Bound.NEW_TRAINING_NODE),
         ({"fleet": build_fleet(100)}, 70_928, Bound.TRAINER_LIMIT),
         ({"untrained_games": 30_000}, 26_200, Bound.BACKLOG),
         ({"untrained_games": 90_000}, 46_200, Bound.BACKLOG),
-        ({"fleet": build_fleet(1, game_s=5)}, 400, Bound.INITIAL),
     ],
 )
 def test_the_lead_of_self_play(changes: dict[str, object], games: float, bound: Bound) -> None:
@@ -140,12 +134,9 @@ def test_the_lead_of_self_play(changes: dict[str, object], games: float, bound: 
     assert_choice(lead, games, bound)
 
 
-@pytest.mark.parametrize(
-    ("changes", "games", "bound"),
-    [({}, 14_820, Bound.FIRST_TRAINING), ({"fleet": build_fleet(1, game_s=5)}, 400, Bound.INITIAL)],
-)
-def test_the_lead_before_training_is_measured(changes: dict[str, object], games: float, bound: Bound) -> None:
-    assert_choice(choices.choose_first_lead_games(replace(MATURE, **changes), JOB_MS), games, bound)
+@pytest.mark.parametrize(("share", "games"), [(1, 14_326), (0.1, 3_952)])
+def test_the_lead_before_training_is_measured(share: float, games: float) -> None:
+    assert_choice(choices.choose_first_lead_games(replace(MATURE, share=share), JOB_MS), games, Bound.FIRST_TRAINING)
 
 
 @pytest.mark.parametrize(
@@ -153,7 +144,6 @@ def test_the_lead_before_training_is_measured(changes: dict[str, object], games:
     [
         ({}, 100, Bound.INITIAL),
         ({"fleet": build_fleet(101)}, 47.4, Bound.TRAINER_SPEED),
-        ({"fleet": build_fleet(101), "trainer": build_trainer(max_games=27_170)}, 31.6, Bound.TRAINER_SPEED),
         ({"fleet": build_fleet(400)}, 25, Bound.ONE_SAMPLE),
         ({"fleet": build_fleet(400), "trainer": replace(build_trainer(), min_games=9_000)}, 100, Bound.INITIAL),
         ({"untrained_games": 90_000}, 100, Bound.INITIAL),
