@@ -6,7 +6,7 @@ the config's share: a running job is never stopped, so such trainers could occup
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Container, Iterator
 
 from ringrift_cluster.scheduler.fair_share import ShareTracker
 from ringrift_cluster.scheduler.interrupted_work import is_interrupted
@@ -46,12 +46,20 @@ def find_postponed_training(state: State, nodes: NodeCache) -> dict[str, Work]:
     return postponed_items
 
 
-def compute_owed_usage(state: State, nodes: NodeCache, tracker: ShareTracker, *, on_gpu: bool) -> dict[str, float]:
-    """Return the usage that each config below its share is entitled to, starting with the one that has had least."""
+def compute_owed_usage(
+    state: State, nodes: NodeCache, tracker: ShareTracker, postponed_configs: Container[str], *, on_gpu: bool
+) -> dict[str, float]:
+    """Return the usage up to which a config precedes postponed training, starting with the one that has had least."""
     shares = _get_active_shares(state, nodes, on_gpu=on_gpu)
-    usage_per_share = sum(tracker.used.get(key, 0) for key in shares) / (sum(shares.values()) or 1)
-    keys = (key for key in shares if tracker.get_usage_per_weight(key) < usage_per_share)
-    return {key: usage_per_share * shares[key] for key in sorted(keys, key=tracker.get_usage_per_weight)}
+    mean_usage = sum(tracker.used.get(key, 0) for key in shares) / (sum(shares.values()) or 1)
+    least_usage = min([mean_usage, *(tracker.get_usage_per_weight(key) for key in shares if key in postponed_configs)])
+    owed_usage = {}
+    for key in sorted(shares, key=tracker.get_usage_per_weight):
+        # Usage soon forgets a long job, so a config with such jobs would otherwise overtake those that still wait.
+        usage = least_usage if _get_last_training_ms(state, key) >= MIN_LONG_TRAINING_MS else mean_usage
+        if tracker.get_usage_per_weight(key) < usage:
+            owed_usage[key] = usage * shares[key]
+    return owed_usage
 
 
 def _get_active_shares(state: State, nodes: NodeCache, *, on_gpu: bool) -> dict[str, float]:

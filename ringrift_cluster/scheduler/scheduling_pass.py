@@ -88,7 +88,8 @@ class SchedulingPass:
         state, balance, owed_configs = self.state, self.balance, set()
         for on_gpu in sorted(set(map(self.needs_gpu, self.postponed_training.values()))):
             tracker = balance.get_config_tracker(on_gpu=on_gpu)
-            for key, owed_usage in compute_owed_usage(state, self._nodes, tracker, on_gpu=on_gpu).items():
+            usage_by_config = compute_owed_usage(state, self._nodes, tracker, self.postponed_training, on_gpu=on_gpu)
+            for key, owed_usage in usage_by_config.items():
                 group = state.index.group("selfplay", key)
                 if group is None or key in self.postponed_training:
                     continue

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import pytest
+from msgspec.structs import replace
 
 from ringrift_cluster.monitoring.alerts.late_work import find_late_work_alerts
 from ringrift_cluster.scheduler.critical_path import NEXT_STEP_MS
@@ -81,6 +82,26 @@ def test_urgent_work_precedes_the_selfplay_of_a_config_below_its_share() -> None
     queue_other_selfplay(pipeline)
     pipeline.cluster.apply_steps(add_work("match", "evaluation", OTHER, needs=pipeline.needs, priority=101))
     assert list_placed_types(pipeline) == ["evaluation"]
+
+
+@pytest.mark.parametrize(("other_training_minutes", "work_type"), [(4, "selfplay"), (6, "training")])
+def test_a_config_with_long_training_does_not_overtake_a_trainer_that_has_had_less(
+    other_training_minutes: int, work_type: str
+) -> None:
+    pipeline = train_beside_other_config(6)
+    pipeline.cluster.apply_steps(change_setting("config/third", pipeline.config))
+    training = pipeline.state.timings[CONFIG].training
+    sample = replace(training.recent[-1], run_ms=other_training_minutes * MINUTE_MS)
+    pipeline.state.timings[OTHER] = replace(
+        pipeline.state.timings[CONFIG], training=replace(training, recent=(sample,))
+    )
+    for key, minutes in ((OTHER, 8), ("third", 30)):
+        pipeline.cluster.apply_steps(add_work(key, config=key, needs=pipeline.needs), assign_work(key, "a", ("gpu0",)))
+        pipeline.cluster.apply_steps(start_job(key))
+        pipeline.wait(minutes * MINUTE_MS)
+        pipeline.cluster.apply_steps(complete_job(key), add_work(f"{key}-2", config=key, needs=pipeline.needs))
+    pipeline.queue("training", unique=f"training/{CONFIG}")
+    assert list_placed_types(pipeline) == [work_type]
 
 
 def test_paused_configs_do_not_reduce_the_share_of_another() -> None:
