@@ -96,7 +96,11 @@ class SchedulingExplainer:
             explanation = self.explain_pending_item(item)
             sentence = explanation.sentence + describe_replaced_job(self.state, item)
             if explanation.reasons and self.is_postponed(item):
-                sentence += "; the job needs more machines than its config's share, so other configs may play first"
+                remaining_ms = self.forecast.next_pass.postponed_training[item.spec.config].until_ms - self.state.now_ms
+                sentence += (
+                    f"; the job is postponed for at most {remaining_ms // 60_000 + 1} min, "
+                    "because it needs more machines than its config's share"
+                )
             return replace(explanation, sentence=sentence)
         if item.status not in LIVE_WORK:
             reason = item.reason or f"it is {item.status}"
@@ -122,7 +126,8 @@ class SchedulingExplainer:
         """Return whether a training item gives way to the shares of other configs."""
         if item.spec.work_type != "training" or self.find_cluster_wide_obstacle() or self.find_item_obstacle(item):
             return False
-        return self.forecast.next_pass.postponed_training.get(item.spec.config) is item
+        postponement = self.forecast.next_pass.postponed_training.get(item.spec.config)
+        return postponement is not None and postponement.item is item
 
     def _explain_live_item(self, item: Work, job: Job, message: str) -> Why:
         """Complete the description of a live job with the file and the node that it waits for."""

@@ -9,7 +9,11 @@ from itertools import islice
 from ringrift_cluster.scheduler import gang_selection
 from ringrift_cluster.scheduler.aging import AGING_PERIOD, STARVATION_THRESHOLD_MS, is_aging_pass
 from ringrift_cluster.scheduler.critical_path import CriticalPathRank
-from ringrift_cluster.scheduler.long_training import compute_owed_usage, find_postponed_training
+from ringrift_cluster.scheduler.long_training import (
+    compute_owed_usage,
+    find_postponed_training,
+    would_postpone_training,
+)
 from ringrift_cluster.scheduler.node_cache import get_node_cache
 from ringrift_cluster.scheduler.node_selection import (
     Allocation,
@@ -81,12 +85,12 @@ class SchedulingPass:
         for key, settings in state.configs().items():
             self._keep_room_for_training(key, settings)
         #: The items that the scan of the queues skips.
-        self.served_first = {*self.allocations, *(item.work for item in self.postponed_training.values())}
+        self.served_first = {*self.allocations, *(item.work for item, _ in self.postponed_training.values())}
 
     def place_postponed_training(self, max_placements: int) -> None:
         """Place the self-play of the configs below their share, and then reserve what remains for the training."""
         state, balance, owed_configs = self.state, self.balance, set()
-        for on_gpu in sorted(set(map(self.needs_gpu, self.postponed_training.values()))):
+        for on_gpu in sorted({self.needs_gpu(item) for item, _ in self.postponed_training.values()}):
             tracker = balance.get_config_tracker(on_gpu=on_gpu)
             usage_by_config = compute_owed_usage(state, self._nodes, tracker, self.postponed_training, on_gpu=on_gpu)
             for key, owed_usage in usage_by_config.items():
@@ -95,6 +99,7 @@ class SchedulingPass:
                     continue
                 owed_configs.add(key)
                 for _, _, name in islice(group.queue, max(max_placements - len(self.commands), 0)):
+                    self.reserve_for_blocked_items(state.work[name])
                     if tracker.used.get(key, 0) >= owed_usage or not self._place_if_possible(state.work[name]):
                         break
                     self.served_first.add(name)
@@ -108,7 +113,7 @@ class SchedulingPass:
     def _keep_room_for_training(self, key: str, config: GameConfig) -> None:
         has_surplus = bool(self.surplus.machine_counts.get(key))
         room = list_room_for_next_training(self.state, key, config, has_surplus=has_surplus)
-        if not room:
+        if not room or would_postpone_training(self.state, self._nodes, key):
             return
         # Training waits for these stages, so they may use its room.
         for step in (*config.steps, *config.after_training):

@@ -38,7 +38,7 @@ class Bound(Enum):
     WHOLE_GENERATION = "holds a whole generation"
 
     FIRST_TRAINING = "covers the first training job"
-    TRAINING_TIME = "covers a training job"
+    TRAINING_TIME = "plays on during training"
     NEW_TRAINING_NODE = "training moves to another node"
     BACKLOG = "earlier games are waiting"
 

@@ -7,11 +7,19 @@ from msgspec.structs import replace
 
 from ringrift_cluster.monitoring.alerts.late_work import find_late_work_alerts
 from ringrift_cluster.scheduler.critical_path import NEXT_STEP_MS
-from ringrift_cluster.scheduler.placement import place_work
+from ringrift_cluster.scheduler.placement import place_work, plan_scheduling_pass
 from ringrift_cluster.scheduler.preemption import preempt_selfplay
-from statemachine.commands.configs import PauseConfig
-from statemachine.types import Needs
-from tests.support.state_machine import CONFIG, add_work, assign_work, change_setting, complete_job, start_job
+from statemachine.commands.configs import PauseConfig, ResizeConfig
+from statemachine.types import Needs, Sizes
+from tests.support.state_machine import (
+    CONFIG,
+    add_work,
+    assign_work,
+    change_setting,
+    complete_job,
+    join_node,
+    start_job,
+)
 from tests.support.timed_jobs import TimedPipeline
 
 MINUTE_MS, OTHER = 60_000, "other"
@@ -102,6 +110,40 @@ def test_a_config_with_long_training_does_not_overtake_a_trainer_that_has_had_le
         pipeline.cluster.apply_steps(complete_job(key), add_work(f"{key}-2", config=key, needs=pipeline.needs))
     pipeline.queue("training", unique=f"training/{CONFIG}")
     assert list_placed_types(pipeline) == [work_type]
+
+
+def test_the_selfplay_of_a_config_below_its_share_does_not_overtake_a_large_urgent_item() -> None:
+    pipeline = train_beside_other_config(60, gpu="")
+    pipeline.cluster.apply_steps(join_node("a", slots=2), change_setting("config/third", pipeline.config))
+    pipeline.cluster.apply_steps(add_work("running", config="third", needs=pipeline.needs), assign_work("running", "a"))
+    queue_other_selfplay(pipeline)
+    training = pipeline.queue("training", unique=f"training/{CONFIG}")
+    pipeline.cluster.apply_steps(add_work("match", "evaluation", OTHER, needs=Needs(cpu_slots=2), priority=101))
+    plan = plan_scheduling_pass(pipeline.state)
+    assert plan.postponed_training[CONFIG].item.work == training
+    assert (plan.commands, list(plan.allocations)) == ([], ["match"])
+
+
+@pytest.mark.parametrize(("training_minutes", "is_room_kept"), [(4, True), (60, False)])
+def test_no_room_is_kept_for_a_trainer_that_would_be_postponed(training_minutes: int, is_room_kept: bool) -> None:
+    pipeline = train_beside_other_config(training_minutes)
+    pipeline.cluster.apply_steps(replace(join_node("b"), facts=pipeline.state.peers["a"].facts))
+    pipeline.cluster.apply_steps(change_setting("config/third", pipeline.config))
+    pipeline.cluster.apply_steps(ResizeConfig(CONFIG, Sizes(steps_percent=50)))
+    pipeline.cluster.apply_steps(add_work("more", config="third", needs=pipeline.needs))
+    queue_other_selfplay(pipeline)
+    assert len(place_work(pipeline.state)) == (1 if is_room_kept else 2)
+
+
+def test_postponed_training_does_not_reserve_the_place_of_a_config_that_would_take_it_back() -> None:
+    pipeline = train_beside_other_config(6)
+    queue_other_selfplay(pipeline)
+    pipeline.cluster.apply_steps(assign_work("play", "a", ("gpu0",)), start_job("play"))
+    queue_other_selfplay(pipeline, "next")
+    training = pipeline.queue("training", unique=f"training/{CONFIG}")
+    assert training not in plan_scheduling_pass(pipeline.state).allocations
+    pipeline.wait(9 * MINUTE_MS)
+    assert training in plan_scheduling_pass(pipeline.state).allocations
 
 
 def test_paused_configs_do_not_reduce_the_share_of_another() -> None:
