@@ -130,7 +130,7 @@ def test_a_gang_that_can_never_fit_reserves_nothing_and_rents_nothing() -> None:
 def test_only_one_gang_per_network_holds_a_reservation() -> None:
     cluster = fleet(*(join_gang_node(name, gpus=1) for name in "abcd"), *(step for n in "abcd" for step in busy(n, n)))
     cluster.apply_steps(add_gang_work("w1", gpus=1), add_gang_work("w2", gpus=1, config="hex8_2p"))
-    assert list(plan_scheduling_pass(cluster.state).allocations) == ["w1"]
+    assert list(plan_scheduling_pass(cluster.state).allocations) == ["w2"], "the config with less usage chooses first"
 
 
 @pytest.mark.parametrize(("other_type", "stopped"), [("selfplay", {"on-a.1", "on-b.1"}), ("task", set())])

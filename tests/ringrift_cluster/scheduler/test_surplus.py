@@ -7,7 +7,7 @@ from collections import Counter
 import pytest
 from msgspec.structs import replace
 
-from ringrift_cluster.controllers.sizing.fleet import measure_selfplay_fleets
+from ringrift_cluster.controllers.sizing.fleet import measure_selfplay_fleets, sort_fleet_for_packing
 from ringrift_cluster.diagnostics.idle_nodes import explain_node
 from ringrift_cluster.diagnostics.waits import has_idle_node
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
@@ -180,5 +180,5 @@ def test_the_usable_jobs_follow_the_speed_of_the_machines_that_remain(rented_nod
     pipeline = TimedPipeline(dict.fromkeys(["fast", "slow", "slow2"], ""))
     pipeline.measure_nodes(fast=20, slow=100, slow2=100)
     rent(pipeline, **{rented_node: 100})
-    fleet = measure_selfplay_fleets(pipeline.state)[sm.CONFIG]
+    fleet = sort_fleet_for_packing(pipeline.state, measure_selfplay_fleets(pipeline.state)[sm.CONFIG])
     assert fleet.count_slots_for_rate(0.019, JOB_MS, training_slots=0, share=1) == pytest.approx(slots, rel=0.1)
