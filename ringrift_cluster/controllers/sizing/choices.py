@@ -95,7 +95,9 @@ def choose_steps_percent(measured: Measurements, job_ms: int) -> Choice:
     trainer, games_per_ms = measured.trainer, _estimate_rate_beside_training(measured, job_ms)
     if trainer is None or trainer.min_games or not games_per_ms:
         return Choice(math.inf, Bound.INITIAL)
-    return Choice(max(100 * MAX_TRAINING_WORK_SHARE / (games_per_ms * trainer.game_ms), 1), Bound.TRAINER_SPEED)
+    # A trainer that can read only small generations spends more of its time on starting.
+    start_share = max(1 - MAX_TRAINING_WORK_SHARE, games_per_ms * trainer.start_ms / trainer.max_games)
+    return Choice(max(100 * (1 - start_share) / (games_per_ms * trainer.game_ms), 1), Bound.TRAINER_SPEED)
 
 
 def limit_steps_percent(measured: Measurements, job_ms: int, wanted: Choice, current_percent: int) -> Choice:

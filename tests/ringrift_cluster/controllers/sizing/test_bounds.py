@@ -144,6 +144,7 @@ def test_the_lead_before_training_is_measured(share: float, games: float) -> Non
     [
         ({}, 100, Bound.INITIAL),
         ({"fleet": build_fleet(101)}, 47.4, Bound.TRAINER_SPEED),
+        ({"fleet": build_fleet(101), "trainer": build_trainer(max_games=27_170)}, 31.6, Bound.TRAINER_SPEED),
         ({"fleet": build_fleet(400)}, 25, Bound.ONE_SAMPLE),
         ({"fleet": build_fleet(400), "trainer": replace(build_trainer(), min_games=9_000)}, 100, Bound.INITIAL),
         ({"untrained_games": 90_000}, 100, Bound.INITIAL),
