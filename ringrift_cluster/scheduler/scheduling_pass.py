@@ -103,6 +103,8 @@ class SchedulingPass:
                     if tracker.used.get(key, 0) >= owed_usage or not self._place_if_possible(state.work[name]):
                         break
                     self.served_first.add(name)
+        for item, _ in self.postponed_training.values():
+            self.reserve_for_blocked_items(item)
         self._update_reservation_offers()
         queues = [("training", key) for key in self.postponed_training]
         offers = self._reservation_offers

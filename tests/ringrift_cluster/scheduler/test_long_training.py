@@ -112,11 +112,15 @@ def test_a_config_with_long_training_does_not_overtake_a_trainer_that_has_had_le
     assert list_placed_types(pipeline) == [work_type]
 
 
-def test_the_selfplay_of_a_config_below_its_share_does_not_overtake_a_large_urgent_item() -> None:
+@pytest.mark.parametrize("is_selfplay_queued", [True, False])
+def test_a_large_urgent_item_is_not_overtaken_while_training_is_postponed(is_selfplay_queued: bool) -> None:
     pipeline = train_beside_other_config(60, gpu="")
     pipeline.cluster.apply_steps(join_node("a", slots=2), change_setting("config/third", pipeline.config))
     pipeline.cluster.apply_steps(add_work("running", config="third", needs=pipeline.needs), assign_work("running", "a"))
-    queue_other_selfplay(pipeline)
+    if is_selfplay_queued:
+        queue_other_selfplay(pipeline)
+    else:
+        pipeline.cluster.apply_steps(change_setting(f"config/{CONFIG}", replace(pipeline.config, weight=5)))
     training = pipeline.queue("training", unique=f"training/{CONFIG}")
     pipeline.cluster.apply_steps(add_work("match", "evaluation", OTHER, needs=Needs(cpu_slots=2), priority=101))
     plan = plan_scheduling_pass(pipeline.state)
