@@ -32,6 +32,7 @@ from ringrift_cluster.controllers.work_items import (
     find_queue_obstacle,
     get_params_scheduled_at_game_count,
 )
+from ringrift_cluster.scheduler.long_training import find_postponed_training
 from ringrift_cluster.scheduler.node_cache import NodeCache, get_node_cache
 from statemachine import generated_ids, queries
 from statemachine.accounting import speeds
@@ -51,6 +52,9 @@ from statemachine.state import State
 from statemachine.types import Input, Needs, ReasonCode
 from statemachine.work import availability
 from statemachine.work.window import has_collapsed
+
+#: While its training is postponed, a config gets only the items that the others leave, so that those can catch up.
+POSTPONED_SHARE = 0.01
 
 
 def queue_selfplay(state: State) -> list[Command]:
@@ -117,6 +121,7 @@ def _compute_target_queue_depths(state: State, configs: Mapping[str, GameConfig]
             configs_by_needs.setdefault(state.resource_needs(config.selfplay.stage), {})[key] = config
     targets: dict[str, int] = {}
     games_per_job = compute_mean_games_per_job(state, nodes)
+    postponed_configs = find_postponed_training(state, nodes)
     for needs, group in configs_by_needs.items():
         limits = {}
         for key, config in group.items():
@@ -129,7 +134,7 @@ def _compute_target_queue_depths(state: State, configs: Mapping[str, GameConfig]
             # With a single item, a config would have no successor waiting, and would lose its slot after every job.
             total = max(total, capacity + len(group), 2 * len(group) if capacity else 0)
             limits = {key: min(limit, _limit_jobs_before_turn(state, key, capacity)) for key, limit in limits.items()}
-        shares = {key: nodes.share[key] for key in group}
+        shares = {key: nodes.share[key] * (POSTPONED_SHARE if key in postponed_configs else 1) for key in group}
         targets |= divide_items_among_configs_by_share(total, shares, limits)
     return targets
 

@@ -23,6 +23,7 @@ class SharedFleet(ThroughputSimulation):
         super().__init__(COSTS, seed=seed, step_s=30)
         self._training_s = training_s
         self._gpu_s: Counter[str] = Counter()
+        #: The stopped self-play jobs. Matches are also stopped after each verdict.
         self.stopped_job_count = 0
         self._gpu_count = gpus
         self.add_nodes(gpus // 2, gpu=H100, gpu_count=2)
@@ -51,5 +52,5 @@ class SharedFleet(ThroughputSimulation):
         job_counts = Counter(job.gpus for job in jobs)
         for job in jobs:
             self._gpu_s[job.config] += step_s * len(job.gpus) / job_counts[job.gpus]
-        self.stopped_job_count += sum(job.desired is Desired.STOP for job in jobs)
+        self.stopped_job_count += sum(job.desired is Desired.STOP for job in jobs if job.work_type == "selfplay")
         super()._advance_jobs(jobs, step_s)
