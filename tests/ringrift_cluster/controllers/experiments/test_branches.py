@@ -49,7 +49,7 @@ def test_a_branch_learns_beside_its_parent_on_as_much_machine_time():
     jobs = Counter()
     for _ in range(300):
         fleet.run_policies()
-        jobs.update(job.config for job in fleet.list_live_jobs() if job.work_type == "selfplay")
+        jobs.update(job.config for job in fleet.list_live_jobs())
         fleet.run_round()
     ours, theirs = (fleet.state.totals[key].promotions - begin[key].promotions for key in (SLOW, GAME))
     assert ours >= 2
