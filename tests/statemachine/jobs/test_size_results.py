@@ -32,6 +32,7 @@ from statemachine.types import Input, Needs
 from statemachine.work import chains
 from statemachine.work.window import select_training_window
 from statemachine.work.window_size import (
+    TrainerLimits,
     count_games_to_retain,
     count_window_games,
     find_memory_capacity,
@@ -416,6 +417,11 @@ def test_the_steps_of_a_generation_fit_into_the_time_limit(unit: str, timeout_ms
     config = cluster.state.config(CONFIG)
     config = replace(config, training=replace(config.training, stage=replace(STAGE, timeout_ms=timeout_ms)))
     assert read_trainer_limits(cluster.state, CONFIG, config).count_games(steps_per_game=1) == games
+
+
+def test_a_limit_on_steps_does_not_limit_a_trainer_without_a_step_schedule() -> None:
+    limits = TrainerLimits(games=5_000, steps=100, steps_within_timeout=200)
+    assert (limits.count_games(steps_per_game=0), limits.count_games(steps_per_game=1)) == (5_000, 100)
 
 
 @pytest.mark.parametrize(("unit", "is_measured"), [(STEPS, True), ("games", False)])
