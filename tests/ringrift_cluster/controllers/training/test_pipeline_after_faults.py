@@ -60,6 +60,12 @@ class Mess:
         """Run the controllers. Each job finishes with probability `works`, and each file is copied with `copies`."""
         fleet = self.fleet
         fleet.run_policies()
+        # The time passes while the jobs run, because shares and the budget for matches count machine time.
+        beats = tuple(Beat(name, self.incarnations[name]) for name in sorted(self.alive))
+        fleet.apply(RecordHeartbeats(beats), step_ms=step_ms)
+        for row in list(fleet.state.artifacts.values()):
+            if self.alive.intersection(row.holders) and self.rng.random() < copies:
+                fleet.apply(AddHolder(row.digest, self.some(self.alive)), step_ms=0)
         for name in sorted(self.alive):
             for job in [fleet.state.jobs[job] for job in fleet.state.index.live_jobs_of(name)]:
                 if self.rng.random() < 0.05:
@@ -67,11 +73,6 @@ class Mess:
                     fleet.apply(ReportJob(job.job, job.fence, "running"), FailJob(job.job, job.fence, how, "it broke"))
                 elif self.rng.random() < works:
                     fleet.finish_job(job)
-        for row in list(fleet.state.artifacts.values()):
-            if self.alive.intersection(row.holders) and self.rng.random() < copies:
-                fleet.apply(AddHolder(row.digest, self.some(self.alive)))
-        beats = tuple(Beat(name, self.incarnations[name]) for name in sorted(self.alive))
-        fleet.apply(RecordHeartbeats(beats), step_ms=step_ms)
 
     def befall(self) -> None:
         """Inject a random event, or do nothing."""
