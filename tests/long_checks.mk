@@ -43,6 +43,9 @@ simulate-cluster: $(STAMP) ## simulate all features together under faults (SEEDS
 	$(BIN)/python -m tests.simulation.cluster --seeds $(SEEDS) --first-seed $(FIRST_SEED) --jobs $(JOBS) $(ARGS)
 	$(if $(ARGS),,$(LONG_TESTS))
 
+simulate-reverts: $(STAMP) ## check that the scenarios of simulate-cluster detect each reverted fix; takes 10 minutes
+	$(LONG_TESTS)
+
 simulate-coverage: $(STAMP) ## check that the seeds of simulate-cluster still reach every feature and fault; takes 10 minutes
 	$(LONG_TESTS)
 
@@ -102,7 +105,10 @@ test-behaviour: $(STAMP) ## run the commands and job programs of earlier release
 
 ##@ Longer versions of the test suite
 
-test-slow: $(STAMP) ## run the slow cases of ordinary tests: pip, SSH variants, transfer timeouts, more seeds and the benchmark programs
+test-slow: $(STAMP) ## run the slow cases of ordinary tests: pip, SSH variants, transfer timeouts and more seeds
+	$(LONG_TESTS)
+
+test-benchmarks: $(STAMP) ## run each benchmark program briefly; needs etcd
 	$(LONG_TESTS)
 
 test-fuzz: $(STAMP) ## send malformed requests and run the exhaustive property tests (EXAMPLES=100)

@@ -53,14 +53,14 @@ def test_the_replay_of_search_processes_is_limited_by_the_slowest_resource() -> 
     assert replay_shared_job(fast_gpu, events, 7, 1e-4).duration_s == pytest.approx(7 * 200 * 0.032, rel=0.07)
 
 
-@pytest.mark.long("test-slow")
+@pytest.mark.long("test-benchmarks")
 def test_the_gpu_feed_benchmark_compares_an_openspiel_job_with_the_release(tmp_path: Path) -> None:
     pytest.importorskip("pyspiel")
     gpu_feed_openspiel.record_jobs("tic_tac_toe", tmp_path, job_games=70, batch=None)
     assert gpu_feed_openspiel.report_comparison("tic_tac_toe", tmp_path, startup_s=10) > 0
 
 
-@pytest.mark.long("test-slow")
+@pytest.mark.long("test-benchmarks")
 @pytest.mark.skipif(shutil.which("etcd") is None, reason="etcd is not installed")
 def test_the_client_of_etcd_puts() -> None:
     with tempfile.TemporaryDirectory() as folder:
@@ -75,7 +75,7 @@ def test_the_client_of_etcd_puts() -> None:
 
 
 @pytest.mark.cluster
-@pytest.mark.long("test-slow")
+@pytest.mark.long("test-benchmarks")
 def test_the_loads_of_a_cluster_run(monkeypatch: pytest.MonkeyPatch) -> None:
     results = Results()
     with cluster.voters() as one:
@@ -90,7 +90,7 @@ def test_the_loads_of_a_cluster_run(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.cluster
-@pytest.mark.long("test-slow")
+@pytest.mark.long("test-benchmarks")
 def test_the_small_file_benchmark_compares_both_releases(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(small_files, "SETTLE_S", 0.1)
     monkeypatch.setattr(small_files, "IDLE_S", 0.1)
@@ -100,7 +100,7 @@ def test_the_small_file_benchmark_compares_both_releases(monkeypatch: pytest.Mon
 
 
 @pytest.mark.cluster
-@pytest.mark.long("test-slow")
+@pytest.mark.long("test-benchmarks")
 @pytest.mark.skipif(not Path("/proc/self/clear_refs").exists(), reason="the peak memory is read from Linux's /proc")
 def test_the_large_files_benchmark_runs_all_operations() -> None:
     baseline_rounds, current_rounds = large_files.main(["--mib", "9", "--rounds", "1"]).values()
@@ -109,14 +109,14 @@ def test_the_large_files_benchmark_runs_all_operations() -> None:
 
 
 @pytest.mark.cluster
-@pytest.mark.long("test-slow")
+@pytest.mark.long("test-benchmarks")
 def test_the_cost_of_a_write_is_compared_with_the_release(capsys: pytest.CaptureFixture[str]) -> None:
     write_cost.compare_releases(clients=1, rounds=1, seconds=0.5, probe_count=2)
     assert capsys.readouterr().out.count("0.4.0") == 2
 
 
 @pytest.mark.cluster
-@pytest.mark.long("test-slow")
+@pytest.mark.long("test-benchmarks")
 @pytest.mark.parametrize(
     "command_line",
     [
@@ -133,7 +133,7 @@ def test_a_benchmark_with_its_own_table_runs(command_line: str) -> None:
 
 
 @pytest.mark.cluster
-@pytest.mark.long("test-slow")
+@pytest.mark.long("test-benchmarks")
 def test_the_job_cache_benchmark_times_each_job(tmp_path: Path) -> None:
     program = tmp_path / "program.py"
     program.touch()

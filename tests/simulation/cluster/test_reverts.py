@@ -56,6 +56,12 @@ def test_a_scenario_fails_if_it_does_not_reach_its_situation():
 
 
 @pytest.mark.long("simulate-cluster")
+@pytest.mark.parametrize("fault", {revert.scenario: fault for fault, revert in REVERTS.items()}.values())
+def test_the_product_passes_a_scenario(fault):
+    assert run_scenario(REVERTS[fault].scenario, trace=print) == []
+
+
+@pytest.mark.long("simulate-reverts")
 @pytest.mark.parametrize("fault", REVERTS)
 def test_a_scenario_violates_its_rule_only_without_the_fix(fault):
     revert = REVERTS[fault]

@@ -83,7 +83,6 @@ def require_no_systemd() -> str:
 
 
 _BROWSER = "chromium-headless-shell or chromium or chromium-browser or google-chrome"
-_ENGINES = ("/usr/games/stockfish", "/usr/games/gnugo", "/usr/games/gtp-rhino")
 _NEMESIS_SCENARIOS = "kill-all kill-in-snapshot pause-leader partition full-disk wiped-disk change-voters-faults random"
 
 
@@ -95,12 +94,9 @@ def build_release_plan(product_digest: str) -> Plan:
         define_check("simulate-cluster", SEEDS=8, FIRST_SEED=seed),
         define_check("simulate-scheduling"),
         define_check("simulate-raft", SEEDS=8, FIRST_SEED=seed),
-        define_check("test-statemachine", paths=("tests/statemachine/",)),
         define_check("test-fuzz", EXAMPLES=10),
         define_check("test-gpu", require_programs("cc")),
-        define_check("test-slow", require_programs("etcd", "sshd")),
-        define_check("test-engines", require_programs(*_ENGINES)),
-        define_check("test-learning"),
+        define_check("test-slow", require_programs("sshd")),
     )
     # The real processes of the other lanes mostly wait.
     faults = (
@@ -132,15 +128,17 @@ def build_release_plan(product_digest: str) -> Plan:
 #: The checks that run only when their code or their pinned software changes.
 SEPARATE_CHECKS = (
     *("test-openspiel", "test-gpu-variants", "simulate-sprt", "simulate-ratings"),  # These take too long.
-    *("simulate-generations", "simulate-coverage", "test-races"),  # So do these, and other checks cover their code.
+    *("simulate-generations", "test-learning", "test-races"),  # So do these, and other checks cover their code.
+    *("simulate-reverts", "simulate-coverage", "test-benchmarks"),  # These examine the tests instead of the product.
     "test-unattended",  # This check needs the whole machine for 90 minutes.
-    *("test-ringrift", "test-katago", "test-fastchess"),  # These need outside checkouts.
+    *("test-ringrift", "test-katago", "test-fastchess", "test-engines"),  # These need outside programs.
     *("test-machine", "test-containers", "test-kubernetes", "test-slurm"),  # These need a specially prepared machine.
     *("test-trainers", "test-openapi-client", "test-macos", "test-lowest-versions", "test-old-python"),
 )
 #: The make targets that are not long checks.
 OTHER_TARGETS = (
     *("lint", "quick"),  # make test covers these.
+    "test-statemachine",  # CI measures the coverage, and the other targets run the same tests.
     *("snapshots", "reference", "pictures", "update-constraints", "clean"),  # These change files.
     "bench",  # A benchmark measures, and neither passes nor fails.
     *("help", "demo", "release-check"),
