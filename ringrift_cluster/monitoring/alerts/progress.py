@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 from collections.abc import Iterator
 from dataclasses import replace
 from itertools import islice
@@ -138,7 +137,7 @@ def _is_unusually_silent(state: State, job: Job) -> bool:
     """Programs report at their own intervals, or never, so a fixed limit cannot show that a job is stuck."""
     history = hung_jobs.find_progress_history(state, job)
     silences_ms = history.silences_ms if history else ()
-    max_silence_ms: float = hung_jobs.HANG_FACTOR * max([job.silence_ms, *silences_ms])
+    max_silence_ms = hung_jobs.HANG_FACTOR * max([job.silence_ms, *silences_ms])
     if len(silences_ms) < hung_jobs.MIN_GAP_SAMPLES:
-        max_silence_ms = max(max_silence_ms, state.timing.hung_floor_ms) if any(job.counts.values()) else math.inf
+        max_silence_ms = max(max_silence_ms, state.timing.hung_floor_ms)
     return state.now_ms - job.progress_at_ms > max(max_silence_ms, hung_jobs.compute_search_allowance_ms(state, job))

@@ -127,7 +127,8 @@ class StallOracle:
         state = self._world.state
         history = find_progress_history(state, job)
         durations_ms = history.silences_ms if history else ()
-        return len(durations_ms) >= 3 and state.now_ms - job.started_at_ms > 3 * max(durations_ms)
+        limit_ms = 3 * max(durations_ms) if len(durations_ms) >= 3 else state.timing.hung_floor_ms
+        return state.now_ms - job.started_at_ms > limit_ms
 
     def _check_silent_stop(self, key: str) -> None:
         world, state = self._world, self._world.state
