@@ -231,8 +231,6 @@ MODELS_WITH_CODE_VERSIONS = 5
 MODEL_BUILDS = 5
 #: Running out of shared memory consumes no attempt. The item moves to another node, or fails if there is none.
 SHARED_MEMORY_FAILURES = 5
-#: After its program has failed because of a node, an item prefers other nodes.
-MACHINE_ERROR_AVOIDANCE = 5
 #: The archive of a checkpoint includes directories, with their modification times, and a file named `.saved`.
 EXACT_CHECKPOINTS = 5
 #: An item falls back to its previous checkpoint if a job fails without saving, and retains checkpoints for that.
@@ -381,3 +379,5 @@ LARGE_SETTINGS = 8
 MACHINE_TOKEN_EVICTION = 8
 #: Each job template has its own history of the pauses that decide whether a job is hung.
 TEMPLATE_PACES = 8
+#: A late job of the pipeline can get a replacement, and a node whose job loses that race is avoided.
+LATE_JOBS = 8

@@ -8,6 +8,8 @@ from collections.abc import Iterable, Mapping
 from executors.text.plurals import format_count
 from ringrift_cluster.config.settings_profiles import runs_builtin_program
 from ringrift_cluster.controllers.config_advice import is_set_by_branch
+from ringrift_cluster.controllers.health.late_jobs import LateJob, iter_late_jobs
+from ringrift_cluster.controllers.health.replacement import describe_lateness
 from ringrift_cluster.controllers.obstacles import StageObstacle
 from ringrift_cluster.controllers.sizing.fleet import (
     SelfplayFleet,
@@ -27,6 +29,7 @@ from ringrift_cluster.diagnostics.training_advice import (
     advise_on_search_factor,
     advise_on_slow_uplink,
 )
+from ringrift_cluster.diagnostics.unreachable_jobs import advise_on_enabling_replacement
 from ringrift_cluster.protocol.overview import Bottleneck, BottleneckKind, MachineTimeShares
 from ringrift_cluster.scheduler.node_cache import get_node_cache
 from ringrift_cluster.scheduler.surplus import get_usable_job_count
@@ -67,6 +70,7 @@ class BottleneckFinder:
         self._fleets = measure_selfplay_fleets(state, self._nodes)
         self._shares = compute_usable_shares(state, enabled_configs, self._fleets)
         self._games_per_job = compute_mean_games_per_job(state, self._nodes)
+        self._late_jobs = {late_job.job.config: late_job for late_job in iter_late_jobs(state)}
         self._idle_slots: dict[Needs, int] = {}
 
     def find_bottleneck(self, key: str, config: GameConfig) -> Bottleneck | None:
@@ -94,6 +98,8 @@ class BottleneckFinder:
         limit = _describe_waiting_training(state, obstacle) if stage != "selfplay" else None
         if limit is None and (failure := find_training_failure(state, key, config)):
             limit = _describe_waiting_training(state, failure)
+        if limit is None and key in self._late_jobs:
+            limit = _describe_late_job(state, self._late_jobs[key])
         if not config.training.is_independent:
             limit = limit or _describe_lockstep(state, key, config, idle_text, machine_time)
         else:
@@ -196,6 +202,16 @@ def _describe_waiting_training(state: State, obstacle: StageObstacle) -> _Limit 
         BottleneckKind.TRAINING,
         f"training, because {obstacle.cause}",
         obstacle.remedy or "the pipeline tries again by itself",
+    )
+
+
+def _describe_late_job(state: State, late_job: LateJob) -> _Limit:
+    job = late_job.job
+    advice = advise_on_enabling_replacement(state, state.work[job.work])
+    return (
+        BottleneckKind.TRAINING,
+        f"its {job.work_type} job on {job.peer}, which {describe_lateness(late_job)}",
+        advice or f"to check that machine, run `ringrift-node doctor {job.peer}`",
     )
 
 

@@ -55,7 +55,10 @@ def describe_wait_for_unreachable_node(state: State, first_job: Job) -> str:
 def describe_replaced_job(state: State, item: Work) -> str:
     """Return a message suffix that names the latest job to which an item may return, or "" if there is none."""
     jobs = list_reinstatable_jobs(state, item)
-    return f"; {jobs[-1].job} was replaced, because {jobs[-1].peer} stopped responding" if jobs else ""
+    if not jobs:
+        return ""
+    job = jobs[-1]
+    return f"; {job.job} was replaced, because {job.peer} {'is too slow' if job.late else 'stopped responding'}"
 
 
 def _count_seconds_until(state: State, at_ms: int) -> int:

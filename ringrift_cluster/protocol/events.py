@@ -24,7 +24,7 @@ SENTENCE_FIELD, SUBJECT_FIELD = "sentence", "subject"
 ANNOUNCED_KINDS = (
     *("ModelPromoted", "PromotionRolledBack", "TrainingCollapsed", "CandidateNotTested", "NetworkGrown"),
     *("JobFailed", "JobLost", "WorkFailed", "ConfigPaused", "ConfigResumed", "ClusterPaused", "ClusterResumed"),
-    *("PeerDied", "PeerRecovered", "PeerHeld", "GpuDrained", "JobReplaced", "JobReinstated"),
+    *("PeerDied", "PeerRecovered", "PeerHeld", "PeerAvoided", "GpuDrained", "JobReplaced", "JobLate", "JobReinstated"),
 )
 
 

@@ -1,4 +1,4 @@
-"""Decides which nodes a work item avoids because jobs have failed to start on them, or its program has failed there.
+"""Decides which nodes a work item avoids because jobs have failed to start there, have failed or were too late.
 
 After one failure to start, a node ranks last. That is not enough in a busy cluster, where it is the only node with
 free capacity, so after repeated failures the node is suspended: items wait for the other nodes. No node is suspended if
@@ -12,8 +12,7 @@ from collections.abc import Collection, Mapping
 from typing import NamedTuple
 
 from statemachine.commands.work import AddWork
-from statemachine.feature_levels import INPUT_WAITS, MACHINE_ERROR_AVOIDANCE
-from statemachine.jobs import start_failures
+from statemachine.jobs import late_nodes, start_failures
 from statemachine.schema.peers import ANY_WORK_TYPE, Peer, StartFailures
 from statemachine.schema.work import Work
 from statemachine.state import State
@@ -25,7 +24,7 @@ from statemachine.work.project_versions import programs_missing_on_nodes
 class AvoidedNodes(NamedTuple):
     """The nodes that the items of one work type, config, template and resource requirements avoid."""
 
-    #: The number of consecutive start failures of each node that ranks last.
+    #: The number of consecutive start failures of each node that ranks last. A recently lost race counts as one.
     failure_counts: Mapping[str, int]
     #: The nodes that get no such item now, each with the failures that are the reason.
     suspended: Mapping[str, StartFailures]
@@ -46,21 +45,17 @@ def find_avoided_nodes(state: State, spec: AddWork, schedulable: Mapping[str, Pe
             failure_counts[name] = max(failure_counts.get(name, 0), failures.count)
             if state.now_ms < start_failures.node_backoff_end_ms(failures):
                 suspended[name] = failures
+    for name in state.index.with_lost_races & schedulable.keys():
+        if state.now_ms < late_nodes.find_avoidance_end_ms(state.peers[name], spec.work_type):
+            failure_counts.setdefault(name, 1)
     if suspended and not _can_enough_other_nodes_run_item(state, spec, schedulable, suspended):
         suspended = {}
     return AvoidedNodes(failure_counts, suspended)
 
 
-def find_nodes_where_program_failed(state: State, item: Work) -> set[str]:
-    """Return the nodes that rank after the others because the item has failed on them."""
-    nodes = set(item.failed_on)
-    if item.grants and state.cluster.supports(MACHINE_ERROR_AVOIDANCE):
-        failed_jobs = list_failed_jobs_since_manual_retry(state.jobs, item)
-        nodes.update(job.peer for job in failed_jobs if job.error_class == "infrastructure" and job.exit_code)
-        if state.cluster.supports(INPUT_WAITS):
-            # A failed transfer does not count against the node, but another node may be able to reach the holder.
-            nodes.update(job.peer for job in failed_jobs if not job.started_at_ms)
-    return nodes
+def find_nodes_where_item_failed(state: State, item: Work) -> set[str]:
+    """Return the nodes that rank after the others because the item has failed on them, in whichever phase."""
+    return {*item.failed_on, *(job.peer for job in list_failed_jobs_since_manual_retry(state.jobs, item))}
 
 
 def _can_enough_other_nodes_run_item(

@@ -12,7 +12,7 @@ from heapq import nsmallest
 from operator import attrgetter
 from typing import NamedTuple
 
-from ringrift_cluster.scheduler.avoided_nodes import find_nodes_where_program_failed
+from ringrift_cluster.scheduler.avoided_nodes import find_nodes_where_item_failed
 from ringrift_cluster.scheduler.node_selection import (
     Allocation,
     D,
@@ -47,7 +47,7 @@ def find_best_gang_allocation(state: State, offers: NodeOfferCache[D], demand: D
     avoided = offers.get_avoided_nodes(state, item)
     excluded = {entry.node for entry in get_review(find_two_player_test(state, item.spec.gauntlet)).excluded}
     excluded |= find_nodes_short_of_shared_memory(state, item)
-    failed_nodes = find_nodes_where_program_failed(state, item)
+    failed_nodes = find_nodes_where_item_failed(state, item)
     for name, peer in offers.peers.items():
         if name in avoided.suspended or name in excluded:
             continue

@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from itertools import islice
 from typing import Generic
 
-from ringrift_cluster.scheduler.avoided_nodes import AvoidedNodes, find_avoided_nodes, find_nodes_where_program_failed
+from ringrift_cluster.scheduler.avoided_nodes import AvoidedNodes, find_avoided_nodes, find_nodes_where_item_failed
 from ringrift_cluster.scheduler.evaluation_nodes import find_barred_nodes, find_suitable_nodes
 from ringrift_cluster.scheduler.node_selection import (
     MIN_PENALIZED_FAILURES,
@@ -31,6 +31,7 @@ from statemachine.work.eligibility import (
     find_placement_obstacle,
 )
 from statemachine.work.project_versions import programs_missing_on_nodes
+from statemachine.work.replaced_jobs import list_reinstatable_jobs
 from statemachine.work.shared_memory import find_nodes_short_of_shared_memory
 
 #: Maximum number of equally suitable nodes that are compared by how many of a work item's inputs they store.
@@ -154,8 +155,10 @@ class NodeOfferCache(Generic[D]):
                 )
             return self._suitable[key]
 
-        short_nodes = sorted(find_nodes_short_of_shared_memory(state, item))
-        return find_barred_nodes(state, item, get_suitable_nodes, dict.fromkeys(short_nodes, SHARED_MEMORY_REASON))
+        unusable = dict.fromkeys(sorted(find_nodes_short_of_shared_memory(state, item)), SHARED_MEMORY_REASON)
+        late_jobs = (job for job in list_reinstatable_jobs(state, item) if job.late)
+        unusable.update((job.peer, f"it runs the late job {job.job}") for job in late_jobs)
+        return find_barred_nodes(state, item, get_suitable_nodes, unusable)
 
     def has_offer(self, demand: D) -> bool:
         """Return whether any node had capacity for a demand when it was last evaluated."""
@@ -174,7 +177,7 @@ class NodeOfferCache(Generic[D]):
             quarantine.node_failure_count(self.peers[name], state.now_ms, state.timing) < MIN_PENALIZED_FAILURES
             and name not in failure_counts
             and name not in self.get_barred_nodes(state, item)
-            and name not in find_nodes_where_program_failed(state, item)
+            and name not in find_nodes_where_item_failed(state, item)
         )
 
     def could_run_item(self, state: State, name: str, item: Work, jobs: Sequence[Job] = ()) -> bool:
@@ -199,7 +202,7 @@ class NodeOfferCache(Generic[D]):
         failure_counts, suspended = self.get_avoided_nodes(state, item)
 
         barred = {*self.get_barred_nodes(state, item), *excluded} if ranking.offers else set()
-        failed_nodes = find_nodes_where_program_failed(state, item) if ranking.offers else set()
+        failed_nodes = find_nodes_where_item_failed(state, item) if ranking.offers else set()
 
         def is_preferred(name: str) -> bool:
             return name not in failure_counts and name not in failed_nodes and name not in barred

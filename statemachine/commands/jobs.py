@@ -7,7 +7,14 @@ from typing import Annotated
 from msgspec import Meta
 
 from statemachine.commands.base import BaseCommand
-from statemachine.feature_levels import BASE_LEVEL, CHECKPOINT_REPLICATION, INPUT_WAITS, JOB_REPLACEMENT, OUTPUT_UPLOADS
+from statemachine.feature_levels import (
+    BASE_LEVEL,
+    CHECKPOINT_REPLICATION,
+    INPUT_WAITS,
+    JOB_REPLACEMENT,
+    LATE_JOBS,
+    OUTPUT_UPLOADS,
+)
 from statemachine.types import Counts, Digest, Id, JobProgress, MatchResult, Natural, Output, Params, Ref, Scope, Short
 
 MAX_JOBS_PER_REPORT = 256
@@ -211,6 +218,18 @@ class ReplaceJob(BaseCommand, frozen=True, tag="job.replace"):
 
     job: Ref
     fence: Natural
+
+
+class ReplaceLateJob(BaseCommand, frozen=True, tag="job.replace_late"):
+    """Requeue the item of a pipeline job that takes much longer than expected. The job keeps running."""
+
+    required_level = LATE_JOBS
+    required_scope = Scope.ADMIN
+    feature = None
+
+    job: Ref
+    fence: Natural
+    reason: Short
 
 
 class ReinstateJob(BaseCommand, frozen=True, tag="job.reinstate"):

@@ -35,6 +35,8 @@ class PeerIndexes:
         self.with_orphans: set[str] = set()
         #: Nodes that report problems of their own, regardless of their status.
         self.with_problems: set[str] = set()
+        #: Nodes whose late jobs have lost against their replacements, however long ago.
+        self.with_lost_races: set[str] = set()
         #: The nodes that cannot run each job template or code version, regardless of their status.
         self.lacking: dict[str, set[str]] = {}
         #: The nodes that have a record of start failures for each work type, even if the record is no longer relevant.
@@ -59,6 +61,7 @@ class PeerIndexes:
             (self.disconnected, new is not None and bool(new.disconnected)),
             (self.with_orphans, new is not None and bool(new.orphans)),
             (self.with_problems, new is not None and bool(new.problems or new.failing_tasks)),
+            (self.with_lost_races, new is not None and bool(new.lost_races)),
         ):
             if belongs:
                 members.add(key)

@@ -33,6 +33,7 @@ from statemachine.jobs import (
     gangs,
     hung_jobs,
     input_waits,
+    late_nodes,
     quarantine,
     replacements,
     results,
@@ -272,6 +273,8 @@ def complete_job(txn: Txn, cmd: CompleteJob) -> dict[str, object]:
     pass_outputs_to_dependents(txn, job.work)
     if not cmd.stopped:
         failures.clear_failures_after_success(txn, work)
+        if work.replacements:
+            late_nodes.blame_node_of_late_job(txn, work, job)
     games = txn.event_details_if_supported(games=str(cmd.counts.get("games", "")))
     txn.emit("WorkCompleted", job.work, job=job.job, peer=job.peer, type=job.work_type, config=job.config, **games)
     return {"published": True}

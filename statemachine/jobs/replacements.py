@@ -1,4 +1,4 @@
-"""Lets an item of the pipeline continue without a job whose node is unreliable, and return to that job.
+"""Lets an item of the pipeline continue without a late job or one on an unreliable node, and return to that job.
 
     the job is replaced        the item returns to the queue with its checkpoints; the job keeps its lease and fence
     the job is reinstated      the item returns to the job; the replacement counts as replaced, and is stopped
@@ -11,7 +11,7 @@ An item completes once, so the result of only one job counts. The `replacement` 
 from __future__ import annotations
 
 from statemachine.cluster.reliability import is_node_reliable
-from statemachine.commands.jobs import ReinstateJob, ReplaceJob
+from statemachine.commands.jobs import ReinstateJob, ReplaceJob, ReplaceLateJob
 from statemachine.errors import Code, Refused
 from statemachine.origins import is_controller_item, was_created_by_request
 from statemachine.schema.jobs import LIVE_JOB, Actual, Desired, Job
@@ -55,17 +55,42 @@ def replace_job(txn: Txn, cmd: ReplaceJob) -> None:
     txn.emit("JobReplaced", job.job, peer=job.peer, **txn.work_event_details(job))
     # The job of a cancelled item is replaced too, because it would keep the next training item from starting.
     if item.status in LIVE_WORK:
-        txn.work.change(
-            item.work,
-            status=WorkStatus.PENDING,
-            job="",
-            attempts=_count_ended_attempts(item),
-            ready_at_ms=txn.now_ms,
-            expires_at_ms=txn.now_ms + item.spec.ttl_ms if item.spec.ttl_ms else 0,
-            reason=reason,
-            error_class="lost",
-            replacements=(item.replacements or 0) + 1,
+        _requeue_item(txn, item, reason)
+
+
+@handles(ReplaceLateJob)
+def replace_late_job(txn: Txn, cmd: ReplaceLateJob) -> None:
+    job = require_live_job_of_agent(txn, cmd.job, cmd.fence)
+    item = txn.work.require(job.work)
+    if not may_replace_late_job(item, job):
+        raise Refused(
+            Code.CONFLICT,
+            f"job {job.job!r} cannot be replaced; expected a job of the pipeline on one node, whose item is unfinished "
+            "and has had no replacement",
         )
+    txn.jobs.change(job.job, replaced=True, late=True)
+    txn.emit("JobLate", job.job, peer=job.peer, reason=cmd.reason, **txn.work_event_details(job))
+    _requeue_item(txn, item, cmd.reason)
+
+
+def may_replace_late_job(item: Work, job: Job) -> bool:
+    """A gang would have to stop before its replacement could start, so it would not race."""
+    is_current = item.status in LIVE_WORK and item.job == job.job and job.desired is Desired.RUN
+    return is_current and may_run_twice(item) and not item.replacements and not job.gang
+
+
+def _requeue_item(txn: Txn, item: Work, reason: str) -> None:
+    txn.work.change(
+        item.work,
+        status=WorkStatus.PENDING,
+        job="",
+        attempts=_count_ended_attempts(item),
+        ready_at_ms=txn.now_ms,
+        expires_at_ms=txn.now_ms + item.spec.ttl_ms if item.spec.ttl_ms else 0,
+        reason=reason,
+        error_class="lost",
+        replacements=(item.replacements or 0) + 1,
+    )
 
 
 @handles(ReinstateJob)
@@ -82,7 +107,11 @@ def reinstate_job(txn: Txn, job: Job) -> bool:
     item = txn.work.require(job.work)
     if job not in list_competing_jobs(txn.state, item):
         return False
-    _set_current_jobs_aside(txn, item, stop_reason=f"{job.peer} has returned, and its job is further along")
+    reason = f"{job.peer} has returned, and its job is further along"
+    if job.late:
+        reason = f"the late job on {job.peer} is further along"
+        txn.jobs.change(job.job, late=False)
+    _set_current_jobs_aside(txn, item, stop_reason=reason)
     txn.jobs.change(job.job, replaced=False)
     is_running = job.actual is Actual.RUNNING
     txn.work.change(

@@ -14,6 +14,7 @@ from statemachine.feature_levels import (
     GANGS,
     INPUT_WAITS,
     JOB_REPLACEMENT,
+    LATE_JOBS,
     OUTPUT_UPLOADS,
     SPEED_MEASUREMENT,
     START_LEASES,
@@ -201,6 +202,8 @@ class Job(Struct, frozen=True, gc=False):
     output_upload: Annotated[OutputUpload | UnsetType, SinceLevel(OUTPUT_UPLOADS)] = UNSET
     #: Whether the item continues without this job. The job keeps its lease, and its result counts if it is the first.
     replaced: Annotated[bool | UnsetType, SinceLevel(JOB_REPLACEMENT)] = UNSET
+    #: Whether the job is replaced because it is late. Such a job races its replacement, although its node is reachable.
+    late: Annotated[bool | UnsetType, SinceLevel(LATE_JOBS)] = UNSET
 
     @property
     def rank(self) -> int:

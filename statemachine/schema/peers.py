@@ -14,6 +14,7 @@ from statemachine.feature_levels import (
     FAILING_TASKS,
     GPU_SHARING_REPORTS,
     IDLE_GPU_REPORTS,
+    LATE_JOBS,
     LEARNER_TUNING,
     LOAD_REPORTS,
     NODE_PROBLEMS,
@@ -59,6 +60,14 @@ class StartFailures(Struct, frozen=True, gc=False):
     reason: str
     #: The job's code version, if the node had not finished building it.
     awaited_version: str
+
+
+class LostRaces(Struct, frozen=True, gc=False):
+    """The late jobs of one work type on a node that have lost against their replacements."""
+
+    count: int
+    #: Until then, the node is the last choice for that work type.
+    until_ms: int
 
 
 class Peer(Struct, frozen=True, gc=False):
@@ -135,6 +144,8 @@ class Peer(Struct, frozen=True, gc=False):
     failing_tasks: Annotated[dict[str, str] | UnsetType, SinceLevel(FAILING_TASKS)] = UNSET
     #: Whether the leader has lost its connection to this voter, or to the voter that is this SSH host's gateway.
     disconnected: Annotated[bool | UnsetType, SinceLevel(DISCONNECTED_VOTERS)] = UNSET
+    #: By work type. Omitted until the replacement of a late job has finished first.
+    lost_races: Annotated[dict[str, LostRaces] | UnsetType, SinceLevel(LATE_JOBS)] = UNSET
 
     def get_gpu_sharing(self, uuid: str) -> GpuSharing:
         return self.gpu_sharing.get(uuid, DEFAULT_GPU_SHARING) if self.gpu_sharing else DEFAULT_GPU_SHARING

@@ -232,8 +232,8 @@ class GameConfig(Struct, frozen=True, forbid_unknown_fields=True):
     evaluation_only: Annotated[bool, SinceLevel(EVALUATION_ONLY_CONFIGS)] = False
     #: How the network grows. New OpenSpiel configs have this field. Default: the network keeps its size.
     network: Annotated[Network | None, SinceLevel(NETWORK_GROWTH)] = None
-    #: Whether a training, export or match job is started again elsewhere as soon as its node is suspect. Both jobs can
-    #: then run at the same time. Default: only for the built-in programs. New configs of projects set it to true.
+    #: Whether a training, export or match job starts again elsewhere if it is late or its node is suspect. Both jobs
+    #: can then run at the same time. Default: only for the built-in programs. New configs of projects set it to true.
     replace_jobs: Annotated[bool | None, SinceLevel(JOB_REPLACEMENT)] = None
 
     @property

@@ -19,7 +19,7 @@ from statemachine.schema.work import Work, WorkStatus
 from statemachine.settings import Limits
 from statemachine.state import State
 from statemachine.types import Gpu, GpuSharing, Needs, PeerFacts
-from statemachine.work.replaced_jobs import list_reinstatable_jobs
+from statemachine.work.replaced_jobs import awaits_replacement, list_reinstatable_jobs
 from statemachine.work.window import all_item_inputs
 
 #: Work types of which only one item per config may run at a time.
@@ -60,8 +60,9 @@ def find_item_obstacle(
         if dependency.status is not WorkStatus.COMPLETED:
             return Obstacle("dependency", f"it depends on {name!r}, which is {dependency.status}")
     for job in list_reinstatable_jobs(state, work):
-        if is_node_reliable(state.peers[job.peer]):
-            return Obstacle("job_returned", f"{job.peer} has returned, and still runs {job.job}")
+        if is_node_reliable(state.peers[job.peer]) and not awaits_replacement(work, job):
+            detail = f"{job.peer} still runs" if job.late else f"{job.peer} has returned, and still runs"
+            return Obstacle("job_returned", f"{detail} {job.job}")
     if spec.work_type in EXCLUSIVE_TYPES and count_live_jobs(spec.work_type, spec.config):
         return Obstacle(
             "exclusive", f"another {spec.work_type} job for {spec.config or 'no config'} is already running"

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from statemachine.schema.jobs import LIVE_JOB, Desired, Job
-from statemachine.schema.work import OPEN_WORK, Work
+from statemachine.schema.work import OPEN_WORK, Work, get_last_job_id
 from statemachine.state import State
 
 
@@ -21,3 +21,8 @@ def list_competing_jobs(state: State, item: Work) -> list[Job]:
         return []
     jobs = (state.jobs[f"{item.work}.{number}"] for number in range(item.grants_before + 1, item.grants + 1))
     return [job for job in jobs if job.replaced and job.actual in LIVE_JOB]
+
+
+def awaits_replacement(item: Work, job: Job) -> bool:
+    """Return whether a job is late, and its item has not been assigned since. An item gets only one such chance."""
+    return bool(job.late) and job.job == get_last_job_id(item)

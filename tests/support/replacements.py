@@ -3,16 +3,17 @@
 from __future__ import annotations
 
 import random
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from typing import Any
 
 from msgspec.structs import asdict
 
 from ringrift_cluster.controllers.health.replacement import replace_jobs_of_unreliable_nodes
 from statemachine.commands import Command
-from statemachine.commands.jobs import ReinstateJob, ReplaceJob, ReportJob
+from statemachine.commands.jobs import ReinstateJob, ReplaceJob, ReplaceLateJob, ReportJob
 from statemachine.commands.origins import Purpose
 from statemachine.commands.work import AddWork, AddWork4, PlaceWork
-from statemachine.feature_levels import JOB_REPLACEMENT, SUPPORTED_FEATURE_LEVEL
+from statemachine.feature_levels import JOB_REPLACEMENT, LATE_JOBS, SUPPORTED_FEATURE_LEVEL
 from statemachine.origins import build_pipeline_origin
 from statemachine.settings import Timing
 from statemachine.state import State
@@ -29,6 +30,10 @@ from tests.support.state_machine import (
 )
 
 NODES = ("a", "b", "c")
+
+
+def address_job(command: Callable[..., Command], job: str, *arguments: Any, **fields: Any) -> Step:
+    return lambda cluster: command(job, cluster.state.jobs[job].fence, *arguments, **fields)
 
 
 def add_pipeline_origin(item: AddWork, purpose: Purpose = Purpose.TRAINING) -> AddWork4:
@@ -57,6 +62,8 @@ def generate_replacement_commands(state: State, rng: random.Random) -> Iterator[
     nodes = ("flapping0", "flapping1")
     for job in (state.jobs[name] for node in nodes for name in state.index.live_jobs_of(node)):
         yield ReportJob(job.job, job.fence, "running")
+        if state.cluster.supports(LATE_JOBS) and job.fence % 2:
+            yield ReplaceLateJob(job.job, job.fence, "it is late")
         yield ReplaceJob(job.job, job.fence)
     node, work = rng.choice(nodes), f"replaceable{rng.randrange(30)}"
     yield join_node(node)

@@ -87,7 +87,7 @@ def _describe_job_cause(job: Job) -> str:
     if job.error or job.reason:
         return job.error or job.reason
     if job.replaced:
-        return f"{job.peer} stopped responding"
+        return f"it is late on {job.peer}" if job.late else f"{job.peer} stopped responding"
     restarts = job.restarts
     return f"restart {restarts.count} after {restarts.error_class}: {restarts.error}" if restarts else ""
 

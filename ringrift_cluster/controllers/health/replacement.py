@@ -1,7 +1,8 @@
-"""Moves work away from unreliable nodes, and chooses between a replaced job and its replacement if the node returns.
+"""Moves work away from unreliable and slow nodes, and chooses between a replaced job and its replacement.
 
     a job that has not started    is revoked as soon as its node is unreliable
     a started pipeline job        is replaced when its node is suspect, because a restarting voter keeps its jobs
+    a late pipeline job           gets one replacement, and both run until one of them has the result
     a started job of a user       keeps its item until its lease expires
 
 Self-play needs no replacement, because any other self-play item serves as well.
@@ -12,28 +13,33 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from executors.engines.learner_parameters import WORKLOADS
+from executors.text.units import format_readable_duration
+from ringrift_cluster.controllers.health.late_jobs import LateJob, has_node_for_replacement, iter_late_jobs
 from ringrift_cluster.projects.game_modules import is_game_module_template
 from statemachine.cluster.reliability import is_node_reliable
 from statemachine.commands import Command
-from statemachine.commands.jobs import ReinstateJob, ReplaceJob, RevokeJob, StopJob
+from statemachine.commands.jobs import ReinstateJob, ReplaceJob, ReplaceLateJob, RevokeJob, StopJob
 from statemachine.commands.origins import Purpose
-from statemachine.feature_levels import JOB_REPLACEMENT
+from statemachine.feature_levels import JOB_REPLACEMENT, LATE_JOBS
 from statemachine.jobs.lifecycle import is_revocable
-from statemachine.jobs.replacements import may_run_twice
+from statemachine.jobs.replacements import may_replace_late_job, may_run_twice
 from statemachine.origins import has_purpose
 from statemachine.schema.jobs import LIVE_JOB, Actual, Desired, Job
 from statemachine.schema.peers import PeerStatus
 from statemachine.schema.work import Work
 from statemachine.state import State
 from statemachine.work.gang_members import list_gang_members
-from statemachine.work.replaced_jobs import list_reinstatable_jobs
+from statemachine.work.replaced_jobs import awaits_replacement, list_reinstatable_jobs
+
+#: A replaced job registers no checkpoints, so a late job gets its item back if no node has taken it within this time.
+MAX_PLACEMENT_WAIT_MS = 180_000
 
 
 def replace_jobs_of_unreliable_nodes(state: State) -> list[Command]:
-    """Requeue unstarted jobs and pipeline jobs of unreachable nodes, and keep the better job if they return."""
+    """Requeue unstarted jobs and pipeline jobs of unreachable nodes, replace late jobs, and keep the better job."""
     if not state.cluster.supports(JOB_REPLACEMENT):
         return []
-    return [*_plan_replacements(state), *_plan_returns(state)]
+    return [*_plan_replacements(state), *_plan_returns(state), *_plan_late_replacements(state)]
 
 
 def is_replaceable_item(item: Work) -> bool:
@@ -89,6 +95,27 @@ def _needs_replacement(state: State, job: Job) -> bool:
     return all(state.peers[member.peer].status is not PeerStatus.ALIVE for member in live_members)
 
 
+def _plan_late_replacements(state: State) -> Iterator[Command]:
+    """If a program has become slower everywhere, all of its jobs are late, so each stage has one race at a time."""
+    if not state.cluster.supports(LATE_JOBS):
+        return
+    replaced_jobs = map(state.jobs.__getitem__, state.index.replaced_jobs)
+    racing_stages = {(job.config, job.work_type) for job in replaced_jobs if job.late}
+    for late_job in iter_late_jobs(state):
+        job = late_job.job
+        item, stage = state.work[job.work], (job.config, job.work_type)
+        if stage in racing_stages or job.config in state.paused_configs or not may_replace_late_job(item, job):
+            continue
+        if is_replacement_enabled(state, item) and has_node_for_replacement(state, job):
+            racing_stages.add(stage)
+            yield ReplaceLateJob(job.job, job.fence, f"the job on {job.peer} {describe_lateness(late_job)}")
+
+
+def describe_lateness(late_job: LateJob) -> str:
+    elapsed, expected = (format_readable_duration(round(ms, -3)) for ms in (late_job.elapsed_ms, late_job.expected_ms))
+    return f"has taken {elapsed} instead of about {expected}"
+
+
 def _plan_returns(state: State) -> Iterator[Command]:
     # After a reinstatement, the item's other replaced jobs must be compared with that job, in the next pass.
     reinstated_items: set[str] = set()
@@ -109,6 +136,9 @@ def _decide_on_replaced_job(state: State, job: Job) -> Command | None:
     if not is_node_reliable(node):
         return None
     replacement = state.jobs.get(item.job)
+    if job.late:
+        is_race_coming = awaits_replacement(item, job) and state.now_ms - item.ready_at_ms < MAX_PLACEMENT_WAIT_MS
+        return None if replacement is not None or is_race_coming else ReinstateJob(job.job, job.fence)
     if replacement is None or replacement.actual is not Actual.RUNNING:
         return ReinstateJob(job.job, job.fence)
     # A node that has just returned may yet report its progress, or that the job's processes are gone.

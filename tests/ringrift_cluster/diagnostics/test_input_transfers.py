@@ -1,7 +1,7 @@
 """`why` names the file that a starting job waits for, its source and the progress."""
 
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
-from ringrift_cluster.scheduler.avoided_nodes import find_nodes_where_program_failed
+from ringrift_cluster.scheduler.avoided_nodes import find_nodes_where_item_failed
 from statemachine.commands.artifacts import AddHolder
 from statemachine.commands.jobs import ReportJob
 from statemachine.query_results import Why
@@ -41,4 +41,4 @@ def test_the_member_that_delays_a_gang_is_named() -> None:
 def test_after_a_failed_transfer_the_item_prefers_other_nodes() -> None:
     cluster = create_waiting_job()
     cluster.apply_steps(fail_job("w", "infrastructure"))
-    assert find_nodes_where_program_failed(cluster.state, cluster.state.work["w"]) == {"reader"}
+    assert find_nodes_where_item_failed(cluster.state, cluster.state.work["w"]) == {"reader"}

@@ -13,7 +13,7 @@ from tests.simulation.cluster.machines import GANG_NETWORK, GPU_SPEEDS, Disk, Ma
 from tests.simulation.cluster.memory_kills import kill_node_with_jobs, restart_killed_node
 from tests.simulation.cluster.programs import BREAKABLE_STAGES
 from tests.simulation.cluster.scenario import CONFIGS, POD_JOIN_TOKEN
-from tests.simulation.cluster.units import GIB, MIB
+from tests.simulation.cluster.units import GIB, MIB, MINUTE_MS
 from tests.simulation.cluster.world import World
 
 #: The durations of outages in minutes. The longest exceeds the time for which a dead node stays listed.
@@ -24,6 +24,8 @@ DISCONNECTION_MINUTES = (1, 2, 4, 10)
 RESTART_MINUTES = (0.5, 1.5, 6)
 #: The bandwidths of slow links. On the slowest, a model alone takes longer than a job's start limit.
 LINK_BYTES_PER_S = (100_000, 500_000, 2_500_000)
+#: The longest delay of a program, which may have to finish after the faults have ended.
+MAX_DELAY_MS = 45 * MINUTE_MS
 #: The space above the low-disk threshold that a filled disk has left: none, room for games, or for a few large files.
 ROOM_BYTES = (-GIB, 16 * MIB, 512 * MIB)
 
@@ -45,6 +47,7 @@ class Faults:
             (self._cut_off_rented_machine, 120),
             (self._disconnect_busy_machine, 60),
             (self._slow_down_link, 120),
+            (self._slow_down_program, 90),
             (self._fill_disk, 180),
             (self._fail_leader, 40),
             (self._tear_checkpoint, 60),
@@ -178,6 +181,16 @@ class Faults:
             machine.is_cut_off, machine.is_frozen = True, self._rng.random() < 0.3
             world.record_event("freeze" if machine.is_frozen else "disconnection", f"{machine.name} for {minutes} min")
             world.schedule(minutes, partial(_reconnect, machine))
+
+    def _slow_down_program(self) -> None:
+        """Delay a program that the pipeline may wait for. Its machine keeps sending heartbeats."""
+        jobs = self._world.state.jobs
+        processes = {name: run for machine in self._world.machines.values() for name, run in machine.processes.items()}
+        if names := [name for name in processes if name in jobs and jobs[name].work_type in ("training", "evaluation")]:
+            name = self._rng.choice(names)
+            delay_ms = min(self._rng.choice((3, 6)) * processes[name].total_ms, MAX_DELAY_MS)
+            processes[name].delay(delay_ms)
+            self._world.record_event("slow program", f"{name} by {delay_ms // MINUTE_MS} min")
 
     def _slow_down_link(self) -> None:
         """Limit the link of a GPU node. Ephemeral nodes are exempt, because their handovers take no time."""

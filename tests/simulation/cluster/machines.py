@@ -69,6 +69,10 @@ class Process:
     lease_ms: int
     lacks_memory: bool = False
 
+    def delay(self, extra_ms: int) -> None:
+        self.total_ms += extra_ms
+        self.remaining_ms += extra_ms
+
 
 @dataclass
 class Preparation:

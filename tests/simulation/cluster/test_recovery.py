@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.simulation.cluster.directed import lost_machines, returns
+from tests.simulation.cluster.directed import late_jobs, lost_machines, returns
 from tests.simulation.cluster.directed.runner import run_scenario
 
 pytestmark = pytest.mark.system
@@ -46,4 +46,9 @@ def test_work_continues_within_minutes_of_a_loss(scenario):
     ],
 )
 def test_a_disconnection_neither_duplicates_nor_discards_work(scenario):
+    assert run_scenario(scenario) == []
+
+
+@pytest.mark.parametrize("scenario", [late_jobs.overtake_late_job, late_jobs.fail_replacement_of_late_job])
+def test_a_late_job_races_one_replacement(scenario):
     assert run_scenario(scenario) == []

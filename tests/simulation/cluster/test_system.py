@@ -41,6 +41,7 @@ COVERAGE = {
     *("PauseConfig", "PauseConfigAtLimit", "ResumeConfig"),
     *("denied StartGauntlet", "denied AddWork", "RecordMatch", "ReproduceModel"),
     *("disconnection", "freeze", "RenewJobs", "RevokeJob", "ReplaceJob", "ReinstateJob"),
+    *("slow program", "ReplaceLateJob"),
     *("collapse", "RecordTrend", "alert regression", "omitted positions", "window too large"),
     *("StartGrowth", "SwitchNetwork", "prefetch"),
     *("stalled config", "withheld promotion", "manual promotion"),

@@ -112,9 +112,12 @@ class ThroughputSimulation(SteppedFleet):
             self.join(name, facts)
         return names
 
-    def set_speed(self, speed: float) -> None:
-        """Change the speed of all nodes, as the load of other programs does. Running jobs keep their speed."""
-        self._speeds = dict.fromkeys(self._speeds, speed)
+    def set_speed(self, speed: float, *nodes: str) -> None:
+        """Change the speed of some or all nodes, as the load of other programs does. Running jobs keep their speed."""
+        self._speeds |= dict.fromkeys(nodes or self._speeds, speed)
+
+    def delay_job(self, job: Job, delay_s: float) -> None:
+        self._remaining_s[job.job][1] += delay_s
 
     def remove_nodes(self, names: list[str]) -> None:
         """Stop the heartbeats of nodes, after copying their files to the first node."""

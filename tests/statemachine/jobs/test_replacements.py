@@ -3,12 +3,10 @@
 from __future__ import annotations
 
 import random
-from collections.abc import Callable
 from typing import Any
 
 import pytest
 
-from statemachine.commands import Command
 from statemachine.commands.checkpoints import CheckpointContents, SaveCheckpoint2
 from statemachine.commands.jobs import (
     CompleteJob,
@@ -35,7 +33,15 @@ from statemachine.work.availability import lacks_reliable_copy
 from statemachine.work.checkpoints import list_digests_to_restore
 from tests.statemachine.invariants import check_indexes, check_rows
 from tests.support.gangs import add_gang_work, assign_gang, start_gang
-from tests.support.replacements import NODES, START_ON_A, TRAINING, add_pipeline_origin, create_cluster, silence_nodes
+from tests.support.replacements import (
+    NODES,
+    START_ON_A,
+    TRAINING,
+    add_pipeline_origin,
+    address_job,
+    create_cluster,
+    silence_nodes,
+)
 from tests.support.state_machine import (
     CONFIG,
     StateMachineCluster,
@@ -51,10 +57,6 @@ from tests.support.state_machine import (
 )
 
 START_ON_B = assign_work("w", "b"), start_job("w")
-
-
-def address_job(command: Callable[..., Command], job: str, *arguments: Any, **fields: Any) -> Step:
-    return lambda cluster: command(job, cluster.state.jobs[job].fence, *arguments, **fields)
 
 
 def report_model(job: str, **fields: Any) -> Step:

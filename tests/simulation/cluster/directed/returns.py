@@ -115,9 +115,7 @@ def let_trainer_flap(run: DirectedRun) -> None:
     """Idle nodes could take more replacements than the one that each outage permits."""
     start_pipeline(run, gpu_nodes=4)
     job, machine = _cut_off_node(run)
-    process = _get_process(run, job)
-    process.total_ms += 20 * MINUTE_MS
-    process.remaining_ms += 20 * MINUTE_MS
+    _get_process(run, job).delay(20 * MINUTE_MS)
     outage_count = 8
     for _ in range(outage_count):
         machine.is_cut_off = True

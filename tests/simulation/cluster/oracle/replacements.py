@@ -2,11 +2,21 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterable
 
 from statemachine.commands import Command
 from statemachine.commands.gangs import PlaceGang
-from statemachine.commands.jobs import CompleteJob, FailJob, ReinstateJob, ReleaseJob, ReplaceJob, RevokeJob, StopJob
+from statemachine.commands.jobs import (
+    CompleteJob,
+    FailJob,
+    ReinstateJob,
+    ReleaseJob,
+    ReplaceJob,
+    ReplaceLateJob,
+    RevokeJob,
+    StopJob,
+)
 from statemachine.commands.work import PlaceWork
 from statemachine.origins import was_created_by_request
 from statemachine.schema.figures import Totals
@@ -47,6 +57,10 @@ class ReplacementOracle:
         #: The replaced jobs that had not been asked to stop before the current command.
         self._wanted_jobs: set[str] = set()
         self._overlapping_since_ms: dict[str, int] = {}
+        #: The number of replacements that each late job has had.
+        self._rival_counts: Counter[str] = Counter()
+        #: The number of lost races of each node before the current command.
+        self._lost_races: dict[str, int] = {}
         world.cluster.observers.append(self._observe_command)
         world.cluster.decision_observers.append(self._observe_decision)
 
@@ -56,6 +70,8 @@ class ReplacementOracle:
     def observe_restore(self) -> None:
         self._counted_jobs.clear()
         self._earlier_rows.clear()
+        self._rival_counts.clear()
+        self._lost_races = self._count_lost_races()
 
     def _observe_decision(self, controller: str, commands: list[Command]) -> None:
         if controller != "replacement":
@@ -75,12 +91,13 @@ class ReplacementOracle:
     def _observe_command(self, command: Command) -> None:
         state = self._world.state
         match command:
-            case ReplaceJob() | RevokeJob() | ReinstateJob():
+            case ReplaceJob() | ReplaceLateJob() | RevokeJob() | ReinstateJob():
                 self._check_blame(state.jobs[command.job])
             case FailJob() | ReleaseJob() if state.jobs[command.job].replaced:
                 self._check_blame(state.jobs[command.job])
             case CompleteJob():
                 self._check_result(command)
+                self._check_lost_races(state.jobs[command.job])
             case PlaceWork() | PlaceGang():
                 self._check_placement(state.work[command.work])
         self._totals = dict(state.totals)
@@ -110,6 +127,18 @@ class ReplacementOracle:
         elif not result.stopped and self._could_serve_item(job):
             self._report(f"the result of {job.job} was discarded, although its item has no other result")
 
+    def _count_lost_races(self) -> dict[str, int]:
+        state = self._world.state
+        nodes = map(state.peers.__getitem__, sorted(state.index.with_lost_races))
+        return {node.peer: sum(races.count for races in node.lost_races.values()) for node in nodes}
+
+    def _check_lost_races(self, job: Job) -> None:
+        earlier_counts, self._lost_races = self._lost_races, self._count_lost_races()
+        item = self._world.state.work[job.work]
+        for node, count in self._lost_races.items():
+            if count > earlier_counts.get(node, 0) and (node == job.peer or item.job != job.job or item.grants < 2):
+                self._report(f"{node} is blamed, although {job.job} has not overtaken a job of that node")
+
     def _could_serve_item(self, job: Job) -> bool:
         """Return whether a job's item is open, has not been retried since, and has not preferred another job."""
         item = self._world.state.work[job.work]
@@ -120,7 +149,10 @@ class ReplacementOracle:
         state = self._world.state
         for job in map(state.jobs.__getitem__, sorted(state.index.replaced_jobs)):
             if job.work == item.work and state.peers[job.peer].status == "alive" and self._could_serve_item(job):
-                self._report(f"{item.job} was placed, although {job.job} runs on a reliable node")
+                self._rival_counts[job.job] += 1
+                is_race = job.late and self._rival_counts[job.job] == 1 and state.jobs[item.job].peer != job.peer
+                if not is_race:
+                    self._report(f"{item.job} was placed, although {job.job} runs on a reliable node")
             is_other_training = job.work != item.work and job.work_type == item.spec.work_type == "training"
             if is_other_training and job.config == item.spec.config and self._could_serve_item(job):
                 self._report(f"{item.job} was placed, although the training job {job.job} can return")
@@ -155,6 +187,7 @@ class ReplacementOracle:
     def check_step(self) -> None:
         world = self._world
         jobs = map(world.state.jobs.__getitem__, sorted(world.state.index.replaced_jobs))
+        jobs = (job for job in jobs if not (job.late and self._could_serve_item(job)))
         job_ids = [job.job for job in jobs if self._find_process(job) and world.machines[job.peer].is_reachable]
         self._overlapping_since_ms = {name: self._overlapping_since_ms.get(name, world.now_ms) for name in job_ids}
         for name, since_ms in self._overlapping_since_ms.items():

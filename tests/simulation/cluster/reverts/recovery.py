@@ -6,11 +6,12 @@ from statemachine.jobs.retries import apply_retry_policy
 from statemachine.schema.jobs import Job
 from statemachine.schema.work import WorkStatus
 from statemachine.txn import Txn
-from tests.simulation.cluster.directed import lost_machines, restores, returns
+from tests.simulation.cluster.directed import late_jobs, lost_machines, restores, returns
 from tests.simulation.cluster.findings import Rule
 from tests.simulation.cluster.reverts.revert import CONTROLLERS, NEVER, Revert
 
 _CONTROLLER = f"{CONTROLLERS}.health.replacement"
+_ELIGIBILITY = "statemachine.work.eligibility"
 _TRANSITIONS = "statemachine.jobs.replacements"
 
 
@@ -87,7 +88,12 @@ REVERTS = {
     "returned-job-gets-replacement": Revert(
         Rule.REPLACEMENTS,
         returns.return_before_replacement_is_placed,
-        {"statemachine.work.eligibility.list_reinstatable_jobs": lambda state, item: []},
+        {f"{_ELIGIBILITY}.list_reinstatable_jobs": lambda state, item: []},
+    ),
+    "late-job-gets-second-replacement": Revert(
+        Rule.REPLACEMENTS,
+        late_jobs.fail_replacement_of_late_job,
+        {f"{module}.awaits_replacement": lambda item, job: True for module in (_CONTROLLER, _ELIGIBILITY)},
     ),
     "replacement-costs-attempt": Revert(
         Rule.REPLACEMENTS,
