@@ -120,7 +120,7 @@ class Settings(BaseSettings):
         Path("~/.local/state/ringrift"),
         validate_default=True,
         description="Directory for the Raft log, snapshots, jobs and artifacts. Each node needs its own. "
-        "An ephemeral node uses a temporary directory by default.",
+        "An ephemeral node chooses its own by default.",
     )
     ephemeral: bool = Field(
         False,

@@ -26,6 +26,7 @@ from ringrift_cluster.node import address_wait, interpreter_tuning, log_format
 from ringrift_cluster.node.assembly import LoadedExtensions, load_extensions
 from ringrift_cluster.node.disk_space import free_space_before_node_starts
 from ringrift_cluster.node.disk_wait import wait_for_disk
+from ringrift_cluster.node.ephemeral_data_dir import LOCK_FILE
 from ringrift_cluster.node.extension import Extension
 from ringrift_cluster.node.file_permissions import restrict_data_dir_permissions
 from ringrift_cluster.node.lifecycle import EXIT_SETUP
@@ -133,7 +134,7 @@ def _lock_data_dir(config: NodeConfig) -> Iterator[None]:
     with contextlib.ExitStack() as stack:
         try:
             path.mkdir(mode=0o700, parents=True, exist_ok=True)
-            lock = stack.enter_context((path / "lock").open("a+b"))
+            lock = stack.enter_context((path / LOCK_FILE).open("a+b"))
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
             free_space_before_node_starts(config)
             restrict_data_dir_permissions(path)

@@ -86,11 +86,16 @@ def start_node(config: Path | None, **settings: Any) -> None:
     restart, because the node's voters now belong to another cluster, its disk did not respond during a restart, or an
     ephemeral node could not complete its handover.
     """
+    from ringrift_cluster.config.ephemeral import has_inherited_temporary_data_dir, keep_temporary_dir_across_restart
+    from ringrift_cluster.node.ephemeral_data_dir import claim_data_dir
     from ringrift_cluster.node.local_node import load_config_of_any_node
     from ringrift_cluster.node.process import serve as run_node
 
     try:
         configuration = load_config_of_any_node(settings, config)
+        if configuration.is_data_dir_temporary and not has_inherited_temporary_data_dir(configuration):
+            keep_temporary_dir_across_restart(claim_data_dir(configuration))
+            configuration = load_config_of_any_node(settings, config)
     except SettingsError as error:
         raise fail(str(error), EXIT_USAGE) from error
     # The options that click converts have printed their warnings.

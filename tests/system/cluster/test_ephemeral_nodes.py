@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import io
 import os
+import shutil
 import signal
 import subprocess
 import sys
@@ -19,7 +20,9 @@ import psutil
 import pytest
 from msgspec.structs import replace
 
+from executors.storage.store import BlobStore
 from statemachine import settings as st
+from statemachine.commands.artifacts import RegisterArtifact
 from statemachine.commands.peers import DrainPeer
 from statemachine.commands.work import AddWork
 from statemachine.settings.templates import Template
@@ -166,6 +169,7 @@ def test_a_killed_node_returns_with_an_empty_disk_and_resumes_from_a_periodic_ch
     first_step = wait_until(site.read_last_uploaded_step, "a checkpoint on the voter", 60.0)
     wait_until(lambda: site.read_last_uploaded_step() > first_step, "a later checkpoint on the voter", 60.0)
     site.kill_all()
+    shutil.rmtree(next((site.folder / "tmp").iterdir()))
     last_step = wait_until(site.read_last_uploaded_step, "the last checkpoint on the voter")
     site.start()
     site.wait_for_start(2)
@@ -182,6 +186,21 @@ def test_a_counted_result_survives_a_kill_without_notice(site: Site):
     ((digest, _),) = (item for item in site.table("artifacts").items() if item[1]["job"].startswith(site.name))
     wait_until(lambda: "v1" in site.table("artifacts")[digest]["holders"], "the voter to register its copy")
     assert httpx.get(f"{site.voter.url}/artifacts/{digest}", headers=site.voter.headers).text == f"{site.name} 10\n"
+
+
+def test_the_successor_of_a_killed_node_reuses_its_directory_and_hands_over_its_last_copies(site: Site):
+    site.start()
+    wait_until(lambda: site.name in site.table("peers"), "the node to join", 60.0)
+    site.kill_all()
+    (directory,) = (site.folder / "tmp").iterdir()
+    content = b"last copy"
+    digest = BlobStore(directory / "artifacts").add(content)
+    site.voter.propose(RegisterArtifact(digest, len(content), "model", "game", site.name))
+    site.name += "-next"
+    site.token = site.voter.post("/tokens", {"name": site.name, "scope": "join", "uses": 1}).json()["secret"]
+    site.start()
+    wait_until(lambda: "v1" in site.table("artifacts")[digest]["holders"], "a copy on the voter", 90.0)
+    assert list((site.folder / "tmp").iterdir()) == [directory]
 
 
 def test_a_node_with_its_old_disk_keeps_a_valid_token_and_replaces_an_ended_one(site: Site):
