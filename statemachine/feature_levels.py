@@ -381,3 +381,7 @@ MACHINE_TOKEN_EVICTION = 8
 TEMPLATE_PACES = 8
 #: A late job of the pipeline can get a replacement, and a node whose job loses that race is avoided.
 LATE_JOBS = 8
+#: A node records its quarantines, and the drains of its GPUs that no operator has requested.
+OUTAGE_RECORDS = 8
+#: A completed job records the time between the exit of its program and its report.
+OUTPUT_DURATIONS = 8

@@ -23,6 +23,7 @@ from executors.machine.gpu.memory_tracker import GpuMemoryTracker
 from executors.machine.gpu.memory_use import ExternalGpuMemory
 from executors.machine.gpu.nvml import GpuScanner, GpuScanResult
 from statemachine.commands.peers import DrainGpu
+from statemachine.feature_levels import OUTAGE_RECORDS
 from statemachine.types import Gpu, GpuSharing
 
 log = logging.getLogger(__name__)
@@ -185,10 +186,11 @@ class GpuMonitor:
             self.suspects.clear_suspicion(drain.gpu)
 
     def _build_drain(self, uuid: str, suspicion: SuspectedGpuFault) -> DrainGpu:
-        peer = self._resources.peer
+        peer, longest_ms = self._resources.peer, self._runtime.timing.gpu_suspect_ms
+        drain = DrainGpu(peer, uuid, True, is_automatic=self._resources.replica.feature_level >= OUTAGE_RECORDS)
         if not suspicion.until_lifted:
-            return DrainGpu(peer, uuid, True, suspicion.reason, self._runtime.timing.gpu_suspect_ms)
+            return replace(drain, reason=suspicion.reason, for_ms=min(suspicion.max_drain_ms or longest_ms, longest_ms))
         reason = f"{suspicion.reason}; then run `ringrift-node nodes gpus undrain {peer} {uuid}`"
         if len(reason) > MAX_DRAIN_REASON_CHARS:
             reason = f"{suspicion.reason}; then run `ringrift-node nodes gpus undrain NODE GPU`"
-        return DrainGpu(peer, uuid, True, reason, 0)
+        return replace(drain, reason=reason)

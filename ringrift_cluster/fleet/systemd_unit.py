@@ -42,6 +42,8 @@ WantedBy={target}
 _SYSTEM_DEPENDENCIES = """\
 # nvidia-persistenced loads the NVIDIA driver and creates its device files. systemd ignores it if it is not installed.
 After=network-online.target nvidia-persistenced.service
+# With NVSwitch, CUDA fails until the fabric manager has started.
+After=nvidia-fabricmanager.service
 Wants=network-online.target{wanted_driver}
 # Units stop in reverse order. The node needs D-Bus to recognize a shutdown, and its mounts and VPN to save its jobs.
 After=dbus.service remote-fs.target tailscaled.service

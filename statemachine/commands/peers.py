@@ -7,7 +7,14 @@ from typing import Annotated
 from msgspec import Meta
 
 from statemachine.commands.base import BaseCommand
-from statemachine.feature_levels import BASE_LEVEL, DISCONNECTED_VOTERS, EPHEMERAL_NODES, FAILING_TASKS, NODE_PROBLEMS
+from statemachine.feature_levels import (
+    BASE_LEVEL,
+    DISCONNECTED_VOTERS,
+    EPHEMERAL_NODES,
+    FAILING_TASKS,
+    NODE_PROBLEMS,
+    OUTAGE_RECORDS,
+)
 from statemachine.types import Beat, Id, Natural, NodeProblem, PeerFacts, Scope, Short, Text
 from statemachine.versioned_structs import SinceLevel
 
@@ -124,6 +131,8 @@ class DrainGpu(BaseCommand, frozen=True, tag="gpu.drain"):
     drain: bool
     reason: Short = ""
     for_ms: Annotated[int, Meta(ge=0, le=10**12)] = 0
+    #: Whether the GPU's node has decided on the drain, instead of an operator.
+    is_automatic: Annotated[bool, SinceLevel(OUTAGE_RECORDS)] = False
 
 
 class RemovePeer(BaseCommand, frozen=True, tag="peer.remove"):

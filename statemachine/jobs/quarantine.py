@@ -14,6 +14,7 @@ from itertools import islice
 
 from statemachine import stored_texts
 from statemachine.feature_levels import FAIR_QUARANTINE
+from statemachine.jobs import outages
 from statemachine.jobs.checkpoint_fallback import has_left_checkpoint_unchanged
 from statemachine.schema.jobs import Actual, Job
 from statemachine.schema.peers import Peer, PeerStatus
@@ -142,9 +143,11 @@ def quarantine_node(txn: Txn, node: Peer, reason: str) -> None:
             return
     until = txn.now_ms + 2 * txn.state.timing.dead_after_ms
     txn.peers.change(node.peer, held_until_ms=max(until, node.held_until_ms), held_reason=reason)
+    outages.record_outage(txn, node.peer, outages.WHOLE_NODE, reason, max(until, node.held_until_ms))
     txn.emit("PeerHeld", node.peer, reason=reason, until_ms=str(until))
 
 
 def end_quarantine(txn: Txn, node: Peer, reason: str) -> None:
     txn.peers.change(node.peer, held_until_ms=0, held_reason="")
+    outages.end_outage(txn, node.peer, outages.WHOLE_NODE)
     txn.emit("PeerUnheld", node.peer, reason=reason)

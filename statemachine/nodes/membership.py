@@ -46,7 +46,7 @@ from statemachine.feature_levels import (
     SORTED_HOLDER_REMOVAL,
 )
 from statemachine.indexes.deadlines import lease_end_ms
-from statemachine.jobs import gangs, quarantine
+from statemachine.jobs import gangs, outages, quarantine
 from statemachine.jobs import lifecycle as job_lifecycle
 from statemachine.reasons import get_not_ready_code
 from statemachine.schema.artifacts import STORE, TRAINING_STATE, Artifact
@@ -294,6 +294,7 @@ def drain_gpu(txn: Txn, cmd: DrainGpu) -> bool:
     existing_drain = next((d for d in node.gpu_drains if d.gpu == cmd.gpu), None)
     other_drains = tuple(d for d in node.gpu_drains if d.gpu != cmd.gpu)
     if not cmd.drain:
+        outages.end_outage(txn, cmd.peer, cmd.gpu)
         if existing_drain is not None:
             txn.peers.change(cmd.peer, gpu_drains=other_drains)
             txn.emit("GpuUndrained", cmd.peer, gpu=cmd.gpu, reason=cmd.reason)
@@ -307,12 +308,16 @@ def drain_gpu(txn: Txn, cmd: DrainGpu) -> bool:
             f"node {cmd.peer!r} already has {len(other_drains)} drained GPUs; undrain some, or drain the whole node",
         )
     until = txn.now_ms + cmd.for_ms if cmd.for_ms else 0
+    if not cmd.is_automatic:
+        outages.end_outage(txn, cmd.peer, cmd.gpu)  # The operator knows about the GPU.
     if existing_drain is not None:
         # An end time of 0 means that the drain is permanent.
         lasts_longer = not existing_drain.until_ms or 0 < until <= existing_drain.until_ms
         if lasts_longer:
             return True
     txn.peers.change(cmd.peer, gpu_drains=(*other_drains, GpuDrain(cmd.gpu, cmd.reason, until)))
+    if cmd.is_automatic:
+        outages.record_outage(txn, cmd.peer, cmd.gpu, cmd.reason, until)
     txn.emit("GpuDrained", cmd.peer, gpu=cmd.gpu, reason=cmd.reason)
     return True
 

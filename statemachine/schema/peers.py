@@ -19,6 +19,7 @@ from statemachine.feature_levels import (
     LOAD_REPORTS,
     NODE_PROBLEMS,
     ORPHAN_REGISTRATION,
+    OUTAGE_RECORDS,
     PROGRAM_STATUS,
     REASON_CODES,
     START_FAILURE_RECORDS,
@@ -68,6 +69,20 @@ class LostRaces(Struct, frozen=True, gc=False):
     count: int
     #: Until then, the node is the last choice for that work type.
     until_ms: int
+
+
+class Outage(Struct, frozen=True, gc=False):
+    """A quarantine of a node, or a drain of a GPU that no operator has requested."""
+
+    #: The GPU's UUID, or empty for a quarantine.
+    gpu: str
+    reason: str
+    started_at_ms: int
+    #: The end of the outage, or 0 if it lasts until an operator acts.
+    until_ms: int
+
+    def lasts_beyond(self, time_ms: int) -> bool:
+        return not self.until_ms or self.until_ms > time_ms
 
 
 class Peer(Struct, frozen=True, gc=False):
@@ -146,6 +161,8 @@ class Peer(Struct, frozen=True, gc=False):
     disconnected: Annotated[bool | UnsetType, SinceLevel(DISCONNECTED_VOTERS)] = UNSET
     #: By work type. Omitted until the replacement of a late job has finished first.
     lost_races: Annotated[dict[str, LostRaces] | UnsetType, SinceLevel(LATE_JOBS)] = UNSET
+    #: The current and the recent outages.
+    outages: Annotated[tuple[Outage, ...] | UnsetType, SinceLevel(OUTAGE_RECORDS)] = UNSET
 
     def get_gpu_sharing(self, uuid: str) -> GpuSharing:
         return self.gpu_sharing.get(uuid, DEFAULT_GPU_SHARING) if self.gpu_sharing else DEFAULT_GPU_SHARING

@@ -56,7 +56,7 @@ class Timing(Struct, frozen=True, forbid_unknown_fields=True):
     grace_ms: Span = 60_000
     #: Time after which a node's counts of failed jobs and of recoveries from missed heartbeats are halved.
     failure_half_life_ms: Span = 1_800_000
-    #: How long a GPU gets no new jobs after its node reports that the GPU may be faulty.
+    #: The longest time for which a GPU gets no new jobs after its node reports that the GPU may be faulty.
     gpu_suspect_ms: Span = 3_600_000
     #: Self-play is preempted for a training item that has waited this long for a GPU. Use 0 to disable preemption.
     yield_after_ms: Natural = 600_000

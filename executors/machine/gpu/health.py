@@ -7,10 +7,14 @@ A suspect GPU is drained temporarily, while the other GPUs of its node stay in s
     slow clocks     after hardware throttling in several consecutive scans
     job failures    after jobs of several consecutive work items failed on it with CUDA errors, if no job succeeded
                     in between and the programs are not at fault (see `find_gpus_causing_failures`)
+
+CUDA often fails for a minute after a boot, so a drain for job failures is brief at first, and doubles until a job
+succeeds.
 """
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field
 from itertools import islice
@@ -30,6 +34,7 @@ MIN_FAILED_ITEMS = 3
 #: Maximum number of failures recorded per GPU, and of recent cluster jobs that they are compared with.
 MAX_FAILURES = 16
 MAX_JOBS = 5_000
+FIRST_FAILURE_DRAIN_MS = 120_000
 
 
 class SuspectedGpuFault(NamedTuple):
@@ -37,6 +42,8 @@ class SuspectedGpuFault(NamedTuple):
 
     reason: str
     until_lifted: bool = False
+    #: The duration of the drain, if it should be shorter than `timing.gpu_suspect_ms`.
+    max_drain_ms: int | None = None
 
 
 class GpuFailure(NamedTuple):
@@ -95,6 +102,8 @@ class SuspectGpuTracker:
         self.suspicions: dict[str, SuspectedGpuFault] = {}
         self._throttled_scans: dict[str, int] = {}
         self._failed: dict[str, dict[str, GpuFailure]] = {}
+        #: The drains for job failures since the last successful job of each GPU.
+        self._drain_counts: Counter[str] = Counter()
 
     def record_xid_event(self, uuid: str, xid: int) -> None:
         advice = xids.get_advice_for_xid_error(xid)
@@ -115,6 +124,7 @@ class SuspectGpuTracker:
         for uuid in job.gpus:
             if succeeded:
                 self._failed.pop(uuid, None)
+                self._drain_counts.pop(uuid, None)
             elif has_cuda_error:
                 failures = self._failed.setdefault(uuid, {})
                 if len(failures) < MAX_FAILURES:
@@ -128,7 +138,9 @@ class SuspectGpuTracker:
         """Mark GPUs as suspect and clear their recorded failures, so that the failures are not counted again."""
         for uuid, reason in devices.items():
             self._failed.pop(uuid, None)
-            self.suspicions.setdefault(uuid, SuspectedGpuFault(reason))
+            drain_ms = FIRST_FAILURE_DRAIN_MS << self._drain_counts[uuid]
+            self._drain_counts[uuid] += 1
+            self.suspicions.setdefault(uuid, SuspectedGpuFault(reason, max_drain_ms=drain_ms))
 
     def clear_suspicion(self, uuid: str) -> None:
         """Stop tracking a suspect GPU that the cluster has drained or no longer lists."""

@@ -1,8 +1,8 @@
 """Judges each rented machine by what its node does with the work that its type is offered for.
 
 A machine is on trial until it has run a job. A machine is unfit if it runs nothing although such work is waiting,
-either because its node cannot accept the work or because all of its jobs fail or hang. Unfit machines are terminated,
-and `machine_types` draws the conclusions about their types.
+either because its node cannot accept the work or because all of its jobs fail or hang. A machine whose GPUs stay
+out of service is unfit too. Unfit machines are terminated, and `machine_types` draws the conclusions about their types.
 """
 
 from __future__ import annotations
@@ -21,6 +21,7 @@ from ringrift_cluster.extensions.autoscaler.offers import (
 )
 from ringrift_cluster.scheduler.shortfalls import describe_shortfall
 from statemachine.indexes.rented_jobs import MIN_USEFUL_RUN_MS
+from statemachine.jobs.outages import find_current_outage
 from statemachine.nodes.rental_use import (
     find_last_use_ms,
     iter_jobs_that_failed_early,
@@ -31,7 +32,7 @@ from statemachine.nodes.rental_use import (
 from statemachine.nodes.rentals import STEM
 from statemachine.reasons import get_not_ready_code
 from statemachine.schema.jobs import Actual, Job
-from statemachine.schema.peers import PeerStatus
+from statemachine.schema.peers import Outage, PeerStatus
 from statemachine.schema.work import OPEN_WORK
 from statemachine.settings import Autoscaling, Rental, Rentals, Rented
 from statemachine.settings.autoscaling import MachineSize
@@ -166,11 +167,22 @@ class _RentedMachineAssessor:
                 return None
             _, first_reason = obstacles[0]
             return self._build_unfit_verdict(first_reason, programs)
+        if is_overdue and (outage := self._find_outage_of_all_gpus()):
+            return self._build_unfit_verdict(f"its GPUs are out of service: {outage.reason}", ())
         if ends_unused and self._demands:
             return self._build_unfit_verdict(
                 "it ended before it had run a job", self._select_programs_fitting_machine(self._demands)
             )
         return None
+
+    def _find_outage_of_all_gpus(self) -> Outage | None:
+        """Return an outage if a machine that has worked has had no GPU in service for `READY_TIMEOUT_MS`."""
+        peer, now_ms = self._peer, self._state.now_ms
+        if peer is None or not self.has_worked:
+            return None
+        outages = [find_current_outage(peer, gpu.uuid, now_ms) for gpu in peer.facts.gpus]
+        is_lasting = all(outage and now_ms - outage.started_at_ms >= READY_TIMEOUT_MS for outage in outages)
+        return outages[0] if outages and is_lasting else None
 
     def _has_ready_timeout_passed(self) -> bool:
         """Check whether the node has had `READY_TIMEOUT_MS` since it joined, or since it became unreachable."""

@@ -119,9 +119,19 @@ def test_items_that_fail_over_cuda_in_a_row_with_no_success_in_between_are_compa
     assert not suspects.suspicions
     suspects.mark_gpus_suspect({"gpu0": "cuda: it"})
     assert (suspects.suspicions, suspects.list_repeated_failures_by_gpu()) == (
-        {"gpu0": SuspectedGpuFault("cuda: it")},
+        {"gpu0": SuspectedGpuFault("cuda: it", max_drain_ms=120_000)},
         {},
     )
+
+
+def test_the_drain_for_failed_jobs_doubles_until_a_job_succeeds() -> None:
+    suspects, drains_ms = SuspectGpuTracker(), []
+    for has_succeeded in (False, False, False, True):
+        suspects.record_job_outcome(grant("w"), "run", succeeded=has_succeeded, has_cuda_error=not has_succeeded)
+        suspects.mark_gpus_suspect({"gpu0": "cuda: it"})
+        drains_ms.append(suspects.suspicions["gpu0"].max_drain_ms)
+        suspects.clear_suspicion("gpu0")
+    assert drains_ms == [120_000, 240_000, 480_000, 120_000]
 
 
 def test_one_item_that_fails_again_and_again_says_nothing_about_the_device() -> None:

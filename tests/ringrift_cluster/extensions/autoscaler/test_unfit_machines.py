@@ -10,7 +10,7 @@ from ringrift_cluster.extensions.autoscaler.offers import MachineOffer, build_pe
 from statemachine.commands.artifacts import AddHolder, DropHolder, RegisterArtifact
 from statemachine.commands.cluster import ConfigureVoters, PauseCluster
 from statemachine.commands.models import PromoteModel
-from statemachine.commands.peers import DrainPeer
+from statemachine.commands.peers import DrainGpu, DrainPeer
 from statemachine.commands.work import CancelWork
 from statemachine.feature_levels import MACHINE_TYPE_RECORDS
 from statemachine.nodes.rentals import reset_machine_type_record
@@ -92,6 +92,25 @@ async def test_a_broken_machine_is_terminated_although_a_good_one_takes_over_its
     await site.wait(130)
     assert site.cloud.created[0].name not in site.cloud.machines
     assert "unsuitable_machines" not in site.first_alerts
+
+
+@pytest.mark.parametrize(
+    ("drained_gpus", "is_automatic", "drain_minute", "is_kept"),
+    [("01", True, 0, False), ("0", True, 0, True), ("01", False, 0, True), ("01", True, 58, True)],
+)
+async def test_a_machine_is_returned_if_all_its_gpus_stay_out_of_service(
+    drained_gpus, is_automatic, drain_minute, is_kept
+):
+    site = RentedSite(reporting(gpus=tuple(Gpu(f"gpu{number}", "L4", 24 * GIB) for number in "01")))
+    site.add_items()
+    await site.wait(4 + drain_minute)
+    (name,) = site.cloud.machines
+    drains = (DrainGpu(name, f"gpu{number}", True, "xid 79", is_automatic=is_automatic) for number in drained_gpus)
+    site.replica.commit_commands(*drains)
+    await site.wait(50 - min(drain_minute, 50))
+    assert name in site.cloud.machines
+    await site.wait(8 if drain_minute else 16)
+    assert (name in site.cloud.machines) == is_kept
 
 
 async def test_failures_that_have_ceased_do_not_count_against_a_machine():

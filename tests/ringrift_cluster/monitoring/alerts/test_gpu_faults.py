@@ -31,3 +31,20 @@ def test_the_alert_ends_when_the_gpu_recovers_or_is_no_longer_expected_to_work(r
     cluster = given(join_node("a"), report_gpus("lost: gone"))
     assert find_state_alerts(cluster.state)
     assert not find_state_alerts(cluster.when(remedy).state)
+
+
+def drain_automatically(minutes: int) -> DrainGpu:
+    return DrainGpu("a", "gpu0", True, "cuda: jobs fail", minutes * 60_000, is_automatic=True)
+
+
+@pytest.mark.parametrize(("minutes", "alert_count"), [(2, 0), (5, 0), (6, 1), (0, 1)])
+def test_a_long_automatic_drain_raises_the_alert_until_an_operator_drains_the_gpu(minutes: int, alert_count: int):
+    cluster = given(join_node("a"), report_gpus(""), drain_automatically(minutes))
+    assert [mentions(alert.sentence, "jobs fail") for alert in find_state_alerts(cluster.state)] == [True] * alert_count
+    assert not find_state_alerts(cluster.when(DrainGpu("a", "gpu0", True)).state)
+
+
+def test_a_brief_automatic_drain_raises_the_alert_if_it_recurs() -> None:
+    cluster = given(join_node("a"), report_gpus(""), drain_automatically(2)).advance_time(150_000, beating=["a"])
+    assert not find_state_alerts(cluster.state)
+    assert [alert.kind for alert in find_state_alerts(cluster.when(drain_automatically(4)).state)] == ["gpu_faults"]
