@@ -15,7 +15,7 @@ const ALERT_VIEWS = {
   dead_letters: ["#items?status=failed", "Show the failed work items"], failing_selfplay: ["#jobs?status=failed&work_type=selfplay", "Show the failed jobs"],
   failed_tests: ["#tests", "Show the tests"], starved: ["#items?status=pending", "Show the pending work items"], idle_gpus: ["#nodes?sort=utilization", "Show the nodes"],
   gpu_faults: ["#nodes", "Show the nodes"], node_unreachable: ["#nodes?state=unreachable", "Show the nodes"],
-  voter_silent: ["#cluster", "Show the voters"], cluster_paused: ["#pause", "Resume …"],
+  lost_time: ["#nodes", "Show the nodes"], voter_silent: ["#cluster", "Show the voters"], cluster_paused: ["#pause", "Resume …"],
 };
 
 function findAlertView(kind, config) {

@@ -42,11 +42,19 @@ const allocationCell = (row) => row.capacity > 0 && [
   row.unusable > 0 && h("span", { class: "dim" }, `${number(row.unusable)} drained or faulty`),
 ];
 
+const formatPercent = (value) => (typeof value === "number" ? `${Math.round(value)} %` : "–");
+const describeAccounts = (accounts) => join(Object.entries(accounts ?? {}).map(([name, share]) => Math.round(share) > 0 && `${name.replaceAll("_", " ")} ${formatPercent(share)}`));
+const usefulCell = ({ machine_time: accounts }) => h("span", { class: "status", title: describeAccounts(accounts) }, formatPercent(accounts?.programs));
+const loadCell = (row) => [["CPU", row.cpu_percent], ["memory", row.memory_percent], ["disk", row.disk_percent]]
+  .map(([name, percent]) => typeof percent === "number" && h("span", { class: "dim status" }, `${name} ${formatPercent(percent)}`));
+
 const COLUMNS = [
   { title: "Node", sort: "node_id", cell: nameCell },
   { title: "State", sort: "state", cell: (row) => nodeBadge(row) },
   { title: "Allocated", sort: "allocated", numeric: true, cell: allocationCell },
-  { title: "Utilization", sort: "utilization", numeric: true, optional: true, cell: (row) => (row.utilization === null ? "–" : `${row.utilization} %`) },
+  { title: "Utilization", sort: "utilization", numeric: true, optional: true, cell: (row) => formatPercent(row.utilization) },
+  { title: "Useful", numeric: true, optional: true, cell: usefulCell },
+  { title: "Load", optional: true, cell: loadCell },
   { title: "Activity", optional: true, cell: activityCell },
   { title: "Hardware", sort: "hardware", optional: true, cell: (row) => h("span", { class: "status" }, row.hardware) },
   { title: "Release", sort: "release", optional: true, cell: (row) => row.release },
@@ -58,11 +66,12 @@ export const nodes = {
   sources: () => [],
   load: (_, params) => readCached(withParams("search/nodes", { ...params, limit: PAGE_SIZE, explain: MAX_IDLE_REASONS }), 9, 30),
   draw(_, response, params) {
-    const { capacity, by_state: counts, at_ms: atMs } = response.summary;
+    const { capacity, by_state: counts, at_ms: atMs, machine_time: accounts } = response.summary;
     const ageMs = computeAgeMs(atMs);
     return [
       h("h1", null, allocationHeading(capacity)),
       h("p", { class: "dim" }, join([describeUtilization(capacity), ageMs > NOTABLE_AGE_MS && `updated ${formatDuration(ageMs)} ago`])),
+      accounts && h("p", { class: "dim" }, `Last 10 minutes: ${describeAccounts(accounts)}`),
       filterBar(
         inputFilter("Search", "text", params, { placeholder: "Name, GPU, label or config" }),
         selectFilter("State", "state", params, [ALL, ...Object.entries(STATES).map(([state, title]) => [state, `${title} (${number(counts[state] ?? 0)})`])])),

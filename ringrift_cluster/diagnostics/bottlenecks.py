@@ -20,6 +20,8 @@ from ringrift_cluster.controllers.sizing.shares import compute_usable_shares
 from ringrift_cluster.controllers.training.failed_generations import find_training_failure
 from ringrift_cluster.controllers.training.selfplay_limits import fills_cluster
 from ringrift_cluster.controllers.training.train import find_unfinished_training_item
+from ringrift_cluster.diagnostics.lost_time import describe_obstacle_to_more_machines
+from ringrift_cluster.diagnostics.machine_time import get_fleet_time
 from ringrift_cluster.diagnostics.pipeline import PipelineInspector
 from ringrift_cluster.diagnostics.size_limits import STEPS_PATH, WINDOW_PATH, describe_size_limits
 from ringrift_cluster.diagnostics.training_advice import (
@@ -71,6 +73,7 @@ class BottleneckFinder:
         self._shares = compute_usable_shares(state, enabled_configs, self._fleets)
         self._games_per_job = compute_mean_games_per_job(state, self._nodes)
         self._late_jobs = {late_job.job.config: late_job for late_job in iter_late_jobs(state)}
+        self._loss = describe_obstacle_to_more_machines(get_fleet_time(state))
         self._idle_slots: dict[Needs, int] = {}
 
     def find_bottleneck(self, key: str, config: GameConfig) -> Bottleneck | None:
@@ -105,10 +108,11 @@ class BottleneckFinder:
         else:
             limit = limit or _describe_small_window(state, key, config)
             limit = limit or _describe_fixed_sizes(state, key, config, idle_text)
-            limit = limit or _describe_training(state, key, config, idle_text, own_slots, self._fleets.get(key))
+            fleet = self._fleets.get(key)
+            limit = limit or _describe_training(state, key, config, idle_text, own_slots, fleet, self._loss)
             limit = limit or _describe_startup(state, key, config, machine_time)
         if limit is None and machine_time is not None:
-            advice = advise_on_more_machines(state, key, self._fleets.get(key))
+            advice = self._loss or advise_on_more_machines(state, key, self._fleets.get(key))
             limit = BottleneckKind.SELFPLAY, "self-play", advice or "more machines would play more games"
         if limit is None:
             return None
@@ -258,7 +262,7 @@ def _advise_automatic_sizes(state: State, key: str, config: GameConfig, sizes: I
 
 
 def _describe_training(
-    state: State, key: str, config: GameConfig, idle_text: str, slots: float, fleet: SelfplayFleet | None
+    state: State, key: str, config: GameConfig, idle_text: str, slots: float, fleet: SelfplayFleet | None, loss: str
 ) -> _Limit | None:
     usable_jobs = get_usable_job_count(state, key, config)
     if 0 < usable_jobs < slots:
@@ -275,7 +279,7 @@ def _describe_training(
     if fleet is not None and (depth_advice := advise_on_automatic_depth(state, key, config, fleet, slots)):
         remedies.append(depth_advice)
     elif fleet is not None:
-        machine_advice = advise_on_more_machines(state, key, fleet)
+        machine_advice = loss or advise_on_more_machines(state, key, fleet)
         remedies.append(machine_advice or advise_on_search_factor(state, key, config, fleet, slots))
         remedies.append(advise_on_more_gpus(state, key, config, fleet))
     advice = "; ".join(filter(None, remedies)) or "only faster training would use more games"

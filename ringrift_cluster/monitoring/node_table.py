@@ -9,6 +9,7 @@ from itertools import islice
 
 from executors.text.natural_order import natural_sort_key
 from ringrift_cluster.diagnostics.idle_nodes import explain_node
+from ringrift_cluster.diagnostics.machine_time import FleetTime, get_fleet_time
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
 from ringrift_cluster.fleet import inventory
 from ringrift_cluster.monitoring.bill import get_hourly_price_cents
@@ -49,8 +50,9 @@ def build_node_table(state: State, voters: Sequence[str]) -> tuple[list[NodeRow]
     has_gpus = any(peer.facts.gpus and not _has_left_cluster(peer) for peer in peers)
     rows = []
     total = allocated = running = unreachable = 0
+    fleet_time = get_fleet_time(state)
     for peer in peers:
-        row = build_node_row(state, peer)
+        row = build_node_row(state, peer, fleet_time)
         rows.append(row)
         if row.state != "left" and (row.gpus or not has_gpus):
             total += row.capacity
@@ -79,6 +81,7 @@ def build_node_table(state: State, voters: Sequence[str]) -> tuple[list[NodeRow]
         missing=inventory.list_machines_without_node(state),
         live_voters=[peer.peer for peer in alive if peer.peer in voters],
         addresses={peer.peer: peer.address for peer in islice(with_address, MAX_ADDRESSES)},
+        machine_time=fleet_time.total.convert_to_shares(),
     )
 
 
@@ -86,11 +89,13 @@ def _list_active_jobs_on_node(state: State, peer: Peer) -> list[Job]:
     return [state.jobs[name] for name in state.index.live_jobs_of(peer.peer)]
 
 
-def build_node_row(state: State, peer: Peer) -> NodeRow:
+def build_node_row(state: State, peer: Peer, fleet_time: FleetTime) -> NodeRow:
     facts, jobs = peer.facts, _list_active_jobs_on_node(state, peer)
     capacity, allocated = len(facts.gpus) or facts.cpu_slots, _count_allocated_gpus_or_cpu_slots(peer, jobs)
     node_state, reason = _classify_node_state(peer, capacity, allocated)
     drained = {drain.gpu for drain in peer.gpu_drains}
+    is_reachable = node_state not in ("unreachable", "left")
+    load = peer.load if is_reachable else None
     return NodeRow(
         node_id=peer.peer,
         state=node_state,
@@ -100,13 +105,21 @@ def build_node_row(state: State, peer: Peer) -> NodeRow:
         capacity=capacity,
         allocated=allocated,
         unusable=sum(bool(gpu.fault) or gpu.uuid in drained for gpu in facts.gpus),
-        utilization=None if node_state in ("unreachable", "left") else _compute_mean_gpu_utilization([peer]),
+        utilization=_compute_mean_gpu_utilization([peer]) if is_reachable else None,
         jobs=dict(Counter(f"{job.work_type} {job.config}".strip() for job in jobs)),
         price=get_hourly_price_cents(state, peer.peer),
         release=facts.release,
         labels=facts.labels,
         ephemeral=bool(peer.ephemeral),
+        machine_time=fleet_time.find_shares(peer.peer),
+        cpu_percent=load.cpu_busy_percent if load else None,
+        memory_percent=_compute_used_percent(load.ram_free_bytes, facts.ram_bytes) if load else None,
+        disk_percent=_compute_used_percent(facts.disk_free_bytes, facts.disk_bytes) if is_reachable else None,
     )
+
+
+def _compute_used_percent(free_bytes: int, total_bytes: int) -> int | None:
+    return max(round(100 - 100 * free_bytes / total_bytes), 0) if total_bytes else None
 
 
 def _count_allocated_gpus_or_cpu_slots(peer: Peer, jobs: Sequence[Job]) -> int:

@@ -8,6 +8,7 @@ from typing import Annotated
 from msgspec import Meta, Struct
 
 from ringrift_cluster.protocol.base import View
+from ringrift_cluster.protocol.machine_time import MachineTimeAccounts
 
 
 class OverviewQuery(View, frozen=True, kw_only=True):
@@ -171,6 +172,15 @@ class QuarantinedNode(Struct, frozen=True):
     until_ms: int
 
 
+class AvoidedNode(Struct, frozen=True):
+    """A node that is the last choice for a work type, because the replacement of its late job has finished first."""
+
+    node_id: str
+    work_type: str
+    #: The end of the avoidance, on the cluster clock.
+    until_ms: int
+
+
 class Overview(Struct, frozen=True, kw_only=True):
     """The training progress of each config, and the resources of the cluster."""
 
@@ -191,3 +201,6 @@ class Overview(Struct, frozen=True, kw_only=True):
     clock_ms: int = 0
     #: Number of replicated files whose last copy is gone. It excludes files on dead nodes that have not been retired.
     lost_files: int = 0
+    #: The time of the reachable nodes with GPUs or, if there are none, of all reachable nodes.
+    machine_time: MachineTimeAccounts | None = None
+    avoided_nodes: list[AvoidedNode] = []

@@ -7,6 +7,7 @@ from typing import Annotated
 from msgspec import Meta, Struct
 
 from ringrift_cluster.protocol.base import Cursor, DeduplicatedRequest, View
+from ringrift_cluster.protocol.machine_time import MachineTimeAccounts
 from statemachine.artifacts.last_copies import LastCopySummary
 from statemachine.query_results import Why
 from statemachine.schema.jobs import Job
@@ -27,6 +28,8 @@ class PeerList(Struct, frozen=True):
     #: Number of nodes in the cluster, regardless of the filters.
     total: int
     next: str
+    #: The recent time of each listed node that is reachable and offers GPUs or slots.
+    machine_time: dict[str, MachineTimeAccounts] = {}
 
 
 class PeerView(Struct, frozen=True):
@@ -39,6 +42,8 @@ class PeerView(Struct, frozen=True):
     why: Why | None = None
     #: Artifacts whose only replica is on this node. Null in responses from releases before 0.4.0.
     last_copies: LastCopySummary | None = None
+    #: Null if the node is unreachable, or offers neither GPUs nor slots.
+    machine_time: MachineTimeAccounts | None = None
 
 
 class GpuView(Struct, frozen=True):

@@ -7,6 +7,7 @@ from typing import Annotated, Literal
 from msgspec import Meta, Struct
 
 from ringrift_cluster.protocol.base import Page
+from ringrift_cluster.protocol.machine_time import MachineTimeAccounts
 
 NodeState = Literal["busy", "partly_idle", "idle", "no_capacity", "unschedulable", "unreachable", "left"]
 
@@ -217,6 +218,13 @@ class NodeRow(Struct, frozen=True):
     release: str
     labels: tuple[str, ...]
     ephemeral: bool
+    #: Null if the node is unreachable, or offers neither GPUs nor slots.
+    machine_time: MachineTimeAccounts | None = None
+    #: The CPU use of the whole machine. Like the next two fields, it is coarse, and null if it is unknown.
+    cpu_percent: int | None = None
+    memory_percent: int | None = None
+    #: The part of the disk that is used or reserved, and therefore not available to jobs.
+    disk_percent: int | None = None
 
 
 class Capacity(Struct, frozen=True):
@@ -252,6 +260,8 @@ class NodeSummary(Struct, frozen=True):
     live_voters: list[str]
     #: The HTTP addresses of some reachable nodes, voters first, for use if this node fails.
     addresses: dict[str, str]
+    #: The time of the reachable nodes with GPUs or, if there are none, of all reachable nodes.
+    machine_time: MachineTimeAccounts | None = None
 
 
 class NodeTable(Struct, frozen=True):

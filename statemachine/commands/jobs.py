@@ -13,9 +13,11 @@ from statemachine.feature_levels import (
     INPUT_WAITS,
     JOB_REPLACEMENT,
     LATE_JOBS,
+    OUTPUT_DURATIONS,
     OUTPUT_UPLOADS,
 )
 from statemachine.types import Counts, Digest, Id, JobProgress, MatchResult, Natural, Output, Params, Ref, Scope, Short
+from statemachine.versioned_structs import SinceLevel
 
 MAX_JOBS_PER_REPORT = 256
 MAX_OUTPUTS = 1024
@@ -119,6 +121,8 @@ class CompleteJob(BaseCommand, frozen=True, tag="job.complete"):
     exit_code: int = 0
     #: The time of the report on the sender's clock.
     at_ms: Natural = 0
+    #: The time since the program's exit, in which its outputs were stored and uploaded.
+    output_ms: Annotated[Natural, SinceLevel(OUTPUT_DURATIONS)] = 0
 
 
 class FailJob(BaseCommand, frozen=True, tag="job.fail"):

@@ -74,6 +74,8 @@ class WorkIndexes(DeadlineQueue):
         self.kept: dict[str, int] = {}
         #: The live jobs of each node, in the order in which they were assigned.
         self.live_jobs: dict[str, dict[str, None]] = {}
+        #: (finished_at_ms, job ID) of the finished jobs of agents.
+        self.finished_jobs: SortedTuples[tuple[int, str]] = SortedTuples()
         #: The live jobs that have been replaced.
         self.replaced_jobs: set[str] = set()
         self.claims: dict[str, dict[str, None]] = {}
@@ -249,6 +251,8 @@ class WorkIndexes(DeadlineQueue):
             self._update_stopping_job_count(old, new)
         if was_live != is_live:
             add_or_remove_group_member(self.live_jobs, job.peer, key, 1 if is_live else -1)
+        if not job.claim:
+            self._update_finished_jobs(key, old, new)
         if job.replaced is not UNSET:
             self._update_replaced_jobs(job, is_member=is_live and job.replaced)
         was_counted = was_live and old is not None and not old.replaced
@@ -259,6 +263,12 @@ class WorkIndexes(DeadlineQueue):
         if job.claim and (old is None or new is None):
             add_or_remove_group_member(self.claims, job.claim, key, 1 if old is None else -1)
         return is_live
+
+    def _update_finished_jobs(self, key: str, old: Job | None, new: Job | None) -> None:
+        if old is not None and old.actual not in LIVE_JOB:
+            self.finished_jobs.discard((old.finished_at_ms, key))
+        if new is not None and new.actual not in LIVE_JOB:
+            self.finished_jobs.add((new.finished_at_ms, key))
 
     def _update_replaced_jobs(self, job: Job, *, is_member: bool) -> None:
         if is_member:

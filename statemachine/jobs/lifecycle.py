@@ -231,6 +231,8 @@ def complete_job(txn: Txn, cmd: CompleteJob) -> dict[str, object]:
         outputs=job.outputs if job.replaced else cmd.outputs,  # The item may still need a replaced job's checkpoints.
         exit_code=cmd.exit_code,
     )
+    if cmd.output_ms:
+        txn.jobs.change(job.job, output_ms=cmd.output_ms)
     game_count = cmd.counts.get("games", 0)
     depth_scaling.update_timing_unit(txn, job)
     speeds.record_job_speed(txn, job, game_count)

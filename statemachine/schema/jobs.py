@@ -15,6 +15,7 @@ from statemachine.feature_levels import (
     INPUT_WAITS,
     JOB_REPLACEMENT,
     LATE_JOBS,
+    OUTPUT_DURATIONS,
     OUTPUT_UPLOADS,
     SPEED_MEASUREMENT,
     START_LEASES,
@@ -204,6 +205,8 @@ class Job(Struct, frozen=True, gc=False):
     replaced: Annotated[bool | UnsetType, SinceLevel(JOB_REPLACEMENT)] = UNSET
     #: Whether the job is replaced because it is late. Such a job races its replacement, although its node is reachable.
     late: Annotated[bool | UnsetType, SinceLevel(LATE_JOBS)] = UNSET
+    #: The time between the program's exit and the report of its result. Unset if the node has reported none.
+    output_ms: Annotated[int | UnsetType, SinceLevel(OUTPUT_DURATIONS)] = UNSET
 
     @property
     def rank(self) -> int:

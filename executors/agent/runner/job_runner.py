@@ -77,6 +77,7 @@ from executors.tracking.recorder import LossRecorder
 from statemachine.commands import Command
 from statemachine.commands.jobs import CompleteJob, FailJob, ReleaseJob, ReportJob
 from statemachine.errors import Code, Done, Rejected, Result
+from statemachine.feature_levels import OUTPUT_DURATIONS
 from statemachine.queries import Assignment
 from statemachine.replica import ReplicaError
 from statemachine.schema.jobs import Actual
@@ -360,11 +361,14 @@ class JobRunner:
         """
         self.phase = LocalJobPhase.ENDED
         self.events.reconcile_requested.set()
-        outcome = JobOutcome()
+        outcome, exited_at_s = JobOutcome(), self.resources.clock.boot_s()
         for step in POST_RUN_STEPS:
             await step(self, outcome)
             if outcome.skip_remaining_steps:
                 break
+        if outcome.report is not None and self.resources.replica.feature_level >= OUTPUT_DURATIONS:
+            output_ms = round(1_000 * (self.resources.clock.boot_s() - exited_at_s))
+            outcome.report = msgspec.structs.replace(outcome.report, output_ms=output_ms)
         return outcome
 
     def report_starting(self) -> None:

@@ -12,6 +12,7 @@ from pathlib import Path
 
 import psutil
 from fastapi import APIRouter, Response
+from msgspec.structs import asdict
 from prometheus_client import CollectorRegistry
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily, Metric
 from prometheus_client.exposition import CONTENT_TYPE_LATEST, generate_latest
@@ -29,6 +30,7 @@ from ringrift_cluster.api.dependencies import READ, CurrentCall
 from ringrift_cluster.api.openapi import declare_response_media
 from ringrift_cluster.api.reads import read_state
 from ringrift_cluster.api.routing import ApiRoute
+from ringrift_cluster.diagnostics.machine_time import FleetTime, get_fleet_time
 from ringrift_cluster.monitoring.alerts.deviations import DEVIATING_NODES, DIFFERING_AUDITS
 from ringrift_cluster.monitoring.alerts.failed_work import DEAD_LETTERS
 from ringrift_cluster.monitoring.alerts.gpus import IDLE_GPUS
@@ -151,6 +153,16 @@ def collect_cluster_metrics(overview: ClusterOverview, alerts: Collection[Alarm]
     yield gauge("matches", "Retained match results", overview.matches)
     yield gauge("cluster_clock_seconds", "Current value of the cluster clock", overview.cluster.clock_ms / 1000)
     yield gauge("cluster_paused", "1 if scheduling is paused", float(overview.cluster.paused))
+
+
+def collect_machine_time_metrics(fleet_time: FleetTime, node: str) -> Iterator[Metric]:
+    for name, owner, accounts in (
+        ("cluster_machine_time_ratio", "the cluster's", fleet_time.total.convert_to_shares()),
+        ("node_machine_time_ratio", "this node's", fleet_time.find_shares(node)),
+    ):
+        percentages = asdict(accounts) if accounts else {}
+        ratios = {account: round(percent / 100, 3) for account, percent in percentages.items()}
+        yield build_labelled_gauge(name, f"Share of {owner} machine time in the last ten minutes", "account", ratios)
 
 
 def collect_loss_and_plateau_metrics(
@@ -356,7 +368,7 @@ async def _collect_state_metrics(call: RequestContext) -> tuple[Metric, ...]:
 
     def read_metric_sources(
         state: State,
-    ) -> tuple[ClusterOverview, tuple[Alarm, ...], list[ConfigResults], dict[str, dict[str, str]]]:
+    ) -> tuple[ClusterOverview, tuple[Alarm, ...], list[ConfigResults], dict[str, dict[str, str]], FleetTime]:
         overview = queries.cluster_overview(state)
         # Finished branches keep their champions, and must not displace the configs that are training.
         enabled_configs = {name for name, config in state.configs().items() if config.enabled}
@@ -367,11 +379,12 @@ async def _collect_state_metrics(call: RequestContext) -> tuple[Metric, ...]:
             call.services.summarize_alerts(state).alerts,
             [get_config_match_results(state, name) for name in rated_configs],
             training_metrics,
+            get_fleet_time(state),
         )
 
     try:
         async with asyncio.timeout(STATE_READ_TIMEOUT_S):
-            overview, alerts, tables, training_metrics = await read_state(call, read_metric_sources, View())
+            overview, alerts, tables, training_metrics, fleet_time = await read_state(call, read_metric_sources, View())
     except (ReplicaError, TimeoutError):
         return ()
     ratings = {table.config: await call.services.ratings.get_rankings(table) for table in tables}
@@ -379,6 +392,7 @@ async def _collect_state_metrics(call: RequestContext) -> tuple[Metric, ...]:
         *collect_cluster_metrics(overview, alerts),
         *collect_loss_and_plateau_metrics(training_metrics, alerts),
         *collect_rating_metrics(ratings),
+        *collect_machine_time_metrics(fleet_time, call.services.replica.status().node_id),
     )
 
 

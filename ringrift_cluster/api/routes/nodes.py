@@ -12,6 +12,7 @@ from ringrift_cluster.api.reads import paginate, read_state, validate_status_fil
 from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.api.writes import commit_deduplicated
 from ringrift_cluster.diagnostics.idle_nodes import explain_node
+from ringrift_cluster.diagnostics.machine_time import get_fleet_time
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
 from ringrift_cluster.protocol.base import Outcome, View, build_struct_from_attributes
 from ringrift_cluster.protocol.peers import (
@@ -95,7 +96,9 @@ def list_nodes(state: CurrentState, query: Query[PeerFilter]) -> PeerList:
     validate_status_filter(query.status, PeerStatus)
     peers, after = paginate(state.peers, query, lambda peer: query.status in ("", peer.status))
     alive = count_reliable_nodes(state)
-    return PeerList(sorted(peers, key=lambda peer: peer.peer), alive, len(state.peers), after)
+    fleet_time = get_fleet_time(state)
+    machine_time = {peer.peer: shares for peer in peers if (shares := fleet_time.find_shares(peer.peer))}
+    return PeerList(sorted(peers, key=lambda peer: peer.peer), alive, len(state.peers), after, machine_time)
 
 
 @router.get("/peers/{peer_id:any}/gpus", dependencies=[READ], responses=declare_error_codes("unreachable"))
@@ -131,7 +134,8 @@ def get_node(state: CurrentState, peer_id: str, query: Query[View]) -> PeerView:
         )
     jobs = [state.jobs[name] for name in state.index.live_jobs_of(peer_id)]
     copies = last_copies.summarize_last_copies(state, peer_id, last_copies.last_copies_on_node(state, peer_id))
-    return PeerView(peer, jobs, explain_node(SchedulingExplainer(state), peer), copies)
+    machine_time = get_fleet_time(state).find_shares(peer_id)
+    return PeerView(peer, jobs, explain_node(SchedulingExplainer(state), peer), copies, machine_time)
 
 
 @router.post("/heartbeat", dependencies=[NODE], responses=declare_error_codes(Code.STALE_INCARNATION))

@@ -20,11 +20,19 @@ from ringrift_cluster.controllers.obstacles import Wait
 from ringrift_cluster.controllers.training.manual_promotions import describe_withheld_promotion
 from ringrift_cluster.diagnostics.activity import Activity, describe_activity
 from ringrift_cluster.diagnostics.bottlenecks import BottleneckFinder
+from ringrift_cluster.diagnostics.machine_time import get_fleet_time
 from ringrift_cluster.diagnostics.stages import describe_stages
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
 from ringrift_cluster.monitoring import champion_history
 from ringrift_cluster.monitoring.ratings import RatingCache
-from ringrift_cluster.protocol.overview import ConfigOverview, ConfigState, Overview, OverviewQuery, QuarantinedNode
+from ringrift_cluster.protocol.overview import (
+    AvoidedNode,
+    ConfigOverview,
+    ConfigState,
+    Overview,
+    OverviewQuery,
+    QuarantinedNode,
+)
 from ringrift_cluster.protocol.pipeline import Pipeline
 from statemachine import queries
 from statemachine.accounting import prices
@@ -148,7 +156,7 @@ async def _rate_champion(ratings: RatingCache, entry: _UnratedRow, since_ms: int
 
 
 def _summarize_resources(state: State) -> Overview:
-    """Return an overview without configs: the GPUs, the hourly price and the quarantined nodes."""
+    """Return an overview without configs: the GPUs, their time, the hourly price and the suspect nodes."""
     gpu_count = busy_count = 0
     quarantined_nodes = []
     for peer in state.peers.values():
@@ -173,4 +181,16 @@ def _summarize_resources(state: State) -> Overview:
         quarantined_nodes=sorted(quarantined_nodes, key=lambda node: node.node_id),
         clock_ms=state.now_ms,
         lost_files=count_files_without_holder(state),
+        machine_time=get_fleet_time(state).total.convert_to_shares(),
+        avoided_nodes=_list_avoided_nodes(state),
     )
+
+
+def _list_avoided_nodes(state: State) -> list[AvoidedNode]:
+    nodes = filter(is_node_reliable, map(state.peers.__getitem__, sorted(state.index.with_lost_races)))
+    return [
+        AvoidedNode(node.peer, work_type, races.until_ms)
+        for node in nodes
+        for work_type, races in (node.lost_races or {}).items()
+        if races.until_ms > state.now_ms
+    ]

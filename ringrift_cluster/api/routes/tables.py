@@ -29,6 +29,7 @@ from ringrift_cluster.api.reads import (
     validate_status_filter,
 )
 from ringrift_cluster.api.routing import ApiRoute
+from ringrift_cluster.diagnostics.machine_time import get_fleet_time
 from ringrift_cluster.monitoring.node_table import build_node_row
 from ringrift_cluster.protocol.tables import (
     JobRow,
@@ -209,7 +210,8 @@ async def search_nodes(call: CurrentCall, query: Query[NodeSearch]) -> NodeTable
     def read_rows(state: State) -> tuple[list[NodeRow], NodeSummary]:
         rows, summary = cache.get_table(state, voters)
         if query.node:
-            rows = [build_node_row(state, state.peers[query.node])] if query.node in state.peers else []
+            peer = state.peers.get(query.node)
+            rows = [] if peer is None else [build_node_row(state, peer, get_fleet_time(state))]
         return rows, summary
 
     candidates, summary = await read_state(call, read_rows, query)

@@ -18,6 +18,7 @@ from ringrift_cluster.cli.core.durations import parse_duration_seconds
 from ringrift_cluster.cli.core.exit_codes import EXIT_INTERRUPTED, EXIT_REFUSED, fail
 from ringrift_cluster.cli.core.parameters import Option
 from ringrift_cluster.cli.core.shared_options import Limit, Node, Reason
+from ringrift_cluster.cli.render.configs import format_accounts
 from ringrift_cluster.cli.render.format import format_age, format_byte_size, get_first_line
 from ringrift_cluster.cli.render.job_details import JobLabeler, build_jobs_table, format_headline
 from ringrift_cluster.cli.render.output import make_outcome_renderer, print_text
@@ -40,12 +41,13 @@ def list_nodes(call: CliContext, limit: Limit = 1000) -> None:
     """List all nodes."""
     response = call.client.peers(PeerFilter(limit=limit))
     columns = (
-        "node=peer status role +heard=heard_at_ms:ago slots=facts.cpu_slots gpus +memory=facts.ram_bytes:bytes "
-        "+disk_for_jobs:bytes release=facts.release +address note"
+        "node=peer status role +heard=heard_at_ms:ago slots=facts.cpu_slots gpus useful "
+        "+memory=facts.ram_bytes:bytes +disk_for_jobs:bytes release=facts.release +address note"
     )
     cells: Cells = {
         "status": describe_node_status,
         "gpus": lambda row: len(row.facts.gpus),
+        "useful": lambda row: f"{shares.programs:.0f} %" if (shares := response.machine_time.get(row.peer)) else None,
         "disk_for_jobs": _get_disk_bytes_for_jobs,
         "note": _format_node_conditions,
     }
@@ -74,6 +76,7 @@ def _format_node_details(view: PeerView, clock: ClusterClock, label_jobs: JobLab
             "Conditions": _format_node_conditions(node),
             "Activity": activity,
             "Other reasons": "; ".join(reason.strip() for reason in reasons),
+            "Last 10 min": format_accounts(view.machine_time),
             "Role": node.role,
             "Address": node.address,
             "Release": facts.release,

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 
+from msgspec.structs import asdict
+
 from executors.text.plurals import format_count
 from ringrift_cluster.cli.render.format import format_age, format_duration, shorten_digest
 from ringrift_cluster.cli.render.styles import mark_verbatim
@@ -16,6 +18,7 @@ from ringrift_cluster.protocol.configs import (
     ConfigView,
     HeadView,
 )
+from ringrift_cluster.protocol.machine_time import MachineTimeAccounts
 from ringrift_cluster.protocol.overview import MachineTimeShares
 from ringrift_cluster.protocol.unit_values import list_assigned_config_values, parse_config_text
 from ringrift_cluster.protocol.unit_warnings import format_amount
@@ -96,3 +99,9 @@ def _format_stored_text(path: str, text: str | None) -> str:
 def _format_changed_value(value: ChangedValue) -> str:
     old, new = (_format_stored_text(value.path, text) for text in (value.old, value.new))
     return f"{value.path}: {new} (as before)" if value.old == value.new else f"{value.path}: {old} -> {new}"
+
+
+def format_accounts(accounts: MachineTimeAccounts | None) -> str:
+    """List the accounts that have at least half a percent of the time."""
+    shares = asdict(accounts) if accounts is not None else {}
+    return ", ".join(f"{name.replace('_', ' ')} {round(share)} %" for name, share in shares.items() if round(share))

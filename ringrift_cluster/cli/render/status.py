@@ -6,7 +6,7 @@ import re
 from collections.abc import Iterator, Sequence
 
 from executors.text.plurals import format_count
-from ringrift_cluster.cli.render.configs import format_machine_time
+from ringrift_cluster.cli.render.configs import format_accounts, format_machine_time
 from ringrift_cluster.cli.render.format import format_duration, format_key_values
 from ringrift_cluster.cli.render.money import HOUR_MS, format_money
 from ringrift_cluster.cli.render.overview import build_overview_table
@@ -23,8 +23,8 @@ from statemachine.types import NodeProblemCode
 
 #: A node that is this many entries behind, or has had no contact for this long, shows its Raft details.
 NOTABLE_LAG, NOTABLE_SILENCE_MS = 100, 5_000
-#: Maximum number of quarantined nodes that are listed by name.
-MAX_LISTED_QUARANTINED = 5
+#: Maximum number of quarantined or slow nodes that are listed by name.
+MAX_LISTED_NODES = 5
 #: Maximum number of configs whose bottlenecks are listed. Those that leave machines unused come first.
 MAX_LISTED_BOTTLENECKS = 3
 #: The kinds of alerts with which the cluster is shown as degraded.
@@ -34,9 +34,11 @@ DEGRADING_KINDS = frozenset(
         NODE_UNREACHABLE.name,
         NODE_DEGRADED.name,
         TASK_FAILING.name,
-        # Importing the modules of these two kinds would slow down the start of every `status`.
+        # Importing the modules of these kinds would slow down the start of every `status`.
         "unserved_champion",
         "lease_wait",
+        "lost_time",
+        "gpu_faults",
         *NodeProblemCode,
     }
 )
@@ -53,6 +55,7 @@ def format_cluster_status(
         {
             "Cluster": join_styled(_rate_health(value, overview), f": {_summarize_resources(value, overview)}"),
             "Work": _summarize_work(value),
+            "Last 10 min": format_accounts(overview.machine_time),
             "Dashboard": url,
             **_describe_raft_state(value),
             "+Jobs": format_key_values(value.jobs),
@@ -71,6 +74,7 @@ def format_cluster_status(
     yield from _format_bottlenecks(overview.configs)
     yield from _format_required_actions(overview.configs)
     yield from _format_quarantined_nodes(overview)
+    yield from _format_avoided_nodes(overview)
     if overview.lost_files:
         # This is no alert, because nothing brings the files back. A loss that blocks training has its own alert.
         yield ""
@@ -210,12 +214,23 @@ def _format_quarantined_nodes(overview: Overview) -> Iterator[str]:
         return
     yield ""
     yield style_text(format_count(len(nodes), "quarantined node"), Style.WARNING)
-    for node in nodes[:MAX_LISTED_QUARANTINED]:
+    for node in nodes[:MAX_LISTED_NODES]:
         remaining = format_duration(max(node.until_ms - overview.clock_ms, 0))
         yield f"  {node.node_id} gets no new jobs for {remaining}: {node.reason}"
-    if len(nodes) > MAX_LISTED_QUARANTINED:
-        yield f"  and {len(nodes) - MAX_LISTED_QUARANTINED} more; see `ringrift-node nodes`"
+    if len(nodes) > MAX_LISTED_NODES:
+        yield f"  and {len(nodes) - MAX_LISTED_NODES} more; see `ringrift-node nodes`"
     yield f"    To end a quarantine now, run `ringrift-node nodes undrain {nodes[0].node_id}`."
+
+
+def _format_avoided_nodes(overview: Overview) -> Iterator[str]:
+    """Yield the nodes whose late jobs were overtaken. They do not fail `--check`, because their work has moved."""
+    nodes = overview.avoided_nodes
+    if nodes:
+        yield ""
+        yield style_text(format_count(len({node.node_id for node in nodes}), "slow node"), Style.WARNING)
+    for node in nodes[:MAX_LISTED_NODES]:
+        remaining = format_duration(max(node.until_ms - overview.clock_ms, 0))
+        yield f"  {node.node_id} is avoided for {remaining}: another node has overtaken its late {node.work_type} job"
 
 
 def _format_problem(sentence: str) -> Iterator[str]:

@@ -14,6 +14,8 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 
 from msgspec import Struct
 
+from ringrift_cluster.diagnostics.lost_time import is_fleet_waiting_for_files
+from ringrift_cluster.diagnostics.machine_time import get_fleet_time
 from ringrift_cluster.extensions.autoscaler.budget import BudgetChecker, is_over_budget
 from ringrift_cluster.extensions.autoscaler.costs import RentalCosts, find_machines_yet_to_join, is_node_alive
 from ringrift_cluster.extensions.autoscaler.demand import group_pending_items_into_demands
@@ -97,6 +99,8 @@ def decide_scaling(
         to_launch, reason = choose_machines_to_launch(
             state, policy, offers, capacity, rented, starting, memory.rentals, memory.trials
         )
+        if to_launch and is_fleet_waiting_for_files(get_fleet_time(state)):
+            to_launch, reason = (), "most nodes wait for the transfer of files, and more machines would wait too"
         if not to_launch and not to_terminate:
             to_terminate = _choose_idle_machine_to_terminate(state, policy, rented, expected, nodes, memory)
         reason = next(iter(to_terminate.values()), reason)

@@ -12,6 +12,7 @@ from ringrift_cluster.monitoring.alerts.failed_starts import find_failed_start_a
 from ringrift_cluster.monitoring.alerts.failing_tasks import find_failing_task_alerts
 from ringrift_cluster.monitoring.alerts.gpus import find_idle_gpu_alerts
 from ringrift_cluster.monitoring.alerts.late_work import find_late_work_alerts
+from ringrift_cluster.monitoring.alerts.lost_time import find_lost_time_alerts
 from ringrift_cluster.monitoring.alerts.missing_nodes import find_missing_node_alerts
 from ringrift_cluster.monitoring.ttl_cache import TtlCache
 from statemachine.cluster.reliability import is_node_reliable
@@ -34,6 +35,7 @@ def collect_active_alerts(state: State, extension_sources: Sequence[AlertSource]
         *current.find_state_alerts(state),
         *(alert for source in extension_sources for alert in source(state)),
         *find_idle_gpu_alerts(state),
+        *find_lost_time_alerts(state),
         *find_missing_node_alerts(state),
     )
 

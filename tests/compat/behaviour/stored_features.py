@@ -8,14 +8,23 @@ from typing import Any, get_args, get_type_hints
 from msgspec import Struct
 from msgspec.structs import fields
 
+from statemachine.commands.jobs import CompleteJob, ReplaceLateJob
+from statemachine.commands.peers import DrainGpu, LeavePeer
+from statemachine.commands.work import PlaceWork
 from statemachine.schema import TABLE_LEVELS, TABLES
 from statemachine.settings import codec as settings_codec
 from statemachine.state import State
+from statemachine.types import Needs
 from statemachine.versioned_structs import SinceLevel, read_field_default
+from tests.support.node_processes import NodeProcess
+from tests.support.replacements import add_pipeline_origin
+from tests.support.state_machine import add_work, define_template, join_node
 
 LEVEL_OF_0_7 = 7
 #: For a rule that changes only what nodes do, and leaves no new kind of row or value in the state.
 STORES_NOTHING = ""
+#: For a rule whose data `propose_reports_of_bad_machines` leaves.
+NEEDS_BAD_MACHINE = ""
 
 #: By rule of `statemachine.feature_levels`, a shell command that leaves the rule's data in the state.
 COMMANDS_BY_RULE = {
@@ -40,6 +49,7 @@ print(json.dumps({"argv": ["true"], "env": {f"V{n}": "x" * 4000 for n in range(2
         touch end
         retry has_row paces '"paced" in key.split()'
     """,
+    **dict.fromkeys(("LATE_JOBS", "OUTAGE_RECORDS", "OUTPUT_DURATIONS"), NEEDS_BAD_MACHINE),
 }
 
 #: Stores a project and its models, with the fields of level 7 that 0.6.0 refuses in settings and pinned templates.
@@ -54,6 +64,23 @@ BASE_COMMAND = """
     ringrift-node tests start connect-four g2 g1
     ringrift-node resume
 """
+
+
+def propose_reports_of_bad_machines(voter: NodeProcess) -> None:
+    """Let a late job lose against its replacement and drain a GPU, on two nodes that have no process."""
+    item = add_work("late", "probe", "", needs=Needs(labels=("absent",)))
+    voter.propose(
+        *(join_node(name, gpus=1, labels=("absent",), address=voter.url) for name in ("slow", "fast")),
+        *(define_template(), add_pipeline_origin(item), PlaceWork("late", "slow", 1)),
+    )
+    fence = voter.get("/state/dump")["tables"]["jobs"]["late.1"]["fence"]
+    voter.propose(ReplaceLateJob("late.1", fence, "it is late"), PlaceWork("late", "fast", 1))
+    fence = voter.get("/state/dump")["tables"]["jobs"]["late.2"]["fence"]
+    voter.propose(
+        CompleteJob("late.2", fence, output_ms=1),
+        DrainGpu("slow", "gpu0", True, "jobs fail", is_automatic=True),
+        *(LeavePeer(name, 1) for name in ("slow", "fast")),
+    )
 
 
 def list_unused_additions(state: State, level: int) -> set[str]:

@@ -16,7 +16,13 @@ from statemachine import feature_levels
 from statemachine.artifacts.backups import select_backup_artifacts
 from statemachine.snapshot_format import read_sections
 from tests.compat.behaviour.shell import Shell, create_shell, run_cluster
-from tests.compat.behaviour.stored_features import BASE_COMMAND, COMMANDS_BY_RULE, LEVEL_OF_0_7, list_unused_additions
+from tests.compat.behaviour.stored_features import (
+    BASE_COMMAND,
+    COMMANDS_BY_RULE,
+    LEVEL_OF_0_7,
+    list_unused_additions,
+    propose_reports_of_bad_machines,
+)
 from tests.compat.test_mixed_releases import noted, raised, upgrade
 from tests.compat.upgrade import ROOT
 from tests.conventions.test_feature_level_rules import RULES
@@ -69,6 +75,7 @@ def cluster(start_client: StartClient, tmp_path_factory: pytest.TempPathFactory)
     with run_cluster(ROOT, tmp_path_factory.mktemp("backups") / "cluster", cpu_slots=4, tokens=1) as cluster:
         for command in (BASE_COMMAND, *COMMANDS_BY_RULE.values()):
             run_command(create_shell(start_client("current"), cluster), command)
+        propose_reports_of_bad_machines(cluster.nodes["v1"])
         yield cluster
 
 

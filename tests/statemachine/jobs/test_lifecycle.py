@@ -31,12 +31,14 @@ from tests.support.state_machine import (
     change_setting,
     claim_work,
     complete_job,
+    define_template,
     digest_of,
     fail_job,
     games_file,
     given,
     join_node,
     model_file,
+    run_work,
     start_job,
 )
 
@@ -425,3 +427,8 @@ def test_progress_under_another_fence_or_from_another_node_or_of_an_ended_job_is
     assert cluster.job("w1").counts == {}
     cluster.apply_steps(complete_job("w1"), progress({"games": 99}))
     assert cluster.job("w1").counts["games"] == 10
+
+
+def test_a_job_records_the_time_for_its_outputs() -> None:
+    cluster = given(define_template(), join_node("a"), *run_work(add_work("w"), output_ms=2_500))
+    assert cluster.job("w").output_ms == 2_500

@@ -18,6 +18,7 @@ from ringrift_cluster.controllers.health.voter_connections import (
     plan_connection_reports,
 )
 from ringrift_cluster.diagnostics.idle_nodes import explain_node
+from ringrift_cluster.diagnostics.machine_time import get_fleet_time
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
 from ringrift_cluster.monitoring.alerts.summary import find_health_alerts
 from ringrift_cluster.monitoring.node_table import build_node_row
@@ -115,7 +116,11 @@ def test_placement_and_all_views_agree_on_a_disconnected_voter() -> None:
     explainer = SchedulingExplainer(state)
     for explanation in (explainer.explain_item(state.work["w"]), explain_node(explainer, state.peers["c"])):
         assert [reason.code for reason in explanation.reasons] == ["peer_disconnected"]
-    assert (build_node_row(state, state.peers["c"]).state, count_reliable_nodes(state)) == ("unreachable", 2)
+    row = build_node_row(state, state.peers["c"], get_fleet_time(state))
+    assert (row.state, count_reliable_nodes(state)) == (
+        "unreachable",
+        2,
+    )
     for status in (STATUS, dataclasses.replace(STATUS, node_id="d", role="follower")):
         assert [(alert.kind, alert.node) for alert in find_health_alerts(state, status, {})] == [("voter_silent", "c")]
     leader.poll(RECOVERY_POLLS)

@@ -12,12 +12,13 @@ from ringrift_cluster.extensions.autoscaler.policy import InMemoryScalingState, 
 from statemachine.commands.artifacts import RegisterArtifact
 from statemachine.commands.cluster import ConfigureVoters, PauseCluster
 from statemachine.commands.peers import RemovePeer
-from statemachine.settings import Autoscaling, Machine, Rental, Rentals, Rented
+from statemachine.settings import Autoscaling, Machine, Rental, Rentals, Rented, Timing
 from statemachine.types import Needs, VoterInfo
 from tests.support.messages import mentions, numbers_in
 from tests.support.state_machine import (
     StateMachineCluster,
     add_work,
+    assign_work,
     change_setting,
     define_template,
     digest_of,
@@ -66,6 +67,14 @@ def test_machines_are_rented_when_more_than_ten_items_wait_for_each_node(items, 
     assert types(found) == ["cpu"] * rent
     assert (found.nodes, found.waiting) == (2, items)
     assert {items, 2} <= numbers_in(found.because)
+
+
+@pytest.mark.parametrize(("waiting_nodes", "rents"), [(1, True), (2, False)])
+def test_no_machine_is_rented_while_most_nodes_wait_for_files(waiting_nodes, rents):
+    timing = change_setting("timing", Timing(start_within_ms=HOUR_MS))
+    jobs = (assign_work(f"w{number}", f"n{number}") for number in range(waiting_nodes))
+    cluster = site(40, Needs(cpu_slots=4), timing, *jobs).advance_time(400_000, beating=["n0", "n1"])
+    assert bool(decided(cluster).rent) == rents
 
 
 @pytest.mark.parametrize(

@@ -1,0 +1,222 @@
+"""Divides the recent time of each GPU, or of each CPU slot of a node without GPUs, among six accounts.
+
+Running jobs count, because a job that waits indefinitely never finishes.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from enum import IntEnum
+from itertools import islice, takewhile
+from typing import NamedTuple
+from weakref import WeakKeyDictionary
+
+from ringrift_cluster.protocol.machine_time import MachineTimeAccounts
+from statemachine.cluster.reliability import is_node_reliable
+from statemachine.jobs.outages import WHOLE_NODE
+from statemachine.schema.jobs import Actual, Job
+from statemachine.schema.peers import Peer
+from statemachine.state import State
+from statemachine.work.project_versions import describe_build_job_waits_for
+from statemachine.work.retention import compute_job_history_ms
+
+PERIOD_MS = 600_000
+#: If more jobs have finished in the period, the period is shortened.
+MAX_FINISHED_JOBS = 10_000
+#: A shorter wait is the usual cost of a job, even if the program is shorter still.
+MIN_FAULTY_WAIT_MS = 30_000
+#: For this long after joining, a node may still be building its code and downloading its first files.
+NEW_NODE_MS = 3_600_000
+#: A download whose last progress is older is not advancing.
+MAX_TRANSFER_SILENCE_MS = 60_000
+#: A result that is based on at least this many nodes and jobs is reused for `CACHE_MS`.
+MIN_CACHED_ROWS, CACHE_MS = 300, 10_000
+
+
+class Account(IntEnum):
+    """A GPU that several jobs share belongs to the first of their accounts. The order is also that of the API type."""
+
+    PROGRAMS = 0
+    INPUTS = 1
+    OUTPUTS = 2
+    DISCARDED = 3
+    OUT_OF_SERVICE = 4
+    IDLE = 5
+
+
+LOSSES = (Account.INPUTS, Account.OUTPUTS, Account.DISCARDED, Account.OUT_OF_SERVICE)
+
+
+class MachineTime(NamedTuple):
+    """The time of some GPUs or slots, by `Account`."""
+
+    account_ms: Sequence[int]
+    #: The part of each account that suggests a fault.
+    faulty_ms: Sequence[int]
+
+    @property
+    def largest_loss(self) -> Account:
+        return max(LOSSES, key=self.account_ms.__getitem__)
+
+    @property
+    def largest_fault(self) -> Account:
+        return max(LOSSES, key=self.faulty_ms.__getitem__)
+
+    @property
+    def lost_ms(self) -> int:
+        return sum(self.account_ms[account] for account in LOSSES)
+
+    def convert_to_shares(self) -> MachineTimeAccounts | None:
+        total_ms = sum(self.account_ms)
+        if not total_ms:
+            return None
+        return MachineTimeAccounts(*(round(100 * time_ms / total_ms, 1) for time_ms in self.account_ms))
+
+
+class FleetTime(NamedTuple):
+    at_ms: int
+    #: The reliable nodes that offer GPUs or slots.
+    by_node: Mapping[str, MachineTime]
+    #: The nodes with GPUs or, if there are none, all nodes.
+    total: MachineTime
+    #: The nodes that have lost most of a whole period to faults, and that no operator has drained.
+    wasteful_nodes: Sequence[str]
+
+    def find_shares(self, node: str) -> MachineTimeAccounts | None:
+        return self.by_node[node].convert_to_shares() if node in self.by_node else None
+
+
+class _Span(NamedTuple):
+    account: Account
+    is_faulty: bool
+    start_ms: int
+    end_ms: int
+
+
+_caches: WeakKeyDictionary[State, FleetTime] = WeakKeyDictionary()
+
+
+def get_fleet_time(state: State) -> FleetTime:
+    """Return the accounts of the last `PERIOD_MS`. In a large or busy cluster, they can be some seconds old."""
+    cached = _caches.get(state.unwrap())
+    if cached is not None and 0 <= state.now_ms - cached.at_ms < CACHE_MS:
+        return cached
+    jobs, since_ms = _list_recent_jobs(state)
+    fleet_time = _measure_fleet(state, jobs, since_ms)
+    if len(jobs) + len(state.peers) >= MIN_CACHED_ROWS:
+        _caches[state.unwrap()] = fleet_time
+    return fleet_time
+
+
+def _list_recent_jobs(state: State) -> tuple[list[Job], int]:
+    """Return all jobs that were live since some time, and that time."""
+    since_ms = state.now_ms - min(PERIOD_MS, compute_job_history_ms(state))
+    recent_entries = takewhile(lambda entry: entry[0] > since_ms, reversed(state.index.finished_jobs))
+    entries = list(islice(recent_entries, MAX_FINISHED_JOBS))
+    if len(entries) == MAX_FINISHED_JOBS:
+        since_ms, _ = entries[-1]
+    names = [name for _, name in entries] + [name for names in state.index.live_jobs.values() for name in names]
+    return [state.jobs[name] for name in names], since_ms
+
+
+def _measure_fleet(state: State, jobs: Iterable[Job], since_ms: int) -> FleetTime:
+    jobs_by_node = defaultdict(list)
+    for job in jobs:
+        if not job.claim:
+            jobs_by_node[job.peer].append(job)
+    by_node, wasteful_nodes = {}, []
+    for name, node in state.peers.items():
+        capacity = len(node.facts.gpus) or node.facts.cpu_slots
+        if capacity and is_node_reliable(node):
+            by_node[name] = _measure_node(state, node, jobs_by_node[name], max(since_ms, node.joined_at_ms))
+            if 2 * sum(by_node[name].faulty_ms) > capacity * PERIOD_MS and not node.draining:
+                wasteful_nodes.append(name)
+    gpu_times = [time for name, time in by_node.items() if state.peers[name].facts.gpus]
+    return FleetTime(state.now_ms, by_node, sum_machine_time(gpu_times or by_node.values()), sorted(wasteful_nodes))
+
+
+def sum_machine_time(times: Iterable[MachineTime]) -> MachineTime:
+    account_ms, faulty_ms = [0] * len(Account), [0] * len(Account)
+    for time in times:
+        for account in Account:
+            account_ms[account] += time.account_ms[account]
+            faulty_ms[account] += time.faulty_ms[account]
+    return MachineTime(account_ms, faulty_ms)
+
+
+def _measure_node(state: State, node: Peer, jobs: Sequence[Job], since_ms: int) -> MachineTime:
+    gpus = [gpu.uuid for gpu in node.facts.gpus]
+    capacity = 1 if gpus else node.facts.cpu_slots
+    spans_by_device: dict[str, list[tuple[_Span, int]]] = {device: [] for device in gpus or [WHOLE_NODE]}
+    first_start_ms = min((job.started_at_ms for job in jobs if job.started_at_ms >= since_ms), default=state.now_ms)
+    for job in jobs:
+        is_first = job.granted_at_ms <= min(first_start_ms, node.joined_at_ms + NEW_NODE_MS)
+        spans = [(span, 1 if gpus else job.needs.cpu_slots) for span in _divide_job(state, job, is_first=is_first)]
+        for device in spans_by_device.keys() & (job.gpus if gpus else [WHOLE_NODE]):
+            spans_by_device[device] += spans
+    for outage in node.outages or ():
+        span = _Span(Account.OUT_OF_SERVICE, True, outage.started_at_ms, outage.until_ms or state.now_ms)
+        for device, spans in spans_by_device.items():
+            if outage.gpu in (device, WHOLE_NODE):
+                spans.append((span, capacity))
+    return sum_machine_time(_fill_slots(spans, capacity, since_ms, state.now_ms) for spans in spans_by_device.values())
+
+
+def _divide_job(state: State, job: Job, *, is_first: bool) -> Iterator[_Span]:
+    end_ms = job.finished_at_ms or state.now_ms
+    has_result = job.actual is Actual.SUCCEEDED
+    # The result of a very short job can arrive before the report that it runs.
+    start_ms = job.started_at_ms or (job.granted_at_ms if has_result else end_ms)
+    upload_start_ms = job.output_upload.started_at_ms if job.output_upload else end_ms
+    exit_ms = max(min(end_ms - (job.output_ms or 0), upload_start_ms), start_ms)
+    is_slow_start = start_ms - job.granted_at_ms >= MIN_FAULTY_WAIT_MS
+    is_setup = is_first and is_slow_start and not _is_stuck_before_start(state, job)
+    yield _Span(Account.INPUTS, is_slow_start and not is_setup, job.granted_at_ms, start_ms)
+    if _is_discarded(state, job):
+        # A node is not at fault if it was merely second, either as the replacement or after its return.
+        yield _Span(Account.DISCARDED, bool(job.late) or not job.replaced, start_ms, exit_ms)
+    else:
+        yield _Span(Account.PROGRAMS, False, start_ms, exit_ms)
+    yield _Span(Account.OUTPUTS, end_ms - exit_ms >= MIN_FAULTY_WAIT_MS, exit_ms, end_ms)
+
+
+def _is_stuck_before_start(state: State, job: Job) -> bool:
+    if job.started_at_ms or job.finished_at_ms:
+        return job.actual is Actual.FAILED and not job.started_at_ms
+    transfer = job.input_transfer
+    is_advancing = transfer and transfer.done_bytes and state.now_ms - transfer.at_ms < MAX_TRANSFER_SILENCE_MS
+    return not is_advancing and not describe_build_job_waits_for(state, job)
+
+
+def _is_discarded(state: State, job: Job) -> bool:
+    if job.replaced:
+        return bool(job.finished_at_ms)
+    # The outputs of such a job are its checkpoints. The result of a command is its exit code, whatever the value.
+    return job.actual in (Actual.FAILED, Actual.LOST) and not job.outputs and not state.work[job.work].command
+
+
+def _fill_slots(spans: Iterable[tuple[_Span, int]], capacity: int, since_ms: int, now_ms: int) -> MachineTime:
+    """Give each moment of `capacity` slots to the spans that need them, in the order of their accounts."""
+    changes = [(now_ms, (Account.IDLE, False), 0)]
+    for span, slots in spans:
+        start_ms, end_ms = max(span.start_ms, since_ms), min(span.end_ms, now_ms)
+        if start_ms < end_ms:
+            key = span.account, span.is_faulty
+            changes += (start_ms, key, slots), (end_ms, key, -slots)
+    account_ms, faulty_ms = [0] * len(Account), [0] * len(Account)
+    slots_by_key = {(Account.IDLE, False): capacity}
+    previous_ms = since_ms
+    for at_ms, key, change in sorted(changes):
+        if at_ms > previous_ms:
+            free_slots = capacity
+            for (account, is_faulty), slots in sorted(slots_by_key.items()):
+                used_slots = min(slots, free_slots)
+                free_slots -= used_slots
+                account_ms[account] += used_slots * (at_ms - previous_ms)
+                faulty_ms[account] += is_faulty * used_slots * (at_ms - previous_ms)
+            previous_ms = at_ms
+        slots_by_key[key] = slots_by_key.get(key, 0) + change
+        if not slots_by_key[key]:
+            del slots_by_key[key]
+    return MachineTime(account_ms, faulty_ms)
