@@ -40,8 +40,8 @@ def describe_obstacle_to_more_machines(fleet_time: FleetTime) -> str:
     return f"the present machines lose time to {LOSS_NAMES[account]}"
 
 
-def is_fleet_waiting_for_files(fleet_time: FleetTime) -> bool:
+def is_fleet_waiting_for_files(fleet_time: FleetTime, node_count: int) -> bool:
     """Return whether most nodes wait for transfers. A single node that waits says nothing about the others."""
     faults = (fleet_time.by_node[name].largest_fault for name in fleet_time.wasteful_nodes)
     waiting_count = sum(fault in (Account.INPUTS, Account.OUTPUTS) for fault in faults)
-    return waiting_count > max(len(fleet_time.by_node) / 2, 1)
+    return waiting_count > max(node_count / 2, 1)

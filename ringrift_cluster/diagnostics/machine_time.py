@@ -23,14 +23,14 @@ from statemachine.work.retention import compute_job_history_ms
 
 PERIOD_MS = 600_000
 #: If more jobs have finished in the period, the period is shortened.
-MAX_FINISHED_JOBS = 10_000
+MAX_FINISHED_JOBS = 5_000
 #: A shorter wait is the usual cost of a job, even if the program is shorter still.
 MIN_FAULTY_WAIT_MS = 30_000
 #: For this long after joining, a node may still be building its code and downloading its first files.
 NEW_NODE_MS = 3_600_000
 #: A download whose last progress is older is not advancing.
 MAX_TRANSFER_SILENCE_MS = 60_000
-#: A result that is based on at least this many nodes and jobs is reused for `CACHE_MS`.
+#: A result that is based on at least this many jobs is reused for `CACHE_MS`.
 MIN_CACHED_ROWS, CACHE_MS = 300, 10_000
 
 
@@ -67,24 +67,28 @@ class MachineTime(NamedTuple):
     def lost_ms(self) -> int:
         return sum(self.account_ms[account] for account in LOSSES)
 
-    def convert_to_shares(self) -> MachineTimeAccounts | None:
-        total_ms = sum(self.account_ms)
-        if not total_ms:
-            return None
-        return MachineTimeAccounts(*(round(100 * time_ms / total_ms, 1) for time_ms in self.account_ms))
-
 
 class FleetTime(NamedTuple):
+    since_ms: int
     at_ms: int
-    #: The reliable nodes that offer GPUs or slots.
+    #: The reliable nodes that have had a job or an outage. Leaving out the others keeps polled pages from a scan.
     by_node: Mapping[str, MachineTime]
-    #: The nodes with GPUs or, if there are none, all nodes.
+    #: Those of these nodes that have GPUs or, if there are none, all of them.
     total: MachineTime
     #: The nodes that have lost most of a whole period to faults, and that no operator has drained.
     wasteful_nodes: Sequence[str]
 
-    def find_shares(self, node: str) -> MachineTimeAccounts | None:
-        return self.by_node[node].convert_to_shares() if node in self.by_node else None
+    def compute_shares(self, nodes: Iterable[Peer]) -> MachineTimeAccounts | None:
+        """Return the accounts of the reliable nodes with GPUs or, if there are none, of all reliable nodes."""
+        nodes = _prefer_gpu_nodes(filter(_has_accounts, nodes))
+        account_ms = list(sum_machine_time(filter(None, (self.by_node.get(node.peer) for node in nodes))).account_ms)
+        for node in nodes:
+            if node.peer not in self.by_node:
+                account_ms[Account.IDLE] += _count_slots(node) * max(
+                    self.at_ms - _find_start_ms(node, self.since_ms), 0
+                )
+        total_ms = sum(account_ms)
+        return MachineTimeAccounts(*(round(100 * ms / total_ms, 1) for ms in account_ms)) if total_ms else None
 
 
 class _Span(NamedTuple):
@@ -104,7 +108,7 @@ def get_fleet_time(state: State) -> FleetTime:
         return cached
     jobs, since_ms = _list_recent_jobs(state)
     fleet_time = _measure_fleet(state, jobs, since_ms)
-    if len(jobs) + len(state.peers) >= MIN_CACHED_ROWS:
+    if len(jobs) >= MIN_CACHED_ROWS:
         _caches[state.unwrap()] = fleet_time
     return fleet_time
 
@@ -125,15 +129,33 @@ def _measure_fleet(state: State, jobs: Iterable[Job], since_ms: int) -> FleetTim
     for job in jobs:
         if not job.claim:
             jobs_by_node[job.peer].append(job)
+    names = sorted(state.index.with_outages.union(jobs_by_node))
+    nodes = list(filter(_has_accounts, filter(None, map(state.peers.get, names))))
     by_node, wasteful_nodes = {}, []
-    for name, node in state.peers.items():
-        capacity = len(node.facts.gpus) or node.facts.cpu_slots
-        if capacity and is_node_reliable(node):
-            by_node[name] = _measure_node(state, node, jobs_by_node[name], max(since_ms, node.joined_at_ms))
-            if 2 * sum(by_node[name].faulty_ms) > capacity * PERIOD_MS and not node.draining:
-                wasteful_nodes.append(name)
-    gpu_times = [time for name, time in by_node.items() if state.peers[name].facts.gpus]
-    return FleetTime(state.now_ms, by_node, sum_machine_time(gpu_times or by_node.values()), sorted(wasteful_nodes))
+    for node in nodes:
+        time = by_node[node.peer] = _measure_node(state, node, jobs_by_node[node.peer], _find_start_ms(node, since_ms))
+        if 2 * sum(time.faulty_ms) > _count_slots(node) * PERIOD_MS and not node.draining:
+            wasteful_nodes.append(node.peer)
+    total = sum_machine_time(by_node[node.peer] for node in _prefer_gpu_nodes(nodes))
+    return FleetTime(since_ms, state.now_ms, by_node, total, wasteful_nodes)
+
+
+def _count_slots(node: Peer) -> int:
+    return len(node.facts.gpus) or node.facts.cpu_slots
+
+
+def _has_accounts(node: Peer) -> bool:
+    return is_node_reliable(node) and _count_slots(node) > 0
+
+
+def _find_start_ms(node: Peer, since_ms: int) -> int:
+    return max(since_ms, node.joined_at_ms)
+
+
+def _prefer_gpu_nodes(nodes: Iterable[Peer]) -> list[Peer]:
+    """The hours of GPUs and of CPU slots cannot be added."""
+    nodes = list(nodes)
+    return [node for node in nodes if node.facts.gpus] or nodes
 
 
 def sum_machine_time(times: Iterable[MachineTime]) -> MachineTime:

@@ -81,7 +81,7 @@ def build_node_table(state: State, voters: Sequence[str]) -> tuple[list[NodeRow]
         missing=inventory.list_machines_without_node(state),
         live_voters=[peer.peer for peer in alive if peer.peer in voters],
         addresses={peer.peer: peer.address for peer in islice(with_address, MAX_ADDRESSES)},
-        machine_time=fleet_time.total.convert_to_shares(),
+        machine_time=fleet_time.compute_shares(peers),
     )
 
 
@@ -111,7 +111,7 @@ def build_node_row(state: State, peer: Peer, fleet_time: FleetTime) -> NodeRow:
         release=facts.release,
         labels=facts.labels,
         ephemeral=bool(peer.ephemeral),
-        machine_time=fleet_time.find_shares(peer.peer),
+        machine_time=fleet_time.compute_shares([peer]),
         cpu_percent=load.cpu_busy_percent if load else None,
         memory_percent=_compute_used_percent(load.ram_free_bytes, facts.ram_bytes) if load else None,
         disk_percent=_compute_used_percent(facts.disk_free_bytes, facts.disk_bytes) if is_reachable else None,

@@ -37,8 +37,8 @@ class PeerIndexes:
         self.with_problems: set[str] = set()
         #: Nodes whose late jobs have lost against their replacements, however long ago.
         self.with_lost_races: set[str] = set()
-        #: Nodes with a drained GPU, regardless of their status.
-        self.with_drained_gpus: set[str] = set()
+        #: Nodes that have a record of an outage, however long ago.
+        self.with_outages: set[str] = set()
         #: The nodes that cannot run each job template or code version, regardless of their status.
         self.lacking: dict[str, set[str]] = {}
         #: The nodes that have a record of start failures for each work type, even if the record is no longer relevant.
@@ -64,7 +64,7 @@ class PeerIndexes:
             (self.with_orphans, new is not None and bool(new.orphans)),
             (self.with_problems, new is not None and bool(new.problems or new.failing_tasks)),
             (self.with_lost_races, new is not None and bool(new.lost_races)),
-            (self.with_drained_gpus, new is not None and bool(new.gpu_drains)),
+            (self.with_outages, new is not None and bool(new.outages)),
         ):
             if belongs:
                 members.add(key)

@@ -12,7 +12,6 @@ from pathlib import Path
 
 import psutil
 from fastapi import APIRouter, Response
-from msgspec.structs import asdict
 from prometheus_client import CollectorRegistry
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily, Metric
 from prometheus_client.exposition import CONTENT_TYPE_LATEST, generate_latest
@@ -30,7 +29,7 @@ from ringrift_cluster.api.dependencies import READ, CurrentCall
 from ringrift_cluster.api.openapi import declare_response_media
 from ringrift_cluster.api.reads import read_state
 from ringrift_cluster.api.routing import ApiRoute
-from ringrift_cluster.diagnostics.machine_time import FleetTime, get_fleet_time
+from ringrift_cluster.diagnostics.machine_time import LOSSES, Account, FleetTime, get_fleet_time
 from ringrift_cluster.monitoring.alerts.deviations import DEVIATING_NODES, DIFFERING_AUDITS
 from ringrift_cluster.monitoring.alerts.failed_work import DEAD_LETTERS
 from ringrift_cluster.monitoring.alerts.gpus import IDLE_GPUS
@@ -155,14 +154,18 @@ def collect_cluster_metrics(overview: ClusterOverview, alerts: Collection[Alarm]
     yield gauge("cluster_paused", "1 if scheduling is paused", float(overview.cluster.paused))
 
 
-def collect_machine_time_metrics(fleet_time: FleetTime, node: str) -> Iterator[Metric]:
-    for name, owner, accounts in (
-        ("cluster_machine_time_ratio", "the cluster's", fleet_time.total.convert_to_shares()),
-        ("node_machine_time_ratio", "this node's", fleet_time.find_shares(node)),
-    ):
-        percentages = asdict(accounts) if accounts else {}
-        ratios = {account: round(percent / 100, 3) for account, percent in percentages.items()}
-        yield build_labelled_gauge(name, f"Share of {owner} machine time in the last ten minutes", "account", ratios)
+def collect_machine_time_metrics(fleet_time: FleetTime) -> Iterator[Metric]:
+    """The idle time is left out, because it would need a scan of the nodes."""
+    period_ms = max(fleet_time.at_ms - fleet_time.since_ms, 1)
+    yield build_labelled_gauge(
+        "cluster_slots_used",
+        "Mean number of GPUs, or else of CPU slots, in each account of machine time during the last ten minutes",
+        "account",
+        {
+            account.name.lower(): fleet_time.total.account_ms[account] / period_ms
+            for account in (Account.PROGRAMS, *LOSSES)
+        },
+    )
 
 
 def collect_loss_and_plateau_metrics(
@@ -392,7 +395,7 @@ async def _collect_state_metrics(call: RequestContext) -> tuple[Metric, ...]:
         *collect_cluster_metrics(overview, alerts),
         *collect_loss_and_plateau_metrics(training_metrics, alerts),
         *collect_rating_metrics(ratings),
-        *collect_machine_time_metrics(fleet_time, call.services.replica.status().node_id),
+        *collect_machine_time_metrics(fleet_time),
     )
 
 

@@ -97,7 +97,7 @@ def list_nodes(state: CurrentState, query: Query[PeerFilter]) -> PeerList:
     peers, after = paginate(state.peers, query, lambda peer: query.status in ("", peer.status))
     alive = count_reliable_nodes(state)
     fleet_time = get_fleet_time(state)
-    machine_time = {peer.peer: shares for peer in peers if (shares := fleet_time.find_shares(peer.peer))}
+    machine_time = {peer.peer: shares for peer in peers if (shares := fleet_time.compute_shares([peer]))}
     return PeerList(sorted(peers, key=lambda peer: peer.peer), alive, len(state.peers), after, machine_time)
 
 
@@ -134,7 +134,7 @@ def get_node(state: CurrentState, peer_id: str, query: Query[View]) -> PeerView:
         )
     jobs = [state.jobs[name] for name in state.index.live_jobs_of(peer_id)]
     copies = last_copies.summarize_last_copies(state, peer_id, last_copies.last_copies_on_node(state, peer_id))
-    machine_time = get_fleet_time(state).find_shares(peer_id)
+    machine_time = get_fleet_time(state).compute_shares([peer])
     return PeerView(peer, jobs, explain_node(SchedulingExplainer(state), peer), copies, machine_time)
 
 

@@ -181,7 +181,7 @@ def _summarize_resources(state: State) -> Overview:
         quarantined_nodes=sorted(quarantined_nodes, key=lambda node: node.node_id),
         clock_ms=state.now_ms,
         lost_files=count_files_without_holder(state),
-        machine_time=get_fleet_time(state).total.convert_to_shares(),
+        machine_time=get_fleet_time(state).compute_shares(state.peers.values()),
         avoided_nodes=_list_avoided_nodes(state),
     )
 

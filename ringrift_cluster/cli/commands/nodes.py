@@ -76,7 +76,7 @@ def _format_node_details(view: PeerView, clock: ClusterClock, label_jobs: JobLab
             "Conditions": _format_node_conditions(node),
             "Activity": activity,
             "Other reasons": "; ".join(reason.strip() for reason in reasons),
-            "Last 10 min": format_accounts(view.machine_time),
+            "Time": format_accounts(view.machine_time),
             "Role": node.role,
             "Address": node.address,
             "Release": facts.release,

@@ -102,6 +102,8 @@ def _format_changed_value(value: ChangedValue) -> str:
 
 
 def format_accounts(accounts: MachineTimeAccounts | None) -> str:
-    """List the accounts that have at least half a percent of the time."""
+    """List the programs, and the other accounts that have at least half a percent of the time."""
     shares = asdict(accounts) if accounts is not None else {}
-    return ", ".join(f"{name.replace('_', ' ')} {round(share)} %" for name, share in shares.items() if round(share))
+    shown = {name: round(share) for name, share in shares.items() if round(share) or name == "programs"}
+    text = ", ".join(f"{name.replace('_', ' ')} {share} %" for name, share in shown.items())
+    return text and f"{text} (last 10 min)"

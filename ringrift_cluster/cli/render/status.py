@@ -55,7 +55,7 @@ def format_cluster_status(
         {
             "Cluster": join_styled(_rate_health(value, overview), f": {_summarize_resources(value, overview)}"),
             "Work": _summarize_work(value),
-            "Last 10 min": format_accounts(overview.machine_time),
+            "Time": format_accounts(overview.machine_time),
             "Dashboard": url,
             **_describe_raft_state(value),
             "+Jobs": format_key_values(value.jobs),

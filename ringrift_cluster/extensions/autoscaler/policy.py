@@ -99,7 +99,7 @@ def decide_scaling(
         to_launch, reason = choose_machines_to_launch(
             state, policy, offers, capacity, rented, starting, memory.rentals, memory.trials
         )
-        if to_launch and is_fleet_waiting_for_files(get_fleet_time(state)):
+        if to_launch and is_fleet_waiting_for_files(get_fleet_time(state), len(nodes)):
             to_launch, reason = (), "most nodes wait for the transfer of files, and more machines would wait too"
         if not to_launch and not to_terminate:
             to_terminate = _choose_idle_machine_to_terminate(state, policy, rented, expected, nodes, memory)

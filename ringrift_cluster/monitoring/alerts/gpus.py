@@ -24,7 +24,7 @@ MAX_BRIEF_DRAIN_MS = 300_000
 def find_gpu_fault_alerts(state: State) -> Iterator[Alarm]:
     """Yield one alert for the faulty GPUs of live nodes. Draining the GPU or its node acknowledges a fault."""
     faulty_gpus = []
-    for name in sorted(state.index.with_faulty_gpus | state.index.with_drained_gpus):
+    for name in sorted(state.index.with_faulty_gpus | state.index.with_outages):
         peer = state.peers[name]
         if is_node_reliable(peer) and not peer.draining:
             faults = ((gpu.uuid, _describe_fault(peer, gpu, state.now_ms)) for gpu in peer.facts.gpus)

@@ -16,6 +16,7 @@ from statemachine.commands.growth import StartGrowth, SwitchNetwork
 from statemachine.commands.jobs import (
     ReinstateJob,
     ReplaceJob,
+    ReplaceLateJob,
     ReportCheckpointProblem,
     ReportInputTransfer,
     ReportOutputUpload,
@@ -118,7 +119,7 @@ def test_every_gated_command_has_a_description() -> None:
         RecordTrend,
         RecordWallTime,
         ReportPeerConnection,
-        *(RevokeJob, ReplaceJob, ReinstateJob),
+        *(RevokeJob, ReplaceJob, ReplaceLateJob, ReinstateJob),
     }
     of_agents = {ReportMemberReady, ReportOrphans, ReportOrphanedStates, ReportCheckpointProblem, JoinEphemeralPeer}
     of_agents |= {ReportOutputUpload, StartOutputUpload}

@@ -62,8 +62,9 @@ def live_through(*story: Step | float, nodes: str = "a", slots: int = 1, gpus: i
     return cluster
 
 
-def read_accounts(cluster: StateMachineCluster, node: str = "a") -> dict[str, int]:
-    shares = asdict(get_fleet_time(cluster.copy_via_snapshot().state).find_shares(node))
+def read_accounts(cluster: StateMachineCluster) -> dict[str, int]:
+    state = cluster.copy_via_snapshot().state
+    shares = asdict(get_fleet_time(state).compute_shares(state.peers.values()))
     return {name: round(share) for name, share in shares.items() if round(share)}
 
 
@@ -109,6 +110,11 @@ def test_a_shared_gpu_counts_once_and_only_an_automatic_drain_is_a_loss() -> Non
     drains = [DrainGpu("a", gpu, True, is_automatic=gpu != "gpu2") for gpu in ("gpu0", "gpu1", "gpu2")]
     cluster = live_through(*jobs, start_job("v"), *drains, 10, slots=8, gpus=4)
     assert read_accounts(cluster) == {"programs": 25, "out_of_service": 25, "idle": 50}
+
+
+@pytest.mark.parametrize(("gpus", "accounts"), [(0, {"programs": 25, "idle": 75}), (1, {"idle": 100})])
+def test_the_total_includes_idle_nodes_and_prefers_gpus(gpus: int, accounts: dict[str, int]) -> None:
+    assert read_accounts(live_through(join_node("b", 3, gpus), *ASSIGN, start_job("w"), 10)) == accounts
 
 
 def test_too_many_jobs_shorten_the_period(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -188,4 +194,5 @@ def test_the_alert_names_the_node_and_the_hourly_cost_of_the_loss() -> None:
 )
 def test_a_fleet_waits_for_files_if_most_of_its_nodes_do(nodes: str, waiting: str, is_waiting: bool) -> None:
     jobs = (step for name in waiting for step in (add_work(name), assign_work(name, name)))
-    assert is_fleet_waiting_for_files(get_fleet_time(live_through(*jobs, 9, nodes=nodes).state)) == is_waiting
+    fleet_time = get_fleet_time(live_through(*jobs, 9, nodes=nodes).state)
+    assert is_fleet_waiting_for_files(fleet_time, len(nodes)) == is_waiting

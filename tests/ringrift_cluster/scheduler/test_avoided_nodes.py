@@ -25,8 +25,10 @@ from tests.support.state_machine import (
     assign_work,
     change_setting,
     complete_job,
+    define_template,
     fail_job,
     given,
+    join_node,
     start_job,
 )
 
@@ -179,3 +181,14 @@ def test_an_alert_names_the_node_although_the_item_is_nearly_always_claimed(node
     assert mentions(alert.headline, BAD)
     cluster.apply_steps(DrainPeer(BAD, True))
     assert alerts(cluster) == []
+
+
+@pytest.mark.parametrize("error_class", ["infrastructure", "storage", "user"])
+@pytest.mark.parametrize("has_started", [False, True])
+def test_a_retry_avoids_the_node_of_any_failure(error_class: str, has_started: bool) -> None:
+    """Without the failure, the node with more slots would be chosen. A failed upload has the exit code 0."""
+    cluster = given(define_template(), join_node("large", 8), join_node("small", 1), add_work("w"))
+    cluster.apply_steps(assign_work("w", "large"), *[start_job("w")] * has_started)
+    cluster.apply_steps(FailJob("w.1", cluster.job("w").fence, error_class, "it failed", exit_code=0))
+    cluster.advance_time(Timing().backoff_ms)
+    assert [placement.peer for placement in place_work(cluster.state)] == ["small"]

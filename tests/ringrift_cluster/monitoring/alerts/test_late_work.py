@@ -25,6 +25,7 @@ from tests.support.state_machine import (
     add_claimable_work,
     add_work,
     assign_work,
+    change_setting,
     claim_work,
     complete_job,
     define_game_config,
@@ -75,7 +76,8 @@ def busy(*steps: Step, slots: int = 1) -> StateMachineCluster:
 
 
 def test_lower_priority_work_alerts_only_when_overdue() -> None:
-    cluster = busy()
+    # The running job reports no progress.
+    cluster = busy().when(change_setting("timing", st.Timing(hung_floor_ms=2 * STARVATION_THRESHOLD_MS)))
     assert late(cluster) == ()
     assert late(cluster, STARVATION_THRESHOLD_MS - LATE_MS - 2_000) == ()
     assert [alarm.work_type for alarm in late(cluster)] == ["evaluation"]

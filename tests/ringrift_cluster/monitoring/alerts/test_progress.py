@@ -276,3 +276,10 @@ def test_a_busy_node_that_the_config_has_reserved_is_not_idle() -> None:
     (training,) = explainer.pipelines.list_first_queued_items(CONFIG, "training")
     assert [reason.code for reason in explainer.explain_item(training).reasons] == ["room_kept"]
     assert not has_idle_node(explainer, CONFIG, "selfplay")
+
+
+@pytest.mark.system
+def test_a_first_job_that_never_reports_is_named_but_not_stopped(fleet: Fleet) -> None:
+    job = start_training(fleet)
+    assert run_for(fleet, 16) == {"", "work"}
+    assert fleet.state.jobs[job.job].desired == "run"
