@@ -12,13 +12,13 @@ from statemachine.commands.jobs import CompleteJob, ReplaceLateJob
 from statemachine.commands.peers import DrainGpu, LeavePeer
 from statemachine.commands.work import PlaceWork
 from statemachine.schema import TABLE_LEVELS, TABLES
+from statemachine.settings import Controller
 from statemachine.settings import codec as settings_codec
 from statemachine.state import State
-from statemachine.types import Needs
 from statemachine.versioned_structs import SinceLevel, read_field_default
 from tests.support.node_processes import NodeProcess
-from tests.support.replacements import add_pipeline_origin
-from tests.support.state_machine import add_work, define_template, join_node
+from tests.support.state_machine import change_setting, join_node
+from tests.support.waiting import wait_until
 
 LEVEL_OF_0_7 = 7
 #: For a rule that changes only what nodes do, and leaves no new kind of row or value in the state.
@@ -68,18 +68,27 @@ BASE_COMMAND = """
 
 def propose_reports_of_bad_machines(voter: NodeProcess) -> None:
     """Let a late job lose against its replacement and drain a GPU, on two nodes that have no process."""
-    item = add_work("late", "probe", "", needs=Needs(labels=("absent",)))
+
+    def read_table(name: str) -> dict[str, Any]:
+        return voter.get("/state/dump")["tables"][name]
+
+    def switch_controller(name: str, *, enabled: bool) -> None:
+        voter.propose(change_setting(f"controller/{name}", Controller(enabled=enabled)))
+
+    # Only the cluster can create an item of the pipeline.
+    switch_controller("placement", enabled=False)
+    switch_controller("population", enabled=True)
+    work = wait_until(lambda: next((name for name in read_table("work") if "selfplay" in name), ""), "self-play")
+    switch_controller("population", enabled=False)
+    nodes = ("slow", "fast")
+    voter.propose(*(join_node(name, gpus=1, address=voter.url) for name in nodes), PlaceWork(work, "slow", 1))
+    late_job, replacement = f"{work}.1", f"{work}.2"
+    fence = read_table("jobs")[late_job]["fence"]
+    voter.propose(ReplaceLateJob(late_job, fence, "it is late"), PlaceWork(work, "fast", 1))
     voter.propose(
-        *(join_node(name, gpus=1, labels=("absent",), address=voter.url) for name in ("slow", "fast")),
-        *(define_template(), add_pipeline_origin(item), PlaceWork("late", "slow", 1)),
-    )
-    fence = voter.get("/state/dump")["tables"]["jobs"]["late.1"]["fence"]
-    voter.propose(ReplaceLateJob("late.1", fence, "it is late"), PlaceWork("late", "fast", 1))
-    fence = voter.get("/state/dump")["tables"]["jobs"]["late.2"]["fence"]
-    voter.propose(
-        CompleteJob("late.2", fence, output_ms=1),
+        CompleteJob(replacement, read_table("jobs")[replacement]["fence"], counts={"games": 1}, output_ms=1),
         DrainGpu("slow", "gpu0", True, "jobs fail", is_automatic=True),
-        *(LeavePeer(name, 1) for name in ("slow", "fast")),
+        *(LeavePeer(name, 1) for name in nodes),
     )
 
 

@@ -88,7 +88,7 @@ def test_every_new_feature_is_in_use(start_client: StartClient, cluster: TestClu
     assert list_unused_additions(state, LEVEL_OF_0_7) == set(), advice
     # The check itself works: this cluster uses only a part of the previous level.
     unused_at_level_7 = list_unused_additions(state, LEVEL_OF_0_7 - 1)
-    assert "Job.replaced" in unused_at_level_7
+    assert "Peer.disconnected" in unused_at_level_7
     assert not {"Template.stdio", "Cluster.initial_level"} & unused_at_level_7
 
 
