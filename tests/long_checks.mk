@@ -53,7 +53,7 @@ simulate-scheduling: $(STAMP) ## simulate 12 hours on 34 mixed GPUs, then check 
 	@$(BIN)/python -m tests.simulation.scheduling $(ARGS)
 	$(if $(ARGS),,$(LONG_TESTS))
 
-simulate-generations: $(STAMP) ## simulate 2,000 generations, then a collapse and a decline (SEED=1 ARGS="--workloads project ungated")
+simulate-generations: $(STAMP) ## simulate 2,000 generations, then a collapse and a decline; takes over an hour (SEED=1 ARGS="--workloads project ungated")
 	$(BIN)/python -m tests.simulation.generations --seeds $(SEED) $(ARGS)
 
 simulate-ratings: $(STAMP) ## compare the ratings of up to 1,000 generations with known strengths; takes 10 minutes (ARGS="--seeds 20" prints a table)
