@@ -8,6 +8,7 @@ from dataclasses import asdict, dataclass
 
 #: (from, to): each direction has its own rule
 Link = tuple[str, str]
+FRAME_BYTES = 1 << 17
 
 
 @dataclass(frozen=True, slots=True)
@@ -23,12 +24,15 @@ class Rule:
     jitter_ms: float = 0.0
     shut: bool = False
     keeps_order: bool = False
+    #: Larger frames are dropped.
+    max_frame_bytes: int = FRAME_BYTES
 
     def over(self, other: Rule) -> Rule:
         """Combine this rule with another rule."""
         loss = 1 - (1 - self.loss) * (1 - other.loss)
         delay_ms, jitter_ms = self.delay_ms + other.delay_ms, self.jitter_ms + other.jitter_ms
-        return Rule(loss, delay_ms, jitter_ms, self.shut or other.shut, self.keeps_order or other.keeps_order)
+        shut, keeps_order = self.shut or other.shut, self.keeps_order or other.keeps_order
+        return Rule(loss, delay_ms, jitter_ms, shut, keeps_order, min(self.max_frame_bytes, other.max_frame_bytes))
 
 
 CUT = Rule(loss=1.0)

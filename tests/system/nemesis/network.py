@@ -58,8 +58,9 @@ def missing() -> str:
 
 def find_missing_for_wide_area() -> str:
     """Like `missing`, for a network with NAT and limited bandwidth."""
-    tools = [tool for tool in ("nft", "tc") if shutil.which(tool) is None]
-    return missing() or (f"the command {tools[0]} is missing (Debian packages nftables, iproute2)" if tools else "")
+    tools = [tool for tool in ("nft", "tc", "cc") if shutil.which(tool) is None]
+    packages = "Debian packages nftables, iproute2, gcc"
+    return missing() or (f"the command {tools[0]} is missing ({packages})" if tools else "")
 
 
 def sweep() -> None:
@@ -265,8 +266,13 @@ def mounted(folder: Path, size_bytes: int) -> None:
     _run("mount", "-t", "tmpfs", "-o", f"size={size_bytes},mode=700", source, str(folder))
 
 
-def unmount(folder: Path) -> None:
-    deadline = time.monotonic() + 5.0
-    while _run("umount", str(folder), check=False).returncode and time.monotonic() < deadline:
+def resize_mount(folder: Path, size_bytes: int) -> None:
+    _run("mount", "-o", f"remount,size={size_bytes}", str(folder))
+
+
+def unmount(folder: Path, patience_s: float = 5.0) -> None:
+    """Remove a mount, and the mounts below it."""
+    deadline = time.monotonic() + patience_s
+    while _run("umount", "--recursive", str(folder), check=False).returncode and time.monotonic() < deadline:
         time.sleep(0.1)  # A recently killed process still holds the mount.
     _run("umount", "--lazy", str(folder), check=False)

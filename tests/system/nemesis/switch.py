@@ -18,14 +18,13 @@ import socket
 import sys
 import time
 
-from tests.system.nemesis.links import Link, Rule, begins_connection, decode
+from tests.system.nemesis.links import FRAME_BYTES, Link, Rule, begins_connection, decode
 
 SOL_PACKET, PACKET_VNET_HDR, PACKET_IGNORE_OUTGOING = 263, 15, 23
 SO_SNDBUFFORCE, SO_RCVBUFFORCE = 32, 33
 ETH_P_ALL = 3
 #: Size of struct virtio_net_hdr, which describes segmentation and checksum offload and is forwarded with the frame.
 VNET_BYTES = 10
-FRAME_BYTES = 1 << 17
 #: Maximum number of delayed frames in the queue.
 MAX_WAITING = 20_000
 
@@ -93,7 +92,7 @@ class Switch:
             rule = self._rules.get((source, target))
             if rule is None:
                 _send(out, frame)
-            elif rule.shut and begins_connection(frame[VNET_BYTES:]):
+            elif len(frame) > rule.max_frame_bytes or (rule.shut and begins_connection(frame[VNET_BYTES:])):
                 continue
             elif self._rng.random() >= rule.loss:
                 self._later((source, target), rule, out, frame)

@@ -12,6 +12,8 @@ from pathlib import Path
 from tests.system.nemesis import network
 from tests.system.real_fleet.cases import CASES
 from tests.system.real_fleet.checks import count_promotions, list_missing_results, list_needless_disturbances
+from tests.system.real_fleet.fault_figures import ACCOUNT_MINUTES, compare_accounts, describe_effect_of_fault
+from tests.system.real_fleet.faults import FAULT_MINUTE, SETTLED_MINUTE
 from tests.system.real_fleet.figures import START_MINUTES, compute_figures, format_figures
 from tests.system.real_fleet.run import run_case
 
@@ -35,11 +37,19 @@ def main() -> int:
 
     record = run_case(folder, case, args.seed)
     minutes = min((record.ended_s - record.started_s) / 60, case.minutes)
-    for first, last in ((0, min(START_MINUTES, minutes)), (START_MINUTES, minutes)):
+    first_minute, split_minute = (SETTLED_MINUTE, FAULT_MINUTE) if case.fault else (0, START_MINUTES)
+    for first, last in ((first_minute, min(split_minute, minutes)), (split_minute, minutes)):
         if case.workload and first < last:
             print(f"minutes {first} to {last:.3g}: {format_figures(compute_figures(record, first, last))}")
+    if case.workload and minutes >= ACCOUNT_MINUTES:
+        accounts = (f"{name} {shown:.1f} ({own:.1f})" for name, (shown, own) in compare_accounts(record).items())
+        print(f"final accounts in percent, with the programs' own records in parentheses: {', '.join(accounts)}")
+    if record.victims:
+        print(*describe_effect_of_fault(record), sep="\n")
+    for message, at_s in record.messages.items():
+        print(f"minute {(at_s - record.started_s) / 60:4.1f}: {message}")
     print(f"{count_promotions(record)} promotions in {minutes:.3g} minutes")
-    problems = [*list_missing_results(record, case), *list_needless_disturbances(record)]
+    problems = [*list_missing_results(record, case), *list_needless_disturbances(record, case)]
     print(*problems, f"{args.case}: {'FAILED' if problems else 'passed'}", sep="\n")
     if not problems and not args.keep:
         shutil.rmtree(folder)

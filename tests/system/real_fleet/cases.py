@@ -4,7 +4,11 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from tests.system.real_fleet.workload import Workload
+from tests.system.real_fleet import faults
+from tests.system.real_fleet.faults import Fault
+from tests.system.real_fleet.fleet import Fleet
+from tests.system.real_fleet.wide_area import SCALE
+from tests.system.real_fleet.workload import AUTOMATIC_SIZES, FIXED_SIZES, Workload
 
 
 class Case(NamedTuple):
@@ -21,9 +25,25 @@ class Case(NamedTuple):
     workload: Workload | None = Workload()
     #: If set, the run ends early when it has this many promotions of trained models and games from every worker.
     until_promotions: int | None = None
+    sizes: str = AUTOMATIC_SIZES
+    has_gpus: bool = False
+    #: How many times as long the programs of each worker take.
+    slowdowns: tuple[int, ...] = ()
+    fault: Fault | None = None
 
 
 SHORT_WORKLOAD = Workload(start_ms=1_000, game_ms=50, training_ms=5_000, model_bytes=500_000, state_bytes=500_000)
+#: A generation takes about a minute, so that a short run has several before and after a fault.
+QUICK_WORKLOAD = Workload(5_000, 100, 30_000, model_bytes=20_000_000 // SCALE, state_bytes=40_000_000 // SCALE)
+QUICK_CASE = Case(10, minutes=15, workload=QUICK_WORKLOAD)
+FAULTS = {
+    "slow-trainer": Fault(faults.choose_trainer, faults.slow_down_programs),
+    "stalled-uplink": Fault(faults.choose_trainer, faults.stall_uplink),
+    "slow-uplink": Fault(faults.choose_trainer, faults.slow_down_uplink),
+    "full-disk": Fault(faults.choose_trainer, faults.fill_disk),
+    "slow-leader": Fault(faults.choose_leader, faults.slow_down_voter),
+    "slow-voter": Fault(faults.choose_other_voter, faults.slow_down_voter),
+}
 CASES = {
     **{f"workers-{count}": Case(count) for count in (1, 10, 25, 50)},
     "losses": Case(50, loss_every_s=120),
@@ -32,5 +52,11 @@ CASES = {
     "bucket": Case(25, minutes=15, has_bucket=True),
     "twelve-configs": Case(25, minutes=30, configs=12),
     "learning": Case(10, minutes=30, workload=None, until_promotions=3),
+    "mixed-speeds": QUICK_CASE._replace(slowdowns=(10, 1, 5, 2, 10, 3, 7, 1, 4, 10)),
+    **{name: QUICK_CASE._replace(sizes=FIXED_SIZES, fault=fault) for name, fault in FAULTS.items()},
+    "slower-program": QUICK_CASE._replace(fault=Fault(Fleet.list_workers, faults.slow_down_slightly, is_local=False)),
+    "broken-gpu": QUICK_CASE._replace(
+        workers=4, has_gpus=True, fault=Fault(faults.choose_last_worker, faults.break_gpus)
+    ),
     "short": Case(10, minutes=6, workload=SHORT_WORKLOAD, until_promotions=2),
 }

@@ -63,7 +63,7 @@ def _divide_job(record: Record, job: dict[str, Any], runs: list[ProgramRun]) -> 
         end_s = min(end_s, record.clock_origin_s + job["finished_at_ms"] / 1000)
     for run in runs:
         yield "inputs", Span(position_s, run.started_s)
-        position_s = run.ended_s or min(end_s, run.started_s + run.planned_s)
+        position_s = run.ended_s or end_s
         is_kept = run is runs[-1] and _is_result_kept(record, job)
         yield "kept" if is_kept else "discarded", Span(run.started_s, position_s)
     yield "outputs" if runs else "inputs", Span(position_s, end_s)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import shutil
+import signal
 import subprocess
 import sys
 import time
@@ -12,12 +13,13 @@ from pathlib import Path
 
 import httpx
 
+from tests.executors.nvml import compile_fake_library
 from tests.support import s3
 from tests.support.node_processes import NodeProcess
 from tests.support.waiting import wait_until
 from tests.system.nemesis.cluster import Hosts
 from tests.system.nemesis.credentials import Credentials
-from tests.system.nemesis.links import between
+from tests.system.nemesis.links import Rules, between
 from tests.system.nemesis.network import Network, mounted, unmount
 from tests.system.real_fleet.record import Rental
 from tests.system.real_fleet.wide_area import SCALE, open_wide_area
@@ -40,6 +42,18 @@ class RentedWorker(NodeProcess):
         return [*self.launcher, sys.executable, "-m", "ringrift_cluster", "serve", *options, *self.flags]
 
 
+class VoterCluster(RecoveryCluster):
+    """Voters whose disks can be slowed down."""
+
+    def configure_nodes(self) -> None:
+        super().configure_nodes()
+        library, source = self.folder / "slow_disk.so", Path(__file__).with_name("slow_disk.c")
+        subprocess.run(["cc", "-O2", "-shared", "-fPIC", f"-DSCALE={SCALE}", "-o", library, source], check=True)
+        for name, node in self.nodes.items():
+            variables = {"LD_PRELOAD": str(library), "SLOW_DISK": str(self.folder / f"{name}.slow-disk")}
+            node.environment = {**node.environment, **variables}
+
+
 class Fleet:
     def __init__(
         self, cluster: RecoveryCluster, network: Network, worker_names: Sequence[str], cleanup: contextlib.ExitStack
@@ -49,6 +63,8 @@ class Fleet:
         self.rentals: dict[str, Rental] = {}
         self.programs_log = cluster.folder / "programs.log"
         self.programs_log.touch()
+        #: Whether each worker that starts from now on has a simulated GPU.
+        self.has_gpus = False
         self._unused_names = iter(worker_names)
         self._cleanup = cleanup
         assignments = self.run_cli("nodes", "join-command", "--env").splitlines()
@@ -67,6 +83,8 @@ class Fleet:
     def start_worker(self) -> str:
         """Start a worker with one slot on a new machine, and return its name without waiting for it."""
         name, cluster = next(self._unused_names), self.cluster
+        variables = {"MACHINE": name, "PROGRAMS_LOG": str(self.programs_log), **self._join_variables}
+        mounted(cluster.folder / name, DISK_BYTES)
         cluster.nodes[name] = worker = RentedWorker(
             name,
             cluster="",
@@ -76,12 +94,27 @@ class Fleet:
             cpu_slots=1,
             flags=cluster.hosts.flags,
             launcher=self.network.launcher(name),
-            environment={"MACHINE": name, "PROGRAMS_LOG": str(self.programs_log), **self._join_variables},
+            environment=variables | (self._simulate_gpu(name) if self.has_gpus else {}),
             log_file=cluster.folder / f"{name}.log",
         )
         self.rentals[name] = Rental(time.time())
         worker.start()
         return name
+
+    def _simulate_gpu(self, name: str) -> dict[str, str]:
+        folder = self.cluster.folder
+        if not (folder / "libnvidia-ml.so.1").exists():
+            compile_fake_library(folder)
+        device = f'device uuid=GPU-{name} name="NVIDIA GeForce RTX 4090" total=24 used=0 busy=90'
+        (folder / f"{name}.nvml").write_text(f"driver version=580.95 cuda=13000\n{device}\n")
+        return {"LD_LIBRARY_PATH": str(folder), "FAKE_NVML": str(folder / f"{name}.nvml")}
+
+    def get_fault_file(self, name: str, fault: str) -> Path:
+        """Return the file whose existence tells `program.sh` or `slow_disk.c` that a machine has a fault."""
+        return self.cluster.folder / f"{name}.{fault}"
+
+    def add_link_rules(self, rules: Rules) -> None:
+        self._cleanup.enter_context(self.network.rules(rules))
 
     def join_workers(self, count: int) -> None:
         for started_count in range(0, count, STARTS_AT_ONCE):
@@ -99,9 +132,12 @@ class Fleet:
 
     def destroy_worker(self, name: str) -> None:
         """Remove a machine without notice. The link is cut first, so that no connection closes."""
-        self._cleanup.enter_context(self.network.rules(between([name], [*self.cluster.voting, BUCKET])))
+        self.add_link_rules(between([name], [*self.cluster.voting, BUCKET]))
         self.rentals[name].destroyed_s = time.time()
-        self.cluster.destroy_machine(self.cluster.nodes[name])
+        worker = self.cluster.nodes[name]
+        self.cluster.signal_machine(worker, signal.SIGSTOP)
+        unmount(worker.folder, patience_s=0)
+        self.cluster.destroy_machine(worker)
 
 
 @contextlib.contextmanager
@@ -118,7 +154,7 @@ def open_fleet(
         servers = [*RecoveryCluster.names(voters, 0), BUCKET]
         network = cleanup.enter_context(open_wide_area(servers, worker_names, scale))
         flags = cleanup.enter_context(_serve_bucket(network, machines)) if has_bucket else ()
-        cluster = RecoveryCluster(
+        cluster = VoterCluster(
             machines,
             voters,
             followers=0,

@@ -6,12 +6,21 @@ LC_ALL=C
 stage=$1
 shift
 
+faults=${PROGRAMS_LOG%/*}/$MACHINE
+
+read_slowdown() {
+    slowdown=1
+    [ ! -s "$faults.slowdown" ] || read -r slowdown < "$faults.slowdown"
+}
+
 # sleep_and_record MILLISECONDS GAMES: records the start of this program and, unless it is killed, its end.
 sleep_and_record() {
-    echo "start $RINGRIFT_JOB_ID $$ $EPOCHREALTIME $MACHINE $stage $1 $2" >> "$PROGRAMS_LOG"
+    read_slowdown
+    echo "start $RINGRIFT_JOB_ID $$ $EPOCHREALTIME $MACHINE $stage $(($1 * slowdown)) $2" >> "$PROGRAMS_LOG"
     trap 'echo "end $RINGRIFT_JOB_ID $$ $EPOCHREALTIME" >> "$PROGRAMS_LOG"' EXIT
     for part in {1..10}; do
-        sleep "$1e-4"
+        read_slowdown
+        sleep "$(($1 * slowdown))e-4"
         echo "part $part of 10"
     done
 }
@@ -20,6 +29,12 @@ sleep_and_record() {
 write_file() {
     { echo "$2 $RINGRIFT_JOB_ID"; head -c "$3" /dev/urandom; } > "$1"
 }
+
+if [ -e "$faults.broken" ]; then
+    sleep_and_record 3000 0
+    echo "RuntimeError: No CUDA GPUs are available" >&2
+    exit 1
+fi
 
 case $stage in
 initial)

@@ -39,6 +39,13 @@ class Record(Struct, kw_only=True):
     programs: list[ProgramRun] = []
     #: The first occurrence of each distinct alert.
     alerts: list[dict[str, Any]] = []
+    #: When each alert, avoided node and advice of `status` first appeared.
+    messages: dict[str, float] = {}
+    #: When the fault of the case began, and on which machines.
+    fault_s: float = 0.0
+    victims: list[str] = []
+    #: The cluster's division of the machine time at the end, in percent.
+    accounts: dict[str, float] = {}
     events: list[dict[str, Any]] = []
     #: The cluster state at the end.
     tables: dict[str, Any] = {}

@@ -5,7 +5,9 @@ from __future__ import annotations
 import json
 import math
 import random
+import re
 import time
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -14,6 +16,7 @@ import msgspec
 
 from tests.system.real_fleet.cases import Case
 from tests.system.real_fleet.checks import list_missing_results
+from tests.system.real_fleet.faults import FAULT_MINUTE, slow_down_programs
 from tests.system.real_fleet.fleet import Fleet, open_fleet
 from tests.system.real_fleet.record import Record, parse_programs_log
 from tests.system.real_fleet.wide_area import SCALE
@@ -43,11 +46,23 @@ class Observer:
         record.clock_origin_s = min(record.clock_origin_s, time.time() - status["clock_ms"] / 1000)
         known_sentences = {alert["sentence"] for alert in record.alerts}
         record.alerts += [alert for alert in status["alarms"] if alert["sentence"] not in known_sentences]
+        for message in self._read_messages(status):
+            record.messages.setdefault(message, time.time())
         if events := self._read_events(since=self._event_seq):
             record.events += events
             self._event_seq = events[-1]["seq"]
 
+    def _read_messages(self, status: dict[str, Any]) -> Iterator[str]:
+        overview = self._fleet.voter.get("/overview", REQUEST_TIMEOUT_S)
+        messages = [f"{alert['kind']}: {alert['headline']}" for alert in status["alarms"]]
+        messages += [f"{row['node_id']} is avoided for {row['work_type']}" for row in overview["avoided_nodes"]]
+        limits = filter(None, (row["bottleneck"] for row in overview["configs"]))
+        messages += [f"limited by {limit['summary']}; {limit['advice']}" for limit in limits]
+        # Changing figures would make every message new.
+        return (re.sub(r"\b\d[\d.]*", "N", message) for message in messages)
+
     def record_results(self) -> Record:
+        self.record.accounts = self._fleet.voter.get("/overview", REQUEST_TIMEOUT_S)["machine_time"]
         self.record.ended_s = time.time()
         self.record.tables = self._fleet.voter.get("/state/dump", REQUEST_TIMEOUT_S)["tables"]
         self.record.programs = parse_programs_log(self._fleet.programs_log.read_text())
@@ -59,16 +74,19 @@ def run_case(folder: Path, case: Case, seed: int) -> Record:
     loss_count = math.ceil(60 * case.minutes / case.loss_every_s) if case.loss_every_s else 0
     scale = SCALE if case.workload else 1
     with open_fleet(folder, case.voters, case.workers + loss_count, has_bucket=case.has_bucket, scale=scale) as fleet:
+        fleet.has_gpus = case.has_gpus
         fleet.join_workers(case.workers)
+        for name, factor in zip(fleet.list_workers(), case.slowdowns, strict=False):
+            slow_down_programs(fleet, name, factor)
         if case.slow_link_bytes_per_s:
             fleet.slow_down_link(fleet.list_workers()[0], case.slow_link_bytes_per_s)
         project = folder / "project"
         if case.workload:
-            write_project(project, case.workload, case.configs)
+            write_project(project, case.workload, case.configs, case.sizes, has_gpus=case.has_gpus)
         else:
             fleet.run_cli("init", str(project))
         observer = Observer(fleet)
-        fleet.run_cli("projects", "add", str(project), "--no-try")
+        fleet.run_cli("projects", "add", str(project), "--no-try", *(["--gpus"] if case.has_gpus else []))
         try:
             _watch_training(fleet, observer, case, random.Random(seed))
         finally:
@@ -79,11 +97,16 @@ def run_case(folder: Path, case: Case, seed: int) -> Record:
 
 def _watch_training(fleet: Fleet, observer: Observer, case: Case, rng: random.Random) -> None:
     next_loss_s = loss_every_s = case.loss_every_s or math.inf
-    while (elapsed_s := time.time() - observer.record.started_s) < 60 * case.minutes:
+    record = observer.record
+    while (elapsed_s := time.time() - record.started_s) < 60 * case.minutes:
         if elapsed_s >= next_loss_s:
             fleet.destroy_worker(rng.choice(fleet.list_workers()))
             fleet.start_worker()
             next_loss_s += loss_every_s
+        if case.fault and elapsed_s >= 60 * FAULT_MINUTE and not record.victims:
+            record.victims, record.fault_s = case.fault.choose_victims(fleet), time.time()
+            for name in record.victims:
+                case.fault.inject(fleet, name)
         observer.record_alerts_and_events()
         if case.until_promotions and not any(list_missing_results(observer.record_results(), case)):
             return

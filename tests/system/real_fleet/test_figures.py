@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.system.real_fleet.cases import Case
+from tests.system.real_fleet.cases import FAULTS, Case
 from tests.system.real_fleet.checks import list_missing_results, list_needless_disturbances
 from tests.system.real_fleet.figures import ACCOUNTS, compute_figures
 from tests.system.real_fleet.record import Record, Rental, parse_programs_log
@@ -78,7 +78,16 @@ def test_a_worker_without_a_result_and_a_missing_promotion_fail_the_run() -> Non
 def test_only_a_lost_machine_excuses_a_disturbance(kind: str, key: str, is_needless: bool) -> None:
     record = build_record()
     record.events.append({"kind": kind, "key": key, "detail": {}})
-    assert any(list_needless_disturbances(record)) == is_needless
+    assert any(list_needless_disturbances(record, Case(3))) == is_needless
+
+
+@pytest.mark.parametrize(("node", "is_local", "is_needless"), [("w1", True, 0), ("w3", True, 1), ("w1", False, 1)])
+def test_a_fault_excuses_only_the_blame_of_its_own_machine(node: str, is_local: bool, is_needless: int) -> None:
+    record = build_record()
+    record.victims = ["w1"]
+    record.events.append({"kind": "PeerAvoided", "key": node, "detail": {}})
+    case = Case(3, fault=FAULTS["slow-trainer"]._replace(is_local=is_local))
+    assert any(list_needless_disturbances(record, case)) == is_needless
 
 
 @pytest.mark.parametrize(
@@ -90,10 +99,8 @@ def test_only_a_lost_machine_excuses_a_disturbance(kind: str, key: str, is_needl
         ("stalled", "w1", 1, True),
     ],
 )
-def test_a_slow_link_excuses_only_the_alert_that_its_worker_is_not_ready(
-    kind: str, node: str, count: int, is_needless: bool
-) -> None:
+def test_a_slow_link_excuses_only_alerts_about_its_worker(kind: str, node: str, count: int, is_needless: bool) -> None:
     record = build_record()
     record.rentals["w1"].has_slow_link = True
     record.alerts.append({"kind": kind, "count": count, "sentence": f"problem: {node}: reason"})
-    assert any(list_needless_disturbances(record)) == is_needless
+    assert any(list_needless_disturbances(record, Case(3))) == is_needless

@@ -8,7 +8,6 @@ from typing import NamedTuple
 
 from tests.system.real_fleet.wide_area import SCALE
 
-#: The sizes are those of the starter project.
 STAGES = r"""
 [initial]
 run = "bash program.sh initial {out} {seed}"
@@ -24,6 +23,9 @@ progress = 'part (?P<parts>\d+) of (?P<parts_total>\d+)'
 run = "bash program.sh match {a} {b} {games} {seed}"
 summary = '(?P<wins>\d+) won, (?P<losses>\d+) lost, (?P<draws>\d+) drawn'
 seats_a = 1
+"""
+#: The initial sizes are those of the starter project.
+AUTOMATIC_SIZES = """\
 [loop.selfplay]
 games_per_job = 200
 job_ms = 0
@@ -32,6 +34,17 @@ ahead_games = 800
 games_between = 400
 window_games = 2000
 fixed_sizes = []
+"""
+#: Automatic generations lengthen as a config ages, which would hide the effect of a fault on their rate.
+FIXED_SIZES = """\
+[loop.selfplay]
+games_per_job = 500
+job_ms = 0
+ahead_games = 20000
+[loop.training]
+games_between = 3000
+window_games = 20000
+fixed_sizes = ["games_per_job", "ahead_games", "games_between", "window_games"]
 """
 
 
@@ -47,9 +60,10 @@ class Workload(NamedTuple):
     game_bytes: int = 10_000 // SCALE
 
 
-def write_project(folder: Path, workload: Workload, config_count: int) -> None:
+def write_project(folder: Path, workload: Workload, config_count: int, sizes: str, *, has_gpus: bool = False) -> None:
     folder.mkdir()
     shutil.copy(Path(__file__).with_name("program.sh"), folder)
     (folder / "workload.sh").write_text("".join(f"{name}={value}\n" for name, value in workload._asdict().items()))
     configs = [f"game-{number + 1}" for number in range(config_count)]
-    (folder / "ringrift.toml").write_text(f"configs = {configs}{STAGES}")
+    stages = STAGES.replace("\nrun = ", "\nneeds = { gpus = 1 }\nrun = ") if has_gpus else STAGES
+    (folder / "ringrift.toml").write_text(f"configs = {configs}{stages}{sizes}")
