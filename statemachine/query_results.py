@@ -46,6 +46,9 @@ class Alarm(Struct, frozen=True):
     node: str = ""
     #: Whether the cluster or the responding node has stopped, or one more failure of a voter stops the cluster.
     critical: bool = False
+    #: The node that the headline names as the cause. `status` and the dashboard group alerts by this node or, if there
+    #: is none, by `config`.
+    faulty_node: str = ""
 
     @classmethod
     def of(

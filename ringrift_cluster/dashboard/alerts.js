@@ -8,7 +8,7 @@ import { hasScope, store } from "./polling.js";
 import { capitalize, capitalizeMessage } from "./text.js";
 
 // Further alerts are shown on request, so that they do not push the configs off the screen.
-const MAX_SHOWN_ALERTS = 4;
+const MAX_SHOWN_GROUPS = 4;
 
 /** For some kinds of alerts, the view that lists the affected objects. */
 const ALERT_VIEWS = {
@@ -28,15 +28,16 @@ function findAlertView(kind, config) {
 // Without a leader, the outage banner shows these conditions.
 const BANNER_KINDS = ["no_leader", "voter_silent"];
 
-/** Return all alerts as {title, advice, critical, view, work}, most severe first. `work` is the item that failed last. */
+/** Return all alerts as {title, advice, critical, view, work, subject}, most severe first. `work` is the item that failed last. */
 export function collectAlerts() {
   const { status } = store;
   if (!status) return [];
   // A follower records no metrics history, so alerts derived from the history arrive with the voter's response.
   const alarms = [...status.alarms, ...(store.trends?.warnings ?? [])].filter(({ kind }) => status.leader_id || !BANNER_KINDS.includes(kind));
-  const alerts = [...new Map(alarms.map((alarm) => [alarm.sentence, alarm]))].map(([message, { headline, kind, work, config, critical }]) => {
+  const alerts = [...new Map(alarms.map((alarm) => [alarm.sentence, alarm]))].map(([message, { headline, kind, work, config, critical, faulty_node: node }]) => {
+    const subject = node ? `Node ${node}` : config ? `Config ${config}` : message;
     const title = headline && message.startsWith(headline) ? headline : message;
-    return { title: capitalizeMessage(title), advice: message.slice(title.length).replace(/^[;:,.\s]+/, ""), critical, view: findAlertView(kind, config), work };
+    return { title: capitalizeMessage(title), advice: message.slice(title.length).replace(/^[;:,.\s]+/, ""), critical, view: findAlertView(kind, config), work, subject };
   });
   return alerts.sort((first, second) => second.critical - first.critical);
 }
@@ -53,7 +54,20 @@ const alertItem = ({ title, advice, critical, view, work }) => h("li", { class: 
 let showsAllAlerts = false;
 const toggleAllAlerts = () => { showsAllAlerts = !showsAllAlerts; dispatchEvent(new Event("draw")); };
 
-export const alertList = (alerts) => [
-  h("ul", null, (showsAllAlerts ? alerts : alerts.slice(0, MAX_SHOWN_ALERTS)).map(alertItem)),
-  alerts.length > MAX_SHOWN_ALERTS && h("button", { "aria-expanded": String(showsAllAlerts), onclick: toggleAllAlerts }, showsAllAlerts ? "Show fewer alerts" : `Show all ${alerts.length} alerts`),
-];
+/** Group the alerts that concern the same node or config, in the order of each group's most severe alert. */
+function groupAlerts(alerts) {
+  const groups = new Map(alerts.map(({ subject }) => [subject, []]));
+  for (const alert of alerts) groups.get(alert.subject).push(alert);
+  return [...groups.values()];
+}
+
+const alertGroup = (alerts) => (alerts.length === 1 ? alertItem(alerts[0])
+  : h("li", { class: "alert-group" }, h("p", null, `${alerts[0].subject}: ${alerts.length} alerts`), h("ul", null, alerts.map(alertItem))));
+
+export function alertList(alerts) {
+  const groups = groupAlerts(alerts);
+  return [
+    h("ul", null, (showsAllAlerts ? groups : groups.slice(0, MAX_SHOWN_GROUPS)).map(alertGroup)),
+    groups.length > MAX_SHOWN_GROUPS && h("button", { "aria-expanded": String(showsAllAlerts), onclick: toggleAllAlerts }, showsAllAlerts ? "Show fewer alerts" : `Show all ${alerts.length} alerts`),
+  ];
+}

@@ -18,6 +18,7 @@ from ringrift_cluster.monitoring.alerts.responding_node import NODE_DEGRADED
 from ringrift_cluster.protocol.overview import BottleneckKind, ConfigOverview, ConfigState, Overview
 from ringrift_cluster.protocol.peers import GpuView
 from ringrift_cluster.protocol.status import Status
+from statemachine.query_results import Alarm
 from statemachine.replica import NEVER_MS
 from statemachine.types import NodeProblemCode
 
@@ -86,8 +87,7 @@ def format_cluster_status(
     if value.alarms:
         yield ""
         yield style_text(format_count(len(value.alarms), "alert"), Style.BAD)
-        for alert in value.alarms:
-            yield from _format_problem(alert.sentence)
+        yield from _format_alerts(value.alarms)
 
 
 def _build_partial_overview(value: Status) -> Overview:
@@ -231,6 +231,17 @@ def _format_avoided_nodes(overview: Overview) -> Iterator[str]:
     for node in nodes[:MAX_LISTED_NODES]:
         remaining = format_duration(max(node.until_ms - overview.clock_ms, 0))
         yield f"  {node.node_id} is avoided for {remaining}: another node has overtaken its late {node.work_type} job"
+
+
+def _format_alerts(alerts: Sequence[Alarm]) -> Iterator[str]:
+    """Yield the alerts, with a heading above those that concern the same node or config."""
+    groups: dict[str | int, list[Alarm]] = {}
+    for position, alert in enumerate(alerts):
+        subject = f"Node {alert.faulty_node}" if alert.faulty_node else alert.config and f"Config {alert.config}"
+        groups.setdefault(subject or position, []).append(alert)
+    for heading, members in groups.items():
+        lines = [line for alert in members for line in _format_problem(alert.sentence)]
+        yield from lines if len(members) == 1 else (f"  {heading}:", *(f"  {line}" for line in lines))
 
 
 def _format_problem(sentence: str) -> Iterator[str]:

@@ -39,7 +39,7 @@ def find_voter_alerts(voters: Collection[str], silent_voters: Collection[str]) -
         margin = f"the quorum can tolerate {format_count(spare_count, 'more failure')}"
     for name in sorted(silent_voters):
         alert = VOTER_SILENT.build_alert(1, f"voter {name} is unreachable", f"; {margin}; restart the voter")
-        yield replace(alert, node=name, critical=spare_count <= 0)
+        yield replace(alert, node=name, faulty_node=name, critical=spare_count <= 0)
 
 
 def find_unreachable_node_alerts(nodes: Iterable[Peer], silent_voters: Collection[str], now_ms: int) -> Iterator[Alarm]:
@@ -57,7 +57,7 @@ def find_unreachable_node_alerts(nodes: Iterable[Peer], silent_voters: Collectio
         f"; see `ringrift-node why {name}` and `ringrift-node nodes`"
         "; if the machine is up, restart its node, for example with `ringrift-node fleet update --restart`"
     )
-    yield NODE_UNREACHABLE.build_alert(len(last_heartbeats), headline, advice)
+    yield NODE_UNREACHABLE.build_alert(len(last_heartbeats), headline, advice, faulty_node=name)
 
 
 def build_pause_alert(reason: str) -> Alarm:

@@ -39,4 +39,6 @@ def find_failed_start_alerts(state: State) -> Iterator[Alarm]:
         f"`ringrift-node nodes drain {first_name}`; if jobs need longer to prepare, raise timing.start_within_ms"
     )
     headline = f"jobs repeatedly fail to start on {names}"
-    yield JOBS_NOT_STARTING.build_alert(len(worst_by_node), headline, details, work_type=first.work_type)
+    yield JOBS_NOT_STARTING.build_alert(
+        len(worst_by_node), headline, details, work_type=first.work_type, faulty_node=first_name
+    )

@@ -35,7 +35,7 @@ def find_gpu_fault_alerts(state: State) -> Iterator[Alarm]:
         headline = f"{len(faulty_gpus)} {subject} out of service; {uuid} on {name}: {fault}"
         others = format_other_nodes(sorted({other for other, _, _ in faulty_gpus} - {name}))
         advice = f"; to run without this GPU and clear the alert, run `ringrift-node nodes gpus drain {name} {uuid}`"
-        yield GPU_FAULTS.build_alert(len(faulty_gpus), headline + others, advice)
+        yield GPU_FAULTS.build_alert(len(faulty_gpus), headline + others, advice, faulty_node=name)
 
 
 def _describe_fault(peer: Peer, gpu: Gpu, now_ms: int) -> str:
@@ -68,4 +68,4 @@ def find_idle_gpu_alerts(state: State) -> Iterator[Alarm]:
             "; the job is probably computing on the CPU. Check that its program selects the GPU and that its "
             "libraries were built for this node's CUDA driver, or set gpus=0 in its needs"
         )
-        yield IDLE_GPUS.build_alert(len(idle), headline, advice)
+        yield IDLE_GPUS.build_alert(len(idle), headline, advice, faulty_node=name)

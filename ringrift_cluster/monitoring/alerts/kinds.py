@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import NamedTuple
 
+from msgspec.structs import replace
+
 from statemachine.query_results import Alarm, Reason
 
 #: Maximum number of work types or nodes that an alert describes in detail. The rest are only counted.
@@ -30,9 +32,11 @@ class AlertKind(NamedTuple):
         work_type: str = "",
         waited_ms: int = 0,
         reasons: tuple[Reason, ...] = (),
+        faulty_node: str = "",
     ) -> Alarm:
         """Build an alert. `details` must start with the punctuation that separates it from the headline."""
-        return Alarm.of(self.name, count, headline, details, work_type=work_type, waited_ms=waited_ms, reasons=reasons)
+        alert = Alarm.of(self.name, count, headline, details, work_type=work_type, waited_ms=waited_ms, reasons=reasons)
+        return replace(alert, faulty_node=faulty_node)
 
 
 def format_other_nodes(nodes: list[str]) -> str:

@@ -18,7 +18,7 @@ from ringrift_cluster.monitoring.alerts.progress import find_stall
 from ringrift_cluster.scheduler.aging import STARVATION_THRESHOLD_MS
 from statemachine.cluster.pinned_versions import list_pinned_templates_in_use
 from statemachine.query_results import Alarm, Reason
-from statemachine.schema.work import Work, WorkStatus
+from statemachine.schema.work import LIVE_WORK, Work, WorkStatus
 from statemachine.state import State
 from statemachine.work.eligibility import find_item_obstacle, find_placement_obstacle
 from statemachine.work.project_versions import programs_missing_on_nodes
@@ -161,7 +161,9 @@ def _find_stalled_config_alerts(state: State, reasons: SchedulingExplainer) -> I
         text = f"{key} has made no progress for {waited_ms // 60_000} min: {cause}"
         reason = Reason(obstacle.wait.name.lower(), 1, obstacle.cause)
         alert = STALLED.build_alert(1, text, details and f"; {details}", waited_ms=waited_ms, reasons=(reason,))
-        yield replace(alert, config=key)
+        item = state.work.get(obstacle.work)
+        node = state.jobs[item.job].peer if item is not None and item.status in LIVE_WORK else ""
+        yield replace(alert, config=key, faulty_node=node)
 
 
 def _build_stalled_work_alert(state: State, item: Work, count: int, reasons: SchedulingExplainer | None) -> Alarm:

@@ -36,4 +36,5 @@ def find_lost_time_alerts(state: State) -> Iterator[Alarm]:
             for name, time in zip(nodes, times, strict=True)
         )
         cost = f", which costs {cents / 100:.2f} {state.billing.currency}/h" if cents >= 1 else ""
-        yield LOST_TIME.build_alert(len(nodes), headline, f"{cost}; {advise_on_loss(account, nodes[0])}")
+        details = f"{cost}; {advise_on_loss(account, nodes[0])}"
+        yield LOST_TIME.build_alert(len(nodes), headline, details, faulty_node=nodes[0])

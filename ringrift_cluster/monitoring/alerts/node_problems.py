@@ -42,7 +42,7 @@ def find_node_problem_alerts(state: State) -> Iterator[Alarm]:
         first_node, *other_nodes = texts_by_node
         # The webhook receives only the headline, so the headline includes the advice.
         headline = f"node {first_node}: {'; '.join(texts_by_node[first_node])}{format_other_nodes(other_nodes)}"
-        yield NODE_PROBLEM_KINDS[code].build_alert(len(texts_by_node), headline)
+        yield NODE_PROBLEM_KINDS[code].build_alert(len(texts_by_node), headline, faulty_node=first_node)
 
 
 def _is_problem_current(peer: Peer, code: NodeProblemCode) -> bool:
@@ -65,7 +65,8 @@ def find_unready_node_alerts(state: State) -> Iterator[Alarm]:
             others.append(f"and {len(unready) - MAX_EXPLAINED} more")
         subject = "node is" if len(unready) == 1 else "nodes are"
         text = f"{len(unready)} {subject} not accepting jobs: {first}"
-        yield NOT_READY.build_alert(len(unready), text, "".join(f"; {other}" for other in others))
+        details = "".join(f"; {other}" for other in others)
+        yield NOT_READY.build_alert(len(unready), text, details, faulty_node=unready[0].peer)
 
 
 def _is_node_intentionally_unready(peer: Peer) -> bool:

@@ -78,7 +78,7 @@ def _forecast_disk_and_memory_alerts(recent: Series, latest: Mapping[str, float]
                 f"the {resource} of {soonest_node} will be full in {max(hours, 0.1):.1f} h at the current rate "
                 f"({free_bytes / GIB:.0f} GiB free)"
             )
-            yield kind.build_alert(len(forecasts), text, f"; {advice}{other_nodes_note}")
+            yield kind.build_alert(len(forecasts), text, f"; {advice}{other_nodes_note}", faulty_node=soonest_node)
 
 
 QUEUE_GROWING = AlertKind("queue_growing", "The number of pending work items keeps growing.")

@@ -12,8 +12,9 @@ from msgspec import structs
 
 from ringrift_cluster.api.app import create_app
 from ringrift_cluster.controllers.training.manual_promotions import list_withheld_candidates
-from statemachine.commands.peers import DrainPeer
+from statemachine.commands.peers import DrainPeer, RecordHeartbeats
 from statemachine.settings import Controller
+from statemachine.types import Beat, Gpu
 from tests.support.fake_voters import FakeVoter, build_services
 from tests.support.fleet import Fleet
 from tests.support.growth import ATTEMPT, KEY, GrowingFleet
@@ -104,6 +105,16 @@ def test_the_headline_follows_training_from_progress_to_failure(page: Page, url:
     assert find_violations(page) == []
     page.follow_link("#job/", f"{CARD} [data-stage=training]")
     page.wait_for_text(MARKUP, "#job .error")
+
+
+def test_alerts_about_one_node_are_grouped(page: Page, url: str, fleet: Fleet) -> None:
+    node = fleet.state.peers[NODE]
+    facts = structs.replace(node.facts, not_ready="low disk", gpus=(Gpu("GPU-0", "L4", 1 << 30, fault="xid 79"),))
+    fleet.apply(RecordHeartbeats((Beat(NODE, node.incarnation, facts=facts),)))
+    page.open(url)
+    assert NODE in page.wait_for("#needs .alert-group > p")
+    assert page.count("#needs .alert-group .alert") == 2
+    assert find_violations(page) == []
 
 
 def test_blocked_work_is_in_the_headline_with_its_reason_on_the_card(page: Page, url: str, fleet: Fleet) -> None:

@@ -87,6 +87,17 @@ def test_a_cluster_without_the_file_of_its_champion_is_degraded() -> None:
     assert "degraded" in next(iter(headline.render_lines()))
 
 
+def test_alerts_about_one_node_or_config_are_listed_together() -> None:
+    subjects = [("w1", "go"), ("", "go"), ("", ""), ("w2", ""), ("w1", ""), ("", ""), ("", "go")]
+    alerts = tuple(
+        replace(UNSERVED_CHAMPION.build_alert(1, f"#{number}", faulty_node=node), config=config)
+        for number, (node, config) in enumerate(subjects)
+    )
+    status = replace(build_example_response(Status, ()), alarms=alerts)
+    lines = [line for line in format_cluster_status(status, None, "") if isinstance(line, str) and "#" in line]
+    assert lines == ["    #0", "    #4", "    #1", "    #6", "  #2", "  #3", "  #5"]
+
+
 @pytest.mark.parametrize(
     ("states", "is_paused"),
     [(["paused"], True), (["paused", "idle"], True), (["paused", "running"], False), (["idle"], False), ([], False)],
