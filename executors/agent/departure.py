@@ -255,14 +255,14 @@ class NodeShutdownCoordinator:
     async def _upload_unreplicated_files(self) -> None:
         """Upload files until every job is reported and no file exists only on this node."""
         while True:
-            are_jobs_reported = not self._runners.tasks
+            are_files_reported = not self._runners.tasks and self._storage.has_reported_initial_files
             try:
                 rows = await self._list_files_only_on_this_node()
             except ReplicaError as error:
                 log.info("event=handover_waits error=%s", error)
             else:
                 results = [await self._try_upload_file(row) for row in rows]
-                if are_jobs_reported and all(results):
+                if are_files_reported and all(results):
                     return
             await asyncio.sleep(RETRY_S)
 

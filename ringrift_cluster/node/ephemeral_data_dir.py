@@ -10,10 +10,12 @@ import contextlib
 import fcntl
 import hashlib
 import os
+import shutil
 import stat
 import tempfile
 from pathlib import Path
 
+from executors.process.control import find_job_shim_process, kill_shim_and_job
 from executors.storage.disk_errors import diagnose_error
 from executors.storage.file_copies import remove_tree
 from ringrift_cluster.config.derived_config import NodeConfig
@@ -24,6 +26,8 @@ from ringrift_cluster.node.doctor.disk import describe_network_risk, find_mount
 STATE_DIR = Path("~/.local/state/ringrift-ephemeral")
 #: The file that a running node locks, and the file that its process locks even while it restarts itself.
 LOCK_FILE, CLAIM_FILE = "lock", "claim"
+#: Marks a directory that has been reused.
+INHERITED_FILE = "inherited"
 REUSED_ENTRIES = frozenset({"artifacts", "projects", LOCK_FILE, CLAIM_FILE})
 
 
@@ -47,6 +51,12 @@ def claim_data_dir(config: NodeConfig) -> Path:
     return directory
 
 
+def delete_data_dir_after_handover(directory: Path, *, has_joined: bool) -> None:
+    """A node that has never joined cannot have handed over its predecessor's files, so they await the next start."""
+    if has_joined or not (directory / INHERITED_FILE).exists():
+        shutil.rmtree(directory, ignore_errors=True)
+
+
 def _choose_parent(temporary_dir: Path) -> Path:
     with contextlib.suppress(OSError, RuntimeError):  # A container may have no home directory.
         state_dir = STATE_DIR.expanduser()
@@ -63,7 +73,7 @@ def _is_on_network(directory: Path) -> bool:
 
 
 def _take_over(directory: Path) -> bool:
-    """Claim a directory of this user in which a node has run and no longer runs, and delete that node's identity."""
+    """Claim a directory of this user whose node no longer runs, and end that node's jobs and identity."""
     try:
         status = directory.lstat()
         if not stat.S_ISDIR(status.st_mode) or status.st_uid != os.getuid():
@@ -71,9 +81,14 @@ def _take_over(directory: Path) -> bool:
         with (directory / LOCK_FILE).open("r+b") as lock:
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
             _lock_for_process(directory / CLAIM_FILE, 0)
+            for job_dir in directory.glob("jobs/*"):
+                # Nobody can report such a job, and the new node would start its own jobs on the same GPU.
+                if shim := find_job_shim_process(job_dir, boot_id=""):
+                    kill_shim_and_job(shim, job_dir, boot_id="")
             for entry in directory.iterdir():
                 if entry.name not in REUSED_ENTRIES:
                     _remove_entry(entry)
+            (directory / INHERITED_FILE).touch()
     except OSError:
         return False
     return True

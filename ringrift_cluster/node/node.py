@@ -117,6 +117,11 @@ class Node:
         agent = self._assembly.follower_agent if self._assembly is not None else None
         return agent.count_unfinished_and_started_jobs() if agent is not None else (0, 0)
 
+    @property
+    def has_agent_joined(self) -> bool:
+        agent = self._assembly.follower_agent if self._assembly is not None else None
+        return agent is not None and agent.has_joined
+
     def _reload_certificates(self) -> None:
         """Reload the TLS files and log the result."""
         if self._tls is None:

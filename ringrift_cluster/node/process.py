@@ -7,7 +7,6 @@ import contextlib
 import fcntl
 import logging
 import os
-import shutil
 import signal
 import socket
 import sys
@@ -26,7 +25,7 @@ from ringrift_cluster.node import address_wait, interpreter_tuning, log_format
 from ringrift_cluster.node.assembly import LoadedExtensions, load_extensions
 from ringrift_cluster.node.disk_space import free_space_before_node_starts
 from ringrift_cluster.node.disk_wait import wait_for_disk
-from ringrift_cluster.node.ephemeral_data_dir import LOCK_FILE
+from ringrift_cluster.node.ephemeral_data_dir import LOCK_FILE, delete_data_dir_after_handover
 from ringrift_cluster.node.extension import Extension
 from ringrift_cluster.node.file_permissions import restrict_data_dir_permissions
 from ringrift_cluster.node.lifecycle import EXIT_SETUP
@@ -59,7 +58,7 @@ def serve(config: NodeConfig, extensions: Sequence[Extension]) -> int:
             keep_temporary_dir_across_restart(config.data_dir)
         return _reexecute_process()
     if config.is_data_dir_temporary and outcome.is_handed_over:
-        shutil.rmtree(config.data_dir, ignore_errors=True)
+        delete_data_dir_after_handover(config.data_dir, has_joined=outcome.has_joined)
     return outcome.code
 
 
@@ -71,6 +70,7 @@ class NodeExitResult(NamedTuple):
     restart: bool
     #: Whether a handover was complete, so that every file that the cluster lists has a copy on another node.
     is_handed_over: bool = False
+    has_joined: bool = False
 
 
 def _run_node_or_wait_for_bind_address(config: NodeConfig, extensions: LoadedExtensions) -> NodeExitResult:
@@ -211,9 +211,8 @@ async def _run_node_restarting_on_role_change(
                     f"ringrift-node: jobs still running: {shutdown.jobs_left}. The node reattaches to them at its next "
                     "start. To stop them, start the node with --stop-jobs and press Ctrl-C\n"
                 )
-            return NodeExitResult(
-                code, shutdown.will_restart, is_handed_over=shutdown.deadline_s is not None and not code
-            )
+            is_handed_over = shutdown.deadline_s is not None and not code
+            return NodeExitResult(code, shutdown.will_restart, is_handed_over, node.has_agent_joined)
         log.warning("event=role_changed from=%s to=%s reason=%s", role, shutdown.next_role, shutdown.request.reason)
         role, learner_log = shutdown.next_role, node.learner_log.log
         if role is NodeRole.FOLLOWER:

@@ -131,6 +131,8 @@ class StorageService:
         #: Whether an error occurred since the end of the last pass over all files.
         self._failed = False
         self._is_listing_incomplete = False
+        #: Whether the cluster has been told of the files that the store had when the node started.
+        self.has_reported_initial_files = False
 
     def status(self) -> StorageStatus:
         blobs, transfers = self._store.blobs, self._transfers
@@ -364,6 +366,7 @@ class StorageService:
                 self._listed_s = float("-inf")  # Retry at the next check, because orphan handling needs a listing.
                 raise
             self._is_listing_incomplete = False
+            self.has_reported_initial_files = True
         await self._restore_orphans_and_write_metadata()
         await self.evictor.evict()
         is_audit_requested = self.audit is not None and self.audit.is_requested

@@ -32,6 +32,8 @@ class SshHostStorage:
         self._replica = replica
         self._store_peer = store_peer
         self._produced_digests: set[str] = set()
+        #: The gateway reports the SSH host's files.
+        self.has_reported_initial_files = True
         self._has_new_files = store.transfers.has_unreported_changes
 
     def queue_files_for_gateway(self, digests: Iterable[str]) -> None:

@@ -10,7 +10,13 @@ import pytest
 
 from ringrift_cluster.config.derived_config import load_node_config
 from ringrift_cluster.node import ephemeral_data_dir
-from ringrift_cluster.node.ephemeral_data_dir import CLAIM_FILE, LOCK_FILE, claim_data_dir
+from ringrift_cluster.node.ephemeral_data_dir import (
+    CLAIM_FILE,
+    INHERITED_FILE,
+    LOCK_FILE,
+    claim_data_dir,
+    delete_data_dir_after_handover,
+)
 
 FILES = ("artifacts/ab/model", "projects/build/program", "node-id", "node-token", "jobs/old/log", LOCK_FILE)
 
@@ -47,8 +53,17 @@ def list_files(directory: Path) -> set[str]:
 def test_one_successor_gets_the_builds_and_artifacts_but_not_the_identity() -> None:
     directory = kill(fill(start_node()))
     assert start_node() == directory
-    assert list_files(directory) == {"artifacts/ab/model", "projects/build/program", LOCK_FILE}
+    assert list_files(directory) == {"artifacts/ab/model", "projects/build/program", LOCK_FILE, INHERITED_FILE}
     assert start_node() != directory
+
+
+@pytest.mark.parametrize(("is_reused", "has_joined", "is_kept"), [(1, 0, True), (1, 1, False), (0, 0, False)])
+def test_inherited_files_stay_until_a_node_has_joined(is_reused: bool, has_joined: bool, is_kept: bool) -> None:
+    directory = fill(start_node())
+    if is_reused:
+        assert kill(directory) == start_node()
+    delete_data_dir_after_handover(directory, has_joined=has_joined)
+    assert directory.exists() == is_kept
 
 
 def test_a_node_that_is_restarting_itself_keeps_its_directory() -> None:

@@ -20,6 +20,7 @@ import psutil
 import pytest
 from msgspec.structs import replace
 
+from executors.process.control import read_process_start_ticks
 from executors.storage.store import BlobStore
 from statemachine import settings as st
 from statemachine.commands.artifacts import RegisterArtifact
@@ -188,19 +189,49 @@ def test_a_counted_result_survives_a_kill_without_notice(site: Site):
     assert httpx.get(f"{site.voter.url}/artifacts/{digest}", headers=site.voter.headers).text == f"{site.name} 10\n"
 
 
-def test_the_successor_of_a_killed_node_reuses_its_directory_and_hands_over_its_last_copies(site: Site):
+def rename_node(site: Site) -> None:
+    site.name += "-next"
+    site.token = site.voter.post("/tokens", {"name": site.name, "scope": "join", "uses": 1}).json()["secret"]
+
+
+@pytest.mark.parametrize("stop_at", ["", "node_started", "joined"])
+def test_the_successor_of_a_killed_node_reuses_its_directory_and_saves_its_last_copies(site: Site, stop_at: str):
     site.start()
     wait_until(lambda: site.name in site.table("peers"), "the node to join", 60.0)
     site.kill_all()
     (directory,) = (site.folder / "tmp").iterdir()
-    content = b"last copy"
+    content, log = f"last copy {stop_at}".encode(), site.folder / "log"
     digest = BlobStore(directory / "artifacts").add(content)
     site.voter.propose(RegisterArtifact(digest, len(content), "model", "game", site.name))
-    site.name += "-next"
-    site.token = site.voter.post("/tokens", {"name": site.name, "scope": "join", "uses": 1}).json()["secret"]
+    if stop_at:
+        rename_node(site)
+        log.unlink()
+        node = site.start()
+        wait_until(lambda: f"event={stop_at} " in log.read_text(), stop_at, 60.0, interval_s=0.005)
+        node.terminate()
+        assert node.wait(60) == 0
+        assert directory.exists() or "v1" in site.table("artifacts")[digest]["holders"]
+    if directory.exists():
+        rename_node(site)
+        node = site.start()
+        wait_until(lambda: "v1" in site.table("artifacts")[digest]["holders"], "a copy on the voter", 90.0)
+        assert list((site.folder / "tmp").iterdir()) == [directory]
+        node.terminate()
+        assert node.wait(60) == 0
+        assert not directory.exists()
+
+
+def test_the_successor_of_a_killed_node_ends_the_jobs_that_have_survived(site: Site):
+    site.submit("deaf")
+    node = site.start()
+    site.wait_for_start(1)
+    survivors = psutil.Process(node.pid).children(recursive=True)
+    node.kill()
+    node.wait()
+    rename_node(site)
     site.start()
-    wait_until(lambda: "v1" in site.table("artifacts")[digest]["holders"], "a copy on the voter", 90.0)
-    assert list((site.folder / "tmp").iterdir()) == [directory]
+    wait_until(lambda: site.name in site.table("peers"), "the node to join", 60.0)
+    assert not [process for process in survivors if read_process_start_ticks(process.pid)]
 
 
 def test_a_node_with_its_old_disk_keeps_a_valid_token_and_replaces_an_ended_one(site: Site):
