@@ -14,7 +14,7 @@ LOSS_NAMES = {
 _REMEDIES = {
     Account.INPUTS: "for the awaited files or builds, run `ringrift-node nodes show {node}`",
     Account.OUTPUTS: "check the uplink of {node}, and for upload errors, run `ringrift-node artifacts status`",
-    Account.DISCARDED: "to check the machine, run `ringrift-node doctor {node}`",
+    Account.DISCARDED: "for the errors of its jobs, run `ringrift-node jobs --ended --node {node}`",
     Account.OUT_OF_SERVICE: "for the reason, run `ringrift-node nodes show {node}`",
 }
 

@@ -18,7 +18,6 @@ from statemachine.jobs.outages import WHOLE_NODE
 from statemachine.schema.jobs import Actual, Job
 from statemachine.schema.peers import Peer
 from statemachine.state import State
-from statemachine.work.project_versions import describe_build_job_waits_for
 from statemachine.work.retention import compute_job_history_ms
 
 PERIOD_MS = 600_000
@@ -26,7 +25,7 @@ PERIOD_MS = 600_000
 MAX_FINISHED_JOBS = 5_000
 #: A shorter wait is the usual cost of a job, even if the program is shorter still.
 MIN_FAULTY_WAIT_MS = 30_000
-#: For this long after joining, a node may still be building its code and downloading its first files.
+#: For this long after joining, a node may still be downloading its first files.
 NEW_NODE_MS = 3_600_000
 #: A download whose last progress is older is not advancing.
 MAX_TRANSFER_SILENCE_MS = 60_000
@@ -171,10 +170,10 @@ def _measure_node(state: State, node: Peer, jobs: Sequence[Job], since_ms: int) 
     gpus = [gpu.uuid for gpu in node.facts.gpus]
     capacity = 1 if gpus else node.facts.cpu_slots
     spans_by_device: dict[str, list[tuple[_Span, int]]] = {device: [] for device in gpus or [WHOLE_NODE]}
-    first_start_ms = min((job.started_at_ms for job in jobs if job.started_at_ms >= since_ms), default=state.now_ms)
+    setup_jobs = _find_setup_jobs(state, node, jobs)
     for job in jobs:
-        is_first = job.granted_at_ms <= min(first_start_ms, node.joined_at_ms + NEW_NODE_MS)
-        spans = [(span, 1 if gpus else job.needs.cpu_slots) for span in _divide_job(state, job, is_first=is_first)]
+        slots = 1 if gpus else job.needs.cpu_slots
+        spans = [(span, slots) for span in _divide_job(state, job, is_setup=job.job in setup_jobs)]
         for device in spans_by_device.keys() & (job.gpus if gpus else [WHOLE_NODE]):
             spans_by_device[device] += spans
     for outage in node.outages or ():
@@ -185,7 +184,7 @@ def _measure_node(state: State, node: Peer, jobs: Sequence[Job], since_ms: int) 
     return sum_machine_time(_fill_slots(spans, capacity, since_ms, state.now_ms) for spans in spans_by_device.values())
 
 
-def _divide_job(state: State, job: Job, *, is_first: bool) -> Iterator[_Span]:
+def _divide_job(state: State, job: Job, *, is_setup: bool) -> Iterator[_Span]:
     end_ms = job.finished_at_ms or state.now_ms
     has_result = job.actual is Actual.SUCCEEDED
     # The result of a very short job can arrive before the report that it runs.
@@ -193,7 +192,6 @@ def _divide_job(state: State, job: Job, *, is_first: bool) -> Iterator[_Span]:
     upload_start_ms = job.output_upload.started_at_ms if job.output_upload else end_ms
     exit_ms = max(min(end_ms - (job.output_ms or 0), upload_start_ms), start_ms)
     is_slow_start = start_ms - job.granted_at_ms >= MIN_FAULTY_WAIT_MS
-    is_setup = is_first and is_slow_start and not _is_stuck_before_start(state, job)
     yield _Span(Account.INPUTS, is_slow_start and not is_setup, job.granted_at_ms, start_ms)
     if _is_discarded(state, job):
         # A node is not at fault if it was merely second, either as the replacement or after its return.
@@ -203,12 +201,25 @@ def _divide_job(state: State, job: Job, *, is_first: bool) -> Iterator[_Span]:
     yield _Span(Account.OUTPUTS, end_ms - exit_ms >= MIN_FAULTY_WAIT_MS, exit_ms, end_ms)
 
 
-def _is_stuck_before_start(state: State, job: Job) -> bool:
-    if job.started_at_ms or job.finished_at_ms:
-        return job.actual is Actual.FAILED and not job.started_at_ms
+def _find_setup_jobs(state: State, node: Peer, jobs: Sequence[Job]) -> set[str]:
+    """Return the jobs whose wait is explained by the build of their code, or by the first download of a new node."""
+    names: set[str] = set()
+    for version in {job.version for job in jobs}:
+        users = [job for job in jobs if job.version == version]
+        first_start_ms = min((job.started_at_ms for job in users if job.started_at_ms), default=state.now_ms)
+        first_jobs = [job for job in users if job.granted_at_ms <= first_start_ms]
+        # A setup can outlast several jobs. If none of them gets anywhere, the node is stuck.
+        if advancing := {job.job for job in first_jobs if job.started_at_ms or _is_setting_up(state, node, job)}:
+            names |= advancing | {job.job for job in first_jobs if job.actual in (Actual.STOPPED, Actual.LOST)}
+    return names
+
+
+def _is_setting_up(state: State, node: Peer, job: Job) -> bool:
+    if job.version and job.version not in (node.programs or ()):
+        return job.actual not in (Actual.PENDING, Actual.FAILED)  # A build continues after its job has timed out.
     transfer = job.input_transfer
-    is_advancing = transfer and transfer.done_bytes and state.now_ms - transfer.at_ms < MAX_TRANSFER_SILENCE_MS
-    return not is_advancing and not describe_build_job_waits_for(state, job)
+    is_downloading = transfer and transfer.done_bytes and state.now_ms - transfer.at_ms < MAX_TRANSFER_SILENCE_MS
+    return bool(is_downloading) and job.granted_at_ms <= node.joined_at_ms + NEW_NODE_MS
 
 
 def _is_discarded(state: State, job: Job) -> bool:

@@ -15,18 +15,23 @@ from statemachine.commands.artifacts import RegisterArtifact
 from statemachine.commands.jobs import (
     CompleteJob,
     FailJob,
+    ReleaseJob,
     ReplaceLateJob,
     ReportInputTransfer,
+    ReportJob,
     SaveCheckpoint,
     StartOutputUpload,
 )
 from statemachine.commands.peers import DrainGpu, DrainPeer
 from statemachine.settings import Machine, Timing
+from statemachine.settings.projects import ProjectVersion, ProjectVersions
+from statemachine.settings.templates import Template
 from statemachine.types import Needs
 from tests.support.messages import mentions
 from tests.support.replacements import TRAINING, address_job
 from tests.support.state_machine import (
     CONFIG,
+    TEMPLATE,
     StateMachineCluster,
     Step,
     add_work,
@@ -142,6 +147,15 @@ DOWNLOAD = (
     RegisterArtifact(digest_of("code"), 100, "model", CONFIG, "b"),
     ReportInputTransfer("a", ("w.1",), digest_of("code"), "b", "a", 50),
 )
+TIMEOUT = address_job(ReleaseJob, "w.1", "it has not started in time")
+RETRY = TIMEOUT, 0.2, assign_work("w", "a")
+VERSION = ProjectVersion("b" * 64)
+BUILD = (
+    change_setting("project/othello", ProjectVersions((VERSION,), VERSION.digest)),
+    change_setting(f"template/{TEMPLATE}", Template(("play",), project="othello")),
+    *ASSIGN,
+    address_job(ReportJob, "w.1", "starting"),
+)
 RACE = TRAINING, assign_work("w", "b"), start_job("w"), address_job(ReplaceLateJob, "w.1", "it is late")
 
 
@@ -153,6 +167,15 @@ RACE = TRAINING, assign_work("w", "b"), start_job("w"), address_job(ReplaceLateJ
         pytest.param((*ASSIGN, 9, *DOWNLOAD), [], id="first download advances"),
         pytest.param((*ASSIGN, 9, start_job("w"), 1), [], id="first download has ended"),
         pytest.param((*ASSIGN, 7, *DOWNLOAD, 2), ["a"], id="first download stalls"),
+        pytest.param((*ASSIGN, 5, *RETRY, 4), ["a"], id="no first job gets its input"),
+        pytest.param((*ASSIGN, 6, *RETRY, 3, start_job("w")), [], id="first download outlasts a job"),
+        pytest.param((*BUILD, 9), [], id="first build"),
+        pytest.param((*BUILD, 9, TIMEOUT, 1), [], id="first build outlasts its job"),
+        pytest.param((61, *BUILD, 9), [], id="build on an old node"),
+        pytest.param((61, *BUILD, 9, start_job("w"), 1), [], id="build on an old node has ended"),
+        pytest.param(
+            (*ASSIGN, start_job("w"), 1, FAIL, 1, ASSIGN[1], 7, start_job("w")), ["a"], id="second job has waited"
+        ),
         pytest.param((61, *ASSIGN, 9, *DOWNLOAD), ["a"], id="later download trickles"),
         pytest.param((*ASSIGN, start_job("w"), 1, START_UPLOAD, 9), ["a"], id="upload stalls"),
         pytest.param((*ASSIGN, start_job("w"), 9, FAIL), ["a"], id="long job fails"),
