@@ -41,6 +41,7 @@ from statemachine.accounting.program_limits import STEPS, WINDOW_GAMES, find_siz
 from statemachine.evaluation.elo import describe_if_target_elo_reached
 from statemachine.feature_levels import INDEPENDENT_STAGES
 from statemachine.schema.figures import Totals
+from statemachine.schema.jobs import Desired
 from statemachine.schema.timings import PipelineTimings
 from statemachine.schema.work import Work, WorkStatus
 from statemachine.settings.automatic_sizes import list_sizes_of_paths
@@ -73,6 +74,8 @@ class BottleneckFinder:
         self._shares = compute_usable_shares(state, enabled_configs, self._fleets)
         self._games_per_job = compute_mean_games_per_job(state, self._nodes)
         self._late_jobs = {late_job.job.config: late_job for late_job in iter_late_jobs(state)}
+        replaced_jobs = map(state.jobs.__getitem__, sorted(state.index.replaced_jobs))
+        self._racing_jobs = {job.config: job for job in replaced_jobs if job.late and job.desired is Desired.RUN}
         self._loss = describe_obstacle_to_more_machines(get_fleet_time(state))
         self._idle_slots: dict[Needs, int] = {}
 
@@ -103,6 +106,9 @@ class BottleneckFinder:
             limit = _describe_waiting_training(state, failure)
         if limit is None and key in self._late_jobs:
             limit = _describe_late_job(state, self._late_jobs[key])
+        if limit is None and (job := self._racing_jobs.get(key)):
+            summary = f"its late {job.work_type} job on {job.peer}"
+            limit = BottleneckKind.TRAINING, summary, "a replacement competes with it, and the first result counts"
         if not config.training.is_independent:
             limit = limit or _describe_lockstep(state, key, config, idle_text, machine_time)
         else:

@@ -58,7 +58,8 @@ def describe_replaced_job(state: State, item: Work) -> str:
     if not jobs:
         return ""
     job = jobs[-1]
-    return f"; {job.job} was replaced, because {job.peer} {'is too slow' if job.late else 'stopped responding'}"
+    cause = f"it is late on {job.peer}" if job.late else f"{job.peer} stopped responding"
+    return f"; {job.job} was replaced, because {cause}"
 
 
 def _count_seconds_until(state: State, at_ms: int) -> int:

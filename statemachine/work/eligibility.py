@@ -60,7 +60,7 @@ def find_item_obstacle(
         if dependency.status is not WorkStatus.COMPLETED:
             return Obstacle("dependency", f"it depends on {name!r}, which is {dependency.status}")
     for job in list_reinstatable_jobs(state, work):
-        if is_node_reliable(state.peers[job.peer]) and not awaits_replacement(work, job):
+        if is_node_reliable(state.peers[job.peer]) and not awaits_replacement(state, work, job):
             detail = f"{job.peer} still runs" if job.late else f"{job.peer} has returned, and still runs"
             return Obstacle("job_returned", f"{detail} {job.job}")
     if spec.work_type in EXCLUSIVE_TYPES and count_live_jobs(spec.work_type, spec.config):

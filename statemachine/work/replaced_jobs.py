@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
-from statemachine.schema.jobs import LIVE_JOB, Desired, Job
-from statemachine.schema.work import OPEN_WORK, Work, get_last_job_id
+from itertools import takewhile
+
+from statemachine.schema.jobs import LIVE_JOB, Actual, Desired, Job
+from statemachine.schema.work import OPEN_WORK, Work
 from statemachine.state import State
+
+_INTERRUPTIONS = frozenset({"preempted", "lost", "stopped"})
 
 
 def list_reinstatable_jobs(state: State, item: Work) -> list[Job]:
@@ -23,6 +27,10 @@ def list_competing_jobs(state: State, item: Work) -> list[Job]:
     return [job for job in jobs if job.replaced and job.actual in LIVE_JOB]
 
 
-def awaits_replacement(item: Work, job: Job) -> bool:
-    """Return whether a job is late, and its item has not been assigned since. An item gets only one such chance."""
-    return bool(job.late) and job.job == get_last_job_id(item)
+def awaits_replacement(state: State, item: Work, job: Job) -> bool:
+    """Return whether a job is late, and no replacement has failed. One that was stopped or lost has decided nothing."""
+    if not job.late:
+        return False
+    jobs = (state.jobs[f"{item.work}.{number}"] for number in range(item.grants, item.grants_before, -1))
+    replacements = takewhile(lambda other: other.job != job.job, jobs)
+    return not any(other.actual is Actual.FAILED and other.error_class not in _INTERRUPTIONS for other in replacements)

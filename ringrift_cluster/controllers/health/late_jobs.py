@@ -1,12 +1,12 @@
 """Finds the jobs that the pipeline waits for, and that take much longer than their predecessors.
 
-The estimates follow the slowest recent job, so a program that has become slower everywhere is late only once.
+The estimates follow the recent jobs, so a program that has become slower everywhere is late only once or twice.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from statistics import median_low
+from statistics import median_high, median_low
 from typing import NamedTuple
 
 from ringrift_cluster.scheduler.avoided_nodes import find_avoided_nodes, find_nodes_where_item_failed
@@ -31,8 +31,8 @@ from statemachine.work.project_versions import describe_build_job_waits_for, pro
 #: A job is late when it has taken this multiple of its expected duration, and at least `MIN_DELAY_MS` more.
 LATE_FACTOR = 3
 MIN_DELAY_MS = 60_000
-#: The number of training jobs that predict the next one. Their machine is the same, unlike that of matches.
-TRAINING_SAMPLES = 2
+#: The median of this many training jobs predicts the next one, so one slow job does not make its machine look normal.
+TRAINING_SAMPLES = 3
 _AWAITED_MATCHES = frozenset({Purpose.BASELINE_CHECK, Purpose.GATING})
 
 
@@ -75,7 +75,7 @@ def estimate_job_duration_ms(state: State, job: Job) -> int:
         return _estimate_training_ms(state, row, row.training, item, job)
     if purpose in _AWAITED_MATCHES and row.matches is not None:
         games = _parse_size(get_params_with_job_game_count(item, job).get(GAMES, ""))
-        program_ms = _estimate_program_ms(row.matches, row.matches.recent, games)
+        program_ms = max(_scale_durations_ms(row.matches, row.matches.recent, games))
         slowdown = _measure_slowdown(state, row, job.peer) or MAX_NODE_SLOWDOWN
         return _estimate_transfers_ms(row.matches) + int(program_ms * slowdown)
     return 0
@@ -87,7 +87,7 @@ def _estimate_training_ms(state: State, row: PipelineTimings, timing: Timing, it
     size = _parse_size(item.spec.params.get(STEPS, ""))
     if timing.unit == GAMES:
         size = sum(file.counts.get(GAMES, 0) for file in files if file.kind == GAMES)
-    program_ms = _estimate_program_ms(timing, timing.recent[-TRAINING_SAMPLES:], size)
+    program_ms = median_high(_scale_durations_ms(timing, timing.recent[-TRAINING_SAMPLES:], size))
     transfers_ms = max(_estimate_transfers_ms(timing), row.training_upload_ms or 0)
     if job.peer == row.training_node:
         return transfers_ms + program_ms
@@ -100,10 +100,10 @@ def _parse_size(text: str) -> int:
     return int(text[:18]) if text.isdecimal() else 0
 
 
-def _estimate_program_ms(timing: Timing, samples: Sequence[JobSample], size: int) -> int:
-    """Return the longest duration of the samples, if each had been enlarged to `size`."""
+def _scale_durations_ms(timing: Timing, samples: Sequence[JobSample], size: int) -> Iterator[int]:
+    """Yield the duration of each sample, if it had been enlarged to `size`."""
     estimate = estimate_duration(timing)
-    return max(
+    return (
         sample.run_ms + (sample.load_ms or 0) + max(size - sample.size, 0) * estimate.work_ms // estimate.size
         for sample in samples
     )

@@ -137,7 +137,8 @@ def _decide_on_replaced_job(state: State, job: Job) -> Command | None:
         return None
     replacement = state.jobs.get(item.job)
     if job.late:
-        is_race_coming = awaits_replacement(item, job) and state.now_ms - item.ready_at_ms < MAX_PLACEMENT_WAIT_MS
+        is_waiting = state.now_ms - item.ready_at_ms < MAX_PLACEMENT_WAIT_MS
+        is_race_coming = is_waiting and awaits_replacement(state, item, job)
         return None if replacement is not None or is_race_coming else ReinstateJob(job.job, job.fence)
     if replacement is None or replacement.actual is not Actual.RUNNING:
         return ReinstateJob(job.job, job.fence)

@@ -49,6 +49,9 @@ def test_a_disconnection_neither_duplicates_nor_discards_work(scenario):
     assert run_scenario(scenario) == []
 
 
-@pytest.mark.parametrize("scenario", [late_jobs.overtake_late_job, late_jobs.fail_replacement_of_late_job])
+@pytest.mark.parametrize(
+    "scenario",
+    [late_jobs.overtake_late_job, late_jobs.lose_replacement_of_late_job, late_jobs.fail_replacement_of_late_job],
+)
 def test_a_late_job_races_one_replacement(scenario):
     assert run_scenario(scenario) == []

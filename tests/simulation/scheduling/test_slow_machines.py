@@ -86,6 +86,16 @@ def test_a_late_job_without_a_replacement_is_the_bottleneck(speeds: tuple[float,
     assert mentions(fleet.find_bottleneck(KEY).summary, job.peer)
 
 
+def test_one_slow_job_without_a_race_does_not_make_its_machine_look_normal() -> None:
+    fleet = start_fleet(config=replace(CONFIG, replace_jobs=False))
+    trainer = list_training_jobs(fleet)[-1].peer
+    fleet.set_speed(0.1, trainer)
+    fleet.run_until(lambda: (job := list_training_jobs(fleet)[-1]).finished_at_ms - job.granted_at_ms > 300_000)
+    fleet.set_config(KEY, CONFIG)
+    fleet.run_until(lambda: any(job.late and job.work_type == "training" for job in fleet.list_live_jobs()))
+    assert mentions(fleet.find_bottleneck(KEY).summary, trainer)
+
+
 def test_a_program_that_becomes_slower_everywhere_blames_nobody() -> None:
     fleet = start_fleet()
     fleet.set_speed(0.2)

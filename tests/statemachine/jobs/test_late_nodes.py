@@ -62,9 +62,18 @@ def test_each_lost_race_doubles_the_avoidance_up_to_a_limit() -> None:
     assert find_avoidance_end_ms(cluster.state.peers["a"], "evaluation") == 0
 
 
-def test_no_second_replacement_starts_beside_the_late_job() -> None:
-    cluster = start_race().when(address_job(FailJob, "w.2", "preempted", "the machine was reclaimed"))
+def test_a_replacement_that_has_failed_has_no_successor() -> None:
+    cluster = start_race().when(address_job(FailJob, "w.2", "infrastructure", "the disk is full"))
+    cluster.advance_time(cluster.state.work["w"].ready_at_ms - cluster.state.now_ms)
     cluster.assert_placement_refused(assign_work("w", "c"), "job_returned")
+
+
+@pytest.mark.parametrize("error_class", ["preempted", "lost"])
+def test_a_replacement_that_was_interrupted_has_a_successor(error_class: str) -> None:
+    cluster = start_race().when(address_job(FailJob, "w.2", error_class, "the machine was reclaimed"))
+    cluster.advance_time(cluster.state.work["w"].ready_at_ms - cluster.state.now_ms)
+    cluster.apply_steps(assign_work("w", "c"), report_model("w.3"))
+    assert cluster.state.index.with_lost_races == {"a"}
 
 
 @pytest.mark.parametrize(

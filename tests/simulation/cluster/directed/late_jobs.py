@@ -28,6 +28,13 @@ def overtake_late_job(run: DirectedRun) -> None:
     assert run.state.index.with_lost_races == {job.peer}
 
 
+def lose_replacement_of_late_job(run: DirectedRun) -> None:
+    job, replacement = _start_race(run)
+    del run.world.machines[replacement.peer]
+    assert wait_for_completion(run, job) == f"{job.work}.3"
+    assert run.state.index.with_lost_races == {job.peer}
+
+
 def fail_replacement_of_late_job(run: DirectedRun) -> None:
     job, replacement = _start_race(run)
     run.agents.fail_job(run.world.machines[replacement.peer], replacement, "infrastructure", "the disk is full")

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Iterable
 
 from statemachine.commands import Command
@@ -57,8 +56,8 @@ class ReplacementOracle:
         #: The replaced jobs that had not been asked to stop before the current command.
         self._wanted_jobs: set[str] = set()
         self._overlapping_since_ms: dict[str, int] = {}
-        #: The number of replacements that each late job has had.
-        self._rival_counts: Counter[str] = Counter()
+        #: The replacements that each late job has had.
+        self._rivals: dict[str, list[str]] = {}
         #: The number of lost races of each node before the current command.
         self._lost_races: dict[str, int] = {}
         world.cluster.observers.append(self._observe_command)
@@ -70,7 +69,7 @@ class ReplacementOracle:
     def observe_restore(self) -> None:
         self._counted_jobs.clear()
         self._earlier_rows.clear()
-        self._rival_counts.clear()
+        self._rivals.clear()
         self._lost_races = self._count_lost_races()
 
     def _observe_decision(self, controller: str, commands: list[Command]) -> None:
@@ -149,9 +148,10 @@ class ReplacementOracle:
         state = self._world.state
         for job in map(state.jobs.__getitem__, sorted(state.index.replaced_jobs)):
             if job.work == item.work and state.peers[job.peer].status == "alive" and self._could_serve_item(job):
-                self._rival_counts[job.job] += 1
-                is_race = job.late and self._rival_counts[job.job] == 1 and state.jobs[item.job].peer != job.peer
-                if not is_race:
+                rivals = self._rivals.setdefault(job.job, [])
+                is_undecided = all(_is_interrupted(state.jobs[name]) for name in rivals)
+                rivals.append(item.job)
+                if not (job.late and is_undecided and state.jobs[item.job].peer != job.peer):
                     self._report(f"{item.job} was placed, although {job.job} runs on a reliable node")
             is_other_training = job.work != item.work and job.work_type == item.spec.work_type == "training"
             if is_other_training and job.config == item.spec.config and self._could_serve_item(job):
@@ -206,3 +206,9 @@ def _count_failures(item: Work) -> int:
 
 def _count_results(totals: Totals | None) -> int:
     return totals.games + totals.training_jobs + totals.evaluation_games if totals else 0
+
+
+def _is_interrupted(job: Job) -> bool:
+    return (
+        bool(job.replaced) or job.actual in ("lost", "stopped") or job.error_class in ("lost", "preempted", "stopped")
+    )

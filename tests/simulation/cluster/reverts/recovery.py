@@ -93,7 +93,7 @@ REVERTS = {
     "late-job-gets-second-replacement": Revert(
         Rule.REPLACEMENTS,
         late_jobs.fail_replacement_of_late_job,
-        {f"{module}.awaits_replacement": lambda item, job: True for module in (_CONTROLLER, _ELIGIBILITY)},
+        {f"{module}.awaits_replacement": lambda state, item, job: True for module in (_CONTROLLER, _ELIGIBILITY)},
     ),
     "replacement-costs-attempt": Revert(
         Rule.REPLACEMENTS,
