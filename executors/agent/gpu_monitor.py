@@ -18,17 +18,13 @@ from msgspec.structs import replace
 from executors.agent.resources import NodeResources
 from executors.agent.runtime_state import AgentRuntimeState
 from executors.machine.gpu import memory_use, reports
-from executors.machine.gpu.health import GpuTelemetry, SuspectedGpuFault, SuspectGpuTracker, find_gpus_causing_failures
+from executors.machine.gpu.health import GpuTelemetry, SuspectGpuTracker, find_gpus_causing_failures
 from executors.machine.gpu.memory_tracker import GpuMemoryTracker
 from executors.machine.gpu.memory_use import ExternalGpuMemory
 from executors.machine.gpu.nvml import GpuScanner, GpuScanResult
-from statemachine.commands.peers import DrainGpu
-from statemachine.feature_levels import OUTAGE_RECORDS
 from statemachine.types import Gpu, GpuSharing
 
 log = logging.getLogger(__name__)
-
-MAX_DRAIN_REASON_CHARS = 256
 
 
 class _Observation(NamedTuple):
@@ -179,18 +175,9 @@ class GpuMonitor:
             self.suspects.mark_gpus_suspect(blamed)
         if not self.suspects.suspicions:
             return
-        drains = [self._build_drain(uuid, suspicion) for uuid, suspicion in self.suspects.suspicions.items()]
+        longest_ms, level = self._runtime.timing.gpu_suspect_ms, self._resources.replica.feature_level
+        drains = self.suspects.build_drains(self._resources.peer, longest_ms, level)
         await self._resources.replica.propose(drains)
         for drain in drains:
             log.warning("event=gpu_drained gpu=%s for_ms=%d reason=%s", drain.gpu, drain.for_ms, drain.reason)
             self.suspects.clear_suspicion(drain.gpu)
-
-    def _build_drain(self, uuid: str, suspicion: SuspectedGpuFault) -> DrainGpu:
-        peer, longest_ms = self._resources.peer, self._runtime.timing.gpu_suspect_ms
-        drain = DrainGpu(peer, uuid, True, is_automatic=self._resources.replica.feature_level >= OUTAGE_RECORDS)
-        if not suspicion.until_lifted:
-            return replace(drain, reason=suspicion.reason, for_ms=min(suspicion.max_drain_ms or longest_ms, longest_ms))
-        reason = f"{suspicion.reason}; then run `ringrift-node nodes gpus undrain {peer} {uuid}`"
-        if len(reason) > MAX_DRAIN_REASON_CHARS:
-            reason = f"{suspicion.reason}; then run `ringrift-node nodes gpus undrain NODE GPU`"
-        return replace(drain, reason=reason)

@@ -23,6 +23,8 @@ from typing import NamedTuple
 from executors.machine.gpu import xids
 from executors.machine.gpu.nvml import GpuReading
 from executors.machine.gpu.xids import DrainDuration
+from statemachine.commands.peers import DrainGpu
+from statemachine.feature_levels import OUTAGE_RECORDS
 from statemachine.schema.jobs import Actual, Job
 from statemachine.state import State
 from statemachine.types import Gpu
@@ -35,6 +37,7 @@ MIN_FAILED_ITEMS = 3
 MAX_FAILURES = 16
 MAX_JOBS = 5_000
 FIRST_FAILURE_DRAIN_MS = 120_000
+MAX_DRAIN_REASON_CHARS = 256
 
 
 class SuspectedGpuFault(NamedTuple):
@@ -141,6 +144,17 @@ class SuspectGpuTracker:
             drain_ms = FIRST_FAILURE_DRAIN_MS << self._drain_counts[uuid]
             self._drain_counts[uuid] += 1
             self.suspicions.setdefault(uuid, SuspectedGpuFault(reason, max_drain_ms=drain_ms))
+
+    def build_drains(self, peer: str, longest_ms: int, feature_level: int) -> list[DrainGpu]:
+        drains = []
+        for uuid, suspicion in self.suspicions.items():
+            reason, for_ms = suspicion.reason, min(suspicion.max_drain_ms or longest_ms, longest_ms)
+            if suspicion.until_lifted:
+                reason, for_ms = f"{reason}; then run `ringrift-node nodes gpus undrain {peer} {uuid}`", 0
+                if len(reason) > MAX_DRAIN_REASON_CHARS:
+                    reason = f"{suspicion.reason}; then run `ringrift-node nodes gpus undrain NODE GPU`"
+            drains.append(DrainGpu(peer, uuid, True, reason, for_ms, is_automatic=feature_level >= OUTAGE_RECORDS))
+        return drains
 
     def clear_suspicion(self, uuid: str) -> None:
         """Stop tracking a suspect GPU that the cluster has drained or no longer lists."""

@@ -6,6 +6,7 @@ from collections.abc import Callable
 from zlib import crc32
 
 from executors.agent.node_programs import INITIAL_RETRY_DELAY_S, MAX_RETRY_DELAY_S
+from executors.machine.gpu.health import find_gpus_causing_failures
 from executors.results.killed_shims import classify_killed_shim
 from executors.storage.upload import UploadFailed
 from statemachine.artifacts import last_copies
@@ -68,6 +69,7 @@ class Agents:
         for machine in connected:
             machine.heard_at_ms = self._world.now_ms
             self._reconcile_jobs(machine)
+            self._drain_suspect_gpus(machine)
         self._storage.run_services(connected)
 
     def run_programs_offline(self, machine: Machine) -> None:
@@ -160,6 +162,19 @@ class Agents:
             programs=lacking if lacking != (peer.programs or {}) else None,
             gpu_sharing=gpu_sharing if reports_sharing else None,
         )
+
+    def _drain_suspect_gpus(self, machine: Machine) -> None:
+        state, suspects = self._world.state, machine.gpu_suspects
+        failures = suspects.list_repeated_failures_by_gpu()
+        suspects.mark_gpus_suspect(find_gpus_causing_failures(state, machine.name, failures))
+        for drain in suspects.build_drains(machine.name, state.timing.gpu_suspect_ms, state.cluster.feature_level):
+            self._world.record_event("automatic drain", drain.gpu)
+            self._cluster.apply(drain)
+            suspects.clear_suspicion(drain.gpu)
+
+    def _record_gpu_outcome(self, machine: Machine, job: Job, *, succeeded: bool) -> None:
+        template = self._world.state.work[job.work].spec.template
+        machine.gpu_suspects.record_job_outcome(job, template, succeeded=succeeded, has_cuda_error=not succeeded)
 
     # --- Jobs ---------------------------------------------------------------------------------------
 
@@ -280,7 +295,10 @@ class Agents:
         process = machine.processes[job.job]
         process.remaining_ms -= STEP_MS
         machine.worked_at_ms = self._world.now_ms
-        if machine.defect is Defect.PLAYER_CANNOT_START and job.work_type == "evaluation":
+        if machine.has_broken_gpus and job.gpus:
+            self._record_gpu_outcome(machine, job, succeeded=False)
+            self.fail_job(machine, job, "cuda", "no CUDA GPUs are available")
+        elif machine.defect is Defect.PLAYER_CANNOT_START and job.work_type == "evaluation":
             self.fail_job(machine, job, "user", f"player a cannot play: {START_ERROR}")
         elif self.failure_chance and crc32(f"{job.work} {machine.name}".encode()) % SHARED_MEMORY_ODDS == 0:
             self.fail_job(machine, job, SHARED_MEMORY, "the program ran out of shared memory")
@@ -295,6 +313,7 @@ class Agents:
         elif self._world.rng.random() < self.failure_chance:
             self.fail_job(machine, job, "user", "the program failed")
         elif process.remaining_ms <= 0:
+            self._record_gpu_outcome(machine, job, succeeded=True)
             self._finish_program(machine, job, self._programs.build_result(job, self._world.state.work[job.work]))
         elif job.work_type == "training" and not job.rank and self._world.is_due_every(CHECKPOINT_MINUTES):
             self.checkpoints.save(job)

@@ -49,6 +49,7 @@ class Faults:
             (self._slow_down_link, 120),
             (self._slow_down_program, 90),
             (self._fill_disk, 180),
+            (self._break_gpus, 240),
             (self._fail_leader, 40),
             (self._tear_checkpoint, 60),
             (self._start_notebook, 300),
@@ -62,12 +63,13 @@ class Faults:
                 inject()
 
     def heal(self) -> None:
-        """End every outage, repair every link, free every disk and fix every program."""
+        """End every outage, repair every link, free every disk, and fix every GPU and program."""
         self._agents.broken_stages.clear()
         for machine in self._world.machines.values():
             _reconnect(machine)
             _repair_link(machine)
             _free_disk(machine)
+            _repair_gpus(machine)
             if machine.is_permanent:
                 _end_outage(machine)
         self._enlarge_shared_memory()
@@ -207,6 +209,12 @@ class Faults:
         self._disks.fill(machine, room_bytes)
         self._world.schedule(minutes, partial(_free_disk, machine))
 
+    def _break_gpus(self) -> None:
+        machine = self._rng.choice([machine for machine in self._world.machines.values() if machine.facts.gpus])
+        machine.has_broken_gpus, minutes = True, self._rng.choice((1, 10, 40))
+        self._world.record_event("broken GPUs", f"{machine.name} for {minutes} min")
+        self._world.schedule(minutes, partial(_repair_gpus, machine))
+
     def _start_notebook(self) -> None:
         """Let the owner of a machine use its GPUs for a while."""
         if machine := self._choose_follower():
@@ -240,6 +248,10 @@ def _reconnect(machine: Machine) -> None:
 
 def _repair_link(machine: Machine) -> None:
     machine.link_bytes_per_s = 0
+
+
+def _repair_gpus(machine: Machine) -> None:
+    machine.has_broken_gpus = False
 
 
 def _free_disk(machine: Machine) -> None:

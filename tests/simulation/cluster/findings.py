@@ -38,7 +38,7 @@ class Rule(StrEnum):
     STALLS = "stalls"
     #: While promotions are manual, no controller replaces a champion or drops the newest candidate that has passed.
     PROMOTIONS = "promotions"
-    #: A failed stage raises an alert, which ends with its success or a dismissal.
+    #: A failed stage raises an alert, which ends with its success or a dismissal. So does a long automatic GPU drain.
     ALERTS = "alerts"
     #: Spending is bounded and reported.
     SPENDING = "spending"

@@ -6,6 +6,7 @@ from collections.abc import Coroutine
 from dataclasses import dataclass, field
 from enum import StrEnum
 
+from executors.machine.gpu.health import SuspectGpuTracker
 from executors.results.killed_shims import KillEvidence
 from executors.storage.metadata import ArtifactMetadata
 from statemachine.commands.jobs import CompleteJob
@@ -98,6 +99,9 @@ class Machine:
     #: The speed relative to other machines with the same GPU model, for example because of the CPU.
     speed_factor: float = 1
     gpu_environment: GpuEnvironment = field(default_factory=GpuEnvironment)
+    #: Whether CUDA fails in every program, although the GPUs are listed.
+    has_broken_gpus: bool = False
+    gpu_suspects: SuspectGpuTracker = field(default_factory=SuspectGpuTracker)
     #: The size of the store above which the node evicts copies, or 0 if it has no quota.
     quota_bytes: int = 0
     #: The name of the join token with which the node obtains its own token.
@@ -159,6 +163,7 @@ class Machine:
         self.is_on = True
         self.incarnation += 1
         self.failed_builds.clear()
+        self.gpu_suspects = SuspectGpuTracker()
         self.kill_evidence.clear()
 
 

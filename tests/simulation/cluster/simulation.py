@@ -224,6 +224,7 @@ class Simulation:
             if alert.kind not in self._alert_kinds:
                 self.world.record_event(f"alert {alert.kind}", alert.sentence)
         self._alert_kinds = {alert.kind for alert in alerts}
+        self._alerts.check_alerts(alerts)
         self._idleness.check_alerts(alerts)
         self._learning.check_alerts(alerts)
         self._spending.check_alerts(alerts)

@@ -15,7 +15,7 @@ from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.feature_levels import INITIAL_LEVELS, SUPPORTED_FEATURE_LEVEL
 from tests.simulation.cluster.__main__ import main
 from tests.simulation.cluster.cloud import OFFER
-from tests.simulation.cluster.directed import sizes
+from tests.simulation.cluster.directed import nodes, sizes
 from tests.simulation.cluster.directed.copies import lose_trainer_during_upload
 from tests.simulation.cluster.directed.runner import DirectedRun, run_scenario
 from tests.simulation.cluster.directed.transfers import rent_machine_with_last_copy
@@ -41,7 +41,7 @@ COVERAGE = {
     *("PauseConfig", "PauseConfigAtLimit", "ResumeConfig"),
     *("denied StartGauntlet", "denied AddWork", "RecordMatch", "ReproduceModel"),
     *("disconnection", "freeze", "RenewJobs", "RevokeJob", "ReplaceJob", "ReinstateJob"),
-    *("slow program", "ReplaceLateJob"),
+    *("slow program", "ReplaceLateJob", "broken GPUs", "automatic drain", "alert gpu_faults"),
     *("collapse", "RecordTrend", "alert regression", "omitted positions", "window too large"),
     *("StartGrowth", "SwitchNetwork", "prefetch"),
     *("stalled config", "withheld promotion", "manual promotion"),
@@ -92,6 +92,13 @@ def test_an_exhausted_budget_gives_up_only_the_games_of_an_unreachable_machine(k
         assert (machine.name not in run.world.machines) == is_terminated
 
     assert run_scenario(exhaust_budget_during_outage) == []
+
+
+@pytest.mark.parametrize(
+    "scenario", [nodes.break_gpus_of_rented_machine, nodes.demand_machines_while_fleet_waits_for_files]
+)
+def test_the_autoscaler_pays_for_no_useless_machine(scenario):
+    assert run_scenario(scenario) == []
 
 
 @pytest.mark.parametrize("arguments", [["--seeds", "0"], ["--revert", "nothing"], ["--jobs", "0"]])

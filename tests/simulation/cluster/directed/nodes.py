@@ -4,6 +4,9 @@ from __future__ import annotations
 
 from itertools import repeat
 
+from msgspec.structs import replace
+
+from ringrift_cluster.diagnostics.machine_time import get_fleet_time
 from statemachine.commands.work import AddWork, CancelWork
 from statemachine.feature_levels import REGISTRATION_DEADLINES
 from statemachine.settings import Autoscaling
@@ -17,6 +20,9 @@ from tests.simulation.cluster.scenario import (
 from tests.simulation.cluster.units import GIB, MINUTE_MS
 from tests.simulation.cluster.users import REASON
 from tests.support.state_machine import change_setting
+
+#: The Xid error after which a GPU stays drained.
+FALLEN_OFF_THE_BUS = 79
 
 
 def start_autoscaling_cluster(run: DirectedRun) -> None:
@@ -60,6 +66,51 @@ def reclaim_rented_machine(run: DirectedRun) -> None:
     del run.world.machines[job.peer]
     run.send(CancelWork(job.work, REASON))
     run.shut_down()
+
+
+def break_gpus_of_rented_machine(run: DirectedRun) -> None:
+    """The machine has worked, so its trial is over."""
+    start_autoscaling_cluster(run)
+    submit_item_for_rented_machine(run)
+    machine = run.world.machines[run.wait_for_running_job("report").peer]
+    run.wait_until(lambda: run.state.work["report"].status == "completed")
+    machine.gpu_suspects.record_xid_event(machine.facts.gpus[0].uuid, FALLEN_OFF_THE_BUS)
+    # Without this setting, the machine would be returned for being idle.
+    run.send(change_setting("autoscaling", replace(run.state.autoscaling, min_nodes=len(run.state.peers))))
+    run.run_for(minutes=5)
+    assert machine.name in run.world.machines
+    run.run_for(minutes=70)
+    assert machine.name not in run.world.machines
+
+
+def break_gpus_of_permanent_machine(run: DirectedRun) -> None:
+    run.start_cluster(gpu_nodes=3)
+    run.add_config()
+    run.wait_for_models(1)
+    machine = run.world.machines["gpu-1"]
+    machine.has_broken_gpus = True
+    run.run_for(minutes=60)
+    machine.has_broken_gpus, repaired_at_ms = False, run.world.now_ms
+    run.wait_until(lambda: machine.worked_at_ms > repaired_at_ms)
+    run.require_new_models()
+
+
+def demand_machines_while_fleet_waits_for_files(run: DirectedRun) -> None:
+    run.start_cluster(gpu_nodes=2)
+    run.add_config()
+    run.wait_for_models(1)
+    workers = [machine for machine in run.world.machines.values() if machine.facts.gpus]
+    for machine in workers:
+        machine.defect = Defect.HANGS
+    run.wait_until(lambda: len(get_fleet_time(run.state).wasteful_nodes) == len(workers))
+    autoscaling = Autoscaling(enabled=True, provider=("provider",), budget_cents=3 * OFFER.cents)
+    run.send(change_setting("autoscaling", autoscaling))
+    submit_item_for_rented_machine(run)
+    run.run_for(minutes=5)
+    assert not run.provider.invoices
+    for machine in workers:
+        machine.defect = None
+    run.wait_until(run.provider.list_machines)
 
 
 def lose_pods_before_they_register(run: DirectedRun) -> None:

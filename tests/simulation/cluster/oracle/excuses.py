@@ -65,7 +65,7 @@ def is_healthy_gpu_node(world: World, name: str) -> bool:
     machine, peer = world.machines.get(name), world.state.peers[name]
     if machine is None or not machine.is_reachable or machine.defect or machine.gpu_environment.notebook_bytes:
         return False
-    if machine.disk.is_low or _is_suspended_with_full_disk(world, name):
+    if machine.has_broken_gpus or machine.disk.is_low or _is_suspended_with_full_disk(world, name):
         return False
     is_available = peer.status == "alive" and not (peer.draining or peer.held_until_ms or peer.programs)
     return is_available and len(peer.facts.gpus) > len(peer.gpu_drains)

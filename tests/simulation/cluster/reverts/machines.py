@@ -52,6 +52,11 @@ REVERTS = {
         nodes.rent_machines_with_too_little_memory,
         {"ringrift_cluster.extensions.autoscaler.reconcile.assess_machines": lambda *arguments: {}},
     ),
+    "automatic-drain-is-silent": Revert(
+        Rule.ALERTS,
+        nodes.break_gpus_of_permanent_machine,
+        {"ringrift_cluster.monitoring.alerts.gpus._describe_fault": lambda *_: ""},
+    ),
     "failed-pilot-stays": Revert(
         Rule.SPENDING,
         nodes.submit_pilot_that_fails,
