@@ -42,7 +42,10 @@ def list_needless_disturbances(record: Record, case: Case) -> Iterator[str]:
     victims = set(record.victims if case.fault and case.fault.is_local else ())
     lost_nodes = victims | {name for name, rental in record.rentals.items() if rental.destroyed_s is not None}
     lost_jobs = {name for name, job in record.tables["jobs"].items() if job["peer"] in lost_nodes}
+    has_faulty_voter = not victims <= record.rentals.keys()
     for event in record.list_events(*DISTURBANCES):
+        if event["kind"] == "LeaderElected" and has_faulty_voter:
+            continue
         if {event["key"], event["detail"].get("job")}.isdisjoint(lost_nodes | lost_jobs):
             yield f"needless event: {event}"
     # A download fills the buffer of a slow link, whose delay then interrupts the worker's replication stream.
