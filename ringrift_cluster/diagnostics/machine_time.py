@@ -16,7 +16,7 @@ from ringrift_cluster.protocol.machine_time import MachineTimeAccounts
 from statemachine.cluster.reliability import is_node_reliable
 from statemachine.jobs.outages import WHOLE_NODE
 from statemachine.schema.jobs import Actual, Job
-from statemachine.schema.peers import Peer
+from statemachine.schema.peers import SSH, Peer
 from statemachine.state import State
 from statemachine.work.retention import compute_job_history_ms
 
@@ -215,7 +215,9 @@ def _find_setup_jobs(state: State, node: Peer, jobs: Sequence[Job]) -> set[str]:
 
 
 def _is_setting_up(state: State, node: Peer, job: Job) -> bool:
-    if job.version and job.version not in (node.programs or ()):
+    code = state.artifacts.get(job.version or "")
+    # The gateway of an SSH host is registered as the holder of the host's files.
+    if code and (node.peer in code.holders or node.role == SSH) and code.digest not in (node.programs or ()):
         return job.actual not in (Actual.PENDING, Actual.FAILED)  # A build continues after its job has timed out.
     transfer = job.input_transfer
     is_downloading = transfer and transfer.done_bytes and state.now_ms - transfer.at_ms < MAX_TRANSFER_SILENCE_MS

@@ -11,7 +11,7 @@ from ringrift_cluster.diagnostics import machine_time
 from ringrift_cluster.diagnostics.lost_time import describe_obstacle_to_more_machines, is_fleet_waiting_for_files
 from ringrift_cluster.diagnostics.machine_time import PERIOD_MS, get_fleet_time
 from ringrift_cluster.monitoring.alerts.lost_time import find_lost_time_alerts
-from statemachine.commands.artifacts import RegisterArtifact
+from statemachine.commands.artifacts import AddHolder, RegisterArtifact
 from statemachine.commands.jobs import (
     CompleteJob,
     FailJob,
@@ -150,12 +150,14 @@ DOWNLOAD = (
 TIMEOUT = address_job(ReleaseJob, "w.1", "it has not started in time")
 RETRY = TIMEOUT, 0.2, assign_work("w", "a")
 VERSION = ProjectVersion("b" * 64)
-BUILD = (
+AWAIT_CODE = (
+    RegisterArtifact(VERSION.digest, 100, "project", "", "b"),
     change_setting("project/othello", ProjectVersions((VERSION,), VERSION.digest)),
     change_setting(f"template/{TEMPLATE}", Template(("play",), project="othello")),
     *ASSIGN,
     address_job(ReportJob, "w.1", "starting"),
 )
+BUILD = *AWAIT_CODE, AddHolder(VERSION.digest, "a")
 RACE = TRAINING, assign_work("w", "b"), start_job("w"), address_job(ReplaceLateJob, "w.1", "it is late")
 
 
@@ -169,6 +171,7 @@ RACE = TRAINING, assign_work("w", "b"), start_job("w"), address_job(ReplaceLateJ
         pytest.param((*ASSIGN, 7, *DOWNLOAD, 2), ["a"], id="first download stalls"),
         pytest.param((*ASSIGN, 5, *RETRY, 4), ["a"], id="no first job gets its input"),
         pytest.param((*ASSIGN, 6, *RETRY, 3, start_job("w")), [], id="first download outlasts a job"),
+        pytest.param((*AWAIT_CODE, 9), ["a"], id="code does not arrive"),
         pytest.param((*BUILD, 9), [], id="first build"),
         pytest.param((*BUILD, 9, TIMEOUT, 1), [], id="first build outlasts its job"),
         pytest.param((61, *BUILD, 9), [], id="build on an old node"),
