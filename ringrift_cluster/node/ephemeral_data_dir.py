@@ -18,6 +18,7 @@ from pathlib import Path
 from executors.process.control import find_job_shim_process, kill_shim_and_job
 from executors.storage.disk_errors import diagnose_error
 from executors.storage.file_copies import remove_tree
+from executors.storage.store import BlobStore
 from ringrift_cluster.config.derived_config import NodeConfig
 from ringrift_cluster.config.members import SettingsError
 from ringrift_cluster.node.doctor.disk import describe_network_risk, find_mount
@@ -26,8 +27,6 @@ from ringrift_cluster.node.doctor.disk import describe_network_risk, find_mount
 STATE_DIR = Path("~/.local/state/ringrift-ephemeral")
 #: The file that a running node locks, and the file that its process locks even while it restarts itself.
 LOCK_FILE, CLAIM_FILE = "lock", "claim"
-#: Marks a directory that has been reused.
-INHERITED_FILE = "inherited"
 REUSED_ENTRIES = frozenset({"artifacts", "projects", LOCK_FILE, CLAIM_FILE})
 
 
@@ -52,9 +51,10 @@ def claim_data_dir(config: NodeConfig) -> Path:
 
 
 def delete_data_dir_after_handover(directory: Path, *, has_joined: bool) -> None:
-    """A node that has never joined cannot have handed over its predecessor's files, so they await the next start."""
-    if has_joined or not (directory / INHERITED_FILE).exists():
-        shutil.rmtree(directory, ignore_errors=True)
+    """A process that has not joined cannot have handed over the files of an earlier one, so they await a successor."""
+    with contextlib.suppress(OSError):
+        if has_joined or not BlobStore(directory / "artifacts").digests():
+            shutil.rmtree(directory, ignore_errors=True)
 
 
 def _choose_parent(temporary_dir: Path) -> Path:
@@ -88,7 +88,6 @@ def _take_over(directory: Path) -> bool:
             for entry in directory.iterdir():
                 if entry.name not in REUSED_ENTRIES:
                     _remove_entry(entry)
-            (directory / INHERITED_FILE).touch()
     except OSError:
         return False
     return True

@@ -8,11 +8,11 @@ from pathlib import Path
 
 import pytest
 
+from executors.storage.store import BlobStore
 from ringrift_cluster.config.derived_config import load_node_config
 from ringrift_cluster.node import ephemeral_data_dir
 from ringrift_cluster.node.ephemeral_data_dir import (
     CLAIM_FILE,
-    INHERITED_FILE,
     LOCK_FILE,
     claim_data_dir,
     delete_data_dir_after_handover,
@@ -53,15 +53,15 @@ def list_files(directory: Path) -> set[str]:
 def test_one_successor_gets_the_builds_and_artifacts_but_not_the_identity() -> None:
     directory = kill(fill(start_node()))
     assert start_node() == directory
-    assert list_files(directory) == {"artifacts/ab/model", "projects/build/program", LOCK_FILE, INHERITED_FILE}
+    assert list_files(directory) == {"artifacts/ab/model", "projects/build/program", LOCK_FILE}
     assert start_node() != directory
 
 
-@pytest.mark.parametrize(("is_reused", "has_joined", "is_kept"), [(1, 0, True), (1, 1, False), (0, 0, False)])
-def test_inherited_files_stay_until_a_node_has_joined(is_reused: bool, has_joined: bool, is_kept: bool) -> None:
-    directory = fill(start_node())
-    if is_reused:
-        assert kill(directory) == start_node()
+@pytest.mark.parametrize(("has_files", "has_joined", "is_kept"), [(1, 0, True), (1, 1, False), (0, 0, False)])
+def test_stored_files_stay_until_a_node_has_joined(has_files: bool, has_joined: bool, is_kept: bool) -> None:
+    directory = start_node()
+    if has_files:
+        BlobStore(directory / "artifacts").add(b"last copy")
     delete_data_dir_after_handover(directory, has_joined=has_joined)
     assert directory.exists() == is_kept
 
