@@ -108,7 +108,7 @@ class BottleneckFinder:
             limit = _describe_late_job(state, self._late_jobs[key])
         if limit is None and (job := self._racing_jobs.get(key)):
             summary = f"its late {job.work_type} job on {job.peer}"
-            limit = BottleneckKind.TRAINING, summary, "a replacement competes with it, and the first result counts"
+            limit = BottleneckKind.TRAINING, summary, "the job gets a replacement, and the first result counts"
         if not config.training.is_independent:
             limit = limit or _describe_lockstep(state, key, config, idle_text, machine_time)
         else:

@@ -25,8 +25,8 @@ PERIOD_MS = 600_000
 MAX_FINISHED_JOBS = 5_000
 #: A shorter wait is the usual cost of a job, even if the program is shorter still.
 MIN_FAULTY_WAIT_MS = 30_000
-#: For this long after joining, a node may still be downloading its first files.
-NEW_NODE_MS = 3_600_000
+#: For this long after a node has joined or code was uploaded, the first download or build can be expected.
+SETUP_MS = 3_600_000
 #: A download whose last progress is older is not advancing.
 MAX_TRANSFER_SILENCE_MS = 60_000
 #: A result that is based on at least this many jobs is reused for `CACHE_MS`.
@@ -209,19 +209,22 @@ def _find_setup_jobs(state: State, node: Peer, jobs: Sequence[Job]) -> set[str]:
         first_start_ms = min((job.started_at_ms for job in users if job.started_at_ms), default=state.now_ms)
         first_jobs = [job for job in users if job.granted_at_ms <= first_start_ms]
         # A setup can outlast several jobs. If none of them gets anywhere, the node is stuck.
-        if advancing := {job.job for job in first_jobs if job.started_at_ms or _is_setting_up(state, node, job)}:
+        if advancing := {job.job for job in first_jobs if _is_setting_up(state, node, job)}:
             names |= advancing | {job.job for job in first_jobs if job.actual in (Actual.STOPPED, Actual.LOST)}
     return names
 
 
 def _is_setting_up(state: State, node: Peer, job: Job) -> bool:
     code = state.artifacts.get(job.version or "")
+    if job.started_at_ms:
+        # The earliest job of the period need not be the node's first one.
+        return job.granted_at_ms <= max(node.joined_at_ms, code.created_at_ms if code else 0) + SETUP_MS
     # The gateway of an SSH host is registered as the holder of the host's files.
     if code and (node.peer in code.holders or node.role == SSH) and code.digest not in (node.programs or ()):
         return job.actual not in (Actual.PENDING, Actual.FAILED)  # A build continues after its job has timed out.
     transfer = job.input_transfer
     is_downloading = transfer and transfer.done_bytes and state.now_ms - transfer.at_ms < MAX_TRANSFER_SILENCE_MS
-    return bool(is_downloading) and job.granted_at_ms <= node.joined_at_ms + NEW_NODE_MS
+    return bool(is_downloading) and job.granted_at_ms <= node.joined_at_ms + SETUP_MS
 
 
 def _is_discarded(state: State, job: Job) -> bool:

@@ -2,7 +2,7 @@
 
     a job that has not started    is revoked as soon as its node is unreliable
     a started pipeline job        is replaced when its node is suspect, because a restarting voter keeps its jobs
-    a late pipeline job           gets one replacement, and both run until one of them has the result
+    a late pipeline job           gets a replacement, and both run until one of them has the result
     a started job of a user       keeps its item until its lease expires
 
 Self-play needs no replacement, because any other self-play item serves as well.

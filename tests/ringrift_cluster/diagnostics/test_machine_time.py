@@ -179,6 +179,8 @@ RACE = TRAINING, assign_work("w", "b"), start_job("w"), address_job(ReplaceLateJ
         pytest.param(
             (*ASSIGN, start_job("w"), 1, FAIL, 1, ASSIGN[1], 7, start_job("w")), ["a"], id="second job has waited"
         ),
+        pytest.param((61, *ASSIGN, 8, start_job("w"), 1), ["a"], id="later download has ended"),
+        pytest.param((*BUILD[:1], 61, *BUILD[1:], 8, start_job("w"), 1), ["a"], id="job of old code has waited"),
         pytest.param((61, *ASSIGN, 9, *DOWNLOAD), ["a"], id="later download trickles"),
         pytest.param((*ASSIGN, start_job("w"), 1, START_UPLOAD, 9), ["a"], id="upload stalls"),
         pytest.param((*ASSIGN, start_job("w"), 9, FAIL), ["a"], id="long job fails"),
