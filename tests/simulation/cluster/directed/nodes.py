@@ -10,6 +10,7 @@ from ringrift_cluster.diagnostics.machine_time import get_fleet_time
 from statemachine.commands.work import AddWork, CancelWork
 from statemachine.feature_levels import REGISTRATION_DEADLINES
 from statemachine.settings import Autoscaling
+from statemachine.settings.templates import Template
 from statemachine.types import Needs
 from tests.simulation.cluster.cloud import OFFER, OFFERED_GIB
 from tests.simulation.cluster.directed.runner import DirectedRun
@@ -97,11 +98,13 @@ def break_gpus_of_permanent_machine(run: DirectedRun) -> None:
 
 def demand_machines_while_fleet_waits_for_files(run: DirectedRun) -> None:
     run.start_cluster(gpu_nodes=2)
-    run.add_config()
-    run.wait_for_models(1)
+    # A simulated node reports no finished build, so a job with code would seem to be waiting for one.
+    run.send(change_setting("template/plain", Template(("plain",))))
+    run.send(change_setting("timing", replace(run.state.timing, start_within_ms=30 * MINUTE_MS)))
     workers = [machine for machine in run.world.machines.values() if machine.facts.gpus]
     for machine in workers:
         machine.defect = Defect.HANGS
+        run.send(AddWork(machine.name, "report", template="plain", needs=Needs(gpus=1, peers=(machine.name,))))
     run.wait_until(lambda: len(get_fleet_time(run.state).wasteful_nodes) == len(workers))
     autoscaling = Autoscaling(enabled=True, provider=("provider",), budget_cents=3 * OFFER.cents)
     run.send(change_setting("autoscaling", autoscaling))
