@@ -189,6 +189,7 @@ class Scenario:
         return [item for item in items if work[item]["status"] != "completed"]
 
     def _list_items_with_two_jobs(self) -> list[str]:
-        jobs = self._site.read_table("jobs").values()
+        # A program that this test holds back becomes late, and then runs beside its replacement until it is released.
+        jobs = (job for job in self._site.read_table("jobs").values() if not job.get("late"))
         job_counts = Counter(job["work"] for job in jobs if Actual(job["actual"]) in LIVE_JOB)
         return [item for item, count in job_counts.items() if count > 1]
