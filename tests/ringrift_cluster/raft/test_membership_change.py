@@ -88,8 +88,12 @@ async def test_moved_voters_are_found_through_settings_and_update_the_log(tmp_pa
     async with Growing(tmp_path, "abc") as cluster:
         await cluster.start()
         await (await cluster.leader()).propose([encode_add_work("before")])
+        # The leader records the log ID of a late voter in a further configuration.
         await wait_until_async(
-            lambda: all(len(r.live_state().voters.voters) == 3 for r in cluster.running.values()), "the list"
+            lambda: all(
+                sum(bool(v.log_id) for v in r.live_state().voters.voters) == 3 for r in cluster.running.values()
+            ),
+            "the log ID of each voter",
         )
         before = cluster.running["a"].live_state().voters.voters
         for name in "abc":
