@@ -82,7 +82,8 @@ def _take_over(directory: Path) -> bool:
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
             _lock_for_process(directory / CLAIM_FILE, 0)
             for job_dir in directory.glob("jobs/*"):
-                # Nobody can report such a job, and the new node would start its own jobs on the same GPU.
+                # Nobody can report such a job, and the new node would start its own jobs on the same GPU. A process
+                # that outlasts SIGKILL is stuck in the kernel and never runs again, so the directory is free anyway.
                 if shim := find_job_shim_process(job_dir, boot_id=""):
                     kill_shim_and_job(shim, job_dir, boot_id="")
             for entry in directory.iterdir():
