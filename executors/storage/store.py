@@ -468,6 +468,9 @@ class BlobStore:
         finally:
             with self._namespace_lock:
                 self._pins.subtract(digests)
+                for digest in digests:
+                    if self._pins[digest] <= 0:
+                        self._pins.pop(digest, None)
 
     def mark_as_listed(self, digests: Collection[str]) -> None:
         """Record that the cluster lists stored files, which makes them garbage as soon as it forgets them."""

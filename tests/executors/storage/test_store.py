@@ -179,6 +179,16 @@ def test_sweep_keeps_referenced_pinned_and_recent_files(tmp_path: Path) -> None:
     assert blobs.collect_garbage(blobs.find_unreferenced_digests({named}, min_age_s=0), min_age_s=0) == [pinned]
 
 
+def test_a_pin_is_forgotten_when_its_last_holder_releases_it(tmp_path: Path) -> None:
+    blobs = BlobStore(tmp_path)
+    with blobs.pin_files([DIGEST, DIGEST]):
+        with blobs.pin_files([DIGEST, "0" * 64]):
+            assert not blobs.begin_delete("0" * 64)
+        assert not blobs.begin_delete(DIGEST)
+    assert blobs.begin_delete(DIGEST)
+    assert not blobs._pins
+
+
 def test_a_file_that_is_pinned_while_the_log_releases_it_is_not_deleted(tmp_path: Path) -> None:
     blobs = BlobStore(tmp_path)
     blobs.add(DATA)
