@@ -239,10 +239,9 @@ def candidate_digests(state: State, config: str) -> list[str]:
     return [digest for _, digest in state.index.candidates.get(config, ())]
 
 
-def available_models(state: State, config: str) -> Iterator[str]:
-    """Yield the digests of a config's models whose files are available, regardless of status, newest first."""
-    registered = (digest for _, digest in reversed(state.index.models.get(config, ())) if digest in state.artifacts)
-    return (digest for digest in registered if not is_artifact_unavailable(state, digest))
+def is_model_available(state: State, digest: str) -> bool:
+    """Return whether a model's file is available, regardless of the model's status."""
+    return digest in state.models and digest in state.artifacts and not is_artifact_unavailable(state, digest)
 
 
 def dump_tables(state: State, table: str = "") -> dict[str, Any]:

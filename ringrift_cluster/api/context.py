@@ -31,13 +31,15 @@ from ringrift_cluster import __version__
 from ringrift_cluster.api.authorizer import Authorizer
 from ringrift_cluster.api.extension_parts import ExtensionParts
 from ringrift_cluster.api.limits import ApiLimits
+from ringrift_cluster.api.player_test_names import PlayerTestNames
 from ringrift_cluster.api.trials import TemplateTrial
 from ringrift_cluster.config.members import voter_urls_from_state
 from ringrift_cluster.connections.cross_site import NodeHostNames
+from ringrift_cluster.controllers.rating_cache import RatingCache
 from ringrift_cluster.monitoring.alerts.summary import AlertSummary, AlertSummaryCache, find_health_alerts
 from ringrift_cluster.monitoring.history_store import HistoryStore
 from ringrift_cluster.monitoring.node_table import NodeTableCache
-from ringrift_cluster.monitoring.ratings import RatingCache
+from ringrift_cluster.monitoring.ratings import TournamentRatingCache
 from ringrift_cluster.monitoring.ttl_cache import TtlCache
 from ringrift_cluster.protocol.costs import CostTable
 from ringrift_cluster.protocol.doctor import DoctorReport
@@ -220,9 +222,13 @@ class Services:
     history: HistoryStore | None = None
     #: Returns the alerts that are predicted from trends in the metrics history.
     trends: Callable[[], tuple[Alarm, ...]] = tuple
-    ratings: RatingCache = field(default_factory=RatingCache, init=False)
+    ratings: RatingCache = field(init=False)
+    tournament_ratings: TournamentRatingCache = field(default_factory=TournamentRatingCache, init=False)
     alert_summary: AlertSummaryCache = field(init=False)
     node_table: NodeTableCache = field(default_factory=NodeTableCache, init=False)
+    #: The nodes that have not answered a request for loss curves, and until when they are not asked again.
+    silent_nodes: dict[str, float] = field(default_factory=dict, init=False)
+    test_names: PlayerTestNames = field(default_factory=PlayerTestNames, init=False)
     #: Cached pipeline status, which each open dashboard requests every 30 seconds.
     pipelines: TtlCache[Pipeline] = field(default_factory=lambda: TtlCache(ttl_factor=4), init=False)
     #: The cached report of the default period, which each open dashboard requests every few minutes.
@@ -240,6 +246,7 @@ class Services:
     new_id: Callable[[], str] = field(default_factory=lambda: _generate_random_ids().__next__)
 
     def __post_init__(self) -> None:
+        self.ratings = RatingCache(self.replica, self.monotonic_s)
         self.alert_summary = AlertSummaryCache(self.extensions.alert_sources)
         if self.token or self.guarded:
             self.authorizer = Authorizer(self.token, self.replica, self.monotonic_s)

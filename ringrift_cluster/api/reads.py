@@ -9,8 +9,6 @@ from functools import partial
 from itertools import islice
 from typing import TypeVar
 
-from msgspec import Struct
-
 from executors.text.suggestions import known_names_hint
 from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.protocol.base import Cursor, View
@@ -20,7 +18,7 @@ from statemachine.state import State
 
 T = TypeVar("T")
 K = TypeVar("K")
-R = TypeVar("R", bound=Struct)
+R = TypeVar("R")
 
 #: Maximum number of rows that one page examines, so that a read does not block the state machine's thread for long.
 MAX_SCANNED_ROWS = 5_000

@@ -142,8 +142,7 @@ def _find_expired_models(state: State, key: str) -> Iterator[Expiry]:
         (former, f"beyond the limit of {state.retention.former_models} former champions"),
     ):
         for digest in digests:
-            if digest in state.artifacts:
-                yield digest, reason
+            yield digest, reason
 
 
 def _keeps_candidates_for_manual_promotion(state: State) -> bool:
@@ -161,7 +160,7 @@ def _find_expired_training_states(state: State) -> Iterator[Expiry]:
     if not keys or not state.cluster.supports(OUTPUT_EXPIRY):
         return
     for key in keys:
-        states_of_models = {state.models[digest].state for _, digest in state.index.models.get(key, ())}
+        states_of_models = state.index.model_states.get(key, {})
         for _, digest in state.index.artifacts[TRAINING_STATE, key]:
             job = state.artifacts[digest].job
             if not job or _is_output_of_request(state.artifacts[digest]):

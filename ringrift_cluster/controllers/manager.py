@@ -32,6 +32,7 @@ from ringrift_cluster.controllers.health.replacement import replace_jobs_of_unre
 from ringrift_cluster.controllers.health.suspect_probes import SuspectNode
 from ringrift_cluster.controllers.input_watcher import InputWatcher
 from ringrift_cluster.controllers.obstacles import find_disabled_controller
+from ringrift_cluster.controllers.rating_cache import RatingCache
 from ringrift_cluster.controllers.sizing.controller import resize_configs
 from ringrift_cluster.controllers.training.pause_limits import pause_configs_at_limits
 from ringrift_cluster.controllers.training.promotion import run_gauntlets
@@ -140,12 +141,14 @@ class ControllerManager:
         *,
         http: httpx.AsyncClient,
         policies: Mapping[str, tuple[Policy, float]] = POLICIES,
+        ratings: RatingCache | None = None,
         monotonic_s: Callable[[], float] = time.monotonic,
         wall_s: Callable[[], float] = time.time,
     ) -> None:
         self._replica = replica
         self._http = http
         self._policies = policies
+        self._ratings = ratings or RatingCache(replica, monotonic_s)
         self._monotonic_s = monotonic_s
         self._wall_s = wall_s
         self._input_recorder = InputRecorder()
@@ -281,9 +284,8 @@ class ControllerManager:
         return proposed.index, rejections
 
     async def _run_rating_fit_loop(self) -> None:
-        """Fit the ratings of configs with a `target_elo` in a worker thread, whenever their results have changed."""
+        """Record the champion's rating of each config with a `target_elo`, whenever a fit has changed it."""
         report = self.reports["target_elo"]
-        fitted_inputs: list[target_elo.RatingFitInput] = []
         while True:
             await asyncio.sleep(LEADER_POLL_INTERVAL_S * 4)
             if not self._is_leader():
@@ -293,17 +295,16 @@ class ControllerManager:
             try:
                 inputs = (await self._replica.read(target_elo.collect_rating_inputs)).value
                 commands = []
-                if inputs != fitted_inputs:
-                    commands = await asyncio.to_thread(target_elo.fit_ratings, inputs)
+                for fit_input in inputs:
+                    if fit := (await self._ratings.get_ratings(fit_input.source)).fit:
+                        commands += target_elo.record_champion_rating(fit_input, fit)
                 duration_s = min(self._monotonic_s() - start_s, MAX_COUNTED_FIT_S)
                 _, rejections = await self._propose_commands("target_elo", commands)
             except ReplicaError as error:
                 report.record_failure(error)
                 continue
-            if not rejections:
-                fitted_inputs = inputs
             self._record_run("target_elo", rejections)
-            # The fit competes with the consensus thread for the GIL, so it is throttled like any other controller.
+            # The cache does not throttle quick fits, which compete with the consensus thread for the GIL.
             await asyncio.sleep(SLEEP_FACTOR * duration_s)
 
     async def _run_liveness_probes(self) -> None:

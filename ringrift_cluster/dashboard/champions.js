@@ -26,9 +26,10 @@ export const explainPeriodMarks = (periods) => [
  * `gain` is the Elo difference between the current champion and the champion of 24 hours ago, or the first champion if
  * there was none then. `changes` and `rollbacks` are counted over the same time.
  */
-export function championHistory(name, { periods = [], day_change: change } = {}, nowMs) {
+export function championHistory(name, { periods = [], day_change: change, is_rating_pending: isPending } = {}, nowMs) {
   return {
     name,
+    isPending,
     steps: periods.filter((period) => period.elo !== undefined),
     champion: change ? periods.at(-1) : undefined,
     gain: change?.elo ?? 0,
@@ -50,6 +51,7 @@ export function describePeriod(histories) {
 export function progressHeading(histories) {
   const rated = histories.filter((history) => history.champion);
   if (!histories.length) return "Training has not started yet";
+  if (histories.some((history) => history.isPending)) return "This node is computing the ratings";
   if (!rated.length) return `Training has started for ${histories.length === 1 ? histories[0].name : `${spellNumber(histories.length)} configs`}, but no model is rated yet`;
   if (rated.every((history) => history.steps.length === 1 && computeAgeMs(history.sinceMs) < DAY_MS)) return `${rated.length === 1 ? `${rated[0].name} has not improved on its first model` : `${capitalize(spellNumber(rated.length))} configs have not improved on their first models`} yet`;
   const improvedCount = rated.filter((history) => history.gain > 0).length;

@@ -22,6 +22,7 @@ import { capitalize, capitalizeMessage, formatDuration, formatRating, formatTime
 import { definitionList, scrollable } from "./widgets.js";
 
 const MAX_GENERATIONS = 100;
+const MAX_RATING_WAIT_MS = 3000;
 const MAX_PERIODS = 400;
 const MAX_TRAINING_RUNS = 5;
 const MAX_LISTED_MODELS = 10;
@@ -104,13 +105,19 @@ function finalLossChart(jobs, width) {
 
 const stageTitle = (stage) => ({ selfplay: "Self-play", initial: "First model", evaluation: "Matches" })[stage] ?? capitalize(stage);
 
+/** The first fit of a long history takes a while, and a later poll then shows its ratings. */
+const readRatingsUnlessSlow = (encodedName) => Promise.race([
+  readCached(`elo/history?config=${encodedName}&most=${MAX_GENERATIONS}`, 30),
+  new Promise((resolve) => { setTimeout(resolve, MAX_RATING_WAIT_MS); }),
+]);
+
 export const config = {
   parentView: "strength",
   sources: () => [],
   async load(name) {
     const encoded = encodeURIComponent(name);
     const [ratings, champions, tests, trainingJobs, schedule, pipeline, overview, games, statistics, settings, [runs]] = await Promise.all([
-      readCached(`elo/history?config=${encoded}&most=${MAX_GENERATIONS}`, 30),
+      readRatingsUnlessSlow(encoded),
       readCached(`elo/champions?config=${encoded}&limit=${MAX_PERIODS}`, 30),
       readListCached("gauntlet/results", { config: name, limit: MAX_GENERATIONS }, "gauntlets", 30),
       readListCached("jobs", { ended: true, work_type: "training", config: name, limit: 60 }, "ended_jobs", 60),
@@ -122,7 +129,7 @@ export const config = {
       readCached(recordPath("configs", name), 30).catch(() => null),
       readRuns([name], MAX_TRAINING_RUNS),
     ]);
-    return { rows: ratings.configs[name].filter((row) => row.games), champions: champions.configs[name], tests, trainings: trainingJobs, schedule, pipeline, row: overview?.configs[0], games, spans: statistics?.configs[name] ?? [], settings, runs };
+    return { rows: ratings?.configs[name].filter((row) => row.games) ?? [], champions: champions.configs[name], tests, trainings: trainingJobs, schedule, pipeline, row: overview?.configs[0], games, spans: statistics?.configs[name] ?? [], settings, runs };
   },
   draw(name, { rows, champions, tests, trainings: trainingJobs, schedule, pipeline, row, games, spans, settings, runs }, params) {
     const history = championHistory(name, champions, store.status.clock_ms);
@@ -138,7 +145,7 @@ export const config = {
       h("header", { class: "view-header" },
         h("div", null, h("h1", null, name, " ", row && configBadge(row)),
           h("p", { class: "dim" }, join([
-            champion ? `g${champion.generation} has been champion for ${formatDuration(computeAgeMs(champion.started_at_ms))}` : isEvaluationOnly ? "Only plays matches" : "No rated champion yet",
+            champion ? `g${champion.generation} has been champion for ${formatDuration(computeAgeMs(champion.started_at_ms))}` : isEvaluationOnly ? "Only plays matches" : history.isPending ? "Computing the ratings" : "No rated champion yet",
             totals && !isEvaluationOnly && join([pluralize(totals.games, "game"), pluralize(totals.training_jobs, "training job"), pluralize(totals.promotions, "promotion")]),
             row?.state === "paused" && row.detail && `paused: ${row.detail}`,
           ]), branchRelation(name))),

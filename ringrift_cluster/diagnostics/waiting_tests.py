@@ -49,7 +49,8 @@ def describe_test_pause(state: State, test: reviews.TwoPlayerTest) -> str:
 
 def explain_tests_that_avoid_node(state: State, node: str) -> Iterator[Obstacle]:
     """Yield an obstacle for each running test that waits for games from other nodes, or has excluded this node."""
-    tests: list[reviews.TwoPlayerTest] = [*state.plans.values(), *state.gauntlets.values()]
+    gauntlets = (state.gauntlets[name] for names in state.index.open_tests.values() for name in names)
+    tests: list[reviews.TwoPlayerTest] = [*state.plans.values(), *sorted(gauntlets, key=lambda test: test.seq)]
     for test in filter(reviews.is_test_running, tests):
         name, review = reviews.get_test_name(test), reviews.get_review(test)
         if review.hold is not None and node in review.hold.nodes:

@@ -6,35 +6,20 @@ import math
 from bisect import bisect_right
 from collections.abc import Mapping, Sequence
 
-from msgspec.structs import replace
-
+from ringrift_cluster.controllers.evaluation.rating_sources import RatingSource, read_rating_source
 from ringrift_cluster.controllers.experiments.branch_results import HOUR_MS
-from ringrift_cluster.monitoring.ratings import RatingCache
 from ringrift_cluster.protocol.champions import ChampionPeriodView, EloChange
 from statemachine.champions.periods import list_champion_periods
-from statemachine.evaluation.elo import get_config_match_results
 from statemachine.query_results import Ranking
 from statemachine.schema.champions import ROLLBACK_CAUSES, ChampionPeriod
 from statemachine.state import State
-from statemachine.tallies import ConfigResults
 
 Periods = Sequence[ChampionPeriod]
 
 
-def read_results_and_periods(state: State, config: str) -> tuple[ConfigResults, list[ChampionPeriod]]:
-    """Return a config's match results and its periods, from the same state."""
-    return get_config_match_results(state, config), list_champion_periods(state, [config])[config]
-
-
-async def rate_champions(cache: RatingCache, results: ConfigResults, periods: Periods) -> dict[str, Ranking]:
-    """Return ratings by digest, including those of champions that belong to the config's parent or to a branch."""
-    owners = {results.models[period.model].config for period in periods if period.model in results.models}
-    ratings: dict[str, Ranking] = {}
-    for owner in sorted(owners):
-        owner_results = results if owner == results.config else replace(results, config=owner)
-        fit = await cache.get_or_fit_ratings(owner_results)
-        ratings |= {ranking.model: ranking for ranking in fit.models if ranking.games}
-    return ratings
+def read_source_and_periods(state: State, config: str) -> tuple[RatingSource, list[ChampionPeriod]]:
+    """Return the source of a config's ratings and its periods, from the same state."""
+    return read_rating_source(state, config), list_champion_periods(state, [config])[config]
 
 
 def find_position_at(periods: Periods, at_ms: int) -> int:
@@ -79,9 +64,10 @@ def list_periods_of_models(state: State, configs: set[str], digests: set[str]) -
 
 def list_rollbacks(periods: Periods, since_ms: int, until_ms: float = math.inf) -> list[ChampionPeriodView]:
     """Return the periods that a rollback started within a time range."""
+    first_position = find_position_at(periods, since_ms)
     return [
         build_period_view(periods, position)
-        for position, period in enumerate(periods)
+        for position, period in enumerate(periods[first_position:], first_position)
         if period.cause in ROLLBACK_CAUSES and since_ms < period.started_at_ms <= until_ms
     ]
 

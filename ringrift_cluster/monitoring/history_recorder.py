@@ -8,9 +8,12 @@ from collections.abc import AsyncIterator, Callable
 from functools import partial
 
 import psutil
+from msgspec.structs import replace
 
 from executors.machine.host import read_free_memory_bytes
 from executors.storage.disk_errors import DiskError
+from ringrift_cluster.controllers.evaluation.rating_sources import RatingSource, read_rating_source
+from ringrift_cluster.controllers.rating_cache import RatingCache
 from ringrift_cluster.monitoring.alerts import trends
 from ringrift_cluster.monitoring.alerts.rating_declines import (
     build_decline_alerts,
@@ -19,8 +22,7 @@ from ringrift_cluster.monitoring.alerts.rating_declines import (
 )
 from ringrift_cluster.monitoring.champion_history import (
     Periods,
-    rate_champions,
-    read_results_and_periods,
+    read_source_and_periods,
 )
 from ringrift_cluster.monitoring.history_metrics import (
     MAX_CONFIGS,
@@ -33,12 +35,9 @@ from ringrift_cluster.monitoring.history_metrics import (
 )
 from ringrift_cluster.monitoring.history_store import MINUTE_S, HistoryStore
 from ringrift_cluster.monitoring.rating_revision import Moment, revise_rating_samples
-from ringrift_cluster.monitoring.ratings import RatingCache
-from statemachine.evaluation.elo import find_champion_ranking, get_config_match_results
-from statemachine.query_results import Alarm, Ranking
+from statemachine.query_results import Alarm
 from statemachine.replica import Replica, ReplicaError
 from statemachine.state import State
-from statemachine.tallies import ConfigResults
 
 log = logging.getLogger("ringrift.history")
 
@@ -94,6 +93,7 @@ class HistoryRecorder:
         deletions = (await self._replica.read(list_series_of_deleted_configs)).value
         if deletions == self._deletions:
             return
+        self._ratings.forget_deleted_configs()
         await asyncio.to_thread(self._store.delete_series_once, deletions)
         for name, seq in deletions.items():
             if self._deletions.get(name) != seq:
@@ -102,14 +102,14 @@ class HistoryRecorder:
         self._deletions = deletions
 
     async def _collect_metrics(self, minute: int) -> dict[str, float]:
-        def read_metrics(state: State) -> tuple[dict[str, float], dict[str, int], list[ConfigResults]]:
+        def read_metrics(state: State) -> tuple[dict[str, float], dict[str, int], list[RatingSource]]:
             return (
                 collect_state_metrics(state),
                 read_cumulative_game_counts(state),
-                [get_config_match_results(state, name) for name in _list_recorded_configs(state)],
+                [read_rating_source(state, name) for name in _list_recorded_configs(state)],
             )
 
-        metrics, current_totals, tables = (await self._replica.read(read_metrics)).value
+        metrics, current_totals, sources = (await self._replica.read(read_metrics)).value
         if self._totals and minute > self._totals_min:
             metrics |= compute_hourly_rates(self._totals, current_totals, minute - self._totals_min)
             new_counters = {
@@ -118,11 +118,9 @@ class HistoryRecorder:
             await asyncio.to_thread(self._store.add_samples, self._totals_min, new_counters)
         self._totals, self._totals_min = current_totals, minute
         champion_rankings = {
-            table.config: find_champion_ranking(await self._ratings.get_rankings(table)) for table in tables
+            source.config: (await self._ratings.get_ratings(source)).get_own_champion_ranking() for source in sources
         }
-        champions = {
-            config: ranking for config, ranking in champion_rankings.items() if ranking is not None and ranking.games
-        }
+        champions = {config: ranking for config, ranking in champion_rankings.items() if ranking is not None}
         node_prefix = f"node/{self._replica.status().node_id}"
         local_metrics = {
             f"{node_prefix}/cpu_busy": psutil.cpu_percent(),
@@ -139,24 +137,25 @@ class HistoryRecorder:
         now_ms = self._replica.status().clock_ms
         judged_configs = (await self._replica.read(collect_configs_judged_by_trend)).value
         declines = [
-            await asyncio.to_thread(find_rating_decline, results, periods, ratings, now_ms)
-            async for results, periods, ratings in self._iter_rated_champions()
-            if results.config not in judged_configs
+            await asyncio.to_thread(find_rating_decline, source.config, fit, periods, now_ms)
+            async for source, periods in self._iter_champion_histories()
+            if source.config not in judged_configs and (fit := (await self._ratings.get_ratings(source)).fit)
         ]
         return build_decline_alerts(declines)
 
     async def _revise_ratings_of_earlier_releases(self) -> None:
         game_counts = (await self._replica.read(read_cumulative_game_counts)).value
-        async for results, periods, ratings in self._iter_rated_champions():
+        async for source, periods in self._iter_champion_histories():
+            fit = await self._ratings.require_fit(source)
+            results = replace(fit.results, config=source.config)
             games = game_counts.get(f"games_per_hour/{results.config}", 0)
             now = Moment(self._wall_ms(), self._replica.status().clock_ms, games)
-            await asyncio.to_thread(revise_rating_samples, self._store, results, periods, ratings, now)
+            await asyncio.to_thread(revise_rating_samples, self._store, results, periods, fit.by_model, now)
 
-    async def _iter_rated_champions(self) -> AsyncIterator[tuple[ConfigResults, Periods, dict[str, Ranking]]]:
+    async def _iter_champion_histories(self) -> AsyncIterator[tuple[RatingSource, Periods]]:
         configs = (await self._replica.read(_list_recorded_configs)).value
         for config in configs:
-            results, periods = (await self._replica.read(partial(read_results_and_periods, config=config))).value
-            yield results, periods, await rate_champions(self._ratings, results, periods)
+            yield (await self._replica.read(partial(read_source_and_periods, config=config))).value
 
 
 def _list_recorded_configs(state: State) -> list[str]:

@@ -105,7 +105,9 @@ class NodeAssembly:
         heartbeats = HeartbeatCollector(replica)
         node = self._build_context(replica, heartbeats, http)
         services, agents = node.services, node.agents
-        controllers = ControllerManager(replica, http=http, policies=services.extensions.all_policies)
+        controllers = ControllerManager(
+            replica, http=http, policies=services.extensions.all_policies, ratings=services.ratings
+        )
         divergence = StateDivergenceDetector(
             replica, partial(voter_urls, replica, config.voters), http, shutdown.on_replica_halted
         )

@@ -67,13 +67,15 @@ class EloChange(Struct, frozen=True):
     rollbacks: int
 
 
-class ConfigChampions(Struct, frozen=True):
+class ConfigChampions(Struct, frozen=True, omit_defaults=True):
     """The history of one config's champions."""
 
     #: The periods, oldest first.
     periods: list[ChampionPeriodView]
     #: The change in the last 24 hours, computed from all periods. Null while the champion has no rating.
     day_change: EloChange | None
+    #: Whether the periods lack ratings because the node is still computing its first fit of a long history.
+    is_rating_pending: bool = False
 
 
 class ChampionHistory(Struct, frozen=True):

@@ -30,10 +30,12 @@ class GenerationsQuery(RankingQuery, frozen=True, kw_only=True):
     ] = 0
 
 
-class RankingTable(Struct, frozen=True):
+class RankingTable(Struct, frozen=True, omit_defaults=True):
     """The ratings of each config, strongest first. Every node computes the same table from the same results."""
 
     configs: dict[str, list[Ranking]]
+    #: The configs with a long history whose ratings and statuses are from before their latest results.
+    outdated: list[str] = []
 
 
 class Generation(Struct, frozen=True):
@@ -61,7 +63,9 @@ class Generation(Struct, frozen=True):
     games_seen: int | None = None
 
 
-class EloHistory(Struct, frozen=True):
+class EloHistory(Struct, frozen=True, omit_defaults=True):
     """The models of each config, oldest generation first. A list of only champions is sorted by `promoted_at_ms`."""
 
     configs: dict[str, list[Generation]]
+    #: The configs with a long history whose ratings and statuses are from before their latest results.
+    outdated: list[str] = []

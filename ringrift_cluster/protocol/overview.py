@@ -140,7 +140,7 @@ class ConfigOverview(Struct, frozen=True, kw_only=True):
     #: The name of the champion, such as `g12`. Empty if the config has no champion.
     champion: str = ""
     champion_digest: str = ""
-    #: The champion's rating. Null if the champion has not played, or if `is_rating_pending` is true.
+    #: The champion's rating. Null if the champion has not played. Null or an estimate if `is_rating_pending` is true.
     elo: float | None = None
     #: The standard error of `elo`.
     stderr: float | None = None
@@ -148,7 +148,7 @@ class ConfigOverview(Struct, frozen=True, kw_only=True):
     is_anchored: bool = False
     #: The champion's rating minus the rating of the champion 24 hours ago.
     day_change: float | None = None
-    #: Whether the node was still computing the ratings when it responded. A later request includes them.
+    #: Whether the node has yet to fit the champion's rating. A later request includes that rating.
     is_rating_pending: bool = False
     #: Number of self-play and imported games.
     games: int = 0

@@ -131,6 +131,7 @@ class PlayerTestFilter(Cursor, frozen=True, kw_only=True):
     started_by: Annotated[
         str, Meta(max_length=16, description="Filter by who started the test: user, or pipeline for routine checks.")
     ] = ""
+    id_prefix: Annotated[str, Meta(max_length=256, description="Filter by the start of the test's ID.")] = ""
 
 
 class PlayerTestQuery(View, frozen=True, kw_only=True):

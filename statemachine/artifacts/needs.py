@@ -202,9 +202,8 @@ def _iter_irreplaceable_files(state: State) -> Iterator[tuple[str, str]]:
     for config, digest in state.index.champions.items():
         if config not in finished:
             yield digest, f"champion of {config}"
-    for model in state.models.values():
-        if model.kept:
-            yield model.digest, f"kept model of {model.config}"
+    for _, digest in sorted(state.index.kept_models):
+        yield digest, f"kept model of {state.models[digest].config}"
     used_versions = project_versions.versions_in_use(state)
     for name, project in state.projects().items():
         yield project.selected, f"selected code of {name}"

@@ -48,8 +48,7 @@ def store_inferred_periods(txn: Txn) -> None:
 
 def iter_stored_periods_newest_first(state: State, config: str) -> Iterator[ChampionPeriod]:
     """Yield a config's stored periods, starting with the current one. There are none below feature level 5."""
-    for number in range(state.index.champion_period_counts.get(config, 0), 0, -1):
-        yield state.champion_periods[champion_period_key(config, number)]
+    return reversed(state.index.champion_periods.get(config, ()))
 
 
 def iter_line_of_champions(state: State, config: str) -> Iterator[str]:
@@ -72,4 +71,4 @@ def list_champion_periods(state: State, configs: Collection[str]) -> dict[str, l
     """Return the periods of each config, oldest first. Below feature level 5, this scans the retained events."""
     if not state.cluster.supports(CHAMPION_PERIODS):
         return infer_champion_periods(state, configs)
-    return {config: list(iter_stored_periods_newest_first(state, config))[::-1] for config in configs}
+    return {config: list(state.index.champion_periods.get(config, ())) for config in configs}

@@ -10,25 +10,27 @@ pinned baselines or, for players that no games connect to a pinned baseline, to 
 from __future__ import annotations
 
 import math
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from functools import lru_cache
 
 from msgspec import UNSET
 from msgspec.structs import replace
 
+from statemachine.evaluation.chunked_sort import sort_in_chunks
 from statemachine.evaluation.equal_time import is_equal_time_pairing, is_equal_time_test
+from statemachine.evaluation.joint_ratings import JointEloRatings
 from statemachine.evaluation.ladder import Ladder, build_ladders
-from statemachine.evaluation.pair_results import RatedGames, build_pair_result, select_rated_games
+from statemachine.evaluation.pair_results import PairResult, RatedGames, build_pair_result, select_rated_games
 from statemachine.evaluation.strength_fit import SCALE, fit_strengths
 from statemachine.feature_levels import RECORDED_RATINGS
 from statemachine.models.registry import find_gauntlet_that_promoted_model, participant_model_digest
 from statemachine.query_results import Ranking
 from statemachine.schema.artifacts import HEURISTIC
 from statemachine.schema.matches import PairStanding, pair_key
-from statemachine.schema.models import Model, ModelStatus
+from statemachine.schema.models import Model
 from statemachine.state import State
 from statemachine.tallies import ConfigResults, wins_draws_losses
-from statemachine.types import MatchResult
+from statemachine.types import MatchResult, Tally
 
 #: Mean rating of a set of players that no games connect to a pinned baseline.
 UNANCHORED_ELO = 1500.0
@@ -41,22 +43,57 @@ def get_config_match_results(state: State, config: str) -> ConfigResults:
     game = index.root_config(config)
     table = index.rated.get(game)
     if table is None:
-        standings = index.standings.get(game, {})
-        # Sort by key, because a snapshot need not preserve insertion order. Store the sorted order in the index too,
-        # since nearly sorted data sorts much faster the next time.
-        ordered = sorted(standings.items())
-        standings.clear()
-        standings.update(ordered)
-        rows = tuple([row for row in standings.values() if row.tally])
-        if game in index.growth_parents.values():
-            rows = tuple([row for row in rows if not is_equal_time_pairing(state, game, row.a, row.b)])
-        models = {}
-        for key in (game, *index.branches.get(game, ())):
-            for _, digest in index.models.get(key, ()):
-                models[digest] = state.models[digest]
-        table = ConfigResults(game, rows, models, collect_promotion_match_results(state, models.values()))
-        index.rated[game] = table
+        entries = (entry for key in _list_family(state, game) for entry in index.models.get(key, ()))
+        table = index.rated[game] = _collect_results(state, game, (state.models[digest] for _, digest in entries))
     return table if config == game else replace(table, config=config)
+
+
+def get_results_version(state: State, game: str) -> object:
+    """Return an object that stays the same until the results of a config and its branches may have changed."""
+    return state.index.result_versions.setdefault(game, object())
+
+
+def count_result_rows(state: State, game: str) -> int:
+    """Count the models and standings of a config and its branches."""
+    model_count = sum(len(state.index.models.get(key, ())) for key in _list_family(state, game))
+    return model_count + len(state.index.standings.get(game, ()))
+
+
+def copy_result_rows(state: State, game: str) -> Callable[[], ConfigResults]:
+    """Return a function that another thread calls once to get `get_config_match_results` for the present state.
+
+    Copying whole dictionaries is many times faster than selecting their rows.
+    """
+    family = set(_list_family(state, game))
+    frozen = State()
+    frozen.models = state.models.copy()
+    frozen.gauntlets = state.gauntlets.copy()
+    frozen.index.standings = {game: state.index.standings.get(game, {}).copy()}
+    for key, branch in state.index.branches.get(game, {}).items():
+        frozen.index.updaters["branches"](key, None, branch)
+
+    def collect_results() -> ConfigResults:
+        results = _collect_results(frozen, game, (model for model in frozen.models.values() if model.config in family))
+        # The fit needs this memory.
+        for rows in (frozen.models, frozen.gauntlets, frozen.index.standings):
+            rows.clear()
+        return results
+
+    return collect_results
+
+
+def _list_family(state: State, game: str) -> tuple[str, ...]:
+    return game, *state.index.branches.get(game, ())
+
+
+def _collect_results(state: State, game: str, models: Iterable[Model]) -> ConfigResults:
+    standings = state.index.standings.get(game, {})
+    # Sort by key, because a snapshot need not preserve insertion order.
+    rows = [standings[key] for key in sort_in_chunks(standings) if standings[key].tally]
+    if game in state.index.growth_parents.values():
+        rows = [row for row in rows if not is_equal_time_pairing(state, game, row.a, row.b)]
+    by_digest = {model.digest: model for model in models}
+    return ConfigResults(game, tuple(rows), by_digest, collect_promotion_match_results(state, by_digest.values()))
 
 
 def collect_promotion_match_results(state: State, models: Iterable[Model]) -> dict[str, MatchResult]:
@@ -75,18 +112,34 @@ def collect_promotion_match_results(state: State, models: Iterable[Model]) -> di
 
 def compute_rankings(table: ConfigResults, pinned: Mapping[str, float] = PINNED) -> list[Ranking]:
     """Rate the players of one config, strongest first. If the table names no config, include branch models too."""
-    rated_games = [select_rated_games(standing, table.promoting) for standing in table.standings]
-    totals = _sum_player_results([games.standing for games in rated_games])
-    names = sorted(totals)
+    rankings, _ = fit_all_players(table, pinned)
+    models = table.models
+    return [row for row in rankings if row.model not in models or table.config in ("", models[row.model].config)]
+
+
+def fit_all_players(
+    table: ConfigResults, pinned: Mapping[str, float] = PINNED
+) -> tuple[list[Ranking], JointEloRatings]:
+    """Rate the players of a config and its branches, strongest first."""
+
+    def iter_rated_games() -> Iterator[RatedGames]:
+        return (select_rated_games(standing, table.promoting) for standing in table.standings)
+
+    names = sort_in_chunks({name for standing in table.standings for name in (standing.a, standing.b)})
+    joint = JointEloRatings(names)
+    ladders = build_ladders_of_players(table, iter_rated_games(), names)
+    fitted_ladders = []
+    while ladders:
+        pinned_elos = {k: pinned[names[k]] for k in ladders[-1].guesses if names[k] in pinned}
+        # The games of each ladder are freed before the rankings are allocated.
+        fitted_ladders.append((pinned_elos, list(_rate_players_of_ladder(ladders.pop(), pinned_elos, joint))))
+    totals = _sum_player_results(games.standing for games in iter_rated_games())
     rows = []
-    for ladder in build_ladders_of_players(table, rated_games, names):
-        pinned_elos = {k: pinned[names[k]] for k in ladder.guesses if names[k] in pinned}
-        for k, elo, variance in _rate_players_of_ladder(ladder, pinned_elos):
+    for pinned_elos, players in fitted_ladders:
+        for k, elo, variance in players:
             wins, losses, draws = totals[names[k]]
             digest = _parse_model_digest(names[k])
             model = table.models.get(digest)
-            if model is not None and table.config and model.config != table.config:
-                continue
             rows.append(
                 Ranking(
                     participant=names[k],
@@ -97,12 +150,12 @@ def compute_rankings(table: ConfigResults, pinned: Mapping[str, float] = PINNED)
                     losses=losses,
                     draws=draws,
                     anchored=bool(pinned_elos),
-                    model=digest,
+                    model=model.digest if model else digest,
                     generation=model.generation if model else -1,
                     status=str(model.status) if model else "baseline",
                 )
             )
-    return sorted(rows, key=lambda row: (-row.elo, row.participant))
+    return sort_in_chunks(rows, key=lambda row: (-row.elo, row.participant)), joint
 
 
 def build_ladders_of_players(
@@ -110,11 +163,25 @@ def build_ladders_of_players(
 ) -> list[Ladder]:
     """Return the weighted games of some of a table's players, who are numbered by their positions in `names`."""
     indices = {name: k for k, name in enumerate(names)}
-    results = [build_pair_result(games, indices[games.standing.a], indices[games.standing.b]) for games in rated_games]
+    results = list(_iter_pair_results(rated_games, indices))
     # A model's name has the search settings after an @.
     baselines = {k for name, k in indices.items() if "@" not in name}
     relatives = _list_relatives(table.models, indices)
     return build_ladders(results, baselines, relatives, counts_all_pairs=table.counts_all_pairs)
+
+
+def _iter_pair_results(rated_games: Iterable[RatedGames], indices: Mapping[str, int]) -> Iterator[PairResult]:
+    """Short matches often have equal scores. Their results share one list of games, which saves memory."""
+    results_by_tally: dict[tuple[Tally, ...], PairResult] = {}
+    for games in rated_games:
+        standing = games.standing
+        i, j = indices[standing.a], indices[standing.b]
+        if games.promotion is not None:
+            yield build_pair_result(games, i, j)
+        elif (equal_result := results_by_tally.get(standing.tally)) is not None:
+            yield replace(equal_result, i=i, j=j)
+        else:
+            yield results_by_tally.setdefault(standing.tally, build_pair_result(games, i, j))
 
 
 def _list_relatives(models: Mapping[str, Model], indices: Mapping[str, int]) -> list[tuple[int, int]]:
@@ -123,13 +190,14 @@ def _list_relatives(models: Mapping[str, Model], indices: Mapping[str, int]) -> 
     The pairs of equal settings come first. The others continue the scale of the ratings after `gate.harness` changes.
     """
     players_by_model: dict[str, dict[str, int]] = {}
+    known_settings: dict[str, str] = {}  # Thousands of players share one string.
     for name, k in indices.items():
         digest, _, settings = name.partition("@")
         if digest in models:
-            players_by_model.setdefault(digest, {})[settings] = k
+            players_by_model.setdefault(models[digest].digest, {})[known_settings.setdefault(settings, settings)] = k
     same_settings = []
     other_settings = []
-    for digest in sorted(players_by_model, key=lambda digest: models[digest].seq):
+    for digest in sort_in_chunks(players_by_model, key=lambda digest: models[digest].seq):
         players = players_by_model[digest]
         ancestor_players = players_by_model.get(_find_nearest_ancestor(models, digest, players_by_model), {})
         for settings, k in players.items():
@@ -149,15 +217,19 @@ def _find_nearest_ancestor(models: Mapping[str, Model], digest: str, candidates:
     return ""
 
 
-def _rate_players_of_ladder(ladder: Ladder, pinned_elos: Mapping[int, float]) -> Iterator[tuple[int, float, float]]:
-    """Yield each player's number, Elo rating, and variance in log strength."""
+def _rate_players_of_ladder(
+    ladder: Ladder, pinned_elos: Mapping[int, float], joint: JointEloRatings
+) -> Iterator[tuple[int, float, float]]:
+    """Yield each player's number, Elo rating, and variance in log strength. Add the ladder to `joint`."""
     if pinned_elos:
         fit = fit_strengths(ladder.comparisons, {k: elo / SCALE for k, elo in pinned_elos.items()}, ladder.guesses)
         variances = fit.compute_variances()
+        joint.add_ladder(fit, variances, is_anchored=True)
         shift = 0.0
     else:
         # Only rating differences are determined, so fix one player and then shift the set to its target mean.
         fit = fit_strengths(ladder.comparisons, {min(ladder.guesses): 0.0}, ladder.guesses)
+        joint.add_ladder(fit, fit.compute_variances(), is_anchored=False)
         variances = fit.compute_variances_about_mean()
         shift = UNANCHORED_ELO - SCALE * sum(fit.strengths.values()) / len(fit.strengths)
     for k, strength in fit.strengths.items():
@@ -197,15 +269,11 @@ def get_recorded_champion_rating(state: State, key: str) -> int | None:
     return totals.champion_elo
 
 
-def fit_rating_anchored_to_baseline(model: str, table: ConfigResults) -> int | None:
-    """Fit all ratings and return the model's; None if no games connect the model to a baseline."""
-    ranked = select_most_reliable_rankings(compute_rankings(replace(table, config="")))
-    return next((round(row.elo) for row in ranked if row.model == model and row.anchored), None)
-
-
 @lru_cache(256)
 def _fit_rating_with_cache(model: str, standings: tuple[PairStanding, ...]) -> int | None:
-    return fit_rating_anchored_to_baseline(model, ConfigResults("", standings, {}))
+    """Fit all ratings and return the model's; None if no games connect the model to a baseline."""
+    ranked = select_most_reliable_rankings(compute_rankings(ConfigResults("", standings, {})))
+    return next((round(row.elo) for row in ranked if row.model == model and row.anchored), None)
 
 
 def expected_score(elo: float, part: float = 0.5) -> float:
@@ -235,11 +303,6 @@ def select_most_reliable_rankings(ranks: Iterable[Ranking]) -> list[Ranking]:
 
     A model that plays with a different engine is a separate participant, whose rating may not be comparable to others.
     """
-    preferred_last = sorted(ranks, key=lambda ranking: (ranking.anchored, ranking.games))
-    by_model = {_parse_model_digest(ranking.participant): ranking for ranking in preferred_last}
+    preferred_last = sort_in_chunks(ranks, key=lambda ranking: (ranking.anchored, ranking.games))
+    by_model = {ranking.model or _parse_model_digest(ranking.participant): ranking for ranking in preferred_last}
     return [ranking for digest, ranking in by_model.items() if digest]
-
-
-def find_champion_ranking(ranks: Iterable[Ranking]) -> Ranking | None:
-    """Return the champion's ranking as chosen by `select_most_reliable_rankings`, or None."""
-    return next((row for row in select_most_reliable_rankings(ranks) if row.status == ModelStatus.CHAMPION), None)

@@ -11,8 +11,10 @@ thus gets one draw per match, which is the Jeffreys prior and removes most of th
 
 from __future__ import annotations
 
+from array import array
 from collections import defaultdict
 from collections.abc import Collection, Mapping, Sequence
+from itertools import compress
 from typing import NamedTuple
 
 from statemachine.evaluation.pair_results import PairResult
@@ -28,7 +30,7 @@ ROUGH_TOLERANCE = 0.1
 class Ladder(NamedTuple):
     """A set of players whom games connect."""
 
-    comparisons: list[Comparison]
+    comparisons: Sequence[Comparison]
     #: The approximate strength of each player, relative to the others.
     guesses: dict[int, float]
 
@@ -50,7 +52,7 @@ def build_ladders(
         guesses = {k: forest.strengths[k] for k in forest.groups[root]}
         members = [results[number] for number in numbers]
         if counts_all_pairs:
-            ladders.append(Ladder(_add_prior(members, [1.0] * len(members), [0.0] * len(members)), guesses))
+            ladders.append(Ladder(_WeightedGames(members, [1.0] * len(members), [0.0] * len(members)), guesses))
             continue
         bridge_shares = [forest.bridge_shares.get(number, 0.0) for number in numbers]
         ancestry = [link for link in forest.ancestry if link[0] in guesses]
@@ -74,13 +76,13 @@ def _weigh_results(
         return [1.0 if share else _compute_weight(result, strengths) for result, share in results_and_shares]
 
     weights = compute_weights(guesses)
-    comparisons = _add_prior(results, weights, bridge_shares) + ancestry
+    comparisons = _WeightedGames(results, weights, bridge_shares, ancestry)
     if min(weights) == 1:
         return Ladder(comparisons, guesses)
     guesses = fit_strengths(comparisons, {results[0].i: 0.0}, guesses, ROUGH_TOLERANCE).strengths
     new_weights = compute_weights(guesses)
     if new_weights != weights:
-        comparisons = _add_prior(results, new_weights, bridge_shares) + ancestry
+        comparisons = _WeightedGames(results, new_weights, bridge_shares, ancestry)
     return Ladder(comparisons, guesses)
 
 
@@ -92,22 +94,40 @@ def _compute_weight(result: PairResult, strengths: Mapping[int, float]) -> float
     return max((LOPSIDED - distance) / (LOPSIDED - OUTCLASSED), 0.0)
 
 
-def _add_prior(
-    results: Sequence[PairResult], weights: Sequence[float], bridge_shares: Sequence[float]
-) -> list[Comparison]:
-    """Return the weighted games of the results that count, each with its share of its players' virtual draws."""
-    counted = [entry for entry in zip(results, weights, bridge_shares, strict=True) if entry[1]]
-    games_by_player: defaultdict[int, float] = defaultdict(float)
-    for result, weight, _ in counted:
-        games_by_player[result.i] += weight * result.game_count
-        games_by_player[result.j] += weight * result.game_count
-    comparisons = []
-    for result, weight, bridge_share in counted:
-        share = weight * result.game_count * (1 / games_by_player[result.i] + 1 / games_by_player[result.j])
-        # Without its own draw, a perfect score would widen its gap whenever the two players play others.
-        draws = result.trust * max(min(share, 1.0), bridge_share)
+class _WeightedGames(Sequence[Comparison]):
+    """The weighted games of the results that count, each with its share of its players' virtual draws.
+
+    A comparison is built when it is read, because a list of all comparisons would be the largest part of a fit.
+    """
+
+    def __init__(
+        self,
+        results: Sequence[PairResult],
+        weights: Sequence[float],
+        bridge_shares: Sequence[float],
+        ancestry: Sequence[Comparison] = (),
+    ) -> None:
+        self._results = list(compress(results, weights))
+        self._weights = list(filter(None, weights))
+        self._ancestry = ancestry
+        games_by_player: defaultdict[int, float] = defaultdict(float)
+        for result, weight in zip(self._results, self._weights, strict=True):
+            games_by_player[result.i] += weight * result.game_count
+            games_by_player[result.j] += weight * result.game_count
+        self._draws = array("d")
+        for result, weight, bridge_share in compress(zip(results, weights, bridge_shares, strict=True), weights):
+            share = weight * result.game_count * (1 / games_by_player[result.i] + 1 / games_by_player[result.j])
+            # Without its own draw, a perfect score would widen its gap whenever the two players play others.
+            self._draws.append(result.trust * max(min(share, 1.0), bridge_share))
+
+    def __len__(self) -> int:
+        return len(self._results) + len(self._ancestry)
+
+    def __getitem__(self, number: int) -> Comparison:  # type: ignore[override]  # No caller takes a slice.
+        if number >= len(self._results):
+            return self._ancestry[number - len(self._results)]
+        result, weight, draws = self._results[number], self._weights[number], self._draws[number]
         games = result.games
         if weight < 1:
             games = [(weight * points, weight * count, handicap) for points, count, handicap in games]
-        comparisons.append((result.i, result.j, [*games, (draws / 2, draws, 0.0)]))
-    return comparisons
+        return result.i, result.j, [*games, (draws / 2, draws, 0.0)]

@@ -5,8 +5,11 @@ from __future__ import annotations
 import math
 from collections import Counter, defaultdict, deque
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from typing import NamedTuple
+from heapq import nsmallest
 
+from msgspec import Struct
+
+from statemachine.evaluation.chunked_sort import sort_in_chunks
 from statemachine.evaluation.pair_results import PairResult
 from statemachine.evaluation.strength_fit import SCALE, Comparison
 
@@ -57,7 +60,7 @@ class Forest:
         self.ancestry.append((model, relative, [(RELATIVE_DRAWS / 2, RELATIVE_DRAWS, 0.0)]))
 
 
-class _Win(NamedTuple):
+class _Win(Struct, frozen=True, order=True, gc=False):
     """A result that is not close, and its number."""
 
     winner: int
@@ -88,7 +91,7 @@ def grow_forest(
             wins.append(_Win(result.i, result.j, result.advantage, number))
         else:
             wins.append(_Win(result.j, result.i, -result.advantage, number))
-    for result in sorted(close_results, key=lambda result: -result.information):
+    for result in sort_in_chunks(close_results, key=lambda result: -result.information):
         if not forest.are_joined(result.i, result.j):
             forest.join(result.i, result.j, result.advantage)
 
@@ -98,7 +101,7 @@ def grow_forest(
         wins_by_player[win.loser].append(win)
     # A win against a player who loses to everyone says little about the winner.
     loss_counts = Counter([win.loser for win in wins])
-    wins.sort(key=lambda win: (loss_counts[win.loser], -results[win.number].information))
+    wins = sort_in_chunks(wins, key=lambda win: (loss_counts[win.loser], -results[win.number].information))
     baseline_wins = [win for win in wins if win.loser in baselines]
     model_wins = [win for win in wins if win.loser not in baselines]
     models = dict.fromkeys([model for model, _ in relatives])
@@ -193,9 +196,9 @@ def _bridge_gaps(forest: Forest, wins: Iterable[_Win], wins_by_player: Mapping[i
             for win in wins_by_player.get(player, ())
             if forest.groups[win.winner] is winners and forest.groups[win.loser] is losers
         ]
-        candidates.sort()
+        candidates = nsmallest(MAX_BRIDGES, candidates)
         smallest_distance, nearest_win = candidates[0]
-        bridges = [win for distance, win in candidates[:MAX_BRIDGES] if distance <= smallest_distance + BRIDGE_RANGE]
+        bridges = [win for distance, win in candidates if distance <= smallest_distance + BRIDGE_RANGE]
         for win in bridges:
             forest.bridge_shares[win.number] = 1 / len(bridges)
         forest.join(nearest_win.winner, nearest_win.loser, nearest_win.advantage)

@@ -8,11 +8,14 @@ first place for more seats. Players are numbered, and all strengths in this modu
 from __future__ import annotations
 
 import math
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections import defaultdict
+from collections.abc import Collection, Mapping, Sequence
+from itertools import compress
 from typing import NamedTuple
 
 from statemachine.evaluation.sparse_matrix import (
     Factor,
+    Factors,
     compute_inverse_diagonal,
     factorize_matrix,
     solve_factorized_system,
@@ -38,7 +41,7 @@ Comparison = tuple[int, int, Games]
 class StrengthFit(NamedTuple):
     strengths: dict[int, float]
     #: The factorized Fisher information of the players whose strengths are not fixed.
-    factors: list[Factor]
+    factors: Factors
 
     def compute_variances(self) -> dict[int, float]:
         """Return the variance of each strength that is not fixed."""
@@ -66,18 +69,21 @@ def fit_strengths(
     A player with only one opponent does not affect any other strength. Most models are such leaves: they played only
     the current champion and were rejected. Leaves are placed relative to their opponents after the others are fitted.
     """
-    leaves, core = _split_off_leaves(comparisons, fixed)
+    leaves, is_in_core = _split_off_leaves(comparisons, fixed)
     anchor = next(iter(fixed))
     shift = fixed[anchor] - guesses[anchor]
-    start = {k: guesses[k] + shift for i, j, _ in core for k in (i, j)}
-    strengths, factors = _fit_jointly(core, start | dict(fixed), fixed, tolerance)
-    leaf_factors = []
+    strengths = {k: guesses[k] + shift for i, j, _ in compress(comparisons, is_in_core) for k in (i, j)} | dict(fixed)
+    core_factors = _fit_jointly(comparisons, is_in_core, strengths, fixed, tolerance)
+    leaf_factors: list[Factor] = []
     for leaf, opponent, games in reversed(leaves):
         advantage, information = estimate_advantage(games)
         strengths[leaf] = strengths[opponent] + advantage
         multipliers = [] if opponent in fixed else [(opponent, -1.0)]
         leaf_factors.append((leaf, information, multipliers))
-    return StrengthFit(strengths, [*reversed(leaf_factors), *factors])
+    factors = Factors()
+    factors.extend(reversed(leaf_factors))
+    factors.extend(core_factors)
+    return StrengthFit(strengths, factors)
 
 
 def estimate_advantage(games: Games) -> tuple[float, float]:
@@ -118,41 +124,47 @@ def _differentiate_log_likelihood(games: Games, advantage: float) -> tuple[float
     return slope, information
 
 
-def _split_off_leaves(
-    comparisons: Iterable[Comparison], fixed: Collection[int]
-) -> tuple[list[Comparison], list[Comparison]]:
-    """Repeatedly remove players that have one opponent. Return their games from their own side, and all other games."""
-    remaining = dict(enumerate(comparisons))
-    numbers_by_player: dict[int, list[int]] = {}
-    for number, (i, j, _) in remaining.items():
-        numbers_by_player.setdefault(i, []).append(number)
-        numbers_by_player.setdefault(j, []).append(number)
-    opponent_counts = {k: len(numbers) for k, numbers in numbers_by_player.items()}
+def _split_off_leaves(comparisons: Sequence[Comparison], fixed: Collection[int]) -> tuple[list[Comparison], bytearray]:
+    """Repeatedly remove players that have one opponent. Return their games from their side, and a mask of the rest."""
+    opponent_counts: defaultdict[int, int] = defaultdict(int)
+    # Once a player has only one comparison left, this sum is the number of that comparison.
+    number_sums: defaultdict[int, int] = defaultdict(int)
+    for number, (i, j, _) in enumerate(comparisons):
+        for k in (i, j):
+            opponent_counts[k] += 1
+            number_sums[k] += number
+    is_remaining = bytearray([True]) * len(comparisons)
     leaves = []
     queue = [k for k, count in opponent_counts.items() if count == 1 and k not in fixed]
     for leaf in queue:
-        number = next(filter(remaining.__contains__, numbers_by_player[leaf]))
-        first, opponent, games = remaining.pop(number)
+        number = number_sums[leaf]
+        is_remaining[number] = False
+        first, opponent, games = comparisons[number]
         if first != leaf:
             opponent = first
             games = swap_sides(games)
         leaves.append((leaf, opponent, games))
         opponent_counts[opponent] -= 1
+        number_sums[opponent] -= number
         if opponent_counts[opponent] == 1 and opponent not in fixed:
             queue.append(opponent)
-    return leaves, list(remaining.values())
+    return leaves, is_remaining
 
 
 def _fit_jointly(
-    comparisons: Sequence[Comparison], start: Mapping[int, float], fixed: Collection[int], tolerance: float
-) -> StrengthFit:
-    strengths = dict(start)
+    comparisons: Sequence[Comparison],
+    is_included: bytearray,
+    strengths: dict[int, float],
+    fixed: Collection[int],
+    tolerance: float,
+) -> Factors:
+    """Fit `strengths` in place to the included comparisons."""
     free_players = [k for k in strengths if k not in fixed]
-    factors: list[Factor] = []
+    factors = Factors()
     for _ in range(MAX_STEPS):
         gradient = dict.fromkeys(free_players, 0.0)
         matrix = {k: {k: 0.0} for k in free_players}
-        for i, j, games in comparisons:
+        for i, j, games in compress(comparisons, is_included):
             slope, information = _differentiate_log_likelihood(games, strengths[i] - strengths[j])
             if i in gradient:
                 gradient[i] += slope
@@ -165,10 +177,11 @@ def _fit_jointly(
         factors = factorize_matrix(matrix)
         steps = dict.fromkeys(fixed, 0.0) | solve_factorized_system(factors, gradient)
         # The top of a long ladder may move far in one step, because only the differences enter the likelihood.
-        largest_change = max([abs(steps[i] - steps[j]) for i, j, _ in comparisons], default=0.0)
+        largest_change = max([abs(steps[i] - steps[j]) for i, j, _ in compress(comparisons, is_included)], default=0.0)
         fraction = STEP_LIMIT / max(largest_change, STEP_LIMIT)
         for k in free_players:
             strengths[k] += fraction * steps[k]
+        del steps  # The next matrix reuses this memory.
         if largest_change < tolerance:
             break
-    return StrengthFit(strengths, factors)
+    return factors

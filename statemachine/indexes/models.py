@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+from bisect import insort
+
 from statemachine.indexes.groups import (
     add_or_remove_group_member,
     add_or_remove_sorted_entry,
+    adjust_count,
     update_row_in_index_by_config,
 )
 from statemachine.indexes.sorted_tuples import SortedTuples
@@ -29,19 +32,31 @@ class ModelIndexes:
         super().__init__()
         #: (seq, digest) of each config's models, oldest first.
         self.models: dict[str, SortedTuples[tuple[int, str]]] = {}
+        #: The sorted digests of each config's models, by generation. Only initial models can share a generation.
+        self.generations: dict[str, dict[int, tuple[str, ...]]] = {}
+        #: By config, the number of models that have each training state.
+        self.model_states: dict[str, dict[str, int]] = {}
+        #: (seq, digest) of the pinned models.
+        self.kept_models: set[tuple[int, str]] = set()
+        #: The cached results of `networks.get_first_ancestor`. The deletion of a model invalidates them.
+        self.first_ancestors: dict[str, str] = {}
         #: The champion of each config. A branch without its own champion uses the model that it started from.
         self.champions: dict[str, str] = {}
         #: (promoted_at_ms, seq, digest) of each config's current and former champions, in order of promotion.
         self.promoted_models: dict[str, SortedTuples[tuple[int, int, str]]] = {}
-        #: The number of stored periods as champion in each config.
-        self.champion_period_counts: dict[str, int] = {}
+        #: The stored periods as champion of each config, oldest first.
+        self.champion_periods: dict[str, list[ChampionPeriod]] = {}
         #: (seq, digest) of each config's models that are awaiting a verdict.
         self.candidates: dict[str, SortedTuples[tuple[int, str]]] = {}
         #: Pairwise totals, by config and then by pair key.
         self.standings: dict[str, dict[str, PairStanding]] = {}
+        #: The number of matches that these totals count, by config.
+        self.rated_match_counts: dict[str, int] = {}
         #: The cached result of `elo.get_config_match_results` for each game config. A write to any underlying
         #: row invalidates it.
         self.rated: dict[str, ConfigResults] = {}
+        #: The result of `elo.get_results_version` for each game config. The same writes invalidate it.
+        self.result_versions: dict[str, object] = {}
         #: The running and inconclusive gauntlets of each config, with their sequence numbers, in that order.
         self.open_tests: dict[str, dict[str, int]] = {}
         #: All gauntlets of each candidate model.
@@ -59,8 +74,15 @@ class ModelIndexes:
         """Return the parent of a branch, whose matches and machines it shares. Return any other config unchanged."""
         return self._parents.get(config, config)
 
+    def _invalidate_results(self, root: str) -> None:
+        self.rated.pop(root, None)
+        self.result_versions.pop(root, None)
+
     def _index_model(self, key: str, old: Model | None, new: Model | None) -> bool:
         for model, delta in ((old, -1), (new, 1)):
+            if model is not None:
+                self._index_generation(model, delta)
+                self._index_files_of_model(model, delta)
             if model is not None and model.status in _PROMOTED:
                 entry = model.promoted_at_ms, model.seq, key
                 add_or_remove_sorted_entry(self.promoted_models, model.config, entry, delta)
@@ -68,7 +90,7 @@ class ModelIndexes:
             assert old is not None
             self._remove_model(key, old)
             return False
-        self.rated.pop(self.root_config(new.config), None)
+        self._invalidate_results(self.root_config(new.config))
         if old is not None and old.config != new.config:
             # The model moved between a branch and its parent, because of a take-over or its reversal.
             add_or_remove_sorted_entry(self.models, old.config, (old.seq, key), -1)
@@ -87,8 +109,28 @@ class ModelIndexes:
             self.champions[new.config] = key
         return False
 
+    def _index_generation(self, model: Model, delta: int) -> None:
+        generations = self.generations.setdefault(model.config, {})
+        digests = [digest for digest in generations.pop(model.generation, ()) if digest != model.digest]
+        if delta > 0:
+            insort(digests, model.digest)
+        if digests:
+            generations[model.generation] = tuple(digests)
+        elif not generations:
+            del self.generations[model.config]
+
+    def _index_files_of_model(self, model: Model, delta: int) -> None:
+        if model.kept:
+            update = self.kept_models.add if delta > 0 else self.kept_models.remove
+            update((model.seq, model.digest))
+        if model.state:
+            adjust_count(self.model_states.setdefault(model.config, {}), model.state, delta)
+            if not self.model_states[model.config]:
+                del self.model_states[model.config]
+
     def _remove_model(self, key: str, model: Model) -> None:
-        self.rated.pop(self.root_config(model.config), None)
+        self.first_ancestors.clear()
+        self._invalidate_results(self.root_config(model.config))
         add_or_remove_sorted_entry(self.models, model.config, (model.seq, key), -1)
         if model.status is _CANDIDATE:
             add_or_remove_sorted_entry(self.candidates, model.config, (model.seq, key), -1)
@@ -99,9 +141,9 @@ class ModelIndexes:
         """Index a new or deleted period. The periods of a config are only deleted together."""
         if new is None:
             assert old is not None
-            self.champion_period_counts.pop(old.config, None)
+            self.champion_periods.pop(old.config, None)
             return False
-        self.champion_period_counts[new.config] = max(new.number, self.champion_period_counts.get(new.config, 0))
+        insort(self.champion_periods.setdefault(new.config, []), new, key=lambda period: period.number)
         return False
 
     def _index_branch(self, key: str, old: Branch | None, new: Branch | None) -> bool:
@@ -110,14 +152,14 @@ class ModelIndexes:
             parent = self._parents.pop(key)
             self.growth_parents.pop(key, None)
             self.branches.pop(parent, None)
-            self.rated.pop(parent, None)
+            self._invalidate_results(parent)
             self.champions.pop(key, None)
             return False
         self._parents[key] = new.spec.parent
         if new.growth:
             self.growth_parents[key] = new.spec.parent
         self.branches.setdefault(new.spec.parent, {})[key] = new
-        self.rated.pop(new.spec.parent, None)
+        self._invalidate_results(new.spec.parent)
         inherited_model = old.model if old is not None else ""
         has_own_champion = self.champions.get(key, "") not in ("", inherited_model)
         if not has_own_champion:
@@ -130,14 +172,16 @@ class ModelIndexes:
     def _index_standing(self, key: str, old: PairStanding | None, new: PairStanding | None) -> bool:
         standing = new or old
         assert standing is not None
-        self.rated.pop(standing.config, None)
+        self._invalidate_results(standing.config)
+        if delta := (new.matches if new else 0) - (old.matches if old else 0):
+            adjust_count(self.rated_match_counts, standing.config, delta)
         return update_row_in_index_by_config(self.standings, key, old, new)
 
     def _index_gauntlet(self, key: str, old: Gauntlet | None, new: Gauntlet | None) -> bool:
         gauntlet = new or old
         assert gauntlet is not None
         config = gauntlet.spec.config
-        self.rated.pop(self.root_config(config), None)
+        self._invalidate_results(self.root_config(config))
         if old is None or new is None:
             add_or_remove_group_member(self.tests, gauntlet.spec.candidate, key, 1 if old is None else -1)
         if new is not None and new.review and new.review.needs_recheck:

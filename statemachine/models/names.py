@@ -13,7 +13,7 @@ def format_model_name(state: State, config: str, digest: str) -> str:
     model = state.models.get(digest)
     if model is None:
         return digest[:12]
-    generations = [state.models[other].generation for _, other in state.index.models.get(model.config, ())]
-    if generations.count(model.generation) > 1:
+    # The index does not reflect the writes of the current command yet.
+    if len(state.index.generations.get(model.config, {}).get(model.generation, ())) > 1:
         return digest[:12]
     return f"g{model.generation}" if model.config == config else f"{model.config}/g{model.generation}"

@@ -32,6 +32,19 @@ def find_first_ancestor(state: State, digest: str) -> Model:
     return state.models[first_ancestor]
 
 
+def get_first_ancestor(state: State, digest: str) -> Model:
+    """Return the result of `find_first_ancestor` through a cache, which a transition must not use."""
+    cache = state.index.first_ancestors
+    for ancestor in iter_model_and_ancestors(state, digest):
+        # The parent of a first ancestor can be registered later.
+        if ancestor in cache and state.models[cache[ancestor]].parent not in state.models:
+            cache[digest] = cache[ancestor]
+            break
+    else:
+        cache[digest] = ancestor
+    return state.models[cache[digest]]
+
+
 def find_growth_attempt_of_model(state: State, digest: str) -> Branch | None:
     """Return the growth attempt that created a model's network, or None if the network has another origin."""
     origin = find_first_ancestor(state, digest).config

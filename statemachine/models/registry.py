@@ -11,6 +11,8 @@ from the cluster state. From feature level 2 on, a rejected model can also be pr
 
 from __future__ import annotations
 
+from itertools import islice
+
 from msgspec import UNSET
 from msgspec.structs import replace
 
@@ -328,7 +330,7 @@ def is_initial_champion(model: Model) -> bool:
 
 
 def list_deletable_models(state: State, config: str) -> list[Model]:
-    """Return the models of a config whose files may be deleted.
+    """Return the models of a config whose files exist and may be deleted.
 
     Rejected models and candidates that could not be tested come first, followed by former champions that are too old
     for a rollback. Each group is ordered oldest first. Kept models and models that a running branch uses are excluded.
@@ -337,18 +339,23 @@ def list_deletable_models(state: State, config: str) -> list[Model]:
     used_by_branches = {branch.model for branch in branches if not branch.finished_at_ms}
     # The last champion of a smaller network is needed to roll back a growth attempt.
     used_by_branches.update(branch.taken_over.before for branch in branches if branch.growth and branch.taken_over)
+
+    def is_unprotected(model: Model) -> bool:
+        return model.config == config and not model.kept and model.digest not in used_by_branches
+
+    champions = (state.models[digest] for _, _, digest in reversed(state.index.promoted_models.get(config, ())))
+    former_digests = (m.digest for m in champions if m.status is ModelStatus.FORMER and is_unprotected(m))
+    rollback_targets = set(islice(former_digests, state.retention.former_models))
+    # A long run has far fewer files than models.
+    stored = (state.models[digest] for digest in (state.models.keys() & state.artifacts.keys()) - rollback_targets)
     never_promoted = []
     former = []
-    for _, digest in state.index.models.get(config, ()):
-        model = state.models[digest]
-        if model.kept or digest in used_by_branches:
-            continue
+    for model in sorted(filter(is_unprotected, stored), key=lambda model: model.seq):
         if model.status is ModelStatus.FORMER:
             former.append(model)
         elif model.status is ModelStatus.REJECTED or get_failed_gauntlets_of_candidate(model):
             never_promoted.append(model)
-    former.sort(key=lambda model: (model.promoted_at_ms, model.seq))
-    return never_promoted + former[: -state.retention.former_models]
+    return never_promoted + sorted(former, key=lambda model: model.promoted_at_ms)
 
 
 def demote_champion(txn: Txn, config: str, champion: str) -> None:

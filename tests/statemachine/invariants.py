@@ -10,7 +10,7 @@ from msgspec import UnsetType
 from msgspec.structs import replace
 
 from statemachine.champions.periods import list_champion_periods
-from statemachine.evaluation.elo import get_config_match_results
+from statemachine.evaluation.elo import copy_result_rows, get_config_match_results
 from statemachine.indexes import Indexes, deadlines
 from statemachine.indexes.sorted_tuples import SortedTuples
 from statemachine.schema import Row
@@ -217,10 +217,11 @@ def plain_indexes(index: Indexes) -> dict[str, Any]:
 
     A holder's files, an item's dependents, a gauntlet's matches and a config's records are unordered.
     """
-    unordered = ("held", "dependents", "gauntlet_work", "standings", "usage", "speeds", "branches")
-    plain: dict[str, Any] = {name: getattr(index, name) for name in unordered}
+    unordered = ("held", "dependents", "gauntlet_work", "standings", "usage", "speeds", "branches", "generations")
+    plain: dict[str, Any] = {name: getattr(index, name) for name in (*unordered, "model_states")}
+    caches = ("rated", "result_versions", "first_ancestors")
     for name, value in vars(index).items():
-        if name in ("deadlines", "queued", "updaters", "classes", "rated", *plain):
+        if name in ("deadlines", "queued", "updaters", "classes", *caches, *plain):
             continue
         if isinstance(value, set | SortedTuples):
             plain[name] = sorted(value)
@@ -261,6 +262,8 @@ def check_indexes(state: State) -> None:
     assert {name: len(items) for name, items in index.gauntlet_work.items()} == playing
     for config, table in index.rated.items():
         assert table == get_config_match_results(fresh, config), "ratings are computed from old rows"
+    for config in index.branches:
+        assert copy_result_rows(state, config)() == get_config_match_results(fresh, config)
     assert index.tokens == {row.sha256: row for row in state.tokens.values()}
     counted = [m for m in state.matches.values() if not m.voided and not isinstance(m.counted, UnsetType)]
     played = Counter((m.counted.plan, m.counted.meeting, *sorted((m.result.a, m.result.b))) for m in counted)

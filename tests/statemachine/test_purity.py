@@ -23,6 +23,7 @@ MODULES = sorted(path for path in ROOT.rglob("*.py") if path.name != "old_names.
 #: These modules may use floats, because ratings, test statistics, window sizes and reader wait times are never stored.
 FLOAT_MODULES = {
     "elo.py",
+    "joint_ratings.py",
     "ladder.py",
     "pair_results.py",
     "spanning_forest.py",

@@ -152,12 +152,12 @@ def test_models_are_found_by_their_config():
     cluster = given(*train_candidate("m"), *train_candidate("n"), *train_candidate("h", "hex8_3p"))
     state = cluster.state
     assert queries.candidate_digests(state, CONFIG) == [digest_of("m"), digest_of("n")]
-    assert list(queries.available_models(state, CONFIG)) == [], "nobody who is there has one"
+    assert not queries.is_model_available(state, digest_of("m")), "nobody who is there has one"
     cluster.apply_steps(join_node("a"), AddHolder(digest_of("m"), "a"))
-    assert next(queries.available_models(state, CONFIG)) == digest_of("m")
+    assert queries.is_model_available(state, digest_of("m"))
     cluster.apply_steps(AddHolder(digest_of("n"), "a"))
-    assert next(queries.available_models(state, CONFIG)) == digest_of("n")
-    assert (list(queries.available_models(state, "none")), queries.champion_digest(state, CONFIG)) == ([], "")
+    assert queries.is_model_available(state, digest_of("n"))
+    assert (queries.is_model_available(state, "none"), queries.champion_digest(state, CONFIG)) == (False, "")
     assert queries.candidate_digests(state, "none") == []
 
 

@@ -54,7 +54,7 @@ MAX_SUGGESTED = 200
 
 
 class PlayerNameResolver:
-    """Resolves the player names of one game config. It scans all of the config's models, so create one per request."""
+    """Resolves the player names of one game config. It caches parts of the state, so create one per request."""
 
     def __init__(self, state: State, key: str) -> None:
         self._state = state
@@ -62,12 +62,7 @@ class PlayerNameResolver:
         self._config = state.config(key)
         #: The options of the players that have been resolved, by full name.
         self.options: dict[str, dict[str, str]] = {}
-        self._digests: list[str] = []
-        #: Model digest by generation. Only initial models can share a generation, and the newest of them is used.
-        self._generations: dict[int, str] = {}
-        for _, digest in reversed(state.index.models.get(key, ())):
-            self._digests.append(digest)
-            self._generations.setdefault(state.models[digest].generation, digest)
+        self._models = state.index.models.get(key, ())
 
     def resolve_player_names(self, words: Iterable[str]) -> list[str]:
         """Resolve names to full player names. Raises Problem if a name is invalid.
@@ -85,7 +80,8 @@ class PlayerNameResolver:
                 players.append(self._append_options_to_player_name(player, options, word))
                 continue
             first, last = int(span[1]), int(span[2])
-            stored_generations = (n for n, digest in self._generations.items() if digest in self._state.artifacts)
+            known = self._state.index.generations.get(self._key, ())
+            stored_generations = (n for n in known if self._find_generation(self._key, n) in self._state.artifacts)
             generations = sorted(
                 (n for n in stored_generations if min(first, last) <= n <= max(first, last)), reverse=first > last
             )
@@ -259,7 +255,7 @@ class PlayerNameResolver:
         # A full digest is not looked up here. If it is unknown, the state machine reports that with more context.
         digest = name if re.fullmatch(HEX, name) else self.find_model(name)
         if not digest:
-            if not self._digests:
+            if not self._models:
                 self.require_config()
             if name == CHAMPION:
                 raise Problem(Code.NOT_FOUND, f"{self._key} has no champion yet; run `models` to list its models")
@@ -285,7 +281,7 @@ class PlayerNameResolver:
         if model_name and branch in self._related_configs:
             return PlayerNameResolver(self._state, branch).find_model(model_name)
         if generation := GENERATION.fullmatch(name):
-            return self._generations.get(int(generation[1]), "")
+            return self._find_generation(self._key, int(generation[1]))
         if len(name) < MIN_DIGITS:
             return ""
         digits, digests = name.lower(), self._sorted_model_digests
@@ -324,18 +320,18 @@ class PlayerNameResolver:
         root = self._state.index.root_config(self._key)
         return root, *self._state.index.branches.get(root, ())
 
-    @cached_property
-    def _model_names(self) -> dict[str, str]:
-        """The name of each model of this config and of the related configs, by digest."""
-        names: dict[str, str] = {}
-        for key in self._related_configs:
-            prefix = "" if key == self._key else key.removeprefix(f"{self._key}.") + "/"
-            # Of several models with the same generation, the newest gets the name.
-            digests = {
-                self._state.models[digest].generation: digest for _, digest in self._state.index.models.get(key, ())
-            }
-            names |= {digest: f"{prefix}g{generation}" for generation, digest in digests.items()}
-        return names
+    def _find_generation(self, key: str, generation: int) -> str:
+        """Return the digest of a config's newest model with this generation, or an empty string."""
+        digests = self._state.index.generations.get(key, {}).get(generation, ())
+        return max(digests, key=lambda digest: (self._state.models[digest].seq, digest), default="")
+
+    def _name_model(self, digest: str) -> str:
+        """Return the name of a model of this config or of a related config, or an empty string if it has none."""
+        model = self._state.models.get(digest)
+        if model is None or model.config not in self._related_configs:
+            return ""
+        prefix = "" if model.config == self._key else model.config.removeprefix(f"{self._key}.") + "/"
+        return f"{prefix}g{model.generation}" if self._find_generation(model.config, model.generation) == digest else ""
 
     @cached_property
     def _branch_keys_by_name(self) -> dict[str, str]:
@@ -344,11 +340,12 @@ class PlayerNameResolver:
 
     @cached_property
     def _sorted_model_digests(self) -> list[str]:
-        return sorted(self._digests)
+        return sorted(digest for _, digest in self._models)
 
     def _format_suggestions(self, name: str, others: Iterable[str] = ()) -> str:
-        names = [f"g{generation}" for generation in islice(self._generations, MAX_SUGGESTED)]
-        names += [digest[: max(len(name), MIN_DIGITS)] for digest in self._digests[:MAX_SUGGESTED]]
+        digests = [digest for _, digest in islice(reversed(self._models), MAX_SUGGESTED)]
+        names = list(dict.fromkeys(f"g{self._state.models[digest].generation}" for digest in digests))
+        names += [digest[: max(len(name), MIN_DIGITS)] for digest in digests]
         names += [
             *self._branch_keys_by_name,
             *([CHAMPION] if queries.champion_digest(self._state, self._key) else []),
@@ -357,7 +354,7 @@ class PlayerNameResolver:
         suggestions = find_similar_names(name, names, least=0.5)
         if suggestions:
             return f"similar names: {', '.join(suggestions)}"
-        return "no similar name was found" if self._digests else "this config has no models yet"
+        return "no similar name was found" if self._models else "this config has no models yet"
 
     def _explain_unknown_player(self, name: str, *, built_in: bool) -> str:
         baseline_hint = (
@@ -374,17 +371,16 @@ class PlayerNameResolver:
     def build_display_names(self, players: Iterable[str]) -> dict[str, str]:
         """Return a unique display name for each player, such as `g12`. A non-default engine is appended."""
         default_engine = self._config.gate.harness if self._config is not None else ""
-        generations = self._model_names
         names: dict[str, str] = {}
         for player in players:
             base = player_options.strip_player_options(player)
             digest = base if base in self._state.models else participant_model_digest(base)
             engine = self._replace_version_digest_by_commit(base.partition("@")[2])
-            name = generations.get(digest, digest[:12]) if digest else self._replace_version_digest_by_commit(base)
+            name = (self._name_model(digest) or digest[:12]) if digest else self._replace_version_digest_by_commit(base)
             name = name if engine in ("", default_engine) else f"{name}@{engine}"
             names[player] = name + (self._describe_options(player) if base != player else "")
         # A bare digest stands for the model with the default engine, so it may share that player's name.
-        name_counts = Counter(name for player, name in names.items() if player not in generations)
+        name_counts = Counter(name for player, name in names.items() if not self._name_model(player))
         return {player: name if name_counts[name] <= 1 else player for player, name in names.items()}
 
     def _replace_version_digest_by_commit(self, text: str) -> str:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 
 from fastapi import APIRouter
+from msgspec.structs import replace
 
 from executors.text.suggestions import similar_ids_hint
 from ringrift_cluster.api.admission.branches import build_branch_specs, build_population_command, list_branch_warnings
@@ -13,18 +14,19 @@ from ringrift_cluster.api.dependencies import ADMIN, READ, Body, CurrentCall, Qu
 from ringrift_cluster.api.reads import paginate, read_state, read_state_per_key
 from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.api.writes import commit_command, commit_commands
+from ringrift_cluster.controllers.evaluation.rating_sources import RatingSource, read_rating_source
 from ringrift_cluster.controllers.experiments import population_history
 from ringrift_cluster.controllers.experiments.branch_results import (
     HOUR_MS,
     ConfigWithBranches,
     ExperimentComparison,
     ExperimentRuns,
-    JointEloRatings,
     compare_experiment,
     describe_next_step,
     group_branches_by_experiment,
     snapshot_config_and_branches,
 )
+from ringrift_cluster.controllers.rating_cache import ConfigRatings
 from ringrift_cluster.diagnostics.growth import describe_attempt_outlook
 from ringrift_cluster.protocol.base import View, build_struct_from_attributes
 from ringrift_cluster.protocol.branches import (
@@ -71,13 +73,11 @@ async def list_branches(call: CurrentCall, query: Query[BranchFilter]) -> Branch
     groups, after = await read_state(call, read_run_group_page, query)
     parents = sorted({group.parent for group in groups})
     snapshots = await read_state_per_key(call, lambda _: parents, _snapshot_config_unless_deleted, query)
-    families = {family.parent: family for family in snapshots if family is not None}
+    families = {family.parent: family for family, _ in filter(None, snapshots)}
     outlooks = await read_state(call, lambda state: _describe_growth_attempts(state, groups), query)
-    pools = {
-        parent: call.services.ratings.get_combined_branch_ratings(family.table) for parent, family in families.items()
-    }
+    ratings = {source.config: await call.services.ratings.get_ratings(source) for _, source in filter(None, snapshots)}
     views = [
-        await asyncio.to_thread(_build_branch_view, families[entry.parent], entry, pools[entry.parent], outlooks)
+        await asyncio.to_thread(_build_branch_view, families[entry.parent], entry, ratings[entry.parent], outlooks)
         for entry in groups
         if entry.parent in families
     ]
@@ -91,9 +91,11 @@ def _describe_growth_attempts(state: State, groups: list[ExperimentRuns]) -> dic
     return {attempt.branch: describe_attempt_outlook(state, attempt) for attempt in attempts}
 
 
-def _snapshot_config_unless_deleted(state: State, parent: str) -> ConfigWithBranches | None:
+def _snapshot_config_unless_deleted(state: State, parent: str) -> tuple[ConfigWithBranches, RatingSource] | None:
     """Return None if the config has been deleted since its branches were listed."""
-    return snapshot_config_and_branches(state, parent) if parent in state.index.branches else None
+    if parent not in state.index.branches:
+        return None
+    return snapshot_config_and_branches(state, parent), read_rating_source(state, parent)
 
 
 def _list_group_and_run_names(group: ExperimentRuns) -> list[str]:
@@ -103,7 +105,7 @@ def _list_group_and_run_names(group: ExperimentRuns) -> list[str]:
 
 
 def _build_branch_view(
-    family: ConfigWithBranches, group: ExperimentRuns, pool: JointEloRatings, growth_outlooks: dict[str, str]
+    family: ConfigWithBranches, group: ExperimentRuns, ratings: ConfigRatings, growth_outlooks: dict[str, str]
 ) -> BranchView:
     running = any(run.status is BranchStatus.RUNNING for run in group.runs)
     population = family.populations.get(group.name)
@@ -116,8 +118,11 @@ def _build_branch_view(
         # A growth attempt is judged at equal thinking time, not at equal machine time.
         next_step = growth_outlooks.get(group.runs[0].branch, "")
     else:
-        comparisons = compare_experiment(family, group, pool)
+        comparisons = _compare_at_time_of_fit(family, group, ratings)
         next_step = describe_next_step(family, group, comparisons)
+        if ratings.is_outdated and not comparisons:
+            has_champions = all(family.standings[run.branch].champion for run in group.runs)
+            next_step = "The ratings include no games between the champions yet." if has_champions else next_step
     return BranchView(
         parent=group.parent,
         name=group.name,
@@ -129,9 +134,24 @@ def _build_branch_view(
     )
 
 
+def _compare_at_time_of_fit(
+    family: ConfigWithBranches, group: ExperimentRuns, ratings: ConfigRatings
+) -> list[ExperimentComparison]:
+    """Compare the runs as the rating fit saw them, because later champions have no rating in that fit."""
+    fitted_family = ratings.fitted_branches if ratings.is_outdated else family
+    if ratings.fit is None or fitted_family is None:
+        return []
+    fitted_group = group_branches_by_experiment(fitted_family.branches).get(f"{group.parent}.{group.name}")
+    if fitted_group is None:
+        return []
+    return compare_experiment(
+        replace(fitted_family, models=ratings.fit.results.models), fitted_group, ratings.fit.joint
+    )
+
+
 def _build_run_view(family: ConfigWithBranches, branch: Branch) -> BranchRun:
     standing, spec = family.standings[branch.branch], branch.spec
-    champion = family.table.models.get(standing.champion)
+    champion = family.models.get(standing.champion)
     return build_struct_from_attributes(
         BranchRun,
         branch,

@@ -125,13 +125,12 @@ async def _read_champion_changes(
     """Return the Elo gain of each config whose champion has changed since `since_ms`, and the rollbacks since then."""
     gains = {}
     rollbacks = []
-    for results, periods in await read_state_per_key(
-        call, lambda state: sorted(state.index.champions), champion_history.read_results_and_periods
+    for source, periods in await read_state_per_key(
+        call, lambda state: sorted(state.index.champions), champion_history.read_source_and_periods
     ):
-        ratings = await champion_history.rate_champions(call.services.ratings, results, periods)
-        anchored_ratings = {digest: rating for digest, rating in ratings.items() if rating.anchored}
-        change = champion_history.compute_elo_change(periods, anchored_ratings, since_ms)
-        if change is not None and change.changes:
-            gains[results.config] = change.elo
+        ratings = (await call.services.ratings.get_ratings(source)).by_model
+        change = champion_history.compute_elo_change(periods, ratings, since_ms)
+        if change is not None and change.changes and ratings[periods[-1].model].anchored:
+            gains[source.config] = change.elo
         rollbacks += champion_history.list_rollbacks(periods, since_ms)
     return gains, rollbacks

@@ -11,6 +11,7 @@ from ringrift_cluster.api.dependencies import ADMIN, READ, SUBMIT, Body, Current
 from ringrift_cluster.api.reads import read_state_per_key, resolve_config_filter
 from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.api.writes import commit_command
+from ringrift_cluster.controllers.evaluation.rating_sources import RatingSource, read_rating_source
 from ringrift_cluster.controllers.experiments.branch_results import HOUR_MS
 from ringrift_cluster.monitoring import champion_history
 from ringrift_cluster.monitoring.model_games import InheritedGames, read_inherited_games
@@ -19,12 +20,10 @@ from ringrift_cluster.protocol.champions import ChampionHistory, ChampionHistory
 from ringrift_cluster.protocol.elo import EloHistory, Generation, GenerationsQuery, RankingQuery, RankingTable
 from ringrift_cluster.protocol.matches import Voiding
 from statemachine.commands.matches import RecordMatch, VoidMatch
-from statemachine.evaluation.elo import get_config_match_results
 from statemachine.query_results import Ranking
 from statemachine.schema.champions import ChampionPeriod
 from statemachine.schema.figures import Spent
 from statemachine.state import State
-from statemachine.tallies import ConfigResults
 
 router = APIRouter(tags=["elo"], route_class=ApiRoute)
 
@@ -37,35 +36,44 @@ async def list_elo_rankings(call: CurrentCall, query: Query[RankingQuery]) -> Ra
 
     Ratings are fitted with a Bradley-Terry model in which the baselines have fixed ratings. `stderr` is derived from
     the Fisher information. Lopsided results and the games that promoted a model have less weight.
+
+    The ratings of a long history come from the last fit of this node, at any `consistency`.
     """
 
-    tables = await read_state_per_key(
-        call, lambda state: resolve_config_filter(state, query.config), get_config_match_results, query
+    sources = await read_state_per_key(
+        call, lambda state: resolve_config_filter(state, query.config), read_rating_source, query
     )
-    return RankingTable({results.config: await call.services.ratings.get_rankings(results) for results in tables})
+    fits = {source.config: await call.services.ratings.require_fit(source) for source in sources}
+    outdated = [source.config for source in sources if call.services.ratings.is_outdated(source)]
+    return RankingTable({config: fit.list_players(config) for config, fit in fits.items()}, outdated)
 
 
 @router.get("/elo/history", dependencies=[READ])
 async def get_elo_history(call: CurrentCall, query: Query[GenerationsQuery]) -> EloHistory:
     """Get Elo ratings by model generation.
 
-    Each model is rated with the search settings that it has played with most often. The ratings use all games to date,
-    so later games can change the ratings of earlier generations. Each model is listed once; `GET /elo/champions` lists
-    every period as champion.
+    Each model is rated with the search settings that it has played with most often. The ratings use all games up to
+    the last fit, so later games can change the ratings of earlier generations. Each model is listed once;
+    `GET /elo/champions` lists every period as champion.
     """
 
-    def read_config(state: State, config: str) -> tuple[ConfigResults, InheritedGames]:
-        return get_config_match_results(state, config), read_inherited_games(state, config)
+    def read_config(state: State, config: str) -> tuple[RatingSource, InheritedGames]:
+        return read_rating_source(state, config), read_inherited_games(state, config)
 
     generations: dict[str, list[Generation]] = {}
-    for results, inherited_games in await read_state_per_key(
+    outdated = []
+    for source, inherited_games in await read_state_per_key(
         call, lambda state: resolve_config_filter(state, query.config), read_config, query
     ):
-        fit = await call.services.ratings.get_or_fit_ratings(results)
-        rankings = fit.champions if query.champions else fit.models
+        fit = await call.services.ratings.require_fit(source)
+        if call.services.ratings.is_outdated(source):
+            outdated.append(source.config)
+        results = fit.results
+        own_rankings = fit.get_model_rankings(source.config)
+        rankings = own_rankings.champions if query.champions else own_rankings.models
         if query.model:
             rankings = [ranking for ranking in rankings if ranking.model == query.model]
-        generations[results.config] = [
+        generations[source.config] = [
             Generation(
                 generation=ranking.generation,
                 model=ranking.model,
@@ -81,35 +89,39 @@ async def get_elo_history(call: CurrentCall, query: Query[GenerationsQuery]) -> 
             )
             for ranking in _downsample_rankings(rankings, query.most)
         ]
-    return EloHistory(generations)
+    return EloHistory(generations, outdated)
 
 
 @router.get("/elo/champions", dependencies=[READ])
 async def get_champion_history(call: CurrentCall, query: Query[ChampionHistoryQuery]) -> ChampionHistory:
     """List every period as champion, with its cause and rating.
 
-    A promotion or a rollback adds a period and changes no earlier period. The ratings use all games to date.
+    A promotion or a rollback adds a period and changes no earlier period. The ratings use all games up to the last fit.
+    The rating of a later champion is an estimate.
     """
 
-    def read_config(state: State, config: str) -> tuple[ConfigResults, list[ChampionPeriod], InheritedGames]:
-        return *champion_history.read_results_and_periods(state, config), read_inherited_games(state, config)
+    def read_config(state: State, config: str) -> tuple[RatingSource, list[ChampionPeriod], InheritedGames]:
+        return *champion_history.read_source_and_periods(state, config), read_inherited_games(state, config)
 
     histories = await read_state_per_key(
         call, lambda state: resolve_config_filter(state, query.config), read_config, query
     )
     day_start_ms = call.services.read_clock().find_earliest_time_ms(DAY_MS)
     configs = {}
-    for results, periods, inherited_games in histories:
-        ratings = await champion_history.rate_champions(call.services.ratings, results, periods)
+    for source, periods, inherited_games in histories:
+        config_ratings = await call.services.ratings.get_ratings(source)
+        ratings = config_ratings.by_model
         views = []
         for position in champion_history.sample_period_positions(periods, query.limit):
             digest = periods[position].model
             view = champion_history.build_period_view(periods, position, ratings.get(digest))
             if digest in ratings:
-                view = replace(view, games_seen=inherited_games.count_games_seen(results.models[digest]))
+                view = replace(
+                    view, games_seen=inherited_games.count_games_seen(config_ratings.get_rated_model(digest))
+                )
             views.append(view)
-        configs[results.config] = ConfigChampions(
-            views, champion_history.compute_elo_change(periods, ratings, day_start_ms)
+        configs[source.config] = ConfigChampions(
+            views, champion_history.compute_elo_change(periods, ratings, day_start_ms), config_ratings.fit is None
         )
     return ChampionHistory(configs)
 

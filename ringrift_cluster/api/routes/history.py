@@ -108,12 +108,12 @@ async def _read_champions_of_series(
     rollbacks = []
     # The samples remain readable after the replica has stopped.
     with suppress(ReplicaError):
-        histories = await read_state_per_key(call, lambda state: configs, champion_history.read_results_and_periods)
-        for results, periods in histories:
+        histories = await read_state_per_key(call, lambda state: configs, champion_history.read_source_and_periods)
+        for source, periods in histories:
             rollbacks += champion_history.list_rollbacks(periods, since_ms, until_ms)
-            ratings = await champion_history.rate_champions(call.services.ratings, results, periods[-1:])
+            ratings = (await call.services.ratings.get_ratings(source)).by_model
             if periods and periods[-1].model in ratings:
-                current_ratings[f"elo/{results.config}"] = round(ratings[periods[-1].model].elo, 1)
+                current_ratings[f"elo/{source.config}"] = round(ratings[periods[-1].model].elo, 1)
     return current_ratings, rollbacks
 
 

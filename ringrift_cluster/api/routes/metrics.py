@@ -29,6 +29,7 @@ from ringrift_cluster.api.dependencies import READ, CurrentCall
 from ringrift_cluster.api.openapi import declare_response_media
 from ringrift_cluster.api.reads import read_state
 from ringrift_cluster.api.routing import ApiRoute
+from ringrift_cluster.controllers.evaluation.rating_sources import RatingSource, read_rating_source
 from ringrift_cluster.diagnostics.machine_time import LOSSES, Account, FleetTime, get_fleet_time
 from ringrift_cluster.monitoring.alerts.deviations import DEVIATING_NODES, DIFFERING_AUDITS
 from ringrift_cluster.monitoring.alerts.failed_work import DEAD_LETTERS
@@ -39,14 +40,12 @@ from ringrift_cluster.monitoring.alerts.node_problems import NOT_READY
 from ringrift_cluster.monitoring.process_metrics import PROCESS_METRICS
 from ringrift_cluster.protocol.base import View
 from statemachine import queries
-from statemachine.evaluation.elo import find_champion_ranking, get_config_match_results
 from statemachine.queries import ClusterOverview
 from statemachine.query_results import Alarm, Ranking
 from statemachine.replica import ReplicaError
 from statemachine.schema.peers import PeerStatus
 from statemachine.schema.work import WorkStatus
 from statemachine.state import State
-from statemachine.tallies import ConfigResults
 
 router = APIRouter(tags=["metrics"], route_class=ApiRoute)
 
@@ -187,7 +186,7 @@ def collect_loss_and_plateau_metrics(
     )
 
 
-def collect_rating_metrics(tables: Mapping[str, list[Ranking]]) -> Iterator[Metric]:
+def collect_rating_metrics(champions: Mapping[str, Ranking | None]) -> Iterator[Metric]:
     """Return the rating metrics of each config's champion."""
     labels = ["config", "board_type", "num_players"]
     best = GaugeMetricFamily(
@@ -199,8 +198,7 @@ def collect_rating_metrics(tables: Mapping[str, list[Ranking]]) -> Iterator[Metr
         "ringrift_elo_uncertainty", "Standard error of the champion's rating", labels=labels
     )
     games = GaugeMetricFamily("ringrift_elo_games_played", "Games used to compute the champion's rating", labels=labels)
-    for config, ranks in tables.items():
-        champion = find_champion_ranking(ranks)
+    for config, champion in champions.items():
         if champion is None:
             continue
         match = _CONFIG.match(config)
@@ -371,7 +369,7 @@ async def _collect_state_metrics(call: RequestContext) -> tuple[Metric, ...]:
 
     def read_metric_sources(
         state: State,
-    ) -> tuple[ClusterOverview, tuple[Alarm, ...], list[ConfigResults], dict[str, dict[str, str]], FleetTime]:
+    ) -> tuple[ClusterOverview, tuple[Alarm, ...], list[RatingSource], dict[str, dict[str, str]], FleetTime]:
         overview = queries.cluster_overview(state)
         # Finished branches keep their champions, and must not displace the configs that are training.
         enabled_configs = {name for name, config in state.configs().items() if config.enabled}
@@ -380,17 +378,22 @@ async def _collect_state_metrics(call: RequestContext) -> tuple[Metric, ...]:
         return (
             overview,
             call.services.summarize_alerts(state).alerts,
-            [get_config_match_results(state, name) for name in rated_configs],
+            [read_rating_source(state, name) for name in rated_configs],
             training_metrics,
             get_fleet_time(state),
         )
 
     try:
         async with asyncio.timeout(STATE_READ_TIMEOUT_S):
-            overview, alerts, tables, training_metrics, fleet_time = await read_state(call, read_metric_sources, View())
+            overview, alerts, sources, training_metrics, fleet_time = await read_state(
+                call, read_metric_sources, View()
+            )
     except (ReplicaError, TimeoutError):
         return ()
-    ratings = {table.config: await call.services.ratings.get_rankings(table) for table in tables}
+    ratings = {
+        source.config: (await call.services.ratings.get_ratings(source)).get_own_champion_ranking()
+        for source in sources
+    }
     return (
         *collect_cluster_metrics(overview, alerts),
         *collect_loss_and_plateau_metrics(training_metrics, alerts),

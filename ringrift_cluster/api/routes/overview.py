@@ -16,7 +16,9 @@ from ringrift_cluster.api.reads import build_unknown_config_error, read_state, r
 from ringrift_cluster.api.routes.elo import DAY_MS
 from ringrift_cluster.api.routes.pipeline import build_pipeline_status
 from ringrift_cluster.api.routing import ApiRoute
+from ringrift_cluster.controllers.evaluation.rating_sources import RatingSource
 from ringrift_cluster.controllers.obstacles import Wait
+from ringrift_cluster.controllers.rating_cache import RatingCache
 from ringrift_cluster.controllers.training.manual_promotions import describe_withheld_promotion
 from ringrift_cluster.diagnostics.activity import Activity, describe_activity
 from ringrift_cluster.diagnostics.bottlenecks import BottleneckFinder
@@ -24,7 +26,6 @@ from ringrift_cluster.diagnostics.machine_time import get_fleet_time
 from ringrift_cluster.diagnostics.stages import describe_stages
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
 from ringrift_cluster.monitoring import champion_history
-from ringrift_cluster.monitoring.ratings import RatingCache
 from ringrift_cluster.protocol.overview import (
     AvoidedNode,
     ConfigOverview,
@@ -40,7 +41,6 @@ from statemachine.artifacts.shortfall import count_files_without_holder
 from statemachine.cluster.reliability import is_node_reliable
 from statemachine.schema.figures import Totals
 from statemachine.state import State
-from statemachine.tallies import ConfigResults
 
 router = APIRouter(tags=["status"], route_class=ApiRoute)
 
@@ -50,7 +50,7 @@ RATING_WAIT_S = 1.0
 
 class _UnratedRow(NamedTuple):
     row: ConfigOverview
-    results: ConfigResults
+    source: RatingSource
     periods: champion_history.Periods
 
 
@@ -59,7 +59,7 @@ async def get_training_overview(call: CurrentCall, query: Query[OverviewQuery]) 
     """Get the champion, the rating and the current activity of each config.
 
     The response waits at most a second for ratings that the node has not cached. Rows whose rating is not ready by then
-    have `is_rating_pending`.
+    have `is_rating_pending`. So do rows with an estimate, whose champion is newer than the last fit of a long history.
     """
     # The scheduling pass is computed once, not once per config.
     get_explainer = cache(SchedulingExplainer)
@@ -86,7 +86,7 @@ async def get_training_overview(call: CurrentCall, query: Query[OverviewQuery]) 
         row = replace(row, required_action=request)
         if query.stages:
             row = replace(row, stages=describe_stages(state, key, pipelines, get_pipeline))
-        return _UnratedRow(row, *champion_history.read_results_and_periods(state, key))
+        return _UnratedRow(row, *champion_history.read_source_and_periods(state, key))
 
     entries = await read_state_per_key(call, lambda state: _list_configs(state, query.config), read_row, query)
     overview = await read_state(call, _summarize_resources)
@@ -140,14 +140,14 @@ async def _add_ratings(ratings: RatingCache, entries: Sequence[_UnratedRow], sin
 
 
 async def _rate_champion(ratings: RatingCache, entry: _UnratedRow, since_ms: int) -> ConfigOverview:
-    rankings = await champion_history.rate_champions(ratings, entry.results, entry.periods)
-    ranking = rankings.get(entry.row.champion_digest)
+    config_ratings = await ratings.get_ratings(entry.source)
+    ranking = config_ratings.by_model.get(entry.row.champion_digest)
     if ranking is None:
-        return replace(entry.row, is_rating_pending=False)
-    change = champion_history.compute_elo_change(entry.periods, rankings, since_ms)
+        return replace(entry.row, is_rating_pending=config_ratings.is_outdated)
+    change = champion_history.compute_elo_change(entry.periods, config_ratings.by_model, since_ms)
     return replace(
         entry.row,
-        is_rating_pending=False,
+        is_rating_pending=ranking.model in config_ratings.estimates,
         elo=ranking.elo,
         stderr=ranking.stderr,
         is_anchored=ranking.anchored,
@@ -168,7 +168,8 @@ def _summarize_resources(state: State) -> Overview:
         allocated_gpus = {gpu for job in state.index.live_jobs_of(peer.peer) for gpu in state.jobs[job].gpus}
         gpu_count += len(working_gpus)
         busy_count += len(working_gpus & allocated_gpus)
-    histories = (prices.price_periods(state, name) for name in {*state.peers, *state.prices})
+    # All other price histories belong to machines that have left, which are not billed.
+    histories = (prices.price_periods(state, name) for name in {*state.peers, *state.rentals.machines})
     billed_prices = [periods[-1].microcents for periods in histories if periods and periods[-1].billed]
     known_prices = [price for price in billed_prices if price is not None]
     return Overview(

@@ -2,19 +2,19 @@
 
 from __future__ import annotations
 
-from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from enum import StrEnum
-from typing import NamedTuple
+from typing import NamedTuple, TypeVar
 
 from fastapi import APIRouter
 from msgspec.structs import replace
 
-from executors.text.suggestions import similar_ids_hint
-from ringrift_cluster.api.admission.match_plans import MatchPlanDisplayData, copy_plans_for_display, is_ab_test
+from ringrift_cluster.api.admission.match_plans import MatchPlanDisplayData, copy_plans_for_display
 from ringrift_cluster.api.admission.new_tests import list_test_choices
 from ringrift_cluster.api.admission.players import build_player_display_names
+from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.api.dependencies import READ, CurrentCall, CurrentState, Query
+from ringrift_cluster.api.player_test_names import PlayerTestNames
 from ringrift_cluster.api.reads import paginate, read_state, resolve_config_filter, split_commas
 from ringrift_cluster.api.routes.abtests import build_abtest_view
 from ringrift_cluster.api.routes.gauntlets import build_gauntlet_page
@@ -22,6 +22,7 @@ from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.diagnostics.waiting_tests import describe_test_pause, describe_test_progress
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
 from ringrift_cluster.protocol import player_tests
+from ringrift_cluster.protocol.base import View
 from ringrift_cluster.protocol.player_tests import (
     PlayerTest,
     PlayerTestChoices,
@@ -34,16 +35,17 @@ from ringrift_cluster.protocol.player_tests import (
     PlayerTestStarter,
 )
 from ringrift_cluster.protocol.problems import Problem
-from statemachine.commands.origins import Creator, Purpose
+from statemachine.commands.origins import Creator
 from statemachine.errors import Code
 from statemachine.evaluation.reviews import TwoPlayerTest, get_test_name
-from statemachine.generated_ids import shorten_random_id
 from statemachine.models.registry import participant_model_digest
 from statemachine.origins import get_test_origin
 from statemachine.schema.gauntlets import Gauntlet
 from statemachine.state import State
 
 router = APIRouter(tags=["tests"], route_class=ApiRoute)
+
+T = TypeVar("T")
 
 
 class _Snapshot(NamedTuple):
@@ -73,6 +75,8 @@ async def list_tests(call: CurrentCall, query: Query[PlayerTestFilter]) -> Playe
     wanted_models = set(split_commas(query.models))
 
     def matches_query(test: TwoPlayerTest) -> bool:
+        if not get_test_name(test).startswith(query.id_prefix):
+            return False
         if wanted_models and not wanted_models <= _collect_model_digests(test):
             return False
         if query.started_by and query.started_by != _classify_starter(test):
@@ -80,14 +84,14 @@ async def list_tests(call: CurrentCall, query: Query[PlayerTestFilter]) -> Playe
         kind, result = _classify_test(test)
         return query.config in ("", test.spec.config) and query.kind in ("", kind) and query.result in ("", result)
 
-    def read_page(state: State) -> tuple[_Snapshot, dict[str, str], str]:
+    def read_page(state: State, names: PlayerTestNames) -> tuple[_Snapshot, dict[str, str], str]:
         resolve_config_filter(state, query.config)
-        tests = _collect_tests(state)
-        page, after = paginate(tests, query, matches_query)
+        page_names, after = paginate(names.by_id, query, lambda name: matches_query(names.get_test(state, name)))
+        page = [names.get_test(state, name) for name in page_names]
         pauses = {get_test_name(test): describe_test_pause(state, test) for test in page}
-        return _copy_tests(state, page, _name_tests(tests)), pauses, after
+        return _copy_tests(state, page, names.by_id), pauses, after
 
-    snapshot, pauses, after = await read_state(call, read_page, query)
+    snapshot, pauses, after = await _read_with_names(call, read_page, query)
     rows = [replace(row, progress=pauses[row.test_id]) for row in snapshot.build_rows()]
     return PlayerTestList(rows, after)
 
@@ -100,15 +104,13 @@ async def get_test(call: CurrentCall, test_id: str, query: Query[PlayerTestQuery
     verdict is final when `result` is not `running` and `review.needs_recheck` is false.
     """
 
-    def read_test(state: State) -> tuple[_Snapshot, str]:
-        tests = _collect_tests(state)
-        names = _name_tests(tests)
-        test = tests.get(test_id) or tests[_find_id_by_name(names, test_id)]
+    def read_test(state: State, names: PlayerTestNames) -> tuple[_Snapshot, str]:
+        test = names.get_test(state, names.resolve_name(test_id))
         explain_item = SchedulingExplainer(state).explain_item
         progress = describe_test_progress(state, test, explain_item) if query.progress else ""
-        return _copy_tests(state, [test], names), progress
+        return _copy_tests(state, [test], names.by_id), progress
 
-    snapshot, progress = await read_state(call, read_test, query)
+    snapshot, progress = await _read_with_names(call, read_test, query)
     (row,) = snapshot.build_rows()
     return replace(row, progress=progress)
 
@@ -124,10 +126,17 @@ def _validate_choice(field: str, value: str, choices: type[StrEnum]) -> None:
         raise Problem(Code.INVALID, f"unknown {field} {value!r}; expected one of {', '.join(choices)}")
 
 
-def _collect_tests(state: State) -> dict[str, TwoPlayerTest]:
-    """Return all tests by ID, oldest first."""
-    tests: list[TwoPlayerTest] = [*state.gauntlets.values(), *filter(is_ab_test, state.plans.values())]
-    return {get_test_name(test): test for test in sorted(tests, key=lambda test: test.seq)}
+async def _read_with_names(call: RequestContext, query: Callable[[State, PlayerTestNames], T], view: View) -> T:
+    """Run a query once all tests have names. The first request for a long history needs several reads for that."""
+    names = call.services.test_names
+
+    def query_if_named(state: State) -> T | None:
+        return query(state, names) if names.name_new_tests(state) else None
+
+    result = await read_state(call, query_if_named, view)
+    while result is None:
+        result = await read_state(call, query_if_named)
+    return result
 
 
 def _collect_model_digests(test: TwoPlayerTest) -> set[str]:
@@ -145,34 +154,6 @@ def _classify_test(test: TwoPlayerTest) -> tuple[PlayerTestKind, PlayerTestResul
 def _classify_starter(test: TwoPlayerTest) -> PlayerTestStarter:
     is_routine = get_test_origin(test).creator is Creator.PIPELINE
     return PlayerTestStarter.PIPELINE if is_routine else PlayerTestStarter.USER
-
-
-def _name_tests(tests: dict[str, TwoPlayerTest]) -> dict[str, str]:
-    """Return the name of each test by its ID. Later tests that would get the same name are numbered from 2."""
-    names = {}
-    uses: Counter[str] = Counter()
-    for test_id, test in tests.items():
-        origin = get_test_origin(test)
-        if isinstance(test, Gauntlet) and origin.purpose in (Purpose.GATING, Purpose.REGRESSION_CHECK):
-            short_id = f"{player_tests.classify_gauntlet_kind(test)}-g{origin.generation}"
-        else:
-            short_id = shorten_random_id(test_id)
-        name = f"{test.spec.config}/{short_id}"
-        uses[name] += 1
-        names[test_id] = name if uses[name] == 1 else f"{name}.{uses[name]}"
-    return names
-
-
-def _find_id_by_name(names: dict[str, str], word: str) -> str:
-    """Return the ID of the only test with a name, which may lack its config. Raises Problem."""
-    matches = [test_id for test_id, name in names.items() if word in (name, name.partition("/")[2])]
-    if len(matches) > 1:
-        choices = ", ".join(names[test_id] for test_id in matches[:10])
-        raise Problem(Code.CONFLICT, f"several tests have the name {word!r}; use one of {choices}")
-    if not matches:
-        hint = similar_ids_hint(word, reversed(names.values())) or "; run `ringrift-node tests list`"
-        raise Problem(Code.NOT_FOUND, f"unknown test {word!r}{hint}")
-    return matches[0]
 
 
 def _copy_tests(state: State, tests: Sequence[TwoPlayerTest], names: dict[str, str]) -> _Snapshot:

@@ -8,10 +8,10 @@ from __future__ import annotations
 import asyncio
 import heapq
 import math
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from enum import StrEnum
 from itertools import islice
-from typing import Any, TypeVar, get_args
+from typing import Any, NamedTuple, TypeVar, get_args
 
 from fastapi import APIRouter
 from msgspec.structs import replace
@@ -29,6 +29,7 @@ from ringrift_cluster.api.reads import (
     validate_status_filter,
 )
 from ringrift_cluster.api.routing import ApiRoute
+from ringrift_cluster.controllers.evaluation.rating_sources import read_rating_source
 from ringrift_cluster.diagnostics.machine_time import get_fleet_time
 from ringrift_cluster.monitoring.node_table import build_node_row
 from ringrift_cluster.protocol.tables import (
@@ -49,7 +50,6 @@ from ringrift_cluster.protocol.tables import (
     WorkTable,
 )
 from statemachine.cluster.reliability import is_node_reliable
-from statemachine.evaluation.elo import get_config_match_results
 from statemachine.query_results import Ranking
 from statemachine.schema.jobs import LIVE_JOB, Actual, Job
 from statemachine.schema.models import Model, ModelStatus
@@ -241,47 +241,64 @@ async def search_models(call: CurrentCall, query: Query[ModelSearch]) -> ModelTa
     part of its digest. Models without a rating have the lowest value of `elo`.
     """
     statuses = _parse_status_filter(query.status, ModelStatus)
-
-    def list_models_newest_first(state: State) -> tuple[list[Model], list[Model]]:
-        configs = resolve_config_filter(state, query.config)
-        digests: Iterable[str] = dict.fromkeys(split_commas(query.models))
-        if not digests:
-            digests = (digest for config in configs for _, digest in state.index.models.get(config, ()))
-        models = [state.models[digest] for digest in digests if digest in state.models]
-        champion = state.models.get(state.index.champions.get(query.config, ""))
-        return sorted(models, key=lambda model: -model.seq), [champion] if champion else []
-
-    candidates, champions = await read_state(call, list_models_newest_first, query)
-    rankings = await _rate_models_of_configs(call, sorted({model.config for model in (*candidates, *champions)}))
+    candidates = await read_state(call, lambda state: _read_model_candidates(state, query), query)
+    champions = candidates.champions
+    rankings = await _rate_models_of_configs(call, sorted(candidates.configs | {model.config for model in champions}))
     # Almost every digest contains a short word such as "12".
     searches_digests = any(len(word) >= MIN_DIGITS for word in query.text.split())
 
     def get_elo(model: Model) -> float:
-        return rankings[model.digest].elo if model.digest in rankings else -math.inf
+        ranking = rankings[model.config].get(model.digest)
+        return ranking.elo if ranking else -math.inf
 
-    page, total = await asyncio.to_thread(
-        _filter_sort_and_paginate_rows,
-        candidates,
-        query,
-        lambda model: model.status in statuses and (bool(model.kept) or not query.pinned),
-        lambda model: f"g{model.generation} {model.digest if searches_digests else ''}",
-        get_elo if query.sort == "elo" else None,
-    )
+    def select_page() -> tuple[list[Model], int]:
+        models = (model for model in candidates.models if model.config in candidates.configs)
+        return _filter_sort_and_paginate_rows(
+            sorted(models, key=lambda model: -model.seq),
+            query,
+            lambda model: model.status in statuses and (bool(model.kept) or not query.pinned),
+            lambda model: f"g{model.generation} {model.digest if searches_digests else ''}",
+            get_elo if query.sort == "elo" else None,
+        )
+
+    page, match_count = await asyncio.to_thread(select_page)
+    total = match_count + candidates.omitted_count
     rows = await read_state(call, lambda state: build_model_rows(state, [*page, *champions], query.config))
     for position, row in enumerate(rows):
-        if ranking := rankings.get(row.digest):
+        if ranking := rankings[row.config].get(row.digest):
             rating = ModelRating(ranking.elo, ranking.stderr, ranking.games, ranking.anchored)
             rows[position] = replace(row, rating=rating)
     return ModelTable(rows[: len(page)], total, rows[-1] if champions else None)
 
 
-async def _rate_models_of_configs(call: RequestContext, configs: Sequence[str]) -> dict[str, Ranking]:
-    """Return the ranking of each model that has played, by digest."""
-    rankings = {}
-    for results in await read_state_per_key(call, lambda _: configs, get_config_match_results):
-        fit = await call.services.ratings.get_or_fit_ratings(results)
-        rankings.update({ranking.model: ranking for ranking in fit.models if ranking.games})
-    return rankings
+class _ModelCandidates(NamedTuple):
+    #: Only the models of `configs` are searched.
+    models: list[Model]
+    configs: set[str]
+    champions: list[Model]
+    #: Number of matching models that are left out, because they follow the requested page.
+    omitted_count: int = 0
+
+
+def _read_model_candidates(state: State, query: ModelSearch) -> _ModelCandidates:
+    configs = set(resolve_config_filter(state, query.config)) & state.index.models.keys()
+    champion = state.models.get(state.index.champions.get(query.config, ""))
+    champions = [champion] if champion else []
+    if digests := dict.fromkeys(split_commas(query.models)):
+        models = [state.models[digest] for digest in digests if digest in state.models]
+        return _ModelCandidates(models, {model.config for model in models}, champions)
+    if query.text or query.status or query.pinned or query.descending or query.sort != "age":
+        return _ModelCandidates(list(state.models.values()), configs, champions)
+    groups = [state.index.models[config] for config in sorted(configs)]
+    end = query.offset + query.limit
+    models = [state.models[digest] for group in groups for _, digest in islice(reversed(group), end)]
+    return _ModelCandidates(models, configs, champions, sum(map(len, groups)) - len(models))
+
+
+async def _rate_models_of_configs(call: RequestContext, configs: Sequence[str]) -> dict[str, Mapping[str, Ranking]]:
+    """Return the ranking of each model that has played, by config and digest."""
+    sources = await read_state_per_key(call, lambda _: configs, read_rating_source)
+    return {source.config: (await call.services.ratings.get_ratings(source)).by_model for source in sources}
 
 
 def _filter_sort_and_paginate_rows(

@@ -150,7 +150,7 @@ async def _fit_relative_elo_ratings(
     if len(results) > MAX_RATED_PAIRINGS or not _results_connect_all_players(results):
         return {}
     table = ConfigResults(f"plan {plan_rows.plan.spec.plan}", tuple(results.values()), {}, counts_all_pairs=True)
-    rankings = await services.ratings.get_rankings(table, pinned={})
+    rankings = await services.tournament_ratings.get_rankings(table)
     half_width = critical_z_value(INTERVAL_ERROR)
     return {ranking.participant: (ranking.elo - UNANCHORED_ELO, half_width * ranking.stderr) for ranking in rankings}
 

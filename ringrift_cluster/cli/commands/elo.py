@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import Annotated
 
 from ringrift_cluster.cli.core.context import CliContext
@@ -11,11 +11,16 @@ from ringrift_cluster.cli.core.player_names import fetch_player_names
 from ringrift_cluster.cli.render.branch_rows import format_config_label, group_branches_under_parents
 from ringrift_cluster.cli.render.format import Quantity
 from ringrift_cluster.cli.render.intervals import format_margin_of_error
+from ringrift_cluster.cli.render.output import print_text
 from ringrift_cluster.cli.render.styles import Style, style_text
 from ringrift_cluster.cli.render.table import Cells, Printable, Table
-from ringrift_cluster.client import Client
-from ringrift_cluster.protocol.elo import Generation, RankingQuery
+from ringrift_cluster.client import Client, Unreachable
+from ringrift_cluster.protocol.elo import EloHistory, Generation, RankingQuery, RankingTable
 from statemachine.query_results import Ranking
+
+MAX_RETRIES = 10
+PROBE_TIMEOUT_S = 5.0
+OUTDATED_NOTE = "these ratings and statuses lack the latest results; `ringrift-node status` shows the current champion"
 
 
 def list_elo_ratings(
@@ -24,17 +29,26 @@ def list_elo_ratings(
     history: Annotated[bool, Option("--history", help="List only models, ordered by generation.")] = False,
 ) -> None:
     """List Elo ratings, best first, with their 95 % confidence intervals (CI)."""
-    query = RankingQuery(config=config)
-    if history:
-        call.emit(call.client.elo_history(query), lambda value: _format_ratings(call.client, value.configs, ""))
-    else:
-        call.emit(call.client.elo(query), lambda value: _format_ratings(call.client, value.configs, "W-D-L"))
+    client, query = call.client, RankingQuery(config=config)
+    ratings = _fetch_after_first_fit(client, lambda: client.elo_history(query) if history else client.elo(query))
+    call.emit(ratings, lambda value: _format_ratings(call.client, value, "" if history else "W-D-L"))
 
 
-def _format_ratings(
-    client: Client, configs: Mapping[str, Sequence[Ranking | Generation]], score_column: str
-) -> Iterator[Printable]:
+def _fetch_after_first_fit(client: Client, fetch: Callable[[], RankingTable | EloHistory]) -> RankingTable | EloHistory:
+    """A node's first fit of a long history can outlast the timeout of a request."""
+    for _ in range(MAX_RETRIES):
+        try:
+            return fetch()
+        except Unreachable:
+            with client.session.without_retries(PROBE_TIMEOUT_S):
+                client.status()  # Raises the same error if the node is really down.
+            print_text("ringrift-node: waiting for the node to compute the ratings", err=True)
+    return fetch()
+
+
+def _format_ratings(client: Client, ratings: RankingTable | EloHistory, score_column: str) -> Iterator[Printable]:
     """Yield a heading and a table for each config."""
+    configs = ratings.configs
     if not configs:
         yield "no configs exist yet"
     branches = client.status().branches
@@ -42,6 +56,8 @@ def _format_ratings(
         if position:
             yield ""
         yield style_text(format_config_label(config, branches), Style.BOLD)
+        if config in ratings.outdated:
+            yield OUTDATED_NOTE
         yield _build_rating_table(client, config, configs[config], score_column)
 
 

@@ -13,6 +13,7 @@ from ringrift_cluster.cli.commands.game_imports import import_game_files
 from ringrift_cluster.cli.commands.play import play_against_model
 from ringrift_cluster.cli.commands.removals import remove_games
 from ringrift_cluster.cli.core.command import Group
+from ringrift_cluster.cli.core.config_names import fetch_config_names
 from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.core.default_config import OptionalConfig, choose_config
 from ringrift_cluster.cli.core.exit_codes import EXIT_NOT_FOUND, EXIT_USAGE, fail
@@ -63,7 +64,7 @@ def list_game_files(
 
 def _fetch_newest_files_of_all_configs(client: Client, limit: int, kind: GamesKind | None) -> tuple[GamesFiles, str]:
     """Return the newest game files of the cluster, and a note if there are more."""
-    pages = [client.games(config, limit=limit, kind=kind) for config in client.elo().configs]
+    pages = [client.games(config, limit=limit, kind=kind) for config in fetch_config_names(client)]
     files = sorted((file for page in pages for file in page.files), key=lambda file: -file.created_at_ms)
     has_more = len(files) > limit or any(page.next for page in pages)
     return GamesFiles(files[:limit], ""), "more files are available; select a config with --config" if has_more else ""

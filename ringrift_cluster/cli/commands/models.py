@@ -17,6 +17,7 @@ from ringrift_cluster.cli.commands.train.local_run import LocalRunContext
 from ringrift_cluster.cli.core.checks import refuse_unknown_config
 from ringrift_cluster.cli.core.clock import fetch_clock
 from ringrift_cluster.cli.core.command import Group
+from ringrift_cluster.cli.core.config_names import fetch_config_names
 from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.core.default_config import OptionalConfig, choose_config_and_model
 from ringrift_cluster.cli.core.exit_codes import EXIT_NOT_FOUND, EXIT_USAGE, fail
@@ -54,6 +55,9 @@ class DownloadedModel(msgspec.Struct, frozen=True):
 
 OfStatus = Annotated[str, Option(help="Filter by status: candidate, champion, former or rejected.")]
 
+#: The digests must fit into one URL.
+MODELS_PER_SEARCH = 50
+
 app = Group(help="Manage trained models.")
 
 
@@ -71,7 +75,7 @@ def list_models(call: CliContext, config: OfConfig = "", status: OfStatus = "", 
             promotions.setdefault(period.model, format_period_start(period, clock))
     rows = [] if call.as_json else page.models
     names = fetch_player_names(call.client, ((row.config, model) for row in rows for model in (row.digest, row.parent)))
-    ratings = _fetch_ratings(call.client, config) if rows else {}
+    ratings = _fetch_ratings(call.client, config, [row.digest for row in rows])
     cells: Cells = {
         "model": lambda row: names[row.config, row.digest],
         "status": lambda row: ("skipped" if was_skipped(row) else row.status) + (", pinned" if row.kept else ""),
@@ -90,10 +94,15 @@ def list_models(call: CliContext, config: OfConfig = "", status: OfStatus = "", 
     call.emit_list(page, columns, cells, note.partition("\n")[0], config=config, empty="no models")
 
 
-def _fetch_ratings(client: Client, config: str) -> dict[str, float]:
-    """Return the rating of each model that has played, by digest."""
-    history = client.elo_history(config)
-    return {row.model: row.elo for rows in history.configs.values() for row in rows if row.games}
+def _fetch_ratings(client: Client, config: str, digests: list[str]) -> dict[str, float]:
+    """Return the ratings of those models that have played, by digest."""
+    chunks = (digests[start : start + MODELS_PER_SEARCH] for start in range(0, len(digests), MODELS_PER_SEARCH))
+    try:
+        tables = [client.search_models(models=",".join(chunk), limit=len(chunk)) for chunk in chunks]
+    except NotFound:  # A node of an early release lacks that route.
+        history = client.elo_history(config)
+        return {row.model: row.elo for rows in history.configs.values() for row in rows if row.games}
+    return {row.digest: row.rating.elo for table in tables for row in table.rows if row.rating and row.rating.games}
 
 
 def _explain_model_status(row: Model) -> str:
@@ -133,7 +142,7 @@ def show_model(call: CliContext, model: ModelArgument) -> None:
     try:
         view = call.client.model(name, ModelQuery(config=config))
     except NotFound:
-        if config or name not in call.client.elo().configs:
+        if config or name not in fetch_config_names(call.client):
             raise
         view = call.client.model("champion", ModelQuery(config=name))
     call.emit(view, lambda value: _format_model_provenance(call.client, value))

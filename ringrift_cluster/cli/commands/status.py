@@ -35,8 +35,8 @@ def show_cluster_status(
     """Show the health of the cluster, the progress of each config, and alerts.
 
     ELO is the rating of the champion, and 24 H is its change in the last 24 hours. A rating with `~` is not connected
-    to a baseline, and `?` is not available yet. `-o wide` adds the Raft state of the node that responds.
-    Of several addresses, the first node that has caught up with the leader responds.
+    to a baseline, `(est.)` marks an estimate for a new champion, and `?` is not available yet. `-o wide` adds the Raft
+    state of the node that responds. Of several addresses, the first node that has caught up with the leader responds.
     """
     with call.connect(retry_s=STARTUP_WAIT_S) as client:
         cluster_status = _fetch_status_of_ready_node(client)

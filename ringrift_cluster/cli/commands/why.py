@@ -8,6 +8,7 @@ from itertools import chain
 from typing import Annotated
 
 from ringrift_cluster.cli.commands.pipeline import show_pipeline_status
+from ringrift_cluster.cli.core.config_names import fetch_config_names
 from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.core.exit_codes import EXIT_NOT_FOUND, EXIT_UNAVAILABLE, fail
 from ringrift_cluster.cli.core.id_prefixes import expand_id_prefix
@@ -72,7 +73,7 @@ def _explain_work_item_or_find_config(call: CliContext, name: str) -> Why | str:
     except NotFound as error:
         if (work_id := expand_id_prefix(client, "item", name)) != name:
             return client.why(work_id)
-        if (config := replace_project_with_config(call, name)) in client.elo().configs:
+        if (config := replace_project_with_config(call, name)) in fetch_config_names(client):
             return config
         suggestions = suggest_similar_resource_names(client, name, "node", "item")
         raise fail(f"unknown node, work item or test {name!r}{suggestions}.", EXIT_NOT_FOUND) from error

@@ -6,6 +6,7 @@ from collections.abc import Iterable, Sequence
 from typing import Annotated
 
 from executors.text.suggestions import find_similar_names, known_names_hint
+from ringrift_cluster.cli.core.config_names import fetch_config_names
 from ringrift_cluster.cli.core.exit_codes import EXIT_USAGE, fail
 from ringrift_cluster.cli.core.parameters import Option
 from ringrift_cluster.client import Client, ClientError, Unavailable, Unreachable
@@ -47,7 +48,7 @@ def refuse_unknown_config(client: Client, config: str) -> None:
 
 def _fetch_game_config_names(client: Client) -> Sequence[str]:
     try:
-        return list(client.elo().configs)
+        return fetch_config_names(client)
     except (Unreachable, Unavailable):
         raise
     except ClientError:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from typing import Annotated
 
+from ringrift_cluster.cli.core.config_names import fetch_config_names
 from ringrift_cluster.cli.core.exit_codes import EXIT_NOT_FOUND, EXIT_USAGE, fail
 from ringrift_cluster.cli.core.parameters import Argument
 from ringrift_cluster.cli.core.unknown_names import NO_CONFIGS
@@ -18,7 +19,7 @@ def choose_config(client: Client, config: str) -> str:
     """Return `config`, or the cluster's only config if it is empty. Exit if there are none or several."""
     if config:
         return config
-    names = list(client.elo().configs)
+    names = fetch_config_names(client)
     if not names:
         raise fail(f"{NO_CONFIGS}.", EXIT_NOT_FOUND)
     if len(names) > 1:
@@ -29,8 +30,8 @@ def choose_config(client: Client, config: str) -> str:
 def choose_config_and_model(client: Client, config: str, model: str) -> tuple[str, str]:
     """Resolve the arguments `[CONFIG] [MODEL]`, in which a single word such as `g3` or `othello/g3` is the model."""
     owner, _, name = config.rpartition("/")
-    if not model and owner and MODEL_NAME.fullmatch(name) and config not in client.elo().configs:
+    if not model and owner and MODEL_NAME.fullmatch(name) and config not in fetch_config_names(client):
         return owner, name
-    if not model and MODEL_NAME.fullmatch(config) and config not in client.elo().configs:
+    if not model and MODEL_NAME.fullmatch(config) and config not in fetch_config_names(client):
         config, model = "", config
     return choose_config(client, config), model or "champion"

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from itertools import islice
 from operator import attrgetter
 from typing import Any
@@ -12,7 +13,7 @@ from ringrift_cluster.cli.core.exit_codes import EXIT_USAGE, fail
 from ringrift_cluster.cli.core.work_names import fetch_work_names, format_full_name
 from ringrift_cluster.cli.render.output import print_text
 from ringrift_cluster.cli.render.shorten import ELLIPSIS
-from ringrift_cluster.client import Client, NotFound
+from ringrift_cluster.client import Client, ClientError, NotFound
 from ringrift_cluster.protocol.base import ALL_ROWS, MAX_PAGE_SIZE
 
 #: An error about an ambiguous prefix lists at most this many IDs.
@@ -52,14 +53,19 @@ def _fetch_all_resource_ids(client: Client, kind: str) -> Iterator[str]:
         yield from map(attrgetter(id_field), getattr(page, rows_field))
 
 
+def _fetch_ids_with_prefix(client: Client, kind: str, prefix: str) -> set[str]:
+    if kind == "test":  # Tests never expire, so there can be too many to download.
+        with suppress(ClientError):  # A node of 0.7.0 or earlier lacks the filter.
+            return {test.test_id for test in client.tests(id_prefix=prefix, limit=ALL_ROWS).tests}
+    return {name for name in _fetch_all_resource_ids(client, kind) if name.startswith(prefix)}
+
+
 def expand_id_prefix(client: Client, kind: str, prefix: str) -> str:
     """Return the only ID that starts with `prefix`, or `prefix` itself if it is an exact ID or matches nothing.
 
     Exits with a usage error if several IDs match.
     """
-    matches = (
-        sorted({name for name in _fetch_all_resource_ids(client, kind) if name.startswith(prefix)}) if prefix else []
-    )
+    matches = sorted(_fetch_ids_with_prefix(client, kind, prefix)) if prefix else []
     if not matches or prefix in matches:
         return prefix
     _exit_if_ambiguous(prefix, matches)

@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from ringrift_cluster.cli.core.config_inference import list_root_configs
+from ringrift_cluster.cli.core.config_names import fetch_config_names
 from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.core.exit_codes import EXIT_USAGE, fail
 from ringrift_cluster.cli.render.output import print_text, print_warnings
@@ -54,7 +55,7 @@ def replace_project_with_config(call: CliContext, text: str, *, is_option: bool 
         return text
     is_candidate = looks_like_path(text) or any(project.name == text for project in projects)
     project = find_project(projects, text) if is_candidate else None
-    if project is None or text in project.configs or text in call.client.elo().configs:
+    if project is None or text in project.configs or text in fetch_config_names(call.client):
         return text
     configs = list_project_configs(call.client, project)
     if len(configs) != 1:

@@ -8,6 +8,7 @@ from click.shell_completion import (
     CompletionItem,
 )
 
+from ringrift_cluster.cli.core.config_names import fetch_config_names
 from ringrift_cluster.client import Client
 from ringrift_cluster.compat.cli_names import setting_display_name
 from ringrift_cluster.protocol.branches import BranchFilter
@@ -28,7 +29,7 @@ def _list_model_completions(client: Client, config: str) -> Iterable[CompletionI
 KINDS: dict[str, Callable[[Client, str], Iterable[str | CompletionItem[str]]]] = {
     "node": lambda client, _: (row.peer for row in client.peers().peers),
     "item": lambda client, _: (row.spec.work for row in client.work_list(WorkFilter(limit=MAX_NAMES)).items),
-    "config": lambda client, _: client.elo().configs,
+    "config": lambda client, _: fetch_config_names(client),
     "model": _list_model_completions,
     "test": lambda client, _: (row.name for row in client.tests(limit=MAX_NAMES).tests),
     "match": lambda client, _: (row.match for row in client.matches(limit=1000).matches),

@@ -6,10 +6,10 @@ import re
 from collections.abc import Iterable
 
 from executors.text.suggestions import known_names_hint, similar_ids_hint
+from ringrift_cluster.cli.core.config_names import fetch_config_names
 from ringrift_cluster.cli.core.exit_codes import EXIT_NOT_FOUND, fail
 from ringrift_cluster.cli.render.output import print_text
 from ringrift_cluster.client import Client, ClientError, NotFound
-from ringrift_cluster.protocol.elo import RankingQuery
 
 #: The command that lists each kind of resource.
 LIST_COMMANDS = {"node": "nodes", "item": "work list"}
@@ -45,7 +45,7 @@ def exit_if_config_is_unknown(client: Client, config: str) -> None:
     """Exit with "not found" and list the existing configs if `config` is given and does not exist."""
     if config:
         try:
-            client.elo(RankingQuery(config=config))
+            fetch_config_names(client, config)
         except NotFound as error:
             raise fail(str(error), EXIT_NOT_FOUND) from error
 

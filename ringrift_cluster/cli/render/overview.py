@@ -30,4 +30,5 @@ def _format_rating(row: ConfigOverview) -> Quantity:
     """Format a rating. `~` marks a rating that no games connect to a baseline, and `?` one that is being computed."""
     if row.elo is None:
         return Quantity("?" if row.is_rating_pending else "-")
-    return Quantity(f"{'' if row.is_anchored else '~'}{row.elo:z,.0f}")
+    rating = f"{'' if row.is_anchored else '~'}{row.elo:z,.0f}"
+    return Quantity(f"{rating} (est.)" if row.is_rating_pending else rating)

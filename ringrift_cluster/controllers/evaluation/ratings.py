@@ -6,7 +6,7 @@ experiment branches, also play each other in the most informative pairings. Thes
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import combinations, product
 
 from msgspec.structs import replace
@@ -156,16 +156,17 @@ def _choose_next_player_pair(state: State, key: str, config: GameConfig) -> tupl
     # The network of a growth attempt is rated only after the switch, which moves it to the parent config.
     branch_keys = [name for name in state.index.branches.get(key, ()) if name not in state.index.growth_parents]
     config_keys = (key, *branch_keys)
-    available: set[str] = set()
-    for config_key in config_keys:
-        available.update(queries.available_models(state, config_key))
-    branch_pair = _find_uncompared_branch_pair(state, key, config, available)
+
+    def is_available(digest: str) -> bool:
+        return queries.is_model_available(state, digest) and state.models[digest].config in config_keys
+
+    branch_pair = _find_uncompared_branch_pair(state, key, config, is_available)
     if branch_pair is not None:
         return branch_pair
 
     recent_champions = queries.champion_history(state, *config_keys, limit=2 * MAX_CHAMPIONS)
     contenders = [
-        rated_player_name(digest, config) for digest in recent_champions[:MAX_CHAMPIONS] if digest in available
+        rated_player_name(digest, config) for digest in recent_champions[:MAX_CHAMPIONS] if is_available(digest)
     ]
     promotion_results = collect_promotion_match_results(state, [state.models[digest] for digest in recent_champions])
     if len(contenders) < 2 or _has_spent_rating_games(state, key, config, contenders, promotion_results):
@@ -220,7 +221,7 @@ def _is_result_certain(state: State, key: str, config: GameConfig, baseline: str
 
 
 def _find_uncompared_branch_pair(
-    state: State, key: str, config: GameConfig, available: set[str]
+    state: State, key: str, config: GameConfig, is_available: Callable[[str], bool]
 ) -> tuple[str, str] | None:
     """Return the champions of a branch and its parent if both are available and have played too few games."""
     for branch in state.index.branches.get(key, {}).values():
@@ -233,7 +234,7 @@ def _find_uncompared_branch_pair(
         if branch_champion == parent_champion:
             # Games of a model against itself are not recorded, so this pair would be chosen forever.
             continue
-        if branch_champion not in available or parent_champion not in available:
+        if not is_available(branch_champion) or not is_available(parent_champion):
             continue
         branch_player = rated_player_name(branch_champion, config)
         parent_player = rated_player_name(parent_champion, config)

@@ -1,53 +1,48 @@
 """Records the champion's rating of each config that has a `target_elo`.
 
 A fit of thousands of models takes longer than the election timeout, so it must not run on the consensus thread. The
-controller therefore has two steps: `collect_rating_inputs` reads the state, and `fit_ratings` runs in a worker thread.
+controller has two steps: `collect_rating_inputs` reads the state, and `record_champion_rating` reads a fit.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable
 from typing import NamedTuple
 
+from ringrift_cluster.controllers.evaluation.rating_fit import RatingFit
+from ringrift_cluster.controllers.evaluation.rating_sources import RatingSource, read_rating_source
 from statemachine.commands import Command
 from statemachine.commands.models import RecordRating
 from statemachine.evaluation.elo import (
-    fit_rating_anchored_to_baseline,
-    get_config_match_results,
     get_recorded_champion_rating,
 )
 from statemachine.feature_levels import RECORDED_RATINGS
 from statemachine.state import State
-from statemachine.tallies import ConfigResults
 
 
 class RatingFitInput(NamedTuple):
-    """An immutable copy of the state that one fit needs."""
-
-    champion: str
-    results: ConfigResults
+    source: RatingSource
     recorded_elo: int | None
 
 
 def collect_rating_inputs(state: State) -> list[RatingFitInput]:
-    """Collect the match results of every config that has a target and a champion."""
+    """Collect the input of every config that has a target and a champion."""
     if not state.cluster.supports(RECORDED_RATINGS):
         return []
     inputs = []
     for key, config in state.configs().items():
         champion = state.index.champions.get(key)
         if config.target_elo and champion:
-            inputs.append(
-                RatingFitInput(champion, get_config_match_results(state, key), get_recorded_champion_rating(state, key))
-            )
+            inputs.append(RatingFitInput(read_rating_source(state, key), get_recorded_champion_rating(state, key)))
     return inputs
 
 
-def fit_ratings(inputs: Iterable[RatingFitInput]) -> list[Command]:
-    """Fit the ratings, and return a command for each champion whose rating has changed."""
-    commands: list[Command] = []
-    for champion, results, recorded_elo in inputs:
-        elo = fit_rating_anchored_to_baseline(champion, results)
-        if elo != recorded_elo:
-            commands.append(RecordRating(results.config, champion, elo))
-    return commands
+def record_champion_rating(fit_input: RatingFitInput, fit: RatingFit) -> list[Command]:
+    """Return a command if the champion's rating has changed. A champion that is newer than the fit has to wait."""
+    source, recorded_elo = fit_input
+    champion = source.champion
+    fitted_model = fit.results.models.get(champion.digest) if champion else None
+    if champion is None or fitted_model is None or fitted_model.promoted_at_ms != champion.promoted_at_ms:
+        return []
+    ranking = fit.by_model.get(champion.digest)
+    elo = round(ranking.elo) if ranking and ranking.anchored else None
+    return [RecordRating(source.config, champion.digest, elo)] if elo != recorded_elo else []

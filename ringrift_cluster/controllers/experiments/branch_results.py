@@ -1,7 +1,7 @@
 """Reports the resources that experiment branches have used, and whether they train better than their parent config.
 
-`snapshot_config_and_branches` quickly copies the state that a comparison needs. `compare_experiment` then fits ratings
-to that copy, which takes longer but does not access the cluster state.
+`snapshot_config_and_branches` quickly copies the state that a comparison needs. `compare_experiment` then applies a
+rating fit to that copy, which takes longer but does not access the cluster state.
 
 Runs are compared at equal machine time or cost. A branch's counter starts at its parent's total at the time of the
 fork, so the two counters are directly comparable. With one run per side, the champions are compared. With several runs,
@@ -12,7 +12,6 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from functools import cached_property
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -33,7 +32,7 @@ from ringrift_cluster.protocol.branches import OwnSetting
 from statemachine.accounting import costs, spending
 from statemachine.champions.periods import list_champion_periods
 from statemachine.evaluation.abtests import critical_z_value
-from statemachine.evaluation.elo import compute_rankings, compute_ratings_relative_to, get_config_match_results
+from statemachine.evaluation.joint_ratings import JointEloRatings
 from statemachine.evaluation.strength_fit import SCALE
 from statemachine.schema.branches import Branch, BranchStatus
 from statemachine.schema.champions import ChampionPeriod
@@ -43,7 +42,6 @@ from statemachine.schema.peers import PeerStatus
 from statemachine.schema.populations import Population
 from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
-from statemachine.tallies import ConfigResults
 
 HOUR_MS = 3_600_000
 #: A run with one of these statuses has trained for less time than the other runs in its group.
@@ -75,8 +73,8 @@ class ConfigWithBranches(Struct, frozen=True):
     standings: Mapping[str, ConfigProgress]
     #: The settings that each branch overrides.
     differences: Mapping[str, list[OwnSetting]]
-    #: The match results of the parent config and all of its branches.
-    table: ConfigResults
+    #: The current champions by digest. `compare_experiment` also needs the former ones, which a rating fit has.
+    models: Mapping[str, Model]
     #: Whether the price of every machine is known.
     priced: bool
     #: Population-based training runs, by group name.
@@ -145,11 +143,11 @@ def snapshot_config_and_branches(state: State, parent: str) -> ConfigWithBranche
             populations[population.spec.group] = population
 
     is_priced = bool(spent[parent].cent_ms) and _are_all_alive_nodes_priced(state)
-    results = get_config_match_results(state, parent)
+    champions = {row.champion: state.models[row.champion] for row in standings.values() if row.champion}
     periods = list_champion_periods(state, [parent, *branches])
     runs = tuple(branches.values())
     return ConfigWithBranches(
-        parent, config, runs, standings, differences, results, is_priced, populations, periods, stall_reasons
+        parent, config, runs, standings, differences, champions, is_priced, populations, periods, stall_reasons
     )
 
 
@@ -157,29 +155,6 @@ def _are_all_alive_nodes_priced(state: State) -> bool:
     """Return whether at least one node is alive, and the price of each such node is known."""
     alive_nodes = [name for name, peer in state.peers.items() if peer.status is PeerStatus.ALIVE]
     return bool(alive_nodes) and all(costs.hourly_price_cents(state, name) is not None for name in alive_nodes)
-
-
-class JointEloRatings:
-    """The joint Elo ratings of a config and its branches. Ratings are fitted on first use and then cached."""
-
-    def __init__(self, table: ConfigResults) -> None:
-        #: The config's match results, as returned by `get_config_match_results`.
-        self.table = table
-        self._all_results = replace(table, config="")
-        self._differences: dict[tuple[str, str], tuple[float, float] | None] = {}
-
-    @cached_property
-    def elo_by_player(self) -> dict[str, float]:
-        """The Elo rating of every player that is connected to a baseline through games."""
-        return {rating.participant: rating.elo for rating in compute_rankings(self._all_results) if rating.anchored}
-
-    def estimate_elo_difference(self, player: str, opponent: str) -> tuple[float, float] | None:
-        """Return a player's Elo advantage and its standard error, or None if no games connect it to `opponent`."""
-        pair = player, opponent
-        if pair not in self._differences:
-            rating = compute_ratings_relative_to(self.table, opponent).get(player)
-            self._differences[pair] = (rating.elo, rating.stderr) if rating else None
-        return self._differences[pair]
 
 
 def compare_experiment(
@@ -236,7 +211,7 @@ def describe_next_step(
 
 
 def _has_branch_trained_its_champion(family: ConfigWithBranches, branch: Branch) -> bool:
-    model = family.table.models.get(family.standings[branch.branch].champion)
+    model = family.models.get(family.standings[branch.branch].champion)
     return model is not None and model.config == branch.branch
 
 
@@ -322,7 +297,7 @@ def _build_parent_timeline(family: ConfigWithBranches, branch: Branch, measure: 
     takeover = branch.taken_over
     if takeover is not None and takeover.model is not None:
         # The take-over promoted the model in the parent, so the model's row has the parent's spending at that time.
-        end = measure(family.table.models[takeover.champion].spent or Spent())
+        end = measure(family.models[takeover.champion].spent or Spent())
         earlier_periods = [
             period for period in periods if period.started_at_ms <= takeover.at_ms and period.model != takeover.champion
         ]
@@ -373,7 +348,7 @@ def _compute_late_mean_elo_per_run(
     for run in runs:
         elo_timeline = []
         for usage, digest in run.champions:
-            elo = pool.elo_by_player.get(rated_player_name(digest, family.config))
+            elo = pool.get_anchored_elo(rated_player_name(digest, family.config))
             if elo is not None:
                 elo_timeline.append((usage, elo))
         score = average_elo_over_end_of_run(elo_timeline, run.start, run.start + run_usage)
@@ -410,4 +385,4 @@ def _find_model_in_branch_that_trained_it(family: ConfigWithBranches, digest: st
         takeover = branch.taken_over
         if takeover is not None and takeover.model is not None and takeover.model.digest == digest:
             return takeover.model
-    return family.table.models[digest]
+    return family.models[digest]

@@ -19,7 +19,7 @@ from statemachine.accounting.pause_limits import has_trained_last_generation
 from statemachine.commands.growth import GrowthStep, NetworkSize, StartGrowth
 from statemachine.commands.trends import TrendVerdict
 from statemachine.evaluation.elo import describe_if_target_elo_reached
-from statemachine.models.networks import find_first_ancestor, list_growth_attempts
+from statemachine.models.networks import get_first_ancestor, list_growth_attempts
 from statemachine.models.training_states import uses_training_state
 from statemachine.models.trends import get_trend, get_trend_with_verdict
 from statemachine.schema.branches import Branch
@@ -74,7 +74,7 @@ def find_network_size(state: State, key: str) -> NetworkSize | None:
     """
     params = state.configs()[key].initial.params
     if champion := queries.champion_digest(state, key):
-        derivation = state.derivations.get(find_first_ancestor(state, champion).digest)
+        derivation = state.derivations.get(get_first_ancestor(state, champion).digest)
         if derivation is not None and "channels" in derivation.params:
             params = derivation.params
     try:

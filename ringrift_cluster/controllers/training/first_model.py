@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from statemachine import queries
 from statemachine.models.lineage import MAX_PARAM_CHARS
-from statemachine.models.networks import find_first_ancestor
+from statemachine.models.networks import get_first_ancestor
 from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
 
@@ -22,7 +22,7 @@ def read_first_model_params(state: State, digest: str, config: GameConfig) -> di
     """
     if digest not in state.models:
         return {}
-    derivation = state.derivations.get(find_first_ancestor(state, digest).digest)
+    derivation = state.derivations.get(get_first_ancestor(state, digest).digest)
     if derivation is None or derivation.template != config.initial.template:
         return {}
     # A value of the maximum length may have been truncated.

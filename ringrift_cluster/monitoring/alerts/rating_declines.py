@@ -2,17 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
+from functools import cache
 from typing import NamedTuple
 
+from ringrift_cluster.controllers.evaluation.rating_fit import RatingFit
 from ringrift_cluster.monitoring.alerts.kinds import AlertKind, format_other_configs
 from ringrift_cluster.monitoring.champion_history import Periods, find_position_at
 from statemachine.evaluation.abtests import critical_z_value
-from statemachine.evaluation.elo import compute_ratings_relative_to
 from statemachine.models.registry import UNGATED, participant_model_digest
 from statemachine.models.trends import get_trend
-from statemachine.query_results import Alarm, Ranking
+from statemachine.query_results import Alarm
 from statemachine.schema.champions import ROLLBACK_CAUSES
+from statemachine.schema.models import ModelStatus
 from statemachine.state import State
 from statemachine.tallies import ConfigResults
 
@@ -38,16 +40,15 @@ def collect_configs_judged_by_trend(state: State) -> set[str]:
     return {key for key, config in state.configs().items() if config.gate.promote == "always" and get_trend(state, key)}
 
 
-def find_rating_decline(
-    results: ConfigResults, periods: Periods, ratings: Mapping[str, Ranking], now_ms: int
-) -> RatingDecline | None:
-    """Return the largest significant decline. `ratings` are by digest. This may fit the ratings again."""
-    champion = ratings.get(_find_latest_measured_champion(results, periods))
+def find_rating_decline(config: str, fit: RatingFit, periods: Periods, now_ms: int) -> RatingDecline | None:
+    """Return the largest significant decline. Call this function in a worker thread."""
+    ratings = fit.by_model
+    champion = ratings.get(_find_latest_measured_champion(fit.results, periods))
     if champion is None:
         return None
     first_position = max(find_position_at(periods, now_ms - DAY_MS), _find_position_of_last_rollback(periods))
     recent_models = {period.model for period in periods[first_position:]}
-    rivals = [ratings[model] for model in recent_models & ratings.keys()]
+    rivals = [ratings[model] for model in recent_models if model in ratings]
     _, _, settings = champion.participant.partition("@")
     stronger_rivals = [
         rival
@@ -56,11 +57,11 @@ def find_rating_decline(
     ]
     if not stronger_rivals:
         return None
-    differences = compute_ratings_relative_to(results, champion.participant)
+    differences = fit.joint.compare_players([rival.participant for rival in stronger_rivals], champion.participant)
     declines = [
-        RatingDecline(difference.elo, results.config, champion.elo, rival.generation)
+        RatingDecline(rival.elo - champion.elo, config, champion.elo, rival.generation)
         for rival in stronger_rivals
-        if (difference := differences.get(rival.participant)) and _is_significant(difference, len(rivals) - 1)
+        if (difference := differences.get(rival.participant)) and _is_significant(*difference, len(rivals) - 1)
     ]
     return max(declines, default=None)
 
@@ -70,20 +71,23 @@ def _find_position_of_last_rollback(periods: Periods) -> int:
     return max((position for position, period in enumerate(periods) if period.cause in ROLLBACK_CAUSES), default=0)
 
 
-def _is_significant(difference: Ranking, comparisons: int) -> bool:
-    if difference.elo >= LARGE_ELO_DECLINE:
-        return difference.elo >= LARGE_DECLINE_STANDARD_ERRORS * difference.stderr
-    return difference.elo >= critical_z_value(FALSE_ALERT_RATE / comparisons) * difference.stderr
+def _is_significant(elo: float, stderr: float, comparisons: int) -> bool:
+    if elo >= LARGE_ELO_DECLINE:
+        return elo >= LARGE_DECLINE_STANDARD_ERRORS * stderr
+    return elo >= critical_z_value(FALSE_ALERT_RATE / comparisons) * stderr
 
 
 def _find_latest_measured_champion(results: ConfigResults, periods: Periods) -> str:
-    """Return the champion or, if it has had neither a gating test nor games against a model, its predecessor."""
-    pairs = [(participant_model_digest(row.a), participant_model_digest(row.b)) for row in results.standings]
-    measured_models = {digest for pair in pairs if all(pair) for digest in pair}
+    """Return the latest champion in the results that has had a gating test or games against a model."""
+    pairs = ((participant_model_digest(row.a), participant_model_digest(row.b)) for row in results.standings)
+    collect_measured_models = cache(lambda: {digest for pair in pairs if all(pair) for digest in pair})
     for period in reversed(periods):
         model = results.models.get(period.model)
+        is_newer_than_results = period.model and (model is None or model.status is ModelStatus.CANDIDATE)
+        if is_newer_than_results and period.cause not in ROLLBACK_CAUSES:
+            continue
         is_ungated = model is not None and model.evidence is not None and model.evidence.kind == UNGATED
-        if not is_ungated or period.model in measured_models or period.cause in ROLLBACK_CAUSES:
+        if not is_ungated or period.cause in ROLLBACK_CAUSES or period.model in collect_measured_models():
             return period.model
     return ""
 

@@ -21,7 +21,7 @@ from ringrift_cluster.monitoring.history_store import RETENTION_MIN, HistoryStor
 from statemachine.commands.jobs import CompleteJob
 from statemachine.commands.peers import JoinPeer, RecordHeartbeats
 from statemachine.commands.work import AddWork, ClaimWork
-from statemachine.evaluation.elo import find_champion_ranking
+from statemachine.evaluation.elo import select_most_reliable_rankings
 from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from statemachine.query_results import Ranking
 from statemachine.types import Beat, MachineLoad, PeerFacts
@@ -216,10 +216,7 @@ def test_a_champion_is_rated_as_it_plays_most() -> None:
         row("m@policy-only", 600.0, 400, anchored=True),
         row("m@gumbel-mcts:16", 650.0, 20, anchored=True),
     ]
-    champion = find_champion_ranking(ranks)
-    assert champion is not None
-    assert champion.participant == "m@policy-only"
-    assert find_champion_ranking(ranks[1:2]) is None
+    assert {row.participant for row in select_most_reliable_rankings(ranks)} == {"m@policy-only", "n@policy-only"}
 
 
 def test_history_file_is_readable_only_by_its_owner(tmp_path: Path) -> None:

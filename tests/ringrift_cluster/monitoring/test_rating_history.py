@@ -9,17 +9,17 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from ringrift_cluster.monitoring.champion_history import rate_champions, read_results_and_periods
+from ringrift_cluster.controllers.rating_cache import RatingCache
 from ringrift_cluster.monitoring.history_recorder import HistoryRecorder
 from ringrift_cluster.monitoring.history_store import HistoryStore
 from ringrift_cluster.monitoring.rating_revision import Moment, revise_rating_samples
-from ringrift_cluster.monitoring.ratings import RatingCache
 from statemachine.commands.matches import RecordMatch
 from statemachine.commands.models import RollbackModel
 from statemachine.models.registry import UNGATED
 from tests.statemachine.champions.test_periods import promote, start_cluster
 from tests.support.memory_replica import MemoryReplica
 from tests.support.messages import numbers_in
+from tests.support.ratings import fit_config
 from tests.support.state_machine import CONFIG, StateMachineCluster, build_pair_result, digest_of, participant
 
 NOW_MIN = 30_000_000
@@ -45,7 +45,7 @@ async def record_minute(cluster: StateMachineCluster, path: Path, minute: int = 
     """Start a node, and record its first minute."""
     replica = MemoryReplica()
     replica.machine = cluster.machine
-    recorder = HistoryRecorder(replica, RatingCache(), HistoryStore(path), lambda: minute * 60_000)
+    recorder = HistoryRecorder(replica, RatingCache(replica), HistoryStore(path), lambda: minute * 60_000)
     await recorder.record_current_metrics()
     return recorder
 
@@ -78,7 +78,8 @@ async def test_the_samples_of_an_earlier_release_are_rated_again_once(tmp_path: 
 
 async def test_samples_from_before_a_long_stop_are_placed_by_their_game_counts(tmp_path: Path) -> None:
     cluster, path = train_champions({"a": 320, "b": 320, "c": 320}), tmp_path / "history.sqlite"
-    results, periods = read_results_and_periods(cluster.state, CONFIG)
+    fit = fit_config(cluster.state, CONFIG)
+    results, periods = fit.results, cluster.state.index.champion_periods[CONFIG]
     starts = {period.model: period.started_at_ms for period in periods}
     models = {
         digest_of(name): replace(
@@ -91,7 +92,7 @@ async def test_samples_from_before_a_long_stop_are_placed_by_their_game_counts(t
         path,
         {minute: {SERIES: 450.0, f"games/{CONFIG}": games} for minute, games in enumerate((150, 250, 300), first_min)},
     )
-    ratings = await rate_champions(RatingCache(), results, periods)
+    ratings = fit.by_model
     now = Moment(NOW_MIN * 60_000, cluster.state.now_ms, games=300)
     revise_rating_samples(HistoryStore(path), replace(results, models=models), periods, ratings, now)
     assert read_samples(path, first_min, 3) == pytest.approx(RATINGS, abs=1)

@@ -9,15 +9,13 @@ import pytest
 from msgspec.structs import replace
 
 from ringrift_cluster.controllers.evaluation.pairings import rated_player_name
-from ringrift_cluster.controllers.evaluation.target_elo import collect_rating_inputs, fit_ratings
-from ringrift_cluster.controllers.experiments.branch_results import JointEloRatings
 from ringrift_cluster.monitoring.alerts.rating_declines import RatingDecline, find_rating_decline
-from ringrift_cluster.monitoring.champion_history import read_results_and_periods
 from ringrift_cluster.scheduler.curriculum import MAX_MODELS, estimate_learning_progress
-from statemachine.evaluation.elo import describe_if_target_elo_reached, get_config_match_results
+from statemachine.evaluation.elo import describe_if_target_elo_reached
 from statemachine.models.registry import participant_model_digest
 from statemachine.tallies import total_games
 from tests.simulation.ratings.known_strengths import GAINS, KEY, KnownStrengthRun, Scenario
+from tests.support.ratings import fit_config, record_target_ratings
 
 pytestmark = pytest.mark.system
 LENGTHS = pytest.mark.parametrize(
@@ -30,8 +28,8 @@ LENGTHS = pytest.mark.parametrize(
 
 
 def find_decline(run: KnownStrengthRun) -> RatingDecline | None:
-    ratings = {digest: model.ranking for digest, model in run.rate_models().items()}
-    return find_rating_decline(*read_results_and_periods(run.state, KEY), ratings, run.state.now_ms)
+    periods = run.state.index.champion_periods[KEY]
+    return find_rating_decline(KEY, fit_config(run.state, KEY), periods, run.state.now_ms)
 
 
 @pytest.mark.parametrize(
@@ -43,7 +41,7 @@ def test_self_play_stops_near_a_target_far_above_the_baseline(generations: int, 
     run.set_config(KEY, replace(scenario.build_config(), target_elo=target))
     for generation in range(1, generations):
         run.train_until(generation)
-        run.apply(*fit_ratings(collect_rating_inputs(run.state)), step_ms=0)
+        run.apply(*record_target_ratings(run.state), step_ms=0)
         if describe_if_target_elo_reached(run.state, KEY):
             break
     assert describe_if_target_elo_reached(run.state, KEY)
@@ -90,7 +88,7 @@ def test_steady_progress_is_measured_for_the_scheduler_and_for_comparisons(gener
     assert fmean(gains) == pytest.approx(MAX_MODELS * GAINS[generations], rel=0.4)
 
     models, champions = run.rate_models(), run.list_champions()
-    ratings = JointEloRatings(get_config_match_results(run.state, KEY))
+    ratings = fit_config(run.state, KEY).joint
     covered = []
     for earlier, later in zip(champions[::2], champions[8::2], strict=False):
         players = (rated_player_name(digest, run.state.config(KEY)) for digest in (later, earlier))

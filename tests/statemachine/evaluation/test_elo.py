@@ -29,7 +29,6 @@ from statemachine.evaluation.elo import (
     compute_ratings_relative_to,
     describe_if_target_elo_reached,
     expected_score,
-    find_champion_ranking,
     get_config_match_results,
     select_most_reliable_rankings,
 )
@@ -449,8 +448,6 @@ def test_a_model_is_ranked_by_its_most_played_mode():
     usual, rare = row(f"{'a' * 64}@policy-only", 90), row(f"{'a' * 64}@gumbel-mcts", 10)
     other = row(f"{'b' * 64}@policy-only", 50, "former")
     assert select_most_reliable_rankings([usual, rare, other, row("random", 999, "")]) == [usual, other]
-    assert find_champion_ranking([rare, usual, other]) is usual
-    assert find_champion_ranking([other]) is None
 
 
 def test_weights_of_a_heuristic_are_rated_and_are_no_model():

@@ -17,5 +17,7 @@ def test_a_model_is_named_by_its_generation_unless_that_is_ambiguous() -> None:
     assert format_model_name(state, "connect4_2p", second) == "g1"
     assert format_model_name(state, "connect4_2p.slow", second) == "connect4_2p/g1"
     assert format_model_name(state, "connect4_2p", "f" * 64) == "f" * 12
-    state.models[second] = replace(state.models[second], generation=0)
+    old_row = state.models[second]
+    state.models[second] = replace(old_row, generation=0)
+    state.index.updaters["models"](second, old_row, state.models[second])
     assert format_model_name(state, "connect4_2p", first) == first[:12]

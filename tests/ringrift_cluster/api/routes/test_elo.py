@@ -8,10 +8,10 @@ import httpx
 import pytest
 
 from ringrift_cluster.api.examples import DIGEST
-from ringrift_cluster.monitoring import ratings
+from ringrift_cluster.controllers import rating_cache
+from ringrift_cluster.controllers.evaluation.rating_fit import RatingFit
 from statemachine.commands.matches import RecordMatch
 from statemachine.commands.models import PromoteModel
-from statemachine.evaluation.elo import compute_rankings
 from statemachine.types import Evidence
 from tests.ringrift_cluster.api.conftest import CHAMPION, CONFIG, train_model
 from tests.support.memory_replica import MemoryReplica
@@ -97,7 +97,7 @@ async def test_the_history_of_champions_stays_short_and_keeps_the_first_and_the_
 
 async def test_concurrent_requests_fit_ratings_once(client: httpx.AsyncClient, monkeypatch: pytest.MonkeyPatch) -> None:
     fits = []
-    monkeypatch.setattr(ratings, "compute_rankings", lambda *given: fits.append(given) or compute_rankings(*given))
+    monkeypatch.setattr(rating_cache, "RatingFit", lambda *given: fits.append(given) or RatingFit(*given))
     paths = ("/elo/history", "/elo/history?champions=true", "/elo/rankings", "/elo/history?most=1")
     answers = await asyncio.gather(*(client.get(f"{path}") for path in paths))
     assert ([one.status_code for one in answers], len(fits)) == ([200] * 4, 1)

@@ -9,7 +9,7 @@ import httpx
 from msgspec.structs import replace
 
 from ringrift_cluster.controllers import manager
-from ringrift_cluster.controllers.evaluation.target_elo import collect_rating_inputs, fit_ratings
+from ringrift_cluster.controllers.evaluation.target_elo import collect_rating_inputs
 from ringrift_cluster.controllers.manager import ControllerManager
 from ringrift_cluster.controllers.training.selfplay import queue_selfplay
 from statemachine.commands.matches import RecordMatch
@@ -20,6 +20,7 @@ from statemachine.types import Evidence
 from tests.bench.aged_state import aged_state
 from tests.support.extensions import ALL_POLICIES, collect_all_alerts
 from tests.support.memory_replica import MemoryReplica
+from tests.support.ratings import fit_config, record_target_ratings
 from tests.support.state_machine import (
     CONFIG,
     build_pair_result,
@@ -46,14 +47,14 @@ def against_random(name, wins):
 
 def test_the_recorded_rating_is_the_published_one_and_stops_and_restarts_selfplay():
     cluster = with_target()
-    assert fit_ratings(collect_rating_inputs(cluster.state)) == []
+    assert record_target_ratings(cluster.state) == []
     for name, wins, plays in (("strong", 90, False), ("weak", 10, True)):
         cluster.apply_steps(against_random(name, wins))
-        cluster.apply_steps(*fit_ratings(collect_rating_inputs(cluster.state)))
-        published = elo.find_champion_ranking(elo.compute_rankings(elo.get_config_match_results(cluster.state, CONFIG)))
+        cluster.apply_steps(*record_target_ratings(cluster.state))
+        published = fit_config(cluster.state, CONFIG).by_model[digest_of("m")]
         assert elo.get_recorded_champion_rating(cluster.state, CONFIG) == round(published.elo)
         assert bool(queue_selfplay(cluster.state)) is plays
-        assert fit_ratings(collect_rating_inputs(cluster.state)) == []
+        assert record_target_ratings(cluster.state) == []
 
 
 def test_nothing_is_fitted_without_a_target_or_below_level_4():

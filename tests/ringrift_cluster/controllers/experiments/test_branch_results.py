@@ -8,12 +8,12 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
+from ringrift_cluster.controllers.evaluation.rating_fit import RatingFit
 from ringrift_cluster.controllers.experiments.branch_results import (
     HOUR_MS,
     ConfigProgress,
     ConfigWithBranches,
     ExperimentComparison,
-    JointEloRatings,
     compare_experiment,
     describe_next_step,
     group_branches_by_experiment,
@@ -37,6 +37,10 @@ CONFIG = GameConfig(STAGE, Selfplay(STAGE), Training(STAGE), Gate(STAGE))
 BEGAN = 10
 
 
+class RatedFamily(ConfigWithBranches, frozen=True, kw_only=True):
+    table: ConfigResults
+
+
 def spent(hours: float, cents: float = 0) -> Spent:
     return Spent(round(hours * HOUR_MS), round(cents * HOUR_MS))
 
@@ -47,7 +51,7 @@ def branch(name: str, **more: Any) -> Branch:
     return Branch(spec, status, seq=100, started_at_ms=1, start=spent(BEGAN, 100), model=digest_of("first"))
 
 
-def family(branches: Iterable[Branch], champions: str, met: str, ends: str = "", **more: Any) -> ConfigWithBranches:
+def family(branches: Iterable[Branch], champions: str, met: str, ends: str = "", **more: Any) -> RatedFamily:
     """Build a family of branches from compact descriptions.
 
     In `champions`, `slow:12:a` means that model `a` was the champion of branch `slow` from hour 12. In `met`,
@@ -82,12 +86,14 @@ def family(branches: Iterable[Branch], champions: str, met: str, ends: str = "",
     }
     table = ConfigResults(GAME, tuple(standings), models, {})
     given = {"priced": False, "populations": {}, "periods": periods, **more}
-    return ConfigWithBranches(GAME, CONFIG, tuple(rows), standing, {row.branch: [] for row in rows}, table, **given)
+    return RatedFamily(
+        GAME, CONFIG, tuple(rows), standing, {row.branch: [] for row in rows}, models, table=table, **given
+    )
 
 
-def read(found: ConfigWithBranches, name: str = "slow") -> tuple[list[ExperimentComparison], str]:
+def read(found: RatedFamily, name: str = "slow") -> tuple[list[ExperimentComparison], str]:
     group = group_branches_by_experiment(found.branches)[f"{GAME}.{name}"]
-    made = compare_experiment(found, group, JointEloRatings(found.table))
+    made = compare_experiment(found, group, RatingFit(found.table).joint)
     return made, describe_next_step(found, group, made)
 
 
@@ -167,7 +173,7 @@ def test_comparison_at_equal_cost_may_use_other_champions() -> None:
 
 
 @pytest.fixture
-def several() -> ConfigWithBranches:
+def several() -> RatedFamily:
     """Build three runs per setting, where the changed runs win 90 % of their games against the others."""
     runs = [branch(f"fast-{n}", group="fast") for n in (1, 2, 3)]
     runs += [branch(f"fast-control-{n}", group="fast", control=True) for n in (1, 2, 3)]
@@ -208,6 +214,6 @@ def test_a_taken_over_branch_is_compared_with_what_its_parent_had_before() -> No
     row = replace(found.branches[0], status=BranchStatus.TAKEN_OVER, taken_over=taken)
     standings = {**found.standings, GAME: replace(found.standings[GAME], spent=spent(90, 900), champion=ours)}
     table = replace(found.table, models={**found.table.models, ours: moved})
-    (reading,), after = read(replace(found, branches=(row,), standings=standings, table=table))
+    (reading,), after = read(replace(found, branches=(row,), standings=standings, models=table.models, table=table))
     assert (numbers_in(reading.spent), reading.comparison) == ({40}, before)
     assert after == ""

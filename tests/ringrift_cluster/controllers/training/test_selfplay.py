@@ -7,7 +7,6 @@ from math import inf
 import pytest
 from msgspec import structs
 
-from ringrift_cluster.controllers.evaluation.target_elo import collect_rating_inputs, fit_ratings
 from ringrift_cluster.controllers.training.selfplay import divide_items_among_configs_by_share, queue_selfplay
 from ringrift_cluster.scheduler.placement import place_work
 from ringrift_cluster.scheduler.selfplay_failures import MIN_BACKOFF_MS
@@ -23,6 +22,7 @@ from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage
 from statemachine.types import Evidence, Input
 from statemachine.work.manual_retries import refuse_retry_of_obsolete_item
 from tests.support.messages import numbers_in
+from tests.support.ratings import record_target_ratings
 from tests.support.state_machine import (
     CONFIG,
     StateMachineCluster,
@@ -71,7 +71,7 @@ def test_a_config_plays_until_its_champion_has_the_rating_that_is_asked_for(targ
     assert bool(queue_selfplay(cluster.state))
     games = build_pair_result(f"{NEW}@policy-only", "random", wins=10 * wins, losses=100 - 10 * wins)
     cluster.apply_steps(RecordMatch("m", CONFIG, games))
-    cluster.apply_steps(*fit_ratings(collect_rating_inputs(cluster.state)))
+    cluster.apply_steps(*record_target_ratings(cluster.state))
     assert bool(queue_selfplay(cluster.state)) is queued
     assert (600 in numbers_in(describe_if_target_elo_reached(cluster.state, CONFIG))) is not queued
     assert [*queue_selfplay(cluster.copy_via_snapshot().state)] == [*queue_selfplay(cluster.state)]

@@ -271,7 +271,7 @@ class TrainingOracle:
     def _observe_branch_rollback(self, key: str) -> None:
         state = self._world.state
         parent, promoted = state.branches[key].spec.parent, self._promoted_models.get(key)
-        period = state.champion_periods.get(f"{parent} {state.index.champion_period_counts[parent]}")
+        period = state.champion_periods.get(f"{parent} {len(state.index.champion_periods[parent])}")
         if period is not None and period.cause == "branch_rollback" and period.started_at_ms == state.now_ms:
             replaced = state.champion_periods[f"{parent} {period.number - 1}"].model
             self._observe_champion(RollbackModel(parent, period.model, replaced, ""))
