@@ -385,3 +385,9 @@ LATE_JOBS = 8
 OUTAGE_RECORDS = 8
 #: A completed job records the time between the exit of its program and its report.
 OUTPUT_DURATIONS = 8
+#: The loss curves of a training job are stored as a file of the cluster.
+LOSS_CURVE_FILES = 8
+#: The machine time of jobs that are deleted early is summed, and new clusters retain fewer items of the pipeline.
+JOB_TIME_SUMS = 8
+#: The pipeline's single matches and its lists of deleted games can expire, and do in new clusters.
+EXPIRING_DETAILS = 8

@@ -48,9 +48,10 @@ from statemachine.cluster import control as cluster_control
 from statemachine.cluster import tokens
 from statemachine.cluster.tombstones import RECOVERY_FENCE_JUMP
 from statemachine.commands import AttributedCommand, Command, IdempotentCommand, SignedCommand
+from statemachine.deletion import details
 from statemachine.entries import ENTRY_FORMAT, Entry, decode_entry
 from statemachine.errors import Code, Done, Halt, Refused, Rejected, Result
-from statemachine.feature_levels import EARLIER_CLUSTER_IDS, SUPPORTED_FEATURE_LEVEL
+from statemachine.feature_levels import EARLIER_CLUSTER_IDS, EXPIRING_DETAILS, SUPPORTED_FEATURE_LEVEL
 from statemachine.jobs import lifecycle as job_lifecycle
 from statemachine.jobs.lifecycle import grant_full_leases_after_restore
 from statemachine.models import line_recovery
@@ -194,7 +195,7 @@ class StateMachine:
         self.chain = hashlib.sha256(self.chain + _encode((cluster_id, txn.finish()))).digest()
 
     def _advance_clock(self, index: int, term: int, elapsed_ms: int) -> None:
-        """Advance the cluster clock, then handle the rows whose deadlines have passed and the surplus work items."""
+        """Advance the cluster clock, then handle the rows whose deadlines have passed, and apply the retention."""
         state = self.state
         before = state.cluster
         after = cluster_control.advance_clock(before, term, elapsed_ms)
@@ -221,6 +222,9 @@ class StateMachine:
         if queue.finished_routine_items:
             for item in work_retention.list_surplus_items(state, after.clock_ms, MAX_SURPLUS_ITEMS_PER_ENTRY):
                 self._run_transaction(work_retention.delete_surplus_item, item)
+        is_pass_due = after.clock_ms // details.PASS_INTERVAL_MS > before.clock_ms // details.PASS_INTERVAL_MS
+        if is_pass_due and after.supports(EXPIRING_DETAILS):
+            self._run_transaction(details.delete_expired_details, after.clock_ms)
 
     def _run_transaction(self, handler: Handler, argument: object) -> Result:
         txn = self._txn

@@ -12,6 +12,7 @@ from typing import Any, TypeVar, cast
 
 from statemachine.indexes import Indexes
 from statemachine.indexes.artifacts import ArtifactIndexes
+from statemachine.indexes.expiry import END_TIMES
 from statemachine.indexes.matches import MatchIndexes
 from statemachine.indexes.models import ModelIndexes
 from statemachine.indexes.nodes import PeerIndexes
@@ -49,6 +50,7 @@ INDEX_SOURCES: Mapping[str, tuple[str, ...]] = {
     **dict.fromkeys(ModelIndexes().__dict__, ("models", "champion_periods", "standings", "gauntlets", "branches")),
     **dict.fromkeys(MatchIndexes().__dict__, ("matches",)),
     **dict.fromkeys(RentedMachineJobIndexes().__dict__, ("jobs",)),
+    "expiring": tuple(END_TIMES),
     "unbilled_machines": ("prices",),
     **{table: (table,) for table in ("usage", "speeds", "tokens", "pinned_templates")},
 }

@@ -27,6 +27,7 @@ from statemachine.schema.deletions import Tombstone
 from statemachine.schema.figures import ProgressGapHistory, Speed, Totals, Usage
 from statemachine.schema.game_statistics import GameStatistics
 from statemachine.schema.gauntlets import Gauntlet
+from statemachine.schema.job_times import JobTime
 from statemachine.schema.jobs import Job
 from statemachine.schema.matches import Match, PairStanding
 from statemachine.schema.models import Derivation, Model
@@ -83,6 +84,7 @@ class State:
         self.option_searches = cast(dict[str, OptionSearch], self.tables["option_searches"])
         self.speeds = cast(dict[str, Speed], self.tables["speeds"])
         self.usage = cast(dict[str, Usage], self.tables["usage"])
+        self.job_times = cast(dict[str, JobTime], self.tables["job_times"])
         self.derivations = cast(dict[str, Derivation], self.tables["derivations"])
         self.branches = cast(dict[str, Branch], self.tables["branches"])
         self.populations = cast(dict[str, Population], self.tables["populations"])

@@ -26,6 +26,7 @@ from statemachine.schema.deletions import Tombstone
 from statemachine.schema.figures import ProgressGapHistory, Speed, Totals, Usage
 from statemachine.schema.game_statistics import GameStatistics
 from statemachine.schema.gauntlets import Gauntlet
+from statemachine.schema.job_times import JobTime
 from statemachine.schema.jobs import Job
 from statemachine.schema.matches import Match, PairStanding
 from statemachine.schema.models import Derivation, Model
@@ -131,6 +132,7 @@ class Txn:
         self.plans: TransactionTable[Plan] = TransactionTable(self, "plans", "plan")
         self.speeds: TransactionTable[Speed] = TransactionTable(self, "speeds", "speed")
         self.usage: TransactionTable[Usage] = TransactionTable(self, "usage", "usage")
+        self.job_times: TransactionTable[JobTime] = TransactionTable(self, "job_times", "job time")
         self.derivations: TransactionTable[Derivation] = TransactionTable(self, "derivations", "derivation")
         self.branches: TransactionTable[Branch] = TransactionTable(self, "branches", "branch")
         self.branches.update_indexes = self._refresh_branch_settings

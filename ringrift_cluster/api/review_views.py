@@ -48,7 +48,11 @@ def build_verdict_review(state: State, test: TwoPlayerTest, name_a: str, name_b:
         is_status_withdrawn=review.is_status_withdrawn,
         reason=_name_blamed_player(test, name_a, name_b),
     )
-    return replace(view, notes=list(_describe_circumstances(view)))
+    notes = list(_describe_circumstances(view))
+    has_expired = not isinstance(test, Plan) and bool(test.matches_expired)
+    if has_expired:
+        notes.append("the single matches have expired, with their nodes, crashes and LLR history; the totals remain")
+    return replace(view, notes=notes, has_expired=has_expired)
 
 
 def sum_faults_by_player(state: State, plan: Plan) -> dict[str, Faults]:

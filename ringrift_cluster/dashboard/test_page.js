@@ -66,7 +66,7 @@ const describeHypotheses = ({ elo0, elo1, normalized, method, exact }) =>
 
 function verdictCard(test) {
   const { sprt, review } = test;
-  const faultFigure = (label, kind) => (review.faults ? [label, faultCounts(review.faults, kind), "first player / opponent"] : [label, "–", "not reported"]);
+  const faultFigure = (label, kind) => (review.faults ? [label, faultCounts(review.faults, kind), "first player / opponent"] : [label, "–", review.has_expired ? "expired" : "not reported"]);
   return h("section", { id: "verdict", class: "card", "aria-label": "Verdict" },
     h("p", { class: "lead" }, test.result === "cancelled" ? summarize(test) || "Cancelled" : capitalizeMessage(summarize(test) || test.result), test.progress && h("span", { class: "dim" }, withInlineCode(shortenDigests(test.progress)))),
     reviewNotes(review),

@@ -5,11 +5,18 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import NamedTuple
 
+from msgspec.structs import astuple, replace
+
 from ringrift_cluster.protocol.costs import NodeCost
 from statemachine.accounting import costs, prices
-from statemachine.schema.jobs import Job
+from statemachine.schema.job_times import JobTime
+from statemachine.schema.jobs import Actual, Desired, Job
 from statemachine.schema.models import Cost
 from statemachine.state import State
+from statemachine.types import Needs
+
+#: A sum of jobs is priced like one long job, whose other fields do not affect its cost.
+_SUMMED_JOB = Job("", "", "", "", "", 0, 0, Desired.RUN, Actual.SUCCEEDED, 0, 0, 0, Needs(), 0)
 
 
 class JobCharge(NamedTuple):
@@ -20,6 +27,7 @@ class JobCharge(NamedTuple):
     used: Cost
     #: The part of `used` that precedes the machine's recorded uptime, which the bill would otherwise omit.
     unmetered: Cost
+    jobs: int = 1
 
 
 def compute_job_charge(state: State, job: Job, since_ms: int, end_ms: int) -> JobCharge:
@@ -40,6 +48,28 @@ def compute_job_charge(state: State, job: Job, since_ms: int, end_ms: int) -> Jo
         _multiply_machine_time_by_slots(cost, units),
         _multiply_machine_time_by_slots(unmetered, units),
     )
+
+
+def compute_charge_of_deleted_jobs(state: State, row: JobTime, since_ms: int, end_ms: int) -> JobCharge:
+    """Return the cost of summed jobs within a time range, as if their time were spread evenly over the row's period."""
+    job = replace(
+        _SUMMED_JOB,
+        config=row.config,
+        peer=row.peer,
+        granted_at_ms=row.start_ms,
+        finished_at_ms=row.end_ms,
+        needs=Needs(cpu_slots=row.cpu_slots),
+        gpus=("",) * row.gpus,
+        sharers=row.sharers,
+    )
+    charge, period_ms = compute_job_charge(state, job, since_ms, end_ms), max(row.end_ms - row.start_ms, 1)
+
+    def scale_cost(cost: Cost) -> Cost:
+        return Cost(*(amount * row.run_ms // period_ms for amount in astuple(cost)))
+
+    earlier_jobs = min(round(row.jobs * max(since_ms - row.start_ms, 0) / period_ms), row.jobs - 1)
+    cost, used, unmetered = map(scale_cost, (charge.cost, charge.used, charge.unmetered))
+    return JobCharge(row.config, row.peer, cost, used, unmetered, row.jobs - earlier_jobs)
 
 
 def _multiply_machine_time_by_slots(cost: Cost, units: int) -> Cost:

@@ -46,6 +46,8 @@ class MatchList(Struct, frozen=True):
 
     matches: list[Match]
     next: str
+    #: The number of matches of any player that have expired. The ratings still count them.
+    expired: int = 0
 
 
 class Voiding(Struct, frozen=True, forbid_unknown_fields=True):

@@ -72,3 +72,5 @@ class VerdictReview(Struct, frozen=True):
     reason: str = ""
     #: One line of text for each circumstance that qualifies the result, such as a hold or an excluded node.
     notes: list[str] = []
+    #: Whether the test's matches have expired, so that `faults`, `nodes` and `book` are unknown.
+    has_expired: bool = False

@@ -66,3 +66,5 @@ class SprtHistory(Struct, frozen=True):
     pairs: list[int]
     #: Up to 200 evenly spaced points, oldest first. The last point is the current state.
     points: list[LlrPoint]
+    #: Whether `points` is empty because the matches of the test have expired.
+    has_expired: bool = False

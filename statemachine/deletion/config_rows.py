@@ -115,6 +115,7 @@ def delete_config_rows(txn: Txn, rows: ConfigRows) -> None:
         txn.paces,
         txn.speeds,
         txn.usage,
+        txn.job_times,
     )
     for table in tables:
         _delete_rows(table, (key for key, row in table.rows.items() if row.config in rows.names))

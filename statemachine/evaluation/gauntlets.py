@@ -215,6 +215,10 @@ def resume_gauntlet(txn: Txn, cmd: ResumeGauntlet) -> bool:
             Code.ILLEGAL_TRANSITION,
             f"gauntlet {cmd.gauntlet!r} is {gauntlet.status}; only an inconclusive gauntlet can be resumed",
         )
+    if gauntlet.matches_expired:
+        raise Refused(
+            Code.CONFLICT, f"cannot resume gauntlet {cmd.gauntlet!r}: its matches have expired; start a new test"
+        )
     games = total_games(gauntlet.tally)
     if cmd.cap_games <= games:
         raise Refused(

@@ -37,6 +37,7 @@ def add_match(
     faults: Faults | UnsetType = UNSET,
     openings: Openings | UnsetType = UNSET,
     void_reason: str = "",
+    is_routine: bool | UnsetType = UNSET,
 ) -> dict[str, object]:
     """Record a match. Repeating an identical result is idempotent; a different result for the same ID is refused.
 
@@ -49,9 +50,10 @@ def add_match(
         raise Refused(Code.CONFLICT, f"match {match!r} is already recorded with different results; void it first")
     validate_match_result(txn, config, result)
     game = txn.state.index.root_config(config)
-    txn.matches.put(
-        match, Match(match, game, result, txn.now_ms, peer, gauntlet, void_reason, counted, faults, openings)
+    row = Match(
+        match, game, result, txn.now_ms, peer, gauntlet, void_reason, counted, faults, openings, is_routine=is_routine
     )
+    txn.matches.put(match, row)
     if not void_reason:
         _update_head_to_head_totals(txn, game, result, 1)
     return {"match": match}

@@ -15,6 +15,7 @@ from typing import Any
 import msgspec
 
 from statemachine.indexes.artifacts import ArtifactIndexes
+from statemachine.indexes.expiry import END_TIMES, ExpiryIndexes
 from statemachine.indexes.groups import update_row_in_index_by_config
 from statemachine.indexes.matches import MatchIndexes
 from statemachine.indexes.models import ModelIndexes
@@ -30,7 +31,9 @@ from statemachine.schema.tokens import Token
 from statemachine.settings.templates import Template
 
 
-class Indexes(PeerIndexes, WorkIndexes, ArtifactIndexes, ModelIndexes, MatchIndexes, RentedMachineJobIndexes):
+class Indexes(
+    PeerIndexes, WorkIndexes, ArtifactIndexes, ModelIndexes, MatchIndexes, RentedMachineJobIndexes, ExpiryIndexes
+):
     """All indexes. The functions in `updaters` update them for every committed row."""
 
     def __init__(self) -> None:
@@ -64,6 +67,8 @@ class Indexes(PeerIndexes, WorkIndexes, ArtifactIndexes, ModelIndexes, MatchInde
             "tokens": self._index_token,
             "pinned_templates": self._index_pinned_template,
         }
+        for table in END_TIMES:
+            self.updaters[table] = self._add_expiry_to_updater(table, self.updaters.get(table))
 
     def _index_pinned_template(self, key: str, old: PinnedTemplate | None, new: PinnedTemplate) -> bool:
         """Index a new pinned template. Pinned templates are never changed or deleted."""

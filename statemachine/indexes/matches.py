@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
+from statemachine.indexes.groups import adjust_count
 from statemachine.origins import get_audited_match
 from statemachine.schema.matches import Match, PairStanding
 from statemachine.tallies import (
@@ -26,6 +27,8 @@ class MatchIndexes:
         #: Per-node result histograms for each (config, player a, player b, number of bins). The most recent pair is
         #: last.
         self.results_by_node: dict[tuple[str, str, str, int], tuple[tuple[str, tuple[int, ...]], ...]] = {}
+        #: The number of stored matches that are not void, by config.
+        self.valid_match_counts: dict[str, int] = {}
         #: The ID of the audit match for each match that another node replayed.
         self.audits: dict[str, str] = {}
         #: The matches of each plan and gauntlet by match ID, oldest first, including voided matches.
@@ -37,6 +40,9 @@ class MatchIndexes:
 
     def _index_match(self, key: str, old: Match | None, new: Match | None) -> bool:
         """Index a new, voided or deleted match. Matches are not otherwise changed."""
+        for match, delta in ((new, 1), (old, -1)):
+            if match is not None and not match.voided:
+                adjust_count(self.valid_match_counts, match.config, delta)
         if new is None:
             assert old is not None
             self._remove_match(key, old)
@@ -46,11 +52,10 @@ class MatchIndexes:
         return False
 
     def _remove_match(self, key: str, match: Match) -> None:
-        """Remove a match. The matches of a config are only deleted together, so totals need not be subtracted."""
+        """Remove a match. The matches of a test are only deleted together, so its totals need not be subtracted."""
         self.audits.pop(get_audited_match(match), None)
-        if match.peer:
-            a, b = sorted((match.result.a, match.result.b))
-            self.results_by_node.pop((match.config, a, b, len(score_histogram(match.result))), None)
+        if not match.voided:
+            self._index_match_results_by_node(key, match, replace(match, voided="deleted"))
         test_id = match.counted.plan if match.counted else match.gauntlet
         if not test_id:
             return

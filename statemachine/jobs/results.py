@@ -11,11 +11,12 @@ from statemachine.commands.jobs import (
     CompleteJob,
 )
 from statemachine.commands.matches import VoidMatch, VoidNodeMatches
-from statemachine.commands.origins import Purpose
+from statemachine.commands.origins import Creator, Purpose
 from statemachine.errors import Code, Refused
 from statemachine.evaluation import gauntlets, match_details, matches, plans, reviews, withdrawals
 from statemachine.feature_levels import (
     ARTIFACT_REMOVAL,
+    EXPIRING_DETAILS,
     GAME_DEDUPLICATION,
     GAME_RECORDS,
     MATCH_AUDITS,
@@ -34,6 +35,7 @@ from statemachine.transitions import handles
 from statemachine.txn import Txn
 from statemachine.types import MatchResult
 from statemachine.work import chains
+from statemachine.work.retention import count_expired_matches
 
 #: The parameter of an audit evaluation that identifies the match it replays.
 AUDITED = "audited"
@@ -113,8 +115,14 @@ def _record_match_of_job(txn: Txn, work: Work, job: Job, result: MatchResult, *,
         in_gauntlet = spec.gauntlet in txn.gauntlets.rows
     else:
         in_gauntlet = gauntlets.update_gauntlet_totals(txn, spec.gauntlet, result)
+    is_from_pipeline = work.origin and work.origin.creator is Creator.PIPELINE
+    is_in_test = in_gauntlet or spec.gauntlet in txn.plans.rows
+    is_routine: bool | UnsetType = UNSET
+    if is_from_pipeline and not is_in_test and txn.cluster.supports(EXPIRING_DETAILS):
+        is_routine = True
     if is_audit:
-        audit = Match(name, spec.config, result, txn.now_ms, job.peer, voided=f"repeats {spec.params[AUDITED]}")
+        reason = f"repeats {spec.params[AUDITED]}"
+        audit = Match(name, spec.config, result, txn.now_ms, job.peer, voided=reason, is_routine=is_routine)
         txn.matches.put(name, replace(audit, audit_of=spec.params[AUDITED]) if txn.cluster.supports(ORIGINS) else audit)
         return
     reviews.record_successful_test_job(txn, job, spec.gauntlet)
@@ -129,6 +137,7 @@ def _record_match_of_job(txn: Txn, work: Work, job: Job, result: MatchResult, *,
         faults=faults,
         openings=openings,
         void_reason=void_reason,
+        is_routine=is_routine,
     )
 
 
@@ -151,6 +160,12 @@ def _count_duplicate_games(txn: Txn, config: str, cmd: CompleteJob) -> int:
 @handles(VoidMatch)
 def void_match(txn: Txn, cmd: VoidMatch) -> bool:
     """Void a match, subtracting it from the standings and from the totals of its gauntlet."""
+    if cmd.match not in txn.matches.rows and count_expired_matches(txn.state):
+        raise Refused(
+            Code.NOT_FOUND,
+            f"match {cmd.match!r} is unknown or has expired; the pipeline's matches can be voided only for "
+            "`retention.work_ms`; choose a match from `ringrift-node matches list -o wide`",
+        )
     match = txn.matches.require(cmd.match)
     if match.voided:
         return False

@@ -65,6 +65,8 @@ def explain_why_not_reproducible(state: State, model: Model) -> str:
             return "it was not produced by a work item in this cluster"
         return f"the work item {model.work!r} that produced it has been deleted"
     item, job = producer
+    if item.expired_inputs:
+        return "its games have been deleted, and their list has expired"
     spec, version = item.spec, job.version
     inputs = all_item_inputs(state.artifacts, item)
     deleted_inputs = [source.name for source in inputs if source.digest not in state.artifacts]

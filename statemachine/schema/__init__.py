@@ -34,6 +34,7 @@
     timings     config                   PipelineTimings     completed jobs of the pipeline
     sizes       config                   ConfigSizes         the sizing controller
     game_statistics  config              GameStatistics      completed self-play jobs of the pipeline
+    job_times   hour needs config node   JobTime             the early deletion of finished jobs
 
 Rows contain only strings, integers and tuples, are never modified in place, and have no reference cycles (hence
 `gc=False`). Times are in milliseconds on the replicated cluster clock, unless the field name contains `wall`.
@@ -54,6 +55,7 @@ from statemachine.feature_levels import (
     EXPERIMENT_BRANCHES,
     GAME_STATISTICS,
     INDEPENDENT_STAGES,
+    JOB_TIME_SUMS,
     MATCH_PLANS,
     MODEL_LINEAGE,
     OPTION_SEARCHES,
@@ -76,6 +78,7 @@ from statemachine.schema.deletions import Tombstone
 from statemachine.schema.figures import ProgressGapHistory, Speed, Totals, Usage, speed_key, usage_key
 from statemachine.schema.game_statistics import GameStatistics
 from statemachine.schema.gauntlets import Gauntlet
+from statemachine.schema.job_times import JobTime
 from statemachine.schema.jobs import Job
 from statemachine.schema.matches import Match, PairStanding, pair_key
 from statemachine.schema.models import Derivation, Model
@@ -130,6 +133,7 @@ TABLES: dict[str, type[Struct]] = {
     "timings": PipelineTimings,
     "sizes": ConfigSizes,
     "game_statistics": GameStatistics,
+    "job_times": JobTime,
 }
 
 #: The feature level of each table that was added after level 1.
@@ -151,6 +155,7 @@ TABLE_LEVELS: dict[str, int] = {
     "timings": INDEPENDENT_STAGES,
     "sizes": INDEPENDENT_STAGES,
     "game_statistics": GAME_STATISTICS,
+    "job_times": JOB_TIME_SUMS,
 }
 
 #: Table name to the function that computes a row's key. Keys are derived from rows, so they are not stored twice.
@@ -188,4 +193,5 @@ KEYS: dict[str, Callable[[Any], str]] = {
     "timings": attrgetter("config"),
     "sizes": attrgetter("config"),
     "game_statistics": attrgetter("config"),
+    "job_times": attrgetter("key"),
 }

@@ -52,7 +52,7 @@ class Totals(Struct, frozen=True, gc=False):
     positions_before: Annotated[int | UnsetType, SinceLevel(BRANCH_POSITION_COUNTS)] = UNSET
     #: The part of `games` that was imported. `positions` does not include these games.
     imported_games: Annotated[int | UnsetType, SinceLevel(IMPORTED_GAME_COUNTS)] = UNSET
-    #: When the newest job ended that was deleted because of `retention.pipeline_items`.
+    #: When the newest job ended that was deleted because of `retention.pipeline_items`, without a sum of its time.
     jobs_deleted_until_ms: Annotated[int | UnsetType, SinceLevel(PIPELINE_ITEM_LIMIT)] = UNSET
 
     @property

@@ -8,7 +8,14 @@ from msgspec import UNSET, Struct, UnsetType
 
 from statemachine.commands.gauntlets import StartGauntlet
 from statemachine.commands.origins import RowOrigin
-from statemachine.feature_levels import EXACT_LLR, NODE_REVIEWS, ORIGINS, REASON_CODES, TEST_CONDITIONS
+from statemachine.feature_levels import (
+    EXACT_LLR,
+    EXPIRING_DETAILS,
+    NODE_REVIEWS,
+    ORIGINS,
+    REASON_CODES,
+    TEST_CONDITIONS,
+)
 from statemachine.schema.conditions import Conditions
 from statemachine.schema.reviews import Review
 from statemachine.types import Evidence, ReasonCode, Tally, TextEnum
@@ -55,3 +62,5 @@ class Gauntlet(Struct, frozen=True, gc=False):
     origin: Annotated[RowOrigin | UnsetType, SinceLevel(ORIGINS)] = UNSET
     #: The code for the note of `evidence`.
     reason_code: Annotated[ReasonCode | UnsetType, SinceLevel(REASON_CODES)] = UNSET
+    #: Set once the test's single matches have been deleted. Its totals and its evidence remain.
+    matches_expired: Annotated[bool | UnsetType, SinceLevel(EXPIRING_DETAILS)] = UNSET

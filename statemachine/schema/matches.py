@@ -6,7 +6,7 @@ from typing import Annotated
 
 from msgspec import UNSET, Struct, UnsetType
 
-from statemachine.feature_levels import MATCH_DETAILS, MATCH_PLANS, ORIGINS
+from statemachine.feature_levels import EXPIRING_DETAILS, MATCH_DETAILS, MATCH_PLANS, ORIGINS
 from statemachine.types import MatchResult, Tally
 from statemachine.versioned_structs import SinceLevel
 
@@ -65,6 +65,8 @@ class Match(Struct, frozen=True, gc=False):
     openings: Annotated[Openings | UnsetType, SinceLevel(MATCH_DETAILS)] = UNSET
     #: For an audit, the match that it repeats.
     audit_of: Annotated[str | UnsetType, SinceLevel(ORIGINS)] = UNSET
+    #: Set if the pipeline has played the match, and no test or tournament has counted it.
+    is_routine: Annotated[bool | UnsetType, SinceLevel(EXPIRING_DETAILS)] = UNSET
 
 
 class PairStanding(Struct, frozen=True, gc=False):

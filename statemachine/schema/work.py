@@ -13,6 +13,7 @@ from statemachine.feature_levels import (
     CHECKPOINT_FALLBACK,
     CLEARED_FAILURES,
     COMMAND_RUNS,
+    EXPIRING_DETAILS,
     JOB_REPLACEMENT,
     LARGE_TRAINING_WINDOWS,
     MODEL_REPRODUCTION,
@@ -162,6 +163,8 @@ class Work(Struct, frozen=True, gc=False):
     replacements: Annotated[int | UnsetType, SinceLevel(JOB_REPLACEMENT)] = UNSET
     #: The replaced job to which the item has returned since its latest assignment, or empty.
     reinstated_job: Annotated[str | UnsetType, SinceLevel(JOB_REPLACEMENT)] = UNSET
+    #: The number of deleted input files that a completed item no longer lists.
+    expired_inputs: Annotated[int | UnsetType, SinceLevel(EXPIRING_DETAILS)] = UNSET
 
     @property
     def reads(self) -> tuple[str, ...]:

@@ -9,6 +9,7 @@ from msgspec import Meta, Struct, field
 from statemachine import old_names
 from statemachine.feature_levels import (
     CHECKPOINT_REPLICATION,
+    EXPIRING_DETAILS,
     GANGS,
     GPU_SHARING_REPORTS,
     IDLE_GPU_REPORTS,
@@ -126,9 +127,12 @@ class Retention(Struct, frozen=True, forbid_unknown_fields=True):
     #: Number of most recent rejected models per config whose files are retained. As many skipped models are retained.
     rejected_models: Annotated[int, Meta(ge=0, le=10_000)] = 10
     #: Maximum number of finished self-play and match items of the pipeline that are retained, or 0 for no limit. The
-    #: oldest items are deleted before `work_ms`, but not within an hour. If unset, the limit is 100,000, unless the
-    #: cluster was created below feature level 7.
+    #: oldest items are deleted before `work_ms`, but not within an hour. If unset, the limit is 20,000. A cluster that
+    #: was created at feature level 7 has 100,000, and an older cluster has no limit.
     pipeline_items: Annotated[Natural | None, SinceLevel(PIPELINE_ITEM_LIMIT)] = None
+    #: Whether the pipeline's single matches are deleted after `work_ms`, and its training items stop listing deleted
+    #: games. Ratings, verdicts and lineage remain. If unset, true unless the cluster was created below feature level 8.
+    expire_details: Annotated[bool | None, SinceLevel(EXPIRING_DETAILS)] = None
 
 
 class Artifacts(Struct, frozen=True, forbid_unknown_fields=True):

@@ -8,7 +8,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 
-from statemachine.feature_levels import PIPELINE_ITEM_LIMIT
+from statemachine.accounting.job_times import record_time_of_deleted_job
+from statemachine.feature_levels import EXPIRING_DETAILS, JOB_TIME_SUMS, PIPELINE_ITEM_LIMIT
 from statemachine.schema.gauntlets import GauntletStatus
 from statemachine.schema.jobs import LIVE_JOB, Job
 from statemachine.schema.work import Work, WorkStatus
@@ -17,7 +18,9 @@ from statemachine.state import State
 from statemachine.txn import Txn
 from statemachine.work import checkpoints, gang_members
 
-DEFAULT_PIPELINE_ITEMS = 100_000
+DEFAULT_PIPELINE_ITEMS = 20_000
+#: The default of a cluster that was created before `JOB_TIME_SUMS`, because an upgrade must delete nothing.
+EARLIER_PIPELINE_ITEMS = 100_000
 #: Users and controllers read the items that have just finished, so the limit deletes none that are younger.
 MIN_RETENTION_MS = 3_600_000
 
@@ -26,7 +29,23 @@ def get_pipeline_item_limit(state: State) -> int:
     """Return the number of finished routine items that are retained, or 0 for no limit."""
     if state.retention.pipeline_items is not None:
         return state.retention.pipeline_items
-    return DEFAULT_PIPELINE_ITEMS if state.cluster.was_created_with(PIPELINE_ITEM_LIMIT) else 0
+    if state.cluster.was_created_with(JOB_TIME_SUMS):
+        return DEFAULT_PIPELINE_ITEMS
+    return EARLIER_PIPELINE_ITEMS if state.cluster.was_created_with(PIPELINE_ITEM_LIMIT) else 0
+
+
+def get_match_lifetime_ms(state: State) -> int:
+    """Return how long the pipeline's single matches are retained, or 0 if no details expire."""
+    is_expiring = state.retention.expire_details
+    if is_expiring is None:
+        is_expiring = state.cluster.was_created_with(EXPIRING_DETAILS)
+    return max(state.retention.work_ms, MIN_RETENTION_MS) if is_expiring else 0
+
+
+def count_expired_matches(state: State, config: str = "") -> int:
+    """Count the matches of one config or of all, of which only the standings remain."""
+    rated, stored = state.index.rated_match_counts, state.index.valid_match_counts
+    return sum(count - stored.get(key, 0) for key, count in rated.items() if config in ("", key))
 
 
 def list_surplus_items(state: State, now_ms: int, max_count: int) -> list[Work]:
@@ -63,9 +82,12 @@ def _is_job_needed_by_autoscaler(state: State, job: Job) -> bool:
 
 
 def delete_surplus_item(txn: Txn, item: Work) -> None:
-    """Delete an item early, and record that the jobs of its config are incomplete up to that time."""
+    """Delete an item early. Keep the time of its jobs, or else record up to when the config's jobs are incomplete."""
     totals = txn.totals.get(item.spec.config)
-    if totals is not None:
+    if totals is not None and txn.cluster.supports(JOB_TIME_SUMS):
+        for job in _iter_jobs_of_item(txn.jobs.rows, item):
+            record_time_of_deleted_job(txn, job)
+    elif totals is not None:
         end_times_ms = [job.finished_at_ms for job in _iter_jobs_of_item(txn.jobs.rows, item)]
         if end_times_ms and max(end_times_ms) > (totals.jobs_deleted_until_ms or 0):
             txn.totals.change(totals.config, jobs_deleted_until_ms=max(end_times_ms))
@@ -81,7 +103,7 @@ def delete_finished_item(txn: Txn, item: Work) -> None:
 
 
 def compute_job_history_ms(state: State) -> int:
-    """Return the length of the period up to now of which no job has been deleted by retention."""
+    """Return the length of the period up to now for which the time of every job is known."""
     deletion_times_ms = (totals.jobs_deleted_until_ms for totals in state.totals.values())
     periods_ms = (state.now_ms - time_ms for time_ms in deletion_times_ms if time_ms)
     return min((state.retention.work_ms, *periods_ms))

@@ -23,6 +23,7 @@ from statemachine.schema.models import ModelStatus
 from statemachine.schema.work import LIVE_WORK, OPEN_WORK, WORK_TRANSITIONS, Work, WorkStatus
 from statemachine.state import State
 from statemachine.types import MatchResult, Tally
+from statemachine.work.retention import get_match_lifetime_ms
 
 
 def check_step(old: Row | None, new: Row | None) -> None:
@@ -165,10 +166,13 @@ def _check_sums(state: State) -> None:
             spec = state.gauntlets[match.gauntlet].spec
             if spec.opponent in (result.a, result.b):
                 tested[match.gauntlet].append((result, result.a == spec.opponent))
-    assert {(s.config, s.a, s.b) for s in state.standings.values()} == set(met)
+    assert {(s.config, s.a, s.b) for s in state.standings.values()} >= set(met)
     for key, row in state.standings.items():
         assert key == f"{row.config} {row.a} {row.b}"
         results = met[row.config, row.a, row.b]
+        assert row.matches
+        if row.matches > len(results) and 0 < get_match_lifetime_ms(state) <= state.now_ms:
+            continue  # The standing also counts expired matches.
         sums: Sums = {}
         for result, flip in results:
             _add(sums, result.tally, flip)

@@ -23,6 +23,7 @@ from statemachine.schema.models import ModelStatus
 from statemachine.schema.work import WorkStatus
 from tests.statemachine.invariants import check_indexes, check_rows
 from tests.support import histories, log_digests, pipelines
+from tests.support.expiring_details import record_log_with_expiry
 from tests.support.histories import generate_history
 from tests.support.log_digests import compute_digests, load_log, replay_log
 from tests.support.shapes import build_shapes, read_recorded_shapes
@@ -87,9 +88,11 @@ def unreached(runs: list[Run]) -> frozenset[str]:
 def runs() -> list[Run]:
     """Take one seed after another until all goals are reached, because a new command changes every seed's history."""
     runs: list[Run] = []
-    while unreached(runs) and len(runs) < MAX_HISTORIES:
+    # A random history is too short for anything to expire.
+    expiry = checked_run(record_log_with_expiry())
+    while unreached([*runs, expiry]) and len(runs) < MAX_HISTORIES:
         runs.append(checked_run(generate_history(seed=len(runs), entries=ENTRIES)))
-    return runs
+    return [*runs, expiry]
 
 
 @pytest.mark.system

@@ -30,6 +30,7 @@ from statemachine.origins import add_item_origin, build_pipeline_origin
 from statemachine.schema import KEYS
 from statemachine.snapshot_format import MAGIC, SnapshotDamaged, SnapshotHeader
 from statemachine.types import Dimension, Evidence, Format, Scope, Sizes, VoterInfo
+from tests.support.expiring_details import build_cluster_with_expired_details
 from tests.support.messages import mentions
 from tests.support.state_machine import (
     StateMachineCluster,
@@ -128,6 +129,7 @@ def test_every_table_comes_back_with_its_rows_in_their_order():
     cluster.apply_steps(define_game_config("new", pacing="independent"), ResizeConfig("new", Sizes(job_ms=9)))
     cluster.apply_steps(selfplay, assign_work("s", "a"), start_job("s"))
     cluster.apply_steps(complete_job("s", counts={"games": 10, "moves": 90}))
+    cluster.state.load({"job_times": build_cluster_with_expired_details().state.job_times.values()})
     assert all(cluster.state.tables.values()), "the sample leaves a table empty"
     head, machine = snapshot_format.read_snapshot_stream(io.BytesIO(file_of(cluster.machine)))
     assert {name: list(rows.items()) for name, rows in machine.state.tables.items()} == {

@@ -13,11 +13,18 @@ from ringrift_cluster.api.dependencies import READ, CurrentCall, Query
 from ringrift_cluster.api.reads import read_state, read_state_per_key, split_into_chunks
 from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.monitoring import champion_history
-from ringrift_cluster.monitoring.bill import JobCharge, compute_job_charge, compute_node_bill
+from ringrift_cluster.monitoring.bill import (
+    JobCharge,
+    compute_charge_of_deleted_jobs,
+    compute_job_charge,
+    compute_node_bill,
+)
 from ringrift_cluster.protocol.champions import ChampionPeriodView
 from ringrift_cluster.protocol.costs import ConfigCost, CostQuery, CostRow, CostTable, NodeCost
 from statemachine.accounting import costs
 from statemachine.feature_levels import PRICE_HISTORY
+from statemachine.schema.job_times import JobTime
+from statemachine.schema.jobs import Job
 from statemachine.schema.models import Cost
 from statemachine.state import State
 from statemachine.work.retention import compute_job_history_ms
@@ -57,26 +64,30 @@ async def _build_cost_report(call: RequestContext, query: CostQuery) -> CostTabl
     end_ms = call.services.replica.status().clock_ms
     since_ms = end_ms - period_ms
 
-    def list_recent_job_chunks(state: State) -> list[Sequence[str]]:
-        jobs = state.jobs.items()
-        return split_into_chunks(
-            [name for name, job in jobs if not job.finished_at_ms or job.finished_at_ms > since_ms], ROWS_PER_READ
-        )
+    def list_recent_job_chunks(state: State) -> list[Sequence[Job | JobTime]]:
+        # One read selects both kinds of rows, because a job can move into a sum between two reads.
+        jobs = (job for job in state.jobs.values() if not job.finished_at_ms or job.finished_at_ms > since_ms)
+        sums = (row for row in state.job_times.values() if row.end_ms > since_ms)
+        return split_into_chunks([*jobs, *sums], ROWS_PER_READ)
 
-    def compute_job_charges(state: State, names: Iterable[str]) -> list[JobCharge]:
+    def compute_job_charges(state: State, rows: Iterable[Job | JobTime]) -> list[JobCharge]:
         return [
-            compute_job_charge(state, job, since_ms, end_ms)
-            for name in names
-            if (job := state.jobs.get(name)) is not None
+            compute_job_charge(state, row, since_ms, end_ms)
+            if isinstance(row, Job)
+            else compute_charge_of_deleted_jobs(state, row, since_ms, end_ms)
+            for row in rows
         ]
 
     charges_by_node: dict[str, list[JobCharge]] = defaultdict(list)
-    costs_by_key: dict[tuple[str, str], list[Cost]] = defaultdict(list)
+    charges_by_key: dict[tuple[str, str], list[JobCharge]] = defaultdict(list)
     for chunk in await read_state_per_key(call, list_recent_job_chunks, compute_job_charges, query):
         for charge in chunk:
             charges_by_node[charge.node].append(charge)
-            costs_by_key[charge.config, charge.node].append(charge.cost)
-    rows = [CostRow(*key, len(job_costs), costs.sum_costs(job_costs)) for key, job_costs in costs_by_key.items()]
+            charges_by_key[charge.config, charge.node].append(charge)
+    rows = [
+        CostRow(*key, sum(charge.jobs for charge in charges), costs.sum_costs(charge.cost for charge in charges))
+        for key, charges in charges_by_key.items()
+    ]
     rows.sort(key=lambda row: (*_descending_cost_sort_key(row.cost), row.config, row.node))
 
     def list_node_name_chunks(state: State) -> list[Sequence[str]]:

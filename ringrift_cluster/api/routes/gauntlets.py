@@ -170,7 +170,11 @@ async def get_gauntlet_history(call: CurrentCall, query: Query[GauntletQuery]) -
     test, sample = sprt.build_gauntlet_sprt(gauntlet), sprt.build_gauntlet_score_sample(gauntlet, equal)
     points = await asyncio.to_thread(compute_llr_history, matches, gauntlet.spec.opponent, test, INTERVAL_ERROR, equal)
     return SprtHistory(
-        gauntlet.spec.gauntlet, build_sprt_status(test, sample), count_game_groups_by_score(sample), points
+        gauntlet.spec.gauntlet,
+        build_sprt_status(test, sample),
+        count_game_groups_by_score(sample),
+        points,
+        has_expired=bool(gauntlet.matches_expired),
     )
 
 

@@ -17,6 +17,7 @@ from ringrift_cluster.protocol.matches import MatchFilter, MatchList, NodeResult
 from statemachine.commands.matches import VoidNodeMatches
 from statemachine.models.registry import participant_model_digest
 from statemachine.schema.matches import Match
+from statemachine.work.retention import count_expired_matches
 
 router = APIRouter(tags=["elo"], route_class=ApiRoute)
 
@@ -41,7 +42,7 @@ def list_matches(state: CurrentState, query: Query[MatchFilter]) -> MatchList:
             not player_filter or any(_does_filter_match_player(player_filter, player) for player in players)
         )
 
-    return MatchList(*paginate(state.matches, query, matches_query))
+    return MatchList(*paginate(state.matches, query, matches_query), expired=count_expired_matches(state, query.config))
 
 
 def _does_filter_match_player(player_filter: str, participant: str) -> bool:
@@ -75,7 +76,7 @@ async def void_node_matches(call: CurrentCall, body: Body[NodeVoiding]) -> Outco
     """Exclude a node's matches from the ratings.
 
     The games of these matches are atomically removed from the totals and from evaluations that are still running.
-    `result` is the number of matches voided.
+    `result` is the number of matches voided. Expired matches cannot be voided; see `expired` of `GET /matches`.
     """
     age_ms = round(body.max_age_seconds * 1000)
     since_ms = await read_state(call, lambda state: max(state.clock.find_earliest_time_ms(age_ms), 0)) if age_ms else 0

@@ -49,7 +49,12 @@ def list_matches(
     }
     config_column = "+config" if config else "config"
     columns = f"match {config_column} players W-D-L when=at_ms:ago +node=peer +gating_test=gauntlet +voided"
-    call.emit_list(page, columns, cells, config=config, empty="no matches")
+    note = _describe_expiry(page.expired) if page.expired and not page.next else ""
+    call.emit_list(page, columns, cells, note, config=config, empty="no matches")
+
+
+def _describe_expiry(count: int) -> str:
+    return f"expired matches of all nodes, which stay in the ratings and cannot be voided: {count:,}"
 
 
 def _label_pairings(client: Client, pairings: Sequence[tuple[str, str, str]]) -> dict[tuple[str, str, str], str]:
@@ -85,6 +90,8 @@ def void_match_results(
         max_age_s = parse_duration_seconds(since, "--since") if since else 0
         response = call.client.void_node_matches(node, reason, max_age_s=max_age_s)
         message = f"{format_count(response.result, 'match', 'matches')} from {node} excluded from the ratings"
+        if not call.as_json and (expired_count := call.client.matches(MatchFilter(limit=1)).expired):
+            message += f"; {_describe_expiry(expired_count)}"
     call.emit(response, make_outcome_renderer(message))
     if not call.as_json and (match or response.result) and call.client.status().feature_level >= VERDICT_WITHDRAWAL:
         call.emit(RECHECK_NOTE, lambda note: [note])

@@ -83,7 +83,10 @@ def _describe_inputs(value: WorkView) -> str:
     names = [f"{file.name} ({value.names[file.digest]})" if file.digest in value.names else file.name for file in files]
     listed_names = names[:MAX_LISTED_INPUTS]
     other_count = len(value.work.reads) - len(listed_names)
-    return ", ".join(listed_names) + (f" and {other_count} more" if other_count else "")
+    text = ", ".join(listed_names) + (f" and {other_count} more" if other_count else "")
+    if expired_count := value.work.expired_inputs:
+        return f"{text}; the list of {expired_count} deleted files has expired"
+    return text
 
 
 def _describe_checkpoint_use(value: WorkView) -> str:

@@ -48,7 +48,7 @@ def format_review(review: VerdictReview | None, name_a: str, name_b: str) -> Ite
     if faults := review.faults:
         yield f"crashes: {faults.crashes_a} by {name_a}, {faults.crashes_b} by {name_b}"
         yield f"time losses: {faults.time_losses_a} by {name_a}, {faults.time_losses_b} by {name_b}"
-    else:
+    elif not review.has_expired:
         yield "crashes and time losses: not reported"
     if review.book is not None:
         yield _format_book(review.book)

@@ -65,8 +65,12 @@ class OutputOperations(OperationGroup):
         suffix = extract_full_file_extension(path.name) if join else ""
         files = yield from _list_game_files(self.session, config, test_id, kind, newest, suffix)
         if not files:
-            advice = "; to keep them, give the evaluation an output of kind `records`" if test_id else ""
-            raise _build_not_found_error(f"{test_id or config} has no stored {kind or 'games'}{advice}")
+            message = f"{test_id or config} has no stored {kind or 'games'}"
+            if test_id:
+                message += (
+                    "; they have expired with their work items, or the evaluation needs an output of kind `records`"
+                )
+            raise _build_not_found_error(message)
         if join:
             return (yield from _download_into_one_file(self.session, _select_files_to_concatenate(files, path), path))
         paths = [path / f"{file.digest[:12]}-{_sanitize_relative_path(file.path).name}" for file in files]

@@ -251,7 +251,7 @@ def _promote_first_model_or_start_gating(state: State, key: str, config: GameCon
                 obstacle = _NO_MATCH_TIME
                 break
             has_champion_changed = test.spec.opponent != rated_player_name(champion, config)
-            if has_champion_changed or _describe_changed_conditions(state, config, test):
+            if has_champion_changed or test.matches_expired or _describe_changed_conditions(state, config, test):
                 return [_build_gating_match(state, key, config, digest, champion)]
             if not is_book_of_gauntlet_exhausted(state, config, test):
                 return [ResumeGauntlet(test.spec.gauntlet, total_games(test.tally) + config.gate.cap_games)]

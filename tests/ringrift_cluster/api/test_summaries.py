@@ -78,7 +78,7 @@ PLAIN_LISTS = {
     "/gauntlet/results": "gauntlets next readings names conditions reviews",
     "/jobs/{job_id}/log": "",
     "/jobs/{job_id}/losses": "config run began_at_ms losses",
-    "/matches": "matches next",
+    "/matches": "matches next expired",
     "/outputs": "outputs next",
     "/settings": "settings",
     "/ssh_tournament/status": "runs next",

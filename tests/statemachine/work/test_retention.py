@@ -12,7 +12,7 @@ from statemachine.commands.gauntlets import StartGauntlet
 from statemachine.commands.origins import Creator, Purpose, RowOrigin
 from statemachine.commands.work import AddWork4, CancelWork, DismissFailures, RetryWork
 from statemachine.errors import Rejected
-from statemachine.feature_levels import PIPELINE_ITEM_LIMIT, SUPPORTED_FEATURE_LEVEL
+from statemachine.feature_levels import JOB_TIME_SUMS, PIPELINE_ITEM_LIMIT, SUPPORTED_FEATURE_LEVEL
 from statemachine.nodes.rental_use import find_last_use_ms
 from statemachine.settings import Machine, Rented, Retention, Timing
 from statemachine.work import retention
@@ -53,14 +53,19 @@ def run_item(name: str, node: str = "a") -> tuple[Step, ...]:
     return add_item(name), assign_work(name, node), start_job(name), complete_job(name)
 
 
-def start_cluster(limit: int, *steps: Step) -> StateMachineCluster:
+def start_cluster(limit: int, *steps: Step, level: int = SUPPORTED_FEATURE_LEVEL) -> StateMachineCluster:
     return given(
-        define_template(), join_node("a"), change_setting("retention", Retention(pipeline_items=limit)), *steps
+        define_template(),
+        join_node("a"),
+        change_setting("retention", Retention(pipeline_items=limit)),
+        *steps,
+        level=level,
     )
 
 
-def test_the_items_that_finished_first_are_deleted_with_their_jobs():
-    cluster = start_cluster(2, add_item("late"))
+@pytest.mark.parametrize("level", [JOB_TIME_SUMS - 1, SUPPORTED_FEATURE_LEVEL])
+def test_the_items_that_finished_first_are_deleted_with_their_jobs(level):
+    cluster = start_cluster(2, add_item("late"), add_item("w0"), CancelWork("w0"), level=level)
     for name in ("w1", "w2", "w3"):
         cluster.advance_time(1_000).apply_steps(*run_item(name))
     cluster.advance_time(1_000).apply_steps(CancelWork("late"))
@@ -69,7 +74,11 @@ def test_the_items_that_finished_first_are_deleted_with_their_jobs():
 
     cluster.advance_time(MIN_RETENTION_MS)
     assert (set(cluster.state.work), set(cluster.state.jobs)) == ({"w3", "late"}, {"w3.1"})
-    assert compute_job_history_ms(cluster.state) == cluster.now_ms - end_of_deleted_jobs_ms
+    history = compute_job_history_ms(cluster.state), [row.jobs for row in cluster.state.job_times.values()]
+    if level >= JOB_TIME_SUMS:
+        assert history == (cluster.state.retention.work_ms, [2])
+    else:
+        assert history == (cluster.now_ms - end_of_deleted_jobs_ms, [])
     assert sum(totals.games for totals in cluster.state.totals.values()) == 30
 
 
@@ -156,9 +165,9 @@ def test_a_rented_machine_keeps_the_jobs_that_failed_since_its_last_useful_job(u
 
 @pytest.mark.parametrize(
     ("initial_level", "limit"),
-    [(PIPELINE_ITEM_LIMIT - 1, 0), (SUPPORTED_FEATURE_LEVEL, retention.DEFAULT_PIPELINE_ITEMS)],
+    [(PIPELINE_ITEM_LIMIT - 1, 0), (JOB_TIME_SUMS - 1, 100_000), (SUPPORTED_FEATURE_LEVEL, 20_000)],
 )
-def test_only_a_new_cluster_has_a_limit_by_default(initial_level, limit):
+def test_an_upgrade_keeps_the_default_limit(initial_level, limit):
     cluster = given(CREATE_CLUSTER, RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL), level=initial_level)
     assert get_pipeline_item_limit(cluster.state) == limit
     cluster.apply_steps(change_setting("retention", Retention(work_ms=60_000)))

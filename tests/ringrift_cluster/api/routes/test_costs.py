@@ -12,6 +12,7 @@ from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.matches import RecordMatch
 from statemachine.commands.models import PromoteModel
 from statemachine.commands.work import AddWork, PlaceWork
+from statemachine.schema.job_times import JobTime
 from statemachine.settings import codec as settings_codec
 from statemachine.types import Evidence, MatchResult, Tally
 from tests.ringrift_cluster.api.conftest import CONFIG, train_model
@@ -46,6 +47,18 @@ async def test_the_period_starts_after_the_jobs_that_the_limit_on_items_has_dele
     replica.advance_time(4 * MINUTE)
     state.totals[CONFIG] = replace(state.totals[CONFIG], jobs_deleted_until_ms=state.now_ms - 3 * MINUTE)
     assert (await client.get("/costs")).json()["hours"] == 3 / 60
+
+
+async def test_the_sums_of_deleted_jobs_count_within_their_period(
+    client: httpx.AsyncClient, replica: MemoryReplica
+) -> None:
+    state = replica.machine.state
+    row = JobTime("old", "gone", 1, 1, 1, state.now_ms, state.now_ms + 4 * MINUTE, jobs=8, run_ms=2 * MINUTE)
+    state.load({"job_times": [row]})
+    replica.advance_time(5 * MINUTE)
+    for hours, expected in ((1, [(8, 2 * MINUTE)]), (0.05, [(4, MINUTE)]), (0.01, [])):
+        configs = (await client.get(f"/costs?hours={hours}")).json()["configs"]
+        assert [(one["jobs"], one["cost"]["machine_ms"]) for one in configs if one["config"] == "old"] == expected
 
 
 async def test_costs_are_reported_with_champion_gains(client: httpx.AsyncClient, replica: MemoryReplica) -> None:
