@@ -17,6 +17,8 @@ from executors.types import Curve
 
 #: The maximum number of loss curves returned. Total losses are preferred, then curves with more points.
 MAX_CURVES = 8
+#: The number of values per curve in a stored file, which is the most that a client can request.
+MAX_STORED_POINTS = 2000
 #: The number of event files whose points are cached, so that only newly appended data has to be read.
 MAX_CACHED_FILES = 16
 
@@ -71,6 +73,21 @@ class LossFileReader:
 
 def build_loss_curves(points: Sequence[ScalarPoint], max_points: int) -> dict[str, Curve]:
     """Group points into one curve per loss, each evenly downsampled to at most the given number of values."""
+    samples = _sample_each_loss(points, max_points)
+    return {name: _build_loss_curve(name, sample, points[0].at_s) for name, sample in samples.items()}
+
+
+def encode_loss_file(points: Sequence[ScalarPoint], now_s: float) -> bytes:
+    """Return an event file with only the values that a client can request."""
+    values_by_point: dict[int, dict[str, float]] = {}
+    for name, sample in _sample_each_loss(points, MAX_STORED_POINTS).items():
+        for point in sample:
+            values_by_point.setdefault(id(point), {})[name] = point.values[name]
+    kept_points = (point._replace(values=values) for point in points if (values := values_by_point.get(id(point))))
+    return tensorboard.encode_file_header(now_s) + tensorboard.encode_points(kept_points)
+
+
+def _sample_each_loss(points: Sequence[ScalarPoint], max_points: int) -> dict[str, list[ScalarPoint]]:
     by_name: dict[str, list[ScalarPoint]] = {}
     for point in points:
         for name in point.values:
@@ -78,10 +95,7 @@ def build_loss_curves(points: Sequence[ScalarPoint], max_points: int) -> dict[st
     shown = sorted(
         by_name, key=lambda name: (strip_train_val_label(name) not in ("loss", "total_loss"), -len(by_name[name]))
     )
-    return {
-        name: _build_loss_curve(name, downsample_loss_points(by_name[name], max_points), points[0].at_s)
-        for name in sorted(shown[:MAX_CURVES])
-    }
+    return {name: downsample_loss_points(by_name[name], max_points) for name in sorted(shown[:MAX_CURVES])}
 
 
 def downsample_loss_points(points: Sequence[ScalarPoint], max_points: int) -> list[ScalarPoint]:

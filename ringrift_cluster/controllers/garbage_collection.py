@@ -8,6 +8,7 @@ from itertools import islice
 from msgspec import UNSET
 
 from statemachine import generated_ids, queries
+from statemachine.artifacts.loss_files import is_loss_file_kind
 from statemachine.artifacts.needs import FileNeeds
 from statemachine.commands import Command
 from statemachine.commands.artifacts import ForgetArtifact
@@ -18,7 +19,7 @@ from statemachine.feature_levels import MANUAL_PROMOTIONS, OUTPUT_EXPIRY
 from statemachine.models import registry as model_registry
 from statemachine.models.rejections import was_skipped
 from statemachine.origins import get_artifact_origin
-from statemachine.schema.artifacts import HEURISTIC, RECORDS, TRAINING_STATE, Artifact
+from statemachine.schema.artifacts import HEURISTIC, LOSS_CURVES, RECORDS, TRAINING_STATE, Artifact
 from statemachine.schema.models import ModelStatus
 from statemachine.state import State
 from statemachine.work import chains, checkpoints
@@ -29,6 +30,8 @@ MAX_EXPIRED = 50
 #: Minimum lifetime of a registered orphan. Its nodes and buckets must see it listed, or it remains an orphan there, and
 #: training waits for an orphaned state however often the operator registers it.
 MIN_RECOVERED_LIFETIME_MS = 600_000
+#: The number of recent loss files per config. It covers the 200 runs that `losses` can list, and their retries.
+MAX_LOSS_FILES = 500
 #: Artifact kinds with their own retention rules. They never expire as intermediate outputs or by-products.
 KINDS_WITH_OWN_RULES = frozenset({"games", "model", PROJECT, HEURISTIC, TRAINING_STATE})
 
@@ -57,8 +60,8 @@ def find_expired_artifacts(state: State) -> Iterator[Expiry]:
     """Yield every artifact that has expired.
 
     An artifact expires only if a retention rule covers it and nothing needs it. No rule covers user uploads (except
-    games, models and code), the outputs of user-submitted work items (except games and records), or the checkpoints of
-    unfinished work items.
+    games, models and code), the outputs of user-submitted work items (except games, records and loss curves), or the
+    checkpoints of unfinished work items.
     """
     needs = FileNeeds(state)
     for digest, reason in _find_artifacts_past_lifetime(state, needs):
@@ -87,6 +90,8 @@ def _find_artifacts_past_lifetime(state: State, needs: FileNeeds) -> Iterator[Ex
             for _, digest in files:
                 if state.artifacts[digest].created_at_ms < cutoff_ms:
                     yield digest, "no project lists this code version any more"
+        elif is_loss_file_kind(state, kind):
+            yield from _find_expired_loss_files(state, key)
         elif kind not in KINDS_WITH_OWN_RULES and key and state.cluster.supports(OUTPUT_EXPIRY):
             yield from _find_expired_pipeline_outputs(state, kind, key)
 
@@ -167,6 +172,20 @@ def _find_expired_training_states(state: State) -> Iterator[Expiry]:
                 continue
             if digest in states_of_models or job not in state.jobs:
                 yield digest, "newer training state has superseded this one"
+
+
+def _find_expired_loss_files(state: State, key: str) -> Iterator[Expiry]:
+    """Yield the loss files of deleted or old jobs, except for the last attempt at each model whose file is retained."""
+    models = (state.models.get(digest) for _, digest in state.index.artifacts.get(("model", key), ()))
+    items_of_models = {model.work for model in models if model and model.work}
+    for newer_count, (_, digest) in enumerate(reversed(state.index.artifacts[LOSS_CURVES, key])):
+        file = state.artifacts[digest]
+        if file.name in items_of_models:
+            items_of_models.remove(file.name)
+        elif file.job not in state.jobs:
+            yield digest, "the job that reported these loss curves has been deleted"
+        elif newer_count >= MAX_LOSS_FILES:
+            yield digest, f"beyond the limit of {MAX_LOSS_FILES} files of loss curves"
 
 
 def _is_output_of_request(file: Artifact) -> bool:

@@ -101,7 +101,7 @@ export function jobCurves(response) {
 /** Say how many runs are still loading or unavailable. */
 function describeMissingRuns(runs) {
   const [loadingCount, failedCount] = [false, true].map((hasFailed) => runs.filter((run) => !run.response && Boolean(run.hasFailed) === hasFailed).length);
-  return join([loadingCount && `Loading ${pluralize(loadingCount, "run")}…`, failedCount && `The curves of ${pluralize(failedCount, "run")} are unavailable, because their nodes did not return them.`]);
+  return join([loadingCount && `Loading ${pluralize(loadingCount, "run")}…`, failedCount && `The curves of ${pluralize(failedCount, "run")} are unavailable, because they have expired or no reachable node has them.`]);
 }
 
 /** Render the curves of a config's latest runs. */

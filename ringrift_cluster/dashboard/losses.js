@@ -15,6 +15,9 @@ const runsByJob = new Map();
 let queuedRuns = [];
 let requestCount = 0;
 
+/** Return whether the curves of a row of `search/jobs` are only on its node, and that node is unreachable. */
+export const areCurvesStranded = async (row) => row.node_alive === false && !(await read(recordPath("jobs", row.job))).job.loss_file;
+
 async function fetchQueuedRuns() {
   requestCount += 1;
   while (queuedRuns.length) {
@@ -22,11 +25,12 @@ async function fetchQueuedRuns() {
     const { isRunning } = run;
     run.nextMs = Infinity;
     try {
+      if (await areCurvesStranded(run.job)) throw new Error(`${run.job.node} is not reachable`);
       Object.assign(run, { response: await read(`${recordPath("jobs", run.job.job)}/losses?most=${MAX_POINTS}`), hasFailed: false });
       // A run that was still active is fetched again, even if it has finished in the meantime.
       if (isRunning) run.nextMs = Date.now() + REFRESH_MS;
     } catch {
-      // The job's node is unreachable or runs an older release.
+      // The curves have expired, or no reachable node has them.
       Object.assign(run, { hasFailed: true, nextMs: Date.now() + (isRunning ? REFRESH_MS : RETRY_DELAY_MS) });
     }
     if (queuedRuns.length % 10 === 0) dispatchEvent(new Event("draw"));
@@ -55,11 +59,7 @@ async function readRunsOfConfig(config, limit) {
 export async function readRuns(configs, limit) {
   const histories = await Promise.all(configs.map((config) => readRunsOfConfig(config, limit)));
   while (runsByJob.size > MAX_CACHED_RUNS) runsByJob.delete(runsByJob.keys().next().value);
-  const dueRuns = histories.flatMap(({ runs }) => runs).filter((run) => run.nextMs <= Date.now());
-  // The curves are stored on the job's node, so they are unavailable while that node is unreachable.
-  const isUnreachable = (run) => !run.job.node_alive;
-  for (const run of dueRuns.filter(isUnreachable)) run.hasFailed = true;
-  queuedRuns = dueRuns.filter((run) => !isUnreachable(run));
+  queuedRuns = histories.flatMap(({ runs }) => runs).filter((run) => run.nextMs <= Date.now());
   while (queuedRuns.length && requestCount < MAX_CONCURRENT_REQUESTS) fetchQueuedRuns();
   return histories;
 }

@@ -7,7 +7,7 @@ import { STEP_AXIS } from "./axes.js";
 import { card, cardWidth } from "./cards.js";
 import { chart, legendList } from "./chart.js";
 import { asValidationLine, validationLegend } from "./curves.js";
-import { curvePoints, isBaselineMetric, pairMetrics } from "./losses.js";
+import { areCurvesStranded, curvePoints, isBaselineMetric, pairMetrics } from "./losses.js";
 import { readCached } from "./polling.js";
 
 const MAX_POINTS = 300;
@@ -20,10 +20,10 @@ export async function readTrainingRun({ work }) {
   try {
     const { rows } = await readCached(withParams("search/jobs", { text: work, members: "false", status: "succeeded", limit: 20 }), 600);
     const job = rows.find((row) => row.work_id === work);
-    if (!job) return { obstacle: "its training job is no longer retained" };
-    if (!job.node_alive) return { obstacle: `its node ${job.node} is not reachable` };
-    const { losses } = await readCached(`${recordPath("jobs", job.job)}/losses?most=${MAX_POINTS}`, 600);
-    return Object.keys(losses).length ? { job: job.job, curves: losses } : { obstacle: "its training job reported none" };
+    if (job && await areCurvesStranded(job)) return { obstacle: `its node ${job.node} is not reachable` };
+    // The curves of a retained model outlast its job, and the ID of the work item then selects them.
+    const { losses } = await readCached(`${recordPath("jobs", job?.job ?? work)}/losses?most=${MAX_POINTS}`, 600);
+    return Object.keys(losses).length ? { job: job?.job, curves: losses } : { obstacle: "its training job reported none" };
   } catch (error) {
     // The rest of the page does not depend on the curves.
     return { obstacle: error.message };
@@ -48,7 +48,7 @@ export function lossSection(runs) {
   return card("model-losses", h("h2", null, "Training curves"),
     chartedRuns.length > 0 && [
       h("div", { class: `curve-charts columns-${columns}` }, pairs.map(pairChart)),
-      h("div", { class: "legends" }, legendList(chartedRuns.map(({ name, kind, job }) => ({ name, kind, href: `#job/${encodeURIComponent(job)}` }))), pairs.some((pair) => pair.validation) && validationLegend()),
+      h("div", { class: "legends" }, legendList(chartedRuns.map(({ name, kind, job }) => ({ name, kind, href: job && `#job/${encodeURIComponent(job)}` }))), pairs.some((pair) => pair.validation) && validationLegend()),
     ],
     runs.filter((run) => run.obstacle).map((run) => h("p", { class: "empty" }, `${run.name} has no curves: ${run.obstacle}.`)));
 }

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 from msgspec import Struct
 
+from statemachine.artifacts.loss_files import iter_loss_files
 from statemachine.artifacts.needs import Need, NeedCode, iter_needs_to_continue, list_resume_points_by_config
 from statemachine.state import State
 from statemachine.types import Digest
+from statemachine.work.availability import lacks_reliable_copy
 
 
 class BackupArtifact(Struct, frozen=True, omit_defaults=True):
@@ -35,7 +37,7 @@ class ResumeFiles(Struct, frozen=True):
 class BackupSelection(Struct, frozen=True):
     """The artifacts for a backup of one state. Clients of other releases read it, so fields can only be added."""
 
-    #: The artifacts that a restored cluster needs in order to continue, required ones first.
+    #: The artifacts that a restored cluster needs in order to continue, required ones first, and the loss curves.
     files: tuple[BackupArtifact, ...]
     #: The retained training states of each config, newest first. A backup needs only one for each config.
     resume_points: dict[str, tuple[ResumeFiles, ...]]
@@ -46,6 +48,10 @@ def select_backup_artifacts(state: State) -> BackupSelection:
     for need in iter_needs_to_continue(state):
         if need.digest in state.artifacts or need.code is NeedCode.IRREPLACEABLE:
             files.setdefault(need.digest, _describe_artifact(state, need))
+    for row in iter_loss_files(state):
+        if not lacks_reliable_copy(state, row.digest):
+            role = f"loss curves of {row.config or 'a job'}"
+            files.setdefault(row.digest, BackupArtifact(row.digest, row.size_bytes, role, required=False))
     resume_points = {
         config: tuple(
             ResumeFiles(tuple(_describe_artifact(state, need) for need in point.needs), point.is_on_storage)

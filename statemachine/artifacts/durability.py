@@ -10,9 +10,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Set
 from functools import cached_property
 
-from statemachine.feature_levels import CODE_VERSIONS, TRAINING_STATES
+from statemachine.feature_levels import CODE_VERSIONS, LOSS_CURVE_FILES, TRAINING_STATES
 from statemachine.reasons import get_not_ready_code
-from statemachine.schema.artifacts import STORE, TRAINING_STATE, Artifact
+from statemachine.schema.artifacts import LOSS_CURVES, STORE, TRAINING_STATE, Artifact
 from statemachine.schema.peers import SSH, Peer, PeerStatus
 from statemachine.state import State
 from statemachine.types import NotReadyCode
@@ -20,7 +20,7 @@ from statemachine.work.availability import REACHABLE
 from statemachine.work.project_versions import PROJECT
 
 #: The kinds of files that have as many copies as models by default, each with the feature level rule that says so.
-_REPLICATED_LIKE_MODELS = {PROJECT: CODE_VERSIONS, TRAINING_STATE: TRAINING_STATES}
+_REPLICATED_LIKE_MODELS = {PROJECT: CODE_VERSIONS, TRAINING_STATE: TRAINING_STATES, LOSS_CURVES: LOSS_CURVE_FILES}
 
 
 def leaving_nodes(state: State) -> set[str]:
@@ -56,7 +56,7 @@ def storage_nodes(state: State) -> dict[str, Peer]:
 
 
 def configured_copies(state: State, kind: str) -> int:
-    """Return how many storage nodes should hold a file of this kind. Code and training state count as models."""
+    """Return how many storage nodes should hold a file of this kind. Some kinds count as models."""
     rules = state.artifact_rules
     level_rule = _REPLICATED_LIKE_MODELS.get(kind)
     if level_rule is not None and kind not in rules.copies and state.cluster.supports(level_rule):

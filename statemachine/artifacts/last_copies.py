@@ -9,6 +9,7 @@ from zlib import crc32
 from msgspec import Struct
 
 from statemachine.artifacts.durability import Durability, is_permanent_node, storage_nodes
+from statemachine.artifacts.loss_files import iter_loss_files
 from statemachine.cluster.reliability import is_node_reliable
 from statemachine.schema.artifacts import Artifact
 from statemachine.schema.peers import Peer, PeerStatus
@@ -45,7 +46,7 @@ class LastCopySummary(Struct, frozen=True):
 
 
 def last_copies_on_node(state: State, node: str) -> list[Artifact]:
-    """Return the files that would be lost with a node, of every kind, in the order of their digests."""
+    """Return the files that would be lost with a node, in the order of their digests."""
     return [state.artifacts[digest] for digest in sorted(find_last_copy_digests(state, node))]
 
 
@@ -53,6 +54,9 @@ def find_last_copy_digests(state: State, node: str) -> set[str]:
     held = state.index.digests_by_holder.get(node)
     if not held:
         return set()
+    if node in state.peers and state.peers[node].status is PeerStatus.DEAD:
+        # Loss curves are no reason to keep a dead machine, or to pay for it.
+        held = held - {file.digest for file in iter_loss_files(state)}
     durability = Durability(state)
     heirs = {peer.peer for peer in _list_heirs(state, durability, node)}
     return durability.find_files_lacking_copies(held, heirs | durability.object_stores, 1)

@@ -1,6 +1,7 @@
 """Summarizes the missing copies of all files, whether or not any node can make them.
 
 Spare copies of games, and second copies of files that are not essential, are missing only while a node can take them.
+Lost loss curves are omitted, because they would ask the operator to act although training does not need them.
 """
 
 from __future__ import annotations
@@ -9,6 +10,7 @@ from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
 from statemachine.artifacts.durability import Durability, configured_copies, count_copies, designated_storage_nodes
+from statemachine.artifacts.loss_files import is_loss_file_kind
 from statemachine.artifacts.replication import compute_free_storage_bytes
 from statemachine.artifacts.second_copies import SecondCopies
 from statemachine.artifacts.spare_games import choose_nodes_for_spare_games
@@ -55,7 +57,8 @@ def measure_shortfall(state: State, part: Iterable[str] | None = None) -> Shortf
             files_with_required_copies.append(files)
             continue
         if is_artifact_unavailable(state, files[0].digest):
-            lost_files += files
+            if not is_loss_file_kind(state, files[0].kind):
+                lost_files += files
             continue
         copyable_files += files
         copies += missing_copies * len(files)
@@ -70,7 +73,8 @@ def measure_shortfall(state: State, part: Iterable[str] | None = None) -> Shortf
 
 def count_files_without_holder(state: State) -> int:
     """Count the lost files that no dead node could bring back, without reading their rows."""
-    return sum(count for kind, count in state.index.counts_without_holder.items() if configured_copies(state, kind))
+    counts = state.index.counts_without_holder.items()
+    return sum(count for kind, count in counts if configured_copies(state, kind) and not is_loss_file_kind(state, kind))
 
 
 def combine_shortfalls(newest_first: Sequence[Shortfall]) -> Shortfall:

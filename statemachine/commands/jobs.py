@@ -13,10 +13,24 @@ from statemachine.feature_levels import (
     INPUT_WAITS,
     JOB_REPLACEMENT,
     LATE_JOBS,
+    LOSS_CURVE_FILES,
     OUTPUT_DURATIONS,
     OUTPUT_UPLOADS,
 )
-from statemachine.types import Counts, Digest, Id, JobProgress, MatchResult, Natural, Output, Params, Ref, Scope, Short
+from statemachine.types import (
+    Counts,
+    Digest,
+    Id,
+    JobProgress,
+    MatchResult,
+    Natural,
+    Output,
+    Params,
+    Ref,
+    Scope,
+    Short,
+    Value,
+)
 from statemachine.versioned_structs import SinceLevel
 
 MAX_JOBS_PER_REPORT = 256
@@ -100,6 +114,13 @@ class RenewJobs(BaseCommand, frozen=True, tag="job.renew"):
     jobs: Annotated[tuple[JobProgress, ...], Meta(min_length=1, max_length=256)]
 
 
+class LossFile(Value, frozen=True):
+    """A TensorBoard event file with the loss curves of a job. It is stored on the node that reports it."""
+
+    digest: Digest
+    size_bytes: Natural
+
+
 class CompleteJob(BaseCommand, frozen=True, tag="job.complete"):
     """Report that a job succeeded. Its counts, output files and match results are recorded atomically and only once."""
 
@@ -123,6 +144,8 @@ class CompleteJob(BaseCommand, frozen=True, tag="job.complete"):
     at_ms: Natural = 0
     #: The time since the program's exit, in which its outputs were stored and uploaded.
     output_ms: Annotated[Natural, SinceLevel(OUTPUT_DURATIONS)] = 0
+    #: For a training job, the file with its loss curves.
+    loss_file: Annotated[LossFile | None, SinceLevel(LOSS_CURVE_FILES)] = None
 
 
 class FailJob(BaseCommand, frozen=True, tag="job.fail"):
@@ -141,6 +164,8 @@ class FailJob(BaseCommand, frozen=True, tag="job.fail"):
     exit_code: int = 0
     #: The time of the report on the sender's clock.
     at_ms: Natural = 0
+    #: For a training job, the file with its loss curves.
+    loss_file: Annotated[LossFile | None, SinceLevel(LOSS_CURVE_FILES)] = None
 
 
 class RestartJob(BaseCommand, frozen=True, tag="job.restart"):

@@ -34,6 +34,7 @@ from statemachine.jobs import (
     hung_jobs,
     input_waits,
     late_nodes,
+    loss_reports,
     quarantine,
     replacements,
     results,
@@ -233,6 +234,7 @@ def complete_job(txn: Txn, cmd: CompleteJob) -> dict[str, object]:
     )
     if cmd.output_ms:
         txn.jobs.change(job.job, output_ms=cmd.output_ms)
+    loss_reports.register_loss_file(txn, job, cmd.loss_file)
     game_count = cmd.counts.get("games", 0)
     depth_scaling.update_timing_unit(txn, job)
     speeds.record_job_speed(txn, job, game_count)
@@ -306,6 +308,7 @@ def fail_job(txn: Txn, cmd: FailJob) -> str:
         error_class=error_class,
         error=error,
     )
+    loss_reports.register_loss_file(txn, job, cmd.loss_file)
     if new_state is _FAILED:
         # A gang counts a failure against only one node, when its last member has ended.
         if (

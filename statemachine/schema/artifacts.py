@@ -19,6 +19,9 @@ RECORDS = "records"
 #: The artifact kind of the directory that a training job leaves for the next one.
 TRAINING_STATE = "training-state"
 
+#: The artifact kind of the loss curves of a training job. The prefix keeps it apart from the kinds that users choose.
+LOSS_CURVES = "ringrift-losses"
+
 #: Precedes the ID of a job of another cluster in `Artifact.job`, because the ID may identify a different job here.
 RECOVERED = "recovered:"
 

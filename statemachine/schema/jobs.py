@@ -15,6 +15,7 @@ from statemachine.feature_levels import (
     INPUT_WAITS,
     JOB_REPLACEMENT,
     LATE_JOBS,
+    LOSS_CURVE_FILES,
     OUTPUT_DURATIONS,
     OUTPUT_UPLOADS,
     SPEED_MEASUREMENT,
@@ -207,6 +208,8 @@ class Job(Struct, frozen=True, gc=False):
     late: Annotated[bool | UnsetType, SinceLevel(LATE_JOBS)] = UNSET
     #: The time between the program's exit and the report of its result. Unset if the node has reported none.
     output_ms: Annotated[int | UnsetType, SinceLevel(OUTPUT_DURATIONS)] = UNSET
+    #: The digest of the file with the loss curves of an ended training job. The file can expire before the job.
+    loss_file: Annotated[str | UnsetType, SinceLevel(LOSS_CURVE_FILES)] = UNSET
 
     @property
     def rank(self) -> int:

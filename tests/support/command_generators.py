@@ -49,6 +49,7 @@ from statemachine.commands.gauntlets import ConcludeGauntlet, ConcludeGauntlet3,
 from statemachine.commands.jobs import (
     CompleteJob,
     FailJob,
+    LossFile,
     ReleaseJob,
     RenewJobs,
     ReportCheckpointProblem,
@@ -143,6 +144,7 @@ from statemachine.feature_levels import (
     INDEPENDENT_STAGES,
     INPUT_WAITS,
     LEARNER_TUNING,
+    LOSS_CURVE_FILES,
     NODE_PROBLEMS,
     NODE_REVIEWS,
     OPTION_SEARCHES,
@@ -403,7 +405,9 @@ def _result(state: State, kind: str, config: str, rng: random.Random, job: str, 
     tag = f"{config}-{rng.randrange(400)}"
     if kind in ("training", "initial"):
         model = f"{config}-{rng.choice(MODELS)}"
-        return CompleteJob(job, fence, outputs=(Output("model.pt", digest_of(model), 9_000, "model"),))
+        loss_file = LossFile(digest_of(f"losses {tag}"), 100) if state.cluster.supports(LOSS_CURVE_FILES) else None
+        outputs = (Output("model.pt", digest_of(model), 9_000, "model"),)
+        return CompleteJob(job, fence, outputs=outputs, loss_file=loss_file)
     if kind == "evaluation":
         tests = [g.spec for g in state.gauntlets.values() if g.spec.config == config and g.status == "running"]
         spec = rng.choice(tests) if tests else None

@@ -3,13 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from hashlib import sha256
 from pathlib import Path
 
 from executors.tracking.recorder import FOLDER, get_run_directory
 from executors.tracking.tensorboard import ScalarPoint, encode_file_header, encode_points
-from statemachine.commands.jobs import CompleteJob
+from statemachine.commands.jobs import CompleteJob, LossFile
 from statemachine.commands.work import AddWork, ClaimWork
 from statemachine.types import Output
+
+LOSS_FILE_CONTENTS = encode_points(ScalarPoint(step, 1e9 + step, {"loss": 4 - step}) for step in range(4))
+LOSS_FILE = LossFile(sha256(LOSS_FILE_CONTENTS).hexdigest(), len(LOSS_FILE_CONTENTS))
 
 
 def training_work_id(config: str, generation: int) -> str:

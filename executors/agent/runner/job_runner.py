@@ -47,7 +47,7 @@ from executors.agent.runner.steps.gang import (
 )
 from executors.agent.runner.steps.inputs import fetch_inputs
 from executors.agent.runner.steps.killed_shims import attribute_killed_shim
-from executors.agent.runner.steps.losses import exclude_inherited_training_losses, record_losses
+from executors.agent.runner.steps.losses import attach_loss_file, exclude_inherited_training_losses, record_losses
 from executors.agent.runner.steps.players import build_player_directories, prepare_version_match_engines
 from executors.agent.runner.steps.program import create_job_dir, fail_if_job_template_missing, start_program
 from executors.agent.runner.steps.progress import JobProgressTracker
@@ -421,7 +421,11 @@ class JobRunner:
         if self._starting_report is not None:
             self._starting_report.cancel()
         outputs = [output.digest for output in command.outputs] if isinstance(command, CompleteJob) else []
-        with resources.store.blobs.pin_files(outputs):
+        loss_files: list[str] = []
+        if isinstance(command, CompleteJob | FailJob) and self.started_at_s and not self.stop_requests.disowned:
+            command = await attach_loss_file(self, command)
+            loss_files = [command.loss_file.digest] if command.loss_file else []
+        with resources.store.blobs.pin_files(outputs + loss_files):
             result = None
             if command is not None and not self.stop_requests.disowned:
                 result = await self.report_to_cluster(command)

@@ -21,6 +21,7 @@ from executors.types import FETCHED_BYTES_HEADER
 from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.api.context import Services
 from ringrift_cluster.api.dependencies import READ, CurrentCall, CurrentState, Query
+from ringrift_cluster.api.loss_curves import fetch_loss_file
 from ringrift_cluster.api.openapi import declare_response_media
 from ringrift_cluster.api.reads import paginate, read_state
 from ringrift_cluster.api.routes.removals import MIN_DIGITS
@@ -40,7 +41,7 @@ from statemachine.artifacts.needs import FileNeeds
 from statemachine.cluster.tokens import GRANTS
 from statemachine.errors import Code
 from statemachine.replica import Consistency
-from statemachine.schema.artifacts import Artifact
+from statemachine.schema.artifacts import LOSS_CURVES, Artifact
 from statemachine.state import State
 from statemachine.types import HEX, Scope
 from statemachine.work import availability
@@ -132,6 +133,10 @@ async def download_artifact(call: CurrentCall, digest: str, query: Query[Artifac
     services = call.services
     await _authorize_download(call, validate_digest(digest))
     path = await asyncio.to_thread(services.files.blobs.touch, digest)
+    if path is None and query.bring and await read_state(call, lambda state: _is_available_loss_file(state, digest)):
+        # A backup has hundreds of these small files, and its client would pause before it retries each of them.
+        await fetch_loss_file(services.files, digest)
+        path = await asyncio.to_thread(services.files.blobs.touch, digest)
     if path is None:
         locations = await read_state(call, lambda state: queries.resolve_input(state, "", digest))
         own_node_id = services.replica.status().node_id
@@ -154,6 +159,11 @@ async def download_artifact(call: CurrentCall, digest: str, query: Query[Artifac
         return FileResponse(path, media_type="application/octet-stream", headers=headers)
     takes_turns = size > SMALL_FILE_BYTES and services.replica.status().votes
     return RateLimitedFileResponse(path, size, services.files.gate, headers, takes_turns=takes_turns)
+
+
+def _is_available_loss_file(state: State, digest: str) -> bool:
+    file = state.artifacts.get(digest)
+    return file is not None and file.kind == LOSS_CURVES and not availability.lacks_reliable_copy(state, digest)
 
 
 def _count_arrived_bytes(services: Services, digest: str) -> int:

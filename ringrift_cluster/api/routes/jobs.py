@@ -16,8 +16,6 @@ from starlette.responses import StreamingResponse
 
 from executors.jobs.logs import JobLogReader, JobLogsNotFound, Stream
 from executors.text.log_gaps import LogPosition
-from executors.tracking.reader import build_loss_curves
-from executors.tracking.recorder import derive_training_run_name
 from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.api.dependencies import NODE, READ, STREAM, SUBMIT, Body, CurrentCall, CurrentState, Query
 from ringrift_cluster.api.forward import (
@@ -26,9 +24,9 @@ from ringrift_cluster.api.forward import (
     ForwardedResponse,
     NodeResponse,
     forward_request,
-    is_other_node,
     to_streaming_response,
 )
+from ringrift_cluster.api.loss_curves import serve_loss_curves
 from ringrift_cluster.api.openapi import declare_error_codes, declare_response_media
 from ringrift_cluster.api.reads import paginate, read_state
 from ringrift_cluster.api.routing import ApiRoute
@@ -155,23 +153,11 @@ async def _fetch_remote_log(call: RequestContext, job_id: str, query: JobLogQuer
 async def get_loss_curves(call: CurrentCall, job_id: str, query: Query[LossQuery]) -> JobLosses | Response:
     """Get the loss curves of a running or finished training job.
 
-    Any node can serve this request. It fetches the losses from the node that ran the job. Losses from earlier attempts
-    on that node are included.
+    Any node can serve this request. The curves of an ended job come from a replicated file, and those of a running job
+    from its node. Losses from earlier attempts on that node are included. The ID of a work item selects its newest
+    stored curves, which are retained as long as the file of its model. Expired curves return 404.
     """
-
-    def read_job_and_node(state: State) -> tuple[Job, str]:
-        job = _require_job(state, job_id)
-        return job, _require_node_storing_logs(state, job)
-
-    job, node = await read_state(call, read_job_and_node)
-    if RELAYED_CALLER not in call.scope and is_other_node(call, node):
-        request = ForwardedRequest("GET", f"/jobs/{job_id}/losses", urlencode({"most": query.most}))
-        return to_streaming_response(await forward_request(call, node, request))
-    points = await asyncio.to_thread(call.services.files.losses.read_points, job.config, job.work)
-    started_ms = round(points[0].at_s * 1000) if points else 0
-    return JobLosses(
-        job.config, derive_training_run_name(job.config, job.work), started_ms, build_loss_curves(points, query.most)
-    )
+    return await serve_loss_curves(call, job_id, query.most)
 
 
 @router.get("/jobs/{job_id:any}/rerun", dependencies=[READ], responses=declare_error_codes(Code.CONFLICT))

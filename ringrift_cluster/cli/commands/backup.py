@@ -9,6 +9,7 @@ import sys
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager, redirect_stdout, suppress
 from dataclasses import asdict, replace
+from itertools import groupby
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, BinaryIO
 
@@ -46,6 +47,8 @@ if TYPE_CHECKING:
 
 #: How long to retry an artifact download. The node may first have to fetch the file from another node or a bucket.
 DOWNLOAD_RETRY_S = 600.0
+#: More optional files than this with one role, such as the loss curves of a config, share a row of the summary.
+MAX_LISTED_FILES = 10
 
 
 class BackupSummary(Struct, frozen=True):
@@ -73,7 +76,8 @@ def back_up_cluster(
         ),
     ],
     with_files: Annotated[
-        bool, Option("--with-files", help="Include champions, kept models, training state and the project code in use.")
+        bool,
+        Option("--with-files", help="Include champions, kept models, training state, loss curves and the code in use."),
     ] = False,
     allow_missing: Annotated[
         bool, Option("--allow-missing", help="With --with-files, write the backup even if a file is unavailable.")
@@ -229,11 +233,14 @@ def _format_backup_summary(value: BackupSummary, *, with_files: bool) -> Iterabl
 
 
 def _format_backup_artifact_table(files: Sequence[BackupArtifact]) -> Iterable[Printable]:
-    if files:
-        yield Table(
-            ("file", "size", "role"),
-            [(file.digest[:12], format_byte_size(file.size_bytes), file.role) for file in files],
-        )
+    rows: list[tuple[str, str, str]] = []
+    for (role, is_required), group in groupby(files, key=lambda file: (file.role, file.required)):
+        sizes = [(file.digest[:12], file.size_bytes) for file in group]
+        if len(sizes) > MAX_LISTED_FILES and not is_required:
+            sizes = [(format_count(len(sizes), "file"), sum(size_bytes for _, size_bytes in sizes))]
+        rows += [(label, format_byte_size(size_bytes), role) for label, size_bytes in sizes]
+    if rows:
+        yield Table(("file", "size", "role"), rows)
 
 
 Tls = Annotated[bool, Option("--tls", help="The voter serves HTTPS (it is started with --tls-cert).")]

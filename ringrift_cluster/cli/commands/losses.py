@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from itertools import groupby
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, NamedTuple
 
 import click
 import msgspec
@@ -13,7 +13,7 @@ import msgspec
 from executors.jobs.job_dir import id_to_file_name
 from executors.storage.durable_files import write_atomically
 from executors.tracking import tensorboard as event_files
-from executors.tracking.recorder import get_run_directory
+from executors.tracking.recorder import derive_training_run_name, get_run_directory
 from executors.tracking.tensorboard import ScalarPoint
 from executors.types import Curve
 from ringrift_cluster.cli.core.context import CliContext
@@ -24,13 +24,25 @@ from ringrift_cluster.cli.core.unknown_names import exit_if_config_is_unknown
 from ringrift_cluster.cli.render.csv_table import format_csv
 from ringrift_cluster.cli.render.format import Quantity
 from ringrift_cluster.cli.render.output import print_text
-from ringrift_cluster.cli.render.table import Printable, Table
-from ringrift_cluster.client import Client, ClientError
+from ringrift_cluster.cli.render.table import Printable, Table, wrap_text
+from ringrift_cluster.client import Client, ClientError, Unreachable
 from ringrift_cluster.protocol.jobs import JobFilter, JobLosses
+from statemachine.schema.artifacts import LOSS_CURVES
 from statemachine.schema.jobs import LIVE_JOB, Job
 
 #: Number of points to fetch per loss curve: for the summary table, and for an export.
 SUMMARY_POINTS, EXPORT_POINTS = 2, 2000
+NO_LOSSES = "no losses reported"
+NOTE_WIDTH = 80
+
+
+class _TrainingJob(NamedTuple):
+    job: str
+    work: str
+    config: str
+    #: Empty if the job has been deleted, and only its curves remain.
+    peer: str = ""
+    state: str = "ended"
 
 
 class TrainingLosses(msgspec.Struct, frozen=True):
@@ -75,16 +87,16 @@ def show_training_losses(
     else:
         call.emit(
             [_fetch_training_losses(call.client, job, tensorboard) for job in jobs],
-            lambda runs: _format_loss_report(runs, tensorboard),
+            lambda runs: _format_loss_report(config, runs, tensorboard),
         )
 
 
-def _fetch_loss_rows(client: Client, jobs: list[Job]) -> Iterator[list[str | float]]:
+def _fetch_loss_rows(client: Client, jobs: list[_TrainingJob]) -> Iterator[list[str | float]]:
     """Yield a header and each point, oldest run first. A run that cannot be read is reported on stderr."""
     yield ["run", "job", "loss", "step", "seconds", "value"]
     for job in reversed(jobs):
         try:
-            report = client.job_losses(job.job, most=EXPORT_POINTS)
+            report = _fetch_curves(client, job, EXPORT_POINTS)
         except ClientError as error:
             print_text(f"ringrift-node: the losses of {job.job} are omitted: {error}", err=True)
             continue
@@ -93,26 +105,53 @@ def _fetch_loss_rows(client: Client, jobs: list[Job]) -> Iterator[list[str | flo
                 yield [report.run, job.job, name, step, seconds, "nan" if value is None else value]
 
 
-def _fetch_latest_training_jobs(client: Client, config: str, last: int) -> list[Job]:
+def _fetch_latest_training_jobs(client: Client, config: str, last: int) -> list[_TrainingJob]:
     """Return the latest job of each recent training run on each node that ran it."""
     response = client.jobs(JobFilter(ended=True, work_type="training", config=config, limit=min(2 * last, 1000)))
     jobs = sorted([*response.active_jobs, *response.ended_jobs], key=lambda job: -job.granted_at_ms)
     latest_jobs = {(job.work, job.peer): job for job in reversed(jobs)}
     items = list(dict.fromkeys(job.work for job in jobs))[:last]
-    return [job for job in jobs if job.work in items and latest_jobs[job.work, job.peer] is job]
+    listed_jobs = [
+        _TrainingJob(job.job, job.work, config, job.peer, _describe_job_state(job))
+        for job in jobs
+        if job.work in items and latest_jobs[job.work, job.peer] is job
+    ]
+    if len(items) < last and not response.next:
+        # The curves of a retained model outlast its job.
+        for file in client.artifacts(kind=LOSS_CURVES, config=config, limit=len(jobs) + last).artifacts:
+            if file.job and file.name not in items and len(items) < last:
+                items.append(file.name)
+                listed_jobs.append(_TrainingJob(file.job, file.name, config))
+    return listed_jobs
 
 
-def _fetch_training_losses(client: Client, job: Job, folder: Path | None) -> TrainingLosses:
-    state = "runs" if job.actual in LIVE_JOB else str(job.actual)
+def _describe_job_state(job: Job) -> str:
     if job.replaced:
-        state = "replaced"
+        return "replaced"
+    return "runs" if job.actual in LIVE_JOB else str(job.actual)
+
+
+def _fetch_curves(client: Client, job: _TrainingJob, max_points: int) -> JobLosses:
+    # The node has already tried every source, so a retry would only wait for a machine that is down.
+    node_url = client.session.current_url
     try:
-        report = client.job_losses(job.job, most=EXPORT_POINTS if folder else SUMMARY_POINTS)
+        with client.session.without_retries():
+            return client.job_losses(job.job, most=max_points)
+    except Unreachable:
+        return client.job_losses(job.job, most=max_points)  # The node that was asked has itself failed.
+    except ClientError:
+        client.session.return_to_node(node_url)  # The next address may be that of the machine that is down.
+        raise
+
+
+def _fetch_training_losses(client: Client, job: _TrainingJob, folder: Path | None) -> TrainingLosses:
+    try:
+        report = _fetch_curves(client, job, EXPORT_POINTS if folder else SUMMARY_POINTS)
     except ClientError as error:
-        return TrainingLosses(job.work, job.peer, state, problem=str(error))
+        return TrainingLosses(job.work, job.peer, job.state, problem=str(error))
     curves = {name: curve for name, curve in report.losses.items() if curve.steps}
     if not curves:
-        return TrainingLosses(report.run, job.peer, state, problem="no losses reported")
+        return TrainingLosses(report.run, job.peer, job.state, problem=NO_LOSSES)
     file = ""
     if folder is not None:
         path = get_run_directory(folder.expanduser(), job.config, job.work)
@@ -126,7 +165,7 @@ def _fetch_training_losses(client: Client, job: Job, folder: Path | None) -> Tra
         file = str(path)
     steps = max(curve.steps[-1] for curve in curves.values())
     ends = {name: (curve.values[0], curve.values[-1]) for name, curve in curves.items()}
-    return TrainingLosses(report.run, job.peer, state, steps, ends, file)
+    return TrainingLosses(report.run, job.peer, job.state, steps, ends, file)
 
 
 def _convert_loss_curves_to_points(report: JobLosses) -> list[ScalarPoint]:
@@ -146,16 +185,23 @@ def _convert_loss_curves_to_points(report: JobLosses) -> list[ScalarPoint]:
     ]
 
 
-def _format_loss_report(runs: list[TrainingLosses], folder: Path | None) -> Iterable[Printable]:
+def _format_loss_report(config: str, runs: list[TrainingLosses], folder: Path | None) -> Iterable[Printable]:
     """Yield one row per run and loss, so that no figure is cut off."""
     rows: list[tuple[object, ...]] = []
+    unread_runs: dict[str, list[str]] = {}
     for run in runs:
-        head = (run.run, run.node, "running" if run.state == "runs" else run.state, run.steps)
+        run_name = run.run
+        if run.problem not in ("", NO_LOSSES):
+            run_name = derive_training_run_name(config, run.run)
+            unread_runs.setdefault(run.problem, []).append(run_name)
+        head = (run_name, run.node, "running" if run.state == "runs" else run.state, run.steps)
         rows += [(*head, name, *map(_format_loss, ends)) for name, ends in run.losses.items()]
         if not run.losses:
-            rows.append((*head, run.problem, None, None))
-    is_node_needed = len({run.run for run in runs}) < len(runs)
+            rows.append((*head, "unavailable" if run.problem in unread_runs else run.problem, None, None))
+    is_node_needed = len({row[0] for row in rows}) < len(runs)
     yield Table(["run", "node" if is_node_needed else "+node", "state", "steps", "loss", "first", "last"], rows)
+    for problem, run_names in unread_runs.items():
+        yield from wrap_text(f"{', '.join(run_names)}: {problem}", NOTE_WIDTH, indent="  ").splitlines()
     if folder is not None:
         yield f"tensorboard --logdir {folder}"
 

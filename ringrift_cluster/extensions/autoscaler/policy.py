@@ -28,7 +28,7 @@ from ringrift_cluster.extensions.autoscaler.machine_types import cap_offer_at_re
 from ringrift_cluster.extensions.autoscaler.offers import MachineOffer
 from ringrift_cluster.extensions.autoscaler.trials import RentedMachineAssessment
 from statemachine.artifacts import last_copies
-from statemachine.schema.artifacts import Artifact
+from statemachine.schema.artifacts import LOSS_CURVES, Artifact
 from statemachine.schema.peers import SSH, Peer, PeerStatus
 from statemachine.settings import Autoscaling, Rentals, Rented
 from statemachine.state import State
@@ -229,7 +229,7 @@ def list_artifacts_blocking_termination(
 ) -> list[Artifact]:
     """Return the artifacts that block a machine's termination because it has their last copy.
 
-    If the budget is exceeded, game files block the termination only for one copying period. The leader
+    If the budget is exceeded, games and loss curves block the termination only for one copying period. The leader
     passes its own `rentals`, so that this period also ends while the records cannot be saved.
     """
     artifacts = last_copies.last_copies_on_node(state, node) if node in state.peers else []
@@ -243,6 +243,6 @@ def list_artifacts_blocking_termination(
     blocking = []
     for artifact in artifacts:
         may_still_be_copied = is_alive and max(termination_ms, artifact.created_at_ms) > expired_ms
-        if artifact.kind != "games" or may_still_be_copied:
+        if artifact.kind not in ("games", LOSS_CURVES) or may_still_be_copied:
             blocking.append(artifact)
     return blocking

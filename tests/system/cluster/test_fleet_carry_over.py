@@ -17,6 +17,7 @@ from executors.storage.durable_files import sha256_of
 from ringrift_cluster.client import Client
 from ringrift_cluster.protocol.models import ModelFilter
 from ringrift_cluster.raft.recovery import read_state_offline
+from statemachine.schema.artifacts import LOSS_CURVES
 from tests.support.node_processes import free_block
 from tests.support.waiting import wait_until
 from tests.system.cluster.test_fleet import WITHOUT_SYSTEMD, Operator
@@ -151,10 +152,14 @@ def test_a_running_train_moves_to_one_voter_and_keeps_training(newcomer: Newcome
     command = [word for word in newcomer.create() if not word.startswith(("b=", "c="))]
     with newcomer.train() as (process, local_client):
         wait_until(lambda: count_games(local_client), "local games", 120)
+        loss_file = wait_until(lambda: local_client.artifacts(kind=LOSS_CURVES).artifacts, "local loss curves", 120)[0]
+        curves = local_client.job_losses(loss_file.job)
+        assert curves.losses
         game_count = count_games(local_client)
         assert newcomer.run_json(*command, "--carry-over")[-1]["training"] == [CONFIG]
         process.wait(60)
     with newcomer.client() as client:
+        assert client.job_losses(loss_file.job) == curves
         assert count_games(client) >= game_count
         game_count = count_games(client)
         wait_until(lambda: count_games(client) > game_count, "games on the fleet", 120)

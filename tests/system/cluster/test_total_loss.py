@@ -12,6 +12,7 @@ import pytest
 
 from ringrift_cluster.client import Client
 from ringrift_cluster.projects import manifest
+from statemachine.schema.artifacts import LOSS_CURVES
 from tests.support.checkouts import write
 from tests.support.node_commands import cli, status_of
 from tests.support.node_processes import NodeProcess, TestCluster
@@ -27,6 +28,7 @@ PROGRAMS = {
 init, _, model, optimizer = map(pathlib.Path, sys.argv[1:])
 start = "resumed" if optimizer.exists() else "fresh"
 model.write_text(f"{init.read_text()} {start}:{uuid.uuid4()}")
+print("step 1 loss 0.5")
 optimizer.write_text(model.read_text())""",
     "match.py": """import os, sys
 a, b, games = *map(os.path.getsize, sys.argv[1:3]), int(sys.argv[3])
@@ -86,6 +88,11 @@ def champion(node: NodeProcess) -> str:
     return next((row["digest"] for row in table(node, "models") if row["status"] == "champion"), "")
 
 
+def read_losses_by_run(node: NodeProcess) -> dict[str, Any]:
+    runs = json.loads(cli("losses", "hex8_2p", "--last", "200", "--json", "--api", node.url))
+    return {run["run"]: run["losses"] for run in runs if run["state"] == "succeeded"}
+
+
 def test_training_continues_from_the_champion_after_every_machine_is_lost(
     clusters: tuple[TestCluster, TestCluster], tmp_path: Path
 ) -> None:
@@ -104,9 +111,18 @@ def test_training_continues_from_the_champion_after_every_machine_is_lost(
 
     cli("settings", "change", "config/hex8_2p", "training.stage.needs.cpu_slots=3", *api)
     wait_until(is_training, "a training that no node is large enough for", 120.0)
+    wait_until(
+        lambda: all("v1" in row["holders"] for row in table(voter, "artifacts") if row["kind"] == LOSS_CURVES),
+        "copies of the loss curves",
+        60.0,
+    )
     taken = json.loads(cli("backup", str(file), "--with-files", "--json", *api))
     (saved,) = (entry["digest"] for entry in taken["files"] if entry["role"] == "champion of hex8_2p")
     weights = (voter.folder / "artifacts" / saved[:2] / saved).read_text()
+    losses = read_losses_by_run(voter)
+    assert losses["g1"] == {"loss": [0.5, 0.5]}
+    old.nodes["f1"].kill()
+    assert read_losses_by_run(voter) == losses
     old.stop()
     shutil.rmtree(old.folder)
     shutil.rmtree(checkout)
@@ -121,6 +137,7 @@ def test_training_continues_from_the_champion_after_every_machine_is_lost(
     with Client(voter.url) as client:
         client.download(saved, tmp_path / "restored")
     assert (tmp_path / "restored").read_text() == weights
+    assert read_losses_by_run(voter) == losses
     known = {row["digest"] for row in table(voter, "models")}
     cli("retire", "f1", *api)
     successor = wait_until(lambda: {champion(voter)} - known, "a new champion", 120.0).pop()

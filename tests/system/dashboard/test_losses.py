@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 import pytest
+from msgspec.structs import replace
 
 from executors.tracking.tensorboard import ScalarPoint
 from ringrift_cluster.api.app import create_app
@@ -15,7 +16,7 @@ from statemachine.types import PeerFacts
 from tests.ringrift_cluster.api.conftest import CONFIG
 from tests.support.http_server import serve_app
 from tests.support.memory_replica import MemoryReplica
-from tests.support.training_jobs import add_losses, start_training_job
+from tests.support.training_jobs import LOSS_FILE, LOSS_FILE_CONTENTS, add_losses, start_training_job
 from tests.system.dashboard.page import Page
 
 
@@ -55,3 +56,15 @@ def test_loss_curves_update_live_and_include_the_previous_training_job(
     page.refresh_until("policy loss 0.05", "#losses")
     page.wait_for_condition(lambda: page.text("#losses h2") != while_running, "the heading of a finished training job")
     assert page.console_messages() == []
+
+
+def test_stored_curves_are_shown_without_their_node(
+    page: Page, url: str, services: Services, replica: MemoryReplica
+) -> None:
+    report = start_training_job(replica.commit_commands, CONFIG, 6, "gone")
+    replica.commit_commands(replace(report, loss_file=LOSS_FILE))
+    services.files.blobs.add(LOSS_FILE_CONTENTS)
+    page.open(f"{url}/#config/{CONFIG}")
+    page.wait_for_text("g6", "#losses h2")
+    page.open(f"{url}/#model/{report.outputs[0].digest}")
+    page.wait_for("#model-losses .series")

@@ -1,10 +1,15 @@
-"""Records the loss values of a training job, while it runs and after it exits."""
+"""Records the loss values of a training job, and stores its curves as a file when it ends."""
 
 from __future__ import annotations
 
 import logging
 
+from msgspec.structs import replace
+
 from executors.agent.runner.steps.step import JobContext, JobOutcome, PreparedJob
+from executors.tracking.reader import LossFileReader, encode_loss_file
+from statemachine.commands.jobs import CompleteJob, FailJob, LossFile
+from statemachine.feature_levels import LOSS_CURVE_FILES
 
 log = logging.getLogger(__name__)
 
@@ -29,3 +34,23 @@ async def record_losses(runner: JobContext, outcome: JobOutcome | None = None) -
         await resources.run_in_disk_pool(losses.record_new_losses, now_s, ended=outcome is not None)
     except OSError as error:
         log.warning("event=losses_not_kept job=%s error=%s", runner.job.job, error)
+
+
+async def attach_loss_file(runner: JobContext, report: CompleteJob | FailJob) -> CompleteJob | FailJob:
+    """Store a training job's curves on this node, and name their file in its report. A failure is only logged."""
+    if runner.losses is None or runner.resources.replica.feature_level < LOSS_CURVE_FILES:
+        return report
+    try:
+        return replace(report, loss_file=await runner.resources.run_in_disk_pool(_store_loss_file, runner))
+    except Exception as error:  # noqa: BLE001 - no fault in the curves may cost the job its result
+        log.warning("event=losses_not_kept job=%s error=%s", runner.job.job, error)
+        return report
+
+
+def _store_loss_file(runner: JobContext) -> LossFile | None:
+    resources = runner.resources
+    points = LossFileReader(resources.data_dir).read_points(runner.job.config, runner.job.work)
+    if not points:
+        return None
+    contents = encode_loss_file(points, resources.clock.wall_ms() / 1000)
+    return LossFile(resources.store.blobs.add(contents), len(contents))

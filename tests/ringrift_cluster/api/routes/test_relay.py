@@ -41,7 +41,7 @@ from ringrift_cluster.relay.client import TunnelClient
 from ringrift_cluster.relay.protocol import RelayedCaller, ResponseHead
 from ringrift_cluster.relay.server import TunnelServer
 from ringrift_cluster.security.secret_text import hash_secret
-from statemachine.commands.artifacts import RegisterArtifact
+from statemachine.commands.artifacts import AddHolder, RegisterArtifact
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.peers import JoinPeer
 from statemachine.commands.tokens import CreateToken, RevokeToken
@@ -54,6 +54,7 @@ from tests.ringrift_cluster.api.conftest import CHAMPION, CONFIG, DirectHeartbea
 from tests.support.extensions import EXTENSION_PARTS
 from tests.support.http_server import serve_app
 from tests.support.memory_replica import MemoryReplica
+from tests.support.training_jobs import LOSS_FILE, LOSS_FILE_CONTENTS, start_training_job
 from tests.support.waiting import wait_until_async
 
 wait_for_tunnel = partial(wait_until_async, timeout_s=30.0)
@@ -223,6 +224,17 @@ async def test_losses_come_from_the_node_that_trains(pair: Pair) -> None:
     assert (told["run"], told["losses"]["loss"]["values"]) == ("far", [0.5, None, 0.25])
     answer = await pair.client.get("/jobs/far.1/losses?most=2", headers=bearer("read"))
     assert answer.json()["losses"]["loss"]["steps"] == [1, 3]
+
+
+async def test_stored_losses_come_from_a_holder_that_did_not_train(pair: Pair) -> None:
+    for replica in (pair.voter.replica, pair.follower.replica):
+        assert isinstance(replica, MemoryReplica)
+        report = start_training_job(replica.commit_commands, CONFIG, 1, "gone")
+        replica.commit_commands(msgspec.structs.replace(report, loss_file=LOSS_FILE), AddHolder(LOSS_FILE.digest, "f1"))
+    path = f"/jobs/{report.job}/losses"
+    assert (await pair.client.get(path, headers=bearer("read"))).status_code == 502
+    pair.follower.files.blobs.add(LOSS_FILE_CONTENTS)
+    assert (await pair.client.get(path, headers=bearer("read"))).json()["losses"]["loss"]["values"] == [4, 3, 2, 1]
 
 
 async def test_a_node_tells_any_other_what_jobs_take_of_its_gpus(pair: Pair) -> None:

@@ -34,7 +34,7 @@ from statemachine.commands.models import KeepModel, PromoteModel
 from statemachine.commands.origins import Purpose
 from statemachine.models.training_line import find_head
 from statemachine.origins import add_item_origin, build_pipeline_origin
-from statemachine.schema.artifacts import TRAINING_STATE
+from statemachine.schema.artifacts import LOSS_CURVES, TRAINING_STATE
 from statemachine.settings.projects import ProjectVersion, ProjectVersions
 from statemachine.snapshot_format import MAGIC, SnapshotDamaged
 from statemachine.types import Evidence, Input, Output
@@ -103,6 +103,15 @@ def test_restore_brings_back_the_files_that_training_needs(
     assert (restored["files"], restored["missing"], restored["index"]) == (taken["files"], [], taken["index"])
     new = BlobStore(tmp_path / "new" / "artifacts")
     assert {new.path_for_digest(digest).read_text() for digest in new.digests()} == {*REQUIRED, *OPTIONAL}
+
+
+def test_many_loss_files_share_a_row_of_the_summary(cli: Any, voter: FakeVoter, store: BlobStore, file: Path) -> None:
+    digests = {store.add(bytes([number])) for number in range(backup.MAX_LISTED_FILES + 1)}
+    voter.commit_commands(
+        join_node("a"), *(RegisterArtifact(digest, 1, LOSS_CURVES, CONFIG, "a") for digest in digests)
+    )
+    assert cli("backup", str(file), "--with-files").count(CONFIG) == 1
+    assert {entry["digest"] for entry in json.loads(restore(cli, file))["files"]} == digests
 
 
 def train_with_state(voter: FakeVoter, store: BlobStore) -> dict[str, str]:

@@ -5,16 +5,22 @@ from __future__ import annotations
 import json
 from pathlib import Path
 
+import pytest
 from click.testing import CliRunner
+from msgspec.structs import replace
 
 from executors.tracking.reader import LossFileReader
 from executors.tracking.tensorboard import ScalarPoint
 from ringrift_cluster.api.app import create_app
 from ringrift_cluster.cli.app import app
+from ringrift_cluster.client import session
+from statemachine.commands.peers import LeavePeer
+from statemachine.settings import Retention
 from tests.support.fake_voters import FakeVoter, build_services
 from tests.support.http_server import serve_app
 from tests.support.messages import mentions
-from tests.support.training_jobs import add_losses, start_training_job, training_work_id
+from tests.support.state_machine import change_setting, given, join_node
+from tests.support.training_jobs import LOSS_FILE, LOSS_FILE_CONTENTS, add_losses, start_training_job, training_work_id
 
 CONFIG = "hex8_2p"
 
@@ -60,3 +66,33 @@ def test_losses_are_told_and_written_for_tensorboard(tmp_path: Path) -> None:
     assert [path.relative_to(out).parts[:2] for path in out.rglob("*tfevents*")] == [(CONFIG, "g2")]
     found = LossFileReader(out.parent).read_points(CONFIG, training_work_id(CONFIG, 2))
     assert [(point.step, point.at_s, len(point.values)) for point in found] == [(0, 1e9, 3), (9, 1e9 + 60, 1)]
+
+
+def test_a_dead_node_costs_no_wait_and_a_model_keeps_its_curves(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(session, "Wait", lambda seconds: pytest.fail("the command waits"))
+    cluster = given(join_node("trainer"), change_setting("retention", Retention(work_ms=10_000)))
+
+    def commit_commands(*commands):
+        return list(map(cluster.apply_steps, commands))
+
+    commit_commands(replace(start_training_job(commit_commands, CONFIG, 1, "trainer"), loss_file=LOSS_FILE))
+    assert not cluster.advance_time(20_000, beating=["trainer"]).state.jobs
+    for generation in range(2, 9):
+        commit_commands(start_training_job(commit_commands, CONFIG, generation, "trainer"))
+    commit_commands(LeavePeer("trainer", 1))
+    voter = FakeVoter("a", tmp_path)
+    voter.adopt(cluster.machine)
+    services = build_services(voter, {"a": "http://127.0.0.1:1"})
+    services.files.blobs.add(LOSS_FILE_CONTENTS)
+    with serve_app(create_app(services)) as url:
+        table, document = (
+            CliRunner().invoke(app, ["losses", CONFIG, *options], env={"RINGRIFT_API": url}).output
+            for options in ([], ["--json"])
+        )
+    *unread_runs, oldest_run = json.loads(document)
+    assert (oldest_run["run"], oldest_run["losses"]) == ("g1", {"loss": [4, 1]})
+    assert ["trainer" in run["problem"] for run in unread_runs] == [True] * 7
+    assert mentions(table, "g1 g8 trainer")
+    assert max(map(len, table.splitlines())) <= 80

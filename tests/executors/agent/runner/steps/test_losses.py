@@ -6,7 +6,10 @@ from pathlib import Path
 
 import pytest
 
+from executors.storage.store import BlobStore
 from executors.tracking.reader import LossFileReader
+from executors.tracking.tensorboard import decode_points
+from statemachine.settings.templates import OutputRule
 from tests.executors.agents import build_python_template, run_agent_node, run_async_test
 from tests.support.waiting import wait_until_async
 
@@ -63,5 +66,38 @@ def test_rows_that_a_metrics_file_had_before_the_job_are_not_recorded(tmp_path: 
             trainer.cluster.place_work("w", "n1")
             await wait_until_async(lambda: trainer.cluster.state.jobs["w.1"].finished_at_ms)
             assert [point.step for point in LossFileReader(tmp_path / "n").read_points("", "w")] == [2]
+
+    run_async_test(go)
+
+
+@pytest.mark.system
+@pytest.mark.parametrize("obstacle", ["", "no losses", "full disk", "earlier level"])
+@pytest.mark.parametrize("exit_code", [0, 3])
+def test_an_ended_job_stores_its_curves_if_it_can(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, exit_code: int, obstacle: str
+) -> None:
+    def refuse_file(*_: object) -> str:
+        raise OSError("no space left on device")
+
+    if obstacle == "full disk":
+        monkeypatch.setattr(BlobStore, "add", refuse_file)
+    elif obstacle == "earlier level":
+        monkeypatch.setattr("executors.agent.runner.steps.losses.LOSS_CURVE_FILES", 1_000)
+    line = "" if obstacle == "no losses" else "step 7 loss 0.5"
+    code = f"print({line!r}); open('out/model', 'w').write('weights'); raise SystemExit({exit_code})"
+    template = build_python_template(code, outputs=(OutputRule(glob="model", kind="model"),))
+
+    async def go() -> None:
+        async with run_agent_node(tmp_path / "n") as trainer:
+            trainer.cluster.change_setting("template/t", template)
+            trainer.cluster.add_work("w", "t", work_type="training")
+            trainer.cluster.place_work("w", "n1")
+            await wait_until_async(lambda: trainer.cluster.state.jobs["w.1"].finished_at_ms)
+            job = trainer.cluster.state.jobs["w.1"]
+            assert (job.actual, job.exit_code) == ("failed" if exit_code else "succeeded", exit_code), job.error
+            assert bool(job.loss_file) == (not obstacle)
+            if job.loss_file:
+                (point,), _ = decode_points(next(tmp_path.rglob(job.loss_file)).read_bytes())
+                assert (point.step, point.values) == (7, {"loss": 0.5})
 
     run_async_test(go)
