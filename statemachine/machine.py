@@ -172,6 +172,14 @@ class StateMachine:
         self.term = term
         return results
 
+    def retire(self) -> None:
+        """Let the state be freed with its last reader. No entry can be applied afterwards.
+
+        A node excludes its state from garbage collection, so the reference cycles must be broken here.
+        """
+        self.state.index.updaters.clear()
+        self._txn.remove_callbacks()
+
     def begin_new_cluster(self, cluster_id: str, voter: VoterInfo, why: str, previous_id: str = "") -> None:
         """Convert the state into that of a new single-voter cluster at the same index, after a recovery.
 

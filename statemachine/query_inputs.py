@@ -2,6 +2,8 @@
 
 A query is a pure function of the state. If none of the tables that it has read were written since, it would read the
 same values again and return the same result.
+
+References to the state are weak, because an idle controller would otherwise keep a state that a snapshot has replaced.
 """
 
 from __future__ import annotations
@@ -9,6 +11,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Any, TypeVar, cast
+from weakref import ref
 
 from statemachine.indexes import Indexes
 from statemachine.indexes.artifacts import ArtifactIndexes
@@ -60,14 +63,14 @@ INDEX_SOURCES: Mapping[str, tuple[str, ...]] = {
 class QueryInputs:
     """The tables that a query has read, and the state at which it read them."""
 
-    state: State
+    state: ref[State]
     tables: frozenset[str]
     log_index: int
     clock_ms: int
 
     def have_changed(self, state: State | None) -> bool:
         """Return whether the query can return another result for `state`. Any thread may call this method."""
-        if state is not self.state:
+        if state is None or state is not self.state():
             return True
         if CLOCK in self.tables and state.now_ms - self.clock_ms >= CLOCK_RESOLUTION_MS:
             return True
@@ -81,7 +84,7 @@ class _AttributeRecorder:
     """
 
     def __init__(self, source: object, sources: Mapping[str, tuple[str, ...]]) -> None:
-        self._source = source
+        self._source = ref(source)
         self._sources = sources
         self._tables: set[str] | None = None
 
@@ -96,7 +99,7 @@ class _AttributeRecorder:
     def _read_attribute(self, name: str) -> Any:
         if self._tables is not None:
             self._tables.update(self._sources.get(name, (EVERY_ENTRY,)))
-        return getattr(self._source, name)
+        return getattr(self._source(), name)
 
     def start_recording(self, tables: set[str]) -> None:
         self._tables = tables
@@ -114,7 +117,7 @@ class _RecordingIndexes(_AttributeRecorder, Indexes):
 
 class _RecordingState(_AttributeRecorder, State):
     def unwrap(self) -> State:
-        return cast(State, self._source)
+        return cast(State, self._source())
 
     @property
     def is_paused(self) -> bool:
@@ -139,7 +142,7 @@ class InputRecorder:
         finally:
             for recorder in recorders:
                 recorder.stop_recording()
-        return result, QueryInputs(state, frozenset(tables), state.changed_at_index[EVERY_ENTRY], state.now_ms)
+        return result, QueryInputs(ref(state), frozenset(tables), state.changed_at_index[EVERY_ENTRY], state.now_ms)
 
     def _get_recording_state(self, state: State) -> _RecordingState:
         """Return the same view of a state for every query, because the scheduler's cache keeps a reference to it."""

@@ -3,7 +3,7 @@
     magic "RRSNAP1\\n"
     frame*      4-byte big-endian length, then msgpack
         1st     SnapshotHeader
-        then    ["table", [row, ...]]   up to FRAME_ROWS rows per frame, tables in schema order
+        then    ["table", [row, ...]]   up to FRAME_ROWS rows per frame, starting with the table `cluster`
         last    ["end", number of rows]
     SHA-256 digest of all preceding bytes (32 bytes)
 
@@ -20,65 +20,19 @@ import gc
 import hashlib
 from collections.abc import Collection, Iterable, Iterator
 from itertools import chain, islice
-from typing import Any, BinaryIO, TypeVar, cast
+from operator import itemgetter
+from typing import Any, BinaryIO, TypeVar
 
 import msgspec
 from msgspec import Struct
-from msgspec.structs import force_setattr
 
 from statemachine.artifacts.backups import BackupSelection, select_backup_artifacts
 from statemachine.errors import UNDECODABLE
 from statemachine.machine import StateMachine
 from statemachine.schema import TABLES, Row
-from statemachine.schema.work import Work
+from statemachine.shared_values import SharedValues
 from statemachine.state import State
 from statemachine.table_copies import SnapshotTableCopies
-
-#: For each table, the fields whose values are interned because many rows share them. Empty dicts are also shared.
-_INTERNED_FIELDS = {
-    "jobs": ("work", "work_type", "config", "peer"),
-    "artifacts": ("kind", "config", "name", "job", "holders"),
-}
-_INTERNED_SPEC_FIELDS = ("work_type", "config", "template")
-_DICT_FIELDS = {"work": ("counts", "metrics"), "jobs": ("total", "metrics")}
-_EMPTY_DICT: dict[str, Any] = {}
-
-
-class StringInterner:
-    """Interns strings that many rows share while a snapshot is loaded.
-
-    Each decoded row has its own copy of every string, which accounts for a third of the memory at a million work items.
-    Modifying the frozen rows is safe because nothing else refers to them yet.
-    """
-
-    def __init__(self) -> None:
-        self._seen: dict[Any, Any] = {}
-
-    def intern_rows(self, table: str, rows: list[Row]) -> None:
-        """Replace the field values of new rows with equal values that were seen before."""
-        if table == "work":
-            for row in rows:
-                spec = cast(Work, row).spec
-                self._seen[spec.work] = spec.work
-                self._intern_fields(spec, _INTERNED_SPEC_FIELDS)
-        interned_fields = _INTERNED_FIELDS.get(table, ())
-        dict_fields = _DICT_FIELDS.get(table, ())
-        if not interned_fields and not dict_fields:
-            return
-        for row in rows:
-            self._intern_fields(row, interned_fields)
-            for name in dict_fields:
-                if not getattr(row, name):
-                    force_setattr(row, name, _EMPTY_DICT)
-
-    def _intern_fields(self, row: Any, fields: tuple[str, ...]) -> None:
-        seen = self._seen
-        for name in fields:
-            value = getattr(row, name)
-            interned = seen.setdefault(value, value)
-            if interned is not value:
-                force_setattr(row, name, interned)
-
 
 MAGIC = b"RRSNAP1\n"
 FORMAT = 1
@@ -195,13 +149,19 @@ def write(frozen: FrozenState, head: SnapshotHeader, out: BinaryIO) -> bytes:
 
 
 def _split_into_sections(frozen: FrozenState) -> Iterator[object]:
-    total = 0
-    for name, rows in frozen.tables.items():
-        total += len(rows)
-        row_iterator = iter(rows)
-        while batch := list(islice(row_iterator, FRAME_ROWS)):
-            yield name, batch
-    yield END, total
+    """Advance through all tables at the same relative pace.
+
+    The rows about one model are then close to each other, which makes a compressed snapshot a third smaller.
+    """
+    remaining_rows = {name: iter(rows) for name, rows in frozen.tables.items()}
+    positions = [
+        ((start << 32) // len(rows), name)
+        for name, rows in frozen.tables.items()
+        for start in range(0, len(rows), FRAME_ROWS)
+    ]
+    for _, name in sorted(positions, key=itemgetter(0)):
+        yield name, list(islice(remaining_rows[name], FRAME_ROWS))
+    yield END, sum(map(len, frozen.tables.values()))
 
 
 def encode_file(head: SnapshotHeader, sections: Iterable[object]) -> Iterator[bytes]:
@@ -244,9 +204,10 @@ def decode_backup_selection(head: SnapshotHeader) -> BackupSelection | None:
     return _decode_or_raise_damaged(_backup_selection, head.backup_selection, "the list of files")
 
 
-def read_snapshot_stream(src: BinaryIO) -> tuple[SnapshotHeader, StateMachine]:
+def read_snapshot_stream(src: BinaryIO, previous: State | None = None) -> tuple[SnapshotHeader, StateMachine]:
     """Verify a snapshot and load it into a new state machine. `src` must be seekable, because it is read twice.
 
+    The new state shares its unchanged rows with `previous`.
     Raises SnapshotDamaged. The caller adds the file name to the message.
     """
     head, sections = read_sections(src)
@@ -254,7 +215,7 @@ def read_snapshot_stream(src: BinaryIO) -> tuple[SnapshotHeader, StateMachine]:
     # Loading creates no garbage, and repeated garbage collections would take longer than the loading itself.
     gc.disable()
     try:
-        return head, _load_state_machine(head, sections)
+        return head, _load_state_machine(head, sections, previous)
     finally:
         if gc_was_enabled:
             gc.enable()
@@ -297,13 +258,13 @@ def _decode_sections(frames: Iterator[bytes]) -> Iterator[Section]:
         yield name, raw
 
 
-def _load_state_machine(head: SnapshotHeader, sections: Iterator[Section]) -> StateMachine:
+def _load_state_machine(head: SnapshotHeader, sections: Iterator[Section], previous: State | None) -> StateMachine:
     tables: dict[str, list[Row]] = {name: [] for name in TABLES}
     decoders: dict[str, msgspec.msgpack.Decoder[Any]] = {
         name: msgspec.msgpack.Decoder(list[kind])  # type: ignore[valid-type]
         for name, kind in TABLES.items()
     }
-    pool = StringInterner()
+    pool = SharedValues()
     count = 0
     for name, raw in sections:
         if name == END:
@@ -317,8 +278,7 @@ def _load_state_machine(head: SnapshotHeader, sections: Iterator[Section]) -> St
             raise SnapshotDamaged(f"table {name!r} is unknown to this release; upgrade to a newer release")
         rows = _decode_or_raise_damaged(decoders[name], raw, f"a row of table {name}")
         count += len(rows)
-        pool.intern_rows(name, rows)
-        tables[name] += rows
+        tables[name] += pool.share_loaded_rows(name, rows, previous.tables[name] if previous else {})
     else:
         raise SnapshotDamaged("the end-of-snapshot marker is missing")
     machine = StateMachine()

@@ -39,6 +39,7 @@ from statemachine.schema.timings import PipelineTimings
 from statemachine.schema.tokens import Token
 from statemachine.schema.training_lines import TrainingLines
 from statemachine.schema.work import Work
+from statemachine.shared_values import HISTORY_TABLES, SharedValues
 from statemachine.state import EVERY_ENTRY, State
 
 R = TypeVar("R", bound=Struct)
@@ -119,6 +120,7 @@ class Txn:
         self.undo: list[tuple[TransactionTable[Any], str, Any, Any]] = []
         self._mark = (self.cluster, 0, 0, 0, 0)
         self._events = state.events
+        self._shared_values = SharedValues()
         self.peers: TransactionTable[Peer] = TransactionTable(self, "peers", "peer")
         self.work: TransactionTable[Work] = TransactionTable(self, "work", "work item")
         self.jobs: TransactionTable[Job] = TransactionTable(self, "jobs", "job")
@@ -157,6 +159,11 @@ class Txn:
         self.sizes: TransactionTable[ConfigSizes] = TransactionTable(self, "sizes", "config")
         self.sizes.update_indexes = self._refresh_config
         self.voters: TransactionTable[Voters] = TransactionTable(self, "voters", "list of voters")
+
+    def remove_callbacks(self) -> None:
+        """Remove the references from the tables to this object."""
+        for table in (self.branches, self.settings, self.config_controls, self.sizes):
+            table.update_indexes = None
 
     def begin(self, index: int, cluster: Cluster) -> None:
         """Start the entry at `index`. `cluster` is the cluster row after the entry's timestamp was applied."""
@@ -207,6 +214,8 @@ class Txn:
         state = self.state
         for table, key, old, row in self.undo:
             state.changed_at_index[table.name] = self.index
+            if table.name in HISTORY_TABLES and row is not None:
+                self._shared_values.share_written_row(table.name, row)
             update_index, due = table.update_indexes, table.due
             moved = update_index(key, old, row) if update_index is not None else old is None
             if moved and due is not None and row is not None:

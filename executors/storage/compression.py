@@ -15,9 +15,9 @@ from pathlib import Path
 from typing import Any, Protocol
 
 if sys.version_info >= (3, 14):
-    from compression import zstd
+    from compression import zstd as zstd
 else:
-    from backports import zstd
+    from backports import zstd as zstd
 
 #: The number of bytes that `detect_compression` needs.
 SIGNATURE_BYTES = 6

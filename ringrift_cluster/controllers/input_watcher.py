@@ -47,8 +47,7 @@ class InputWatcher:
                 index = await self._replica.wait_for(index + 1, ENTRY_TIMEOUT_S)
             except ReplicaError:
                 return  # The replica has halted, so the state will never change again.
-            state = self._replica.live_state()
             for changed, inputs in self._waiters.items():
-                if inputs.have_changed(state):
+                if inputs.have_changed(self._replica.live_state()):
                     changed.set()
             await asyncio.sleep(MIN_CHECK_INTERVAL_S)

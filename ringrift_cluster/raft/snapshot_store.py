@@ -8,6 +8,7 @@ from executors.storage.durable_files import sync_descriptor, sync_directory
 from executors.storage.paced_writes import open_paced
 from statemachine.machine import StateMachine
 from statemachine.snapshot_format import FrozenState, SnapshotHeader, read_snapshot_stream, write
+from statemachine.state import State
 
 
 def write_snapshot(path: Path, frozen: FrozenState, header: SnapshotHeader) -> None:
@@ -24,7 +25,7 @@ def rename_snapshot(temporary: Path, final: Path) -> None:
     sync_directory(final.parent)
 
 
-def load_snapshot(path: Path) -> tuple[SnapshotHeader, StateMachine]:
+def load_snapshot(path: Path, previous: State | None = None) -> tuple[SnapshotHeader, StateMachine]:
     """Read and verify a snapshot file. Raises SnapshotDamaged or OSError."""
     with path.open("rb") as source:
-        return read_snapshot_stream(source)
+        return read_snapshot_stream(source, previous)

@@ -20,6 +20,7 @@ from ringrift_cluster.raft.snapshots import BackgroundTask, SnapshotFile, load_v
 from ringrift_cluster.raft.voter_list import get_voter_configuration_from_state
 from statemachine.machine import StateMachine
 from statemachine.snapshot_format import SnapshotHeader
+from statemachine.state import State
 
 if TYPE_CHECKING:
     from ringrift_cluster.raft.voter import Voter
@@ -108,7 +109,7 @@ class SnapshotDownloader:
             self._transfer = None
 
 
-def verify_and_load_snapshot(file: SnapshotFile) -> tuple[SnapshotHeader, StateMachine] | None:
+def verify_and_load_snapshot(file: SnapshotFile, previous: State) -> tuple[SnapshotHeader, StateMachine] | None:
     """Verify, load and sync a downloaded snapshot. Return None if it is corrupt or does not match the offer.
 
     This takes seconds for a large file and may run in any thread. Raises DiskFailed.
@@ -116,7 +117,7 @@ def verify_and_load_snapshot(file: SnapshotFile) -> tuple[SnapshotHeader, StateM
     try:
         if file.path.stat().st_size != file.size_bytes or sha256_of(file.path) != file.sha256:
             return None
-        snapshot = load_voter_snapshot(file.path)
+        snapshot = load_voter_snapshot(file.path, previous)
         write_back_in_steps(file.path)
         with file.path.open("rb") as stored:
             sync_descriptor(stored.fileno())
@@ -151,13 +152,13 @@ def receive_snapshot_chunk(voter: Voter, peer: str, part: SnapshotPart) -> None:
     loaded: list[tuple[SnapshotHeader, StateMachine]] = []
 
     def run() -> None:
-        snapshot = verify_and_load_snapshot(file)
+        snapshot = verify_and_load_snapshot(file, voter.machine.state)
         if snapshot is not None:
             loaded.append(snapshot)
 
     def finish() -> None:
         if loaded:
-            install_snapshot(voter, file, *loaded[0])
+            install_snapshot(voter, file, *loaded.pop())
         else:
             voter.snapshot_downloader.discard_download()
 
@@ -169,6 +170,7 @@ def install_snapshot(voter: Voter, file: SnapshotFile, head: SnapshotHeader, mac
     raft, membership = voter.raft, voter.membership
     unneeded = file.index <= max(raft.commit, raft.applied) or voter.journal.term_at(file.index) == file.term
     if unneeded or (head.index, head.term) != (file.index, file.term):
+        machine.retire()
         voter.snapshot_downloader.discard_download()
         return
     if membership.cluster_id and head.cluster_id != membership.cluster_id:

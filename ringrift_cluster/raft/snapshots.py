@@ -23,6 +23,7 @@ from ringrift_cluster.raft.voter_list import get_voter_configuration_from_state
 from statemachine.machine import StateMachine
 from statemachine.replica import Stale
 from statemachine.snapshot_format import FrozenState, SnapshotDamaged, SnapshotHeader, build_header, freeze_state
+from statemachine.state import State
 
 if TYPE_CHECKING:
     from ringrift_cluster.raft.voter import Voter
@@ -145,10 +146,10 @@ class SnapshotDir:
         self._fetched_at[(file.index, file.term)] = now
 
 
-def load_voter_snapshot(path: Path) -> tuple[SnapshotHeader, StateMachine]:
+def load_voter_snapshot(path: Path, previous: State | None = None) -> tuple[SnapshotHeader, StateMachine]:
     """Read and verify one snapshot file. Raises JournalDamaged with the reason."""
     try:
-        return load_snapshot(path)
+        return load_snapshot(path, previous)
     except SnapshotDamaged as error:
         raise JournalDamaged(f"the snapshot {path} is corrupt: {error}; {REPAIR_INSTRUCTIONS}") from error
 

@@ -419,6 +419,7 @@ class Voter:
 
     def replace_state(self, machine: StateMachine) -> None:
         """Replace the state machine with that of an installed snapshot."""
+        self.machine.retire()
         self.machine = machine
         self.raft.commit = self.raft.applied = machine.index
         self.compaction.reset_counters(machine.index)

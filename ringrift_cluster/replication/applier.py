@@ -85,7 +85,7 @@ class FollowerStateApplier:
 
     def restore(self, machine: StateMachine, cluster_id: str) -> None:
         """Replace the local state with a state machine loaded from a snapshot."""
-        self.machine = machine
+        self._replace_machine(machine)
         self.cluster_id = cluster_id
         self.applied = machine.index
         self._fresh_at = None
@@ -94,11 +94,16 @@ class FollowerStateApplier:
 
     def drop_state(self) -> None:
         """Discard the local state and its snapshot file. A new snapshot must be loaded afterwards."""
-        self.machine = None
+        self._replace_machine(None)
         self.snapshot.discard()
         self._fresh_at = None
         self.entries.reset_to_snapshot(0)
         self.notify_waiters()
+
+    def _replace_machine(self, machine: StateMachine | None) -> None:
+        if self.machine is not None:
+            self.machine.retire()
+        self.machine = machine
 
     async def ensure_snapshot_file(self, max_behind: int, voters: tuple[str, ...]) -> StoredSnapshot:
         """Return this follower's snapshot file, writing a new one first if necessary.

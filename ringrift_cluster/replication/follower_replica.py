@@ -113,7 +113,7 @@ class FollowerReplica:
                     await self._fetch_snapshot()
                 await self._apply_entry_stream()
             except LogPositionRefused as rejection:
-                log.warning("event=position_refused code=%s reason=%s", rejection.code, rejection)
+                log.warning("event=position_refused code=%s reason=%s", rejection.code, str(rejection))
                 self._needs_snapshot = True
                 if rejection.code != ENTRIES_NOT_RETAINED:
                     applier.drop_state()
@@ -156,7 +156,7 @@ class FollowerReplica:
         applier = self.applier
         applier.snapshot.download.parent.mkdir(parents=True, exist_ok=True)
         await self.voters.download_snapshot(applier.snapshot.download)
-        stored, machine = await applier.snapshot.verify_and_install_download()
+        stored, machine = await applier.snapshot.verify_and_install_download(self.live_state())
         self._snapshot_untried = True
         self.snapshots_taken += 1
         if applier.cluster_id not in ("", stored.cluster_id):

@@ -9,8 +9,10 @@ from pathlib import Path
 
 from executors.storage.disk_errors import diagnose_error
 from ringrift_cluster.raft.snapshot_store import load_snapshot, rename_snapshot, write_snapshot
+from ringrift_cluster.replication.compressed_snapshots import decompress_download
 from statemachine.machine import StateMachine
 from statemachine.snapshot_format import FrozenState, SnapshotDamaged, SnapshotHeader, build_header, freeze_state
+from statemachine.state import State
 
 log = logging.getLogger(__name__)
 
@@ -63,9 +65,10 @@ class FollowerSnapshot:
         self._latest = StoredSnapshot(self.path, head.index, head.cluster_id)
         return self._latest, machine
 
-    async def verify_and_install_download(self) -> tuple[StoredSnapshot, StateMachine]:
+    async def verify_and_install_download(self, previous: State | None) -> tuple[StoredSnapshot, StateMachine]:
         """Verify a completed download and install it as the local snapshot. Raises SnapshotDamaged or OSError."""
-        head, machine = await asyncio.to_thread(load_snapshot, self.download)
+        await asyncio.to_thread(decompress_download, self.download)
+        head, machine = await asyncio.to_thread(load_snapshot, self.download, previous)
         await self._wait_for_save()
         rename_snapshot(self.download, self.path)
         self._generation += 1

@@ -11,6 +11,7 @@ from typing import Any
 from urllib.parse import parse_qsl
 
 import msgspec
+from starlette.datastructures import Headers
 from starlette.responses import FileResponse, Response, StreamingResponse
 
 from ringrift_cluster.connections.limits import BODY_WRITER
@@ -23,7 +24,7 @@ from ringrift_cluster.protocol.problems import (
     build_problem_headers,
     convert_error_to_problem,
 )
-from ringrift_cluster.replication import protocol
+from ringrift_cluster.replication import compressed_snapshots, protocol
 from ringrift_cluster.replication.broadcast import TOKEN_VALID, FollowerStream, LogBroadcaster
 from ringrift_cluster.replication.older_backups import BACKUP_LOADER_LEVEL, stream_backup_for_level
 from ringrift_cluster.replication.protocol import ReplicationSource
@@ -63,6 +64,7 @@ class ReplicationApp:
             keepalive_interval_s=keepalive_interval_s,
             clock=clock,
         )
+        self._compressed_snapshot = compressed_snapshots.CompressedSnapshot()
         #: Number of currently open streams.
         self.streams = 0
 
@@ -108,7 +110,7 @@ class ReplicationApp:
         try:
             head = await asyncio.to_thread(_read_snapshot_header, file.path)
         except (OSError, SnapshotDamaged) as error:
-            raise Problem("not_ready", f"cannot read the snapshot: {error}; retry the request") from error
+            raise _build_unreadable_snapshot_error(error) from error
         headers = {
             "ringrift-cluster": head.cluster_id,
             "ringrift-index": str(head.index),
@@ -122,6 +124,12 @@ class ReplicationApp:
         # The ETag includes the node ID because nodes may serialize the same state differently, and a range request must
         # resume the same file.
         headers["etag"] = f'"{head.index}-{head.term}-{size}-{self._source.status().node_id}"'
+        request_headers = Headers(scope=scope)
+        if compressed_snapshots.MEDIA_TYPE in request_headers.get("accept", ""):
+            try:
+                return await self._compressed_snapshot.build_response(file.path, headers, request_headers)
+            except OSError as error:
+                raise _build_unreadable_snapshot_error(error) from error
         drop_unsupported_range_header(scope["headers"], size, "the snapshot")
         return FileResponse(file.path, headers=headers, media_type="application/octet-stream")
 
@@ -175,6 +183,10 @@ class _EntryStreamResponse(Response):
 def _read_snapshot_header(path: Path) -> SnapshotHeader:
     with path.open("rb") as source:
         return read_header(source)
+
+
+def _build_unreadable_snapshot_error(error: Exception) -> Problem:
+    return Problem("not_ready", f"cannot read the snapshot: {error}; retry the request")
 
 
 def _parse_float_parameter(text: str | None, name: str, maximum: float) -> float:

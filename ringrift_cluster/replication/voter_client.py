@@ -27,7 +27,7 @@ from ringrift_cluster.connections.voters import (
 )
 from ringrift_cluster.protocol.http_errors import describe_error
 from ringrift_cluster.protocol.problems import Problem, ProblemDocument, decode_problem_document
-from ringrift_cluster.replication import protocol
+from ringrift_cluster.replication import compressed_snapshots, protocol
 from statemachine.errors import UNDECODABLE
 
 #: Maximum time to receive one complete stream message or error response.
@@ -130,7 +130,7 @@ class VoterClient(VoterConnection):
     async def download_snapshot(self, target: Path) -> None:
         """Download the current voter's snapshot to a file, resuming after connection failures.
 
-        This method does not verify the content. Raises VoterFailed, TokenNoLongerValid or OSError.
+        The file may be compressed, and is not verified. Raises VoterFailed, TokenNoLongerValid or OSError.
         """
         voter, etag = self.current_voter, ""
 
@@ -138,6 +138,7 @@ class VoterClient(VoterConnection):
         async def request_remainder(offset: int) -> AsyncGenerator[OffsetStream, None]:
             nonlocal etag
             headers = build_resume_headers(offset) | {"if-range": etag} if etag else build_resume_headers(0)
+            headers["accept"] = f"{compressed_snapshots.MEDIA_TYPE}, */*"
             url, timeout = self._urls[voter] + protocol.SNAPSHOT, httpx.Timeout(30.0, connect=CONNECT_TIMEOUT_S)
             try:
                 async with self._http.stream("GET", url, headers=headers, timeout=timeout) as response:

@@ -7,6 +7,7 @@ import errno
 import os
 import shutil
 import threading
+import weakref
 
 import pytest
 
@@ -16,6 +17,7 @@ from ringrift_cluster.raft.options import RaftLimits, VoterConfig
 from ringrift_cluster.raft.recovery import read_state_offline
 from ringrift_cluster.raft.snapshots import load_voter_snapshot
 from ringrift_cluster.raft.verify import verify_data_dir
+from ringrift_cluster.raft.voter import Voter
 from ringrift_cluster.raft.voter_replica import RaftReplica
 from statemachine.commands import SignedCommand, encode_command
 from statemachine.commands.peers import JoinPeer
@@ -193,7 +195,14 @@ async def test_followers_get_a_feed_and_a_snapshot_that_lead_to_the_same_state(t
         assert leader.applied_entries_after(10**9) == []
 
 
-async def test_voter_behind_the_retained_log_receives_a_snapshot(tmp_path):
+async def test_voter_behind_the_retained_log_receives_a_snapshot(tmp_path, monkeypatch):
+    replaced_states, replace_state = [], Voter.replace_state
+
+    def record_replaced_state(voter, machine):
+        replaced_states.append(weakref.ref(voter.machine.state))
+        replace_state(voter, machine)
+
+    monkeypatch.setattr(Voter, "replace_state", record_replaced_state)
     limits = RaftLimits(snapshot_entries=20, tail_entries=5, part_bytes=1000)
     async with Loopback(tmp_path, limits=limits) as cluster:
         await cluster.start()
@@ -208,6 +217,7 @@ async def test_voter_behind_the_retained_log_receives_a_snapshot(tmp_path):
         seen = await back.read(lambda s: len(s.work), at_least=leader.status().commit, wait_s=10)
         assert seen.value == 80
         assert back.counters.snapshots_installed == 1
+        assert not any(state() for state in replaced_states)
 
 
 async def test_offline_the_same_state_is_read(tmp_path):

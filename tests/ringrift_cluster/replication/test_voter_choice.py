@@ -2,6 +2,7 @@ from __future__ import annotations
 
 import hashlib
 import logging
+import weakref
 from pathlib import Path
 from typing import Any
 
@@ -20,6 +21,7 @@ from statemachine.types import Scope, VoterInfo
 from tests.support.fake_voters import FakeVoterGroup
 from tests.support.follower_replica import encode_add_work, run_follower, wait_until_caught_up, wait_within_deadline
 from tests.support.messages import mentions
+from tests.support.waiting import wait_until_async
 
 
 async def test_a_follower_starts_from_a_snapshot_and_streams_what_comes_after(tmp_path: Path) -> None:
@@ -59,8 +61,11 @@ async def test_a_follower_that_fell_out_of_the_window_takes_a_snapshot(tmp_path:
     for n in range(30):
         cluster.leader.commit([encode_add_work(f"x{n}")])
     async with run_follower(cluster, tmp_path / "f") as replica:
+        old_state, old_item = weakref.ref(replica.live_state()), replica.live_state().work["w1"]
         await wait_until_caught_up(replica, cluster)
         assert replica.snapshots_taken == 1
+        assert replica.live_state().work["w1"] is old_item
+        await wait_until_async(lambda: old_state() is None, "the old state to be freed", 5)
 
 
 async def test_a_follower_of_another_history_drops_its_state(tmp_path: Path) -> None:
