@@ -5,17 +5,22 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any, get_args, get_type_hints
 
+import httpx
 from msgspec import Struct
 from msgspec.structs import fields
 
-from statemachine.commands.jobs import CompleteJob, ReplaceLateJob
+from ringrift_cluster.raft.data_dir import DataDir
+from ringrift_cluster.raft.snapshot_store import load_snapshot, write_snapshot
+from statemachine.commands.jobs import CompleteJob, FailJob, LossFile, ReplaceLateJob
 from statemachine.commands.peers import DrainGpu, LeavePeer
-from statemachine.commands.work import PlaceWork
+from statemachine.commands.work import AddWork, ClaimWork, PlaceWork
 from statemachine.schema import TABLE_LEVELS, TABLES
 from statemachine.settings import Controller
 from statemachine.settings import codec as settings_codec
+from statemachine.snapshot_format import build_header, freeze_state
 from statemachine.state import State
 from statemachine.versioned_structs import SinceLevel, read_field_default
+from tests.support.expiring_details import build_cluster_with_expired_details
 from tests.support.node_processes import NodeProcess
 from tests.support.state_machine import change_setting, join_node
 from tests.support.waiting import wait_until
@@ -25,6 +30,8 @@ LEVEL_OF_0_7 = 7
 STORES_NOTHING = ""
 #: For a rule whose data `propose_reports_of_bad_machines` leaves.
 NEEDS_BAD_MACHINE = ""
+#: For a rule whose data `add_rows_of_old_cluster` leaves.
+NEEDS_OLD_CLUSTER = ""
 
 #: By rule of `statemachine.feature_levels`, a shell command that leaves the rule's data in the state.
 COMMANDS_BY_RULE = {
@@ -49,7 +56,9 @@ print(json.dumps({"argv": ["true"], "env": {f"V{n}": "x" * 4000 for n in range(2
         touch end
         retry has_row paces '"paced" in key.split()'
     """,
-    **dict.fromkeys(("LATE_JOBS", "OUTAGE_RECORDS", "OUTPUT_DURATIONS"), NEEDS_BAD_MACHINE),
+    **dict.fromkeys(("LATE_JOBS", "OUTAGE_RECORDS", "OUTPUT_DURATIONS", "LOSS_CURVE_FILES"), NEEDS_BAD_MACHINE),
+    "JOB_TIME_SUMS": NEEDS_OLD_CLUSTER,
+    "EXPIRING_DETAILS": "ringrift-node settings change retention expire_details=true",
 }
 
 #: Stores a project and its models, with the fields of level 7 that 0.6.0 refuses in settings and pinned templates.
@@ -90,6 +99,25 @@ def propose_reports_of_bad_machines(voter: NodeProcess) -> None:
         DrainGpu("slow", "gpu0", True, "jobs fail", is_automatic=True),
         *(LeavePeer(name, 1) for name in nodes),
     )
+    # No reachable node has these curves, so all command lines select the same files for a backup.
+    voter.propose(AddWork("curves", "training", max_attempts=1), ClaimWork("curves", "trainer", ("training",)))
+    fence = read_table("jobs")["curves.1"]["fence"]
+    voter.propose(FailJob("curves.1", fence, "user", "it diverged", loss_file=LossFile("1" * 64, 1)))
+
+
+def add_rows_of_old_cluster(voter: NodeProcess) -> None:
+    """Restart the only voter with the rows that a week leaves, which come from a cluster in virtual time."""
+    headers = httpx.get(f"{voter.url}/feed/backup", headers=voter.headers).raise_for_status().headers
+    voter.terminate()
+    path = DataDir(voter.folder).snapshots_dir / f"{headers['ringrift-index']}-{headers['ringrift-term']}.snap"
+    header, machine = load_snapshot(path)
+    old_tables = build_cluster_with_expired_details().state.tables
+    for name in ("work", "jobs", "job_times", "models", "gauntlets", "matches", "standings"):
+        machine.state.tables[name].update(old_tables[name])
+    frozen = freeze_state(machine)
+    write_snapshot(path, frozen, build_header(frozen, header.cluster_id, header.voters))
+    voter.start()
+    wait_until(lambda: voter.get("/status")["ready"], "the voter to be ready")
 
 
 def list_unused_additions(state: State, level: int) -> set[str]:

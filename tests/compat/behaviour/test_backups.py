@@ -20,6 +20,7 @@ from tests.compat.behaviour.stored_features import (
     BASE_COMMAND,
     COMMANDS_BY_RULE,
     LEVEL_OF_0_7,
+    add_rows_of_old_cluster,
     list_unused_additions,
     propose_reports_of_bad_machines,
 )
@@ -76,6 +77,7 @@ def cluster(start_client: StartClient, tmp_path_factory: pytest.TempPathFactory)
         for command in (BASE_COMMAND, *COMMANDS_BY_RULE.values()):
             run_command(create_shell(start_client("current"), cluster), command)
         propose_reports_of_bad_machines(cluster.nodes["v1"])
+        add_rows_of_old_cluster(cluster.nodes["v1"])
         yield cluster
 
 

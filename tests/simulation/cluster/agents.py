@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from zlib import crc32
 
+from msgspec.structs import replace
+
 from executors.agent.node_programs import INITIAL_RETRY_DELAY_S, MAX_RETRY_DELAY_S
 from executors.machine.gpu.health import find_gpus_causing_failures
 from executors.results.killed_shims import classify_killed_shim
@@ -13,11 +15,11 @@ from statemachine.artifacts import last_copies
 from statemachine.artifacts.durability import storage_nodes
 from statemachine.cluster.tokens import node_token_name
 from statemachine.commands.gangs import ReportMemberReady
-from statemachine.commands.jobs import CompleteJob, FailJob, ReleaseJob, RenewJobs, ReportJob
+from statemachine.commands.jobs import CompleteJob, FailJob, LossFile, ReleaseJob, RenewJobs, ReportJob
 from statemachine.commands.peers import JoinEphemeralPeer, JoinPeer, LeavePeer, RecordHeartbeats
 from statemachine.commands.tokens import RedeemToken
 from statemachine.errors import Done
-from statemachine.feature_levels import GPU_SHARING_REPORTS, KILLED_SHIMS
+from statemachine.feature_levels import GPU_SHARING_REPORTS, KILLED_SHIMS, LOSS_CURVE_FILES
 from statemachine.schema.artifacts import Artifact
 from statemachine.schema.jobs import LIVE_JOB, Actual, Desired, Job
 from statemachine.schema.work import Work
@@ -35,6 +37,7 @@ from tests.simulation.cluster.world import World
 from tests.support.state_machine import digest_of
 
 CHECKPOINT_MINUTES = 5
+LOSS_FILE_BYTES = 1_000
 #: While programs fail, one in this many items needs more shared memory than a given node has.
 SHARED_MEMORY_ODDS = 50
 
@@ -369,7 +372,7 @@ class Agents:
         del machine.disk.results[job.job]
 
     def _report_result(self, machine: Machine, job: Job, result: CompleteJob) -> None:
-        if self._cluster.accepts(result):
+        if self._cluster.accepts(replace(result, loss_file=self._store_loss_file(machine, job))):
             return
         if is_from_user(self._world.state.work[job.work]):
             self.fail_job(machine, job, "no_output", "the result does not suit the item")
@@ -377,6 +380,16 @@ class Agents:
             self._world.findings.report(Rule.CONSISTENCY, f"the result of the live job {job.job} was refused")
 
     def fail_job(self, machine: Machine, job: Job, error_class: str, error: str, exit_code: int = 0) -> None:
+        loss_file = None
         if machine.processes.pop(job.job, None):
             self.checkpoints.pack(machine, job, final=True)
-        self._cluster.apply(FailJob(job.job, job.fence, error_class, error, exit_code))
+            loss_file = self._store_loss_file(machine, job)
+        self._cluster.apply(FailJob(job.job, job.fence, error_class, error, exit_code, loss_file=loss_file))
+
+    def _store_loss_file(self, machine: Machine, job: Job) -> LossFile | None:
+        if job.work_type != "training" or job.rank or not self._world.state.cluster.supports(LOSS_CURVE_FILES):
+            return None
+        digest = digest_of(f"{job.job} {job.fence} losses")
+        self._world.file_sizes[digest] = LOSS_FILE_BYTES
+        self._storage.store(machine, [digest])
+        return LossFile(digest, LOSS_FILE_BYTES)

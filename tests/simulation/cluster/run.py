@@ -88,7 +88,7 @@ class RandomRun(Simulation):
             config, self.programs.trainers[key] = draw_trainer(world.rng, config, workload)
             assert world.request(change_setting(f"config/{key}", config))
         if scenario.pipeline_items:
-            retention = replace(world.state.retention, pipeline_items=scenario.pipeline_items)
+            retention = replace(world.state.retention, pipeline_items=scenario.pipeline_items, expire_details=True)
             assert world.request(change_setting("retention", retention))
         if scenario.has_independent_stages:
             for key in CONFIGS:

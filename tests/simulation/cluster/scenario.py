@@ -68,7 +68,7 @@ class Scenario:
     first_level: int
     #: Whether the operator lets the stages of all configs run independently, once the cluster has the newest level.
     has_independent_stages: bool
-    #: The `retention.pipeline_items` that the operator sets, once the cluster has the newest level, or 0.
+    #: The `retention.pipeline_items` that the operator sets with `expire_details` at the newest level, or 0.
     pipeline_items: int
     #: Whether the second GPU node and the rented machines accept no connections.
     has_nat: bool

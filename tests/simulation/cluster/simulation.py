@@ -25,12 +25,14 @@ from tests.simulation.cluster.oracle.command_runs import CommandOracle
 from tests.simulation.cluster.oracle.conditions import ConditionsOracle
 from tests.simulation.cluster.oracle.copies import CopiesOracle
 from tests.simulation.cluster.oracle.deletions import DeletionOracle
+from tests.simulation.cluster.oracle.expiry import ExpiryOracle
 from tests.simulation.cluster.oracle.files import FileOracle
 from tests.simulation.cluster.oracle.finished_work import FinishedWorkOracle
 from tests.simulation.cluster.oracle.growth import GrowthOracle
 from tests.simulation.cluster.oracle.idleness import IdlenessOracle
 from tests.simulation.cluster.oracle.learning import LearningOracle
 from tests.simulation.cluster.oracle.leftovers import list_leftovers
+from tests.simulation.cluster.oracle.loss_files import LossFileOracle
 from tests.simulation.cluster.oracle.memory_kills import MemoryKillOracle
 from tests.simulation.cluster.oracle.pacing import PacingOracle
 from tests.simulation.cluster.oracle.pauses import PauseOracle
@@ -92,6 +94,7 @@ class Simulation:
         unread_games = UnreadGamesOracle(world)
         sizes = SizeOracle(world, programs)
         depths = DepthOracle(world)
+        self._loss_files = LossFileOracle(world)
         self._files = FileOracle(world, training, self._learning, unread_games)
         self._checkpoints = CheckpointOracle(world, self.agents.checkpoints)
         self.progress = ProgressOracle(world, training)
@@ -104,6 +107,7 @@ class Simulation:
         self._requirements = RequirementsOracle(world)
         self._deletions = DeletionOracle(world)
         self._finished_work = FinishedWorkOracle(world)
+        self._expiry = ExpiryOracle(world)
         self._pauses = PauseOracle(world, CONFIGS)
         self._growth = GrowthOracle(world, programs)
         self._pacing = PacingOracle(world, training)
@@ -142,6 +146,7 @@ class Simulation:
             self._conditions.observe_restore,
             self._deletions.observe_restore,
             self._finished_work.observe_restore,
+            self._expiry.observe_restore,
             self._spending.observe_restore,
             self._pauses.observe_restore,
             self._pacing.observe_restore,
@@ -196,6 +201,7 @@ class Simulation:
         world.cluster.run_controllers(world.now_ms)
         self._scaling.step()
         self._files.check_step()
+        self._loss_files.check_step()
         self._checkpoints.check_step()
         self._conditions.check_step()
         self._verdicts.check_step()
@@ -210,6 +216,7 @@ class Simulation:
             self._ages.check_ages()
             self._champions.check_periods()
             self._finished_work.check_items()
+            self._expiry.check_details()
             self._requirements.check_pending_items()
             self._handle_alerts(collect_all_alerts(world.state))
         if world.is_due_every(minutes=180):

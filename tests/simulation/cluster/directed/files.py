@@ -14,6 +14,7 @@ from tests.simulation.cluster.scenario import (
     RETENTION,
     SOLO_CONFIG,
 )
+from tests.simulation.cluster.units import MINUTE_MS
 from tests.simulation.cluster.users import REASON
 from tests.support.state_machine import change_setting
 
@@ -58,6 +59,14 @@ def promote_branch_with_smaller_window(run: DirectedRun) -> None:
     run.send(StartBranches((branch,)))
     run.send(TakeOverBranch(branch.branch, REASON))
     run.run_for(minutes=10)
+
+
+def expire_details(run: DirectedRun) -> None:
+    run.start_cluster()
+    run.send(change_setting("retention", replace(RETENTION, work_ms=70 * MINUTE_MS)))
+    run.add_config(promote="test", has_stages=True)
+    run.run_for(minutes=130)
+    run.require_new_models()
 
 
 def limit_finished_items(run: DirectedRun) -> None:

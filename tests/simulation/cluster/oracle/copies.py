@@ -6,7 +6,8 @@ from collections.abc import Iterable, Sequence
 
 from statemachine.artifacts import shortfall
 from statemachine.query_results import Alarm
-from statemachine.schema.artifacts import TRAINING_STATE, Artifact
+from statemachine.schema.artifacts import LOSS_CURVES, TRAINING_STATE, Artifact
+from statemachine.work.availability import is_artifact_unavailable
 from statemachine.work.project_versions import PROJECT
 from tests.simulation.cluster.disks import Disks
 from tests.simulation.cluster.findings import Rule
@@ -52,7 +53,7 @@ class CopiesOracle:
         exposed_files = []
         for digest in sorted(state.artifacts.keys() - complete_digests):
             file = state.artifacts[digest]
-            kind = "model" if file.kind in (TRAINING_STATE, PROJECT) else file.kind
+            kind = "model" if file.kind in (TRAINING_STATE, PROJECT, LOSS_CURVES) else file.kind
             required_copies = min(state.artifact_rules.wanted(kind), len(storage))
             if spare_copies + sum(digest in disk for disk in disks) < required_copies:
                 exposed_files.append(file)
@@ -69,7 +70,8 @@ class CopiesOracle:
             return
         listed_digests = set(shortfall.measure_shortfall(self._world.state).digests)
         for file in exposed_files:
-            if file.digest not in listed_digests:
+            is_lost_curve = file.kind == LOSS_CURVES and is_artifact_unavailable(self._world.state, file.digest)
+            if file.digest not in listed_digests and not is_lost_curve:
                 self._report(f"the status omits that the {file.kind} {file.digest[:12]} lacks durable copies")
 
     def _check_alert(

@@ -201,6 +201,15 @@ REVERTS = {
     "limit-deletes-training-items": Revert(
         Rule.FILES, files.limit_finished_items, {"statemachine.indexes.work.ROUTINE_PURPOSES": frozenset(Purpose)}
     ),
+    "deleted-jobs-leave-the-bill": Revert(
+        Rule.FILES, files.limit_finished_items, {"statemachine.work.retention.JOB_TIME_SUMS": NEVER}
+    ),
+    "matches-never-expire": Revert(
+        Rule.LEFTOVERS, files.expire_details, {"statemachine.machine.EXPIRING_DETAILS": NEVER}
+    ),
+    "matches-expire-early": Revert(
+        Rule.FILES, files.expire_details, {"statemachine.work.retention.get_match_lifetime_ms": lambda _: 600_000}
+    ),
     "drained-voter-fails-jobs": Revert(
         Rule.RESULTS,
         copies.play_on_pod_while_voter_is_drained,
