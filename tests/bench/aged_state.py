@@ -1,9 +1,12 @@
-"""How long each controller holds the consensus thread after months of training.
+"""The cost of months of training: the controllers' time on the consensus thread, or the resources of real nodes.
 
     python -m tests.bench.aged_state [--models 6000] [--files 30000]
+    python -m tests.bench.aged_state --workload project --days 1 90 [--machines 40] [--followers 10] [--details]
 
-The state has one config with `target_elo`, 8 GPUs, and the given numbers of models and game files. A match is recorded
-before every pass, so that no pass can use a cached result. Times are CPU time, over 5 passes.
+In the first form, the state has one config with `target_elo`, 8 GPUs, and the given numbers of models and game files. A
+match is recorded before every pass, so that no pass can use a cached result. Times are CPU time, over 5 passes.
+
+The second form loads the history of a workload into real nodes, and needs up to 12 GB of memory.
 """
 
 from __future__ import annotations
@@ -11,8 +14,10 @@ from __future__ import annotations
 import argparse
 import gc
 import statistics
+import tempfile
 import time
 from collections.abc import Callable
+from pathlib import Path
 
 from msgspec.structs import replace
 
@@ -26,6 +31,9 @@ from statemachine.machine import StateMachine
 from statemachine.settings import codec as settings_codec
 from statemachine.state import State
 from statemachine.types import MatchResult, Tally
+from tests.bench.aged_figures import AgedCluster
+from tests.bench.aged_history import add_history
+from tests.bench.aged_sample import GENERATIONS_PER_DAY, MAX_DAYS, WORKLOADS, simulate_sample
 from tests.bench.results import machine as hardware
 from tests.support.extensions import ALL_POLICIES, collect_all_alerts
 from tests.support.large_states import HARNESS, ClusterSize, build_aged_state, list_config_keys
@@ -61,12 +69,32 @@ def pass_times_ms(machine: StateMachine, controller: Callable[[State], object]) 
     return times
 
 
+def print_figures_of_nodes(options: argparse.Namespace) -> None:
+    sample = simulate_sample(options.workload, options.machines)
+    generations_per_day = GENERATIONS_PER_DAY.get((options.workload, options.machines), 0)
+    for days in options.days:
+        tables = add_history(sample, days, generations_per_day, has_details=options.details)
+        gc.freeze()
+        print(f"\n| {options.workload}, {len(tables['models']):,} models | day {days} |\n|---|--:|")
+        with tempfile.TemporaryDirectory() as folder:
+            for name, value in AgedCluster(tables, Path(folder), options.followers).measure():
+                print(f"| {name} | {value:,.1f} |", flush=True)
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--models", type=int, default=6_000)
     parser.add_argument("--files", type=int, default=30_000)
+    parser.add_argument("--workload", choices=WORKLOADS)
+    parser.add_argument("--days", type=int, nargs="+", choices=range(1, MAX_DAYS), default=[1, 90], metavar="DAYS")
+    parser.add_argument("--machines", type=int, default=40)
+    parser.add_argument("--followers", type=int, default=10, help="the number of followers that join at once")
+    parser.add_argument("--details", action="store_true", help="retain as much as a cluster from feature level 7")
     options = parser.parse_args()
     print(hardware())
+    if options.workload:
+        print_figures_of_nodes(options)
+        return
     machine = aged_state(options.models, options.files)
     # A node freezes its loaded state too, so that full collections do not scan it.
     gc.freeze()

@@ -124,6 +124,7 @@ def test_the_cost_of_a_write_is_compared_with_the_release(capsys: pytest.Capture
         "tests.bench.state_machine",
         "tests.bench.api_requests",
         "tests.bench.aged_state",
+        "tests.bench.aged_state --workload project --machines 10 --days 1 --followers 1",
     ],
 )
 def test_a_benchmark_with_its_own_table_runs(command_line: str) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 import shutil
 import signal
+import statistics
 import sys
 import tempfile
 from pathlib import Path
@@ -49,6 +50,8 @@ def main() -> int:
     for message, at_s in record.messages.items():
         print(f"minute {(at_s - record.started_s) / 60:4.1f}: {message}")
     print(f"{count_promotions(record)} promotions in {minutes:.3g} minutes")
+    if record.log_bytes_per_s:
+        print(f"log stream: {statistics.mean(record.log_bytes_per_s) * 86_400 / 1e6:.0f} MB per follower and day")
     problems = [*list_missing_results(record, case), *list_needless_disturbances(record, case)]
     print(*problems, f"{args.case}: {'FAILED' if problems else 'passed'}", sep="\n")
     if not problems and not args.keep:

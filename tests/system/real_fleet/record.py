@@ -46,6 +46,8 @@ class Record(Struct, kw_only=True):
     victims: list[str] = []
     #: The cluster's division of the machine time at the end, in percent.
     accounts: dict[str, float] = {}
+    #: Samples of the log stream that each follower receives, without the overhead of HTTP and TLS.
+    log_bytes_per_s: list[float] = []
     events: list[dict[str, Any]] = []
     #: The cluster state at the end.
     tables: dict[str, Any] = {}

@@ -61,6 +61,16 @@ class Observer:
         # Changing figures would make every message new.
         return (re.sub(r"\b\d[\d.]*", "N", message) for message in messages)
 
+    def measure_log_stream(self, seconds: float) -> None:
+        """Receive the log as a follower does, for this long."""
+        voter = self._fleet.voter
+        position = voter.get("/raft/state", REQUEST_TIMEOUT_S)
+        query = {"after": position["applied"], "chain": position["chain"], "seconds": seconds}
+        url = f"{voter.url}/feed/entries"
+        response = httpx.get(url, params=query, headers=voter.headers, verify=voter.trust, timeout=REQUEST_TIMEOUT_S)
+        if response.is_success:  # The position of a voter can be refused directly after an election.
+            self.record.log_bytes_per_s.append(len(response.content) / seconds)
+
     def record_results(self) -> Record:
         self.record.accounts = self._fleet.voter.get("/overview", REQUEST_TIMEOUT_S)["machine_time"]
         self.record.ended_s = time.time()
@@ -110,4 +120,4 @@ def _watch_training(fleet: Fleet, observer: Observer, case: Case, rng: random.Ra
         observer.record_alerts_and_events()
         if case.until_promotions and not any(list_missing_results(observer.record_results(), case)):
             return
-        time.sleep(POLL_S)  # The sampling interval of a run in real time.
+        observer.measure_log_stream(POLL_S)
