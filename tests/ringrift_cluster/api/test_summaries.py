@@ -72,7 +72,7 @@ PLAIN_LISTS = {
     "/branches": "branches next",
     "/cmaes/status": "searches next",
     "/elo/champions": "configs",
-    "/elo/history": "configs",
+    "/elo/history": "configs outdated",
     "/events": "",
     "/games": "files next",
     "/gauntlet/results": "gauntlets next readings names conditions reviews",
