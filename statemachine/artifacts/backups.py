@@ -22,6 +22,8 @@ class BackupArtifact(Struct, frozen=True, omit_defaults=True):
     required: bool
     #: Why the artifact could not be included. Empty if it was included.
     error: str = ""
+    #: Whether training continues equally well without the artifact, so that a backup waits for it only briefly.
+    is_dispensable: bool = False
 
     def __str__(self) -> str:
         return f"{self.digest[:12]} ({self.role})"
@@ -51,7 +53,8 @@ def select_backup_artifacts(state: State) -> BackupSelection:
     for row in iter_loss_files(state):
         if not lacks_reliable_copy(state, row.digest):
             role = f"loss curves of {row.config or 'a job'}"
-            files.setdefault(row.digest, BackupArtifact(row.digest, row.size_bytes, role, required=False))
+            file = BackupArtifact(row.digest, row.size_bytes, role, required=False, is_dispensable=True)
+            files.setdefault(row.digest, file)
     resume_points = {
         config: tuple(
             ResumeFiles(tuple(_describe_artifact(state, need) for need in point.needs), point.is_on_storage)

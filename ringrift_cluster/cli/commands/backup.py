@@ -47,6 +47,8 @@ if TYPE_CHECKING:
 
 #: How long to retry an artifact download. The node may first have to fetch the file from another node or a bucket.
 DOWNLOAD_RETRY_S = 600.0
+#: The same for loss curves, which are small.
+DISPENSABLE_RETRY_S = 10.0
 #: More optional files than this with one role, such as the loss curves of a config, share a row of the summary.
 MAX_LISTED_FILES = 10
 
@@ -103,8 +105,11 @@ def back_up_cluster(
                 header = _download_and_verify_snapshot(client.backup(), draft)
             if with_files:
                 selection = _read_backup_selection(header, draft)
-                with call.connect(retry_s=DOWNLOAD_RETRY_S) as client:
-                    manifest = _bundle_artifacts_with_snapshot(client, selection, draft)
+                with (
+                    call.connect(retry_s=DOWNLOAD_RETRY_S) as client,
+                    call.connect(retry_s=DISPENSABLE_RETRY_S) as impatient_client,
+                ):
+                    manifest = _bundle_artifacts_with_snapshot(client, impatient_client, selection, draft)
             if not allow_missing:
                 _fail_on_missing_artifacts(manifest)
             size_bytes = draft.stat().st_size
@@ -191,7 +196,9 @@ def _read_backup_selection(header: SnapshotHeader, snapshot: Path) -> BackupSele
     return select_backup_artifacts(machine.state)
 
 
-def _bundle_artifacts_with_snapshot(client: Client, selection: BackupSelection, draft: Path) -> BackupManifest:
+def _bundle_artifacts_with_snapshot(
+    client: Client, impatient_client: Client, selection: BackupSelection, draft: Path
+) -> BackupManifest:
     """Replace the snapshot in `draft` by an archive that contains it and the selected artifacts."""
     # The name is fixed so that the next backup removes the leftovers of a killed backup.
     scratch = draft.with_suffix(".download")
@@ -201,7 +208,9 @@ def _bundle_artifacts_with_snapshot(client: Client, selection: BackupSelection, 
         draft.replace(snapshot)
         with _create_private_file(draft) as out:
             archive = ArchiveWriter(out, snapshot)
-            manifest = backup_files.download_artifacts_into_archive(client, selection, archive, download)
+            manifest = backup_files.download_artifacts_into_archive(
+                client, impatient_client, selection, archive, download
+            )
             archive.finish(manifest)
     finally:
         snapshot.unlink(missing_ok=True)

@@ -15,11 +15,12 @@ from statemachine.artifacts.backups import BackupArtifact, BackupSelection, Resu
 
 
 def download_artifacts_into_archive(
-    client: Client, selection: BackupSelection, archive: ArchiveWriter, scratch: Path
+    client: Client, impatient_client: Client, selection: BackupSelection, archive: ArchiveWriter, scratch: Path
 ) -> BackupManifest:
     """Add the selected artifacts to an archive one at a time, each verified in the file `scratch` first.
 
     If a config's newest training state cannot be fetched, the archive gets the newest retained state that can.
+    `impatient_client` fetches the dispensable files, so that a machine that has just failed does not delay the backup.
     Raises OSError, and ClientError if the cluster cannot be reached or the token is refused.
     """
     wanted = {file.digest: file for file in selection.files}
@@ -29,8 +30,9 @@ def download_artifacts_into_archive(
     def include_file(file: BackupArtifact) -> None:
         if file.digest in included or file.digest in errors:
             return
+        downloader = impatient_client if file.is_dispensable else client
         try:
-            _download_artifact_into_archive(client, file.digest, archive, scratch)
+            _download_artifact_into_archive(downloader, file.digest, archive, scratch)
         except (NotFound, Refused, Unavailable) as error:
             errors[file.digest] = str(error)
         else:

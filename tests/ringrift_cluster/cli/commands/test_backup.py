@@ -114,6 +114,22 @@ def test_many_loss_files_share_a_row_of_the_summary(cli: Any, voter: FakeVoter, 
     assert {entry["digest"] for entry in json.loads(restore(cli, file))["files"]} == digests
 
 
+def test_a_backup_waits_only_briefly_for_loss_curves(
+    cli: Any, voter: FakeVoter, store: BlobStore, digests: dict[str, str], file: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    curves, limits_s, stream_artifact = store.add(b"curves"), {}, backup_files.stream_artifact
+    voter.commit_commands(join_node("s"), RegisterArtifact(curves, 6, LOSS_CURVES, CONFIG, "s"))
+
+    def record_time_limit(session: Any, digest: str, out: Any) -> Any:
+        limits_s[digest] = session.retry_s
+        return stream_artifact(session, digest, out)
+
+    monkeypatch.setattr(backup_files, "stream_artifact", record_time_limit)
+    cli("backup", str(file), "--with-files")
+    assert limits_s.pop(curves) == backup.DISPENSABLE_RETRY_S
+    assert set(limits_s.values()) == {backup.DOWNLOAD_RETRY_S}
+
+
 def train_with_state(voter: FakeVoter, store: BlobStore) -> dict[str, str]:
     """Complete four training jobs; return the digests of their models and states by content."""
     voter.commit_commands(define_template(state=True), define_game_config())
