@@ -54,7 +54,7 @@ def list_matches(
 
 
 def _describe_expiry(count: int) -> str:
-    return f"expired matches of all nodes, which stay in the ratings and cannot be voided: {count:,}"
+    return f"expired matches of any player and node, which stay in the ratings and cannot be voided: {count:,}"
 
 
 def _label_pairings(client: Client, pairings: Sequence[tuple[str, str, str]]) -> dict[tuple[str, str, str], str]:
