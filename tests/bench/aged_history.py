@@ -164,9 +164,9 @@ def add_history(sample: Sample, days: float, generations_per_day: int, *, has_de
     """A rate of 0 keeps that of the sample. With `has_details`, the cluster was created at feature level 7."""
     old = _History(sample, days, generations_per_day, has_details=has_details).rows
     first, *others = sorted(sample.tables["models"], key=lambda model: model.seq)
-    # One result and one parent connect the history to the simulated run.
+    # One parent and one result connect the history to the simulated run. Only champions are certain to have games.
     link, last = sample.new["standings"][0], old["models"][-1].digest
-    a, b = sorted(digest + link.a[64:] for digest in (last, first.digest))
+    a, b = sorted(rows["champion_periods"][-1].model + link.a[64:] for rows in (old, sample.tables))
     old["standings"] = [*{(row.a, row.b): row for row in old["standings"]}.values(), replace(link, a=a, b=b)]
     tables = {name: old[name] + rows for name, rows in sample.tables.items()}
     tables["models"] = [*old["models"], replace(first, parent=last), *others]
