@@ -166,7 +166,7 @@ class RatingCache:
                 entry.fit, entry.cpu_s = await self._fit_in_daemon_thread(collect_results)
         except ReplicaError as error:
             log.warning("event=rating_fit_postponed config=%s reason=%s", root, error)
-        except Exception:
+        except Exception:  # No request awaits this task, so any failure must be logged and must delay the next fit.
             log.exception("event=rating_fit_failed config=%s", root)
             entry.next_fit_s = self._monotonic_s() + max(FAILURE_PAUSE_S, self._compute_pause_s())
         else:
