@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import subprocess
+import sys
+import threading
 from collections.abc import Sequence
 from importlib.util import find_spec
 
@@ -9,7 +12,7 @@ from executors.engines.learner_parameters import OPENSPIEL_OPTION, find_program
 
 WORKLOADS_EXTRA, OPENSPIEL_EXTRA = "workloads", "openspiel"
 #: The top-level modules that the extra `openspiel` installs. It includes the extra `workloads`.
-LIBRARIES = ("numpy", "onnx", "onnxruntime", "open_spiel", "torch")
+LIBRARIES = ("numba", "numpy", "onnx", "onnxruntime", "open_spiel", "torch")
 
 
 def list_missing_libraries() -> tuple[str, ...]:
@@ -29,6 +32,18 @@ def list_required_libraries(argv: tuple[str, ...], *, reads_files_on_cpu: bool) 
     if OPENSPIEL_OPTION in argv:
         libraries += ["onnx", "open_spiel"] if trains else ["open_spiel"]
     return tuple(libraries)
+
+
+def has_uncompiled_search(missing_libraries: Sequence[str]) -> bool:
+    """Return whether a node can run the built-in self-play, but only slowly, as after an upgrade without the extra."""
+    return "numba" in missing_libraries and not {"numpy", "onnxruntime"}.intersection(missing_libraries)
+
+
+def compile_search_in_background() -> None:
+    """Compile the search while a new node starts, so that its first jobs need not. A job reports any failure."""
+    command = [sys.executable, "-P", "-m", "executors.workloads._search"]
+    streams = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.DEVNULL)
+    threading.Thread(target=subprocess.run, args=(command,), kwargs=streams, daemon=True).start()
 
 
 def choose_required_extra(argv: Sequence[str]) -> str:

@@ -38,7 +38,7 @@ def get_files_dir(cache: Path) -> Path:
 def build_compiler_variables(cache: Path, user_variables: Collection[str]) -> dict[str, str]:
     """Return the variables that point compilers to the cache, except those for which the user has made a choice."""
     files_dir = get_files_dir(cache)
-    variables = {}
+    variables = {"NUMBA_CACHE_DIR": str(files_dir / "numba")}
     if "JAX_COMPILATION_CACHE_DIR" not in user_variables:
         variables["JAX_COMPILATION_CACHE_DIR"] = str(files_dir / "jax")
         # By default, JAX omits compilations of under a second, and a program's initialization has dozens of them.

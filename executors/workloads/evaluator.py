@@ -9,6 +9,7 @@ from typing import Generic, Protocol, runtime_checkable
 
 import numpy as np
 
+from executors.workloads._search.cache import Leaves, NetworkCache
 from executors.workloads.games.base import Array, Game, HashedObservationGame, S
 
 IMPOSSIBLE = np.float32(-1e9)
@@ -44,8 +45,7 @@ class Evaluator(Generic[S]):
     With ``foresight``, a player who can win immediately is assumed to do so, and all other actions are masked. This
     check is cheaper than a forward pass, and lets a search with few simulations see every threat by the next player.
 
-    Network outputs are cached, because searches on successive plies and in games with the same opening reach many of
-    the same positions. The cache is direct-mapped: each slot holds the latest position that hashed to it.
+    The outputs of the network are cached.
     """
 
     PLACES = 1 << 16
@@ -55,17 +55,10 @@ class Evaluator(Generic[S]):
         self.network = network
         self.foresight = foresight
         self.overlaps = isinstance(network, AsyncNetwork)
-        self._submit = network.submit if isinstance(network, AsyncNetwork) else partial(partial, network)
+        submit = network.submit if isinstance(network, AsyncNetwork) else partial(partial, network)
         self._observe_and_identify = game.observe_and_identify if isinstance(game, HashedObservationGame) else None
         # A GPU plays many more games at a time, and the cache must outlast one ply of all of them.
-        places = min(self.PLACES * (16 if self.overlaps else 1), CACHE_BYTES // (4 * game.actions))
-        places = 1 << (places.bit_length() - 1)
-        self._identities = np.zeros(places, np.uint64)
-        self._filled = np.zeros(places, np.bool_)
-        self._logits = np.zeros((places, game.actions), np.float32)
-        self._scores = np.zeros((places, game.players), np.float32)
-        # For each player to move, the number of turns until each seat moves.
-        self._turns = (np.arange(game.players) - np.arange(game.players)[:, None]) % game.players
+        self._cache = NetworkCache(game, submit, self.PLACES * (8 if self.overlaps else 1), CACHE_BYTES)
 
     def __call__(self, state: S) -> Evaluation:
         return self.submit(state)()
@@ -86,26 +79,17 @@ class Evaluator(Generic[S]):
             possible = np.where(won[:, None], wins, possible)
             scores[won] = game.mover(state)[won, None] == np.arange(game.players)
             certain = certain | won
-        logits = np.zeros(possible.shape, np.float32)
-        undecided = np.flatnonzero(~certain)
-        identity = identity[undecided]
-        slots = (identity & np.uint64(len(self._filled) - 1)).astype(np.int64)
-        logits[undecided], scores[undecided] = self._logits.take(slots, 0), self._scores.take(slots, 0)
-        missing = np.flatnonzero((self._identities[slots] != identity) | ~self._filled[slots])
-        if not len(missing):
-            return partial(Evaluation, np.where(possible, logits, IMPOSSIBLE), scores)
-        new_identities, first_rows, inverse = np.unique(identity[missing], return_index=True, return_inverse=True)
-        rows, new_slots = undecided[missing], slots[missing[first_rows]]
-        uncached = rows[first_rows]
-        outputs = self._submit(game.observe(state.take(uncached)) if observations is None else observations[uncached])
-        movers = game.mover(state)[uncached]
+        leaves = Leaves.from_mask(game, game.mover(state) * ~certain, possible, None, scores)
+
+        def observe(rows: Array) -> Array:
+            return game.observe(state.take(rows)) if observations is None else observations[rows]
+
+        wait_for_leaves = self._cache.submit(leaves, identity, np.ascontiguousarray(certain, np.bool_), observe)
 
         def result() -> Evaluation:
-            new_logits, relative_scores = outputs()
-            by_seat = relative_scores[np.arange(len(new_slots))[:, None], self._turns.take(movers, 0)]
-            logits[rows], scores[rows] = new_logits.take(inverse, 0), by_seat.take(inverse, 0)
-            self._identities[new_slots], self._filled[new_slots] = new_identities, True
-            self._logits[new_slots], self._scores[new_slots] = new_logits, by_seat
-            return Evaluation(np.where(possible, logits, IMPOSSIBLE), scores)
+            wait_for_leaves()
+            logits = np.full(possible.shape, IMPOSSIBLE)
+            logits[possible] = leaves.logits
+            return Evaluation(logits, leaves.scores)
 
         return result

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from functools import cached_property
 from itertools import chain
@@ -97,11 +97,7 @@ class OpenSpielGame:
     def legal(self, state: OpenSpielState) -> Array:
         counts = np.fromiter(map(len, state.choices), np.int64, len(state.choices))
         mask = np.zeros((len(counts), self.actions), np.bool_)
-        if self.actions <= 256:  # Converting a list to bytes is several times faster than iterating over it.
-            actions = np.frombuffer(b"".join(map(bytes, state.choices)), np.uint8)
-        else:
-            actions = np.fromiter(chain.from_iterable(state.choices), np.int64)
-        mask[np.arange(len(counts)).repeat(counts), actions] = True
+        mask[np.arange(len(counts)).repeat(counts), self._join_choices(state.choices)] = True
         return mask
 
     def winning(self, state: OpenSpielState) -> Array:
@@ -143,6 +139,11 @@ class OpenSpielGame:
                 scores[row] = _convert_returns_to_scores(state.states[row].returns())
         return scores
 
+    def _join_choices(self, choices: Iterable[list[int]]) -> Array:
+        if self.actions <= 256:  # Converting a list to bytes is several times faster than iterating over it.
+            return np.frombuffer(b"".join(map(bytes, choices)), np.uint8).astype(np.int64)
+        return np.fromiter(chain.from_iterable(choices), np.int64)
+
     def _build_state_batch(self, states: Sequence[Any], passed: Array, ply: Array) -> OpenSpielState:
         count = len(states)
         choices = list(map(methodcaller("legal_actions"), states))
@@ -155,17 +156,22 @@ class OpenSpielGame:
         )
 
     def _build_observations(self, state: OpenSpielState, legal: Array) -> Array:
-        """Assemble the planes as the bits of float16 numbers, because NumPy converts to float16 slowly."""
+        """Assemble the planes as the bits of float16 numbers, because NumPy converts to float16 slowly.
+
+        The search builds the same planes in `encode_openspiel_positions`.
+        """
         count = len(state.states)
         planes = np.zeros((count, self.planes, self.cells), np.uint16)
         planes[:, : self.tensor_planes] = _convert_to_float16_bits(self._read_tensors(state))
         if self.actions_per_cell == 1:
             planes[:, self.tensor_planes] = legal[:, : self.cells] * _ONE
             planes[:, self.tensor_planes + 1] = state.passed[:, None] * _ONE
-        progress = state.ply.astype(np.float32) / self.longest
-        planes[:, -1 - self.players] = progress.astype(np.float16).view(np.uint16)[:, None]
+        planes[:, -1 - self.players] = self._encode_progress(state.ply)[:, None]
         planes[np.arange(count), state.mover - self.players] = _ONE
         return planes.view(np.float16).reshape(count, self.planes, self.height, self.width)
+
+    def _encode_progress(self, plies: Array) -> Array:
+        return (plies.astype(np.float32) / self.longest).astype(np.float16).view(np.uint16)
 
     def _read_tensors(self, state: OpenSpielState) -> Array:
         """Return OpenSpiel's observation tensors for the players to move, [batch, tensor planes, cells]."""
@@ -180,7 +186,7 @@ class OpenSpielGame:
     def _hash_observations(self, observations: Array) -> Array:
         bits = observations.view(np.uint16).reshape(-1, len(self._hash_keys))
         sums: Array = np.einsum("ij,j->i", bits, self._hash_keys)
-        # The low bits of a float16 are usually 0, and the search indexes its cache with the low bits of the hash.
+        # The low bits of a float16 are usually 0, so those of the sum are too.
         sums ^= sums >> np.uint64(32)
         return sums
 
@@ -193,7 +199,8 @@ def _convert_to_float16_bits(values: Array) -> Array:
     return values.astype(np.float32).astype(np.float16).view(np.uint16)
 
 
-def _convert_returns_to_scores(returns: Sequence[float]) -> Array:
-    is_best = np.array(returns) == max(returns)
-    shares: Array = is_best / is_best.sum()
+def _convert_returns_to_scores(returns: Sequence[float] | Sequence[Sequence[float]]) -> Array:
+    values = np.array(returns)
+    is_best = values == values.max(-1, keepdims=True)
+    shares: Array = is_best / is_best.sum(-1, keepdims=True)
     return shares

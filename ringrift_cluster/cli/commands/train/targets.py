@@ -11,6 +11,7 @@ from pathlib import Path
 
 from msgspec import Raw, structs
 
+from executors.engines.learner_libraries import compile_search_in_background
 from ringrift_cluster.cli.commands.configs import validate_config_name
 from ringrift_cluster.cli.commands.projects.add import add_project, refuse_foreign_config
 from ringrift_cluster.cli.commands.projects.update import update_project
@@ -64,6 +65,7 @@ class TrainingTarget:
         if (directory := self.directory) is None:
             if is_cluster_new:
                 self._plan_game_config()
+                compile_search_in_background()
         elif self.gpu:
             raise fail(f"--gpu applies to a game; a project requests GPUs in its {manifest.FILE}.", EXIT_USAGE)
         elif not directory.is_dir():

@@ -1,0 +1,146 @@
+"""Keeps the position of each node of a batch of trees, applies the game's rules, and has new positions evaluated."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from typing import Any, Generic
+
+import numpy as np
+
+from executors.game_rules.openspiel_rules import MAX_PLIES
+from executors.workloads._search import position_kernels
+from executors.workloads._search.cache import Leaves, NetworkCache, validate_moves
+from executors.workloads._search.machine_code import bind_kernel
+from executors.workloads.evaluator import IMPOSSIBLE, Evaluation
+from executors.workloads.games.base import Array, Game, S
+from executors.workloads.games.openspiel import OpenSpielGame, OpenSpielState, _convert_returns_to_scores
+
+#: The tensors that are read before they are converted. They stay in the processor's cache.
+_TENSOR_BYTES = 1 << 20
+
+PendingLeaves = Callable[[], Leaves]
+_ListActions = Callable[[Any], list[int]]
+
+
+class GamePositions(Generic[S]):
+    """The positions of any `Game`, with any evaluation function."""
+
+    def __init__(self, game: Game[S], submit: Callable[[S], Callable[[], Evaluation]], roots: S, capacity: int) -> None:
+        self._game, self._submit, self._roots = game, submit, roots
+        self._states = roots.take(np.zeros(capacity, np.int64))
+        self._count = 0
+
+    def submit_roots(self) -> PendingLeaves:
+        return self._submit_states(self._roots)
+
+    def submit_children(self, parents: Array, actions: Array) -> PendingLeaves:
+        return self._submit_states(self._game.step(self._states.take(parents), actions))
+
+    def _submit_states(self, states: S) -> PendingLeaves:
+        wait_for_evaluation = self._submit(states)
+        movers, is_open = self._game.mover(states), ~self._game.done(states)
+        self._states.put(np.arange(self._count, self._count + len(movers)), states)
+        self._count += len(movers)
+
+        def wait_for_leaves() -> Leaves:
+            evaluation = wait_for_evaluation()
+            legal = (evaluation.logits > IMPOSSIBLE / 2) & is_open[:, None]
+            return Leaves.from_mask(self._game, movers * is_open, legal, evaluation.logits, evaluation.scores)
+
+        return wait_for_leaves
+
+
+class OpenSpielPositions:
+    """Gives the results of `GamePositions` with an `Evaluator` that has no foresight, in about half the time.
+
+    Each position costs four calls of OpenSpiel, which follow each other while the state is in the processor's cache.
+    No array has a column for each illegal action.
+    """
+
+    def __init__(self, game: OpenSpielGame, cache: NetworkCache, roots: OpenSpielState, capacity: int) -> None:
+        self._game, self._cache, self._roots = game, cache, roots
+        self._states: list[Any] = []
+        self._state_type = type(roots.states[0])
+        self._plies = np.empty(capacity, np.int64)
+
+    def submit_roots(self) -> PendingLeaves:
+        roots, choices = self._roots, iter(self._roots.choices)
+        # A caller may have limited the choices of a root.
+        return self._submit_states(iter(roots.states), lambda _: next(choices), roots.passed, roots.ply)
+
+    def submit_children(self, parents: Array, actions: Array) -> PendingLeaves:
+        states = map(self._state_type.child, map(self._states.__getitem__, parents.tolist()), actions.tolist())
+        has_passed = actions >= self._game.cells
+        return self._submit_states(states, self._state_type.legal_actions, has_passed, self._plies[parents] + 1)
+
+    def _submit_states(
+        self, states: Iterator[Any], list_actions: _ListActions, has_passed: Array, plies: Array
+    ) -> PendingLeaves:
+        game, count = self._game, len(plies)
+        self._plies[len(self._states) : len(self._states) + count] = plies
+        observations = np.empty((count, game.planes * game.cells), np.uint16)
+        hashes = np.zeros(count, np.uint64)
+        progress, has_passed = game._encode_progress(plies), np.ascontiguousarray(has_passed, np.bool_)
+        tensor_size = game.tensor_planes * game.cells
+        tensors = np.empty((_TENSOR_BYTES // (4 * tensor_size) + 1, tensor_size), np.float32)
+        parts = []
+        for start in range(0, count, len(tensors)):
+            rows = slice(start, start + len(tensors))
+            movers, action_counts, actions = self._read_states(states, list_actions, plies[rows], tensors)
+            bind_kernel(position_kernels.encode_openspiel_positions)(
+                tensors.view(np.uint32),
+                movers,
+                progress[rows],
+                has_passed[rows],
+                action_counts,
+                actions,
+                game.cells,
+                game.players,
+                game._hash_keys,
+                observations[rows],
+                hashes[rows],
+            )
+            parts.append((movers, action_counts, actions))
+        movers, action_counts, actions = map(np.concatenate, zip(*parts, strict=True))
+        is_done = action_counts == 0
+        leaves = Leaves(movers, action_counts, actions, np.zeros(len(actions), np.float32), self._score_games(is_done))
+
+        def observe(rows: Array) -> Array:
+            bits = observations if len(rows) == count else observations.take(rows, 0)
+            return bits.view(np.float16).reshape(len(rows), game.planes, game.height, game.width)
+
+        return self._cache.submit(leaves, hashes, is_done, observe)
+
+    def _read_states(
+        self, states: Iterator[Any], list_actions: _ListActions, plies: Array, tensors: Array
+    ) -> tuple[Array, Array, Array]:
+        """Keep the next states, and write the tensors of the open ones. Return the movers and the legal actions."""
+        game = self._game
+        keep_state, get_mover = self._states.append, self._state_type.current_player
+        fill_tensor, observer = game._fill_tensor, game._observer
+        movers, action_counts, tensor_count = [], [], 0
+        actions: list[int] = []
+        for is_cut_off, state in zip((plies >= MAX_PLIES).tolist(), states, strict=False):
+            keep_state(state)
+            choices, mover = list_actions(state), 0
+            if choices and not is_cut_off:
+                mover = get_mover(state)
+                fill_tensor(state, mover)
+                tensors[tensor_count] = observer.tensor.ravel()
+                tensor_count += 1
+                actions += choices
+                action_counts.append(len(choices))
+            else:
+                action_counts.append(0)
+            movers.append(mover)
+        arrays = np.array(movers, np.int64), np.array(action_counts, np.int64), game._join_choices([actions])
+        validate_moves(game, *arrays)
+        return arrays
+
+    def _score_games(self, is_done: Array) -> Array:
+        """Return the scores of the latest states. A game that was cut off is a draw."""
+        scores = np.full((len(is_done), self._game.players), 1 / self._game.players, np.float32)
+        states = self._states[-len(is_done) :]
+        if final_rows := [row for row in np.flatnonzero(is_done).tolist() if states[row].is_terminal()]:
+            scores[final_rows] = _convert_returns_to_scores([states[row].returns() for row in final_rows])
+        return scores
