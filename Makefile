@@ -6,12 +6,14 @@ VENV := .venv
 BIN := $(VENV)/bin
 DEMO := $(VENV)/.demo
 STAMP := $(VENV)/.installed
+# The tested versions. On a machine with GPUs, gpu-torch enters the version of torch that it has chosen.
+PINS := $(VENV)/constraints.txt
 PIP := $(BIN)/python -m pip install --quiet --disable-pip-version-check
 # $(call install,EXTRAS): uv is four times as fast as pip, but ignores a package index that is configured for pip.
 comma := ,
-install = @! $(BIN)/python -m pip config list | grep -q '\.index-url=' && $(PIP) -c constraints.txt uv 2>/dev/null \
-	&& $(BIN)/uv pip install --quiet --python $(BIN)/python -c constraints.txt -e '.[$(1)]' 2>/dev/null \
-	|| $(PIP) -c constraints.txt -e '.[$(1)]'
+install = @! $(BIN)/python -m pip config list | grep -q '\.index-url=' && $(PIP) -c $(PINS) uv 2>/dev/null \
+	&& $(BIN)/uv pip install --quiet --python $(BIN)/python -c $(PINS) -e '.[$(1)]' 2>/dev/null \
+	|| $(PIP) -c $(PINS) -e '.[$(1)]'
 # For x86, PyPI has only the CUDA build of torch, which takes several gigabytes. The PyTorch index has a CPU build.
 TORCH := $(shell sed -n 's/^torch==//p' constraints.txt)
 TORCH_INDEX ?= https://download.pytorch.org/whl/cpu
@@ -98,8 +100,9 @@ clean: ## remove the virtual environments, caches and demo data
 $(DEMO): pyproject.toml constraints.txt executors/machine/torch_builds.py
 	@echo "== installing into $(VENV) (once; torch is the large part)"
 	@test -x $(BIN)/pip || $(PYTHON) -m venv $(VENV)
+	@cp constraints.txt $(PINS)
 	@$(LIBRARIES) gpu-torch || echo "== continuing with torch for the CPU"
-	@ls -d $(VENV)/lib/*/site-packages/torch-$(TORCH)[+.]* >/dev/null 2>&1 \
+	@ls -d $(VENV)/lib/*/site-packages/torch-$$(sed -n 's/^torch==//p' $(PINS))[+.]* >/dev/null 2>&1 \
 		|| $(PIP) --no-deps 'torch==$(TORCH)+cpu' 2>/dev/null \
 		|| $(PIP) --no-deps --timeout 10 --retries 1 --index-url $(TORCH_INDEX) torch==$(TORCH) 2>/dev/null \
 		|| echo "== no CPU build of torch $(TORCH) at $(TORCH_INDEX); using the PyPI build, which can take several GB (set TORCH_INDEX=URL to use another index)"
@@ -110,10 +113,11 @@ $(DEMO): pyproject.toml constraints.txt executors/machine/torch_builds.py
 $(STAMP): $(DEMO)
 	@echo "== installing the test dependencies"
 	$(call install,demo$(comma)dev$(comma)openspiel)
+	@$(BIN)/python -m executors.workloads._search
 	@touch $@
 
-$(VENV)/.bench: pyproject.toml constraints.txt
-	-$(PIP) -c constraints.txt -e '.[bench]'
+$(VENV)/.bench: $(DEMO)
+	-$(PIP) -c $(PINS) -e '.[bench]'
 	@touch $@
 
 .venv-docs/bin/zensical:

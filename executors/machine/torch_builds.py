@@ -14,7 +14,7 @@ import sys
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 
-#: The torch release that `CUDA_BUILDS` describes. It must equal the version pinned in constraints.txt.
+#: The usual torch release. It must equal the version pinned in constraints.txt.
 TORCH_VERSION = "2.13.0"
 INDEX_ROOT = "https://download.pytorch.org/whl"
 #: The oldest Linux driver for each major CUDA version. That driver also runs programs built for later minor versions.
@@ -47,8 +47,7 @@ class TorchBuild:
     cuda_major: int
     #: The compute capabilities that the build has kernels for, by processor architecture.
     kernels: Mapping[str, tuple[Capability, ...]]
-    #: Whether the build includes PTX, which the driver compiles for GPUs newer than all its kernels.
-    has_ptx: bool = False
+    version: str = TORCH_VERSION
     #: Whether PyPI's `torch` for Linux is this build.
     is_on_pypi: bool = False
 
@@ -59,7 +58,7 @@ class TorchBuild:
     @property
     def pip_requirement(self) -> str:
         """Return a requirement that no other build satisfies, so that pip replaces an installed one."""
-        return f"torch=={TORCH_VERSION}+{self.name}"
+        return f"torch=={self.version}+{self.name}"
 
     def list_conflicting_packages(self, old_requirements: Iterable[str]) -> list[str]:
         """Return the packages to uninstall when this build replaces a torch that has the given requirements.
@@ -91,8 +90,6 @@ class TorchBuild:
     def can_run_on_gpu(self, capability: Capability, architecture: str) -> bool:
         """Return whether the build runs on a GPU. A kernel also runs on later minor versions of its capability."""
         kernels = self.kernels.get(architecture, ())
-        if self.has_ptx and kernels and capability > max(kernels):
-            return True
         if capability in JETSON_CAPABILITIES:
             return capability in kernels
         return any(major == capability[0] and minor <= capability[1] for major, minor in kernels)
@@ -108,7 +105,9 @@ CUDA_BUILDS = (
             "x86_64": ((7, 5), (8, 0), (8, 6), (9, 0), (10, 0), (12, 0)),
             "aarch64": ((8, 0), (9, 0), (10, 0), (11, 0), (12, 0)),
         },
-        has_ptx=True,
+        # The cuDNN 9.20 of TORCH_VERSION lacks a library, and fails if the machine has that library for CUDA 12. The
+        # builds for CUDA 12 do not move with this one, because the later release has no `cu129`.
+        version="2.14.1",
         is_on_pypi=True,
     ),
     TorchBuild(
@@ -140,7 +139,7 @@ def choose_torch_build(driver_cuda: str, capabilities: Iterable[Capability] = ()
     if not candidates:
         listed = " and ".join(f"{major}.{minor}" for major, minor in gpus) or "unknown"
         raise NoTorchBuildError(
-            f"no build of torch {TORCH_VERSION} for {architecture} supports GPUs of compute capability {listed}; "
+            f"no build of torch for {architecture} supports GPUs of compute capability {listed}; "
             "use the `gpus` setting to limit the node to GPUs that a single build supports, or to no GPUs "
             "(fleet install --set gpus=none); for a manual installation, use CUDA_VISIBLE_DEVICES"
         )
@@ -150,7 +149,7 @@ def choose_torch_build(driver_cuda: str, capabilities: Iterable[Capability] = ()
             return build
     needed = min(build.cuda_major for build in candidates)
     raise NoTorchBuildError(
-        f"the NVIDIA driver supports CUDA {driver_cuda}, but torch {TORCH_VERSION} needs CUDA {needed} for these GPUs; "
+        f"the NVIDIA driver supports CUDA {driver_cuda}, but torch needs CUDA {needed} for these GPUs; "
         f"upgrade the driver to version {MINIMUM_DRIVER[needed]} or later"
     )
 

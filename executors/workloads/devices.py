@@ -9,14 +9,15 @@ from __future__ import annotations
 import ctypes
 import os
 import sys
-import warnings
 from dataclasses import dataclass
 
 from executors.machine.gpu.errors import UNUSABLE_GPU
+from executors.machine.torch_probe import is_build_error, is_busy_error, probe_torch_in_process
 from executors.workloads.contract import WorkloadError
 
 #: Values of CUDA_VISIBLE_DEVICES that users and Slurm set to hide all GPUs.
 NO_GPUS = frozenset({"", "-1", "none", "nodevfiles"})
+_INSTALL_SUITABLE_BUILD = "Install the build of torch that `ringrift-node doctor` names"
 
 
 class UnusableGpuError(WorkloadError):
@@ -66,43 +67,32 @@ def _has_gpu_driver() -> bool:
 
 
 def _select_and_test_cuda_device() -> Device:
-    """Return the GPU after running one kernel on it. Raises UnusableGpuError with the cause and the fix."""
-    import torch
-
-    build = f"torch {torch.__version__} in {sys.executable}"
-    if not torch.backends.cuda.is_built():  # type: ignore[no-untyped-call]
+    """Return the GPU after running a convolution on it. Raises UnusableGpuError with the cause and the fix."""
+    probe = probe_torch_in_process()
+    error = probe.get("error", "")
+    if probe.get("computed"):
+        return Device("cuda", f"cuda ({probe['name']})")
+    if "version" not in probe:
+        raise _build_unusable_gpu_error(f"{sys.executable} cannot import torch ({error})", _INSTALL_SUITABLE_BUILD)
+    build = f"torch {probe['version']} in {sys.executable}"
+    if not probe["cuda"]:
         raise _build_unusable_gpu_error(
             f"{build} was built without CUDA",
             "Install a CUDA build of torch that matches the CUDA version shown by nvidia-smi",
         )
-    build += f" (CUDA {torch.version.cuda})"
-    # torch reports the cause, such as a driver that is too old, only as a warning.
-    with warnings.catch_warnings(record=True) as caught:
-        warnings.simplefilter("always")
-        available = torch.cuda.is_available()
-    if not available:
-        cause = f" ({_extract_first_line(caught[-1].message)})" if caught else ""
+    build += f" (CUDA {probe['cuda']})"
+    if "name" not in probe and not is_busy_error(error):
         raise _build_unusable_gpu_error(
-            f"{build} finds no CUDA device{cause}",
+            f"{build} finds no CUDA device ({error})",
             "If nvidia-smi shows an older CUDA version, install torch for that version or update the driver",
         )
-    name = torch.cuda.get_device_name()
-    try:
-        torch.ones(1, device="cuda").add(1).item()
-    except RuntimeError as error:
-        if "no kernel image" not in str(error):
-            raise  # Memory and device errors are classified separately.
-        major, minor = torch.cuda.get_device_capability()
-        raise _build_unusable_gpu_error(
-            f"{build} has no kernels for the {name}, compute capability {major}.{minor}",
-            "Install a build of torch that supports this GPU",
-        ) from error
-    return Device("cuda", f"cuda ({name})")
+    if not is_build_error(error):
+        raise RuntimeError(error)  # Memory and device errors are classified separately.
+    major, minor = probe["capability"]
+    raise _build_unusable_gpu_error(
+        f"{build} fails on the {probe['name']}, compute capability {major}.{minor} ({error})", _INSTALL_SUITABLE_BUILD
+    )
 
 
 def _build_unusable_gpu_error(cause: str, fix: str) -> UnusableGpuError:
     return UnusableGpuError(f"{UNUSABLE_GPU}: {cause}. {fix}, or run without a GPU.")
-
-
-def _extract_first_line(message: object) -> str:
-    return str(message).partition("\n")[0][:160]

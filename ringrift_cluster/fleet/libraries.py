@@ -28,6 +28,7 @@ from typing import Any
 
 from executors.machine.torch_builds import (
     CPU_BUILD,
+    CUDA_BUILDS,
     TORCH_VERSION,
     DriverQueryError,
     NoTorchBuildError,
@@ -35,6 +36,7 @@ from executors.machine.torch_builds import (
     choose_torch_build,
     query_cuda_version_and_capabilities,
 )
+from executors.machine.torch_probe import MIXED_CUDNN_ERROR, TORCH_PROBE, is_busy_error
 from executors.storage.publishing import publish_directory, write_marker
 from ringrift_cluster.fleet.installation_damage import has_content, list_damaged_packages
 from ringrift_cluster.fleet.node_service import (
@@ -49,13 +51,9 @@ from ringrift_cluster.fleet.node_service import (
 PINS_FILE = "ringrift_cluster/constraints.txt"
 TORCH_EXTRAS = frozenset({"workloads", "demo", "mctx", "openspiel"})
 #: Free space that an installation needs, including the downloads.
-BASE_BYTES, CPU_TORCH_BYTES, CUDA_TORCH_BYTES = 250 * 10**6, 1_500 * 10**6, 9_000 * 10**6
+BASE_BYTES, CPU_TORCH_BYTES, CUDA_TORCH_BYTES = 250 * 10**6, 1_700 * 10**6, 9_000 * 10**6
 #: Matches a requirement in a package's metadata that belongs to an extra. The first group keeps any other marker.
 _EXTRA_REQUIREMENT = re.compile(r"""(.+?)(?:;| and) extra == ['"](.+)['"]""")
-_CHECK_CUDA = (
-    "import sys, torch; "
-    "torch.cuda.is_available() or sys.exit(f'torch {torch.__version__} (CUDA {torch.version.cuda}) finds no GPU')"
-)
 #: Settings that an image makes for its own Python environment. All other settings stay in effect, such as indexes,
 #: proxies, certificates and directories of wheels.
 _IGNORED_VARIABLES = frozenset(
@@ -88,6 +86,15 @@ def _read_pinned_versions(wheel: zipfile.ZipFile) -> str:
 def _find_pinned_torch_version(pins: str) -> str:
     pinned_torch = re.search(r"(?m)^torch==(\S+)", pins)
     return pinned_torch[1] if pinned_torch else TORCH_VERSION
+
+
+def _choose_torch_version(pinned_version: str, build: TorchBuild) -> str:
+    """The table of builds does not apply to a release that has pinned another version."""
+    return build.version if pinned_version == TORCH_VERSION else pinned_version
+
+
+def _list_tested_torch_versions(pinned_version: str) -> set[str]:
+    return {_choose_torch_version(pinned_version, build) for build in (CPU_BUILD, *CUDA_BUILDS)}
 
 
 def _remove_ignored_variables(variables: Mapping[str, str]) -> dict[str, str]:
@@ -152,9 +159,7 @@ class VirtualEnvironment:
             self._mark_incomplete(record)
             if lacks_torch and build is not None:
                 self._install_torch_or_accept_pypi_build(build, version)
-            constraints = self._path / "constraints.txt"
-            constraints.write_text(pins, encoding="utf-8")
-            self._pip_install("-c", str(constraints), f"{wheel_path}[{extras}]" if extras else str(wheel_path))
+            self._install_pinned_versions(pins, f"{wheel_path}[{extras}]" if extras else str(wheel_path))
             publish_directory(self._path, marker=self._record_path, content=json.dumps(requirements).encode())
         if build is not None:
             self.verify_torch_can_use_gpus(build)
@@ -164,7 +169,7 @@ class VirtualEnvironment:
         requirements = self._list_requirements_of_extras(extras)
         build = self._install_torch_for_extras(pins_path) if TORCH_EXTRAS.intersection(extras) else None
         # This step also installs the dependencies of torch, including the CUDA libraries.
-        self._pip_install("-c", str(pins_path), *requirements)
+        self._install_pinned_versions(pins_path.read_text(encoding="utf-8"), *requirements)
         if build is not None:
             self.verify_torch_can_use_gpus(build)
         torch_note = f", with torch for {'CPUs' if build is CPU_BUILD else 'GPUs'}" if build else ""
@@ -176,7 +181,16 @@ class VirtualEnvironment:
         if build is None or build is CPU_BUILD:
             return
         self.install_torch(build)
-        self._pip_install("-c", str(pins_path), "torch")
+        self._install_pinned_versions(pins_path.read_text(encoding="utf-8"), "torch")
+
+    def _install_pinned_versions(self, pins: str, *requirements: str) -> None:
+        """Keep the version of torch that was chosen for this machine. The Makefile reads the resulting file too."""
+        version, _ = self._read_installed_torch()
+        if version in _list_tested_torch_versions(_find_pinned_torch_version(pins)):
+            pins = re.sub(r"(?m)^torch==\S+", f"torch=={version}", pins)
+        constraints = self._path / "constraints.txt"
+        constraints.write_text(pins, encoding="utf-8")
+        self._pip_install("-c", str(constraints), *requirements)
 
     def _list_requirements_of_extras(self, extras: Sequence[str]) -> list[str]:
         """Read the requirements from the installed release, so that pip never looks for the release on an index."""
@@ -270,10 +284,11 @@ class VirtualEnvironment:
         except NoTorchBuildError as error:
             raise ServiceFailed(str(error)) from error
 
-    def install_torch(self, build: TorchBuild, version: str = TORCH_VERSION) -> None:
+    def install_torch(self, build: TorchBuild, pinned_version: str = TORCH_VERSION) -> None:
         """Install a build of torch without its dependencies, unless it is installed."""
-        if self._has_suitable_torch(version, build):
+        if self._has_suitable_torch(pinned_version, build):
             return
+        version = _choose_torch_version(pinned_version, build)
         self._report(f"installing torch {version} ({build.name})")
         old_torch = self._find_installed_package("torch")
         old_cuda_packages = build.list_conflicting_packages(old_torch.requires or ()) if old_torch else []
@@ -302,22 +317,41 @@ class VirtualEnvironment:
         if build is CPU_BUILD:
             return
         self._report("checking that torch can use the GPUs")
-        variables = {} if self._visible_gpus is None else {"CUDA_VISIBLE_DEVICES": self._visible_gpus}
-        try:
-            run_command(self._python, "-I", "-c", _CHECK_CUDA, env={**os.environ, **variables})
-        except ServiceFailed as error:
+        error = self._find_gpu_error()
+        # A busy GPU works as soon as the other program has ended.
+        if error and not is_busy_error(error):
             raise ServiceFailed(
                 f"torch cannot use the GPUs of this machine; check that this user may open /dev/nvidia*, and that "
                 f"{self._path} has the build {build.name}: {error}"
-            ) from error
+            )
 
-    def _has_suitable_torch(self, version: str, build: TorchBuild | None) -> bool:
+    def _find_gpu_error(self) -> str:
+        """Return why torch fails on the first GPU, or an empty string."""
+        variables = {} if self._visible_gpus is None else {"CUDA_VISIBLE_DEVICES": self._visible_gpus}
+        try:
+            output = run_command(self._python, "-I", "-c", TORCH_PROBE, env={**os.environ, **variables})
+            probe = json.loads(output.strip().rpartition("\n")[2])
+        except (ServiceFailed, ValueError) as error:
+            return str(error)
+        return "" if probe.get("computed") else probe.get("error") or f"torch {probe['version']} has no CUDA"
+
+    def _has_suitable_torch(self, pinned_version: str, build: TorchBuild | None) -> bool:
         """Return whether a suitable torch is installed. Without a GPU every build is suitable."""
-        torch = self._find_installed_package("torch")
-        installed, _, label = torch.version.partition("+") if torch else ("", "", "")
+        version, label = self._read_installed_torch()
         if build is None or build is CPU_BUILD:
-            return installed == version
-        return installed == version and (label == build.name or (not label and build.is_on_pypi))
+            return version in _list_tested_torch_versions(pinned_version)
+        if label != build.name and (label or not build.is_on_pypi):
+            return False
+        if version == _choose_torch_version(pinned_version, build):
+            return True
+        # Replacing a torch that works would download gigabytes, and would break the running jobs.
+        return version == pinned_version and MIXED_CUDNN_ERROR not in self._find_gpu_error()
+
+    def _read_installed_torch(self) -> tuple[str, str]:
+        """Return the version and the local label, such as `cpu`. Both are empty without torch."""
+        torch = self._find_installed_package("torch")
+        version, _, label = (torch.version if torch else "").partition("+")
+        return version, label
 
     def _find_installed_package(self, name: str) -> Distribution | None:
         return next(map(Distribution.at, self._path.glob(f"lib/python3*/site-packages/{name}-*.dist-info")), None)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import io
+import re
 from collections.abc import Callable
 from dataclasses import asdict
 from pathlib import Path
@@ -45,6 +46,8 @@ from executors.workloads.search import Network
 Quantizer = Callable[[bytes], bytes]
 
 ALIVE = 0.01  # A unit that is active in a smaller fraction of positions is considered dead.
+#: The cards with the chips TU116 and TU117. They report the compute capability of the T4, which has tensor cores.
+_WITHOUT_TENSOR_CORES = re.compile(r"GTX 16|\bMX[45]50\b|\bT(400|500|550|600|1000|1200|2000)\b")
 
 
 class LinePlanes(nn.Module):
@@ -180,13 +183,18 @@ def prepare(threads: int, device: str) -> torch.device:
 
 
 def half_precision(device: torch.device) -> torch.dtype:
-    """Return the 16-bit type for inference. Below compute capability 8, cuDNN has no bfloat16 convolutions."""
-    is_old_gpu = device.type == "cuda" and torch.cuda.get_device_capability(device) < (8, 0)
-    return torch.float16 if is_old_gpu else torch.bfloat16
+    """Return the type for inference: 16 bits, except on a GPU without tensor cores, where float32 is faster."""
+    if device.type != "cuda":
+        return torch.bfloat16
+    capability = torch.cuda.get_device_capability(device)
+    if capability >= (8, 0):  # Below that, cuDNN has no bfloat16 convolutions.
+        return torch.bfloat16
+    has_tensor_cores = capability >= (7, 0) and not _WITHOUT_TENSOR_CORES.search(torch.cuda.get_device_name(device))
+    return torch.float16 if has_tensor_cores else torch.float32
 
 
 def playing(net: ResidualNet, device: torch.device) -> Network:
-    """Return an inference function for use by the search. It runs in half precision."""
+    """Return an inference function for use by the search, in the precision of `half_precision`."""
     return DeviceNetwork(net, device, half_precision(device))
 
 

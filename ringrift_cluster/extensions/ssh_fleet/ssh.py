@@ -14,7 +14,7 @@ from pathlib import Path
 from types import ModuleType
 from typing import TYPE_CHECKING, Any, Protocol
 
-from executors.machine import torch_builds
+from executors.machine import torch_builds, torch_probe
 from executors.storage import durable_files, paced_writes, publishing
 from ringrift_cluster.extensions.ssh_client.login import (
     HostUnreachable,
@@ -56,7 +56,7 @@ _CHECK = "import sys, venv, ensurepip; sys.exit(sys.version_info < (3, 11))"
 _CHECK_BOOTSTRAP = "import sys; sys.exit(sys.version_info < (3, 10))"
 #: Modules whose source code is sent to the machine, in the order in which they are loaded.
 _SHARED_MODULES = (durable_files, paced_writes, publishing, systemd_unit, node_service)
-_MODULES = (*_SHARED_MODULES, torch_builds, installation_damage, libraries, on_machine, maintenance)
+_MODULES = (*_SHARED_MODULES, torch_builds, torch_probe, installation_damage, libraries, on_machine, maintenance)
 _BOOTSTRAP_MODULES = (*_SHARED_MODULES, private_python)
 _LOAD = """
 import sys, types

@@ -18,6 +18,7 @@ from executors.agent.probe_jobs import ProbeError, ProbeRunner
 from executors.drivers.local import LocalDriver
 from executors.gpu_test.records import STEP_NAMES, DeviceRecord, Record, StepRecord, read_records
 from executors.machine.gpu.nvml import PROHIBITED_MODE_FAULT, GpuReading
+from executors.machine.torch_probe import is_busy_error
 from ringrift_cluster import __version__
 from ringrift_cluster.config.node_settings import Settings
 from ringrift_cluster.node.doctor import gpus
@@ -32,6 +33,7 @@ REFERENCE_FIX = "the programs failed on the CPU; if a module is missing, install
 TOLERANCE_FIX = "report this result; the tolerances come from CPU kernels, so a small excess may be only rounding"
 #: The worker calls the built-in programs as functions, so it must configure torch as they do when they start.
 _WORKER_IMPORTS = """
+from executors.machine.torch_probe import is_busy_error
 from executors.workloads._torch_environment import disable_torch_kernel_compilation
 disable_torch_kernel_compilation()
 from executors.gpu_test import worker
@@ -141,7 +143,7 @@ def _report_finished_step(record: StepRecord) -> StepReport:
 
 
 def _report_error(name: str, error: str, seconds: float | None = None, traceback: str = "") -> StepReport:
-    if any(phrase in error for phrase in gpus.BUSY_ERRORS):
+    if is_busy_error(error):
         return StepReport(name, Verdict.NOT_TESTED, seconds, error=error, fix=gpus.BUSY_FIX)
     return StepReport(name, Verdict.FAILED, seconds, error=error, traceback=traceback)
 

@@ -17,35 +17,13 @@ from executors.machine import torch_builds
 from executors.machine.gpu.grant import AllowedGpuScanner, GpuAllowlist
 from executors.machine.gpu.nvml import GpuScannerWithTimeout, GpuScanResult, NvmlScanner
 from executors.machine.torch_builds import Capability
+from executors.machine.torch_probe import TORCH_PROBE, is_build_error, is_busy_error
 from ringrift_cluster.protocol.doctor import CheckStatus, DoctorCheck
 from statemachine.errors import UNDECODABLE
 from statemachine.types import Gpu, PeerFacts
 
 #: The first import of a CUDA build of torch reads gigabytes from disk.
 TORCH_TIMEOUT_S = 120.0
-#: Script that prints a `TorchProbeResult`. It also runs on SSH hosts, which may have Python 3.8.
-TORCH_PROBE = """
-import contextlib, importlib.metadata, importlib.util, json, sys
-result = {"python": sys.executable, "installed": importlib.util.find_spec("torch") is not None}
-with contextlib.suppress(Exception):
-    requirements = importlib.metadata.requires("torch")
-    result["nvidia_requirements"] = [line.partition(";")[0] for line in requirements if line.startswith("nvidia-")]
-try:
-    import torch
-    result.update(version=str(torch.__version__), cuda=torch.version.cuda or "")
-    if torch.version.cuda:
-        torch.cuda.init()
-        result["capability"] = torch.cuda.get_device_capability(0)
-        matrix = torch.ones(8, 8, device="cuda")
-        result["computed"] = (matrix @ matrix).sum().item() == 512
-except Exception as error:
-    result["error"] = (str(error).strip() or type(error).__name__).splitlines()[0][:300]
-print(json.dumps(result))
-"""
-#: Error fragments that indicate a working GPU that other processes are fully using.
-BUSY_ERRORS = ("out of memory", "busy or unavailable", "ALLOC_FAILED")
-#: Error fragments that indicate that a different build of torch is needed.
-BUILD_ERRORS = ("no kernel image", "too old", "driver version is insufficient", "ARCH_MISMATCH")
 BUSY_FIX = "the GPU is in use; repeat the check when it is idle"
 DRIVER_FIX = "check `nvidia-smi` and `dmesg` on the machine; reload the NVIDIA driver or reboot"
 LIBRARY_FIX = (
@@ -150,7 +128,7 @@ def _evaluate_torch_probes(
     for gpu, result in results:
         install = _suggest_torch_install_command(driver_cuda, capabilities, facts.platform.partition("-")[2], result)
         torch = f"torch {result.version} (CUDA {result.cuda})"
-        failure = f"{_describe_gpu(gpu)}: {torch} fails with {driver}: {result.error or 'a matrix product was wrong'}"
+        failure = f"{_describe_gpu(gpu)}: {torch} fails with {driver}: {result.error}"
         if result.computed:
             status, detail, fix = (
                 CheckStatus.OK,
@@ -165,11 +143,11 @@ def _evaluate_torch_probes(
         elif not result.cuda:
             detail = f"{result.python} has torch {result.version}, a build without CUDA, so it cannot use any GPU"
             status, fix = CheckStatus.FAILED, install
-        elif any(phrase in result.error for phrase in BUSY_ERRORS):
+        elif is_busy_error(result.error):
             status, detail, fix = CheckStatus.WARNING, failure, BUSY_FIX
         else:
             is_too_new = _parse_major_version(result.cuda) > _parse_major_version(driver_cuda)
-            is_wrong_build = is_too_new or any(phrase in result.error for phrase in BUILD_ERRORS)
+            is_wrong_build = is_too_new or is_build_error(result.error)
             status, detail, fix = CheckStatus.FAILED, failure, install if is_wrong_build else DRIVER_FIX
         yield GpuFinding(gpu, DoctorCheck("gpu", status, detail, fix), result)
 

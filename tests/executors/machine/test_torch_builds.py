@@ -22,7 +22,7 @@ from tests.support.nvidia_smi import simulate_nvidia_smi
         ("", [], "x86_64", "cpu"),
         ("13.0", [(8, 9)], "x86_64", "cu130"),
         ("13.2", [(12, 0), (7, 5)], "x86_64", "cu130"),
-        ("14.0", [(13, 0)], "x86_64", "cu130"),
+        ("14.0", [(12, 1)], "x86_64", "cu130"),
         ("12.8", [(8, 9)], "x86_64", "cu126"),
         ("12.0", [], "x86_64", "cu126"),
         ("13.0", [(7, 0)], "x86_64", "cu126"),
@@ -45,6 +45,7 @@ def test_the_build_matches_driver_and_gpus(cuda, capabilities, architecture, bui
         ("12.8", [(10, 0)], "aarch64", "580"),
         ("12.6", [(8, 7)], "aarch64", "CUDA_VISIBLE_DEVICES"),
         ("13.0", [(6, 1), (12, 0)], "x86_64", "CUDA_VISIBLE_DEVICES"),
+        ("14.0", [(13, 0)], "x86_64", "CUDA_VISIBLE_DEVICES"),
         ("11.4", [(3, 7)], "x86_64", "CUDA_VISIBLE_DEVICES"),
         ("13.0", [(7, 5)], "aarch64", "CUDA_VISIBLE_DEVICES"),
         ("12.4", [], "ppc64le", "CUDA_VISIBLE_DEVICES"),
@@ -64,13 +65,12 @@ def test_the_table_describes_the_pinned_release():
 def test_a_build_runs_on_the_gpus_that_torch_lists_for_it(build):
     import torch
 
-    if torch.__version__.partition("+")[0] != torch_builds.TORCH_VERSION:
-        pytest.skip("the installed torch is not the pinned release")
+    if torch.__version__.partition("+")[0] not in (torch_builds.TORCH_VERSION, build.version):
+        pytest.skip("the installed torch does not list this build")
     listed = torch.cuda.PYTORCH_RELEASES_CODE_CC[f"{build.cuda_major}.{build.name[-1]}"]
     for architecture, kernels in build.kernels.items():
         assert set(kernels) == {divmod(code, 10) for code in listed[architecture]}
-        # torch's table ignores PTX, which matters only for later major versions.
-        for device in range(30, 130):
+        for device in range(30, 140):
             is_supported = any(device in torch.cuda.DEVICE_REQUIREMENT[code] for code in listed[architecture])
             assert build.can_run_on_gpu(divmod(device, 10), architecture) == is_supported, (architecture, device)
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import warnings
 from pathlib import Path
 from typing import Any
 
@@ -32,10 +31,9 @@ def simulate(monkeypatch: pytest.MonkeyPatch, fault: str = "", visible: str | No
     else:
         monkeypatch.setenv("CUDA_VISIBLE_DEVICES", visible)
 
-    def is_available() -> bool:
+    def initialize() -> None:
         if fault == "old_driver":
-            warnings.warn("CUDA initialization: driver too old (found version 12040)", stacklevel=1)
-        return fault not in ("cpu_build", "old_driver")
+            raise RuntimeError("The NVIDIA driver on your system is too old (found version 12040)")
 
     def ones(*size: Any, device: str = "cpu", real: Any = torch.ones, **options: Any) -> Any:
         if fault and device == "cuda":
@@ -43,8 +41,8 @@ def simulate(monkeypatch: pytest.MonkeyPatch, fault: str = "", visible: str | No
         return real(*size, **options)
 
     monkeypatch.setattr(devices, "_has_gpu_driver", lambda: True)
-    monkeypatch.setattr(torch.backends.cuda, "is_built", lambda: fault != "cpu_build")
-    monkeypatch.setattr(torch.cuda, "is_available", is_available)
+    monkeypatch.setattr(torch.version, "cuda", None if fault == "cpu_build" else "13.0")
+    monkeypatch.setattr(torch.cuda, "init", initialize)
     monkeypatch.setattr(torch.cuda, "get_device_name", lambda: "Tesla T4")
     monkeypatch.setattr(torch.cuda, "get_device_capability", lambda device=None: (7, 5))
     monkeypatch.setattr(torch, "ones", ones)
@@ -69,7 +67,12 @@ def test_a_working_gpu_is_used_unless_hidden_or_declined(
 
 @pytest.mark.parametrize(
     ("fault", "evidence"),
-    [("cpu_build", torch.__version__), ("old_driver", "12040"), ("CUDA error: no kernel image is available", "7.5")],
+    [
+        ("cpu_build", torch.__version__),
+        ("old_driver", "12040"),
+        ("CUDA error: no kernel image is available", "7.5"),
+        ("CUDNN_STATUS_SUBLIBRARY_VERSION_MISMATCH", "SUBLIBRARY"),
+    ],
 )
 def test_an_unusable_gpu_fails_the_job_only_when_it_was_granted(
     monkeypatch: pytest.MonkeyPatch, fault: str, evidence: str
@@ -126,13 +129,22 @@ def test_baselines_need_no_gpu_and_report_the_cpu(tmp_path: Path, monkeypatch: p
 
 
 @pytest.mark.parametrize(
-    ("capability", "precision"),
-    [((6, 1), torch.float16), ((7, 5), torch.float16), ((8, 0), torch.bfloat16), ((12, 0), torch.bfloat16)],
+    ("name", "capability", "precision"),
+    [
+        ("NVIDIA GeForce GTX 1080 Ti", (6, 1), torch.float32),
+        ("Tesla V100-SXM2-16GB", (7, 0), torch.float16),
+        ("NVIDIA GeForce GTX 1660 SUPER", (7, 5), torch.float32),
+        ("NVIDIA T400 4GB", (7, 5), torch.float32),
+        ("Tesla T4", (7, 5), torch.float16),
+        ("NVIDIA A100", (8, 0), torch.bfloat16),
+        ("NVIDIA GeForce RTX 5090", (12, 0), torch.bfloat16),
+    ],
 )
-def test_inference_uses_the_half_precision_that_the_gpu_supports(
-    monkeypatch: pytest.MonkeyPatch, capability: tuple[int, int], precision: torch.dtype
+def test_inference_uses_16_bits_only_with_tensor_cores(
+    monkeypatch: pytest.MonkeyPatch, name: str, capability: tuple[int, int], precision: torch.dtype
 ) -> None:
     monkeypatch.setattr(torch.cuda, "get_device_capability", lambda device: capability)
+    monkeypatch.setattr(torch.cuda, "get_device_name", lambda device: name)
     assert net.half_precision(torch.device("cuda")) is precision
 
 

@@ -24,17 +24,14 @@ from executors.machine.torch_builds import TORCH_VERSION
 from ringrift_cluster.fleet import libraries, private_python, wheel
 from ringrift_cluster.fleet.libraries import PINS_FILE, VirtualEnvironment
 from ringrift_cluster.fleet.node_service import ServiceFailed
+from tests.support.fake_torch import build_fake_torch
 from tests.support.messages import raises_with
 from tests.support.nvidia_smi import simulate_nvidia_smi
 
 PINS = (Path(__file__).parents[3] / "constraints.txt").read_text()
 PINNED_NUMPY = PINS.partition("\nnumpy==")[2].split()[0]
-FAKE_TORCH = """
-import os, types
-__version__ = "simulated"
-version = types.SimpleNamespace(cuda=None)
-cuda = types.SimpleNamespace(is_available=lambda: "GPU_DENIED" not in os.environ)
-"""
+FAKE_TORCH = build_fake_torch()
+CU130_VERSION = torch_builds.choose_torch_build("13.0", architecture="x86_64").version
 
 
 def publish(index: Path, name: str, version: str, metadata: str = "", files: dict[str, str] | None = None) -> Path:
@@ -68,7 +65,7 @@ def lend_pip(env: Path) -> None:
 def release(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     """Publish a release that needs torch. The newest versions on the simulated PyPI are not the pinned ones."""
     pypi, torch_files = tmp_path / "pypi", {"torch.py": FAKE_TORCH}
-    for version in (TORCH_VERSION, "99.0"):
+    for version in (TORCH_VERSION, CU130_VERSION, "99.0"):
         publish(pypi, "torch", version, "Requires-Dist: nvidia-cudnn-cu13\n", torch_files)
     publish(tmp_path / "cu126", "torch", f"{TORCH_VERSION}+cu126", "Requires-Dist: nvidia-cudnn-cu12\n", torch_files)
     publish(tmp_path / "cpu", "torch", f"{TORCH_VERSION}+cpu", "", torch_files)
@@ -106,7 +103,7 @@ def test_torch_follows_the_driver(
     if every_build:
         assert install("580.65", "8.9", visible="", extras="workloads") == {f"torch-{TORCH_VERSION}+cpu"}
     assert install("580.65", "8.9", extras="" if every_build else "workloads") == {
-        f"torch-{TORCH_VERSION}",
+        f"torch-{CU130_VERSION}",
         "nvidia_cudnn_cu13-1",
     }
     for_cuda_12 = {f"torch-{TORCH_VERSION}+cu126", "nvidia_cudnn_cu12-1"}
@@ -114,7 +111,7 @@ def test_torch_follows_the_driver(
     assert install("570.148") == for_cuda_12, "a driver that is not loaded changes nothing"
     assert install("570.148", "8.9", visible="") == for_cuda_12
 
-    monkeypatch.setenv("GPU_DENIED", "1")
+    monkeypatch.setenv("TORCH_FAILING_STEP", "backward")
     with pytest.raises(ServiceFailed, match="GPU"):
         install("570.148", "8.9")
 
@@ -225,7 +222,7 @@ def user_environment(release: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPa
 @pytest.mark.parametrize(
     ("driver", "gpu_libraries"),
     [
-        ("580.65", {f"torch-{TORCH_VERSION}", "nvidia_cudnn_cu13-1"}),
+        ("580.65", {f"torch-{CU130_VERSION}", "nvidia_cudnn_cu13-1"}),
         ("570.148", {f"torch-{TORCH_VERSION}+cu126", "nvidia_cudnn_cu12-1"}),
     ],
 )
@@ -245,9 +242,28 @@ def test_an_extra_replaces_the_cpu_build_with_a_working_gpu_build(
     user_environment.run("extra", "openspiel")
     assert user_environment.list_libraries() == {*gpu_libraries, f"numpy-{PINNED_NUMPY}"}
 
-    monkeypatch.setenv("GPU_DENIED", "1")
+    monkeypatch.setenv("TORCH_FAILING_STEP", "backward")
     with pytest.raises(ServiceFailed, match="GPU"):
         user_environment.run("extra", "openspiel")
+
+
+@pytest.mark.system
+@pytest.mark.parametrize(
+    ("error", "version"), [("CUDA out of memory", TORCH_VERSION), ("CUDNN_STATUS_SUBLIBRARY_VERSION", CU130_VERSION)]
+)
+def test_an_installed_torch_is_replaced_only_if_its_cudnn_fails(
+    user_environment: UserEnvironment, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, error: str, version: str
+) -> None:
+    simulate_nvidia_smi(tmp_path / "bin", "580.65", "8.9")
+    files = {"torch.py": build_fake_torch(failing="compute", error=error)}
+    publish(tmp_path / "pypi", "torch", TORCH_VERSION, "", files)
+    subprocess.run([tmp_path / "env/bin/python", "-m", "pip", "install", f"torch=={TORCH_VERSION}"], check=True)
+    user_environment.run("extra", "openspiel")
+    assert f"torch-{version}" in user_environment.list_libraries()
+
+    monkeypatch.setenv("CUDA_VISIBLE_DEVICES", "-1")
+    user_environment.run("extra", "openspiel")
+    assert f"torch-{version}" in user_environment.list_libraries(), "a CUDA build also serves a CPU"
 
 
 @pytest.mark.system
@@ -308,7 +324,7 @@ def test_an_unknown_extra_a_failed_driver_or_a_small_disk_installs_nothing(
 def test_the_extras_of_the_real_release_name_only_other_packages() -> None:
     requirements = VirtualEnvironment(Path(sys.prefix), None)._list_requirements_of_extras(["openspiel"])
     names = {Requirement(requirement).name for requirement in requirements}
-    assert names >= {"torch", "onnxruntime", "open-spiel"}
+    assert names >= {"torch", "numba", "onnxruntime", "open-spiel"}
     assert "ringrift-cluster" not in names
 
 

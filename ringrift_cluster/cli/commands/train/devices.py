@@ -11,6 +11,7 @@ from importlib import metadata
 
 import msgspec
 
+from executors.machine.torch_probe import TORCH_PROBE, is_busy_error
 from executors.text.plurals import format_count
 from ringrift_cluster.cli.core.exit_codes import EXIT_USAGE, fail
 from ringrift_cluster.cli.render.progress import show_progress
@@ -46,7 +47,7 @@ def exit_unless_local_gpu_works() -> None:
 
 
 def _find_torch_problem(gpu_uuid: str) -> str:
-    from ringrift_cluster.node.doctor.gpus import BUSY_ERRORS, TORCH_PROBE, TORCH_TIMEOUT_S, TorchProbeResult
+    from ringrift_cluster.node.doctor.gpus import TORCH_TIMEOUT_S, TorchProbeResult
 
     try:
         probe = subprocess.run(
@@ -60,13 +61,13 @@ def _find_torch_problem(gpu_uuid: str) -> str:
     except (subprocess.SubprocessError, *UNDECODABLE):
         return "the test of torch crashed or did not finish"
     # A busy GPU works as soon as the other program has ended.
-    if result.computed or any(phrase in result.error for phrase in BUSY_ERRORS):
+    if result.computed or is_busy_error(result.error):
         return ""
     if not result.installed:
         return "torch is not installed"
     if result.version and not result.cuda:
         return f"torch {result.version} is a build without CUDA"
-    return f"torch fails: {result.error or 'a matrix product was wrong'}"
+    return f"torch fails: {result.error}"
 
 
 def has_cpu_build_of_torch() -> bool:

@@ -27,29 +27,13 @@ from ringrift_cluster.node.doctor.network import VoterAddress, check_clock, chec
 from ringrift_cluster.protocol.doctor import CheckStatus, DoctorCheck
 from ringrift_cluster.protocol.status import Health
 from statemachine.types import Gpu, PeerFacts
+from tests.support.fake_torch import build_fake_torch
 from tests.support.node_processes import free_ports
 
 pytestmark = pytest.mark.system
 
 OK, WARNING, FAILED, SKIPPED = CheckStatus
-TORCH = """
-import os
-from types import SimpleNamespace as Namespace
-def step(name):
-    if name == {failing!r}:
-        raise RuntimeError({error!r})
-class Matrix:
-    def __matmul__(self, other):
-        step("compute")
-        return Namespace(sum=lambda: Namespace(item=lambda: 512.0))
-step("import")
-if {failing!r} == "crash":
-    os.abort()
-assert os.environ["CUDA_VISIBLE_DEVICES"] in ("GPU-0", "GPU-1")
-__version__, version = "2.13.0", Namespace(cuda={cuda!r})
-cuda = Namespace(init=lambda: step("init"), get_device_capability=lambda index: {capability!r})
-ones = lambda *shape, device: Matrix()
-"""
+ONE_GPU_CHECK = 'import os; assert os.environ["CUDA_VISIBLE_DEVICES"] in ("GPU-0", "GPU-1")'
 
 
 def statuses(checks: list[DoctorCheck]) -> list[CheckStatus]:
@@ -80,6 +64,17 @@ def machine(driver: str, cuda: str, *devices: Gpu) -> PeerFacts:
         (machine("580.1", "13.0"), "13.0", (7, 0), "compute", "no kernel image is available", FAILED, "+cu126"),
         (machine("580.1", "13.0"), "13.0", (9, 0), "import", "libcudnn.so.9 is missing", FAILED, "+cu130"),
         (machine("580.1", "13.0"), "13.0", (9, 0), "init", "system not yet initialized", FAILED, gpus.DRIVER_FIX),
+        (
+            machine("580.1", "13.0"),
+            "13.0",
+            (9, 0),
+            "compute",
+            "CUDNN_STATUS_SUBLIBRARY_VERSION",
+            FAILED,
+            "2.14.1+cu130",
+        ),
+        (machine("580.1", "13.0"), "13.0", (9, 0), "backward", "illegal memory access", FAILED, gpus.DRIVER_FIX),
+        (machine("580.1", "13.0"), "13.0", (9, 0), "result", "", FAILED, gpus.DRIVER_FIX),
         (machine("580.1", "13.0"), "13.0", (9, 0), "crash", "", FAILED, gpus.DRIVER_FIX),
         (machine("580.1", "13.0"), "13.0", (9, 0), "compute", "CUDA out of memory", WARNING, ""),
     ],
@@ -94,7 +89,7 @@ async def test_torch_is_tested_against_the_driver_and_the_gpu(
     status: CheckStatus,
     fix: str,
 ) -> None:
-    source = TORCH.format(cuda=cuda, capability=capability, failing=failing, error=error)
+    source = ONE_GPU_CHECK + build_fake_torch(cuda, capability, failing, error)
     (probes.data_dir / "torch.py").write_text(source)
     checks = await gpus.check_gpus(facts, probes)
     assert statuses(checks) == [status]
@@ -103,7 +98,7 @@ async def test_torch_is_tested_against_the_driver_and_the_gpu(
 
 
 async def test_the_repair_uninstalls_the_cuda_packages_of_the_wrong_build(probes: ProbeRunner) -> None:
-    source = TORCH.format(cuda="13.0", capability=(9, 0), failing="import", error="libcudnn.so.9 is missing")
+    source = build_fake_torch(cuda="13.0", capability=(9, 0), failing="import", error="libcudnn.so.9 is missing")
     (probes.data_dir / "torch.py").write_text(source)
     metadata = probes.data_dir / "torch-1.dist-info" / "METADATA"
     metadata.parent.mkdir()
