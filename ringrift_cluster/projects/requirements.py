@@ -16,6 +16,10 @@ from statemachine.settings.templates import Template
 from statemachine.types import Needs
 from statemachine.work.eligibility import find_node_obstacle, find_placement_obstacle, list_schedulable_free_gpus
 
+_GIB = 1 << 30
+#: The memory that a fitted reservation leaves for the node process and the operating system.
+_SPARE_RAM_BYTES = 2 * _GIB
+
 
 class StageRequirements(Struct, frozen=True):
     """The requirements of one stage of a game config."""
@@ -65,6 +69,18 @@ def list_idle_nodes(peers: Iterable[Peer]) -> list[Peer]:
             gpus = (replace(gpu, foreign_bytes=peer.get_gpu_sharing(gpu.uuid).desktop_bytes) for gpu in peer.facts.gpus)
             nodes.append(replace(peer, facts=replace(peer.facts, gpus=tuple(gpus))))
     return nodes
+
+
+def fit_training_ram_bytes(peers: Iterable[Peer], needs: Needs, default_bytes: int) -> int:
+    """Return the default reservation, or less if that would exclude the nodes that can run a trainer with `needs`."""
+    nodes = list_idle_nodes(peers)
+    suitable_nodes = [node for node in nodes if not find_placement_obstacle(node, "training", needs, (), Limits())]
+    if len(suitable_nodes) < needs.nodes:
+        return default_bytes
+    node_bytes = sorted(node.facts.ram_bytes for node in suitable_nodes)[-needs.nodes]
+    if node_bytes >= default_bytes:
+        return default_bytes
+    return max((node_bytes - _SPARE_RAM_BYTES) // _GIB * _GIB, needs.ram_bytes)
 
 
 def count_concurrent_jobs(peers: Iterable[Peer], work_type: str, needs: Needs) -> int:

@@ -12,20 +12,16 @@ from executors.engines.learner_parameters import find_program
 from ringrift_cluster.api.admission.config_parameters import compute_scheduled_values
 from ringrift_cluster.config.settings_profiles import GPU_BATCH_SIZE, TRAINING_RAM_BYTES
 from ringrift_cluster.diagnostics.size_limits import STEPS_PATH
-from ringrift_cluster.projects.requirements import list_idle_nodes
-from statemachine.settings import Limits
+from ringrift_cluster.projects.requirements import fit_training_ram_bytes
 from statemachine.settings.automatic_sizes import FIXED_SIZES
 from statemachine.settings.branches import STEPS_SCHEDULE
 from statemachine.settings.game_configs import GameConfig, Training
 from statemachine.state import State
 from statemachine.types import Needs
-from statemachine.work.eligibility import find_placement_obstacle
 
 GIB = 1 << 30
 #: AlphaZero's batch size. A larger batch would leave few optimizer steps per generation.
 MAX_BATCH_SIZE = 4_096
-#: The memory that a derived reservation leaves for the node process and the operating system.
-SPARE_RAM_BYTES = 2 * GIB
 _RAM_PATH, _BATCH_PATH = "training.stage.needs.ram_bytes", "training.stage.params.batch_size"
 
 
@@ -67,16 +63,7 @@ def _compute_default_batch_size(needs: Needs) -> int:
 
 
 def _choose_ram_bytes(state: State, needs: Needs) -> int:
-    """Return the default reservation, or less if that would exclude the nodes that can run the trainer."""
-    default_bytes = _compute_default_ram_bytes(needs)
-    nodes = list_idle_nodes(state.peers.values())
-    suitable_nodes = [node for node in nodes if not find_placement_obstacle(node, "training", needs, (), Limits())]
-    if len(suitable_nodes) < needs.nodes:
-        return default_bytes
-    node_bytes = sorted(node.facts.ram_bytes for node in suitable_nodes)[-needs.nodes]
-    if node_bytes >= default_bytes:
-        return default_bytes
-    return max((node_bytes - SPARE_RAM_BYTES) // GIB * GIB, needs.ram_bytes)
+    return fit_training_ram_bytes(state.peers.values(), needs, _compute_default_ram_bytes(needs))
 
 
 def _scale_batch(training: Training, old_size: int, new_size: int) -> dict[str, Any]:

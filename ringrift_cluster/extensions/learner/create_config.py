@@ -26,6 +26,7 @@ from ringrift_cluster.client import Client, Conflict
 from ringrift_cluster.config.settings_profiles import PipelineHyperparameters
 from ringrift_cluster.diagnostics.unmet_requirements import describe_unmet_requirements
 from ringrift_cluster.extensions.learner import game_module, game_module_settings, game_trials, openspiel_settings
+from ringrift_cluster.extensions.learner.gpu_memory import fit_ram_to_nodes, limit_ram
 from ringrift_cluster.extensions.learner.growth_limits import enable_growth
 from ringrift_cluster.extensions.learner.mature_batch import schedule_mature_batch
 from ringrift_cluster.extensions.learner.record_converter import find_learned_game
@@ -215,6 +216,10 @@ def _create_openspiel_config(
     if level < PYTHON_GAMES and (own_game or python_games.uses_bundled_game(facts.rules)):
         raise fail(f"a game in Python {format_feature_level_requirement(PYTHON_GAMES, level)}.", EXIT_REFUSED)
     project = game_module.choose_game_project(call.client, name, own_game) if own_game else ""
+    existing = {row.name: bytes(row.value).decode() for row in call.client.settings().settings}
+    setting = f"config/{name}"
+    is_new = setting not in existing
+    nodes = call.client.peers().peers
 
     def build_config(feature_level: int) -> tuple[PipelineHyperparameters, GameConfig]:
         defaults = openspiel_settings.choose_default_hyperparameters(facts, gpu=gpu, level=feature_level)
@@ -226,11 +231,12 @@ def _create_openspiel_config(
             config = enable_growth(config, sizes, facts.cells)
         if feature_level >= MATURE_BATCHES and not gpu:
             config = schedule_mature_batch(config, facts)
+        if is_new:
+            config = fit_ram_to_nodes(config, nodes)
+        elif stored_needs := decode_response(existing[setting], GameConfig).training.stage.needs:
+            config = limit_ram(config, stored_needs.ram_bytes)  # The nodes may have changed since its creation.
         return sizes, game_module_settings.bind_config_to_project(config, project) if project else config
 
-    existing = {row.name: bytes(row.value).decode() for row in call.client.settings().settings}
-    setting = f"config/{name}"
-    is_new = setting not in existing
     sizes, config = build_config(level)
     if not is_new:
         # The same command may have created the config before an upgrade, with the defaults of that time.
@@ -260,7 +266,6 @@ def _create_openspiel_config(
         )
     needs_by_stage = [(stage_name, stage.needs) for stage_name, stage in config.stages.items() if stage.needs]
     trial = own_game.trial if own_game else game_trials.read_openspiel_board(facts.rules)
-    nodes = call.client.peers().peers
     warnings = [
         *_list_game_warnings(facts, level),
         *game_trials.iter_trial_warnings(trial, is_own_game=own_game is not None),

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from ringrift_cluster.client import Client
 from ringrift_cluster.config.settings_profiles import TRAINING_RAM_BYTES
+from ringrift_cluster.extensions.learner.gpu_memory import fit_ram_to_nodes
 from ringrift_cluster.extensions.learner.openspiel_settings import GPU_JOB_MS, GPU_NEEDS, GPU_SELFPLAY_CORES
 from ringrift_cluster.protocol.wire import decode_response
 from statemachine.settings import codec as settings_codec
@@ -20,7 +21,7 @@ from statemachine.settings.search_depth import GPU_CONCURRENT_GAMES
 
 def move_config_to_gpus(client: Client, key: str) -> None:
     row = client.setting(f"config/{key}")
-    config = require_gpus(decode_response(row.value, GameConfig))
+    config = fit_ram_to_nodes(require_gpus(decode_response(row.value, GameConfig)), client.peers().peers)
     value = msgspec.Raw(settings_codec.encode(config).encode())
     client.change_setting(row.name, value, expected_version=row.version, by="cli")
 

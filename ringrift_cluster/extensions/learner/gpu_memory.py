@@ -1,0 +1,35 @@
+"""Fits the RAM that the built-in programs reserve on GPUs to the nodes of the cluster."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from msgspec.structs import replace
+
+from ringrift_cluster.config.settings_profiles import TRAINING_RAM_BYTES
+from ringrift_cluster.extensions.learner.openspiel_settings import GIB, GPU_NEEDS
+from ringrift_cluster.projects.requirements import fit_training_ram_bytes
+from statemachine.schema.peers import Peer
+from statemachine.settings.game_configs import GameConfig, Stage
+
+#: torch and CUDA take about three quarters of this, and the training window gets the rest.
+_SMALLEST_TRAINER = replace(GPU_NEEDS, ram_bytes=4 * GIB)
+
+
+def fit_ram_to_nodes(config: GameConfig, nodes: Iterable[Peer]) -> GameConfig:
+    """Return a config whose jobs fit on the largest node with a GPU. Without such a node, nothing changes."""
+    return limit_ram(config, fit_training_ram_bytes(nodes, _SMALLEST_TRAINER, TRAINING_RAM_BYTES))
+
+
+def limit_ram(config: GameConfig, max_bytes: int) -> GameConfig:
+    def limit_stage(stage: Stage) -> Stage:
+        if stage.needs is None or not stage.needs.gpus:
+            return stage
+        return replace(stage, needs=replace(stage.needs, ram_bytes=min(stage.needs.ram_bytes, max_bytes)))
+
+    parts = {name: getattr(config, name) for name in ("selfplay", "training", "gate")}
+    return replace(
+        config,
+        initial=limit_stage(config.initial),
+        **{name: replace(part, stage=limit_stage(part.stage)) for name, part in parts.items()},
+    )
