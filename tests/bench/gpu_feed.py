@@ -1,14 +1,14 @@
 """Estimates how busy self-play jobs keep a SIMULATED GPU of an H100's estimated speed.
 
     python -m tests.bench.gpu_feed [--games N] [--batch N] [--serial]
-    python -m tests.bench.gpu_feed --openspiel othello [--games N] [--batch N] [--keep DIR]
+    python -m tests.bench.gpu_feed --openspiel othello [--games N] [--batch N] [--depth N] [--keep DIR]
 
 Real self-play runs from its first move to its last. A table lookup replaces the network. The CPU time between the calls
 of the network is recorded. The recording is then replayed in virtual time with one core for each process, so other load
 does not affect the result.
 
 By default, one, two and three jobs of `square19_2p` with the fleet profile's settings share the device. With
---openspiel, one job with 8 cores and the default GPU settings is compared with the job of release 0.4.0.
+--openspiel, one job with 8 cores and the default GPU settings is compared with the job of release 0.7.0.
 """
 
 from __future__ import annotations
@@ -57,8 +57,8 @@ def measure_openspiel_game(args: argparse.Namespace) -> None:
     with tempfile.TemporaryDirectory() as temporary_dir:
         directory = (args.keep or Path(temporary_dir)).resolve()
         directory.mkdir(parents=True, exist_ok=True)
-        gpu_feed_openspiel.record_jobs(args.openspiel, directory, args.games, args.batch)
-        gpu_feed_openspiel.report_comparison(args.openspiel, directory, args.startup)
+        share_games = gpu_feed_openspiel.record_jobs(args.openspiel, directory, args.games, args.batch, args.depth)
+        gpu_feed_openspiel.report_comparison(args.openspiel, directory, share_games, args.startup)
 
 
 def main() -> None:
@@ -68,6 +68,7 @@ def main() -> None:
     game_options.add_argument("--serial", action="store_true", help="do not overlap the search with inference")
     parser.add_argument("--games", type=int, help="default: the job size on a fast GPU")
     parser.add_argument("--batch", type=int, help="default: that of the default settings")
+    parser.add_argument("--depth", type=int, help="simulations per move with --openspiel (default: the lowest)")
     parser.add_argument("--startup", type=float, default=10, help="seconds between two jobs in the same slot")
     parser.add_argument("--keep", type=Path, help="a new directory in which --openspiel keeps its recordings")
     args = parser.parse_args()

@@ -2,7 +2,7 @@
 
     python tests/bench/gpu_feed_job.py --job-dir DIR [other arguments of selfplay]
 
-Each process writes a JSON file to DIR. This script also runs in the source tree of release 0.4.0, so it imports nothing
+Each process writes a JSON file to DIR. This script also runs in the source tree of release 0.7.0, so it imports nothing
 else from `tests`.
 """
 

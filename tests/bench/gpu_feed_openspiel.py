@@ -1,4 +1,4 @@
-"""The part of `gpu_feed` that compares an OpenSpiel job with the default GPU settings to the job of release 0.4.0."""
+"""The part of `gpu_feed` that compares an OpenSpiel job with the default GPU settings to the job of release 0.7.0."""
 
 from __future__ import annotations
 
@@ -15,14 +15,13 @@ from executors.game_rules import openspiel_rules
 from executors.workloads import games
 from executors.workloads.search_processes import count_processes_for_cores
 from ringrift_cluster.extensions.learner import openspiel_settings
+from statemachine.settings.search_depth import MAX_TREE_POSITIONS
 from tests.bench import gpu_feed_job
 from tests.bench.gpu_feed_job import Event
-from tests.bench.gpu_feed_replay import SimulatedGpu, busy_share, replay_shared_job
+from tests.bench.gpu_feed_replay import SimulatedGpu, replay_shared_job
 from tests.compat.upgrade import ROOT, unpack
 
-RELEASE = "8a3e49f"
-#: The default GPU settings of that release.
-RELEASE_BATCH, RELEASE_SIMULATIONS, RELEASE_JOB_S = 256, 64, 120
+RELEASE = "81eda71"
 #: The comparison uses this network for both sides.
 CHANNELS, BLOCKS = 96, 8
 CORES = 8
@@ -53,9 +52,6 @@ class Recording(NamedTuple):
     @property
     def cpu_s(self) -> float:
         return sum(event.cpu_s for event in self.events)
-
-    def compute_launch_s(self, gpu: SimulatedGpu) -> float:
-        return sum(gpu.compute_launch_s(event.positions) for event in self.events)
 
 
 def run_alternately(variants: Sequence[Variant], directory: Path) -> None:
@@ -89,62 +85,43 @@ def run_alternately(variants: Sequence[Variant], directory: Path) -> None:
             process.wait()
 
 
-def record_jobs(rules: str, directory: Path, job_games: int | None, batch: int | None) -> None:
-    """Record the job of the release, and today's job with one and with two search processes.
+def record_jobs(rules: str, directory: Path, job_games: int | None, batch: int | None, depth: int | None) -> int:
+    """Record one search process of each release, and return the games that it has played.
 
-    The single search process plays its whole share of a job, including the last games, which do not fill a batch. The
-    other processes play one batch each.
+    The process plays its whole share of a job, including the last games, which do not fill a batch. At a higher depth,
+    a job has fewer games and a smaller batch, as in a cluster.
     """
     sizes = openspiel_settings.choose_default_hyperparameters(openspiel_rules.measure_game_properties(rules), gpu=True)
-    share_games = max((job_games or sizes.games_between) // count_processes_for_cores(CORES), 1)
-    batch = batch or sizes.concurrent_games
-    common = ["--config=bench", f"--openspiel={rules}", "--engine=gumbel-mcts", "--foresight=off"]
-    common.append(f"--opening-plies={sizes.selfplay_plies}")
-    released = [*common, f"--simulations={RELEASE_SIMULATIONS}", f"--batch={RELEASE_BATCH}"]
-    current = [*common, f"--simulations={sizes.simulations}", f"--batch={batch}"]
-    variants = [
-        Variant(
-            "release", unpack(RELEASE, directory / "tree"), min(RELEASE_BATCH, job_games or RELEASE_BATCH), released
-        ),
-        Variant("shared-1", ROOT, share_games, [*current, "--processes", "1"]),
-        Variant("shared-2", ROOT, 2 * min(batch, share_games), [*current, "--processes", "2"]),
-    ]
-    run_alternately(variants, directory)
+    depth = depth or sizes.simulations
+    batch = batch or min(sizes.concurrent_games, MAX_TREE_POSITIONS // depth)
+    job_games = job_games or sizes.games_between * sizes.simulations // depth
+    share_games = max(job_games // count_processes_for_cores(CORES), 1)
+    options = ["--config=bench", f"--openspiel={rules}", "--engine=gumbel-mcts", "--foresight=off", "--processes", "1"]
+    options += [f"--opening-plies={sizes.selfplay_plies}", f"--simulations={depth}", f"--batch={batch}"]
+    trees = {"release": unpack(RELEASE, directory / "tree"), "current": ROOT}
+    run_alternately([Variant(name, tree, share_games, options) for name, tree in trees.items()], directory)
+    return share_games
 
 
-def report_comparison(rules: str, directory: Path, startup_s: float) -> float:
-    """Print the measured costs and the simulated shares. Return how many times as busy today's job keeps the GPU."""
+def report_comparison(rules: str, directory: Path, share_games: int, startup_s: float) -> float:
+    """Print the measured costs and the simulated jobs. Return how many times as fast today's job plays."""
     game = games.load("bench", rules)
     gpu = SimulatedGpu.for_network(game.height * game.width, CHANNELS, BLOCKS)
-    release = Recording.read(directory / "release/main.json")
-    print("CPU microseconds per position. The search and the inference are MEASURED; the launches are ASSUMED.")
-    print(
-        f"release 0.4.0: search and inference {1e6 * release.cpu_s / release.positions:.1f}, "
-        f"launches {1e6 * release.compute_launch_s(gpu) / release.positions:.1f}"
-    )
-    search_costs, inference_costs = [], []
-    for processes in (1, 2):
-        job_dir = directory / f"shared-{processes}"
-        inference = Recording.read(job_dir / "main.json")
-        search_cpu_s = sum(Recording.read(path).cpu_s for path in job_dir.glob("search-*.json"))
-        search_costs.append(search_cpu_s / inference.positions)
-        inference_costs.append(inference.cpu_s / inference.positions)
+    processes = count_processes_for_cores(CORES)
+    print(f"SIMULATED H100, {gpu.positions_per_s:,.0f} positions per second, {startup_s:g} s between jobs.")
+    print("CPU microseconds per position: the search and the inference are MEASURED; the launches are ASSUMED.")
+    durations_s = []
+    for name in ("release", "current"):
+        search, inference = (Recording.read(directory / name / file) for file in ("search-0.json", "main.json"))
+        job = replay_shared_job(gpu, search.events, processes, inference.cpu_s / inference.positions)
+        durations_s.append(job.duration_s)
+        share = job.useful_s / (job.duration_s + search.startup_s + startup_s)
         print(
-            f"search processes {processes}: search {1e6 * search_costs[-1]:.1f}, "
-            f"inference process {1e6 * inference_costs[-1]:.1f}, "
-            f"launches {1e6 * inference.compute_launch_s(gpu) / inference.positions:.1f}"
+            f"{name}: search {1e6 * search.cpu_s / search.positions:.1f}, "
+            f"inference {1e6 * inference.cpu_s / inference.positions:.1f}; {search.positions:,} positions per process; "
+            f"{CORES} cores play {processes * share_games:,} games in {job.duration_s:.1f} s; device {share:.1%} busy, "
+            f"{job.positions_per_pass:.0f} positions per pass, "
+            f"inference core {job.inference_cpu_s / job.duration_s:.0%} busy"
         )
-    print(f"SIMULATED H100, {gpu.positions_per_s:,.0f} positions per second, {startup_s:g} s between jobs:")
-    release_share = busy_share(gpu, release.events, 1, 0) * RELEASE_JOB_S / (RELEASE_JOB_S + startup_s)
-    print(f"release 0.4.0, 1 core: {release_share:.1%} busy")
-    # The replay uses the higher of the two measurements of each cost.
-    search = Recording.read(directory / "shared-1/search-0.json")
-    events = [event._replace(cpu_s=event.cpu_s * max(search_costs) / search_costs[0]) for event in search.events]
-    job = replay_shared_job(gpu, events, count_processes_for_cores(CORES), max(inference_costs))
-    share = job.useful_s / (job.duration_s + search.startup_s + startup_s)
-    print(
-        f"today, {CORES} cores: {share:.1%} busy, {share / release_share:.1f} times the release; "
-        f"{job.duration_s:.0f} s of play, {job.positions_per_pass:.0f} positions per pass, "
-        f"inference core {job.inference_cpu_s / job.duration_s:.0%} busy"
-    )
-    return share / release_share
+    print(f"today's job plays {durations_s[0] / durations_s[1]:.2f} times as fast")
+    return durations_s[0] / durations_s[1]

@@ -56,8 +56,8 @@ def test_the_replay_of_search_processes_is_limited_by_the_slowest_resource() -> 
 @pytest.mark.long("test-benchmarks")
 def test_the_gpu_feed_benchmark_compares_an_openspiel_job_with_the_release(tmp_path: Path) -> None:
     pytest.importorskip("pyspiel")
-    gpu_feed_openspiel.record_jobs("tic_tac_toe", tmp_path, job_games=70, batch=None)
-    assert gpu_feed_openspiel.report_comparison("tic_tac_toe", tmp_path, startup_s=10) > 0
+    share_games = gpu_feed_openspiel.record_jobs("tic_tac_toe", tmp_path, job_games=70, batch=None, depth=None)
+    assert gpu_feed_openspiel.report_comparison("tic_tac_toe", tmp_path, share_games, startup_s=10) > 0
 
 
 @pytest.mark.long("test-benchmarks")
