@@ -391,3 +391,7 @@ LOSS_CURVE_FILES = 8
 JOB_TIME_SUMS = 8
 #: The pipeline's single matches and its lists of deleted games can expire, and do in new clusters.
 EXPIRING_DETAILS = 8
+#: An automatic search depth ends at 256 simulations by default.
+BOUNDED_DEPTH = 8
+#: The gating tests of a mature config can accept smaller gains, and do in new OpenSpiel configs on CPUs.
+MATURE_GATES = 8

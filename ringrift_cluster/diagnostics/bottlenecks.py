@@ -29,6 +29,7 @@ from ringrift_cluster.diagnostics.training_advice import (
     advise_on_more_gpus,
     advise_on_more_machines,
     advise_on_search_factor,
+    advise_on_slow_search,
     advise_on_slow_uplink,
 )
 from ringrift_cluster.diagnostics.unreachable_jobs import advise_on_enabling_replacement
@@ -123,6 +124,9 @@ class BottleneckFinder:
         if limit is None:
             return None
         kind, summary, advice = limit
+        if search_advice := advise_on_slow_search(state, key, config):
+            # The advice for self-play is to add machines, which would be wasted on a slow search.
+            advice = search_advice if kind is BottleneckKind.SELFPLAY else f"{advice}; {search_advice}"
         advice = "; ".join(filter(None, (advice, advise_on_slow_uplink(state, key))))
         surplus_machines = self._nodes.get_surplus(state).machine_counts.get(key, 0)
         if surplus_machines:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
+from executors.engines.learner_libraries import has_uncompiled_search
 from ringrift_cluster.config.settings_profiles import GPU_BATCH_SIZE, runs_builtin_program
 from ringrift_cluster.controllers.config_advice import describe_config_change, is_set_by_branch
 from ringrift_cluster.controllers.sizing.fleet import SelfplayFleet
@@ -16,8 +17,9 @@ from ringrift_cluster.controllers.sizing.trainer import count_slots_taken_by_tra
 from ringrift_cluster.diagnostics.size_limits import describe_size_limits
 from ringrift_cluster.scheduler.surplus import get_usable_job_count
 from statemachine.feature_levels import AUTOMATIC_DEPTH
-from statemachine.settings.game_configs import MAX_SIMULATIONS, GameConfig
-from statemachine.settings.search_depth import DEPTH_PATH, is_depth_automatic, read_config_depth
+from statemachine.settings import Limits
+from statemachine.settings.game_configs import GameConfig
+from statemachine.settings.search_depth import DEPTH_PATH, MAX_EFFICIENT_DEPTH, is_depth_automatic, read_config_depth
 from statemachine.state import State
 from statemachine.work.eligibility import find_placement_obstacle
 
@@ -42,11 +44,32 @@ def advise_on_slow_uplink(state: State, key: str) -> str:
     return f"the trainer uploads for {upload_ms // 1_000:,} s per generation, so train on a faster uplink"
 
 
+def _read_builtin_depth(state: State, config: GameConfig) -> int:
+    is_builtin = runs_builtin_program(state.template(config.selfplay.stage.template), "selfplay")
+    return read_config_depth(config) if is_builtin else 0
+
+
+def advise_on_slow_search(state: State, key: str, config: GameConfig) -> str:
+    """Return the remedy if the built-in search is not compiled or has deepened too far, or else an empty string."""
+    depth = _read_builtin_depth(state, config)
+    if not depth or key in state.branches:
+        return ""
+    needs = state.resource_needs(config.selfplay.stage)
+    for node in state.peers.values():
+        is_uncompiled = has_uncompiled_search(node.missing_libraries or ())
+        if is_uncompiled and find_placement_obstacle(node, "selfplay", needs, (), Limits()) is None:
+            return f"{node.peer} searches slowly without Numba; run `pip install numba` in its Python environment"
+    # A user who has set a higher number as the depth keeps it without advice.
+    if read_config_depth(state.stored_configs[key]) <= MAX_EFFICIENT_DEPTH < depth:
+        command = describe_config_change(state, key, "max_simulations", str(MAX_EFFICIENT_DEPTH))
+        return f"a search of {depth:,} simulations uses the machines poorly, so {command}"
+    return ""
+
+
 def advise_on_automatic_depth(state: State, key: str, config: GameConfig, fleet: SelfplayFleet, slots: float) -> str:
     """Return how the built-in search comes to use the spare machines, or an empty string if it cannot use them."""
-    depth = read_config_depth(config)
-    is_builtin = runs_builtin_program(state.template(config.selfplay.stage.template), "selfplay")
-    if not is_builtin or not 0 < depth < MAX_SIMULATIONS or not state.cluster.supports(AUTOMATIC_DEPTH):
+    depth = _read_builtin_depth(state, config)
+    if not 0 < depth < MAX_EFFICIENT_DEPTH or not state.cluster.supports(AUTOMATIC_DEPTH):
         return ""
     has_surplus = 0 < MIN_SEARCH_FACTOR * get_usable_job_count(state, key, config) <= slots
     if key in state.branches or not has_surplus or not can_use_spare_machines(config):
@@ -59,7 +82,7 @@ def advise_on_automatic_depth(state: State, key: str, config: GameConfig, fleet:
         return "a deeper search needs a smaller games_per_job or a longer timeout for self-play"
     if depth < config.selfplay.max_simulations:
         return f"the search deepens by itself, and now has {depth:,} simulations"
-    max_depth = str(min(4 * depth, MAX_SIMULATIONS))
+    max_depth = str(min(4 * depth, MAX_EFFICIENT_DEPTH))
     return f"for better games, {describe_config_change(state, key, 'max_simulations', max_depth)}"
 
 
@@ -68,7 +91,7 @@ def advise_on_search_factor(state: State, key: str, config: GameConfig, fleet: S
     usable_jobs = get_usable_job_count(state, key, config)
     training_slots = count_slots_taken_by_training(state, config, fleet)
     factor = (slots - training_slots) / max(usable_jobs - training_slots, 1)
-    if not usable_jobs or factor < MIN_SEARCH_FACTOR:
+    if not usable_jobs or factor < MIN_SEARCH_FACTOR or _read_builtin_depth(state, config) >= MAX_EFFICIENT_DEPTH:
         return ""
     return f"for better games at the same rate, let self-play search {factor:.1f} times as many positions per move"
 

@@ -10,6 +10,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from statemachine.feature_levels import BOUNDED_DEPTH
 from statemachine.settings.game_configs import MAX_SIMULATIONS, GameConfig
 from statemachine.types import Params
 
@@ -17,6 +18,8 @@ SIMULATIONS = "simulations"
 DEPTH_PATH, MAX_DEPTH_PATH = "selfplay.stage.params.simulations", "selfplay.max_simulations"
 #: The default `max_simulations`, as a multiple of the lowest depth.
 MAX_DEPTH_RATIO = 32
+#: A deeper search leaves room for too few concurrent games to fill a GPU, and is not known to train better.
+MAX_EFFICIENT_DEPTH = 256
 #: The `batch` of a new config on GPUs. Only this value follows the depth.
 GPU_CONCURRENT_GAMES = 1_024
 #: The positions in the trees of one search process in such a config, for which its memory is reserved.
@@ -43,8 +46,9 @@ def is_depth_automatic(config: GameConfig) -> bool:
     return config.training.is_independent and 0 < read_config_depth(config) <= config.selfplay.max_simulations
 
 
-def choose_default_max_depth(lowest_depth: int) -> int:
-    return min(MAX_DEPTH_RATIO * lowest_depth, MAX_SIMULATIONS)
+def choose_default_max_depth(lowest_depth: int, level: int) -> int:
+    limit = max(MAX_EFFICIENT_DEPTH, lowest_depth) if level >= BOUNDED_DEPTH else MAX_SIMULATIONS
+    return min(MAX_DEPTH_RATIO * lowest_depth, limit)
 
 
 def derive_considered_actions(simulations: int) -> int:

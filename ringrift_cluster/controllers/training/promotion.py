@@ -12,6 +12,8 @@ from __future__ import annotations
 
 from itertools import count
 
+from msgspec.structs import replace
+
 from ringrift_cluster.controllers.evaluation.gauntlets import (
     LOST_CANDIDATE,
     advance_gauntlet,
@@ -267,7 +269,10 @@ def _build_gating_match(state: State, key: str, config: GameConfig, candidate: s
     names = (generated_ids.build_gating_match_id(key, state.models[candidate], champion, number) for number in count())
     name = next(name for name in names if name not in state.gauntlets and name not in state.plans)
     opponent = rated_player_name(champion, config)
-    test = build_gating_match_command(config.gate, name, key, candidate, opponent, config.gate.cap_games)
+    gate = config.gate
+    test = build_gating_match_command(gate, name, key, candidate, opponent, gate.cap_games)
+    if 0 < gate.mature_games <= state.totals[key].games:
+        test = replace(test, elo1=(gate.elo0 + gate.elo1 + 1) // 2)
     origin = build_pipeline_origin(Purpose.GATING, generation=state.models[candidate].generation)
     return add_test_origin(state.cluster, test, origin)
 

@@ -11,11 +11,10 @@ from msgspec.structs import replace
 
 from executors.game_rules.openspiel_rules import OpenSpielGameProperties
 from ringrift_cluster.extensions.learner.growth_limits import CPU_NETWORK_BYTES, estimate_training_bytes
+from ringrift_cluster.extensions.learner.openspiel_settings import MATURE_POSITIONS
 from statemachine.commands.growth import NetworkSize
 from statemachine.settings.game_configs import GameConfig
 
-#: Roughly the age at which the search deepens for the second time. A schedule counts games of an estimated length.
-MATURE_POSITIONS = 600_000
 MATURE_BATCH_SIZES = (128, 256)
 
 

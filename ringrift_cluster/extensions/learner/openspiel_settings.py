@@ -19,6 +19,7 @@ from statemachine.feature_levels import (
     AUTOMATIC_DEPTH,
     INDEPENDENT_STAGES,
     LEARNER_TUNING,
+    MATURE_GATES,
     OPENSPIEL_ARCHITECTURES,
     OPENSPIEL_GAMES,
     SUPPORTED_FEATURE_LEVEL,
@@ -43,6 +44,8 @@ GPU_SELFPLAY_CORES = 8
 GPU_NEEDS = Needs(gpus=1, vram_bytes=4 * GIB, ram_bytes=7 * GIB)
 GPU_JOB_MS = 120_000
 WINDOW_GROWTH_PERCENT = 50
+#: Roughly the age at which the search deepens for the second time. A config counts games of an estimated length.
+MATURE_POSITIONS = 600_000
 #: The `score_span` of new configs on CPUs. It has not been measured with the deeper search of a config on GPUs.
 _CPU_SCORE_SPAN = "8"
 #: The parameters that the templates of release 0.4.0 lack, with the values that its programs use.
@@ -94,8 +97,10 @@ def build_openspiel_game_config(
     if level < INDEPENDENT_STAGES:
         selfplay = replace(config.selfplay, played_by="champion")
         config = replace(config, selfplay=selfplay, training=replace(config.training, pacing="lockstep"))
+    if level >= MATURE_GATES and not gpu:  # The gate of a config on GPUs accepts small gains from the start.
+        config = replace(config, gate=replace(config.gate, mature_games=_count_games(facts, MATURE_POSITIONS)))
     if level >= AUTOMATIC_DEPTH and not has_fixed_depth:
-        selfplay = replace(config.selfplay, max_simulations=choose_default_max_depth(sizes.simulations))
+        selfplay = replace(config.selfplay, max_simulations=choose_default_max_depth(sizes.simulations, level))
         config = replace(config, selfplay=selfplay)
     parts = {name: getattr(config, name) for name in ("selfplay", "training", "gate")}
     return replace(

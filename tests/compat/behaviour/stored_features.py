@@ -59,6 +59,8 @@ print(json.dumps({"argv": ["true"], "env": {f"V{n}": "x" * 4000 for n in range(2
     **dict.fromkeys(("LATE_JOBS", "OUTAGE_RECORDS", "OUTPUT_DURATIONS", "LOSS_CURVE_FILES"), NEEDS_BAD_MACHINE),
     "JOB_TIME_SUMS": NEEDS_OLD_CLUSTER,
     "EXPIRING_DETAILS": "ringrift-node settings change retention expire_details=true",
+    "BOUNDED_DEPTH": STORES_NOTHING,
+    "MATURE_GATES": "ringrift-node configs set connect-four gate.mature_games=10000",
 }
 
 #: Stores a project and its models, with the fields of level 7 that 0.6.0 refuses in settings and pinned templates.

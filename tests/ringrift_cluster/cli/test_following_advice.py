@@ -42,6 +42,7 @@ from statemachine.schema.peers import PeerStatus
 from statemachine.schema.work import OPEN_WORK, WorkStatus
 from statemachine.settings import Controller
 from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage, Training
+from statemachine.settings.search_depth import read_config_depth
 from statemachine.state import State
 from statemachine.types import Input, Needs, VoterInfo
 from tests.ringrift_cluster.extensions.autoscaler.rented_site import L4
@@ -658,6 +659,33 @@ def test_a_deeper_search_uses_the_surplus(connect: Connect, max_depth: int) -> N
     operator.follow(operator.read_overview().bottleneck.advice)
     assert list_commands(operator.read_overview().bottleneck.advice) == []
     simulation.run_until(lambda: len(simulation.list_live_jobs()) >= len(simulation.names), max_s=900)
+
+
+@pytest.mark.system
+def test_a_search_that_has_deepened_too_far_is_limited_by_its_advice(connect: Connect) -> None:
+    simulation = start_slow_gpu_trainer()
+    simulation.costs = dataclasses.replace(simulation.costs, simulations=256)
+    operator = connect(simulation, SLOW_TRAINER_KEY)
+    values = "selfplay.engine=gumbel-mcts selfplay.simulations=256 max_simulations=2048"
+    operator.run(f"configs set {SLOW_TRAINER_KEY} {values}")
+    assert list_commands(operator.read_overview().bottleneck.advice) == []
+    simulation.run_until(lambda: read_config_depth(simulation.state.configs()[SLOW_TRAINER_KEY]) > 256, max_s=1_800)
+    operator.follow(operator.read_overview().bottleneck.advice)
+    assert read_config_depth(simulation.state.configs()[SLOW_TRAINER_KEY]) == 256
+    simulation.run_until(lambda: operator.read_overview().bottleneck.surplus_machines, max_s=1_800)
+    assert list_commands(operator.read_overview().bottleneck.advice) == []
+
+
+@pytest.mark.parametrize(("libraries", "is_named"), [(("numba",), True), (("numba", "numpy"), False), ((), False)])
+def test_a_node_that_searches_without_numba_is_named(
+    connect: Connect, libraries: tuple[str, ...], is_named: bool
+) -> None:
+    simulation = start_slow_gpu_trainer()
+    operator, nodes, name = connect(simulation, SLOW_TRAINER_KEY), simulation.state.peers, simulation.names[-1]
+    operator.run(f"configs set {SLOW_TRAINER_KEY} selfplay.engine=gumbel-mcts selfplay.simulations=8")
+    nodes[name] = msgspec.structs.replace(nodes[name], missing_libraries=libraries)
+    advice = operator.read_overview().bottleneck.advice
+    assert (name in advice and "pip install numba" in advice) is is_named
 
 
 def test_several_gpus_are_advised_once_a_node_has_them(connect: Connect) -> None:

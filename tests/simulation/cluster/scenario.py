@@ -155,6 +155,7 @@ class Scenario:
         # With `leave_one_out`, a verdict waits indefinitely for a node that hangs, as the manual says.
         leave_one_out = gate.leave_one_out and self.defect is not Defect.HANGS
         gate = replace(gate, cap_games=max(gate.cap_games, gate.floor_games), leave_one_out=leave_one_out)
+        gate = replace(gate, mature_games=WINDOW_GAMES)
         varied_config = replace(config, selfplay=selfplay, training=training, gate=gate)
         return convert_struct_to_type(convert_to_feature_level(varied_config, self.first_level), GameConfig)
 

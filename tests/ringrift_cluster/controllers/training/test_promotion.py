@@ -380,3 +380,18 @@ def test_an_undecided_test_does_not_go_on_with_games_that_another_template_count
     cluster.advance_time(1_000, beating=("a",)).apply_steps(define_template(env={"MENDED": "1"}))
     decided(cluster)
     assert verdicts(cluster) == [GauntletStatus.INCONCLUSIVE, GauntletStatus.RUNNING]
+
+
+@pytest.mark.parametrize(
+    ("elo0", "mature_games", "elo1"), [(0, 0, 70), (0, 101, 70), (0, 100, 35), (-30, 100, 20), (69, 100, 70)]
+)
+def test_a_mature_gate_tests_for_half_the_gain(elo0: int, mature_games: int, elo1: int) -> None:
+    cluster = league()
+    config = cluster.state.configs()[CONFIG]
+    gate = replace(config.gate, elo0=elo0, mature_games=mature_games)
+    cluster.apply_steps(change_setting(f"config/{CONFIG}", replace(config, gate=gate)))
+    cluster.state.totals[CONFIG] = replace(cluster.state.totals[CONFIG], games=100)
+    (start,) = run_gauntlets(cluster.state)
+    cluster.apply_steps(start)
+    (test,) = cluster.state.gauntlets.values()
+    assert (test.spec.elo0, test.spec.elo1) == (elo0, elo1)

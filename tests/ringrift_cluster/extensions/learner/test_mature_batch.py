@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from executors.game_rules.openspiel_rules import measure_game_properties
 from ringrift_cluster.api.admission.config_warnings import list_config_warnings
 from ringrift_cluster.controllers.training.train import compute_scheduled_training_params
-from ringrift_cluster.extensions.learner.mature_batch import MATURE_POSITIONS
+from ringrift_cluster.extensions.learner.openspiel_settings import MATURE_POSITIONS
 from statemachine.schema.figures import Totals
 from statemachine.settings.game_configs import GameConfig
 from tests.ringrift_cluster.api.admission import test_learner_values

@@ -8,11 +8,12 @@ from __future__ import annotations
 import math
 from collections.abc import Iterable
 
-from statemachine.commands import Command
-from statemachine.commands.gauntlets import ConcludeGauntlet
+from statemachine.commands import AttributedCommand, Command
+from statemachine.commands.gauntlets import ConcludeGauntlet, StartGauntlet
 from statemachine.commands.jobs import FailJob
 from statemachine.commands.matches import VoidNodeMatches
 from statemachine.commands.models import RefuseModel
+from statemachine.commands.origins import Purpose
 from statemachine.commands.plans import AbandonPlan, EndPlan, ForfeitMatch
 from statemachine.commands.reviews import ExcludeNode, RecheckVerdict
 from statemachine.evaluation.abtests import build_sprt_for_plan
@@ -20,6 +21,7 @@ from statemachine.evaluation.reviews import TwoPlayerTest, find_two_player_test,
 from statemachine.evaluation.sprt import build_gauntlet_sprt
 from statemachine.evaluation.verdicts import compute_ab_test_verdict, compute_gauntlet_verdict
 from statemachine.feature_levels import NODE_REVIEWS
+from statemachine.origins import get_test_origin
 from statemachine.schema.gauntlets import Gauntlet, GauntletStatus
 from statemachine.schema.matches import Match
 from statemachine.schema.plans import Plan
@@ -70,6 +72,10 @@ class VerdictOracle:
         if not state.cluster.supports(NODE_REVIEWS):
             return
         match command:
+            case StartGauntlet(gauntlet=name) | AttributedCommand(command=StartGauntlet(gauntlet=name)) if (
+                name in state.gauntlets
+            ):
+                self._check_bounds(state.gauntlets[name])
             case FailJob(job=name, error_class="user") if state.jobs[name].peer != BAD_NODE:
                 spec = state.work[state.jobs[name].work].spec
                 self._failed_on_healthy_node |= {spec.gauntlet, _strip_harness(spec.params.get("participant_a", ""))}
@@ -94,6 +100,16 @@ class VerdictOracle:
 
     def _report(self, description: str) -> None:
         self._world.findings.report(Rule.VERDICTS, description)
+
+    def _check_bounds(self, test: Gauntlet) -> None:
+        """Only a gating test of a mature config may accept less than `gate.elo1`."""
+        state, spec = self._world.state, test.spec
+        config = state.config(spec.config)
+        if config is None or get_test_origin(test).purpose is not Purpose.GATING or spec.elo1 >= config.gate.elo1:
+            return
+        self._world.record_event("mature gate", spec.gauntlet)
+        if not 0 < config.gate.mature_games <= state.totals[spec.config].games:
+            self._report(f"{spec.gauntlet} tests for only {spec.elo1} Elo, although {spec.config} is not mature")
 
     # --- The bad node -------------------------------------------------------------------------------
 
