@@ -40,8 +40,8 @@ KEPT_ACTIONS = 64
 OVERLAP_FROM = 64
 #: Up to this many simulations, only a forced move gets fewer simulations than the other positions of its batch.
 _FULL_SEARCH_UP_TO = 64
-#: The memory for the trees that one process searches at a time. Seven processes and torch then fit into 6 GiB.
-_TREE_BYTES = 320 << 20
+#: The memory for the trees that one process searches at a time. A job on a GPU has up to seven such processes.
+_TREE_BYTES = 256 << 20
 #: Fewer nodes fit into `_TREE_BYTES` in every known game. For more nodes, the search measures a sample of the roots.
 _MEASURED_FROM_NODES, _MEASURED_STATES = 8_192, 32
 
@@ -106,8 +106,10 @@ class GumbelSearch(Generic[S]):
         self._max_considered = min(considered, game.actions)
         self._submit = evaluate.submit if isinstance(evaluate, Evaluator) else partial(partial, evaluate)
         self._overlaps = isinstance(evaluate, Evaluator) and evaluate.overlaps
-        kept_actions = game.actions if game.actions <= 2 * KEPT_ACTIONS else max(KEPT_ACTIONS, self._max_considered)
-        self._settings = np.array([(kept_actions, VISIT_OFFSET, score_scale, score_span)], SETTINGS)
+        self._score_span = score_span
+        self._kept_actions = (
+            game.actions if game.actions <= 2 * KEPT_ACTIONS else max(KEPT_ACTIONS, self._max_considered)
+        )
         # For each number of considered actions, the number of actions in each round. They have one visit per round.
         self._round_sizes = np.zeros((self._max_considered + 1, simulations + 1), np.int64)
         for count, sizes in enumerate(self._round_sizes):
@@ -127,7 +129,8 @@ class GumbelSearch(Generic[S]):
         noise = np.broadcast_to(noise, (count, self.game.actions))
         round_sizes = self._batch_round_sizes if count > 1 else self._round_sizes
         lane_count = 2 if self._overlaps and count >= OVERLAP_FROM else 1
-        parts = np.array_split(np.arange(count), min(lane_count * self._count_parts_per_lane(root, count), count))
+        part_count = lane_count * self._count_parts_per_lane(root, count)
+        parts = [rows for rows in np.array_split(np.arange(count), part_count) if len(rows)]
         results: tuple[Array, ...]
         results = np.zeros(count, np.int64), np.zeros(noise.shape, np.float32), np.zeros(count, np.float32)
 
@@ -155,8 +158,9 @@ class GumbelSearch(Generic[S]):
         self, root: S, noise: Array, round_sizes: Array
     ) -> Generator[None, None, tuple[Array, Array, Array]]:
         """Search a batch, yielding whenever it has to wait for the network. Return the fields of `Improved`."""
-        capacity = len(noise) * (self.simulations + 1)
-        trees = TreeBatch(self.game, self._settings, round_sizes, noise, capacity)
+        capacity = len(noise) * round_sizes.shape[1]  # A node for the root and for each simulation.
+        settings = np.array([(self._kept_actions, VISIT_OFFSET, self.score_scale, self._score_span)], SETTINGS)
+        trees = TreeBatch(self.game, settings, round_sizes, noise, capacity)
         positions = self._create_positions(root, capacity)
         wait_for_leaves = positions.submit_roots()
         while True:

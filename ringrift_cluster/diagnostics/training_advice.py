@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from executors.engines.learner_libraries import has_uncompiled_search
+from executors.engines.learner_libraries import choose_required_extra, describe_missing_libraries, has_uncompiled_search
 from ringrift_cluster.config.settings_profiles import GPU_BATCH_SIZE, runs_builtin_program
 from ringrift_cluster.controllers.config_advice import describe_config_change, is_set_by_branch
 from ringrift_cluster.controllers.sizing.fleet import SelfplayFleet
@@ -51,14 +51,15 @@ def _read_builtin_depth(state: State, config: GameConfig) -> int:
 
 def advise_on_slow_search(state: State, key: str, config: GameConfig) -> str:
     """Return the remedy if the built-in search is not compiled or has deepened too far, or else an empty string."""
-    depth = _read_builtin_depth(state, config)
-    if not depth or key in state.branches:
+    depth, template = _read_builtin_depth(state, config), state.template(config.selfplay.stage.template)
+    if template is None or not depth or key in state.branches:
         return ""
     needs = state.resource_needs(config.selfplay.stage)
     for node in state.peers.values():
         is_uncompiled = has_uncompiled_search(node.missing_libraries or ())
         if is_uncompiled and find_placement_obstacle(node, "selfplay", needs, (), Limits()) is None:
-            return f"{node.peer} searches slowly without Numba; run `pip install numba` in its Python environment"
+            extra = choose_required_extra(template.argv)
+            return f"the search is slow, because {describe_missing_libraries(node.peer, ['numba'], extra)}"
     # A user who has set a higher number as the depth keeps it without advice.
     if read_config_depth(state.stored_configs[key]) <= MAX_EFFICIENT_DEPTH < depth:
         command = describe_config_change(state, key, "max_simulations", str(MAX_EFFICIENT_DEPTH))

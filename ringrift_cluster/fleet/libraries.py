@@ -177,20 +177,24 @@ class VirtualEnvironment:
 
     def install_gpu_torch(self, pins_path: Path) -> None:
         """Install torch and its CUDA libraries if this machine has a GPU. The release need not be installed."""
-        build = self.select_torch_build()
-        if build is None or build is CPU_BUILD:
-            return
-        self.install_torch(build)
-        self._install_pinned_versions(pins_path.read_text(encoding="utf-8"), "torch")
+        build, pins = self.select_torch_build(), pins_path.read_text(encoding="utf-8")
+        if build is not None and build is not CPU_BUILD:
+            self.install_torch(build)
+            self._install_pinned_versions(pins, "torch")
+        elif self._has_suitable_torch(TORCH_VERSION, build):
+            self._write_constraints(pins)  # A CUDA build is kept, for example while the driver is down.
 
     def _install_pinned_versions(self, pins: str, *requirements: str) -> None:
+        self._pip_install("-c", str(self._write_constraints(pins)), *requirements)
+
+    def _write_constraints(self, pins: str) -> Path:
         """Keep the version of torch that was chosen for this machine. The Makefile reads the resulting file too."""
         version, _ = self._read_installed_torch()
         if version in _list_tested_torch_versions(_find_pinned_torch_version(pins)):
             pins = re.sub(r"(?m)^torch==\S+", f"torch=={version}", pins)
         constraints = self._path / "constraints.txt"
         constraints.write_text(pins, encoding="utf-8")
-        self._pip_install("-c", str(constraints), *requirements)
+        return constraints
 
     def _list_requirements_of_extras(self, extras: Sequence[str]) -> list[str]:
         """Read the requirements from the installed release, so that pip never looks for the release on an index."""

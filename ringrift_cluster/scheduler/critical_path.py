@@ -10,6 +10,7 @@ from ringrift_cluster.scheduler.match_budget import has_match_time_left, has_rat
 from statemachine import generated_ids
 from statemachine.cluster.reliability import is_node_reliable
 from statemachine.commands.origins import Purpose
+from statemachine.evaluation.mature_gates import adapt_gate_to_age
 from statemachine.evaluation.reviews import get_review
 from statemachine.models.baseline_checks import list_validation_items_and_next_name
 from statemachine.origins import get_test_origin, has_purpose
@@ -64,7 +65,7 @@ def compute_critical_path_rank(state: State, item: Work) -> CriticalPathRank:
         is_starving = not state.index.count_live_jobs(spec.work_type, spec.config) and _has_missed_models(state, item)
         return CriticalPathRank.MODEL if is_starving else CriticalPathRank.NOTHING
     if spec.work_type == "evaluation":
-        if _blocks_gating_decision(state, item, config.gate.cap_games):
+        if _blocks_gating_decision(state, item, adapt_gate_to_age(state, item.spec.config, config.gate).cap_games):
             return CriticalPathRank.VERDICT
         return CriticalPathRank.MODEL if _is_starving(state, item, config) else CriticalPathRank.RATING
     if has_purpose(item, Purpose.TRAINING):

@@ -20,6 +20,7 @@ from statemachine.accounting.durations import (
 )
 from statemachine.artifacts.removals import list_training_and_preprocessing_items
 from statemachine.commands.origins import Purpose
+from statemachine.evaluation.mature_gates import adapt_gate_to_age
 from statemachine.feature_levels import (
     INDEPENDENT_STAGES,
     SPEED_GROUPS,
@@ -210,7 +211,8 @@ def _add_match_job(txn: Txn, row: PipelineTimings, config: GameConfig, work: Wor
         timing = replace(timing, fixed_ms=min(get_selfplay_fixed_ms(row), timing.smallest.run_ms))
     start_ms = _estimate_start_ms(row, timing)
     purpose, test = get_item_origin(work).purpose, txn.gauntlets.get(work.spec.gauntlet)
-    is_first_run = purpose is Purpose.GATING and test is not None and test.spec.cap_games <= config.gate.cap_games
+    cap_games = adapt_gate_to_age(txn.state, job.config, config.gate).cap_games
+    is_first_run = purpose is Purpose.GATING and test is not None and test.spec.cap_games <= cap_games
     if purpose is Purpose.BASELINE_CHECK or (is_first_run and is_gate_required(txn.state, job.config, config)):
         account = _charge_job(txn, row.required_match_time, job, sample, start_ms, 0)
         return replace(row, matches=timing, required_match_time=account)

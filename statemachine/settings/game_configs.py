@@ -169,8 +169,8 @@ class Gate(Struct, frozen=True, forbid_unknown_fields=True):
     #: If true, the verdict of a gating test or sequential A/B test must hold without the games of any one node. If
     #: false, this is required only for nodes with unusual results, which takes fewer games.
     leave_one_out: Annotated[bool, SinceLevel(NODE_REVIEWS)] = False
-    #: Once the config has this many games, the pipeline's gating tests halve the distance from `elo0` to `elo1`,
-    #: because a mature network gains little with each generation. Use 0 to keep `elo1`.
+    #: Once the config has this many games, the pipeline's gating tests halve the distance from `elo0` to `elo1`, and
+    #: get four times `cap_games`. A mature network gains little with each generation. Use 0 to keep both values.
     mature_games: Annotated[Count, SinceLevel(MATURE_GATES)] = 0
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import threading
 from collections.abc import Callable
 from typing import NamedTuple
 
@@ -9,8 +10,11 @@ import numpy as np
 
 from executors.workloads._search import position_kernels
 from executors.workloads._search.layout import SLOT
-from executors.workloads._search.machine_code import bind_kernel
+from executors.workloads._search.machine_code import bind_kernel, is_compiled
 from executors.workloads.games.base import AnyGame, Array
+
+#: Threads may share a cache, and a kernel runs without the lock of the interpreter.
+_KERNEL_LOCK = threading.Lock()
 
 #: Starts to evaluate observations, and returns a function that waits for the logits and the scores.
 SubmitToNetwork = Callable[[Array], Callable[[], tuple[Array, Array]]]
@@ -76,8 +80,7 @@ class NetworkCache:
         # The games derive their own hash keys from the seed 0.
         self._action_keys = np.random.default_rng(1).integers(2**64, size=game.actions, dtype=np.uint64)
         self._stored_values = self._miss_count = 0
-        self._read = bind_kernel(position_kernels.read_cache)
-        self._write = bind_kernel(position_kernels.write_cache)
+        is_compiled()  # Compile now, so that the first evaluation can be timed.
 
     def submit(
         self, leaves: Leaves, hashes: Array, is_certain: Array, observe: Callable[[Array], Array]
@@ -87,28 +90,30 @@ class NetworkCache:
         `observe` returns the observations of some rows, which are in ascending order.
         """
         keys = hashes.astype(np.uint64)
+        if not keys.shape == is_certain.shape == leaves.movers.shape:
+            raise ValueError(
+                f"The game {self._game.key} has returned {len(keys)} hashes; expected {len(leaves.movers)}."
+            )
         output_rows, missed_rows = np.empty((2, len(keys)), np.int64)
         storage = self._slots, self._ring, self._capacity
-        miss_count = self._read(
-            *storage,
-            self._stored_values,
-            self._miss_count,
-            self._action_keys,
-            keys,
-            is_certain,
-            *leaves,
-            output_rows,
-            missed_rows,
-        )
+        read_cache, write_cache = bind_kernel(position_kernels.read_cache), bind_kernel(position_kernels.write_cache)
+        with _KERNEL_LOCK:
+            counters = self._stored_values, self._miss_count
+            miss_count = read_cache(
+                *storage, *counters, self._action_keys, keys, is_certain, *leaves, output_rows, missed_rows
+            )
+            self._miss_count += miss_count
         if not miss_count:
             return lambda: leaves
-        self._miss_count += miss_count
         wait_for_outputs = self._submit(observe(missed_rows[:miss_count]))
 
         def complete_leaves() -> Leaves:
             logits, scores = (np.ascontiguousarray(output, np.float32) for output in wait_for_outputs())
             _validate_shapes(self._game, miss_count, logits, scores)
-            self._stored_values = self._write(*storage, self._stored_values, keys, *leaves, output_rows, logits, scores)
+            with _KERNEL_LOCK:
+                self._stored_values = write_cache(
+                    *storage, self._stored_values, keys, *leaves, output_rows, logits, scores
+                )
             return leaves
 
         return complete_leaves

@@ -8,11 +8,14 @@ from __future__ import annotations
 
 import contextlib
 import ctypes
+import fcntl
 import hashlib
 import os
 import shlex
 import subprocess
 import sys
+import threading
+import time
 from collections.abc import Callable, Iterator
 from functools import cache
 from pathlib import Path
@@ -27,6 +30,10 @@ KERNEL_MODULES = (tree_kernels, position_kernels)
 _PACKAGE_DIR = Path(__file__).parent
 _SOURCE_FILES = ("compiler.py", "layout.py", "machine_code.py", "position_kernels.py", "tree_kernels.py")
 _CHECKSUM_BYTES = hashlib.sha256().digest_size
+#: A process that waits longer for another process's compiler, which may be frozen, runs its own.
+_LOCK_WAIT_S, _LOCK_POLL_S = 60, 0.1
+#: A second engine would replace the first in the cache of `_create_engine`, and free code that is running.
+_ENGINE_LOCK = threading.Lock()
 
 _Kernel = TypeVar("_Kernel", bound=Callable[..., int])
 
@@ -102,8 +109,13 @@ def _describe_processor() -> tuple[str, str]:
     return llvm.get_host_cpu_name(), features
 
 
-@cache
 def _load_machine_code() -> Any:
+    with _ENGINE_LOCK:
+        return _create_engine()
+
+
+@cache
+def _create_engine() -> Any:
     """Return LLVM's execution engine with all kernels. If they cannot be compiled, print a warning and return None."""
     try:
         import llvmlite.binding as llvm
@@ -154,7 +166,45 @@ def _read_cached_code(file_name: str) -> bytes:
 
 
 def _compile_and_cache_code(file_name: str) -> bytes:
-    """Compile in another process, which returns Numba's memory. Jobs that start together each write the whole file."""
+    """Of the processes that start together, one compiles and the others read its file."""
+    directory = next(filter(_prepare_directory, _iter_cache_directories()), None)
+    if directory is None:
+        return _run_compiler()
+    with _lock_directory(directory):
+        if code := _read_cached_code(file_name):
+            return code
+        code = _run_compiler()
+        with contextlib.suppress(OSError):
+            write_atomically(directory / file_name, hashlib.sha256(code).digest() + code)
+    return code
+
+
+def _prepare_directory(directory: Path) -> bool:
+    """Create a directory if it is missing, and return whether this process can use it."""
+    with contextlib.suppress(OSError):
+        directory.mkdir(parents=True, exist_ok=True)
+        return os.access(directory, os.R_OK | os.W_OK | os.X_OK)
+    return False
+
+
+@contextlib.contextmanager
+def _lock_directory(directory: Path) -> Iterator[None]:
+    """The lock only saves work, so the block also runs if the file system has no locks."""
+    descriptor, deadline_s = os.open(directory, os.O_RDONLY), time.monotonic() + _LOCK_WAIT_S
+    try:
+        with contextlib.suppress(OSError):
+            while time.monotonic() < deadline_s:
+                with contextlib.suppress(BlockingIOError):
+                    fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                    break
+                time.sleep(_LOCK_POLL_S)
+        yield
+    finally:
+        os.close(descriptor)
+
+
+def _run_compiler() -> bytes:
+    """Compile in another process, whose end returns Numba's memory."""
     # A user's settings for Numba, such as NUMBA_DISABLE_JIT, are meant for that user's own code.
     environment = {name: value for name, value in os.environ.items() if not name.startswith("NUMBA_")}
     # The compiler optimizes the linked program once, instead of each function together with all that it calls.
@@ -164,9 +214,4 @@ def _compile_and_cache_code(file_name: str) -> bytes:
     if compiler.returncode:
         last_line = compiler.stderr.decode(errors="replace").strip().rpartition("\n")[2]
         raise _CompilerError(last_line or f"exit code {compiler.returncode}")
-    for directory in _iter_cache_directories():
-        with contextlib.suppress(OSError):
-            directory.mkdir(parents=True, exist_ok=True)
-            write_atomically(directory / file_name, hashlib.sha256(compiler.stdout).digest() + compiler.stdout)
-            break
     return compiler.stdout

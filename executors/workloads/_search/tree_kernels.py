@@ -119,6 +119,7 @@ def write_results(
     for root in range(len(halvings)):
         first, count = nodes[root]["first_edge"], nodes[root]["edge_count"]
         if not count:
+            root_scores[root] = scores[root, nodes[root]["mover"]]
             continue
         mixed_score, weight, _, _ = _summarize_children(nodes, edges, scores, settings[0], root)
         _write_improved_policy(nodes, edges, scratch, first, count, mixed_score, weight)

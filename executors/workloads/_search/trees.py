@@ -27,9 +27,12 @@ class TreeBatch:
         self._halvings = np.zeros(len(noise), HALVING)
         self._scratch = np.empty(game.actions)
         self._node_count = self._edge_count = 0
+        self._leaf_count = len(noise)
 
     def attach_leaves(self, leaves: Leaves) -> None:
         """Add the validated evaluations of the roots, or of the positions that `select_leaves` has returned."""
+        if len(leaves.movers) != self._leaf_count:
+            raise ValueError(f"The game has returned {len(leaves.movers)} positions; expected {self._leaf_count}.")
         first_leaf, self._node_count = self._node_count, self._node_count + len(leaves.movers)
         if (required_edges := self._edge_count + len(leaves.actions)) > len(self._edges):
             # The margin avoids most copies, and takes memory only where it is used.
@@ -52,7 +55,7 @@ class TreeBatch:
     def select_leaves(self) -> tuple[Array, Array]:
         """Return the parent node and the action of each position to evaluate. Both are empty at the search's end."""
         parents, actions = np.empty((2, len(self._noise) * len(self._round_sizes)), np.int64)
-        leaf_count = bind_kernel(tree_kernels.select_leaves)(
+        self._leaf_count = bind_kernel(tree_kernels.select_leaves)(
             self._nodes,
             self._edges,
             self._scores,
@@ -65,7 +68,7 @@ class TreeBatch:
             parents,
             actions,
         )
-        return parents[:leaf_count], actions[:leaf_count]
+        return parents[: self._leaf_count], actions[: self._leaf_count]
 
     def compute_results(self) -> tuple[Array, Array, Array]:
         """Return each root's action, its improved policy and the score of its player."""

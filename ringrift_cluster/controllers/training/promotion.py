@@ -12,8 +12,6 @@ from __future__ import annotations
 
 from itertools import count
 
-from msgspec.structs import replace
-
 from ringrift_cluster.controllers.evaluation.gauntlets import (
     LOST_CANDIDATE,
     advance_gauntlet,
@@ -55,6 +53,7 @@ from statemachine.commands.work import CancelWork
 from statemachine.evaluation.conditions import build_current_conditions
 from statemachine.evaluation.equal_time import is_equal_time_test
 from statemachine.evaluation.gauntlets import get_regression_check_name_and_opponent
+from statemachine.evaluation.mature_gates import adapt_gate_to_age
 from statemachine.evaluation.reviews import get_review
 from statemachine.feature_levels import REPEATABLE_GATING
 from statemachine.models.registry import (
@@ -269,10 +268,8 @@ def _build_gating_match(state: State, key: str, config: GameConfig, candidate: s
     names = (generated_ids.build_gating_match_id(key, state.models[candidate], champion, number) for number in count())
     name = next(name for name in names if name not in state.gauntlets and name not in state.plans)
     opponent = rated_player_name(champion, config)
-    gate = config.gate
+    gate = adapt_gate_to_age(state, key, config.gate)
     test = build_gating_match_command(gate, name, key, candidate, opponent, gate.cap_games)
-    if 0 < gate.mature_games <= state.totals[key].games:
-        test = replace(test, elo1=(gate.elo0 + gate.elo1 + 1) // 2)
     origin = build_pipeline_origin(Purpose.GATING, generation=state.models[candidate].generation)
     return add_test_origin(state.cluster, test, origin)
 

@@ -33,7 +33,6 @@ REFERENCE_FIX = "the programs failed on the CPU; if a module is missing, install
 TOLERANCE_FIX = "report this result; the tolerances come from CPU kernels, so a small excess may be only rounding"
 #: The worker calls the built-in programs as functions, so it must configure torch as they do when they start.
 _WORKER_IMPORTS = """
-from executors.machine.torch_probe import is_busy_error
 from executors.workloads._torch_environment import disable_torch_kernel_compilation
 disable_torch_kernel_compilation()
 from executors.gpu_test import worker

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import pickle
 import shutil
 import subprocess
 import sys
@@ -18,22 +19,25 @@ from executors.workloads import benchmark, games
 from executors.workloads._search import machine_code, position_kernels
 from executors.workloads._search.positions import OpenSpielPositions
 from executors.workloads.games.base import AnyGame, Array
-from executors.workloads.search import IMPOSSIBLE, Evaluation, Evaluator, GumbelSearch
+from executors.workloads.search import IMPOSSIBLE, Evaluation, Evaluator, GumbelSearch, softmax
 from executors.workloads.trained_model import wrap_position
 from tests.executors.workloads.test_batched_search import TableNetwork
 
-#: Prints the moves of a search, and whether the process has imported Numba.
+#: Prints the move that searches in several threads find, and whether the process has imported Numba.
 SEARCH_SCRIPT = """
 import sys
+from concurrent.futures import ThreadPoolExecutor
 import numpy as np
 from executors.workloads import games
 from executors.workloads.search import Evaluator, GumbelSearch
 game = games.load("connect4_2p")
-evaluate = Evaluator(game, lambda boards: (np.zeros((len(boards), 7)), np.full((len(boards), 2), 0.5)), foresight=True)
 state = game.start(1)
 for column in (4, 1, 4, 1, 4):
     state = game.step(state, np.array([column]))
-print(GumbelSearch(game, evaluate, 8).run(state, np.zeros((1, 7))).action[0], "numba" in sys.modules)
+def search(_):
+    evaluate = Evaluator(game, lambda rows: (np.zeros((len(rows), 7)), np.full((len(rows), 2), 0.5)), foresight=True)
+    return int(GumbelSearch(game, evaluate, 8).run(state, np.zeros((1, 7))).action[0])
+print(*set(ThreadPoolExecutor(4).map(search, range(8))), "numba" in sys.modules)
 """
 SEARCH_OUTPUT = "4 False\n"
 
@@ -67,11 +71,23 @@ class Installation:
 def test_jobs_that_start_together_on_a_read_only_installation_fill_the_cache_of_the_node(tmp_path: Path) -> None:
     installation = Installation(tmp_path)
     installation.own_cache.touch()  # Not even root can create the directory.
-    searches = [installation.start_search() for _ in range(2)]
-    assert [search.communicate() for search in searches] == [(SEARCH_OUTPUT, "")] * 2
+    compiler, starts = tmp_path / "executors/workloads/_search/compiler.py", tmp_path / "starts"
+    compiler.write_text(compiler.read_text() + f"open({str(starts)!r}, 'a').write('x')")
+    searches = [installation.start_search() for _ in range(3)]
+    assert [search.communicate() for search in searches] == [(SEARCH_OUTPUT, "")] * 3
+    assert starts.read_text() == "x"
     assert len(list(installation.node_cache.iterdir())) == 1
     installation.hide_package("numba")
     assert installation.start_search().communicate() == (SEARCH_OUTPUT, "")
+
+
+def test_a_frozen_compiler_does_not_block_other_processes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(machine_code, "_iter_cache_directories", lambda: [tmp_path])
+    monkeypatch.setattr(machine_code, "_run_compiler", lambda: b"code")
+    with machine_code._lock_directory(tmp_path):
+        monkeypatch.setattr(machine_code, "_LOCK_WAIT_S", 0.001)
+        monkeypatch.setattr(machine_code, "_LOCK_POLL_S", 0)
+        assert machine_code._compile_and_cache_code("name") == machine_code._read_cached_code("name") == b"code"
 
 
 @pytest.mark.parametrize("kept_bytes", [0, 32, 1_000])
@@ -228,3 +244,25 @@ def test_outputs_that_are_not_finite_give_a_legal_move(value: float) -> None:
 
     state = game.step(game.start(1), np.array([0]))
     assert 0 < search_start_position(game, Evaluator(game, network, foresight=False), state).action[0] < 9
+
+
+def test_a_search_accepts_an_empty_batch_a_finished_game_pickling_and_a_new_scale() -> None:
+    game = games.load("connect4_2p")
+    search = GumbelSearch(game, Evaluator(game, TableNetwork(game), foresight=False), 8)
+    assert search.run(game.start(0), np.zeros((0, 7))).policy.shape == (0, 7)
+    state, noise = game.start(1), np.zeros((1, 7))
+    copy = pickle.loads(pickle.dumps(search))
+    assert np.array_equal(copy.run(state, noise).policy, search.run(state, noise).policy)
+    copy.score_scale = 0
+    assert np.allclose(copy.run(state, noise).policy, softmax(copy.evaluate(state).logits))
+    for column in (0, 1, 0, 1, 0, 1, 2, 1):
+        state = game.step(state, np.array([column]))
+    assert search.run(state, noise).score.tolist() == game.scores(state)[0, game.mover(state)].tolist()
+
+
+@pytest.mark.parametrize("method", ["identity", "step"])
+def test_a_game_that_returns_too_many_rows_is_refused(method: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    game = games.load("connect4_2p")
+    monkeypatch.setattr(game, method, lambda *_: game.start(8) if method == "step" else np.arange(8))
+    with pytest.raises(ValueError):
+        search_start_position(game, Evaluator(game, TableNetwork(game), foresight=False))

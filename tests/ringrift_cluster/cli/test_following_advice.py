@@ -685,7 +685,7 @@ def test_a_node_that_searches_without_numba_is_named(
     operator.run(f"configs set {SLOW_TRAINER_KEY} selfplay.engine=gumbel-mcts selfplay.simulations=8")
     nodes[name] = msgspec.structs.replace(nodes[name], missing_libraries=libraries)
     advice = operator.read_overview().bottleneck.advice
-    assert (name in advice and "pip install numba" in advice) is is_named
+    assert (f"fleet install {name}" in advice) is is_named
 
 
 def test_several_gpus_are_advised_once_a_node_has_them(connect: Connect) -> None:

@@ -264,6 +264,9 @@ def test_an_installed_torch_is_replaced_only_if_its_cudnn_fails(
     monkeypatch.setenv("CUDA_VISIBLE_DEVICES", "-1")
     user_environment.run("extra", "openspiel")
     assert f"torch-{version}" in user_environment.list_libraries(), "a CUDA build also serves a CPU"
+    (constraints := tmp_path / "env/constraints.txt").write_text(PINS)
+    user_environment.run("gpu-torch")
+    assert f"torch=={version}" in constraints.read_text().splitlines()
 
 
 @pytest.mark.system

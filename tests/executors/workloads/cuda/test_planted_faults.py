@@ -57,7 +57,7 @@ FAULTS = [
         TRAINING,
     ),
     Fault("host-constant", "nn/net.py", "torch.int8, device=observation.device)", "torch.int8)", SAME_DEVICE, HALF),
-    Fault("bfloat16-on-old-card", "nn/net.py", "< (8, 0)", "< (7, 0)", "no bfloat16 convolution", HALF),
+    Fault("bfloat16-on-old-card", "nn/net.py", ">= (8, 0)", ">= (7, 0)", "no bfloat16 convolution", HALF),
     Fault(
         "gpu-weights-in-model-file",
         "nn/net.py",

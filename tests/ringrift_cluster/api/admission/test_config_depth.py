@@ -90,7 +90,9 @@ def test_an_existing_config_keeps_its_depth_until_it_is_set_to_auto(cluster: Clu
         assert not cluster.run("configs", "create", key, *HEX)["created"]
     cluster.expect_refusal("branch", "start", "old", "new", "channels=16", "max_simulations=64")
     cluster.run("configs", "set", "old", "simulations=auto")
-    assert cluster.get_config("old") == replace(cluster.get_config(), training=old_config.training)
+    assert cluster.get_config("old") == replace(
+        cluster.get_config(), training=old_config.training, gate=old_config.gate
+    )
 
 
 @pytest.mark.parametrize("value", ["pacing=lockstep", "selfplay.engine=policy-only", "max_simulations=5000"])

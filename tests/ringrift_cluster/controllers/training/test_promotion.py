@@ -395,3 +395,4 @@ def test_a_mature_gate_tests_for_half_the_gain(elo0: int, mature_games: int, elo
     cluster.apply_steps(start)
     (test,) = cluster.state.gauntlets.values()
     assert (test.spec.elo0, test.spec.elo1) == (elo0, elo1)
+    assert test.spec.cap_games == gate.cap_games * (4 if mature_games == 100 else 1)
