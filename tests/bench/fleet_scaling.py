@@ -1,27 +1,29 @@
-"""Simulates searched positions against the number of GPUs: python -m tests.bench.fleet_scaling [--chart FILE]
+"""Simulates the games per hour against the number of GPUs: python -m tests.bench.fleet_scaling
 
 The real controllers run one Othello config with the defaults of `configs create --gpu`, in virtual time, without a
-GPU. The machines have one H100 and 32 cores each, and the durations of jobs are the estimates in `OTHELLO_COSTS`.
-The figures cover the last hour of a run, and only the games that training has read.
+GPU. The machines have one H100 and 32 cores each. Self-play takes the times in `GAME_S_BY_DEPTH`, and the other jobs
+the estimates in `OTHELLO_COSTS`. The figures cover the last hour of a run, and only the games that training has read.
 """
 
 from __future__ import annotations
 
 import argparse
-from collections.abc import Mapping, Sequence
-from pathlib import Path
+import math
+from statistics import fmean
 from typing import NamedTuple
 
 from executors.game_rules.openspiel_rules import measure_game_properties
 from ringrift_cluster.extensions.learner import openspiel_settings
-from statemachine.commands.jobs import CompleteJob
+from statemachine.accounting.speeds import get_params_with_job_game_count
 from statemachine.schema.jobs import Job
 from statemachine.settings.search_depth import read_config_depth, read_depth
 from tests.simulation.scheduling.step_costs import OTHELLO_STEP_COSTS
 from tests.simulation.scheduling.throughput import H100, ProgramCosts, ThroughputSimulation
 
 KEY = "othello"
-#: A self-play job with 8 cores plays 4,166 games in 74 s.
+#: The seconds per game of a job with 8 cores, from `gpu_feed --openspiel othello --depth N`.
+GAME_S_BY_DEPTH = {64: 53.4 / 4_165, 256: 74.6 / 1_036}
+#: Estimates for the simulations that keep the depth fixed.
 OTHELLO_COSTS = ProgramCosts(
     start_s=10,
     selfplay_game_s=74 / 4_166,
@@ -37,10 +39,10 @@ HOUR_S, STEP_S = 3_600, 4
 
 class Throughput(NamedTuple):
     games_per_hour: float
-    searched_positions_per_hour: float
     samples_per_position: float
-    #: The search depths of the whole run, in order.
-    depths: list[int]
+    depth: int
+    #: The mean number of machines that run a job.
+    busy_machines: float
 
 
 class TrainedTotals(NamedTuple):
@@ -48,96 +50,73 @@ class TrainedTotals(NamedTuple):
 
     at_s: int
     games: int
-    searched_positions: int
     samples: int
+
+
+def estimate_game_s(depth: int) -> float:
+    """Fit a power of the depth through the two measurements."""
+    (low_depth, low_s), (high_depth, high_s) = GAME_S_BY_DEPTH.items()
+    return low_s * (depth / low_depth) ** math.log(high_s / low_s, high_depth / low_depth)
 
 
 class OthelloFleet(ThroughputSimulation):
     def __init__(self, seed: int) -> None:
         templates = openspiel_settings.build_openspiel_job_templates()
         super().__init__(OTHELLO_COSTS, seed=seed, step_s=STEP_S, templates=templates)
-        self.depths: list[int] = []
-        self.history = [TrainedTotals(0, 0, 0, 0)]
-        self._depth_by_file: dict[str, int] = {}
+        self.history = [TrainedTotals(0, 0, 0)]
+        self.busy_machine_counts: list[int] = []
 
     def step(self) -> None:
         super().step()
-        depth = read_config_depth(self.state.configs()[KEY])
-        if self.depths[-1:] != [depth]:
-            self.depths.append(depth)
+        self.busy_machine_counts.append(len({job.peer for job in self.list_live_jobs()}))
         if self.samples > self.history[-1].samples:
-            files = self.trained_files
-            searches_per_ply = sum(games * self._depth_by_file[digest] for digest, games in files.items())
-            searched_positions = searches_per_ply * self.costs.positions_per_game
-            self.history.append(TrainedTotals(self.elapsed_s, sum(files.values()), searched_positions, self.samples))
+            self.history.append(TrainedTotals(self.elapsed_s, sum(self.trained_files.values()), self.samples))
 
-    def _games(self, job: Job) -> CompleteJob:
-        result = super()._games(job)
-        depth = read_depth(self.state.work[job.work].spec.params)
-        self._depth_by_file |= {file.digest: depth for file in result.outputs}
-        return result
+    def _compute_work_s(self, job: Job) -> float:
+        if job.work_type != "selfplay":
+            return super()._compute_work_s(job)
+        params = get_params_with_job_game_count(self.state.work[job.work], job)
+        return int(params["games"]) * estimate_game_s(read_depth(params))
 
 
-def simulate_othello(gpus: int, hours: int, seed: int, *, has_fixed_depth: bool) -> Throughput:
+def simulate_othello(gpus: int, hours: int, seed: int) -> Throughput:
     facts = measure_game_properties("othello")
     sizes = openspiel_settings.choose_default_hyperparameters(facts, gpu=True)
-    config = openspiel_settings.build_openspiel_game_config(facts, sizes, gpu=True, has_fixed_depth=has_fixed_depth)
     fleet = OthelloFleet(seed)
     fleet.add_nodes(gpus, gpu=H100)
-    fleet.set_config(KEY, config)
+    fleet.set_config(KEY, openspiel_settings.build_openspiel_game_config(facts, sizes, gpu=True))
     fleet.run((hours - 1) * HOUR_S)
     first = fleet.history[-1]
+    fleet.busy_machine_counts.clear()
     fleet.run(HOUR_S)
     fleet.run_until(lambda: fleet.history[-1] != first)
     last = fleet.history[-1]
-    measured_hours, games = (last.at_s - first.at_s) / HOUR_S, last.games - first.games
+    games = last.games - first.games
     return Throughput(
-        games / measured_hours,
-        (last.searched_positions - first.searched_positions) / measured_hours,
+        games * HOUR_S / (last.at_s - first.at_s),
         (last.samples - first.samples) / games / OTHELLO_COSTS.positions_per_game,
-        fleet.depths,
+        read_config_depth(fleet.state.configs()[KEY]),
+        fmean(fleet.busy_machine_counts),
     )
-
-
-def draw_chart(gpu_counts: Sequence[int], rates: Mapping[str, Sequence[float]], path: Path) -> None:
-    from matplotlib.figure import Figure
-
-    figure = Figure(figsize=(7, 3.6), layout="constrained")
-    axes = figure.subplots()
-    for mode, positions_per_hour in rates.items():
-        axes.plot(gpu_counts, [rate / 1e9 for rate in positions_per_hour], marker="o", label=f"{mode} search depth")
-    axes.set_xticks(gpu_counts)
-    axes.set_title("One Othello config (simulated)")
-    axes.set(xlabel="Simulated H100 GPUs", ylabel="Billion searched positions per hour")
-    axes.set_ylim(bottom=0)
-    axes.grid(alpha=0.3)
-    axes.legend()
-    figure.savefig(path, dpi=130)
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--gpus", type=int, nargs="+", default=[1, 2, 4, 16, 50])
+    parser.add_argument("--gpus", type=int, nargs="+", default=[1, 2, 4, 8, 16, 50])
     parser.add_argument("--hours", type=int, default=3, help="virtual hours of each run, from an empty cluster")
     parser.add_argument("--seed", type=int, default=1)
-    parser.add_argument("--chart", type=Path, help="write a chart to this PNG file")
     options = parser.parse_args()
     if min(*options.gpus, options.hours) < 1:
         parser.error("--gpus and --hours must be at least 1")
-    print("| GPUs | Depth | Games per hour | Billion searched positions per hour | Samples per position | Depths |")
-    print("|--:|---|--:|--:|--:|---|")
-    rates: dict[str, list[float]] = {"automatic": [], "fixed": []}
+    print("| GPUs | Busy GPUs | Depth | Games per hour | Samples per position |")
+    print("|--:|--:|--:|--:|--:|")
     for gpus in options.gpus:
-        for mode, mode_rates in rates.items():
-            run = simulate_othello(gpus, options.hours, options.seed, has_fixed_depth=mode == "fixed")
-            mode_rates.append(run.searched_positions_per_hour)
-            print(
-                f"| {gpus} | {mode} | {run.games_per_hour:,.0f} | {run.searched_positions_per_hour / 1e9:.2f} "
-                f"| {run.samples_per_position:.1f} | {', '.join(map(str, run.depths))} |",
-                flush=True,
-            )
-    if options.chart:
-        draw_chart(options.gpus, rates, options.chart)
+        run = simulate_othello(gpus, options.hours, options.seed)
+        print(
+            f"| {gpus} | {run.busy_machines:.1f} | {run.depth} | {round(run.games_per_hour, -3):,.0f} "
+            f"| {run.samples_per_position:.1f} |",
+            flush=True,
+        )
 
 
 if __name__ == "__main__":

@@ -7,7 +7,7 @@ import re
 from tests.docs.pictures.catalog import IMAGES, MAX_FILE_BYTES, PICTURES, ROOT
 
 #: The images that a benchmark draws. The benchmark page gives their commands.
-CHARTS = ("fleet-scaling", "real-fleet", "training-time")
+CHARTS = ("real-fleet", "training-time")
 
 
 def test_the_files_are_the_pictures_of_the_catalog() -> None:

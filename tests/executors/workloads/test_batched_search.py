@@ -101,7 +101,7 @@ class ReferenceSearchNode:
         ("game", "mancala", 21, 0),
         ("game", "pentago", 40, 0),
         ("game", "othello", 64, 0),
-        ("game", "quoridor(board_size=3,players=3)", 48, 0),
+        ("game", "chinese_checkers(players=3)", 48, 0),
         ("game", "python_tic_tac_toe", 64, 0),
     ],
 )

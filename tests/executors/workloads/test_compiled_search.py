@@ -168,7 +168,7 @@ def test_float16_is_rounded_as_by_numpy() -> None:
 
 @pytest.mark.system
 @pytest.mark.parametrize(
-    "rules", ["othello", "go(board_size=3)", "chess", "oware", "quoridor(board_size=3,players=3)", "python_tic_tac_toe"]
+    "rules", ["othello", "go(board_size=3)", "chess", "oware", "chinese_checkers(players=3)", "python_tic_tac_toe"]
 )
 def test_the_network_gets_the_observations_of_the_game(rules: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("executors.workloads._search.positions._TENSOR_BYTES", 4_000)  # Several parts per batch.
