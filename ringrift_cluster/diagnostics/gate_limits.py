@@ -6,15 +6,13 @@ from bisect import bisect_left
 
 from ringrift_cluster.controllers.config_advice import describe_config_change
 from ringrift_cluster.controllers.evaluation.pairings import games_per_group
+from statemachine.evaluation.mature_gates import MAX_CAP_GAMES
 from statemachine.evaluation.samples import build_sample
 from statemachine.evaluation.sprt import Sprt
 from statemachine.feature_levels import EXACT_LLR
 from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
 from statemachine.types import Tally
-
-#: The largest valid value of `gate.cap_games`.
-MAX_CAP_GAMES = 10**6
 
 
 def build_low_gating_game_limit_warning(state: State, key: str, config: GameConfig) -> str:

@@ -90,10 +90,9 @@ class NetworkCache:
         `observe` returns the observations of some rows, which are in ascending order.
         """
         keys = hashes.astype(np.uint64)
-        if not keys.shape == is_certain.shape == leaves.movers.shape:
-            raise ValueError(
-                f"The game {self._game.key} has returned {len(keys)} hashes; expected {len(leaves.movers)}."
-            )
+        shapes, expected_shape = {keys.shape, is_certain.shape}, leaves.movers.shape
+        if shapes != {expected_shape}:
+            raise ValueError(f"The game {self._game.key} has returned the shapes {shapes}; expected {expected_shape}.")
         output_rows, missed_rows = np.empty((2, len(keys)), np.int64)
         storage = self._slots, self._ring, self._capacity
         read_cache, write_cache = bind_kernel(position_kernels.read_cache), bind_kernel(position_kernels.write_cache)

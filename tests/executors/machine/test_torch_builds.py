@@ -65,8 +65,8 @@ def test_the_table_describes_the_pinned_release():
 def test_a_build_runs_on_the_gpus_that_torch_lists_for_it(build):
     import torch
 
-    if torch.__version__.partition("+")[0] not in (torch_builds.TORCH_VERSION, build.version):
-        pytest.skip("the installed torch does not list this build")
+    if torch.__version__.partition("+")[0] != torch_builds.TORCH_VERSION:
+        pytest.skip("the installed torch is not the pinned release")
     listed = torch.cuda.PYTORCH_RELEASES_CODE_CC[f"{build.cuda_major}.{build.name[-1]}"]
     for architecture, kernels in build.kernels.items():
         assert set(kernels) == {divmod(code, 10) for code in listed[architecture]}
