@@ -85,8 +85,8 @@ class GumbelSearch(Generic[S]):
     (``VISIT_OFFSET`` + maximum visit count) * ``score_scale`` * q. The weight is raised where the scores of a node's
     actions would otherwise differ by less than ``score_span`` logits.
 
-    A position with few actions must not hold up a batch. A forced move, and above 64 simulations every position,
-    therefore gets no more rounds than a position with ``considered`` actions. A single position is searched in full.
+    A position with few actions must not hold up a batch. A forced move therefore gets no more rounds than a position
+    with ``considered`` actions. With noise and over 64 simulations, that limit applies to every position of a batch.
     """
 
     def __init__(
@@ -115,10 +115,6 @@ class GumbelSearch(Generic[S]):
         for count, sizes in enumerate(self._round_sizes):
             for visits, round_ in groupby(halving_schedule(count, simulations)):
                 sizes[visits] = len(list(round_))
-        # Each round waits for the network, and the fewer actions a position has, the more rounds it needs.
-        self._batch_round_sizes = self._round_sizes.copy()
-        shortened_rows = slice(None) if simulations > _FULL_SEARCH_UP_TO else slice(2)
-        self._batch_round_sizes[shortened_rows, np.count_nonzero(self._round_sizes[-1]) :] = 0
 
     def run(self, root: S, noise: Array) -> Improved:
         """Search unfinished positions. ``noise`` [batch, actions] is Gumbel(0, 1) to explore, or 0 for greedy play.
@@ -127,7 +123,7 @@ class GumbelSearch(Generic[S]):
         """
         count = len(self.game.mover(root))
         noise = np.broadcast_to(noise, (count, self.game.actions))
-        round_sizes = self._batch_round_sizes if count > 1 else self._round_sizes
+        round_sizes = self._limit_rounds(is_exploring=bool(noise.any())) if count > 1 else self._round_sizes
         lane_count = 2 if self._overlaps and count >= OVERLAP_FROM else 1
         part_count = lane_count * self._count_parts_per_lane(root, count)
         parts = [rows for rows in np.array_split(np.arange(count), part_count) if len(rows)]
@@ -143,6 +139,14 @@ class GumbelSearch(Generic[S]):
         for _ in zip_longest(*map(search_parts, range(lane_count))):
             pass
         return Improved(*results)
+
+    def _limit_rounds(self, *, is_exploring: bool) -> Array:
+        """Each round waits for the network, and the fewer actions a position has, the more rounds it would need."""
+        round_sizes = self._round_sizes.copy()
+        # Fewer simulations weaken the choice between actions, so greedy play shortens only forced moves.
+        shortened_rows = slice(None) if is_exploring and self.simulations > _FULL_SEARCH_UP_TO else slice(2)
+        round_sizes[shortened_rows, np.count_nonzero(round_sizes[-1]) :] = 0
+        return round_sizes
 
     def _count_parts_per_lane(self, root: S, count: int) -> int:
         """Return into how many successive parts the batch is divided, so that its trees fit into `_TREE_BYTES`."""

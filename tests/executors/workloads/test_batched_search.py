@@ -128,13 +128,13 @@ def test_rounds_give_the_result_of_single_simulations(key: str, rules: str, simu
             assert result.score[row] == pytest.approx((policy * root.complete_scores()).sum(), abs=1e-4)
 
 
-def search_with_limited_choices(simulations: int, *choice_counts: int) -> tuple[int, int]:
+def search_with_limited_choices(simulations: int, *choice_counts: int, noise: float = 1) -> tuple[int, int]:
     """Search the first position of Hex with some of its moves. Return the network's calls and positions."""
     game = games.load("game", "hex(board_size=7)")
     start, network = game.start(1).states[0], benchmark.CountedNetwork(TableNetwork(game))
     roots = [wrap_position(game, start, range(row, row + count)) for row, count in enumerate(choice_counts)]
-    noise = np.zeros((len(roots), game.actions))
-    GumbelSearch(game, Evaluator(game, network, foresight=False), simulations).run(type(roots[0]).join(roots), noise)
+    noises = np.full((len(roots), game.actions), noise)
+    GumbelSearch(game, Evaluator(game, network, foresight=False), simulations).run(type(roots[0]).join(roots), noises)
     return network.calls, network.positions
 
 
@@ -143,6 +143,8 @@ def test_a_position_with_few_moves_does_not_hold_up_its_batch(simulations: int, 
     usual_calls, _ = search_with_limited_choices(simulations, 20, 20)
     assert search_with_limited_choices(simulations, 20, choice_count)[0] == usual_calls
     assert search_with_limited_choices(simulations, choice_count)[1] > 0.8 * simulations, "alone, it is searched fully"
+    greedy_calls, _ = search_with_limited_choices(simulations, 20, choice_count, noise=0)
+    assert (greedy_calls == usual_calls) is (choice_count == 1), "a match keeps its strength"
 
 
 def test_the_trees_in_memory_are_limited_by_their_bytes(monkeypatch: pytest.MonkeyPatch) -> None:
