@@ -44,7 +44,7 @@ COVERAGE = {
     *("slow program", "ReplaceLateJob", "broken GPUs", "automatic drain", "alert gpu_faults"),
     *("collapse", "RecordTrend", "alert regression", "omitted positions", "window too large"),
     *("StartGrowth", "SwitchNetwork", "prefetch"),
-    *("stalled config", "withheld promotion", "manual promotion"),
+    *("stalled config", "withheld promotion", "manual promotion", "mature gate"),
     *("VoidNodeMatches", "withdrawal", "ExcludeNode", "HoldVerdict", "alert nodes_failing_tests"),
 }
 
