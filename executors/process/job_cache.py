@@ -38,7 +38,8 @@ def get_files_dir(cache: Path) -> Path:
 def build_compiler_variables(cache: Path, user_variables: Collection[str]) -> dict[str, str]:
     """Return the variables that point compilers to the cache, except those for which the user has made a choice."""
     files_dir = get_files_dir(cache)
-    variables = {"NUMBA_CACHE_DIR": str(files_dir / "numba")}
+    # The built-in search reads this variable. NUMBA_CACHE_DIR would defeat a released program's `setdefault`.
+    variables = {"RINGRIFT_JOB_CACHE": str(files_dir)}
     if "JAX_COMPILATION_CACHE_DIR" not in user_variables:
         variables["JAX_COMPILATION_CACHE_DIR"] = str(files_dir / "jax")
         # By default, JAX omits compilations of under a second, and a program's initialization has dozens of them.

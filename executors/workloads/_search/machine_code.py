@@ -148,7 +148,7 @@ def _name_cache_file() -> str:
 def _iter_cache_directories() -> Iterator[Path]:
     """The installation comes first, because all jobs of a node share it. A job's home directory is temporary."""
     yield _PACKAGE_DIR / "__pycache__"
-    if directory := os.environ.get("NUMBA_CACHE_DIR"):
+    if directory := os.environ.get("RINGRIFT_JOB_CACHE"):
         yield Path(directory)
     with contextlib.suppress(RuntimeError):  # The user has no home directory.
         yield Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "ringrift"

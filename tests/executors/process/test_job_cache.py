@@ -13,7 +13,7 @@ import pytest
 from executors.process import job_cache
 
 JAX, THRESHOLD = "JAX_COMPILATION_CACHE_DIR", "JAX_PERSISTENT_CACHE_MIN_COMPILE_TIME_SECS"
-INDUCTOR, TRITON, NUMBA = "TORCHINDUCTOR_CACHE_DIR", "TRITON_CACHE_DIR", "NUMBA_CACHE_DIR"
+INDUCTOR, TRITON, JOB_CACHE = "TORCHINDUCTOR_CACHE_DIR", "TRITON_CACHE_DIR", "RINGRIFT_JOB_CACHE"
 
 
 def fill_cache(cache: Path, size_bytes: int = 10, used_s: float = 100.0) -> Path:
@@ -39,8 +39,8 @@ def list_names(directory: Path) -> list[str]:
     ],
 )
 def test_no_variable_overrides_a_choice_of_the_user(user_variables: tuple[str, ...], expected_names: set[str]) -> None:
-    assert job_cache.build_compiler_variables(Path("/cache"), user_variables).keys() == expected_names | {NUMBA}
-    assert NUMBA not in job_cache.build_compiler_variables(Path("/cache"), (*user_variables, NUMBA))
+    assert job_cache.build_compiler_variables(Path("/cache"), user_variables).keys() == expected_names | {JOB_CACHE}
+    assert JOB_CACHE not in job_cache.build_compiler_variables(Path("/cache"), (*user_variables, JOB_CACHE))
 
 
 def test_a_cache_is_kept_until_its_last_user_has_ended(tmp_path: Path) -> None:

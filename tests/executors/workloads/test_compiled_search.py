@@ -56,7 +56,7 @@ class Installation:
         (self.directory / f"{name}.py").write_text(f"raise ModuleNotFoundError({name!r})")
 
     def start_search(self) -> subprocess.Popen[str]:
-        variables = {"NUMBA_CACHE_DIR": str(self.node_cache), "XDG_CACHE_HOME": str(self.directory / "home")}
+        variables = {"RINGRIFT_JOB_CACHE": str(self.node_cache), "XDG_CACHE_HOME": str(self.directory / "home")}
         return subprocess.Popen(
             [sys.executable, "-B", "-c", SEARCH_SCRIPT],
             cwd=self.directory,
