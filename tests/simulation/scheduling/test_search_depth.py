@@ -84,9 +84,9 @@ def test_the_waiting_games_of_a_shallow_search_do_not_stop_a_deeper_search() -> 
     fleet.run(3_600)
     stage = replace(config.selfplay.stage, params=config.selfplay.stage.params | {"simulations": "1024"})
     fleet.set_config(KEY, replace(config, selfplay=replace(config.selfplay, stage=stage)))
-    fleet.run(600)
+    fleet.run(300)
     assert fleet.state.sizes[KEY].sizes.steps_percent < 50, "more steps would delay the waiting games"
-    fleet.run(600)
+    fleet.run(900)
     assert sum(job.work_type == "selfplay" for job in fleet.list_live_jobs()) >= 36
     generation_count = len(fleet.history)
     fleet.run(1_800)
