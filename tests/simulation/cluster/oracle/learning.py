@@ -45,6 +45,8 @@ class LearningOracle:
         self._training = training
         #: The newest model of each config that has lost its gating test by less than a collapse.
         self._sound_models: dict[str, str] = {}
+        #: The last such model, even after a change of the line, which may have left that model in the line.
+        self._last_sound_models: dict[str, str] = {}
         self._return_counts: Counter[str] = Counter()
         #: The model from which each config's next training job must start, if the oracle knows it.
         self._heads: dict[str, str] = {}
@@ -107,9 +109,11 @@ class LearningOracle:
         is_against_champion = test.spec.opponent.partition("@")[0] == state.index.champions.get(key)
         if not is_against_champion or not self._training.is_in_current_line(key, model):
             return
-        previous = self._find_sound_model(key)
+        previous, last = self._find_sound_model(key), self._last_sound_models.get(key, "")
+        if not previous and last in state.models and self._training.is_in_current_line(key, last):
+            previous = "" if last == model else last  # Voided games can reopen the test of an older model.
         if not previous or state.models[previous].seq < state.models[model].seq:
-            self._sound_models[key] = model
+            self._sound_models[key] = self._last_sound_models[key] = model
 
     def _find_sound_model(self, key: str) -> str:
         """Return the model to which a trainer without state must return, or an empty string for the champion."""
