@@ -97,7 +97,13 @@ nav:
       - concepts/scheduling.md
       - concepts/glossary.md
   - Reference:
-      - reference/cli.md
+      - Commands:
+          - reference/cli.md
+          - reference/cli-get-started.md
+          - reference/cli-train.md
+          - reference/cli-run-and-debug-jobs.md
+          - reference/cli-compare-and-experiment.md
+          - reference/cli-operate-the-cluster.md
       - reference/command-line.md
       - reference/ringrift-toml.md
       - reference/configs.md

@@ -11,7 +11,7 @@ DIRECTORY = Path(__file__).resolve().parents[3] / "docs" / "reference"
 NOTICE = "<!-- Generated from the code by `make reference`. Do not edit. -->"
 #: For each file, the function that yields its Markdown blocks.
 PAGES: dict[str, Callable[[], Iterator[str]]] = {
-    "cli.md": commands.cli_page,
+    **commands.PAGES,
     "node-configuration.md": settings.node_page,
     "cluster-settings.md": settings.cluster_page,
     "ringrift-toml.md": project_file.page,
