@@ -18,6 +18,12 @@ ROOMS = ("ringrift_cluster", "executors", "statemachine")
 SOURCE = "".join(path.read_text() for room in ROOMS for path in (ROOT / room).rglob("*.py"))
 
 
+def test_each_directory_of_a_former_component_exists() -> None:
+    directories = set(re.findall(rf"`((?:{'|'.join(ROOMS)})/[\w/]*)`", TEXT))
+    assert directories
+    assert {name for name in directories if not any((ROOT / name).glob("*.py"))} == set()
+
+
 def test_each_log_event_is_written() -> None:
     named = set(re.findall(r"`event=(\w+)", TEXT))
     assert named
