@@ -18,6 +18,7 @@ else:
     import shim_files
 
 #: Time allowed for a process group to exit after SIGKILL. A process may be in an uninterruptible read.
+#: Such a process runs no more of the program's code, but keeps its memory and GPU until it exits.
 KILL_TIMEOUT_S = 5.0
 #: From <linux/prctl.h>.
 PR_SET_CHILD_SUBREAPER = 36

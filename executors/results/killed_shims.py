@@ -7,6 +7,7 @@
     nothing indicates a shortage of memory                     infrastructure
 
 Every failure has the exit code of SIGKILL, so `user` and `oom` count as external kills (see `jobs.retries`).
+A job that kills the node and the shims itself, as `pkill -9 -f python` does, cannot be told from `docker kill`.
 """
 
 from __future__ import annotations

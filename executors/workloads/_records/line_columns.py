@@ -1,4 +1,7 @@
-"""Recognizes the columns of a table in lines of moves. A row number or an ID can look like a legal move."""
+"""Recognizes the columns of a table in lines of moves. A row number or an ID can look like a legal move.
+
+An ID that is a legal move, and is separated like the moves, shows only in a comparison of the first lines of a file.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Recognizes a game that is wrapped over several lines. Its last line can look like a whole game."""
+"""Recognizes a game that is wrapped over several lines. Its last line can look like a whole game.
+
+A break after a line that is clearly shorter than the longest lines is recognized only if the joined game is valid.
+"""
 
 from __future__ import annotations
 

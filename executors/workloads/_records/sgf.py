@@ -93,7 +93,10 @@ def split_games(stream: TextIO) -> Iterator[tuple[str, str]]:
 
 
 def _find_end_of_game(text: str, start: int) -> int | None:
-    """Return the end of the game, or the start of the next game if this one was cut off."""
+    """Return the end of the game, or the start of the next game if this one was cut off.
+
+    After a cut within a property, the next game must repeat a root property. Otherwise both count as one damaged game.
+    """
     depth = 0
     branch_start = start
     swallowed_start = None
