@@ -1,7 +1,8 @@
 """Limits a log that the program writes directly. The shim imports this module, so its rules apply here too.
 
 The program keeps the file open, so the log cannot be split into segments. The oldest output becomes a hole instead,
-which frees its disk space, keeps all offsets, and cannot lose a concurrent write.
+which frees its disk space, keeps all offsets, and cannot lose a concurrent write. The size is polled, so a fast program
+can exceed the limit briefly.
 """
 
 from __future__ import annotations

@@ -47,6 +47,7 @@ def add_torchrun_variables(env: dict[str, str], grace_s: float, stop_target: str
     whole_seconds = -int(-grace_s // 1)  # torchrun accepts only an integer, so round up.
     env = {"TORCH_ELASTIC_SHUTDOWN_TIMEOUT": str(whole_seconds), **env}
     if stop_target == "main":
+        # A release of PyTorch that ignores this variable can kill its workers before the grace period ends.
         handled_signals = env.get("PET_SIGNALS_TO_HANDLE") or "SIGTERM,SIGINT,SIGHUP,SIGQUIT"
         env["PET_SIGNALS_TO_HANDLE"] = f"{handled_signals},SIGURG"
     return env
