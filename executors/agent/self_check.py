@@ -17,6 +17,7 @@ TEST_JOB_TIMEOUT_S = 15.0
 FAILURE_PREFIX = "the self-check failed"
 #: Maximum length of `PeerFacts.not_ready`.
 MAX_REASON_CHARS = 256
+#: The job does not load torch, because that would delay every start of the node.
 TEST_JOB = """
 import sys
 with open("out/self-check", "w") as file:

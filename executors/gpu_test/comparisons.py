@@ -35,7 +35,10 @@ class Tolerance:
     measure: Callable[[Array, Array], float] = measure_largest_difference
 
 
-#: By step and result. docs/reference/diagnostics.md lists the measurements behind these limits.
+#: By step and result. Each limit is at least three times the largest difference that rounding caused with CPU kernels:
+#: policy 0.019, value 0.0084, gradient 0.029, losses 0.0004, weight_change 0.10, adamw_change 0 and score 0.030.
+#: Measured with torch 2.13, for 12 seeds of the OpenSpiel network on an Intel Xeon, and 24 seeds of the Connect Four
+#: network on an AMD EPYC.
 TOLERANCES = {
     "inference": {"policy": Tolerance(0.06), "value": Tolerance(0.03)},
     "selfplay": {"games": Tolerance(0), "legal_games": Tolerance(0)},
