@@ -55,7 +55,8 @@ def build_job_environment(
         env |= build_private_dir_env_variables(job_dir)
     env |= variables
     if python := variables.get(PYTHON_VARIABLE):
-        env |= build_python_activation_variables(Path(python), env.get("PATH", os.defpath))
+        activation = build_python_activation_variables(Path(python), env.get("PATH", os.defpath))
+        env |= {name: value for name, value in activation.items() if name == "PATH" or name not in variables}
     env |= {
         "RINGRIFT_JOB_DIR": str(job_dir),
         "RINGRIFT_SPEC": str(job_dir / "spec.json"),

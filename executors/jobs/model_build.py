@@ -14,9 +14,10 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from executors.jobs.project_build import BuildFailed, get_python_environment_dir, run_build_commands
+from executors.jobs import python_tools
+from executors.jobs.project_build import BuildFailed, find_built_python, get_python_environment_dir, run_build_commands
 from executors.storage import directory_archive
-from executors.storage.file_copies import ProgramNotInstalled, copy_tree
+from executors.storage.file_copies import ProgramNotInstalled, build_uv_variables, copy_tree
 from executors.storage.paced_writes import copy_scratch_file
 
 if TYPE_CHECKING:
@@ -28,7 +29,8 @@ MODEL_VARIABLE = "RINGRIFT_MODEL"
 
 def prepare_model_build(folder: Path, version: ProjectVersion, version_tree: Path, model: Path) -> None:
     """Copy the built version and the model into `folder`. Blocking. Raises OSError and TreeArchiveError."""
-    environments = [get_python_environment_dir(version.python)] if version.python else []
+    python = find_built_python(version, version_tree)
+    environments = [get_python_environment_dir(python)] if python else []
     try:
         copy_tree(str(version_tree), folder / "tree", environments)
     except ProgramNotInstalled as error:
@@ -42,7 +44,10 @@ def run_model_build(folder: Path, commands: Sequence[str], log: Path | None, env
     """Run the commands in a prepared `folder`. Blocking. Raises BuildFailed and OSError."""
     tree = folder / "tree"
     files_before = _list_file_states(tree)
-    run_build_commands(tree, commands, log, {**environ, MODEL_VARIABLE: str(folder / "model")})
+    variables = {**environ, **build_uv_variables(tree, environ), MODEL_VARIABLE: str(folder / "model")}
+    if (tree / ".venv").is_symlink() and any("poetry" in command for command in commands):
+        variables |= python_tools.build_poetry_variables(environ)
+    run_build_commands(tree, commands, log, variables)
     if _list_file_states(tree) == files_before:
         # The engine would play with the network that `run` built into it, under the name of this model.
         raise BuildFailed(

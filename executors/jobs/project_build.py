@@ -13,7 +13,7 @@ from io import FileIO
 from pathlib import Path, PurePosixPath
 from typing import IO, TYPE_CHECKING
 
-from executors.jobs import build_errors
+from executors.jobs import build_errors, python_tools
 
 if TYPE_CHECKING:
     from statemachine.settings.projects import ProjectVersion
@@ -84,16 +84,33 @@ def get_python_environment_dir(python: str) -> str:
     return str(PurePosixPath(python).parent.parent)
 
 
+def run_version_build(tree: Path, python: str, commands: Sequence[str], log: Path | None) -> None:
+    """Run the `run` commands of [build], which create the interpreter `python` unless that is empty. Blocks."""
+    run_build_commands(tree, commands, log, python_tools.build_installer_environment(python, commands, os.environ))
+
+
+def find_built_python(version: ProjectVersion, tree: Path) -> str:
+    """Return the path of a built version's interpreter, relative to its tree, or an empty string."""
+    return version.python or python_tools.find_poetry_python(version.build, tree)
+
+
 def point_template_at_built_code(program: Template, version: ProjectVersion, tree: Path) -> Template:
     """Return a copy of the template that runs in the built source tree of a code version."""
-    from msgspec.structs import replace  # Imported lazily, because the build process does not need it.
+    # Imported lazily, because the build process does not need msgspec.
+    from msgspec.structs import replace
 
-    if not version.python:
+    from executors.jobs.environment import PYTHON_VARIABLE
+
+    python = find_built_python(version, tree)
+    if not python:
         return replace(program, project="", tree=str(tree))
     # Exclude the environment from each job's copy of the tree, because it works only at the path where it was built.
-    excluded = (*program.leave_out, get_python_environment_dir(version.python))
-    defaults = {**program.defaults, "python": str(tree / version.python)}
-    return replace(program, project="", tree=str(tree), defaults=defaults, leave_out=excluded)
+    excluded = (*program.leave_out, get_python_environment_dir(python))
+    defaults = {**program.defaults, "python": str(tree / python)}
+    env = python_tools.build_job_uv_variables(version.build, program.argv)
+    if python_tools.find_poetry_python(version.build, tree):
+        env |= {PYTHON_VARIABLE: "{python}", **python_tools.build_poetry_variables(os.environ)}
+    return replace(program, project="", tree=str(tree), defaults=defaults, leave_out=excluded, env=env | program.env)
 
 
 def _precompile_bytecode(tree: Path, built_python: str, template_python: str) -> None:
@@ -110,7 +127,8 @@ def _precompile_bytecode(tree: Path, built_python: str, template_python: str) ->
 if __name__ == "__main__":
     _tree, _built_python, _template_python, *_commands = sys.argv[1:]
     try:
-        run_build_commands(Path(_tree), _commands, None, os.environ)
+        run_version_build(Path(_tree), _built_python, _commands, None)
+        _built_python = _built_python or python_tools.find_poetry_python(_commands, Path(_tree))
         _precompile_bytecode(Path(_tree), _built_python, _template_python)
     except (BuildFailed, OSError) as error:
         sys.exit(str(error))

@@ -20,7 +20,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from executors.process import job_cache, job_processes, program_start, shim, shim_files, short_tmpdir, tree_commit
-from executors.storage.file_copies import ProgramNotInstalled, copy_tree
+from executors.storage.file_copies import ProgramNotInstalled, build_uv_variables, copy_tree
 
 #: The soft limit on open files when this process started. A node raises its own limit, but jobs get the original.
 OPEN_FILES = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
@@ -124,9 +124,10 @@ def start_shim(
 
     `secrets` are environment variables for the job that are never written to disk. Raises OSError.
     """
+    # Only here are all of the user's variables known, including those of a command run and the secrets.
+    order = {**order, "env": {**order["env"], **build_uv_variables(job_dir / "tree", {**order["env"], **secrets})}}
     with job_cache.hold_cache_of_order(order) as cache_lock:
         if cache_lock is not None:
-            # Only here are all of the user's variables known, including those of a command run and the secrets.
             variables = job_cache.build_compiler_variables(Path(order["cache"]), {*order["env"], *secrets})
             order = {**order, "env": {**order["env"], **variables}, "cache_lock": cache_lock}
         return _write_order_and_spawn_shim(job_dir, order, lease_ends_at_s, boot_id, secrets)

@@ -11,7 +11,7 @@ import os
 import platform
 import shutil
 import sys
-from collections.abc import Sequence
+from collections.abc import Callable, Mapping, Sequence
 from fnmatch import fnmatchcase
 from pathlib import Path
 
@@ -21,6 +21,7 @@ from executors.storage.paced_writes import copy_scratch_file, copy_scratch_file_
 SQLITE_HEADER = b"SQLite format 3\0"
 #: The Linux request that creates a reflink.
 _FICLONE = 0x40049409
+UV_NO_SYNC, UV_ENVIRONMENT = "UV_NO_SYNC", "UV_PROJECT_ENVIRONMENT"
 
 
 class ProgramNotInstalled(Exception):  # noqa: N818
@@ -66,6 +67,19 @@ def copy_tree(tree: str, target: Path, leave_out: Sequence[str] = ()) -> None:
         environment, link = Path(tree, path), target / path
         if any(environment.glob("bin/python*")) and link.parent.is_dir() and not os.path.lexists(link):
             link.symlink_to(environment)
+
+
+def build_uv_variables(
+    tree: Path, user_variables: Mapping[str, str], is_shared: Callable[[Path], bool] = os.path.islink
+) -> dict[str, str]:
+    """Return the variables that keep `uv run` from changing an environment that `copy_tree` has linked.
+
+    uv would reinstall the project from this copy, so other jobs would import files that are about to be deleted.
+    """
+    name = user_variables.get(UV_ENVIRONMENT) or ".venv"
+    if UV_NO_SYNC in user_variables or not any(is_shared(folder / name) for folder in (tree, *tree.glob("*"))):
+        return {}
+    return {UV_NO_SYNC: "1"}
 
 
 def is_sqlite_database(path: Path) -> bool:

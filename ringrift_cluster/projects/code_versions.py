@@ -12,7 +12,8 @@ import msgspec
 from msgspec import UNSET, Struct
 from msgspec.structs import replace
 
-from executors.jobs.project_build import BuildFailed, point_template_at_built_code, run_build_commands
+from executors.jobs import python_tools
+from executors.jobs.project_build import BuildFailed, point_template_at_built_code, run_version_build
 from executors.jobs.templates import list_input_placeholder_prefixes
 from executors.storage import packed_tree
 from executors.storage.durable_files import sha256_of
@@ -94,7 +95,7 @@ def unpack_and_build(packed: Path, version: ProjectVersion, folder: Path) -> Non
     """Unpack a code version into a new directory and build it. Raises BadProject."""
     try:
         packed_tree.unpack_source_tree(packed, folder)
-        run_build_commands(folder, version.build, folder.with_name("build.log"), os.environ)
+        run_version_build(folder, version.python, version.build, folder.with_name("build.log"))
     except (TreeArchiveError, BuildFailed, OSError) as error:
         raise BadProject(str(error)) from error
     if version.python and not os.access(folder / version.python, os.X_OK):
@@ -108,8 +109,13 @@ def build_version_notes(project: Project, packed: PackedCodeVersion) -> list[str
     notes = [f"new jobs of {project.cluster_project_name} run version {packed.version.title}", *packed.notes]
     defaults = [stage.program.defaults for stage in project.stages]
     python = next((values["python"] for values in defaults if "python" in values), "")
-    if python and not packed.version.python:
+    if python and not packed.version.python and not python_tools.runs_poetry(packed.version.build):
         notes.append(f"every node needs the interpreter {python}; a [build] section in {FILE} can create it")
+    if not packed.version.python and python_tools.installs_project_with_pip(packed.version.build):
+        notes.append(
+            "[build] installs the project outside a virtual environment, so jobs can import the code of another "
+            "version; create one with `python3 -m venv .venv`, and install with `.venv/bin/pip`"
+        )
     return notes
 
 

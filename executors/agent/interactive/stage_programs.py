@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from executors.agent.interactive.trial_gpus import choose_trial_gpus_of_node
 from executors.agent.resources import NodeResources
-from executors.jobs import cache_names, model_inputs
+from executors.jobs import cache_names, model_inputs, python_tools
 from executors.jobs.project_build import BuildFailed, point_template_at_built_code
 from executors.storage.errors import BlobError
 from executors.storage.tar_extraction import TreeArchiveError
@@ -173,5 +173,8 @@ def disable_source_tree_copy(program: Template) -> Template:
     """Return a template that uses the project's files directly, since a read-only program needs no copy of them."""
     if not program.tree:
         return program
-    env = {"PYTHONDONTWRITEBYTECODE": "1", **program.env}
+    tree = Path(program.tree)
+    is_built = any((tree / path / "pyvenv.cfg").exists() for path in program.leave_out)
+    uv_variables = python_tools.build_uncopied_tree_uv_variables(tree, is_built, program.env)
+    env = {"PYTHONDONTWRITEBYTECODE": "1", **program.env, **uv_variables}
     return replace(program, tree="", env=env, defaults={**program.defaults, "tree": program.tree})

@@ -12,6 +12,7 @@ from threading import Event
 
 from executors.agent.interactive.trial import Trial, TrialError
 from executors.jobs.logs import LogFollower
+from executors.storage import file_copies
 from executors.types import Report
 from ringrift_cluster.cli.core.interrupts import catch_termination_signals
 from ringrift_cluster.cli.render.output import print_program_output
@@ -60,7 +61,7 @@ def _follow_log(follower: LogFollower, finished: Event) -> Iterator[bytes]:
 
 def run_attached(trial: Trial, debugger: Sequence[str], *, post_mortem: bool) -> int:
     """Run the program with this process's terminal, and return its exit code. Raises TrialError."""
-    env = dict(trial.rendered.env)
+    env = {**trial.rendered.env, **_build_uv_variables(trial)}
     if post_mortem:
         hook_dir = trial.folder.path / "debug"
         hook_dir.mkdir()
@@ -78,9 +79,14 @@ def run_attached(trial: Trial, debugger: Sequence[str], *, post_mortem: bool) ->
     return code if code >= 0 else 128 - code
 
 
+def _build_uv_variables(trial: Trial) -> dict[str, str]:
+    """Return the variables that a program gets from its shim, which a debugger or a shell does not use."""
+    return file_copies.build_uv_variables(trial.folder.path / "tree", trial.rendered.env)
+
+
 def format_shell_command(trial: Trial) -> str:
     """Return a shell command that runs the program in its prepared directory."""
     lines = [f"cd {shlex.quote(trial.rendered.cwd)} && env"]
-    lines += [shlex.quote(f"{name}={value}") for name, value in trial.env.items()]
+    lines += [shlex.quote(f"{name}={value}") for name, value in {**trial.env, **_build_uv_variables(trial)}.items()]
     lines.append(shlex.join(trial.rendered.argv))
     return "(" + " \\\n  ".join(lines) + ")"
