@@ -40,7 +40,6 @@ from ringrift_cluster.config.members import (
     find_files_readable_by_others,
     format_host_port,
     has_stored_node_token,
-    is_wildcard_address,
     parse_voter_list,
     read_secret,
     read_stored_node_id,
@@ -59,6 +58,8 @@ from ringrift_cluster.config.voter_entry import (
     choose_raft_port,
     find_own_voter_entry,
     find_own_voter_entry_by_interface,
+    is_unidentified_voter,
+    list_missing_addresses,
     parse_advertised_address,
     resolve_voter_or_follower_role,
 )
@@ -219,32 +220,34 @@ def resolve_node_config(
         )
     if own_entry is None and configured_host is None and settings.role is not Role.FOLLOWER and settings.port != 0:
         own_entry = find_own_voter_entry_by_interface(settings, members, interfaces)
-    role = resolve_voter_or_follower_role(settings, own_entry, requested_id, members)
+    if own_entry is None and is_unidentified_voter(settings, members, requested_id, configured_host):
+        role = Role.VOTER  # `reject_insecure_bind` asks for its ID together with the other missing settings.
+    else:
+        role = resolve_voter_or_follower_role(settings, own_entry, requested_id, members)
     default_port = own_entry.port if own_entry else DEFAULT_PORT
     port = settings.port if settings.port is not None else default_port
     if own_entry is not None:
         check_settings_match_voter_entry(settings, own_entry, requested_id, configured_host, configured_port, port)
         host, advertise_port = own_entry.host, own_entry.port
     else:
-        if configured_host is None and is_wildcard_address(settings.bind):
-            raise SettingsError(
-                f"Cannot derive an address for other nodes to connect to from --bind {settings.bind};"
-                " set --advertise HOST[:PORT]."
-            )
         host, advertise_port = configured_host or settings.bind, configured_port or port
     if role is Role.VOTER and settings.join_token is not None:
         raise SettingsError(
             "This node is a voter, but only followers can use a join token; pass the cluster's root token with"
             " --auth-token-file instead of using --join-token-file."
         )
-    tls = resolve_tls_files(settings, role)
-    if tls is not None and not settings.tls_transition:
-        members = tuple(replace(m, scheme="https") for m in members)
     requires_token = settings.auth_token is not None or (
         role is Role.FOLLOWER and (joined or settings.join_token is not None)
     )
-    encrypted = tls is not None and tls.cert is not None and not settings.tls_transition
-    reject_insecure_bind(settings, role, encrypted, requires_token)
+    has_tls_files = all((settings.tls_cert, settings.tls_key, settings.tls_ca))
+    encrypted = has_tls_files and not settings.tls_transition
+    missing_addresses = list(list_missing_addresses(settings, role, own_entry, hostname))
+    reject_insecure_bind(
+        settings, role, encrypted, requires_token, own_entry=own_entry, missing_addresses=missing_addresses
+    )
+    tls = resolve_tls_files(settings, role)
+    if tls is not None and not settings.tls_transition:
+        members = tuple(replace(m, scheme="https") for m in members)
     exposure = build_insecure_mode_warning(settings, encrypted, requires_token)
     problems = [
         f"the secret file {path} is readable by other users; run chmod 600 {path}" for path in exposed_secret_files

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator, Sequence
+
 from executors.storage.addresses import is_loopback
-from ringrift_cluster.config.members import SettingsError
+from ringrift_cluster.config.members import Member, SettingsError
 from ringrift_cluster.config.node_settings import Role, Settings
 from ringrift_cluster.security.tls import TlsFiles
 
@@ -12,6 +14,15 @@ GROWTH_HINT = (
     "To grow a local run to several machines, run `ringrift-node fleet create NAME=USER@HOST --carry-over`, which sets"
     " up TLS and tokens"
 )
+
+
+class IncompleteVoterError(SettingsError):
+    """A voter lacks settings that it needs on a network. `own_entry` is None if the voter is not identified."""
+
+    def __init__(self, message: str, settings: Settings, own_entry: Member | None) -> None:
+        super().__init__(message)
+        self.settings = settings
+        self.own_entry = own_entry
 
 
 def resolve_tls_files(settings: Settings, role: Role) -> TlsFiles | None:
@@ -31,26 +42,53 @@ def resolve_tls_files(settings: Settings, role: Role) -> TlsFiles | None:
     return TlsFiles(ca, cert, key)
 
 
-def reject_insecure_bind(settings: Settings, role: Role, encrypted: bool, requires_token: bool) -> None:
-    """Raise SettingsError for a non-loopback bind address without TLS or tokens, unless --insecure is set."""
-    if is_loopback(settings.bind):
+def reject_insecure_bind(
+    settings: Settings,
+    role: Role,
+    encrypted: bool,
+    requires_token: bool,
+    *,
+    own_entry: Member | None = None,
+    missing_addresses: Sequence[str] = (),
+) -> None:
+    """Raise one SettingsError that lists everything that a node lacks to listen on the network.
+
+    `missing_addresses` describes the settings without which other nodes cannot reach this node.
+    """
+    if is_loopback(settings.bind) and not missing_addresses:
         return
-    if not settings.insecure and not (encrypted and requires_token):
-        token_flags = "--auth-token-file" if role is Role.VOTER else "--auth-token-file or --join-token-file"
-        missing = []
-        if not encrypted:
-            missing.append("its traffic is not encrypted (--tls-cert, --tls-key, --tls-ca)")
-        if not requires_token:
-            missing.append(f"it accepts requests without a token ({token_flags})")
+    missing = [*missing_addresses, *_list_missing_protections(settings, role, encrypted, requires_token)]
+    if not missing:
+        return
+    needs = "; and ".join(missing)
+    if role is Role.FOLLOWER:
         raise SettingsError(
-            f"--bind {settings.bind} exposes this node to the network, but {' and '.join(missing)}; set the missing"
-            f" options, bind to 127.0.0.1, or pass --insecure if you trust everyone on that network. {GROWTH_HINT}."
+            f"To listen on {settings.bind}, this follower needs {needs}. A follower also works without --bind. If this"
+            " machine is one of the voters, name it with --node-id."
         )
-    if role is Role.VOTER and settings.cluster_secret is None and not encrypted:
-        raise SettingsError(
-            f"A voter that listens on {settings.bind} needs a cluster secret to authenticate the other voters; set"
-            " --cluster-secret-file (or RINGRIFT_CLUSTER_SECRET) to the same secret on every voter, or enable TLS."
-        )
+    name = f"voter {own_entry.id}" if own_entry else "a voter"
+    message = f"To listen on the network, {name} needs {needs}. {GROWTH_HINT}."
+    # The steps that start a new cluster do not apply to a cluster that is migrating to TLS.
+    raise SettingsError(message) if settings.tls_transition else IncompleteVoterError(message, settings, own_entry)
+
+
+def _list_missing_protections(settings: Settings, role: Role, encrypted: bool, requires_token: bool) -> Iterator[str]:
+    tls_files = {"--tls-cert": settings.tls_cert, "--tls-key": settings.tls_key, "--tls-ca": settings.tls_ca}
+    missing_tls_options = ", ".join(option for option, path in tls_files.items() if path is None)
+    for_tls = []
+    if not encrypted:
+        for_tls.append(f"TLS ({missing_tls_options or 'without --tls-transition'})")
+    if not requires_token:
+        for_tls.append(f"a token (--auth-token-file{'' if role is Role.VOTER else ' or --join-token-file'})")
+    for_trusted_network = []
+    if for_tls and not settings.insecure:
+        for_trusted_network.append("--insecure")
+    if role is Role.VOTER and not encrypted and settings.cluster_secret is None:
+        for_trusted_network.append("a cluster secret (--cluster-secret-file)")
+    if for_trusted_network:
+        yield f"either {' and '.join(for_tls)}, or, on a trusted network, {' and '.join(for_trusted_network)}"
+    elif missing_tls_options and (settings.tls_cert or settings.tls_key or (settings.tls_ca and role is Role.VOTER)):
+        yield f"the rest of its TLS files ({missing_tls_options})"
 
 
 def build_insecure_mode_warning(settings: Settings, encrypted: bool, requires_token: bool) -> str:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Collection
+from collections.abc import Collection, Iterator
 
 from executors.storage.addresses import is_loopback
 from ringrift_cluster.config.members import (
@@ -17,6 +17,10 @@ from ringrift_cluster.config.members import (
     parse_member,
 )
 from ringrift_cluster.config.node_settings import Role, Settings
+
+
+class DataDirConflictError(SettingsError):
+    """The data directory belongs to another node."""
 
 
 def parse_advertised_address(settings: Settings) -> tuple[str | None, int | None]:
@@ -114,7 +118,7 @@ def resolve_voter_or_follower_role(
 
 def build_data_dir_conflict_error(settings: Settings, stored_id: str, requested_id: str) -> SettingsError:
     """Build the error for a data directory that belongs to another node, such as one from an earlier trial run."""
-    return SettingsError(
+    return DataDirConflictError(
         f"The data directory {settings.data_dir} belongs to node {stored_id}, but this node is configured as"
         f" {requested_id}. Use a different --data-dir, keep running as {stored_id} with its previous --cluster list,"
         " or delete the directory if you no longer need its contents."
@@ -132,7 +136,7 @@ def check_settings_match_voter_entry(
     if requested_id is not None and own_entry.id != requested_id:
         if settings.node_id is None and own_entry.id == own_entry.address:
             # An entry without an ID is named after its address, so a new port looks like another node.
-            raise SettingsError(
+            raise DataDirConflictError(
                 f"The data directory {settings.data_dir} belongs to node {requested_id}, but --cluster lists this node"
                 f" as {own_entry.id}. To keep the node and its data at this address, list it in --cluster as"
                 f" {requested_id}={own_entry.address}. To start a new node instead, use a different --data-dir."
@@ -162,19 +166,31 @@ def check_settings_match_voter_entry(
             f" {settings.raft_port}; use {own_entry.id}={own_entry.address}/{settings.raft_port} in the list on"
             " every node."
         )
-    if configured_host is None and not (
-        is_wildcard_address(settings.bind) or _bind_address_covers_host(settings.bind, own_entry.host)
-    ):
-        raise SettingsError(
-            f"Voter {own_entry.id} is listed at {own_entry.address}, but --bind {settings.bind} accepts only local"
-            " connections; use --bind 0.0.0.0 or the address of the network interface, or use --role follower to run a"
-            " follower on the same host as that voter."
-        )
 
 
-def _bind_address_covers_host(bind: str, host: str) -> bool:
-    """Return whether a listener bound to `bind` can accept connections addressed to `host`."""
-    return not is_loopback(bind) or is_loopback(host) or normalized_host(bind) == normalized_host(host)
+def is_unidentified_voter(
+    settings: Settings, members: tuple[Member, ...], requested_id: str | None, configured_host: str | None
+) -> bool:
+    """Return whether a node that matches no entry of the voter list has the settings of a voter on a network."""
+    is_follower = settings.role is Role.FOLLOWER or settings.join_token or settings.ephemeral or settings.port == 0
+    if is_follower or requested_id or configured_host or all(is_loopback(member.host) for member in members):
+        return False
+    return settings.role is Role.VOTER or is_wildcard_address(settings.bind)
+
+
+def list_missing_addresses(settings: Settings, role: Role, own_entry: Member | None, hostname: str) -> Iterator[str]:
+    """Describe each setting without which the other nodes cannot reach this node."""
+    if settings.advertise is not None:
+        return
+    if role is Role.FOLLOWER:
+        if is_wildcard_address(settings.bind):
+            yield "an address for other nodes to connect to (--advertise HOST[:PORT])"
+        return
+    if own_entry is None:
+        yield f"its ID (--node-id), because --cluster does not list {hostname} (a follower needs --advertise instead)"
+    is_listed_on_loopback = own_entry is not None and is_loopback(own_entry.host)
+    if is_loopback(settings.bind) and not is_listed_on_loopback:
+        yield f"--bind 0.0.0.0, because {settings.bind} accepts only local connections"
 
 
 def choose_raft_port(settings: Settings, own_entry: Member | None, role: Role, port: int) -> int:

@@ -42,6 +42,7 @@ const releases = (quorum, featureLevel) => h("section", { id: "releases", class:
     ["Feature level", describeFeatureLevel(featureLevel)],
     ...Object.entries(quorum.releases).sort().map(([release, count]) => [release || "Unknown release", h("a", { href: withParams("#nodes", { text: release, sort: "release" }) }, pluralize(count, "node"))]),
     ["Cluster ID", store.status.cluster_id],
+    ["Network", store.status.exposure],
   ]));
 
 export const cluster = {

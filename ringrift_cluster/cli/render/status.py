@@ -58,6 +58,7 @@ def format_cluster_status(
             "Work": _summarize_work(value),
             "Time": format_accounts(overview.machine_time),
             "Dashboard": url,
+            "Network": style_text(value.exposure, Style.WARNING),
             **_describe_raft_state(value),
             "+Jobs": format_key_values(value.jobs),
             "+Queue": format_key_values(value.work_queue.by_status),

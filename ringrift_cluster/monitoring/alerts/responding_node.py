@@ -13,8 +13,8 @@ from statemachine.query_results import Alarm
 
 NODE_DEGRADED = AlertKind(
     "node_degraded",
-    "The responding node is halted, read-only, catching up, exposed by `--insecure` or unable to run jobs, refuses a "
-    "voter, or has a problem that it has not reported to the cluster.",
+    "The responding node is halted, read-only, catching up or unable to run jobs, refuses a voter, or has a problem "
+    "that it has not reported to the cluster.",
 )
 
 
@@ -28,7 +28,8 @@ def find_responding_node_alerts(status: Status) -> Iterator[Alarm]:
 
 def _describe_problems(status: Status) -> Iterator[str]:
     complaints = [text for text in status.complaints if not any(text in alert.sentence for alert in status.alarms)]
-    yield from filter(None, (status.read_only, status.exposure, *complaints, *status.refused.values()))
+    # `status.exposure` is no alert: the operator chose it with --insecure, and a permanent alert would hide new ones.
+    yield from filter(None, (status.read_only, *complaints, *status.refused.values()))
     agent, files = status.managers.job_manager, status.managers.sync_planner
     if status.leader_id is not None and not status.ready and status.halted is None:
         yield "this node has not caught up with the Raft log yet"
