@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import re
 import sys
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 from copy import copy
 from functools import partial
@@ -20,7 +20,7 @@ from ringrift_cluster import __version__
 from ringrift_cluster.cli.core.command import EXTENSIONS_KEY, Command, Group
 from ringrift_cluster.cli.core.parameters import AliasedOption
 from ringrift_cluster.cli.guesses import rewrite_command_line
-from ringrift_cluster.cli.tree import COMMANDS, EMPTY_GROUP, FROM_EXTENSION, SUBCOMMANDS
+from ringrift_cluster.cli.tree import ADVANCED_COMMANDS, COMMANDS, EMPTY_GROUP, FROM_EXTENSION, SUBCOMMANDS
 from ringrift_cluster.compat import cli_names
 
 if TYPE_CHECKING:
@@ -31,13 +31,28 @@ if TYPE_CHECKING:
 HELP = """Train board-game AI by self-play on a fleet of machines.
 
 Run `train othello` to train a first model, or `train DIRECTORY` for your own project. `demo` shows a cluster of five
-nodes. Run `help COMMAND` for help on a command."""
-EXIT_CODES = (
-    "Exit codes: 0 success, 1 rejected by the cluster, 2 invalid arguments or settings, 3 cluster unreachable or"
-    " temporarily unavailable, 4 outcome unknown, 5 not found, 6 a `doctor` check failed, 7 `doctor` could not test a"
-    " GPU, 10 the awaited test failed, 11 the test is inconclusive, 12 the test was cancelled, 13 the test could not be"
-    " played, 124 `tests wait` timed out, 130 interrupted, 141 output pipe closed."
+nodes."""
+HELP_FOOTER = (
+    "Run `help COMMAND` for help on a command, `help all` to list the other commands too, and `help exit-codes` to list"
+    " the exit codes."
 )
+EXIT_CODES = {
+    0: "Success.",
+    1: "Rejected by the cluster.",
+    2: "Invalid arguments or settings.",
+    3: "Cluster unreachable or temporarily unavailable.",
+    4: "Outcome unknown.",
+    5: "Not found.",
+    6: "A `doctor` check failed.",
+    7: "`doctor` could not test a GPU.",
+    10: "The awaited test failed.",
+    11: "The test is inconclusive.",
+    12: "The test was cancelled.",
+    13: "The test could not be played.",
+    124: "`tests wait` timed out.",
+    130: "Interrupted.",
+    141: "Output pipe closed.",
+}
 #: The status that a shell reports for a process killed by SIGPIPE.
 EXIT_INTERRUPTED = 130
 EXIT_BROKEN_PIPE = 141
@@ -62,6 +77,25 @@ def _copy_as_hidden_command(command: click.Command) -> click.Command:
     hidden_copy = copy(command)
     hidden_copy.hidden = True
     return hidden_copy
+
+
+def _write_commands(formatter: click.HelpFormatter, omitted: Collection[str] = ()) -> None:
+    widest = max(map(len, SUMMARIES))
+    for heading, section in COMMANDS.items():
+        with formatter.section(heading):
+            formatter.write_dl([(name.ljust(widest), SUMMARIES[name]) for name in section if name not in omitted])
+
+
+def _write_exit_codes(formatter: click.HelpFormatter) -> None:
+    with formatter.section("Exit codes"):
+        formatter.write_dl([(str(code), meaning) for code, meaning in EXIT_CODES.items()])
+
+
+#: The words that `help` accepts besides the name of a command.
+HELP_TOPICS: dict[str, Callable[[click.HelpFormatter], None]] = {
+    "all": _write_commands,
+    "exit-codes": _write_exit_codes,
+}
 
 
 class RootCommandGroup(Group):
@@ -134,6 +168,11 @@ class RootCommandGroup(Group):
         return [*SUMMARIES]
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        if len(args) == 2 and args[0] == "help" and args[1] in HELP_TOPICS and not ctx.resilient_parsing:
+            formatter = ctx.make_formatter()
+            HELP_TOPICS[args[1]](formatter)
+            click.echo(formatter.getvalue(), nl=False)
+            ctx.exit()
         try:
             args = rewrite_command_line(self, args)
         except click.UsageError as error:
@@ -181,10 +220,7 @@ class RootCommandGroup(Group):
         return self.list_commands(ctx)
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        widest = max(map(len, self.list_commands(ctx)))
-        for heading, section in COMMANDS.items():
-            with formatter.section(heading):
-                formatter.write_dl([(name.ljust(widest), summary) for name, (summary, *_) in section.items()])
+        _write_commands(formatter, omitted=ADVANCED_COMMANDS)
 
 
 def _print_version(ctx: click.Context, param: click.Parameter, wanted: bool) -> None:
@@ -228,7 +264,7 @@ def build_application() -> RootCommandGroup:
         "ringrift-node",
         params=options,
         help=HELP,
-        epilog=EXIT_CODES,
+        epilog=HELP_FOOTER,
         context_settings={"obj": _complete_resource_names, "help_option_names": ["-h", "--help"]},
     )
 

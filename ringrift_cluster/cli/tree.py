@@ -62,6 +62,11 @@ COMMANDS = {
     },
 }
 
+#: The commands that `help all` lists, but not `--help`, which must fit in 50 lines.
+ADVANCED_COMMANDS = frozenset(
+    {"losses", "work", "templates", "tournament", "matches", "branch", "search", "settings", "artifacts"}
+)
+
 #: Maps a path to (module, attribute). The help of a group lists these after the commands that its module defines.
 SUBCOMMANDS = {
     "configs show": ("pipeline", "show_pipeline_status"),

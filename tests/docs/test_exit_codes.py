@@ -17,8 +17,7 @@ def read_exit_codes(heading: str) -> dict[int, str]:
 
 
 def test_the_exit_codes_of_commands_match_the_help() -> None:
-    help_meanings = {int(code): meaning.lower() for code, meaning in re.findall(r"(\d+) ([^,.]+)", EXIT_CODES)}
-    assert {code: meaning.lower() for code, meaning in read_exit_codes("Exit codes").items()} == help_meanings
+    assert {code: f"{meaning}." for code, meaning in read_exit_codes("Exit codes").items()} == EXIT_CODES
 
 
 def test_every_exit_code_of_the_node_process_is_listed() -> None:

@@ -36,10 +36,8 @@ DIGEST = re.compile(r"\b[0-9a-f]{64}\b")
 #: The start of the event kinds whose key is a model, and the fields whose value can be a model.
 MODEL_KINDS = ("Model", "Promotion")
 PLAYER_FIELDS = frozenset({"candidate", "champion", "model", "parent", "player", "previous", "winner"})
-#: Event kinds for --important: those that affect more than one work item, and permanent work item failures.
-IMPORTANT = (
-    "ModelPromoted,RolledBack,NetworkGrow,WorkFailed,Peer,Gpu,Leader,Voter,Cluster,FeatureLevel,Setting,Token,Operator"
-)
+#: Event kinds for --important. Setting, token and audit records are left out, because every deployment has dozens.
+IMPORTANT = "ModelPromoted,RolledBack,NetworkGrow,WorkFailed,Peer,Gpu,Leader,Voter,Cluster,FeatureLevel"
 
 
 def list_cluster_events(

@@ -13,8 +13,9 @@ import pytest
 
 from ringrift_cluster import __version__
 from ringrift_cluster.api.context import Services
-from ringrift_cluster.cli.app import app
+from ringrift_cluster.cli.app import EXIT_CODES, app
 from ringrift_cluster.cli.core.context import format_connection_error_hint
+from ringrift_cluster.cli.tree import ADVANCED_COMMANDS
 from ringrift_cluster.client import Problem, Unreachable
 from ringrift_cluster.compat import cli_names
 from ringrift_cluster.config.node_settings import Settings
@@ -341,10 +342,30 @@ def test_the_list_of_commands_fits_80_columns_and_cuts_no_sentence_off(group: st
 
 
 def test_help_lists_each_command_once_by_task_without_aliases() -> None:
-    listed = runner.invoke(app, ["--help"], env={"COLUMNS": "80"}).output.partition("\nOptions:\n")[0]
+    listed = runner.invoke(app, ["help", "all"], env={"COLUMNS": "80"}).output
     named = re.findall(r"^  ([a-z-]+)  ", listed, flags=re.MULTILINE)
     assert sorted(named) == sorted(name for name, command in app.commands.items() if not command.hidden)
     assert len(named) <= 33
+
+
+@pytest.mark.parametrize("arguments", [[], ["--help"], ["help"]])
+def test_the_first_help_fits_50_lines_and_leads_to_the_rest(arguments: list[str]) -> None:
+    def list_rows(*words: str) -> set[str]:
+        output = runner.invoke(app, words, env={"COLUMNS": "80"}).output
+        return set(re.findall(r"^  (\w+)  ", output, flags=re.MULTILINE))
+
+    first_help = runner.invoke(app, arguments, env={"COLUMNS": "80"}).output
+    assert len(first_help.splitlines()) <= 50
+    assert {"serve", "state"} <= list_rows(*arguments)
+    topics = re.findall(r"`help\s+([a-z-]+)`", first_help)
+    other_rows = {row for topic in topics for row in list_rows("help", topic)} - list_rows(*arguments)
+    assert other_rows == {*ADVANCED_COMMANDS, *map(str, EXIT_CODES)}
+
+
+@pytest.mark.parametrize("name", sorted(ADVANCED_COMMANDS))
+def test_a_command_that_the_first_help_omits_is_completed_and_suggested(name: str) -> None:
+    assert name in [item.value for item in app.shell_complete(app.make_context("x", [], resilient_parsing=True), "")]
+    assert name in runner.invoke(app, [f"{name}qq"]).output.replace(f"{name}qq", "")
 
 
 def test_version_is_printed() -> None:

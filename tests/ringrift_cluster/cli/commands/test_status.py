@@ -53,7 +53,8 @@ def test_what_matters_is_told_without_each_item(cli: Any) -> None:
     assert told == cli("events", "-i")
     assert "WorkQueued" in cli("events")
     assert "WorkQueued" not in told
-    assert "SettingChanged limits version=1 by=ann" in told
+    assert "SettingChanged" not in told
+    assert "SettingChanged limits version=1 by=ann" in cli("events", "-i", "--kinds", "setting")
     for part in IMPORTANT.split(","):
         assert any(part.lower() in kind.lower() for kind in KINDS)
 
