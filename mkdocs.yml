@@ -77,6 +77,7 @@ nav:
       - operations/security.md
       - operations/nodes.md
       - operations/voters.md
+      - operations/workstation.md
       - operations/rented-machines.md
       - operations/autoscaling.md
       - operations/slurm.md
