@@ -100,6 +100,16 @@ class SavedClusterDirectory:
         """The file that exists while a `fleet restore` is unfinished."""
         return self.folder / "restore.json"
 
+    @property
+    def uninstall_progress_path(self) -> Path:
+        """The file with the installations that `fleet uninstall --all` has begun to delete."""
+        return self.folder / "uninstall.json"
+
+    @property
+    def last_api_address_path(self) -> Path:
+        """The file with the address that responded after another address had failed."""
+        return self.folder / "last-api"
+
     def read_api_addresses(self) -> str:
         """Return the saved API addresses, or an empty string if no cluster has been created."""
         try:

@@ -36,6 +36,10 @@ class ClusterAccess(Protocol):
         """Return access to the same cluster with another token."""
         ...
 
+    def with_addresses(self, api: str) -> ClusterAccess:
+        """Return access to the same cluster at other addresses, which are separated by commas."""
+        ...
+
     def describe_client_error(self, error: ClientError) -> str:
         """Return the message of an error, with a hint on which option to check."""
         ...

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import secrets
 import shutil
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
@@ -23,6 +23,8 @@ from ringrift_cluster.raft.log import NO_OP, Journal
 from ringrift_cluster.raft.log_store import SqliteJournalStore
 from ringrift_cluster.raft.snapshots import SnapshotDir, load_voter_snapshot
 from ringrift_cluster.raft.verify import DataDirIntegrityReport, verify_data_dir
+from statemachine.commands import Command, encode_command
+from statemachine.entries import encode_entry
 from statemachine.errors import Halt
 from statemachine.machine import StateMachine
 from statemachine.snapshot_format import SnapshotHeader, build_header, freeze_state
@@ -140,11 +142,12 @@ def restore_from_backup(
     head: SnapshotHeader,
     machine: StateMachine,
     add_files: Callable[[], None] = lambda: None,
+    first_commands: Sequence[Command] = (),
 ) -> RecoveredClusterInfo:
     """Create a new cluster from a backup, in a directory that does not contain a voter's files.
 
     `add_files` stores the artifacts of the backup. It runs first, so an interrupted restore can be retried and leaves
-    no voter that could start without the artifacts.
+    no voter that could start without the artifacts. `first_commands` are the new cluster's first log entry.
 
     Raises RecoveryRefused, DataDirLocked, OSError or DiskFailed.
     """
@@ -160,7 +163,7 @@ def restore_from_backup(
     with paths.exclusive_lock():
         add_files()
         new_cluster = _stage_new_cluster(
-            paths, voter, machine, head.term, head.cluster_id, f"restored from a backup at {head.index}"
+            paths, voter, machine, head.term, head.cluster_id, f"restored from a backup at {head.index}", first_commands
         )
         _move_staged_raft_files_into_place(paths)
     return new_cluster
@@ -200,25 +203,40 @@ def finish_interrupted_recovery(data_dir: Path) -> None:
 
 
 def _stage_new_cluster(
-    paths: DataDir, voter: VoterInfo, machine: StateMachine, term: int, old_cluster_id: str, reason: str
+    paths: DataDir,
+    voter: VoterInfo,
+    machine: StateMachine,
+    term: int,
+    old_cluster_id: str,
+    reason: str,
+    first_commands: Sequence[Command] = (),
 ) -> RecoveredClusterInfo:
     """Write the new voter's files to a temporary directory, which is removed on failure."""
     staging = _get_staging_dir(paths)
     shutil.rmtree(staging.root, ignore_errors=True)
     try:
-        return _write_new_cluster_files(staging, voter, machine, term, old_cluster_id, reason)
+        return _write_new_cluster_files(staging, voter, machine, term, old_cluster_id, reason, first_commands)
     except (RaftError, OSError):
         shutil.rmtree(staging.root, ignore_errors=True)
         raise
 
 
 def _write_new_cluster_files(
-    staging: DataDir, voter: VoterInfo, machine: StateMachine, term: int, old_cluster_id: str, reason: str
+    staging: DataDir,
+    voter: VoterInfo,
+    machine: StateMachine,
+    term: int,
+    old_cluster_id: str,
+    reason: str,
+    first_commands: Sequence[Command],
 ) -> RecoveredClusterInfo:
     staging.create()
     cluster_id = secrets.token_hex(12)
     voter = msgspec.structs.replace(voter, log_id=secrets.token_hex(16))
     machine.begin_new_cluster(cluster_id, voter, reason, old_cluster_id)
+    if first_commands:
+        # An entry without a clock term leaves the cluster clock as it is.
+        machine.apply(machine.index + 1, machine.term, encode_entry(0, 0, list(map(encode_command, first_commands))))
     frozen = freeze_state(machine)
     snapshots = SnapshotDir(staging.snapshots_dir)
     snapshots.rename_into_place(snapshots.write(frozen, build_header(frozen, cluster_id, (voter.node,))))

@@ -81,6 +81,9 @@ def back_up_cluster(
         bool,
         Option("--with-files", help="Include champions, kept models, training state, loss curves and the code in use."),
     ] = False,
+    all_files: Annotated[
+        bool, Option("--all-files", help="Like --with-files, but also include the games and all other stored files.")
+    ] = False,
     allow_missing: Annotated[
         bool, Option("--allow-missing", help="With --with-files, write the backup even if a file is unavailable.")
     ] = False,
@@ -93,6 +96,7 @@ def back_up_cluster(
 
     Exit code 3 means that the cluster or a required file is unavailable. An existing backup with the same name is kept.
     """
+    with_files = with_files or all_files
     if allow_missing and not with_files:
         raise fail("--allow-missing applies only to a backup with files; add --with-files.", EXIT_USAGE)
     manifest, is_streamed = BackupManifest(), is_stream(file)
@@ -104,7 +108,7 @@ def back_up_cluster(
             with call.connect() as client:
                 header = _download_and_verify_snapshot(client.backup(), draft)
             if with_files:
-                selection = _read_backup_selection(header, draft)
+                selection = _select_all_files(draft) if all_files else _read_backup_selection(header, draft)
                 with (
                     call.connect(retry_s=DOWNLOAD_RETRY_S) as client,
                     call.connect(retry_s=DISPENSABLE_RETRY_S) as impatient_client,
@@ -196,6 +200,12 @@ def _read_backup_selection(header: SnapshotHeader, snapshot: Path) -> BackupSele
     return select_backup_artifacts(machine.state)
 
 
+def _select_all_files(snapshot: Path) -> BackupSelection:
+    with snapshot.open("rb") as source:
+        _, machine = snapshot_format.read_snapshot_stream(source)
+    return backup_files.select_all_artifacts(machine.state)
+
+
 def _bundle_artifacts_with_snapshot(
     client: Client, impatient_client: Client, selection: BackupSelection, draft: Path
 ) -> BackupManifest:
@@ -276,10 +286,17 @@ def convert_member_to_voter_info(member: Member) -> VoterInfo:
 
 def restore_backup_to_data_dir(
     file: BackupToRead,
-    data_dir: Annotated[Path, Option(help="The data directory of the new cluster's first voter.")],
+    data_dir: Annotated[
+        Path | None, Option(help="The data directory of the new cluster's first voter. Default: that of `train`.")
+    ] = None,
     cluster: Annotated[
-        str, Option("--cluster", metavar="NODE=HOST:PORT[/RAFT]", help="The first voter. Add more once it is running.")
-    ],
+        str | None,
+        Option(
+            "--cluster",
+            metavar="NODE=HOST:PORT[/RAFT]",
+            help="The first voter. Add more once it is running. Default: a local node, as `train` starts it.",
+        ),
+    ] = None,
     tls: Tls = False,
     as_json: Json = False,
 ) -> None:
@@ -289,13 +306,24 @@ def restore_backup_to_data_dir(
     Models and code in the backup are verified and stored in the data directory. For a cluster that was deployed over
     SSH, use `fleet restore` instead.
 
+    Without --cluster, the backup becomes a local run that `train` continues. The old nodes are removed from it, so it
+    has only the files in the backup; see `cluster backup --all-files`.
+
     Exit code 2 means that the file is corrupt or that the data directory already contains a voter. Nothing is changed
     in that case.
     """
+    from ringrift_cluster.cli.commands import local_restore
     from ringrift_cluster.raft.errors import RaftError
     from ringrift_cluster.raft.recovery import restore_from_backup
 
-    member = parse_initial_voter_address(cluster, "--cluster", tls=tls)
+    if cluster is None:
+        if tls:
+            raise fail("a local run does not use TLS; name the voter with --cluster, or omit --tls.", EXIT_USAGE)
+        member, data_dir = local_restore.choose_local_voter_and_directory(data_dir)
+    elif data_dir is None:
+        raise fail("--cluster needs the voter's data directory; add --data-dir.", EXIT_USAGE)
+    else:
+        member = parse_initial_voter_address(cluster, "--cluster", tls=tls)
     with open_backup(file) as verified:
         contents = verified.contents
         manifest = contents.manifest or BackupManifest()
@@ -306,10 +334,13 @@ def restore_backup_to_data_dir(
                 folder.mkdir(mode=0o700, exist_ok=True)
                 backup_archive.extract_artifacts(verified.path, manifest, BlobStore(folder))
 
+        voter = convert_member_to_voter_info(member)
+        state = contents.machine.state
+        digests = [file.digest for file in manifest.files]
+        commands = local_restore.build_takeover_commands(state, voter, digests) if cluster is None else []
+        absent_count = len(state.artifacts.keys() - digests)
         try:
-            new_cluster = restore_from_backup(
-                data_dir, convert_member_to_voter_info(member), contents.header, contents.machine, add_files
-            )
+            new_cluster = restore_from_backup(data_dir, voter, contents.header, contents.machine, add_files, commands)
         except SnapshotDamaged as error:
             message = f"the backup {file} changed while it was read: {error}; restore it again."
             raise fail(message, EXIT_USAGE) from error
@@ -318,6 +349,9 @@ def restore_backup_to_data_dir(
 
     def format_result(_: object) -> Iterable[Printable]:
         yield from _format_backup_artifact_table(manifest.files)
+        if cluster is None:
+            yield from local_restore.describe_local_run(state, data_dir, absent_count)
+            return
         if contents.manifest is None:
             yield "this backup has no models and no code; they must come from surviving nodes or a bucket"
         yield from describe_restored_cluster(new_cluster, member, data_dir)

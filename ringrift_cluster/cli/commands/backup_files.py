@@ -11,7 +11,27 @@ from executors.storage.paced_writes import open_paced
 from ringrift_cluster.client import Client, NotFound, Refused, Unavailable
 from ringrift_cluster.client.operations.files import stream_artifact
 from ringrift_cluster.raft.backup_archive import ArchiveWriter, BackupManifest
-from statemachine.artifacts.backups import BackupArtifact, BackupSelection, ResumeFiles
+from statemachine.artifacts.backups import BackupArtifact, BackupSelection, ResumeFiles, select_backup_artifacts
+from statemachine.state import State
+from statemachine.work.availability import lacks_reliable_copy
+
+
+def select_all_artifacts(state: State) -> BackupSelection:
+    """Select every registered artifact. Retention may delete the additional ones meanwhile, so none is required."""
+    selection = select_backup_artifacts(state)
+    selected_digests = {file.digest for file in selection.files}
+    other_files = [
+        BackupArtifact(
+            row.digest,
+            row.size_bytes,
+            f"{row.kind} of {row.config or 'a job'}",
+            required=False,
+            error="no running node has it" if lacks_reliable_copy(state, row.digest) else "",
+        )
+        for row in state.artifacts.values()
+        if row.digest not in selected_digests
+    ]
+    return replace(selection, files=(*selection.files, *sorted(other_files, key=lambda file: file.role)))
 
 
 def download_artifacts_into_archive(
@@ -25,7 +45,7 @@ def download_artifacts_into_archive(
     """
     wanted = {file.digest: file for file in selection.files}
     included: dict[str, BackupArtifact] = {}
-    errors: dict[str, str] = {}
+    errors = {file.digest: file.error for file in selection.files if file.error}
 
     def include_file(file: BackupArtifact) -> None:
         if file.digest in included or file.digest in errors:

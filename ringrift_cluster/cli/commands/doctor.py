@@ -47,7 +47,7 @@ def run_diagnostic_checks(
     """Diagnose this machine or a node, and suggest fixes.
 
     Checks the interpreter, job startup, GPUs, disk, clock and connections to the voters. Without NODE, the checks run
-    in this process, and no node needs to be running.
+    in this process, no node needs to be running, and the cluster that `fleet create` has saved is checked too.
 
     The exit code is 0 if no check failed (there may be warnings), and 6 otherwise. With --test-gpus, it is 7 if nothing
     failed but a GPU could not be tested, or there is none.
@@ -61,6 +61,11 @@ def run_diagnostic_checks(
         return
     if node is None:
         report = _run_local_diagnostics(config, {"data_dir": data_dir, "cluster": cluster, "gpus": gpus}, python)
+        if config is None and cluster is None and (saved_cluster := call.saved_cluster):
+            from ringrift_cluster.cli.commands.doctor_saved_cluster import check_saved_cluster
+
+            checks = [*report.checks, check_saved_cluster(call, saved_cluster)]
+            report = DoctorReport.from_checks(report.node_id, checks)
     elif any(option is not None for option in (config, data_dir, cluster, python, gpus)):
         raise fail(
             "--config-file, --data-dir, --cluster, --python and --gpus apply to this machine; omit them or NODE.",

@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Iterable, Sequence
 from datetime import UTC, datetime
 from typing import Annotated
 
-import click
 from click.exceptions import Exit
 from msgspec import Struct
 
@@ -19,6 +17,7 @@ from ringrift_cluster.cli.commands.orphan_survey import (
     select_files_to_register,
     survey_orphans,
 )
+from ringrift_cluster.cli.core.confirmation import require_confirmation
 from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.core.exit_codes import EXIT_NOT_FOUND, EXIT_REFUSED, EXIT_USAGE, fail
 from ringrift_cluster.cli.core.parameters import Argument, Option
@@ -183,7 +182,7 @@ def purge_orphaned_files(
     unknown = sum(not file.kind for file in files)
     total = _format_count_and_size(files)
     question = f"Permanently delete {total}, including {models}, {states} and {unknown} of unknown kind"
-    _require_user_confirmation(call, question, yes=yes)
+    require_confirmation(question, yes=yes, as_json=call.as_json)
     deleted: set[str] = set()
     for holder in holders:
         held = [file.digest for file in files if holder in file.holders]
@@ -205,20 +204,12 @@ def claim_bucket(
     """Take over the buckets of a lost cluster. No file is deleted."""
     result = _run_orphan_survey(call, bucket, note_unclaimed=False)
     for holder, owner in result.unclaimed.items():
-        _require_user_confirmation(
-            call, f"Take over {holder}, so that cluster {owner} can no longer write to it", yes=yes
+        require_confirmation(
+            f"Take over {holder}, so that cluster {owner} can no longer write to it", yes=yes, as_json=call.as_json
         )
     claimed = [call.client.claim_bucket(result.nodes[holder], holder) for holder in result.unclaimed]
     lines = [f"{row.holder} now belongs to this cluster" for row in claimed]
     call.emit(claimed, lambda _: lines or ["no examined bucket belongs to another cluster"])
-
-
-def _require_user_confirmation(call: CliContext, question: str, *, yes: bool) -> None:
-    if yes:
-        return
-    if call.as_json or not sys.stdin.isatty():
-        raise fail(f"{question}? Confirm with --yes.", EXIT_USAGE)
-    click.confirm(f"{question}?", abort=True, err=True)
 
 
 def _run_orphan_survey(call: CliContext, holder: str, *, note_unclaimed: bool = True) -> OrphanSurveyResult:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import sys
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import ExitStack, contextmanager, nullcontext
+from contextlib import ExitStack, contextmanager, nullcontext, suppress
 from dataclasses import dataclass, field, replace
 from functools import cached_property
 from pathlib import Path
@@ -16,6 +16,7 @@ from click.exceptions import Exit
 from msgspec import Struct
 
 from ringrift_cluster.cli.core.clock import fetch_clock
+from ringrift_cluster.cli.core.connection_hints import describe_saved_cluster, suggest_starting_local_node
 from ringrift_cluster.cli.core.exit_codes import EXIT_INTERRUPTED, EXIT_USAGE, exit_code_for_error, fail
 from ringrift_cluster.cli.core.file_errors import describe_read_error
 from ringrift_cluster.cli.core.shared_options import Api, Json, Output, OutputFormat, Token, TokenFile
@@ -109,9 +110,17 @@ class CliContext:
     def with_token(self, token: str) -> CliContext:
         return replace(self, token=token, token_file=None)
 
+    def with_addresses(self, api: str) -> CliContext:
+        return replace(self, api=api)
+
     def describe_client_error(self, error: ClientError) -> str:
-        """Return the message of an error, with a hint on which option to check."""
-        return f"{error}{format_connection_error_hint(error, self.api, self.ca_certificate_path)}"
+        """Return the message of an error, with a hint on what to check."""
+        return f"{error}{self._format_error_hint(error)}"
+
+    def _format_error_hint(self, error: ClientError) -> str:
+        ca = self.ca_certificate_path
+        api = self.api if ca is None else default_to_https(self.api)
+        return format_connection_error_hint(error, api, ca, self.saved_cluster)
 
     def save_voter_addresses(self, client: Client) -> None:
         """Save the current voter addresses after a membership change, so that later commands connect to them."""
@@ -130,8 +139,11 @@ class CliContext:
             try:
                 token = text_files.read(file.expanduser()).strip()
             except (OSError, text_files.InvalidTextError) as error:
-                is_unsaved = self.token_file is None and isinstance(error, FileNotFoundError)
-                advice = "; if `fleet create` or `fleet restore` was interrupted, run it again" if is_unsaved else ""
+                advice = ""
+                if self.token_file is None and (saved_cluster := self.saved_cluster):
+                    if isinstance(error, FileNotFoundError):
+                        advice = "; if `fleet create` or `fleet restore` was interrupted, run it again"
+                    advice += f" ({describe_saved_cluster(saved_cluster)})"
                 message = f"cannot read the token file {file} ({describe_read_error(error)}){advice}."
                 raise fail(message, EXIT_USAGE) from error
         if ca is not None:
@@ -147,23 +159,33 @@ class CliContext:
                 contact_s=min(CONTACT_S, retry_period_s),
             )
         except UnusableSecret as error:
-            raise fail(f"{error}.", EXIT_USAGE) from error
+            raise self._fail_on_invalid_connection(str(error)) from error
         except ValueError as error:
-            raise fail(f"invalid --api: {error}.", EXIT_USAGE) from error
+            source = "address" if self.saved_cluster else "--api"
+            raise self._fail_on_invalid_connection(f"invalid {source}: {error}") from error
         except _import_tls_error_class() as error:
-            raise fail(f"cannot use the cluster's CA certificate (RINGRIFT_TLS_CA): {error}.", EXIT_USAGE) from error
-        with client, report_slow_request(client.session) if report_slow_requests else nullcontext():
+            source = "" if self.saved_cluster else " (RINGRIFT_TLS_CA)"
+            problem = f"cannot use the cluster's CA certificate{source}: {error}"
+            raise self._fail_on_invalid_connection(problem) from error
+        with (
+            client,
+            _prefer_last_responding_address(client, self.saved_cluster),
+            report_slow_request(client.session) if report_slow_requests else nullcontext(),
+        ):
             try:
                 yield client
             except UnicodeEncodeError as error:
                 raise fail(f"{error.object!r} is not valid UTF-8.", EXIT_USAGE) from error
             except ClientError as error:
                 suggestions = suggest_names_for_not_found_error(client, error) if isinstance(error, NotFound) else ""
-                raise fail(
-                    f"{error}{suggestions}{format_connection_error_hint(error, api, ca)}", exit_code_for_error(error)
-                ) from error
+                message = f"{error}{suggestions}{self._format_error_hint(error)}"
+                raise fail(message, exit_code_for_error(error)) from error
             except KeyboardInterrupt:
                 raise Exit(EXIT_INTERRUPTED) from None
+
+    def _fail_on_invalid_connection(self, problem: str) -> Exit:
+        origin = f" ({describe_saved_cluster(saved_cluster)})" if (saved_cluster := self.saved_cluster) else ""
+        return fail(f"{problem}{origin}.", EXIT_USAGE)
 
     def emit(self, value: T, render: Callable[[T], Iterable[Printable]]) -> None:
         """Print a value as JSON if `--json` is set, otherwise as the text that `render` returns."""
@@ -214,20 +236,56 @@ def _import_tls_error_class() -> type[Exception]:
     return TlsError
 
 
-def format_connection_error_hint(error: ClientError, api: str, ca: Path | None) -> str:
-    """Return a parenthesized hint on which option or variable to check after an error, or an empty string."""
+@contextmanager
+def _prefer_last_responding_address(client: Client, saved_cluster: SavedClusterDirectory | None) -> Iterator[None]:
+    """Spare each command the wait for a saved voter that is off.
+
+    The saved list keeps its order, because `nodes shutdown` without a node ID stops the node at the first address.
+    """
+    session = client.session
+    urls = [session.current_url, *session.other_urls]
+    if saved_cluster is None or ",".join(urls) != saved_cluster.read_api_addresses():
+        yield
+        return
+    path = saved_cluster.last_api_address_path
+    with suppress(OSError, ValueError):  # The file may be missing, or name a former voter.
+        session.return_to_node(path.read_text(encoding="utf-8"))
+    first_url = session.current_url
+    try:
+        yield
+    finally:
+        is_still_saved = session.current_url in saved_cluster.read_api_addresses().split(",")
+        if session.current_url != first_url and not session.trouble and is_still_saved:
+            with suppress(OSError):  # A read-only directory must not prevent commands.
+                path.write_text(session.current_url, encoding="utf-8")
+
+
+def format_connection_error_hint(
+    error: ClientError, api: str, ca: Path | None, saved_cluster: SavedClusterDirectory | None = None
+) -> str:
+    """Return a parenthesized hint on what to check after an error, or an empty string."""
+    hints = []
     if error.code == "unauthorized":
-        return " (pass a token with --token-file or RINGRIFT_AUTH_TOKEN)"
-    if not isinstance(error, Unreachable):
-        return ""
+        hints.append("pass a token with --token-file or RINGRIFT_AUTH_TOKEN")
+    elif isinstance(error, Unreachable):
+        hints.append(_advise_on_unreachable_node(error, api, ca, is_saved=saved_cluster is not None))
+    if saved_cluster and (hints or error.code == "token_over"):
+        hints.append(describe_saved_cluster(saved_cluster))
+    return "".join(f" ({hint})" for hint in hints if hint)
+
+
+def _advise_on_unreachable_node(error: Unreachable, api: str, ca: Path | None, *, is_saved: bool) -> str:
     if CERTIFICATE_EXPIRED in str(error):
-        return f" ({RENEWAL_ADVICE})"
+        return RENEWAL_ADVICE
     if "CERTIFICATE_VERIFY_FAILED" in str(error):
-        return f" (is {ca} this cluster's CA certificate?)" if ca else " (set RINGRIFT_TLS_CA to the cluster's ca.crt)"
+        return f"is {ca} this cluster's CA certificate?" if ca else "set RINGRIFT_TLS_CA to the cluster's ca.crt"
+    if is_saved:
+        return "is a voter running, and does the firewall allow its port?"
     # A TLS server closes a connection that sends plain text.
     tls_hint = "" if ca or "cannot be reached" in str(error) else "; if it uses TLS, set RINGRIFT_TLS_CA to its ca.crt"
-    start_hint = "; to start one, run `ringrift-node serve`" if api == DEFAULT_API and not tls_hint else ""
-    return f" (is a node running? --api {api}{tls_hint}{start_hint})"
+    if api == DEFAULT_API and not tls_hint:
+        return suggest_starting_local_node()
+    return f"is a node running? --api {api}{tls_hint}"
 
 
 def default_to_https(api: str) -> str:

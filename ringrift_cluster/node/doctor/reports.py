@@ -21,7 +21,6 @@ from executors.agent.self_check import run_test_job
 from executors.drivers.local import LocalDriver
 from executors.machine.disk_floor import FreeSpaceThreshold
 from executors.machine.host import GIB, DiskSpace
-from ringrift_cluster.client.defaults import find_saved_cluster
 from ringrift_cluster.config.derived_config import NodeConfig, load_node_config
 from ringrift_cluster.config.node_settings import Settings
 from ringrift_cluster.config.settings_loader import load_node_settings
@@ -163,12 +162,6 @@ async def run_local_machine_diagnostics(
             *check_certificate(tls, dt.datetime.now(dt.UTC)),
             *await check_network(http, voters),
         ]
-    if not voters and (saved_cluster := find_saved_cluster()):
-        detail = (
-            f"the cluster that is saved in {saved_cluster.folder} was not checked; "
-            "run `ringrift-node status`, or `ringrift-node doctor NODE` for one of its nodes"
-        )
-        checks.append(DoctorCheck("cluster", CheckStatus.SKIPPED, detail))
     return DoctorReport.from_checks(node_id, checks)
 
 

@@ -7,6 +7,7 @@ from typing import Annotated
 
 from click.exceptions import Exit
 
+from ringrift_cluster.cli.core.confirmation import require_confirmation
 from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.core.exit_codes import EXIT_REFUSED, EXIT_USAGE, fail
 from ringrift_cluster.cli.core.parameters import Argument, Option
@@ -68,13 +69,20 @@ def add_voter(
     extra: Extra = "",
     set_: NodeSettings = None,
 ) -> None:
-    """Add a voter over SSH. The command updates the voter list on every machine, and is safe to repeat."""
+    """Add a voter over SSH. The command updates the voter list on every machine, and is safe to repeat.
+
+    To change the address of a voter, name it with its new SSH address or with --address. It keeps its data.
+    """
     from ringrift_cluster.extensions.ssh_fleet.commands.node_options import build_voter_install_spec
+    from ringrift_cluster.extensions.ssh_fleet.workflows.voter_address import change_voter_address, find_address_change
     from ringrift_cluster.extensions.ssh_fleet.workflows.voters import add_or_replace_voter
 
     runner = ssh.build_runner(as_json=call.as_json)
     spec = build_voter_install_spec(to, extra, set_ or [])
-    add_or_replace_voter(call, runner, "", new, address, ca_key, spec)
+    if change := find_address_change(call, runner, new, address):
+        change_voter_address(call, runner, change, ca_key, spec)
+    else:
+        add_or_replace_voter(call, runner, "", new, address, ca_key, spec)
 
 
 def replace_voter(
@@ -178,7 +186,9 @@ def restore_cluster_from_backup(
 def uninstall_node_from_machine(
     ssh: SshOptions,
     call: CliContext,
-    host: Annotated[str, Argument(help=f"The machine, as a {_TARGET}.")],
+    host: Annotated[str | None, Argument(help=f"The machine, as a {_TARGET}.")] = None,
+    all_: Annotated[bool, Option("--all", help="Uninstall every node, and therefore the cluster.")] = False,
+    yes: Annotated[bool, Option("--yes", "-y", help="With --all, do not ask for confirmation.")] = False,
     purge: Annotated[bool, Option("--purge", help="Also delete the node's data directory and log.")] = False,
     drain: Annotated[
         bool, Option("--drain", help="First wait until the node's jobs have finished and its last copies are saved.")
@@ -194,9 +204,20 @@ def uninstall_node_from_machine(
 
     Its data is kept by default. The command refuses a voter, and a node that has running jobs or the last copy of a
     file.
+
+    With --all, the command says what would be lost and asks for a confirmation. It then removes every node of a running
+    or stopped cluster, and forgets the saved cluster. If a node or a rented machine remains, the cluster stays saved
+    and the exit code is 1. After an interruption, run the command again.
     """
     from ringrift_cluster.extensions.ssh_fleet.workflows.uninstall import uninstall_node, uninstall_node_offline
 
+    if (host is not None) == all_:
+        raise fail("specify either the machine to uninstall or --all.", EXIT_USAGE)
+    if host is None:
+        if drain or offline:
+            raise fail("--drain and --offline apply to one machine; omit them with --all.", EXIT_USAGE)
+        _uninstall_whole_fleet(ssh, call, purge=purge, yes=yes)
+        return
     if offline and drain:
         raise fail("--drain needs a running cluster, so it cannot be combined with --offline.", EXIT_USAGE)
     runner = ssh.build_runner(as_json=call.as_json)
@@ -204,6 +225,18 @@ def uninstall_node_from_machine(
         uninstall_node_offline(call, runner, host, purge=purge)
     else:
         uninstall_node(call, runner, host, purge=purge, drain=drain)
+
+
+def _uninstall_whole_fleet(ssh: SshOptions, call: CliContext, *, purge: bool, yes: bool) -> None:
+    from ringrift_cluster.extensions.ssh_fleet.workflows import uninstall_all
+
+    runner = ssh.build_runner(as_json=call.as_json)
+    plan = uninstall_all.plan_fleet_uninstall(call, runner)
+    for line in uninstall_all.describe_uninstall_plan(plan, purge=purge):
+        runner.reporter.report_notice(line)
+    question = "Uninstall the cluster and permanently delete its data" if purge else "Uninstall the cluster"
+    require_confirmation(question, yes=yes, as_json=call.as_json)
+    uninstall_all.uninstall_fleet(call, runner, plan, purge=purge)
 
 
 COMMANDS: dict[str, Callable[..., None]] = {

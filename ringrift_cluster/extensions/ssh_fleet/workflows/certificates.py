@@ -175,7 +175,7 @@ def _read_issued_certificate(cluster_files: SavedClusterDirectory, node: str) ->
     except (OSError, CertificateError) as error:
         raise MachineFailed(
             f"cannot use {path} ({_describe_read_error(error)}); create it with "
-            f"`ringrift-node cluster certs issue {node}`"
+            f"`ringrift-node cluster certs issue {node} --host ADDRESS`, adding --voter for a voter"
         ) from error
     return certificate
 

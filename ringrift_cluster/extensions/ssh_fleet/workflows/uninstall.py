@@ -221,9 +221,14 @@ def _delete_installation(
     response = runner.send_request_or_abort(
         target, "uninstall", "run this command again.", setting_names=list(Settings.model_fields), purge=purge
     )
-    remaining_paths = "".join(f"\n    kept {path}" for path in response["kept"])
-    runner.report_machine_result(target.name, f"uninstalled from {installation['folder']}{remaining_paths}", **response)
+    runner.report_machine_result(target.name, describe_deletion(installation, response), **response)
     if installation["has_certificate"]:
         runner.reporter.report_notice(
             f"if its key may have been copied, run `ringrift-node cluster certs revoke {installation['node_id']}`"
         )
+
+
+def describe_deletion(installation: Mapping[str, Any], response: Mapping[str, Any]) -> str:
+    """Describe the response to an `uninstall` request."""
+    remaining_paths = "".join(f"\n    kept {path}" for path in response["kept"])
+    return f"uninstalled from {installation['folder']}{remaining_paths}"

@@ -1,0 +1,103 @@
+"""A backup of a fleet becomes a local run, and commands name that run while it is stopped."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+from click.testing import CliRunner
+
+from ringrift_cluster.cli.app import app
+from ringrift_cluster.cli.commands.backup_files import select_all_artifacts
+from ringrift_cluster.cli.core.context import CliContext
+from ringrift_cluster.client import Unreachable
+from ringrift_cluster.node.local_node import find_stored_local_voter
+from ringrift_cluster.protocol.problems import ProblemDocument
+from ringrift_cluster.raft.backup_archive import ArchiveWriter, BackupManifest
+from ringrift_cluster.raft.recovery import read_state_offline
+from ringrift_cluster.raft.snapshot_store import write_snapshot
+from statemachine.artifacts.backups import BackupArtifact
+from statemachine.commands.artifacts import RegisterArtifact
+from statemachine.commands.cluster import ConfigureVoters
+from statemachine.commands.peers import LeavePeer
+from statemachine.settings import Machine, Rented
+from statemachine.snapshot_format import build_header, freeze_state
+from statemachine.types import VoterInfo
+from tests.support import state_machine as steps
+from tests.support.fake_voters import FakeVoter
+
+GAMES, LOST_GAMES = steps.digest_of("games"), steps.digest_of("lost games")
+LOCAL_NODE = "127.0.0.1:8770"
+
+
+@pytest.fixture
+def voter(tmp_path: Path) -> FakeVoter:
+    voter = FakeVoter("a", tmp_path)
+    voter.commit_commands(
+        *map(steps.join_node, ("a", "gpu-1", "lost")),
+        ConfigureVoters((VoterInfo("a", "10.0.0.1:8771", "https://10.0.0.1:8770"),)),
+        steps.define_template(),
+        steps.define_game_config(),
+        steps.change_setting("machine/a", Machine(address="10.0.0.1")),
+        steps.change_setting("machine/cloud-1", Machine(rented=Rented(type="l4"))),
+        RegisterArtifact(GAMES, 5, "games", steps.CONFIG, "gpu-1"),
+        RegisterArtifact(LOST_GAMES, 10, "games", steps.CONFIG, "lost"),
+        LeavePeer("lost", 1),
+    )
+    return voter
+
+
+@pytest.fixture
+def backup(voter: FakeVoter, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> str:
+    monkeypatch.setenv("RINGRIFT_DATA_DIR", str(tmp_path / "local"))
+    frozen = freeze_state(voter.machine)
+    write_snapshot(tmp_path / "state", frozen, build_header(frozen, "old", ("a",)))
+    (tmp_path / "games").write_text("games")
+    with (tmp_path / "backup").open("wb") as out:
+        archive = ArchiveWriter(out, tmp_path / "state")
+        archive.add_artifact(GAMES, tmp_path / "games")
+        archive.finish(BackupManifest(files=(BackupArtifact(GAMES, 5, "games", required=False),)))
+    return str(tmp_path / "backup")
+
+
+def restore(*words: str) -> int:
+    return CliRunner().invoke(app, ["cluster", "restore", *words]).exit_code
+
+
+def test_all_files_are_selected_but_a_dead_node_is_not_waited_for(voter: FakeVoter) -> None:
+    files = select_all_artifacts(voter.machine.state).files
+    assert {file.digest: bool(file.error) for file in files} == {GAMES: False, LOST_GAMES: True}
+
+
+def test_the_local_node_takes_over_the_files_and_the_old_nodes_are_removed(backup: str, tmp_path: Path) -> None:
+    assert restore(backup) == 0
+    member = find_stored_local_voter(tmp_path / "local")
+    assert member is not None
+    state = read_state_offline(tmp_path / "local").state
+    assert set(state.peers) == {member.id} == {LOCAL_NODE}
+    assert state.artifacts[GAMES].holders == (LOCAL_NODE,)
+    assert state.artifacts[LOST_GAMES].holders == ()
+    assert set(state.machines()) == {"cloud-1"}
+
+
+def test_an_existing_run_is_never_replaced(backup: str, tmp_path: Path) -> None:
+    assert restore(backup) == 0
+    journal = (tmp_path / "local/raft/journal.db").read_bytes()
+    assert restore(backup) == 2
+    assert (tmp_path / "local/raft/journal.db").read_bytes() == journal
+
+
+@pytest.mark.parametrize("options", [("--tls",), ("--cluster", "a=10.0.0.1:8770")])
+def test_incomplete_options_create_nothing(backup: str, tmp_path: Path, options: tuple[str, ...]) -> None:
+    assert restore(backup, *options) == 2
+    assert not (tmp_path / "local").exists()
+
+
+def test_a_refused_connection_suggests_train_if_a_local_run_exists(backup: str) -> None:
+    error = Unreachable(ProblemDocument("unreachable", "the node cannot be reached", 0, "No response"))
+    assert "ringrift-node serve" in CliContext().describe_client_error(error)
+    assert restore(backup) == 0
+    message = CliContext().describe_client_error(error)
+    assert f"ringrift-node train {steps.CONFIG}" in message
+    assert "serve" not in message
+    assert "--api" not in message
