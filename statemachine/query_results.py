@@ -49,6 +49,8 @@ class Alarm(Struct, frozen=True):
     #: The node that the headline names as the cause. `status` and the dashboard group alerts by this node or, if there
     #: is none, by `config`.
     faulty_node: str = ""
+    #: The Python module whose absence makes jobs fail. `status` shows a config's alerts about one module as one alert.
+    missing_module: str = ""
 
     @classmethod
     def of(

@@ -8,6 +8,7 @@ import threading
 from collections.abc import Sequence
 from importlib.util import find_spec
 
+from executors.engines.extras import advise_on_extra
 from executors.engines.learner_parameters import OPENSPIEL_OPTION, find_program
 
 WORKLOADS_EXTRA, OPENSPIEL_EXTRA = "workloads", "openspiel"
@@ -50,8 +51,6 @@ def choose_required_extra(argv: Sequence[str]) -> str:
     return OPENSPIEL_EXTRA if OPENSPIEL_OPTION in argv else WORKLOADS_EXTRA
 
 
-def describe_missing_libraries(node: str, libraries: Sequence[str], extra: str) -> str:
-    return (
-        f"node {node} lacks the package extra `{extra}` ({', '.join(libraries)}); run "
-        f"`ringrift-node fleet install {node} --extra {extra}`, or `pip install '.[{extra}]'` in its checkout"
-    )
+def describe_missing_libraries(node: str, libraries: Sequence[str], extra: str, *, is_remote: bool = True) -> str:
+    advice = advise_on_extra(extra, node, is_remote=is_remote)
+    return f"node {node} lacks the package extra `{extra}` ({', '.join(libraries)}); {advice}"

@@ -11,6 +11,7 @@ from difflib import get_close_matches
 from math import isqrt, prod
 from typing import IO, Any
 
+from executors.engines.extras import advise_on_extra
 from executors.game_rules import openspiel_defects, openspiel_samples, python_games
 from executors.game_rules.openspiel_samples import BrokenGameError
 from executors.game_rules.openspiel_strings import WRAPPED_GAME, GameString, parse_game_string
@@ -178,8 +179,7 @@ def _import_pyspiel() -> Any:
         import pyspiel
     except ImportError:
         raise UnsupportedGameError(
-            "OpenSpiel is not installed on this machine; run pip install '.[openspiel]' in a checkout, "
-            "or add the extra to the nodes with ringrift-node fleet install --extra openspiel."
+            f"OpenSpiel is not installed on this machine; {advise_on_extra('openspiel')}."
         ) from None
     return pyspiel
 

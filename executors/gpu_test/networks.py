@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from importlib import import_module
 
+from executors.engines.extras import advise_on_extra
 from executors.engines.learner_parameters import OPENSPIEL_OPTION
 
 
@@ -56,7 +57,7 @@ BUILT_IN_NETWORK = NetworkChoice(
     architecture=1,
     lines="on",
     preparation_steps=80,
-    reason="install the extra `openspiel` to test the network of OpenSpiel configs",
+    reason=f"to test the network of OpenSpiel configs, {advise_on_extra('openspiel')}",
 )
 
 

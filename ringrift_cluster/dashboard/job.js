@@ -1,6 +1,6 @@
 // The view of one job: its status, its logs, the other attempts of its work item, and its inputs and outputs.
 
-import { h, table } from "./dom.js";
+import { h, table, withInlineCode } from "./dom.js";
 import { recordPath } from "./api.js";
 import { withWorkDefaults } from "./api_defaults.js";
 import { card } from "./cards.js";
@@ -11,7 +11,7 @@ import { describeWork, fullName, jobLink, workLink } from "./job_names.js";
 import { jobProgress, jobStatus } from "./jobs.js";
 import { hasCurves, isBaselineMetric, pairMetrics, readCurvesOfJob } from "./losses.js";
 import { ACTIVE_JOBS, hasScope, readCached, store, toLocalTime } from "./polling.js";
-import { formatBytes, formatCounts, formatDuration, formatTime, join, number, pluralize, shortenDigests } from "./text.js";
+import { capitalize, formatBytes, formatCounts, formatDuration, formatTime, join, number, pluralize, shortenDigests } from "./text.js";
 import { definitionList, link, valueList } from "./widgets.js";
 
 const MAX_FILES = 20;
@@ -86,16 +86,16 @@ export const job = {
   sources: () => [],
   pollIntervalMs: (data) => data && isActive(data.job) && LIVE_POLL_INTERVAL_MS,
   async load(name, params) {
-    const { job: record, work } = await readCached(recordPath("jobs", name), 1);
+    const { job: record, work, advice } = await readCached(recordPath("jobs", name), 1);
     refreshLogs(name, isActive(record), params);
     const itemDetails = work && await readCached(recordPath("work", record.work), record.gang ? 4 : 30).catch(() => null);
     // The job itself is more recent than its copy in the cached list, and may be too old to be listed. A gang is one
     // attempt, which its rank 0 represents.
     const attempts = [...(record.gang?.rank ? [] : [record]), ...(itemDetails?.jobs ?? []).filter((attempt) => attempt.job !== name)].sort((a, b) => b.fence - a.fence);
     const run = record.work_type === "training" && !record.gang?.rank && readCurvesOfJob(name, isActive(record));
-    return { run, job: record, item: work && withWorkDefaults(work), attempts, members: itemDetails?.members ?? [], names: itemDetails?.names ?? {} };
+    return { run, job: record, advice, item: work && withWorkDefaults(work), attempts, members: itemDetails?.members ?? [], names: itemDetails?.names ?? {} };
   },
-  draw(name, { run, job: record, item, attempts, members, names }, params) {
+  draw(name, { run, job: record, advice, item, attempts, members, names }, params) {
     const inputs = [
       ...(item?.spec.inputs ?? []).map((input) => ({ ...input, note: names[input.digest] })),
       ...(item?.window ?? []).map((digest) => ({ name: digest, digest, note: "training window" })),
@@ -106,6 +106,7 @@ export const job = {
         h("div", null, h("h1", null, fullName(describeWork(name)), " ", jobStatus(record.actual, record.replaced)), h("p", { class: "dim" }, "Job ", h("code", null, name))),
         isActive(record) && hasScope("submit") && h("a", { class: "button danger", href: `#stop/${encodeURIComponent(name)}` }, "Stop job …")),
       record.error && h("p", { class: "card bad error", tabindex: 0 }, join([record.error_class, record.error])),
+      advice && h("p", { class: "lead" }, withInlineCode(capitalize(advice))),
       details(record, item),
       run && hasCurves(run) && jobCurves(run.response),
       record.gang && gangSection(record, members),

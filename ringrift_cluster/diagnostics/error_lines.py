@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 
+from ringrift_cluster.projects.missing_modules import advise_on_missing_module
 from statemachine.jobs.retries import BLAMELESS
 from statemachine.schema.jobs import Job
 from statemachine.schema.work import Work, get_last_job_id
@@ -28,6 +29,24 @@ def summarize_item_error(state: State, item: Work) -> str:
     # The item's reason may cut off the traceback. If the program is not at fault, only that reason has the cause.
     job_error = "" if item.error_class in BLAMELESS else find_last_job(state, item).error
     return summarize_error(job_error or item.reason)
+
+
+def advise_on_job_error(state: State, job: Job) -> str:
+    """Return the remedy if a job has failed on a missing Python module, or else an empty string."""
+    item = state.work.get(job.work)
+    return advise_on_missing_module(job.error, state.template(item.spec.template), job.peer) if item else ""
+
+
+def advise_on_item_error(state: State, item: Work) -> str:
+    """Like `advise_on_job_error`, for the last job of an item."""
+    has_job = item.grants and get_last_job_id(item) in state.jobs
+    return advise_on_job_error(state, find_last_job(state, item)) if has_job else ""
+
+
+def append_advice(message: str, advice: str) -> str:
+    """Add advice to the first line of a message, which is all that most views show."""
+    headline, line_break, output = message.partition("\n")
+    return f"{headline}; {advice}{line_break}{output}" if advice else message
 
 
 def summarize_error(error: str) -> str:

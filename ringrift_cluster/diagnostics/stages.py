@@ -14,7 +14,14 @@ from ringrift_cluster.controllers.evaluation.pairings import list_evaluations_of
 from ringrift_cluster.controllers.obstacles import Wait, find_pause
 from ringrift_cluster.controllers.training.manual_promotions import describe_withheld_promotion
 from ringrift_cluster.controllers.training.promotion import list_open_gating_matches, list_untested_candidates
-from ringrift_cluster.diagnostics.error_lines import find_last_job, summarize_error, summarize_item_error
+from ringrift_cluster.diagnostics.error_lines import (
+    advise_on_item_error,
+    advise_on_job_error,
+    append_advice,
+    find_last_job,
+    summarize_error,
+    summarize_item_error,
+)
 from ringrift_cluster.diagnostics.pipeline import MAX_CHECKED_ITEMS, PipelineInspector
 from ringrift_cluster.protocol.overview import GatingProgress, StageOverview, StageProgress, StageState
 from ringrift_cluster.protocol.pipeline import Pipeline
@@ -169,7 +176,7 @@ class _StageInspector:
                 stage, state=StageState.FAILING, summary=failure.summary, detail=failure.error, job=failure.job
             )
         if failed_job := self._find_failed_attempt(work_types, succeeded_at_ms):
-            detail = summarize_error(failed_job.error)
+            detail = append_advice(summarize_error(failed_job.error), advise_on_job_error(state, failed_job))
             return replace(stage, state=StageState.RETRYING, detail=detail, job=failed_job.job)
         work_type = next((name for name in ("initial", "training") if name in work_types), work_types[0])
         obstacle = self._pipelines.examine_stage(key, work_type)
@@ -240,7 +247,8 @@ def _describe_failed_item(state: State, item: Work, failure_count: int) -> _Fail
     label = STAGE_LABELS.get(item.spec.work_type, item.spec.work_type)
     repetitions = f" {failure_count} times" if failure_count > 1 else ""
     job = find_last_job(state, item).job if item.grants else ""
-    return _Failure(f"{label} failed{repetitions}", summarize_item_error(state, item), job)
+    error = append_advice(summarize_item_error(state, item), advise_on_item_error(state, item))
+    return _Failure(f"{label} failed{repetitions}", error, job)
 
 
 def _find_job_with_program_error(state: State, item: Work) -> Job | None:

@@ -15,6 +15,7 @@ from msgspec.structs import replace
 
 from ringrift_cluster.controllers import work_defaults
 from ringrift_cluster.diagnostics import gangs, requirements
+from ringrift_cluster.diagnostics.error_lines import advise_on_item_error, append_advice
 from ringrift_cluster.diagnostics.input_transfers import (
     advise_on_unavailable_input,
     find_input_transfer_obstacle,
@@ -104,6 +105,8 @@ class SchedulingExplainer:
             return replace(explanation, sentence=sentence)
         if item.status not in LIVE_WORK:
             reason = item.reason or f"it is {item.status}"
+            if item.status is WorkStatus.FAILED:
+                reason = append_advice(reason, advise_on_item_error(self.state, item))
             return Why(item.status, reason + describe_automatic_retry(self.state, item))
         job = self.state.jobs[item.job]
         if job.gang:

@@ -20,6 +20,7 @@ from executors.storage.durable_files import sha256_of
 from executors.storage.tar_extraction import TreeArchiveError
 from ringrift_cluster.projects import checkout_files, packing_rules, shell_commands
 from ringrift_cluster.projects.manifest import FILE, BadProject, Project
+from ringrift_cluster.projects.missing_modules import advise_on_missing_module
 from ringrift_cluster.projects.model_builds import LocalModelBuilder
 from ringrift_cluster.projects.stage_trials import StageResult
 from statemachine.settings.projects import ProjectVersion
@@ -130,7 +131,10 @@ def add_failure_hints(stages: Sequence[StageResult], project: Project, copy: Pat
             for prefix in prefixes
             if _MISREAD_INPUT.search(stage.problem)
         ]
-        return "".join([build_excluded_file_hint(stage.problem, project.checkout, copy), stage.problem, *hints])
+        file_hint = build_excluded_file_hint(stage.problem, project.checkout, copy)
+        if not file_hint and (advice := advise_on_missing_module(stage.problem, programs.get(stage.stage))):
+            hints.append(f"\n{advice}")
+        return "".join([file_hint, stage.problem, *hints])
 
     return [replace(stage, problem=problem_with_hints(stage)) if stage.problem else stage for stage in stages]
 

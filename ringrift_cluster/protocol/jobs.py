@@ -51,6 +51,8 @@ class JobView(Struct, frozen=True):
     job: Job
     #: The work item, or null if it is no longer retained.
     work: Work | None
+    #: The remedy if the job has failed on a missing Python module.
+    advice: str = ""
 
 
 class LossQuery(Struct, frozen=True, forbid_unknown_fields=True):

@@ -22,6 +22,7 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from executors.engines.extras import advise_on_extra
 from executors.storage import metadata
 from executors.storage.bucket_contents import BucketContents, BucketObject
 from executors.storage.disk_errors import diagnose_error
@@ -417,10 +418,7 @@ def _create_s3_store(bucket: Bucket, timeouts: Mapping[str, timedelta], retry: M
     try:
         from obstore.store import S3Store
     except ImportError:
-        raise StoreMisconfigured(
-            "object stores require the obstore package; run pip install '.[s3]' in a checkout, "
-            "or pass --extra s3 to fleet install"
-        ) from None
+        raise StoreMisconfigured(f"object stores require the obstore package; {advise_on_extra('s3')}") from None
     keys = read_credentials(bucket.credentials) if bucket.credentials is not None else {}
     # Many object stores do not support bulk delete requests.
     config: dict[str, Any] = {"bucket": bucket.bucket, "disable_bulk_delete": True}

@@ -32,6 +32,7 @@ from ringrift_cluster.api.reads import paginate, read_state
 from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.api.writes import commit_command, commit_commands
 from ringrift_cluster.compat import reports as old_reports
+from ringrift_cluster.diagnostics.error_lines import advise_on_job_error
 from ringrift_cluster.diagnostics.reruns import build_rerun_spec
 from ringrift_cluster.protocol.base import Outcome, Outcomes, View
 from ringrift_cluster.protocol.jobs import JobFilter, JobList, JobLosses, JobView, LossQuery, Start
@@ -174,7 +175,9 @@ def get_rerun_spec(state: CurrentState, job_id: str, query: Query[View]) -> Reru
 def get_job(state: CurrentState, job_id: str, query: Query[View]) -> JobView:
     """Get a job and its work item."""
     job = _require_job(state, job_id)
-    return JobView(_annotate_job_waiting_for_build(state, job), state.work.get(job.work))
+    return JobView(
+        _annotate_job_waiting_for_build(state, job), state.work.get(job.work), advise_on_job_error(state, job)
+    )
 
 
 def _require_node_storing_logs(state: State, job: Job) -> str:

@@ -104,12 +104,12 @@ def show_job(
         found = call.client.job(job_id)
     except NotFound:
         found = call.client.job(_resolve_job_id(call.client, job_id))
-    call.emit(found, lambda view: _format_job(call.client, view.job))
+    call.emit(found, lambda view: _format_job(call.client, view.job, view.advice))
 
 
-def _format_job(client: Client, job: Job) -> Iterable[Printable]:
+def _format_job(client: Client, job: Job, advice: str = "") -> Iterable[Printable]:
     work_name = fetch_work_names(client, [job.job]).get(job.job)
-    return format_job_details(job, fetch_clock(client), work_name.name if work_name else "")
+    return format_job_details(job, fetch_clock(client), work_name.name if work_name else "", advice)
 
 
 def _format_job_list(call: CliContext, value: JobList, query: JobFilter) -> Iterable[Printable]:

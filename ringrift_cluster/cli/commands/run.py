@@ -218,7 +218,18 @@ def _run_attached(call: CliContext, client: Client, request: NewCommand) -> int:
         raise BrokenPipeError
     if call.as_json:
         emit_json(status)
+    if request.project and status.error:
+        _print_advice_on_missing_module(status, request.project)
     return _report_outcome(status, is_output_complete)
+
+
+def _print_advice_on_missing_module(status: CommandStatus, project: str) -> None:
+    # A successful command need not load these modules.
+    from ringrift_cluster.projects.missing_modules import advise_on_missing_module
+    from statemachine.settings.templates import Template
+
+    if advice := advise_on_missing_module(status.error, Template(argv=status.argv, project=project), status.node):
+        _print_notice(advice)
 
 
 def _follow_command(

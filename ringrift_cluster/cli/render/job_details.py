@@ -31,17 +31,20 @@ def build_jobs_table(rows: Sequence[Job], clock: ClusterClock, label_jobs: JobLa
     return Table.from_objects(rows, "job +type=work_type +config status node=peer time details", cells)
 
 
-def format_job_details(job: Job, clock: ClusterClock, name: str = "") -> Iterator[Printable]:
+def format_job_details(job: Job, clock: ClusterClock, name: str = "", advice: str = "") -> Iterator[Printable]:
     """Yield the job's state, the cause of that state and the next step, followed by the details."""
     ended = f" {format_age(job.finished_at_ms, clock)}" if job.finished_at_ms else ""
     yield format_headline(job.job, _get_job_status(job), f" on {job.peer}{ended}")
     has_failed = job.actual in (Actual.FAILED, Actual.LOST) and not job.replaced
     log_command = f"`ringrift-node logs {job.job}{' --follow' if job.actual in LIVE_JOB else ''}`"
+    # A module that a node lacks is usually installed on this machine, where a rerun would succeed.
+    can_debug_locally = job.actual is Actual.FAILED and not job.claim and not advice
     yield Fields(
         {
             "Cause": get_first_line(_describe_job_cause(job)),
-            "Next" if has_failed else "Log": log_command,
-            "Debug": f"`ringrift-node jobs rerun {job.job}`" if job.actual is Actual.FAILED and not job.claim else "",
+            "Fix": advice,
+            "Next" if has_failed and not advice else "Log": log_command,
+            "Debug": f"`ringrift-node jobs rerun {job.job}`" if can_debug_locally else "",
             "Name": name,
             "Work item": job.work,
             "Type": job.work_type,

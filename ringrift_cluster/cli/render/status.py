@@ -5,6 +5,8 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator, Sequence
 
+from msgspec.structs import replace
+
 from executors.text.plurals import format_count
 from ringrift_cluster.cli.render.configs import format_accounts, format_machine_time
 from ringrift_cluster.cli.render.format import format_duration, format_key_values
@@ -87,8 +89,9 @@ def format_cluster_status(
         yield f"No jobs are running: {value.stalled.sentence.splitlines()[0]}"
     if value.alarms:
         yield ""
-        yield style_text(format_count(len(value.alarms), "alert"), Style.BAD)
-        yield from _format_alerts(value.alarms)
+        alerts = _merge_alerts_of_missing_modules(value.alarms)
+        yield style_text(format_count(len(alerts), "alert"), Style.BAD)
+        yield from _format_alerts(alerts)
 
 
 def _build_partial_overview(value: Status) -> Overview:
@@ -117,7 +120,7 @@ def _rate_health(value: Status, overview: Overview) -> str:
         return style_text("no leader", Style.BAD)
     if any(alert.kind == "stalled" for alert in value.alarms):
         return style_text("stalled", Style.WARNING)
-    if any(alert.kind in DEGRADING_KINDS for alert in value.alarms):
+    if any(alert.kind in DEGRADING_KINDS or (alert.missing_module and alert.config) for alert in value.alarms):
         return style_text("degraded", Style.WARNING)
     return style_text("paused", Style.WARNING) if _is_paused(value, overview) else style_text("healthy", Style.GOOD)
 
@@ -232,6 +235,21 @@ def _format_avoided_nodes(overview: Overview) -> Iterator[str]:
     for node in nodes[:MAX_LISTED_NODES]:
         remaining = format_duration(max(node.until_ms - overview.clock_ms, 0))
         yield f"  {node.node_id} is avoided for {remaining}: another node has overtaken its late {node.work_type} job"
+
+
+def _merge_alerts_of_missing_modules(alerts: Sequence[Alarm]) -> list[Alarm]:
+    """Return one alert for each module that a config's jobs lack, and all other alerts unchanged."""
+    groups: dict[tuple[str, str] | int, list[Alarm]] = {}
+    for position, alert in enumerate(alerts):
+        groups.setdefault((alert.config, alert.missing_module) if alert.missing_module else position, []).append(alert)
+    merged_alerts = []
+    for members in groups.values():
+        shown = next((alert for alert in members if alert.kind == "dead_letters"), members[0])
+        if other_stages := sorted({alert.work_type for alert in members} - {"", shown.work_type}):
+            headline = f"{shown.headline} (also {', '.join(other_stages)})"
+            shown = replace(shown, sentence=headline + shown.sentence.removeprefix(shown.headline))
+        merged_alerts.append(shown)
+    return merged_alerts
 
 
 def _format_alerts(alerts: Sequence[Alarm]) -> Iterator[str]:

@@ -15,6 +15,7 @@ import httpx
 from rich.console import Console
 from rich.live import Live
 
+from executors.engines.extras import advise_on_extra
 from executors.machine.cgroups import count_usable_cores
 from ringrift_cluster.client.defaults import DEFAULT_API, build_other_cluster_env_warning, find_saved_cluster
 from ringrift_cluster.config import settings_profiles
@@ -37,9 +38,7 @@ PROPOSE_TIMEOUT_S = 5.0
 POLL_INTERVAL_S = 1.0
 #: Maximum time to wait for the final ratings after the promotion goal is reached.
 FINAL_RATING_TIMEOUT_S = 45.0
-MISSING_TORCH_MESSAGE = (
-    "the demo workloads require torch, which is not installed; run pip install '.[demo]' or make demo in a checkout"
-)
+MISSING_TORCH_MESSAGE = f"the demo workloads require torch, which is not installed; {advise_on_extra('demo')}"
 #: Nodes, models and ratings change slowly, so they are fetched only once in this many polls.
 POLLS_PER_FULL_REFRESH = 4
 

@@ -13,6 +13,7 @@ from typing import Annotated
 
 import msgspec
 
+from executors.engines.extras import advise_on_extra
 from executors.engines.names import MODULE_VARIABLE
 from ringrift_cluster.cli.commands.downloads import is_stream, open_download_destination
 from ringrift_cluster.cli.commands.train.local_run import LocalRunContext
@@ -23,12 +24,12 @@ from ringrift_cluster.cli.core.project_arguments import MODEL_FILE_SUFFIXES
 from ringrift_cluster.client import Client, Unauthorized
 from ringrift_cluster.client.destinations import write_via_draft_file
 from ringrift_cluster.extensions.learner.record_converter import download_game_module, find_learned_game
+from ringrift_cluster.projects.missing_modules import find_missing_module
 from ringrift_cluster.protocol.models import ModelQuery
 
 _EXPORT_PROGRAM = "executors.workloads.export"
 #: An argument of this form is a path, whether or not the file exists.
 _PATH = re.compile(r"[./~].*|.*\.(pt|onnx)")
-_MISSING_MODULE = re.compile(r"ModuleNotFoundError: No module named '(\w+)")
 
 
 class ExportedModel(msgspec.Struct, frozen=True):
@@ -129,8 +130,8 @@ def _convert_model(source: Path, name: str, target: Path, variables: dict[str, s
 
 
 def _explain_failure(name: str, reason: str) -> str:
-    if missing_module := _MISSING_MODULE.match(reason):
-        reason = f"This machine lacks {missing_module[1]}; run pip install '.[openspiel]' in a checkout."
+    if missing_module := find_missing_module(reason):
+        reason = f"This machine lacks {missing_module}; {advise_on_extra('openspiel')}."
     elif "built-in format" in reason:
         reason += (
             " Only the models of OpenSpiel games and of the built-in games can be exported. A project's own model "

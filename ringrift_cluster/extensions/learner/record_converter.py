@@ -14,6 +14,7 @@ from tempfile import TemporaryDirectory
 
 import msgspec
 
+from executors.engines.extras import advise_on_extra
 from executors.engines.learner_checks import uses_builtin_trainer
 from executors.engines.learner_libraries import OPENSPIEL_EXTRA, WORKLOADS_EXTRA
 from executors.engines.learner_parameters import WORKLOADS
@@ -47,7 +48,7 @@ class LearnedGame:
         libraries = ("numpy", "open_spiel", "sgfmill") if self.game.openspiel else ("numpy",)
         missing_names = ", ".join(name for name in libraries if find_spec(name) is None)
         extra = OPENSPIEL_EXTRA if self.game.openspiel else WORKLOADS_EXTRA
-        return missing_names and f"this machine lacks {missing_names}; run pip install '.[{extra}]' in a checkout"
+        return missing_names and f"this machine lacks {missing_names}; {advise_on_extra(extra)}"
 
 
 def find_learned_game(client: Client, key: str) -> LearnedGame | None:

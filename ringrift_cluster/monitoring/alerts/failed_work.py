@@ -9,11 +9,12 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from ringrift_cluster.diagnostics.bad_games import suggest_game_files_to_remove
-from ringrift_cluster.diagnostics.error_lines import summarize_item_error
+from ringrift_cluster.diagnostics.error_lines import advise_on_item_error, find_last_job, summarize_item_error
 from ringrift_cluster.monitoring.alerts.kinds import AlertKind, format_other_configs
+from ringrift_cluster.projects.missing_modules import find_missing_module
 from statemachine.commands.origins import Purpose
 from statemachine.feature_levels import CLEARED_FAILURES
-from statemachine.origins import has_purpose
+from statemachine.origins import has_purpose, is_pipeline_item
 from statemachine.queries import champion_digest
 from statemachine.query_results import Alarm
 from statemachine.reasons import get_test_reason_code
@@ -82,17 +83,26 @@ def _build_stage_alert(state: State, stage: StageFailures) -> Alarm:
     spec = item.spec
     subject = f"{spec.config}: {spec.work_type}" if spec.config else spec.work_type
     headline = f"{subject} failed" if count == 1 else f"{subject} failed in {count} work items"
-    details = f": {summarize_item_error(state, item)}; {format_next_commands(item)}"
-    if has_purpose(item, Purpose.TRAINING) and (advice := suggest_game_files_to_remove(state, item)):
+    module, next_step = advise_on_failed_item(state, item)
+    details = f": {summarize_item_error(state, item)}; {next_step}"
+    if not module and has_purpose(item, Purpose.TRAINING) and (advice := suggest_game_files_to_remove(state, item)):
         details += f"; {advice}"
-    if state.cluster.supports(CLEARED_FAILURES):
+    # The pipeline repeats its work after the remedy, which ends the alert.
+    if state.cluster.supports(CLEARED_FAILURES) and not (module and is_pipeline_item(item)):
         selection = item.work if count == 1 else f"{spec.config} --type {spec.work_type}".lstrip()
         details += f"; to clear this alert, run `ringrift-node jobs dismiss {selection}`"
     alert = DEAD_LETTERS.build_alert(count, headline, details, work_type=spec.work_type)
-    return replace(alert, config=spec.config, work=item.work)
+    return replace(alert, config=spec.config, work=item.work, missing_module=module)
 
 
-def format_next_commands(item: Work) -> str:
+def advise_on_failed_item(state: State, item: Work) -> tuple[str, str]:
+    """Return a missing Python module and its remedy, or else an empty string and the commands to find the cause."""
+    if remedy := advise_on_item_error(state, item):
+        return find_missing_module(find_last_job(state, item).error), remedy
+    return "", _format_next_commands(item)
+
+
+def _format_next_commands(item: Work) -> str:
     """Return the commands with which a user investigates a failed item."""
     if not item.spec.template:
         return f"run `ringrift-node jobs show {item.work}`"  # An external worker ran it and has its log.

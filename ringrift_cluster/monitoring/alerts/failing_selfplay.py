@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from msgspec.structs import replace
 
 from ringrift_cluster.diagnostics.error_lines import summarize_item_error
-from ringrift_cluster.monitoring.alerts.failed_work import format_next_commands
+from ringrift_cluster.monitoring.alerts.failed_work import advise_on_failed_item
 from ringrift_cluster.monitoring.alerts.kinds import AlertKind, format_other_configs
 from ringrift_cluster.scheduler.selfplay_failures import find_selfplay_failures
 from statemachine.query_results import Alarm
@@ -30,6 +30,7 @@ def find_failing_selfplay_alerts(state: State) -> Iterator[Alarm]:
             f"{key}: {first.describe_throttling(state.now_ms)}{format_other_configs(key, dict(failing_configs))}"
         )
         item = state.work[first.work]
-        details = f"; {summarize_item_error(state, item)}; {format_next_commands(item)}"
+        module, next_step = advise_on_failed_item(state, item)
+        details = f"; {summarize_item_error(state, item)}; {next_step}"
         alert = FAILING_SELFPLAY.build_alert(len(failing_configs), text, details, work_type="selfplay")
-        yield replace(alert, config=key, work=item.work)
+        yield replace(alert, config=key, work=item.work, missing_module=module)

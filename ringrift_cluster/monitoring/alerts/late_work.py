@@ -9,12 +9,13 @@ from itertools import islice
 from msgspec.structs import replace
 
 from ringrift_cluster.controllers.obstacles import Wait
-from ringrift_cluster.diagnostics.error_lines import summarize_error
+from ringrift_cluster.diagnostics.error_lines import advise_on_item_error, append_advice, summarize_error
 from ringrift_cluster.diagnostics.node_survey import copy_node_as_healthy
 from ringrift_cluster.diagnostics.waits import PrecedenceCheck, is_item_blocked
 from ringrift_cluster.diagnostics.why import MAX_ITEMS, SchedulingExplainer
 from ringrift_cluster.monitoring.alerts.kinds import MAX_EXPLAINED, AlertKind, format_other_configs
 from ringrift_cluster.monitoring.alerts.progress import find_stall
+from ringrift_cluster.projects.missing_modules import find_missing_module
 from ringrift_cluster.scheduler.aging import STARVATION_THRESHOLD_MS
 from statemachine.cluster.pinned_versions import list_pinned_templates_in_use
 from statemachine.query_results import Alarm, Reason
@@ -155,15 +156,17 @@ def _find_stalled_config_alerts(state: State, reasons: SchedulingExplainer) -> I
             continue
         waited_ms, obstacle = stall
         cause = "; ".join(filter(None, (obstacle.cause, obstacle.remedy)))
-        details = summarize_error(obstacle.error)
+        item = state.work.get(obstacle.work)
+        remedy = advise_on_item_error(state, item) if item is not None and obstacle.error else ""
+        module = find_missing_module(obstacle.error) if remedy else ""
+        details = append_advice(summarize_error(obstacle.error), remedy)
         if obstacle.wait in (Wait.WORK, Wait.NODE):
             details = reasons.explain_item(state.work[obstacle.work]).sentence
         text = f"{key} has made no progress for {waited_ms // 60_000} min: {cause}"
         reason = Reason(obstacle.wait.name.lower(), 1, obstacle.cause)
         alert = STALLED.build_alert(1, text, details and f"; {details}", waited_ms=waited_ms, reasons=(reason,))
-        item = state.work.get(obstacle.work)
         node = state.jobs[item.job].peer if item is not None and item.status in LIVE_WORK else ""
-        yield replace(alert, config=key, faulty_node=node)
+        yield replace(alert, config=key, faulty_node=node, missing_module=module)
 
 
 def _build_stalled_work_alert(state: State, item: Work, count: int, reasons: SchedulingExplainer | None) -> Alarm:

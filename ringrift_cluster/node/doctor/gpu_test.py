@@ -16,6 +16,7 @@ from pathlib import Path
 
 from executors.agent.probe_jobs import ProbeError, ProbeRunner
 from executors.drivers.local import LocalDriver
+from executors.engines.extras import advise_on_extra
 from executors.gpu_test.records import STEP_NAMES, DeviceRecord, Record, StepRecord, read_records
 from executors.machine.gpu.nvml import PROHIBITED_MODE_FAULT, GpuReading
 from executors.machine.torch_probe import is_busy_error
@@ -29,7 +30,7 @@ from statemachine.types import Gpu
 
 #: The limit for all steps on one device. The driver may first have to compile kernels for a very new GPU.
 PROCESS_TIMEOUT_S = 300.0
-REFERENCE_FIX = "the programs failed on the CPU; if a module is missing, install the extra `workloads`"
+REFERENCE_FIX = f"the programs failed on the CPU; if a module is missing, {advise_on_extra('workloads')}"
 TOLERANCE_FIX = "report this result; the tolerances come from CPU kernels, so a small excess may be only rounding"
 #: The worker calls the built-in programs as functions, so it must configure torch as they do when they start.
 _WORKER_IMPORTS = """

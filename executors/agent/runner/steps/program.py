@@ -87,7 +87,8 @@ def _require_libraries_of_builtin_program(runner: JobContext, template: Template
         extra = learner_libraries.choose_required_extra(template.argv)
         # The node takes these jobs again as soon as the library appears.
         path = f"{sysconfig.get_path('platlib')}/{missing[-1]}"
-        raise ProgramNotInstalled(learner_libraries.describe_missing_libraries(resources.peer, missing, extra), [path])
+        text = learner_libraries.describe_missing_libraries(resources.peer, missing, extra, is_remote=False)
+        raise ProgramNotInstalled(text, [path])
 
 
 def _write_job_files_and_render_command(

@@ -30,6 +30,7 @@ from ringrift_cluster.cli.render.output import emit_bytes, emit_json, print_text
 from ringrift_cluster.diagnostics.error_lines import summarize_error
 from ringrift_cluster.projects.code_versions import build_excluded_file_hint
 from ringrift_cluster.projects.manifest import BadProject, Project
+from ringrift_cluster.projects.missing_modules import advise_on_missing_module
 from ringrift_cluster.protocol.reruns import RerunSpec
 
 
@@ -185,13 +186,17 @@ def _format_report(
         yield f"The rerun was stopped after {duration}."
     elif report.verdict == "failed":
         yield f"The rerun failed after {duration}: {summarize_error(report.error)}"
+        hint = ""
         if project is not None and spec.template.project:
-            yield from build_excluded_file_hint(report.error, project.checkout, trial.folder.path / "tree").splitlines()
+            hint = build_excluded_file_hint(report.error, project.checkout, trial.folder.path / "tree")
+        yield from (hint or advise_on_missing_module(report.error, spec.template)).splitlines()
     else:
         summary = format_key_values(report.counts) or ", ".join(output.path for output in report.outputs[:5])
         yield f"The rerun succeeded in {duration}{f': {summary}' if summary else '.'}"
     yield f"Its logs and outputs are in {trial.folder.path}"
     if report.verdict == "completed":
+        if advice := advise_on_missing_module(spec.job.error, spec.template, spec.job.peer):
+            yield f"The job lacked a module on {spec.job.peer}. Unless you have done so, {advice}."
         if replaced_names:
             yield f"The cluster does not get your --param and --input values for {', '.join(replaced_names)}."
         yield from _format_next_steps(spec, project)

@@ -11,6 +11,7 @@ from importlib import metadata
 
 import msgspec
 
+from executors.engines.extras import advise_on_extra
 from executors.machine.torch_probe import TORCH_PROBE, is_busy_error
 from executors.text.plurals import format_count
 from ringrift_cluster.cli.core.exit_codes import EXIT_USAGE, fail
@@ -19,8 +20,6 @@ from ringrift_cluster.client import Client
 from ringrift_cluster.config.settings_loader import load_node_settings
 from ringrift_cluster.projects.requirements import list_idle_nodes, read_stage_requirements
 from statemachine.errors import UNDECODABLE
-
-INSTALL_GPU_BUILD = "python -m ringrift_cluster.fleet.libraries extra openspiel"
 
 
 def exit_unless_local_gpu_works() -> None:
@@ -40,8 +39,8 @@ def exit_unless_local_gpu_works() -> None:
         problem = _find_torch_problem(gpu.uuid)
     if problem:
         raise fail(
-            f"--gpu needs a build of torch that can use the {gpu.name}, but {problem}; run `{INSTALL_GPU_BUILD}`, and "
-            "`ringrift-node doctor` if the problem remains.",
+            f"--gpu needs a build of torch that can use the {gpu.name}, but {problem}; "
+            f"{advise_on_extra('openspiel')}, and `ringrift-node doctor` if the problem remains.",
             EXIT_USAGE,
         )
 

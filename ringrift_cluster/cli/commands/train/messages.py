@@ -7,6 +7,7 @@ import shlex
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
+from executors.engines.extras import advise_on_extra
 from executors.text.plurals import format_count
 from ringrift_cluster.cli.commands.train import devices
 from ringrift_cluster.cli.commands.train.cluster import NODE_VARIABLES, LocalNode, is_cluster_configured
@@ -76,9 +77,9 @@ class SessionMessages:
             yield f"Unused: {gpus}. To use GPUs, add `needs = {{ gpus = 1 }}` to the stages in ringrift.toml."
             return
         needs_build = self.node is not None and devices.has_cpu_build_of_torch()
-        installation = f"`{devices.INSTALL_GPU_BUILD}`, and then " if needs_build else ""
+        installation = f"{advise_on_extra('openspiel')}, " if needs_build else ""
         command = self._format_command("train", configs[0], "--gpu")
-        yield f"Unused: {gpus}. To continue this run on GPUs, press Ctrl-C, and run {installation}`{command}`."
+        yield f"Unused: {gpus}. To continue this run on GPUs, press Ctrl-C, {installation}and run `{command}`."
 
     def print_reached_limit(self, view: ConfigView) -> None:
         command = self._format_command("train", view.config, "--pause-after", "none")

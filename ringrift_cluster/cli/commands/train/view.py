@@ -80,7 +80,8 @@ class TrainingView:
         # One alert covers many occurrences, and its sentence changes with their numbers and ages.
         alerts = (alert for alert in status.alarms if not self._is_about_other_config(alert))
         # A node that `train` has just started is degraded until its agent has joined.
-        sentences = {(alert.kind, alert.config): alert.sentence for alert in alerts if alert.kind != NODE_DEGRADED.name}
+        reported = (alert for alert in alerts if alert.kind != NODE_DEGRADED.name)
+        sentences = {(alert.missing_module or alert.kind, alert.config): alert.sentence for alert in reported}
         for key in sentences.keys() - self._alert_keys:
             print_timed_line(f"Alert: {replace_ids_with_names(self._client, sentences[key])}", Style.WARNING)
         self._alert_keys = set(sentences)

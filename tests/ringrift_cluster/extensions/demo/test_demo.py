@@ -16,6 +16,7 @@ import msgspec
 import pytest
 from rich.console import Console
 
+from executors.engines.extras import advise_on_extra
 from executors.machine.cgroups import count_usable_cores
 from ringrift_cluster.extensions.demo.cluster import (
     PORTS_PER_NODE,
@@ -170,7 +171,7 @@ def test_without_torch_the_demo_names_the_extra_and_starts_nothing(
 ) -> None:
     monkeypatch.setattr("importlib.util.find_spec", lambda name: None)
     assert run_demo(DemoOptions(data_dir=tmp_path / "demo")) == 2
-    assert "pip install '.[demo]'" in capsys.readouterr().err
+    assert advise_on_extra("demo") in capsys.readouterr().err
     assert not (tmp_path / "demo").exists()
 
 
