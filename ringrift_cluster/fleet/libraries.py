@@ -44,7 +44,6 @@ from ringrift_cluster.fleet.node_service import (
     report_progress,
     require_free_disk_space,
     run_command,
-    run_streaming_output,
 )
 
 #: Path of the pinned dependency versions inside a wheel. Wheels of 0.3.0 and earlier do not have this file.
@@ -185,6 +184,7 @@ class VirtualEnvironment:
             self._write_constraints(pins)  # A CUDA build is kept, for example while the driver is down.
 
     def _install_pinned_versions(self, pins: str, *requirements: str) -> None:
+        self._report("installing the libraries with pip, which can take several minutes")
         self._pip_install("-c", str(self._write_constraints(pins)), *requirements)
 
     def _write_constraints(self, pins: str) -> Path:
@@ -372,7 +372,7 @@ class VirtualEnvironment:
     def _run_pip(self, *arguments: str) -> None:
         pip = (self._python, "-m", "pip", "--disable-pip-version-check", "--no-input")
         with _replace_environment(_build_pip_environment(self._python)):
-            run_streaming_output(*pip, *arguments, report=self._report)
+            run_command(*pip, *arguments)
 
 
 def _main(arguments: list[str]) -> None:

@@ -17,8 +17,7 @@ import signal
 import subprocess
 import sys
 import time
-from collections import deque
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any, BinaryIO
@@ -61,43 +60,24 @@ class ServiceFailed(Exception):  # noqa: N818 - named after the outcome
 
 
 def run_command(*command: str, env: Mapping[str, str] | None = None) -> str:
-    """Run a command and return its output. Raises ServiceFailed with the last lines of output if it fails."""
+    """Run a command and return its output. Raises ServiceFailed with its errors and last lines if it fails."""
     result = subprocess.run(
         command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, check=False, env=env
     )
     text = result.stdout.decode("utf-8", "replace").strip()
     if result.returncode:
-        raise _build_command_error(command, result.returncode, text.splitlines()[-3:])
+        lines = [line.strip() for line in text.splitlines() if line.strip()]
+        # pip follows its error with long explanations.
+        errors = [line for line in lines[:-3] if line.lower().startswith("error: ")]
+        summary = " | ".join([*errors[-3:], *lines[-3:]])
+        raise ServiceFailed(f"`{' '.join(command)[:200]}` exited with code {result.returncode}: {summary}")
     return text
 
 
-def _build_command_error(command: Sequence[str], code: int, last_lines: Iterable[str]) -> ServiceFailed:
-    return ServiceFailed(f"`{' '.join(command)[:200]}` exited with code {code}: {' | '.join(last_lines)}")
-
-
 def report_progress(message: str) -> None:
-    """Send a progress message to the operator."""
+    """Tell the operator that a step begins."""
     sys.stdout.write(f"\n{PROGRESS_PREFIX}{json.dumps(message)}\n")
     sys.stdout.flush()
-
-
-def run_streaming_output(*command: str, report: Callable[[str], None] = report_progress) -> None:
-    """Run a slow command and forward its output to `report`. Raises ServiceFailed with the last lines if it fails."""
-    with subprocess.Popen(
-        command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, errors="replace"
-    ) as process:
-        last_lines: deque[str] = deque(maxlen=3)
-        try:
-            for line in process.stdout or ():
-                if text := line.strip():
-                    last_lines.append(text)
-                    report(text)
-        except OSError:
-            # The operator has disconnected. Kill the command, so that a retry does not run it twice concurrently.
-            process.kill()
-            raise
-    if process.returncode:
-        raise _build_command_error(command, process.returncode, last_lines)
 
 
 def resolve_node_directory(root: str, name: str) -> Path:

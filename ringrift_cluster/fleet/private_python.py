@@ -24,7 +24,6 @@ from ringrift_cluster.fleet.node_service import (
     require_free_disk_space,
     resolve_node_directory,
     run_command,
-    run_streaming_output,
 )
 
 #: The Python version with which the pins in constraints.txt are tested.
@@ -116,13 +115,13 @@ def _download_installer(files: Mapping[str, bytes], scratch: str) -> None:
     options = ("--disable-pip-version-check", "--no-input", "--progress-bar", "off", "--only-binary", ":all:")
     destination = ("--no-user", "--prefix=", "--root=/", "--target", scratch)
     command = (sys.executable, "-E", *pip, "install", *options, *destination, INSTALLER)
-    run_streaming_output("env", *_PIP_OVERRIDES, *command)
+    run_command("env", *_PIP_OVERRIDES, *command)
 
 
 def _download_python(files: Mapping[str, bytes], prefix: Path) -> None:
     with tempfile.TemporaryDirectory(prefix="download-", dir=prefix) as scratch:
-        _download_installer(files, scratch)
         report_progress(f"installing Python {VERSION} from conda-forge into {prefix}")
+        _download_installer(files, scratch)
         run_command(sys.executable, "-I", "-c", _INSTALL, scratch, str(prefix), VERSION)
     run_command(str(prefix / "bin" / "python3"), "-I", "-c", "import ensurepip, sqlite3, ssl, venv")
 

@@ -13,9 +13,11 @@ from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.core.older_nodes import add_alerts_of_older_node
 from ringrift_cluster.cli.core.parameters import Option
 from ringrift_cluster.cli.render.status import format_cluster_status
+from ringrift_cluster.cli.render.styles import Style, style_text
 from ringrift_cluster.cli.render.table import Printable
 from ringrift_cluster.client import Client, ClientError
-from ringrift_cluster.monitoring.alerts.availability import VOTER_SILENT, find_voter_alerts
+from ringrift_cluster.fleet.unfinished_creation import build_unfinished_creation_notice
+from ringrift_cluster.monitoring.alerts.availability import NODE_UNREACHABLE, VOTER_SILENT, find_voter_alerts
 from ringrift_cluster.protocol.overview import Overview
 from ringrift_cluster.protocol.peers import GpuView
 from ringrift_cluster.protocol.status import Status
@@ -50,7 +52,13 @@ def show_cluster_status(
         def render(_: Status) -> Iterator[Printable]:
             overview = _fetch_overview(client)
             gpus = _fetch_gpus(client) if call.wide else []
-            return call.name_work_in(format_cluster_status(checked_status, overview, url, gpus))
+            shown_status = checked_status
+            if notice := build_unfinished_creation_notice(call.saved_cluster):
+                yield style_text(notice, Style.WARNING)
+                # The stopped local node is listed until `fleet create` removes it, and must not be restarted.
+                alarms = tuple(alarm for alarm in checked_status.alarms if alarm.kind != NODE_UNREACHABLE.name)
+                shown_status = replace(checked_status, alarms=alarms)
+            yield from call.name_work_in(format_cluster_status(shown_status, overview, url, gpus))
 
         call.emit(replace(cluster_status, alarms=checked_status.alarms), render)
     if check and checked_status.alarms:

@@ -10,10 +10,9 @@ from contextlib import nullcontext
 from dataclasses import dataclass, field
 from typing import Any
 
-from ringrift_cluster.config.members import parse_member
+from ringrift_cluster.config.members import Member, parse_member
 from ringrift_cluster.extensions.ssh_fleet.quorum import QuorumGuard
 from ringrift_cluster.extensions.ssh_fleet.ssh import (
-    PROGRESS_INTERVAL_S,
     MachineConnection,
     MachineFailed,
     PythonNotFound,
@@ -26,6 +25,8 @@ from statemachine.settings import Machine
 #: Time that a node is given to catch up with the Raft log and become ready.
 READY_TIMEOUT_S = 120.0
 POLL_INTERVAL_S = 0.25
+#: After this time, the operator is told why a node is not ready yet.
+PROGRESS_INTERVAL_S = 10.0
 #: A node has failed if it starts more than `MAX_STARTS` times, or has no process in more than `MAX_EMPTY_POLLS`
 #: consecutive polls.
 MAX_STARTS, MAX_EMPTY_POLLS = 3, 10
@@ -87,14 +88,7 @@ async def install_node(
     """
     started_at = time.monotonic()
     member = next((voter for voter in map(parse_member, spec.cluster) if voter.id == name), None)
-    host, ports = (member.host, [member.port, member.raft_port]) if member else ("", [])
-    try:
-        host_info = await shell.send_request("look", host=host, ports=ports)
-    except PythonNotFound:
-        if access.python:
-            raise
-        await shell.install_private_python()
-        host_info = await shell.send_request("look", host=host, ports=ports)
+    host_info = await inspect_machine(shell, access, member)
     if conflict := explain_why_install_is_impossible(host_info, spec):
         raise MachineFailed(conflict)
 
@@ -130,6 +124,18 @@ async def install_node(
     )
 
 
+async def inspect_machine(shell: SshMachineConnection, access: SshAccessOptions, member: Member | None) -> Any:
+    """Describe a machine, after installing Python if it has none. `member` is a voter's entry. Raises MachineFailed."""
+    host, ports = (member.host, [member.port, member.raft_port]) if member else ("", [])
+    try:
+        return await shell.send_request("look", host=host, ports=ports)
+    except PythonNotFound:
+        if access.python:
+            raise
+    await shell.install_private_python()
+    return await shell.send_request("look", host=host, ports=ports)
+
+
 def explain_why_install_is_impossible(host_info: Mapping[str, Any], spec: InstallSpec) -> str:
     """Return the reason why a node cannot be installed on the inspected machine, or an empty string."""
     if not host_info["platform"].startswith("linux"):
@@ -158,7 +164,7 @@ async def wait_until_node_ready(
     shell: MachineConnection, within_s: float, report_progress: Callable[[str], None] = lambda message: None
 ) -> None:
     """Wait until the node is ready. Raises MachineFailed with the node's reason and the cause in its log."""
-    started_at = reported_at = time.monotonic()
+    started_at, reported_reason = time.monotonic(), None
     deadline = started_at + within_s
     empty_polls, pids = 0, set()
     while True:
@@ -175,7 +181,7 @@ async def wait_until_node_ready(
             line = find_log_line_explaining_failure((await shell.send_request("log"))["lines"])
             log_suffix = f"; from its log: {line}" if line else ""
             raise MachineFailed(f"the node is not ready: {status['reason']}{log_suffix}")
-        if time.monotonic() > reported_at + PROGRESS_INTERVAL_S:
-            reported_at = time.monotonic()
-            report_progress(f"not ready yet: {status['reason']} ({reported_at - started_at:.0f} s)")
+        if time.monotonic() > started_at + PROGRESS_INTERVAL_S and status["reason"] != reported_reason:
+            reported_reason = status["reason"]
+            report_progress(f"not ready yet: {reported_reason}")
         await asyncio.sleep(POLL_INTERVAL_S)

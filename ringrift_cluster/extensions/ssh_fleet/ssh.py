@@ -7,8 +7,7 @@ import contextlib
 import json
 import re
 import shlex
-import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 from types import ModuleType
@@ -28,7 +27,7 @@ from ringrift_cluster.extensions.ssh_client.login import (
     get_message_or_exception_name,
     log_in,
 )
-from ringrift_cluster.extensions.ssh_fleet import maintenance
+from ringrift_cluster.extensions.ssh_fleet import maintenance, port_probe
 from ringrift_cluster.fleet import (
     installation_damage,
     libraries,
@@ -50,14 +49,13 @@ REQUEST_TIMEOUT_S = 180.0
 NO_PYTHON = 97
 #: Interpreters to try, in order. An interpreter is used only if it has the `venv` module.
 PYTHONS = ("python3", "python3.14", "python3.13", "python3.12", "python3.11")
-#: Delay before the first progress message, and the interval between later messages.
-FIRST_PROGRESS_DELAY_S, PROGRESS_INTERVAL_S = 2.0, 10.0
 _CHECK = "import sys, venv, ensurepip; sys.exit(sys.version_info < (3, 11))"
 _CHECK_BOOTSTRAP = "import sys; sys.exit(sys.version_info < (3, 10))"
 #: Modules whose source code is sent to the machine, in the order in which they are loaded.
 _SHARED_MODULES = (durable_files, paced_writes, publishing, systemd_unit, node_service)
 _MODULES = (*_SHARED_MODULES, torch_builds, torch_probe, installation_damage, libraries, on_machine, maintenance)
 _BOOTSTRAP_MODULES = (*_SHARED_MODULES, private_python)
+_PORT_PROBE_MODULES = (*_SHARED_MODULES, port_probe)
 _LOAD = """
 import sys, types
 for name, text in {texts!r}.items():
@@ -160,6 +158,35 @@ class MachineConnection(Protocol):
     async def close(self) -> None: ...
 
 
+class PortProbeSession:
+    """The program `port_probe` on a machine. Its methods raise MachineFailed."""
+
+    def __init__(self, process: asyncssh.SSHClientProcess[bytes]) -> None:
+        self._process = process
+
+    async def listen(self, bind: str, ports: Sequence[int]) -> list[int]:
+        """Listen on the ports, and return those that were available."""
+        return list((await self._send_request("listen", bind=bind, ports=ports))["ports"])
+
+    async def find_connection_errors(self, addresses: Sequence[tuple[str, int]]) -> list[str]:
+        """Connect from the machine to each address, and return the errors. An empty string stands for a success."""
+        return list((await self._send_request("connect", addresses=addresses))["errors"])
+
+    async def _send_request(self, op: str, **fields: Any) -> Any:
+        prefix = node_service.RESPONSE_PREFIX.encode()
+        try:
+            async with asyncio.timeout(REQUEST_TIMEOUT_S):
+                self._process.stdin.write(json.dumps({"op": op, "files": {}, **fields}).encode() + b"\n")
+                async for line in self._process.stdout:
+                    if line.startswith(prefix):
+                        return _parse_response(line.removeprefix(prefix).decode())
+        except TimeoutError:
+            raise MachineFailed(f"the `{op}` request timed out") from None
+        except get_connection_exception_types() as error:
+            raise MachineFailed(f"the connection was lost: {get_message_or_exception_name(error)}") from error
+        raise MachineFailed(f"the `{op}` request ended without a response")
+
+
 class SshMachineConnection:
     """An SSH connection to a machine."""
 
@@ -188,7 +215,7 @@ class SshMachineConnection:
     ) -> SshMachineConnection:
         """Log in, using the fallback address if the primary address is unreachable. Raises MachineFailed.
 
-        `report_progress` is called periodically with the progress of slow requests.
+        `report_progress` is called when a slow request begins another step.
         """
         if not machine.address:
             raise MachineFailed("the machine has no address; import the hosts file or specify it as USER@ADDRESS")
@@ -208,6 +235,28 @@ class SshMachineConnection:
 
     async def send_request(self, op: str, files: Mapping[str, bytes] = {}, **fields: Any) -> Any:
         """Send one request and return the response. Raises MachineFailed."""
+        command, no_python_message = self._build_python_command()
+        return await self._run_remote_program(command, _MODULES, no_python_message, op, files, fields)
+
+    @contextlib.asynccontextmanager
+    async def start_port_probe(self) -> AsyncIterator[PortProbeSession]:
+        """Run `port_probe` on the machine. Its ports are free again when the context ends. Raises MachineFailed."""
+        command, _ = self._build_python_command()
+        try:
+            process = await self._connection.create_process(command, encoding=None, request_pty=False)
+            process.stdin.write(_encode_program(_PORT_PROBE_MODULES))
+        except get_connection_exception_types() as error:
+            raise MachineFailed(f"the connection was lost: {get_message_or_exception_name(error)}") from error
+        try:
+            yield PortProbeSession(process)
+            with contextlib.suppress(TimeoutError, *get_connection_exception_types()):
+                process.stdin.write_eof()
+                await asyncio.wait_for(process.wait_closed(), REQUEST_TIMEOUT_S)
+        finally:
+            process.close()
+
+    def _build_python_command(self) -> tuple[str, str]:
+        """Return the command that runs a remote program, and the error message for a machine without an interpreter."""
         if self._python:
             command = _build_remote_python_command([shlex.quote(self._python)], _CHECK)
             advice = (
@@ -221,7 +270,7 @@ class SshMachineConnection:
                 "the machine has no Python 3.11 or newer with venv; run `ringrift-node fleet install` to add one, "
                 "or use --python"
             )
-        return await self._run_remote_program(command, _MODULES, advice, op, files, fields)
+        return command, advice
 
     async def install_private_python(self) -> None:
         """Install a private Python in the node's directory for later requests to use. Raises MachineFailed."""
@@ -245,11 +294,9 @@ class SshMachineConnection:
 
         Raises PythonNotFound with `no_python_message` if the machine has no suitable interpreter.
         """
-        sources = {module.__name__: Path(str(module.__file__)).read_text(encoding="utf-8") for module in modules}
-        program = _LOAD.format(texts=sources).encode()
         sizes = {name: len(data) for name, data in files.items()}
         request = {"op": op, "root": self._root, "name": self._name, "files": sizes, **fields}
-        payload = b"%d\n%b%b\n" % (len(program), program, json.dumps(request).encode()) + b"".join(files.values())
+        payload = b"".join([_encode_program(modules), json.dumps(request).encode(), b"\n", *files.values()])
         try:
             async with asyncio.timeout(PREPARE_TIMEOUT_S if op in SLOW_REQUESTS else REQUEST_TIMEOUT_S):
                 out, err, code = await self._run_remote_command(command, payload)
@@ -265,16 +312,11 @@ class SshMachineConnection:
         if not marker:
             last_line = err.strip().rpartition("\n")[2] or "no error output"
             raise MachineFailed(f"the `{op}` request exited with code {code}: {last_line}")
-        response = json.loads(response_text)
-        if "error" in response:
-            raise MachineFailed(str(response["error"]))
-        return response
+        return _parse_response(response_text)
 
     async def _run_remote_command(self, command: str, payload: bytes) -> tuple[str, str, int | None]:
         """Run a remote command and return its standard output, standard error and exit code."""
         process = await self._connection.create_process(command, encoding=None, request_pty=False)
-        #: The most recent progress message.
-        latest = ""
 
         async def send_payload() -> None:
             with contextlib.suppress(OSError):  # The command may exit before it has read all input.
@@ -283,30 +325,19 @@ class SshMachineConnection:
                 process.stdin.write_eof()
 
         async def read_output() -> str:
-            nonlocal latest
             lines = []
             async for line in process.stdout:
                 text = line.decode("utf-8", "replace")
                 if text.startswith(node_service.PROGRESS_PREFIX):
-                    latest = str(json.loads(text.removeprefix(node_service.PROGRESS_PREFIX)))
+                    self._report_progress(str(json.loads(text.removeprefix(node_service.PROGRESS_PREFIX))))
                 else:
                     lines.append(text)
             return "".join(lines)
 
-        async def report_progress_periodically() -> None:
-            started_at, pause = time.monotonic(), FIRST_PROGRESS_DELAY_S
-            while True:
-                await asyncio.sleep(pause)
-                if latest:
-                    self._report_progress(f"{latest[:100]} ({time.monotonic() - started_at:.0f} s)")
-                    pause = PROGRESS_INTERVAL_S
-
-        progress_task = asyncio.create_task(report_progress_periodically())
         try:
             out, err, _ = await asyncio.gather(read_output(), process.stderr.read(), send_payload())
             await process.wait_closed()
         finally:
-            progress_task.cancel()
             # Do not wait for the remote program: after Ctrl-C, it may still be waiting for another installation.
             process.close()
         return out, err.decode("utf-8", "replace"), process.exit_status
@@ -314,6 +345,21 @@ class SshMachineConnection:
     async def close(self) -> None:
         self._connection.close()
         await self._connection.wait_closed()
+
+
+def _encode_program(modules: Sequence[ModuleType]) -> bytes:
+    """Return the input that makes the remote command load the modules, and call `main` of the last one."""
+    sources = {module.__name__: Path(str(module.__file__)).read_text(encoding="utf-8") for module in modules}
+    program = _LOAD.format(texts=sources).encode()
+    return b"%d\n%b" % (len(program), program)
+
+
+def _parse_response(text: str) -> Any:
+    """Return the response of a remote program. Raises MachineFailed if it is an error."""
+    response = json.loads(text)
+    if "error" in response:
+        raise MachineFailed(str(response["error"]))
+    return response
 
 
 def _build_remote_python_command(pythons: Sequence[str], check: str, private_prefix: str = "") -> str:

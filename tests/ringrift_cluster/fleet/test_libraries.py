@@ -407,3 +407,15 @@ def test_only_an_unfinished_or_damaged_interpreter_is_replaced(tmp_path: Path, m
     with raises_with(ServiceFailed, foreign.parent):
         private_python.ensure_python_installed({}, str(tmp_path), "other")
     assert foreign.exists()
+
+
+@pytest.mark.system
+def test_an_installation_reports_its_steps_and_only_a_failure_shows_pips_output(release: Path, tmp_path: Path) -> None:
+    lend_pip(tmp_path / "env")
+    steps: list[str] = []
+    environment = VirtualEnvironment(tmp_path / "env", "", steps.append)
+    environment.install(release, "")
+    assert len(steps) == 1
+    with pytest.raises(ServiceFailed, match="unpublished-library"):
+        environment.install(publish(tmp_path, "release", "2", "Requires-Dist: unpublished-library\n"), "")
+    assert len(steps) == 2

@@ -159,8 +159,7 @@ def test_fleet_create_resumes_after_an_interruption(operator: Operator) -> None:
         fcntl.flock(held, fcntl.LOCK_EX)
         process = operator.start(*operator.create())
         assert process.stdout
-        # Progress messages are truncated, so a long path is not complete.
-        next(line for line in process.stdout if line.startswith("c: ") and str(operator.node("c"))[:20] in line)
+        next(line for line in process.stdout if line.startswith("c: ") and str(operator.node("c")) in line)
         process.send_signal(signal.SIGINT)
         process.communicate()
         assert process.returncode == 130

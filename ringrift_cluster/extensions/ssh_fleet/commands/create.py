@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
+import textwrap
 from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import partial
@@ -17,7 +18,7 @@ from ringrift_cluster.cli.core.exit_codes import EXIT_INTERRUPTED, EXIT_REFUSED,
 from ringrift_cluster.cli.core.file_errors import describe_read_error
 from ringrift_cluster.cli.render.output import emit
 from ringrift_cluster.cli.render.suggested_commands import add_given_options
-from ringrift_cluster.client import Client, Unreachable
+from ringrift_cluster.client import Client, ClientError, Unreachable
 from ringrift_cluster.client.defaults import SavedClusterDirectory, build_other_cluster_env_warning
 from ringrift_cluster.config.members import SettingsError
 from ringrift_cluster.extensions.ssh_fleet.commands.local_run import (
@@ -26,6 +27,7 @@ from ringrift_cluster.extensions.ssh_fleet.commands.local_run import (
     choose_local_run,
     delete_temporary_backup,
     find_local_run,
+    warn_about_missing_packages,
 )
 from ringrift_cluster.extensions.ssh_fleet.commands.node_options import parse_node_settings
 from ringrift_cluster.extensions.ssh_fleet.machines import NamedMachine, find_duplicate_name, resolve_machine
@@ -43,8 +45,10 @@ from ringrift_cluster.extensions.ssh_fleet.workflows.create import (
     describe_created_cluster,
     plan_new_cluster,
 )
+from ringrift_cluster.extensions.ssh_fleet.workflows.job_check import WAIT_S, JobCheck, check_jobs
 from ringrift_cluster.fleet import hosts_file
 from ringrift_cluster.fleet.errors import InvalidFleetInputError
+from ringrift_cluster.fleet.unfinished_creation import get_unfinished_marker_path
 from ringrift_cluster.protocol.fleet import Fleet, MachineView
 
 
@@ -59,7 +63,7 @@ def run_create_command(
     carry_over: bool | None,
     as_json: bool,
 ) -> None:
-    """Create a cluster, or finish creating one. Exit with code 1 if a voter is still not installed."""
+    """Create a cluster, or finish creating one. Exit with code 1 if a voter is missing or the jobs fail."""
     cluster_files = SavedClusterDirectory.for_current_user()
     try:
         targets = _resolve_voter_machines(hosts, hosts_path)
@@ -72,16 +76,38 @@ def run_create_command(
     if run := carried_run or local_run:
         extras = dict.fromkeys(name.strip() for name in [*extra.split(","), run.extra])
         plan = dataclasses.replace(plan, extras=",".join(filter(None, extras)))
+    if local_run:
+        warn_about_missing_packages(local_run, plan.extras)
     try:
         if local_run or (carried_run and not carried_run.is_finished):
             cluster = _create_from_local_run(runner, plan)
         else:
             cluster = deploy_new_cluster(runner, plan, partial(_connect_to_cluster, cluster_files))
     except KeyboardInterrupt:
-        raise fail("interrupted; run the same command again to resume.", EXIT_INTERRUPTED) from None
+        message = "interrupted, so the creation of the cluster is unfinished; to finish it, run the same command again."
+        raise fail(message, EXIT_INTERRUPTED) from None
+    if not cluster.missing:
+        get_unfinished_marker_path(cluster_files).unlink(missing_ok=True)
+    if cluster.carried_over:
+        cluster = replace(cluster, jobs=_check_carried_jobs(runner, plan, is_training=bool(cluster.training)))
     emit(replace(cluster, next=add_given_options(cluster.next)), as_json, format_created_cluster)
-    if cluster.missing:
+    if cluster.missing or (cluster.jobs and cluster.jobs.state == "failing"):
         raise Exit(EXIT_REFUSED)
+
+
+def _check_carried_jobs(runner: MachineRunner, plan: NewClusterPlan, *, is_training: bool) -> JobCheck:
+    """Wait for the first jobs. The cluster is complete, so neither Ctrl-C nor a failed request fails the command."""
+    try:
+        if is_training:
+            runner.reporter.report_notice(f"waiting up to {WAIT_S:g} s for the first jobs; press Ctrl-C to skip this")
+        with _connect_to_cluster(plan.cluster_files) as client:
+            try:
+                return check_jobs(client, [target.name for target in plan.targets])
+            except ClientError as error:
+                runner.reporter.report_notice(f"warning: cannot check the jobs: {error}")
+                return JobCheck("unknown")
+    except KeyboardInterrupt:
+        return JobCheck("unknown")
 
 
 def _choose_run(
@@ -170,6 +196,8 @@ def format_created_cluster(cluster: CreatedCluster) -> Iterator[str]:
     if cluster.carried_over:
         advice = "nothing, because every config is paused; run `ringrift-node resume CONFIG`"
         yield f"Training:  {', '.join(cluster.training) or advice}"
+        if cluster.jobs:
+            yield from _format_job_check(cluster.jobs)
         yield ""
         yield f"Commands now use this cluster, and no longer {_abbreviate_home_directory(cluster.carried_over)}."
     if warning := build_other_cluster_env_warning():
@@ -179,6 +207,25 @@ def format_created_cluster(cluster: CreatedCluster) -> Iterator[str]:
         yield f"{missing_names}: fix the errors above and run this command again"
     for name in cluster.down:
         yield f"{name} is down; start it with `ringrift-node fleet start {name}`"
+
+
+def _format_job_check(check: JobCheck) -> Iterator[str]:
+    summaries = {
+        "working": "working",
+        "failing": "FAILING; fix the errors below. The cluster is complete, so do not repeat this command.",
+        "unknown": "not known yet whether they work; check later with `ringrift-node status`",
+    }
+    yield f"Jobs:      {summaries[check.state]}"
+    for config in dict.fromkeys(stage.config for stage in check.stages):
+        for state, label in (("working", "succeeded"), ("unknown", "no result yet")):
+            if names := [stage.stage for stage in check.stages if (stage.config, stage.state) == (config, state)]:
+                yield f"           {config}: {label}: {', '.join(names)}"
+    for stage in check.stages:
+        if stage.state == "failing":
+            yield f"           {stage.config}: {stage.stage} failed; see `ringrift-node logs {stage.job}`"
+            yield textwrap.indent(stage.error, " " * 13)
+    for alert in check.alerts:
+        yield f"Alert:     {textwrap.indent(alert, ' ' * 11).lstrip()}"
 
 
 def _abbreviate_home_directory(path: str) -> str:

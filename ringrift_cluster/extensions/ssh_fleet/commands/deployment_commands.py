@@ -50,11 +50,12 @@ def create_cluster(
 ) -> None:
     """Create a new cluster over SSH.
 
-    Installs the voters with their certificates, tokens and services. The command is safe to repeat: it performs only
-    the missing steps and never replaces an existing cluster.
+    Tests the ports, and installs the voters with their certificates, tokens and services. The command is safe to
+    repeat: it performs only the missing steps and never replaces an existing cluster.
 
     A local run that is carried over keeps its configs, models, games, ratings and training states. Its node is stopped,
-    and its data directory remains as a copy of the run.
+    and its data directory remains as a copy of the run. The command then waits up to a minute for the first jobs, and
+    exits with code 1 if they fail.
     """
     from ringrift_cluster.extensions.ssh_fleet.commands.create import run_create_command
 

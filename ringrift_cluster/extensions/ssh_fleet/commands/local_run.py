@@ -6,7 +6,7 @@ import sys
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 
 import click
@@ -23,6 +23,7 @@ from ringrift_cluster.cli.render.output import print_text, print_warnings
 from ringrift_cluster.client import Client, ClientError
 from ringrift_cluster.config.members import Member, SettingsError
 from ringrift_cluster.config.settings_loader import load_node_settings
+from ringrift_cluster.extensions.ssh_fleet.project_packages import list_package_warnings
 from ringrift_cluster.extensions.ssh_fleet.workflows.carry_over import CarriedRun, LocalBackup
 from ringrift_cluster.fleet.errors import InvalidFleetInputError, OperationAbortedError
 from ringrift_cluster.node.local_node import OtherClusterError, find_stored_local_voter
@@ -48,6 +49,7 @@ class LocalRun:
     configs: list[str]
     #: The package extra that the built-in programs of the configs need, or an empty string.
     extra: str
+    state: State = field(repr=False)
 
     def __str__(self) -> str:
         return f"the local run of {', '.join(self.configs)} in {self.data_dir}"
@@ -92,7 +94,7 @@ def find_local_run() -> LocalRun:
             f"{data_dir} contains no run to carry over; set RINGRIFT_DATA_DIR to the data directory of the run, or "
             "omit --carry-over."
         )
-    return LocalRun(data_dir, voter, sorted(state.stored_configs), _choose_extra(state))
+    return LocalRun(data_dir, voter, sorted(state.stored_configs), _choose_extra(state), state)
 
 
 def _choose_extra(state: State) -> str:
@@ -101,6 +103,11 @@ def _choose_extra(state: State) -> str:
     extras = {choose_required_extra(template.argv) for template in templates if find_program(template.argv)}
     # The extra for OpenSpiel includes the other extra.
     return OPENSPIEL_EXTRA if OPENSPIEL_EXTRA in extras else min(extras, default="")
+
+
+def warn_about_missing_packages(run: LocalRun, extras: str) -> None:
+    """Warn about the projects whose jobs would fail on machines that are installed with `extras`."""
+    print_warnings(*list_package_warnings(run.state, BlobStore(run.data_dir / "artifacts"), extras))
 
 
 @contextmanager

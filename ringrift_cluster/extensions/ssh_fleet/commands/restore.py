@@ -14,8 +14,10 @@ from ringrift_cluster.cli.render.output import print_text
 from ringrift_cluster.client.defaults import SavedClusterDirectory, build_other_cluster_env_warning
 from ringrift_cluster.extensions.ssh_fleet.install import InstallSpec
 from ringrift_cluster.extensions.ssh_fleet.runner import MachineRunner
+from ringrift_cluster.extensions.ssh_fleet.workflows.port_check import check_voter_ports
 from ringrift_cluster.extensions.ssh_fleet.workflows.restore import RestoredClusterSummary, begin_restore
 from ringrift_cluster.extensions.ssh_fleet.workflows.restore_plan import plan_restore
+from ringrift_cluster.fleet.unfinished_creation import get_unfinished_marker_path
 
 
 def run_restore_command(
@@ -43,6 +45,8 @@ def run_restore_command(
         replace_logs=replace_logs,
         start_over=start_over,
     )
+    if not plan.is_restored:
+        check_voter_ports(runner, plan.voters, spec.settings, starts_with_first_voter=True)
     is_finished = False
     try:
         # An error is printed here, so that it precedes the advice.
@@ -61,6 +65,7 @@ def run_restore_command(
             print_text(f"the restore is unfinished; to continue it, run {repetition}", err=True)
     if not is_finished:
         raise Exit(EXIT_REFUSED)
+    get_unfinished_marker_path(cluster_files).unlink(missing_ok=True)
 
 
 def _warn_about_missing_artifacts(backup: VerifiedBackup) -> None:

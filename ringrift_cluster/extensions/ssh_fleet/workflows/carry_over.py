@@ -19,7 +19,7 @@ from msgspec import structs
 
 from ringrift_cluster.client import Client, NotFound
 from ringrift_cluster.client.defaults import SavedClusterDirectory
-from ringrift_cluster.config.members import parse_member, parse_voter_list
+from ringrift_cluster.config.members import parse_member
 from ringrift_cluster.extensions.ssh_fleet.install import InstallSpec
 from ringrift_cluster.extensions.ssh_fleet.runner import MachineRunner
 from ringrift_cluster.extensions.ssh_fleet.workflows.create import (
@@ -28,6 +28,7 @@ from ringrift_cluster.extensions.ssh_fleet.workflows.create import (
     read_voter_credentials,
 )
 from ringrift_cluster.extensions.ssh_fleet.workflows.install import get_wheel_or_raise, install_nodes
+from ringrift_cluster.extensions.ssh_fleet.workflows.port_check import check_voter_ports
 from ringrift_cluster.extensions.ssh_fleet.workflows.restore import RETRY_S, begin_restore
 from ringrift_cluster.extensions.ssh_fleet.workflows.restore_plan import RestorePlan
 from ringrift_cluster.extensions.ssh_fleet.workflows.restore_progress import RestoreProgress, read_restore_progress
@@ -134,6 +135,7 @@ def _restore_run(
             backup_path = Path()  # The first voter keeps its restored log.
         else:
             restore_id = progress.restore_id if progress else uuid.uuid4().hex
+            check_voter_ports(runner, plan.voters, plan.settings, starts_with_first_voter=True)
             installations = _prepare_voters(runner, plan, spec, restore_id)
             # The local node keeps training until every machine is ready, because installing torch takes minutes.
             backup = cleanups.enter_context(back_up())
@@ -217,15 +219,13 @@ def _plan_rest_of_restore(runner: MachineRunner, plan: NewClusterPlan, progress:
 def _build_restore_plan(
     plan: NewClusterPlan, installations: Mapping[str, Any], progress: RestoreProgress
 ) -> RestorePlan:
-    members = {member.id: member for member in parse_voter_list(plan.voter_entries)}
-    voters = [(target, members[target.name]) for target in plan.targets]
     return RestorePlan(
-        voters=voters,
+        voters=plan.voters,
         followers=[],
         installations=installations,
         absent=[],
         root_token_holders=[],
-        progress=structs.replace(progress, voters=[format_member_entry(member) for _, member in voters]),
+        progress=structs.replace(progress, voters=[format_member_entry(member) for _, member in plan.voters]),
         is_restored=progress.may_have_new_writes,
     )
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 import shlex
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import AbstractContextManager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from itertools import count
 from typing import Any
 
@@ -18,7 +18,7 @@ from msgspec import structs
 
 from ringrift_cluster.client import Client
 from ringrift_cluster.client.defaults import SavedClusterDirectory
-from ringrift_cluster.config.members import SettingsError, parse_voter_list
+from ringrift_cluster.config.members import Member, SettingsError, parse_voter_list
 from ringrift_cluster.extensions.ssh_client.login import resolve_host_name
 from ringrift_cluster.extensions.ssh_fleet.founding import build_initial_voter_list
 from ringrift_cluster.extensions.ssh_fleet.install import InstallResult, InstallSpec
@@ -31,6 +31,8 @@ from ringrift_cluster.extensions.ssh_fleet.workflows.install import (
     install_nodes_keeping_quorum,
     record_in_inventory,
 )
+from ringrift_cluster.extensions.ssh_fleet.workflows.job_check import JobCheck
+from ringrift_cluster.extensions.ssh_fleet.workflows.port_check import check_voter_ports
 from ringrift_cluster.extensions.ssh_fleet.workflows.voter_lists import split_voter_entries
 from ringrift_cluster.fleet.certificate_files import (
     AUTHORITY_FILE_STEM,
@@ -45,6 +47,7 @@ from ringrift_cluster.fleet.certificate_files import (
 from ringrift_cluster.fleet.errors import InvalidFleetInputError, OperationAbortedError
 from ringrift_cluster.fleet.saved_inventory import save_inventory
 from ringrift_cluster.fleet.token_files import create_operator_token
+from ringrift_cluster.fleet.unfinished_creation import get_unfinished_marker_path
 from ringrift_cluster.protocol.fleet import MachineView
 from ringrift_cluster.security.certs import create_browser_ca_certificate
 from ringrift_cluster.security.secret_text import generate_secret
@@ -64,6 +67,8 @@ class CreatedCluster(msgspec.Struct, frozen=True):
     #: The data directory of the local run that was carried over, and the configs that are training now.
     carried_over: str = ""
     training: list[str] = []
+    #: Whether the jobs of the carried-over run work. Null if the command has not carried over a run.
+    jobs: JobCheck | None = None
 
 
 @dataclass(frozen=True)
@@ -76,6 +81,12 @@ class NewClusterPlan:
     voter_entries: tuple[str, ...]
     settings: Mapping[str, Any]
     extras: str
+
+    @property
+    def voters(self) -> list[tuple[NamedMachine, Member]]:
+        """Each machine and its entry in the voter list, in the order of `targets`."""
+        members = {member.id: member for member in parse_voter_list(self.voter_entries)}
+        return [(target, members[target.name]) for target in self.targets]
 
 
 def plan_new_cluster(
@@ -198,6 +209,9 @@ def _install_voters(
     cluster_files = plan.cluster_files
     is_resuming = cluster_files.voter_list_path.exists()
     if not is_resuming:
+        if not cluster_files.read_api_addresses():
+            voters = replace(plan, targets=targets).voters
+            check_voter_ports(runner, voters, plan.settings, starts_with_first_voter=False)
         create_cluster_credentials(cluster_files, plan.voter_entries)
     wheel = get_wheel_or_raise("")
     specs = {}
@@ -222,8 +236,9 @@ def _install_voters(
 
 
 def create_cluster_credentials(cluster_files: SavedClusterDirectory, voter_entries: tuple[str, ...]) -> None:
-    """Create the CA, a certificate for each voter, and the root token."""
+    """Create the CA, a certificate for each voter, and the root token. The creation is then unfinished."""
     cluster_files.folder.mkdir(parents=True, exist_ok=True, mode=0o700)
+    write_files((get_unfinished_marker_path(cluster_files), b"", 0o600))
     if not cluster_files.ca_cert_path.exists():
         create_ca_files(cluster_files.certs_dir)
     if not cluster_files.root_token_path.exists():

@@ -95,11 +95,10 @@ async def test_a_revoked_host_key_is_refused_always_and_never_advised_to_be_take
             assert "--accept-new" not in str(caught.value)
 
 
-async def test_slow_operation_reports_progress(server: Sshd, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_slow_operation_reports_progress(server: Sshd, tmp_path: Path) -> None:
     machine = Machine(
         address="127.0.0.1", port=server.port, user=server.user, key_file=str(server.key_file), host_key=server.host_key
     )
-    monkeypatch.setattr(ssh, "FIRST_PROGRESS_DELAY_S", 0.01)
     told = asyncio.Event()
     shell = await SshMachineConnection.open(
         "n", machine, SshAccessOptions(str(tmp_path)), lambda sentence: (told.set(), said.append(sentence))
@@ -114,8 +113,7 @@ async def test_slow_operation_reports_progress(server: Sshd, tmp_path: Path, mon
     with pytest.raises(MachineFailed, match="zip"):
         await asked
     await shell.close()
-    # Progress messages are truncated, so a long path is not complete.
-    assert str(tmp_path)[:20] in said[0]
+    assert str(tmp_path) in said[0]
 
 
 def configured(server: Sshd, tmp_path: Path, more: str = "", key_file: Path | None = None) -> SshAccessOptions:
