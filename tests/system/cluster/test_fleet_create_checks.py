@@ -71,6 +71,7 @@ def test_closed_ports_leave_the_local_run_alone(reader: Reader) -> None:
     def assert_refused(command: str, closed_address: str) -> None:
         _, errors = run_create(reader, command, 1)
         assert set(re.findall(r"[\d.]+:877\d", errors)) >= {closed_address}
+        assert "[build]" not in errors
         assert json.loads(reader.run(f"{NODE} status --json"))["ready"]
         assert not (reader.home / ".config/ringrift/api").exists()
         assert not list(reader.home.parent.glob("*/.ringrift-node/*/node.toml"))
@@ -83,16 +84,17 @@ def test_closed_ports_leave_the_local_run_alone(reader: Reader) -> None:
     assert_refused(f"{CREATE_THREE} --carry-over", "10.0.0.1:8770")
     reader.run(f"ip -netns a rule del to {WORKSTATION_ADDRESS} sport 8770-8771 blackhole")
 
-    # The firewall rejects the Raft connections of c at once.
+    # The Raft connections of c fail at once.
     for name in "abc":
         reader.run(f"ip -netns {name} rule add {'' if name == 'c' else 'to 10.0.0.3'} dport 8771 prohibit")
     assert_refused(f"{CREATE_THREE} --carry-over", "10.0.0.3:8771")
 
-    # It is enough that c can connect to the other voters, and that the workstation reaches one voter.
-    reader.run("ip -netns c rule del dport 8771 prohibit\nip rule add to 10.0.0.2 dport 8770 prohibit")
-    output, errors = run_create(reader, f"{CREATE_THREE} --carry-over", 0)
+    # Voters that start together can use c's own connections, but the leader cannot add c to a restored cluster.
+    reader.run("ip -netns c rule del dport 8771 prohibit")
+    assert_refused(f"{CREATE_THREE} --carry-over", "10.0.0.3:8771")
+    reader.run("ip rule add to 10.0.0.2 dport 8770 prohibit")
+    _, errors = run_create(reader, f"{CREATE_THREE} --no-carry-over", 0)
     assert re.findall(r"[\d.]+:877\d", errors) == ["10.0.0.2:8770"]
-    assert "[build]" not in errors + output
     assert not (reader.home / ".config/ringrift/unfinished").exists()
 
 
@@ -100,9 +102,7 @@ def test_a_missing_package_fails_the_command_and_the_printed_table_installs_it(r
     reader.run("echo 'import boards' >> game/game.py")
     start_local_run(reader)
     output, errors = run_create(reader, f"{CREATE_ONE} --carry-over --json", 1)
-    jobs = json.loads(output[output.rindex('{\n  "page"') if '{\n  "page"' in output else output.rindex('{"page"') :])[
-        "jobs"
-    ]
+    jobs = json.loads(output[output.rindex("{", 0, output.index('"page"')) :])["jobs"]
     assert jobs["state"] == "failing"
     assert any("boards" in stage["error"] for stage in jobs["stages"])
 

@@ -83,7 +83,10 @@ def run_create_command(
             cluster = _create_from_local_run(runner, plan)
         else:
             cluster = deploy_new_cluster(runner, plan, partial(_connect_to_cluster, cluster_files))
-    except KeyboardInterrupt:
+    except (KeyboardInterrupt, Exit) as error:
+        # While a client is open, Ctrl-C arrives as `Exit`.
+        if isinstance(error, Exit) and error.exit_code != EXIT_INTERRUPTED:
+            raise
         message = "interrupted, so the creation of the cluster is unfinished; to finish it, run the same command again."
         raise fail(message, EXIT_INTERRUPTED) from None
     if not cluster.missing:
@@ -97,17 +100,16 @@ def run_create_command(
 
 def _check_carried_jobs(runner: MachineRunner, plan: NewClusterPlan, *, is_training: bool) -> JobCheck:
     """Wait for the first jobs. The cluster is complete, so neither Ctrl-C nor a failed request fails the command."""
-    try:
-        if is_training:
-            runner.reporter.report_notice(f"waiting up to {WAIT_S:g} s for the first jobs; press Ctrl-C to skip this")
-        with _connect_to_cluster(plan.cluster_files) as client:
-            try:
-                return check_jobs(client, [target.name for target in plan.targets])
-            except ClientError as error:
-                runner.reporter.report_notice(f"warning: cannot check the jobs: {error}")
-                return JobCheck("unknown")
-    except KeyboardInterrupt:
-        return JobCheck("unknown")
+    with _connect_to_cluster(plan.cluster_files) as client:
+        try:
+            if is_training:
+                runner.reporter.report_notice(f"waiting up to {WAIT_S:g} s for the first jobs; press Ctrl-C to skip")
+            return check_jobs(client, [target.name for target in plan.targets])
+        except ClientError as error:
+            runner.reporter.report_notice(f"warning: cannot check the jobs: {error}")
+        except KeyboardInterrupt:
+            runner.reporter.report_notice("stopped waiting; the jobs continue")
+    return JobCheck("unknown")
 
 
 def _choose_run(

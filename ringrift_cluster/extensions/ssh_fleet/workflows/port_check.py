@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import AsyncExitStack
 from dataclasses import dataclass
+from itertools import combinations
 from typing import Any
 
 from ringrift_cluster.config.members import Member, format_host_port
@@ -48,7 +49,8 @@ def check_voter_ports(
     runner.reporter.report_notice("testing the ports of the voters")
     errors = asyncio.run(_test_connections(runner, voters, settings))
     members = [member for _, member in voters]
-    errors = {connection: errors[connection] for connection in list_missing_connections(errors)}
+    missing = list_missing_connections(errors, members, starts_with_first_voter=starts_with_first_voter)
+    errors = {connection: errors[connection] for connection in missing}
     if not errors:
         return
     details = "\n".join(_describe_connection_errors(errors))
@@ -67,13 +69,22 @@ def check_voter_ports(
     )
 
 
-def list_missing_connections(failed: Collection[Connection]) -> list[Connection]:
-    """Return the failed connections that matter. Two voters share one Raft connection, which either can open."""
+def list_missing_connections(
+    failed: Collection[Connection], members: Sequence[Member], *, starts_with_first_voter: bool
+) -> list[Connection]:
+    """Return the failed connections that matter.
+
+    Two voters share one Raft connection, which either can open. Only the leader can open it to a node that joins.
+    """
     raft_pairs = {(connection.source, connection.voter.id) for connection in failed if connection.purpose == RAFT}
+    names = [member.id for member in members]
+    joining_pairs = set(combinations(names, 2)) if starts_with_first_voter else set()
     return [
         connection
         for connection in failed
-        if connection.purpose == API or (connection.voter.id, connection.source) in raft_pairs
+        if connection.purpose == API
+        or (connection.voter.id, connection.source) in raft_pairs
+        or (connection.source, connection.voter.id) in joining_pairs
     ]
 
 
@@ -82,17 +93,22 @@ def prevents_cluster(
 ) -> bool:
     """Return whether the workstation or a voter is cut off from all the voters that could serve it."""
 
-    def reaches_none(source: str, voters: Sequence[Member], purpose: str) -> bool:
-        connections = [Connection(source, voter, purpose) for voter in voters if voter.id != source]
+    def are_all_missing(sources: Sequence[str], voters: Sequence[Member], purpose: str) -> bool:
+        connections = [
+            Connection(source, voter, purpose) for source in sources for voter in voters if voter.id != source
+        ]
         return bool(connections) and all(connection in missing for connection in connections)
 
-    if any(reaches_none(member.id, members, RAFT) for member in members):
-        return True
     if not starts_with_first_voter:
-        return reaches_none(WORKSTATION, members, API)
-    if reaches_none(WORKSTATION, members[:1], API):
-        return True
-    return any(reaches_none(member.id, members[:position], API) for position, member in enumerate(members))
+        has_isolated_voter = any(are_all_missing([member.id], members, RAFT) for member in members)
+        return has_isolated_voter or are_all_missing([WORKSTATION], members, API)
+    for position, member in enumerate(members):
+        earlier_voters = members[:position]
+        if are_all_missing([member.id], earlier_voters, API):
+            return True
+        if are_all_missing([voter.id for voter in earlier_voters], [member], RAFT):
+            return True
+    return are_all_missing([WORKSTATION], members[:1], API)
 
 
 def _describe_connection_errors(errors: Mapping[Connection, str]) -> Iterator[str]:

@@ -35,16 +35,19 @@ MEMBERS = {name: Member(name, name, 8770, 8771) for name in "abc"}
         (API, "ca", "warning", "warning"),
         (API, "ca cb", "warning", "refused"),
         (API, "ac bc", "warning", "warning"),
-        (RAFT, "ac bc", "fine", "fine"),
+        (RAFT, "ac bc", "fine", "refused"),
+        (RAFT, "bc", "fine", "warning"),
+        (RAFT, "ba ca", "fine", "fine"),
         (RAFT, "bc cb", "warning", "warning"),
         (RAFT, "ac ca bc cb", "refused", "refused"),
     ],
 )
 def test_only_a_cluster_that_cannot_work_is_refused(purpose: str, closed: str, new_cluster: str, restore: str) -> None:
     failed = [Connection(pair[0].replace("w", WORKSTATION), MEMBERS[pair[1]], purpose) for pair in closed.split()]
-    missing = list_missing_connections(failed)
+    members = list(MEMBERS.values())
     for is_restore, expected in ((False, new_cluster), (True, restore)):
-        is_refused = prevents_cluster(missing, list(MEMBERS.values()), starts_with_first_voter=is_restore)
+        missing = list_missing_connections(failed, members, starts_with_first_voter=is_restore)
+        is_refused = prevents_cluster(missing, members, starts_with_first_voter=is_restore)
         assert ("refused" if is_refused else "warning" if missing else "fine") == expected
 
 
