@@ -228,7 +228,7 @@ def _write_new_cluster_files(
     term: int,
     old_cluster_id: str,
     reason: str,
-    first_commands: Sequence[Command],
+    first_commands: Sequence[Command] = (),
 ) -> RecoveredClusterInfo:
     staging.create()
     cluster_id = secrets.token_hex(12)

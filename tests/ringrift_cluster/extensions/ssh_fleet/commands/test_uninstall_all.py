@@ -6,7 +6,7 @@ import shutil
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 from click.testing import CliRunner
@@ -18,6 +18,7 @@ from ringrift_cluster.client.defaults import find_saved_cluster
 from ringrift_cluster.extensions.ssh_fleet.maintenance import UNINSTALLED, NodeMaintenanceHandler
 from ringrift_cluster.extensions.ssh_fleet.workflows import uninstall_all
 from ringrift_cluster.fleet.node_service import ServiceFailed
+from statemachine.replica import VoterState
 from statemachine.settings import Machine, Rented
 from tests.ringrift_cluster.extensions.ssh_fleet.commands.test_maintenance import (
     NAMES,
@@ -116,6 +117,7 @@ def test_running_nodes_are_asked_to_stop_their_jobs_followers_first(
     assert stopped == ["gpu-1", "b", "c", "a"]
 
 
+@pytest.mark.system
 def test_an_unreachable_machine_keeps_the_cluster_saved_until_a_repetition_reaches_it(site: Site) -> None:
     site.unreachable.add("b")
     site.run(*UNINSTALL, "--purge", code=1)
@@ -153,6 +155,7 @@ def test_a_failed_deletion_keeps_the_cluster_saved(site: Site, monkeypatch: pyte
     assert find_saved_cluster()
 
 
+@pytest.mark.system
 def test_a_later_cluster_on_the_same_machine_is_neither_stopped_nor_deleted(site: Site) -> None:
     site.unreachable.add("c")
     site.run(*UNINSTALL, code=1)
@@ -222,3 +225,11 @@ def test_only_the_machine_with_a_voters_log_gets_its_new_address(site: Site, pro
     else:
         assert "replace-voter b" in site.refuses("add-voter", "b=me@127.0.0.12")
     assert read_files(site.own.certs_dir) == saved_certificates
+
+
+def test_a_voter_that_the_quorum_needs_is_not_restarted_at_a_new_address(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    states = [VoterState(name, "silent" if name == "c" else "voter", 0, 0, 0) for name in "abc"]
+    monkeypatch.setattr(site.voter, "voter_states", AsyncMock(return_value=states))
+    site.refuses("add-voter", "b=me@127.0.0.12")
