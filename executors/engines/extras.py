@@ -10,17 +10,19 @@ from pathlib import Path
 _INSTALLER = "ringrift_cluster.fleet.libraries"
 
 
-def advise_on_extra(extra: str, node: str = "NODE", *, is_remote: bool = False) -> str:
+def advise_on_extra(extra: str, node: str = "", *, is_remote: bool = False) -> str:
     """Return a clause that says how to install an extra for this interpreter, or on `node` if `is_remote` is set.
 
     A plain `pip install` is no alternative: it needs a checkout, and takes gigabytes of CUDA libraries with torch.
     """
-    fleet_command = f"`ringrift-node fleet install {node} --extra {extra}`, adding any other extras of the node"
+    # The option replaces the node's list of extras.
+    fleet_command = f"`ringrift-node fleet install {node or 'NODE'} --extra {extra}`, adding the node's other extras"
     if is_remote:
         return f"run {fleet_command}, or `python -m {_INSTALLER} extra {extra}` in the node's environment"
     if _is_installed_by_fleet():
         return f"run {fleet_command}"
-    return f"run `{shlex.join([sys.executable, '-m', _INSTALLER, 'extra', extra])}`"
+    command = shlex.join([sys.executable, "-m", _INSTALLER, "extra", extra])
+    return f"run `{command}` on {node}" if node else f"run `{command}`"
 
 
 def _is_installed_by_fleet() -> bool:

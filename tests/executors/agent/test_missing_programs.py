@@ -9,6 +9,7 @@ import pytest
 
 from executors.agent.node_programs import INITIAL_RETRY_DELAY_S, ProgramFailureTracker
 from executors.engines import learner_libraries
+from executors.engines.extras import advise_on_extra
 from statemachine.schema.work import WorkStatus
 from statemachine.settings.templates import Template
 from tests.executors.agents import GAMES, build_python_template, run_agent_node
@@ -76,7 +77,7 @@ async def test_a_node_without_the_extra_names_it_and_uses_no_attempt(
         await wait_until_async(lambda: "t" in one.cluster.state.index.lacking)
         await wait_until_async(lambda: one.cluster.work("w").status is WorkStatus.PENDING)
         assert one.cluster.work("w").attempts == 0
-        assert "fleet install n1 --extra openspiel" in one.cluster.state.peers["n1"].lacking["t"]
+        assert advise_on_extra("openspiel", "n1") in one.cluster.state.peers["n1"].lacking["t"]
         await one.cluster.advance_until(lambda: one.cluster.state.peers["n1"].missing_libraries == ("open_spiel",))
 
 

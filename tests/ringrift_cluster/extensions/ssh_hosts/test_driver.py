@@ -110,6 +110,19 @@ async def test_stopped_job_keeps_partial_results_or_is_killed_if_it_hangs(server
         assert one.cluster.state.jobs[stubborn.job].counts == {}
 
 
+@pytest.mark.parametrize("has_environment", [False, True])
+async def test_uv_may_not_sync_a_linked_environment(has_environment: bool, server: Sshd, tmp_path: Path) -> None:
+    programs = tmp_path / "tree" / (".venv" if has_environment else "tools") / "bin"
+    programs.mkdir(parents=True)
+    (programs / "python").touch()
+    argv = ("sh", "-c", "echo no-sync=$UV_NO_SYNC.; sleep 60")
+    async with run_ssh_gateway(server, tmp_path) as gateway:
+        job = gateway.assign_job("w1", Template(argv, tree=str(tmp_path / "tree"), leave_out=(".venv",)))
+        await gateway.wait_for_output(job.job, "no-sync=1." if has_environment else "no-sync=.")
+        gateway.cluster.apply_commands(StopJob(job.job, job.fence, "by hand"))
+        await wait_until_async(lambda: gateway.cluster.state.jobs[job.job].actual is Actual.STOPPED)
+
+
 async def test_output_rules_and_the_result_command_work_on_the_host(server: Sshd, tmp_path: Path) -> None:
     tree = tmp_path / "tree"
     tree.mkdir()
