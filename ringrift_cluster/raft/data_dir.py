@@ -92,3 +92,13 @@ class DataDir:
         lock_file.write(f"{os.getpid()}\n".encode())
         lock_file.flush()
         return lock_file
+
+
+def is_node_running(data_dir: Path) -> bool:
+    try:
+        with DataDir(data_dir).shared_lock():
+            return False
+    except DataDirLocked:
+        return True
+    except OSError:
+        return False

@@ -23,10 +23,10 @@ def suggest_starting_local_node() -> str:
 
 def _find_last_config_of_stopped_run() -> str:
     # Imported here because the node's settings and its Raft log load slowly.
-    from ringrift_cluster.cli.commands.train.cluster import is_node_running
     from ringrift_cluster.config.members import SettingsError
     from ringrift_cluster.config.settings_loader import load_node_settings
     from ringrift_cluster.node.local_node import find_stored_local_voter
+    from ringrift_cluster.raft.data_dir import is_node_running
     from ringrift_cluster.raft.errors import RaftError
     from ringrift_cluster.raft.recovery import read_state_offline
 

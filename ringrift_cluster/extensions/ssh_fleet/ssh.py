@@ -251,7 +251,8 @@ class SshMachineConnection:
             yield PortProbeSession(process)
             with contextlib.suppress(TimeoutError, *get_connection_exception_types()):
                 process.stdin.write_eof()
-                await asyncio.wait_for(process.wait_closed(), REQUEST_TIMEOUT_S)
+                async with asyncio.timeout(REQUEST_TIMEOUT_S):
+                    await process.wait_closed()
         finally:
             process.close()
 

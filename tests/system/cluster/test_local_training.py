@@ -15,8 +15,8 @@ import httpx
 import psutil
 import pytest
 
-from ringrift_cluster.cli.commands.train.cluster import is_node_running
 from ringrift_cluster.cli.core.exit_codes import EXIT_NOT_FOUND
+from ringrift_cluster.raft.data_dir import is_node_running
 from ringrift_cluster.raft.recovery import read_state_offline
 from tests.support.gpu_cards import L4
 from tests.support.node_commands import cli

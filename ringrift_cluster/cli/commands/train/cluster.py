@@ -30,8 +30,7 @@ from ringrift_cluster.config.members import Member, SettingsError, parse_member
 from ringrift_cluster.config.node_settings import Settings
 from ringrift_cluster.config.settings_loader import load_node_settings
 from ringrift_cluster.node.local_node import OtherClusterError, find_folder_of_saved_cluster, find_local_voter
-from ringrift_cluster.raft.data_dir import DataDir
-from ringrift_cluster.raft.errors import DataDirLocked
+from ringrift_cluster.raft.data_dir import DataDir, is_node_running
 from statemachine.feature_levels import BASE_LEVEL
 
 LOG_FILE, START_LOCK_FILE = "node.log", "start.lock"
@@ -127,16 +126,6 @@ def _is_own_node_listening(node: Member, *, has_stored_port: bool) -> bool:
     if _is_listening(node):
         raise ForeignNodeError(node, has_stored_port=has_stored_port)
     return False
-
-
-def is_node_running(data_dir: Path) -> bool:
-    try:
-        with DataDir(data_dir).shared_lock():
-            return False
-    except DataDirLocked:
-        return True
-    except OSError:
-        return False
 
 
 @contextmanager

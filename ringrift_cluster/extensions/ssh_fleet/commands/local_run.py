@@ -18,19 +18,20 @@ from executors.storage.durable_files import sha256_of
 from executors.storage.paced_writes import open_paced
 from executors.storage.store import BlobStore
 from executors.text.plurals import format_count
-from ringrift_cluster.cli.commands.train.cluster import POLL_INTERVAL_S, STOP_TIMEOUT_S, is_node_running
+from ringrift_cluster.cli.commands.train.cluster import POLL_INTERVAL_S, STOP_TIMEOUT_S
 from ringrift_cluster.cli.render.output import print_text, print_warnings
 from ringrift_cluster.client import Client, ClientError
+from ringrift_cluster.client.defaults import SavedClusterDirectory
 from ringrift_cluster.config.members import Member, SettingsError
 from ringrift_cluster.config.settings_loader import load_node_settings
 from ringrift_cluster.extensions.ssh_fleet.project_packages import list_package_warnings
-from ringrift_cluster.extensions.ssh_fleet.workflows.carry_over import CarriedRun, LocalBackup
+from ringrift_cluster.extensions.ssh_fleet.workflows.carry_over import CarriedRun, LocalBackup, read_carried_run
 from ringrift_cluster.fleet.errors import InvalidFleetInputError, OperationAbortedError
 from ringrift_cluster.node.local_node import OtherClusterError, find_stored_local_voter
 from ringrift_cluster.raft.backup_archive import ArchiveWriter, BackupManifest
-from ringrift_cluster.raft.data_dir import DataDir
+from ringrift_cluster.raft.data_dir import DataDir, is_node_running
 from ringrift_cluster.raft.errors import RaftError
-from ringrift_cluster.raft.recovery import RecoveredState, read_state_offline, read_surviving_state
+from ringrift_cluster.raft.recovery import RecoveredState, read_metadata, read_state_offline, read_surviving_state
 from ringrift_cluster.raft.snapshot_store import write_snapshot
 from statemachine.artifacts.backups import BackupArtifact
 from statemachine.snapshot_format import build_header, freeze_state
@@ -95,6 +96,15 @@ def find_local_run() -> LocalRun:
             "omit --carry-over."
         )
     return LocalRun(data_dir, voter, sorted(state.stored_configs), _choose_extra(state), state)
+
+
+def find_run_from_before_carry_over(cluster_files: SavedClusterDirectory) -> str:
+    """Return the data directory from which the cluster was created, if that run is still in it."""
+    try:
+        run = read_carried_run(cluster_files)
+        return run.data_dir if run and read_metadata(Path(run.data_dir)).get("cluster_id") == run.cluster_id else ""
+    except (OSError, RaftError, InvalidFleetInputError):
+        return ""
 
 
 def _choose_extra(state: State) -> str:

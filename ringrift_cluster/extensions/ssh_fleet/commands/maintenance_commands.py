@@ -228,6 +228,7 @@ def uninstall_node_from_machine(
 
 
 def _uninstall_whole_fleet(ssh: SshOptions, call: CliContext, *, purge: bool, yes: bool) -> None:
+    from ringrift_cluster.extensions.ssh_fleet.commands.local_run import find_run_from_before_carry_over
     from ringrift_cluster.extensions.ssh_fleet.workflows import uninstall_all
 
     runner = ssh.build_runner(as_json=call.as_json)
@@ -236,7 +237,12 @@ def _uninstall_whole_fleet(ssh: SshOptions, call: CliContext, *, purge: bool, ye
         runner.reporter.report_notice(line)
     question = "Uninstall the cluster and permanently delete its data" if purge else "Uninstall the cluster"
     require_confirmation(question, yes=yes, as_json=call.as_json)
+    outdated_data_dir = find_run_from_before_carry_over(call.saved_cluster) if call.saved_cluster else ""
     uninstall_all.uninstall_fleet(call, runner, plan, purge=purge)
+    if outdated_data_dir:
+        runner.reporter.report_notice(
+            f"commands now use the local run in {outdated_data_dir}, which has nothing that was trained on the cluster"
+        )
 
 
 COMMANDS: dict[str, Callable[..., None]] = {

@@ -25,7 +25,7 @@ from ringrift_cluster.config.node_settings import Settings
 from ringrift_cluster.extensions.ssh_fleet.machines import NamedMachine, list_managed_machines
 from ringrift_cluster.extensions.ssh_fleet.runner import MachineRunner
 from ringrift_cluster.extensions.ssh_fleet.ssh import SshMachineConnection
-from ringrift_cluster.extensions.ssh_fleet.workflows.carry_over import RECORD_FILE, CarriedRun
+from ringrift_cluster.extensions.ssh_fleet.workflows.carry_over import RECORD_FILE
 from ringrift_cluster.extensions.ssh_fleet.workflows.certificates import ca_bundle_contains_certificate
 from ringrift_cluster.extensions.ssh_fleet.workflows.uninstall import POLL_INTERVAL_S, REASON, describe_deletion
 from ringrift_cluster.extensions.ssh_fleet.workflows.voter_lists import fetch_voter_entries, parse_configured_voters
@@ -35,8 +35,6 @@ from ringrift_cluster.fleet.errors import InvalidFleetInputError, OperationAbort
 from ringrift_cluster.fleet.on_machine import read_optional_text
 from ringrift_cluster.fleet.saved_inventory import OPTIONAL_RETRY_S, fetch_inventory_or_saved_copy
 from ringrift_cluster.protocol.fleet import Fleet
-from ringrift_cluster.raft.errors import RaftError
-from ringrift_cluster.raft.recovery import read_metadata
 from statemachine.errors import UNDECODABLE
 
 #: How long a node is given to stop its jobs and exit.
@@ -252,7 +250,6 @@ def _stop_and_delete_nodes(
 def _forget_saved_cluster(runner: MachineRunner, cluster_files: SavedClusterDirectory) -> None:
     """Move the cluster's files into a subdirectory. Kept data, backups and other clusters may still need the CA."""
     folder = cluster_files.folder
-    outdated_data_dir = _find_run_from_before_carry_over(cluster_files)
     # A repeated command needs the addresses and the files after them, and `fleet create` refuses the files before.
     paths = (
         *(cluster_files.voter_list_path, cluster_files.restore_progress_path, folder / RECORD_FILE),
@@ -272,16 +269,3 @@ def _forget_saved_cluster(runner: MachineRunner, cluster_files: SavedClusterDire
         ) from error
     text = f"the cluster is uninstalled, and commands no longer use it; its CA and tokens were moved to {archive}"
     runner.reporter.report_result({"forgotten": str(folder), "archive": str(archive)}, text)
-    if outdated_data_dir:
-        runner.reporter.report_notice(
-            f"commands now use the local run in {outdated_data_dir}, which has nothing that was trained on the cluster"
-        )
-
-
-def _find_run_from_before_carry_over(cluster_files: SavedClusterDirectory) -> str:
-    """Return the data directory from which the cluster was created, if that run is still in it."""
-    try:
-        run = msgspec.json.decode((cluster_files.folder / RECORD_FILE).read_bytes(), type=CarriedRun)
-        return run.data_dir if read_metadata(Path(run.data_dir)).get("cluster_id") == run.cluster_id else ""
-    except (OSError, RaftError, *UNDECODABLE):
-        return ""
