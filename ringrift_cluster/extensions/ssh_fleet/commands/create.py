@@ -225,7 +225,7 @@ def _format_job_check(check: JobCheck) -> Iterator[str]:
     for stage in check.stages:
         if stage.state == "failing":
             yield f"           {stage.config}: {stage.stage} failed; see `ringrift-node logs {stage.job}`"
-            yield textwrap.indent(stage.error, " " * 13)
+            yield " " * 13 + stage.error.partition("\n")[0]
     for alert in check.alerts:
         yield f"Alert:     {textwrap.indent(alert, ' ' * 11).lstrip()}"
 
