@@ -25,6 +25,7 @@ from ringrift_cluster.config.members import (
 from ringrift_cluster.config.network_exposure import GROWTH_HINT
 from ringrift_cluster.config.node_settings import Role, Settings
 from ringrift_cluster.config.settings_loader import load_node_settings
+from ringrift_cluster.node.unintended_roles import find_voter_named_by_alias, warn_about_local_run
 from ringrift_cluster.raft.data_dir import DataDir
 from ringrift_cluster.raft.errors import RaftError
 from ringrift_cluster.raft.recovery import read_state_offline
@@ -54,11 +55,18 @@ class OtherClusterError(SettingsError):
         self.reason = reason
 
 
+class OccupiedDataDirError(OtherClusterError):
+    """The data directory belongs to a node that is not a local node."""
+
+
 def load_config_of_any_node(flags: Mapping[str, Any], config_file: Path | None) -> NodeConfig:
     """Return the configuration of a node, which is a local node unless it has voters. Raises SettingsError."""
     settings = load_node_settings(flags, config_file)
     if any(getattr(settings, name) for name in _VOTER_SETTINGS):
-        return load_node_config(flags, config_file)
+        config = load_node_config(flags, config_file)
+        if voter_id := find_voter_named_by_alias(settings, config):
+            return load_node_config({**flags, "node_id": voter_id}, config_file)
+        return warn_about_local_run(config)
     voter = find_local_voter(settings)
     entry = f"{voter.id}={voter.address}/{voter.raft_port}"
     defaults = {name: value for name, value in _LOCAL_DEFAULTS.items() if name not in settings.model_fields_set}
@@ -113,12 +121,12 @@ def _read_only_voter(data_dir: Path, new_voter: Member) -> Member | None:
     if stored_id is None and len(voters) == 1:
         stored_id = voters[0].node  # A restored directory gets its ID file at the first start.
     if [voter.node for voter in voters] != [stored_id]:
-        raise OtherClusterError(
+        raise OccupiedDataDirError(
             f"the data directory {data_dir} belongs to {stored_id or 'a node'} in a cluster with other voters"
         )
     url = urlsplit(voters[0].url)
     if url.scheme != "http" or not is_loopback(url.hostname or ""):
-        raise OtherClusterError(f"the data directory {data_dir} belongs to the voter at {voters[0].url}")
+        raise OccupiedDataDirError(f"the data directory {data_dir} belongs to the voter at {voters[0].url}")
     return parse_member(f"{stored_id}={url.netloc}/{voters[0].raft.rpartition(':')[2]}")
 
 

@@ -60,7 +60,7 @@ def _format_setup_steps(error: IncompleteVoterError, given_options: Options) -> 
         sections.append([f"For a trusted network, where everyone may {risk}:", *setup.list_steps()])
     setup = _Setup(error, given_options, uses_tls=True, uses_tokens=True)
     sections.append(["For any network, with TLS and tokens:", *setup.list_steps()])
-    sections.append(["Copy each file to the same path, and keep its permissions, as `scp -p` does."])
+    sections.append(["Copy each file to the same path, creating its directory, and keep its permissions (`scp -p`)."])
     return "\n\n".join("\n".join(lines) for lines in sections)
 
 

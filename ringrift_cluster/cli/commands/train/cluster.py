@@ -29,7 +29,12 @@ from ringrift_cluster.client.defaults import CONNECTION_VARIABLES, DEFAULT_API, 
 from ringrift_cluster.config.members import Member, SettingsError, parse_member
 from ringrift_cluster.config.node_settings import Settings
 from ringrift_cluster.config.settings_loader import load_node_settings
-from ringrift_cluster.node.local_node import OtherClusterError, find_folder_of_saved_cluster, find_local_voter
+from ringrift_cluster.node.local_node import (
+    OccupiedDataDirError,
+    OtherClusterError,
+    find_folder_of_saved_cluster,
+    find_local_voter,
+)
 from ringrift_cluster.raft.data_dir import DataDir, is_node_running
 from statemachine.feature_levels import BASE_LEVEL
 
@@ -86,9 +91,11 @@ def find_cluster(call: CliContext) -> str | LocalNodePlan:
         settings = load_node_settings({})
         cluster = _find_local_cluster(settings)
     except OtherClusterError as error:
+        is_occupied = isinstance(error, OccupiedDataDirError)
+        advice = " For a local run, move that directory aside or set RINGRIFT_DATA_DIR." if is_occupied else ""
         raise fail(
             f"no node responds at {DEFAULT_API}, and `train` does not start a local node, because {error.reason}. "
-            "Start that cluster's node, or specify its address with --api.",
+            f"Start that cluster's node, or specify its address with --api.{advice}",
             EXIT_UNAVAILABLE,
         ) from error
     except (SettingsError, ForeignNodeError) as error:

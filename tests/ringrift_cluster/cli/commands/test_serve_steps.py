@@ -7,7 +7,9 @@ import shlex
 import socket
 from itertools import combinations
 from pathlib import Path
+from types import SimpleNamespace
 
+import psutil
 import pytest
 from click.testing import CliRunner, Result
 
@@ -15,6 +17,7 @@ from ringrift_cluster.cli.app import app
 from ringrift_cluster.config.derived_config import NodeConfig
 from ringrift_cluster.config.members import store_node_id
 from ringrift_cluster.node import process
+from ringrift_cluster.raft.data_dir import DataDir
 from tests.support.setup_steps import FOLLOWER, read_setup_variants
 
 SECRET = "do-not-print-0123456789"
@@ -123,3 +126,33 @@ def test_the_data_directory_of_a_local_run_costs_no_further_attempt(hosts: Hosts
     store_node_id(data_dir, "127.0.0.1:8770")
     configs = hosts.follow_refusal(hosts.serve("a", "--cluster", "a,b,c"))
     assert data_dir not in {config.data_dir for config in configs}
+
+
+@pytest.fixture
+def aliased_host(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Let the name `b` resolve to an address of this machine."""
+    addresses = {"a": "10.9.0.1", "b": "10.9.0.2", "c": "10.9.0.3"}
+    monkeypatch.setattr(socket, "getaddrinfo", lambda host, _: [(0, 0, 0, "", (addresses[host], 0))])
+    monkeypatch.setattr(psutil, "net_if_addrs", lambda: {"eth0": [SimpleNamespace(address=addresses["b"])]})
+
+
+@pytest.mark.usefixtures("aliased_host")
+def test_a_voter_that_is_listed_by_an_alias_works_at_the_second_attempt(hosts: Hosts) -> None:
+    hosts.follow_refusal(hosts.serve("vm-17", "--cluster", "a,b,c"))
+
+
+@pytest.mark.usefixtures("aliased_host")
+@pytest.mark.parametrize("options", ["a,c", "a,b:9000,c", "a,b,c --role follower", "a,b,c --node-id d"])
+def test_any_other_node_is_a_follower(hosts: Hosts, options: str) -> None:
+    assert hosts.serve("vm-17", "--cluster", *options.split()).exit_code == 0
+    assert not hosts.started[0].is_voter
+
+
+@pytest.mark.parametrize(("stored_id", "warning_count"), [("127.0.0.1:8770", 1), ("d", 0)])
+def test_a_follower_in_the_directory_of_a_local_run_is_warned(hosts: Hosts, stored_id: str, warning_count: int) -> None:
+    data_dir = DataDir(Path.home() / "data")
+    data_dir.create()
+    data_dir.journal_file.touch()
+    store_node_id(data_dir.root, stored_id)
+    assert hosts.serve("d", "--cluster", "a,b,c", "--data-dir", str(data_dir.root)).exit_code == 0
+    assert len(hosts.started[0].warnings) == warning_count
