@@ -107,7 +107,7 @@ def point_template_at_built_code(program: Template, version: ProjectVersion, tre
     # Exclude the environment from each job's copy of the tree, because it works only at the path where it was built.
     excluded = (*program.leave_out, get_python_environment_dir(python))
     defaults = {**program.defaults, "python": str(tree / python)}
-    env = python_tools.build_job_uv_variables(version.build, program.argv)
+    env = python_tools.build_job_uv_variables(version.build, program.argv, program.env)
     if python_tools.find_poetry_python(version.build, tree):
         env |= {PYTHON_VARIABLE: "{python}", **python_tools.build_poetry_variables(os.environ)}
     return replace(program, project="", tree=str(tree), defaults=defaults, leave_out=excluded, env=env | program.env)

@@ -21,7 +21,7 @@ _PIP_PROJECT_INSTALLATION = re.compile(r"""(?<![/\w])pip3? +install\b[^;&|\n]* [
 _UV_RUN = re.compile(r"\buv\b.* run\b.*")
 _UV_SELECTION = re.compile(r"--(extra|group)[ =]([^\s;&|]+)|--all-(extra|group)s")
 #: Matches a build that leaves the installation of the project, or of all packages, to `uv run`.
-_PARTIAL_UV_BUILD = re.compile(r"--no-install-(?:project|workspace)|\Auv venv[^;&|\n]*\Z")
+_PARTIAL_UV_BUILD = re.compile(r"--no-install-(?:project|workspace)|\A(?:uv|python3? -m) venv[^;&|\n]*\Z")
 
 
 def runs_poetry(commands: Sequence[str]) -> bool:
@@ -77,14 +77,17 @@ def build_uncopied_tree_uv_variables(tree: Path, is_built: bool, variables: Mapp
     return build_uv_variables(tree, user_variables, os.path.isdir) if is_built else {}
 
 
-def build_job_uv_variables(commands: Sequence[str], argv: Sequence[str]) -> dict[str, str]:
+def build_job_uv_variables(
+    commands: Sequence[str], argv: Sequence[str], variables: Mapping[str, str]
+) -> dict[str, str]:
     """Give a job its own environment if its `uv run` needs packages that the build has not installed."""
     script, uv_run = "\n".join(commands), _UV_RUN.search(" ".join(argv))
-    if uv_run is None or UV_ENVIRONMENT in os.environ or UV_NO_SYNC in os.environ:
+    is_chosen_by_user = not {UV_ENVIRONMENT, UV_NO_SYNC}.isdisjoint([*os.environ, *variables])
+    # A new environment would stay empty without a sync, and would lack the packages that pip has installed.
+    if uv_run is None or is_chosen_by_user or "--no-sync" in uv_run[0] or "pip install" in script:
         return {}
     installed = set(_UV_SELECTION.findall(script))
     requested = set(_UV_SELECTION.findall(uv_run[0])) - installed
     lacks_selection = any(("", "", kind) not in installed for kind, _, _ in requested)
-    # A pip-installed environment has packages that uv could not restore, and the options may belong to the program.
     is_incomplete = (lacks_selection and "uv sync" in script) or _PARTIAL_UV_BUILD.search(script)
     return {UV_ENVIRONMENT: JOB_ENVIRONMENT} if is_incomplete else {}

@@ -174,6 +174,7 @@ def test_poetry_jobs_are_isolated(tmp_path: Path) -> None:
         ("", "uv run toy"),
         ("echo compiled > engine", "uv run toy"),
         ("uv venv", "uv run toy"),
+        ("python -m venv --without-pip .venv", "uv run toy"),
         ("uv sync --no-install-project", "uv run toy"),
         ("uv sync", "uv run --extra gpu toy"),
     ],
@@ -189,7 +190,30 @@ def test_uv_installs_for_the_job_what_the_build_has_not(build: str, run: str, tm
 
 @pytest.mark.parametrize("build", ["uv sync --extra=gpu", "uv sync --all-extras", "pip install -r requirements.txt"])
 def test_a_job_shares_an_environment_that_has_its_extras(build: str) -> None:
-    assert python_tools.build_job_uv_variables([build], ["uv", "run", "--extra", "gpu", "toy"]) == {}
+    assert python_tools.build_job_uv_variables([build], ["uv", "run", "--extra", "gpu", "toy"], {}) == {}
+
+
+@pytest.mark.parametrize(
+    ("build", "run", "variables"),
+    [
+        (["uv sync --no-install-project"], "uv run --no-sync python x.py", {}),
+        (["uv sync --no-install-project"], "uv run python x.py", {"UV_NO_SYNC": "1"}),
+        (["uv sync --no-install-project", "uv pip install dep"], "uv run python x.py", {}),
+        (["uv sync", "uv pip install dep"], "uv run python x.py --group first", {}),
+    ],
+)
+def test_a_job_keeps_an_environment_that_uv_would_not_recreate(
+    build: list[str], run: str, variables: dict[str, str]
+) -> None:
+    assert python_tools.build_job_uv_variables(build, run.split(), variables) == {}
+
+
+@pytest.mark.system
+def test_a_stage_with_its_own_environment_leaves_the_other_stages_intact(tmp_path: Path) -> None:
+    built = build_version(tmp_path, "only", "uv sync", "uv run toy")
+    own = replace(built.template, env={**built.template.env, "UV_PROJECT_ENVIRONMENT": ".venv-job"})
+    assert run_job(tmp_path / "own", own).file.is_relative_to(tmp_path / "own")
+    assert run_job(tmp_path / "shared", built.template).file.is_relative_to(built.tree)
 
 
 @pytest.mark.system
