@@ -44,9 +44,8 @@ def fetch_inventory(cluster: ClusterAccess, client: Client) -> Fleet:
     try:
         fleet = client.fleet()
     except Unreachable as error:
-        raise VotersUnreachableError(
-            f"{cluster.describe_client_error(error)}; to start the voters, run `ringrift-node fleet start`"
-        ) from error
+        advice = "; to start the voters, run `ringrift-node fleet start`" if cluster.saved_cluster else ""
+        raise VotersUnreachableError(f"{cluster.describe_client_error(error)}{advice}") from error
     save_inventory(cluster.saved_cluster, fleet)
     return fleet
 

@@ -338,7 +338,7 @@ def restore_backup_to_data_dir(
         state = contents.machine.state
         digests = [file.digest for file in manifest.files]
         commands = local_restore.build_takeover_commands(state, voter, digests) if cluster is None else []
-        absent_count = len(state.artifacts.keys() - digests)
+        absent_count, had_autoscaling = len(state.artifacts.keys() - digests), state.autoscaling.enabled
         try:
             new_cluster = restore_from_backup(data_dir, voter, contents.header, contents.machine, add_files, commands)
         except SnapshotDamaged as error:
@@ -350,7 +350,7 @@ def restore_backup_to_data_dir(
     def format_result(_: object) -> Iterable[Printable]:
         yield from _format_backup_artifact_table(manifest.files)
         if cluster is None:
-            yield from local_restore.describe_local_run(state, data_dir, absent_count)
+            yield from local_restore.describe_local_run(state, data_dir, absent_count, had_autoscaling=had_autoscaling)
             return
         if contents.manifest is None:
             yield "this backup has no models and no code; they must come from surviving nodes or a bucket"

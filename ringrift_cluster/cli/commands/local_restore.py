@@ -6,6 +6,8 @@ import shlex
 from collections.abc import Iterable, Sequence
 from pathlib import Path
 
+from msgspec.structs import replace
+
 from executors.text.plurals import format_count
 from ringrift_cluster.cli.core.exit_codes import EXIT_USAGE, fail
 from ringrift_cluster.config.members import DEFAULT_PORT, Member, SettingsError, parse_member
@@ -16,6 +18,7 @@ from statemachine.commands import Command
 from statemachine.commands.artifacts import AddHolder
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.peers import JoinPeer, LeavePeer, RemovePeer
+from statemachine.settings import codec as settings_codec
 from statemachine.state import State
 from statemachine.types import PeerFacts, VoterInfo
 
@@ -43,12 +46,15 @@ def build_takeover_commands(state: State, voter: VoterInfo, digests: Sequence[st
         commands.append(LeavePeer(name, peer.incarnation, REASON))
         if name != voter.node:
             commands.append(RemovePeer(name, REASON))
+    if state.autoscaling.enabled:  # No rented machine could reach a local node.
+        autoscaling = settings_codec.encode(replace(state.autoscaling, enabled=False))
+        commands.append(ChangeSetting("autoscaling", autoscaling, by="cluster restore"))
     # The entry of a rented machine may be the only record that the machine is still billed.
     machine_names = sorted(name for name, machine in state.machines().items() if machine.rented is None)
     return commands + [ChangeSetting(f"{PREFIX}{name}", "", by="cluster restore") for name in machine_names]
 
 
-def describe_local_run(state: State, data_dir: Path, absent_file_count: int) -> Iterable[str]:
+def describe_local_run(state: State, data_dir: Path, absent_file_count: int, *, had_autoscaling: bool) -> Iterable[str]:
     """Describe the restored run, and how to continue it."""
     yield f"{data_dir} now contains a local run"
     if absent_file_count:
@@ -56,6 +62,8 @@ def describe_local_run(state: State, data_dir: Path, absent_file_count: int) -> 
             f"! the run lacks {format_count(absent_file_count, 'file')} of the old cluster; "
             "only a backup with --all-files contains the games"
         )
+    if had_autoscaling:
+        yield "! autoscaling is disabled in the local run; terminate the machines that the old cluster has rented"
     if folder := find_folder_of_saved_cluster():
         yield f"commands use the cluster that is saved in {folder} until you uninstall it or rename that directory"
     is_default = data_dir == load_node_settings({}).data_dir

@@ -20,7 +20,7 @@ from statemachine.artifacts.backups import BackupArtifact
 from statemachine.commands.artifacts import RegisterArtifact
 from statemachine.commands.cluster import ConfigureVoters
 from statemachine.commands.peers import LeavePeer
-from statemachine.settings import Machine, Rented
+from statemachine.settings import Autoscaling, Machine, Rented
 from statemachine.snapshot_format import build_header, freeze_state
 from statemachine.types import VoterInfo
 from tests.support import state_machine as steps
@@ -40,6 +40,7 @@ def voter(tmp_path: Path) -> FakeVoter:
         steps.define_game_config(),
         steps.change_setting("machine/a", Machine(address="10.0.0.1")),
         steps.change_setting("machine/cloud-1", Machine(rented=Rented(type="l4"))),
+        steps.change_setting("autoscaling", Autoscaling(enabled=True, provider=("true",))),
         RegisterArtifact(GAMES, 5, "games", steps.CONFIG, "gpu-1"),
         RegisterArtifact(LOST_GAMES, 10, "games", steps.CONFIG, "lost"),
         LeavePeer("lost", 1),
@@ -78,6 +79,7 @@ def test_the_local_node_takes_over_the_files_and_the_old_nodes_are_removed(backu
     assert state.artifacts[GAMES].holders == (LOCAL_NODE,)
     assert state.artifacts[LOST_GAMES].holders == ()
     assert set(state.machines()) == {"cloud-1"}
+    assert state.autoscaling == Autoscaling(enabled=False, provider=("true",))
 
 
 def test_an_existing_run_is_never_replaced(backup: str, tmp_path: Path) -> None:

@@ -241,7 +241,7 @@ def _uninstall_whole_fleet(ssh: SshOptions, call: CliContext, *, purge: bool, ye
     uninstall_all.uninstall_fleet(call, runner, plan, purge=purge)
     if outdated_data_dir:
         runner.reporter.report_notice(
-            f"commands now use the local run in {outdated_data_dir}, which has nothing that was trained on the cluster"
+            f"the local run in {outdated_data_dir} has nothing that was trained on the cluster"
         )
 
 

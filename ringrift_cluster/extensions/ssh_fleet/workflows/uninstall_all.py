@@ -34,6 +34,7 @@ from ringrift_cluster.fleet.cluster_access import ClusterAccess
 from ringrift_cluster.fleet.errors import InvalidFleetInputError, OperationAbortedError
 from ringrift_cluster.fleet.on_machine import read_optional_text
 from ringrift_cluster.fleet.saved_inventory import OPTIONAL_RETRY_S, fetch_inventory_or_saved_copy
+from ringrift_cluster.fleet.unfinished_creation import get_unfinished_marker_path
 from ringrift_cluster.protocol.fleet import Fleet
 from statemachine.errors import UNDECODABLE
 
@@ -69,7 +70,7 @@ def plan_fleet_uninstall(cluster: ClusterAccess, runner: MachineRunner) -> Unins
     runner.validate_forget_host_key_options(machines, fleet if is_current else None)
     machines = runner.confirm_unknown_host_keys(machines)
     plan = UninstallPlan(is_current)
-    plan.rented = [*(view.name for view in fleet.machines if view.machine.rented), *fleet.unknown_machines]
+    plan.rented = _list_rented_machines(fleet)
     voter_entries = _read_saved_voter_entries(cluster.saved_cluster)
     if is_current:
         voter_entries = fetch_voter_entries(cluster.client)
@@ -101,6 +102,10 @@ def plan_fleet_uninstall(cluster: ClusterAccess, runner: MachineRunner) -> Unins
         elif name in plan.remaining:
             plan.remaining[name] = f"`fleet` has installed no node in {installation['folder']}"
     return plan
+
+
+def _list_rented_machines(fleet: Fleet) -> list[str]:
+    return [*(view.name for view in fleet.machines if view.machine.rented), *fleet.unknown_machines]
 
 
 def _list_machines_with_nodes(fleet: Fleet) -> list[NamedMachine]:
@@ -180,6 +185,8 @@ def _describe_leftovers(remaining: Mapping[str, str], rented: Collection[str]) -
 def uninstall_fleet(cluster: ClusterAccess, runner: MachineRunner, plan: UninstallPlan, *, purge: bool) -> None:
     """Delete the planned nodes. Raises OperationAbortedError if any node or rented machine remains afterwards."""
     cluster_files = cluster.saved_cluster
+    if plan.is_cluster_running:
+        _stop_renting(cluster.client, runner, plan.rented)
     if cluster_files and plan.targets:
         folders = {name: installation["folder"] for name, installation in plan.installations.items()}
         record = msgspec.json.encode(_read_recorded_folders(cluster_files) | folders)
@@ -204,6 +211,19 @@ def uninstall_fleet(cluster: ClusterAccess, runner: MachineRunner, plan: Uninsta
         raise OperationAbortedError(f"the cluster is not completely uninstalled; {advice}")
     if cluster_files:
         _forget_saved_cluster(runner, cluster_files)
+
+
+def _stop_renting(client: Client, runner: MachineRunner, confirmed_machines: Collection[str]) -> None:
+    """Keep the autoscaler from replacing the nodes that stop. Raises OperationAbortedError if it has rented more."""
+    if msgspec.json.decode(client.setting("autoscaling").value).get("enabled"):
+        # Unlike a disabled autoscaler, a paused cluster still carries out `fleet terminate`.
+        client.pause(True, REASON)
+        runner.reporter.report_notice("paused the cluster, so that the autoscaler launches no machine")
+    if new_names := sorted({*_list_rented_machines(client.fleet())} - {*confirmed_machines}):
+        raise OperationAbortedError(
+            f"the autoscaler has launched {', '.join(new_names)} in the meantime, so nothing was uninstalled; run "
+            "`ringrift-node fleet terminate NAME` for each, and then this command again."
+        )
 
 
 def _request_shutdowns(cluster: ClusterAccess, plan: UninstallPlan, targets: Sequence[NamedMachine]) -> list[str]:
@@ -253,6 +273,7 @@ def _forget_saved_cluster(runner: MachineRunner, cluster_files: SavedClusterDire
     # A repeated command needs the addresses and the files after them, and `fleet create` refuses the files before.
     paths = (
         *(cluster_files.voter_list_path, cluster_files.restore_progress_path, folder / RECORD_FILE),
+        get_unfinished_marker_path(cluster_files),
         cluster_files.api_addresses_path,
         *(cluster_files.inventory_path, cluster_files.uninstall_progress_path, cluster_files.last_api_address_path),
         *(cluster_files.operator_token_path, cluster_files.root_token_path, cluster_files.accepted_host_keys_path),

@@ -15,11 +15,12 @@ from ringrift_cluster.cli.app import app
 from ringrift_cluster.cli.core import confirmation
 from ringrift_cluster.client import Client
 from ringrift_cluster.client.defaults import find_saved_cluster
+from ringrift_cluster.extensions.ssh_fleet.commands import maintenance_commands
 from ringrift_cluster.extensions.ssh_fleet.maintenance import UNINSTALLED, NodeMaintenanceHandler
 from ringrift_cluster.extensions.ssh_fleet.workflows import uninstall_all
 from ringrift_cluster.fleet.node_service import ServiceFailed
 from statemachine.replica import VoterState
-from statemachine.settings import Machine, Rented
+from statemachine.settings import Autoscaling, Machine, Rented
 from tests.ringrift_cluster.extensions.ssh_fleet.commands.test_maintenance import (
     NAMES,
     NEEDS_PROC,
@@ -73,6 +74,22 @@ def test_a_terminal_is_asked(
     monkeypatch.setattr(confirmation, "sys", Mock())
     CliRunner().invoke(app, ["fleet", "uninstall", "--all"], input=f"{answer}\n")
     assert list_installed(site) == set(remaining)
+
+
+@pytest.mark.parametrize("has_launched", [False, True])
+def test_the_autoscaler_rents_no_machine_unnoticed(
+    site: Site, monkeypatch: pytest.MonkeyPatch, has_launched: bool
+) -> None:
+    site.voter.commit_commands(steps.change_setting("autoscaling", Autoscaling(enabled=True, provider=("true",))))
+
+    def confirm_slowly(*_: object, **__: object) -> None:
+        if has_launched:
+            site.voter.commit_commands(steps.change_setting("machine/cloud-1", Machine(rented=Rented(type="l4"))))
+
+    monkeypatch.setattr(maintenance_commands, "require_confirmation", confirm_slowly)
+    site.run(*UNINSTALL, "--purge", code=int(has_launched))
+    assert site.voter.machine.state.cluster.paused
+    assert list_installed(site) == (set(NAMES) if has_launched else set())
 
 
 @pytest.mark.parametrize("words", [(), ("a", "--all"), ("--all", "--drain"), ("--all", "--offline")])
