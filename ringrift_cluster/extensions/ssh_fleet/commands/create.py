@@ -5,7 +5,7 @@ from __future__ import annotations
 import dataclasses
 import textwrap
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
 
@@ -91,6 +91,8 @@ def run_create_command(
         raise fail(message, EXIT_INTERRUPTED) from None
     if not cluster.missing:
         get_unfinished_marker_path(cluster_files).unlink(missing_ok=True)
+        with suppress(OSError):  # An entry that remains still has the right key.
+            runner.accepted_host_keys.mark_as_recorded(plan.targets)
     if cluster.carried_over:
         cluster = replace(cluster, jobs=_check_carried_jobs(runner, plan, is_training=bool(cluster.training)))
     emit(replace(cluster, next=add_given_options(cluster.next)), as_json, format_created_cluster)

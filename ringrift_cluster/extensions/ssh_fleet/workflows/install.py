@@ -11,6 +11,7 @@ from dataclasses import replace
 from msgspec import structs
 
 from ringrift_cluster.client import Client
+from ringrift_cluster.client.defaults import SavedClusterDirectory
 from ringrift_cluster.extensions.ssh_fleet.install import InstallResult, InstallSpec, install_node
 from ringrift_cluster.extensions.ssh_fleet.machines import NamedMachine
 from ringrift_cluster.extensions.ssh_fleet.quorum import QuorumGuard
@@ -19,6 +20,7 @@ from ringrift_cluster.extensions.ssh_fleet.ssh import SshMachineConnection
 from ringrift_cluster.extensions.ssh_fleet.workflows.cluster_requests import AsyncClusterRequester, JoinTokenIssuer
 from ringrift_cluster.fleet.errors import InvalidFleetInputError, OperationAbortedError
 from ringrift_cluster.fleet.inventory import drop_fields_above_feature_level
+from ringrift_cluster.fleet.unfinished_creation import get_unfinished_marker_path
 from ringrift_cluster.fleet.wheel import Wheel, WheelUnavailable, find_or_build_wheel
 from ringrift_cluster.protocol.fleet import MachineChange
 from statemachine.feature_levels import MACHINE_INVENTORY
@@ -126,6 +128,9 @@ def record_in_inventory(
         if entry is None or entry.machine != machine:
             changes.append(MachineChange(target.name, machine, entry.version if entry else 0))
     _update_inventory_with_retries(client, changes)
+    # A repeated `fleet create` does not read the inventory, so it needs the accepted keys until it has finished.
+    if get_unfinished_marker_path(SavedClusterDirectory.for_current_user()).exists():
+        return
     with suppress(OSError):  # An entry that remains still has the right key.
         runner.accepted_host_keys.mark_as_recorded([target for target in targets if target.name in installed])
 

@@ -85,5 +85,7 @@ def check_jobs(client: Client, node_ids: Collection[str], wait_s: float = WAIT_S
         has_program_error = any(jobs[stage.job].error_class == "user" for stage in result.stages if stage.job)
         is_clear = not configs or result.state == "working" or has_program_error
         if is_clear or now >= min(started_at + wait_s, active_at + IDLE_WAIT_S):
-            return msgspec.structs.replace(result, alerts=[alert.sentence for alert in client.status().alarms])
+            # One missing module raises several alerts.
+            alerts = {(row.config, row.missing_module or row.sentence): row.sentence for row in client.status().alarms}
+            return msgspec.structs.replace(result, alerts=list(alerts.values()))
         time.sleep(POLL_INTERVAL_S)  # Give the jobs time to end.

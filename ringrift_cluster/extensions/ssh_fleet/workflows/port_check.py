@@ -106,7 +106,8 @@ def prevents_cluster(
         earlier_voters = members[:position]
         if are_all_missing([member.id], earlier_voters, API):
             return True
-        if are_all_missing([voter.id for voter in earlier_voters], [member], RAFT):
+        # The leader asks a joining node to start its Raft log, and then connects to that log.
+        if any(are_all_missing([voter.id for voter in earlier_voters], [member], port) for port in (API, RAFT)):
             return True
     return are_all_missing([WORKSTATION], members[:1], API)
 
