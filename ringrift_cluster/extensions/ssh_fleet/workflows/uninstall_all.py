@@ -40,6 +40,7 @@ from statemachine.errors import UNDECODABLE
 
 #: How long a node is given to stop its jobs and exit.
 SHUTDOWN_TIMEOUT_S = 120.0
+_WAIT_FOR_TERMINATION = "wait until `ringrift-node fleet list` no longer shows them, which takes over 5 minutes"
 
 
 @dataclass
@@ -73,6 +74,7 @@ def plan_fleet_uninstall(cluster: ClusterAccess, runner: MachineRunner) -> Unins
     plan.rented = _list_rented_machines(fleet)
     voter_entries = _read_saved_voter_entries(cluster.saved_cluster)
     if is_current:
+        _refuse_during_terminations(cluster.client, fleet)
         voter_entries = fetch_voter_entries(cluster.client)
         plan.configs = list(_describe_configs(cluster.client))
     # An interrupted `fleet create` leaves voters that the inventory lacks.
@@ -102,6 +104,20 @@ def plan_fleet_uninstall(cluster: ClusterAccess, runner: MachineRunner) -> Unins
         elif name in plan.remaining:
             plan.remaining[name] = f"`fleet` has installed no node in {installation['folder']}"
     return plan
+
+
+def _is_autoscaling_enabled(client: Client) -> bool:
+    return bool(msgspec.json.decode(client.setting("autoscaling").value).get("enabled"))
+
+
+def _refuse_during_terminations(client: Client, fleet: Fleet) -> None:
+    """Only the leader carries out a termination, so a machine would otherwise keep running."""
+    names = [view.name for view in fleet.machines if view.machine.rented and view.machine.rented.ending]
+    if names and _is_autoscaling_enabled(client):
+        raise OperationAbortedError(
+            f"the autoscaler is still terminating these machines: {', '.join(names)}; {_WAIT_FOR_TERMINATION}. To "
+            "terminate them yourself instead, run `ringrift-node settings change autoscaling enabled=false` first."
+        )
 
 
 def _list_rented_machines(fleet: Fleet) -> list[str]:
@@ -173,7 +189,7 @@ def describe_uninstall_plan(plan: UninstallPlan, *, purge: bool) -> Iterator[str
         yield "The cluster does not respond, so its configs are unknown, and newer or rented machines may be missing."
     yield from _describe_leftovers(plan.remaining, plan.rented)
     if plan.rented and plan.targets:
-        yield "To let the cluster terminate them, first run `ringrift-node fleet terminate NAME` for each."
+        yield f"First run `ringrift-node fleet terminate NAME` for each, and {_WAIT_FOR_TERMINATION}."
 
 
 def _describe_leftovers(remaining: Mapping[str, str], rented: Collection[str]) -> Iterator[str]:
@@ -215,14 +231,14 @@ def uninstall_fleet(cluster: ClusterAccess, runner: MachineRunner, plan: Uninsta
 
 def _stop_renting(client: Client, runner: MachineRunner, confirmed_machines: Collection[str]) -> None:
     """Keep the autoscaler from replacing the nodes that stop. Raises OperationAbortedError if it has rented more."""
-    if msgspec.json.decode(client.setting("autoscaling").value).get("enabled"):
+    if _is_autoscaling_enabled(client):
         # Unlike a disabled autoscaler, a paused cluster still carries out `fleet terminate`.
-        client.pause(True, REASON)
+        client.pause(True, "`fleet uninstall --all` has stopped the launch of machines")
         runner.reporter.report_notice("paused the cluster, so that the autoscaler launches no machine")
     if new_names := sorted({*_list_rented_machines(client.fleet())} - {*confirmed_machines}):
         raise OperationAbortedError(
             f"the autoscaler has launched {', '.join(new_names)} in the meantime, so nothing was uninstalled; run "
-            "`ringrift-node fleet terminate NAME` for each, and then this command again."
+            f"`ringrift-node fleet terminate NAME` for each, {_WAIT_FOR_TERMINATION}, and run this command again."
         )
 
 
