@@ -18,6 +18,8 @@ JOB_ENVIRONMENT = ".venv-job"
 
 _POETRY_INSTALLATION = re.compile(r"\bpoetry\b[^;&|\n]* (?:install|sync)\b")
 _PIP_PROJECT_INSTALLATION = re.compile(r"""(?<![/\w])pip3? +install\b[^;&|\n]* ['"]?\.(?![\w./])""")
+#: Matches an installation with pip into the build's environment, unlike one of uv itself into the node's.
+_PIP_INTO_ENVIRONMENT = re.compile(r"(?s)(?:uv |bin/|bin/python3? -m |activate\b.*)pip3? +install\b")
 _UV_RUN = re.compile(r"\buv\b.* run\b.*")
 _UV_SELECTION = re.compile(r"--(extra|group)[ =]([^\s;&|]+)|--all-(extra|group)s")
 #: Matches a build that leaves the installation of the project, or of all packages, to `uv run`.
@@ -84,7 +86,7 @@ def build_job_uv_variables(
     script, uv_run = "\n".join(commands), _UV_RUN.search(" ".join(argv))
     is_chosen_by_user = not {UV_ENVIRONMENT, UV_NO_SYNC}.isdisjoint([*os.environ, *variables])
     # A new environment would stay empty without a sync, and would lack the packages that pip has installed.
-    if uv_run is None or is_chosen_by_user or "--no-sync" in uv_run[0] or "pip install" in script:
+    if uv_run is None or is_chosen_by_user or "--no-sync" in uv_run[0] or _PIP_INTO_ENVIRONMENT.search(script):
         return {}
     installed = set(_UV_SELECTION.findall(script))
     requested = set(_UV_SELECTION.findall(uv_run[0])) - installed

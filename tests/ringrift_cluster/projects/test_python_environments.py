@@ -199,6 +199,7 @@ def test_a_job_shares_an_environment_that_has_its_extras(build: str) -> None:
         (["uv sync --no-install-project"], "uv run --no-sync python x.py", {}),
         (["uv sync --no-install-project"], "uv run python x.py", {"UV_NO_SYNC": "1"}),
         (["uv sync --no-install-project", "uv pip install dep"], "uv run python x.py", {}),
+        (["uv sync --no-install-project", ".venv/bin/python -m pip install dep"], "uv run python x.py", {}),
         (["uv sync", "uv pip install dep"], "uv run python x.py --group first", {}),
     ],
 )
@@ -206,6 +207,11 @@ def test_a_job_keeps_an_environment_that_uv_would_not_recreate(
     build: list[str], run: str, variables: dict[str, str]
 ) -> None:
     assert python_tools.build_job_uv_variables(build, run.split(), variables) == {}
+
+
+def test_a_build_that_installs_uv_itself_with_pip_can_leave_the_project_to_the_job() -> None:
+    build = ["python3 -m pip install uv", "uv sync --no-install-project"]
+    assert "UV_PROJECT_ENVIRONMENT" in python_tools.build_job_uv_variables(build, ["uv", "run", "toy"], {})
 
 
 @pytest.mark.system
