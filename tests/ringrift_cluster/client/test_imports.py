@@ -52,6 +52,7 @@ LIGHT = {
     "ringrift_cluster.config.settings_profiles",
     "ringrift_cluster.fleet",
     "ringrift_cluster.fleet.errors",
+    "ringrift_cluster.fleet.unfinished_creation",
     "ringrift_cluster.monitoring",
     "ringrift_cluster.monitoring.alerts",
     "ringrift_cluster.monitoring.alerts.availability",

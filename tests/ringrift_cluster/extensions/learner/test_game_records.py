@@ -138,7 +138,7 @@ def test_without_the_libraries_only_intact_shards_are_added(
     zero_a_member(damaged, "observation")
     assert cluster.run("games", "add", "game", good, damaged)["games"] == 2
     (tmp_path / "f.sgf").write_text(format_game("aa"))
-    assert "[openspiel]" in cluster.run("games", "add", "game", tmp_path / "f.sgf", code=EXIT_USAGE)
+    assert "extra openspiel" in cluster.run("games", "add", "game", tmp_path / "f.sgf", code=EXIT_USAGE)
 
 
 def test_a_copy_of_a_config_with_a_users_game_reads_lines_of_moves(cluster: Cluster, tmp_path: Path) -> None:
