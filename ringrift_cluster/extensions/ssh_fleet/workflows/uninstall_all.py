@@ -40,6 +40,7 @@ from statemachine.errors import UNDECODABLE
 
 #: How long a node is given to stop its jobs and exit.
 SHUTDOWN_TIMEOUT_S = 120.0
+_PREVENT_LAUNCHES = "run `ringrift-node pause`, so that the autoscaler rents no replacements"
 _WAIT_FOR_TERMINATION = "wait until `ringrift-node fleet list` no longer shows them, which takes over 5 minutes"
 
 
@@ -115,8 +116,9 @@ def _refuse_during_terminations(client: Client, fleet: Fleet) -> None:
     names = [view.name for view in fleet.machines if view.machine.rented and view.machine.rented.ending]
     if names and _is_autoscaling_enabled(client):
         raise OperationAbortedError(
-            f"the autoscaler is still terminating these machines: {', '.join(names)}; {_WAIT_FOR_TERMINATION}. To "
-            "terminate them yourself instead, run `ringrift-node settings change autoscaling enabled=false` first."
+            f"the autoscaler is still terminating these machines: {', '.join(names)}; {_PREVENT_LAUNCHES}, and "
+            f"{_WAIT_FOR_TERMINATION}. To terminate them yourself instead, run "
+            "`ringrift-node settings change autoscaling enabled=false` first."
         )
 
 
@@ -189,7 +191,8 @@ def describe_uninstall_plan(plan: UninstallPlan, *, purge: bool) -> Iterator[str
         yield "The cluster does not respond, so its configs are unknown, and newer or rented machines may be missing."
     yield from _describe_leftovers(plan.remaining, plan.rented)
     if plan.rented and plan.targets:
-        yield f"First run `ringrift-node fleet terminate NAME` for each, and {_WAIT_FOR_TERMINATION}."
+        yield f"First {_PREVENT_LAUNCHES}. Then run `ringrift-node fleet terminate NAME` for each."
+        yield f"Finally, {_WAIT_FOR_TERMINATION}."
 
 
 def _describe_leftovers(remaining: Mapping[str, str], rented: Collection[str]) -> Iterator[str]:
