@@ -17,7 +17,9 @@ from statemachine.schema.peers import Peer
 
 NO_LEADER = AlertKind("no_leader", "The responding node knows of no leader.")
 VOTER_SILENT = AlertKind("voter_silent", "A voter is unreachable.")
-NODE_UNREACHABLE = AlertKind("node_unreachable", "A permanent node that has not left misses heartbeats.")
+NODE_UNREACHABLE = AlertKind(
+    "node_unreachable", "A permanent node misses heartbeats, unless it has left or its rented machine is gone."
+)
 CLUSTER_PAUSED = AlertKind("cluster_paused", "Scheduling is paused in the whole cluster.")
 
 

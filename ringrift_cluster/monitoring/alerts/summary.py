@@ -56,7 +56,10 @@ def find_health_alerts(state: State, status: ReplicaStatus, own_failing_tasks: M
     silent_voters = [name for name in status.voters if _is_voter_silent(state, status, name)]
     yield from availability.find_voter_alerts(status.voters, silent_voters)
     if count_reliable_nodes(state) + len(state.index.departed) < len(state.peers):
-        yield from availability.find_unreachable_node_alerts(state.peers.values(), silent_voters, state.now_ms)
+        # Nobody can restart a machine that its provider has taken away, and the autoscaler retires its node.
+        gone_names = {name for name, rental in state.rentals.machines.items() if rental.gone}
+        expected_nodes = (node for node in state.peers.values() if node.peer not in gone_names)
+        yield from availability.find_unreachable_node_alerts(expected_nodes, silent_voters, state.now_ms)
     # A silent node cannot withdraw its report, and its controllers have moved to another leader.
     nodes = [state.peers[name] for name in state.index.with_problems if name not in silent_voters]
     reported_tasks = {node.peer: node.failing_tasks or {} for node in nodes if is_node_reliable(node)}

@@ -12,9 +12,10 @@ from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.peers import LeavePeer
 from statemachine.settings import Machine, Rented
 from statemachine.settings import codec as settings_codec
+from statemachine.settings.autoscaling import Rental, Rentals
 from tests.ringrift_cluster.api.conftest import client, orders, services  # noqa: F401 - fixtures
 from tests.support.memory_replica import MemoryReplica
-from tests.support.state_machine import join_node
+from tests.support.state_machine import change_setting, join_node
 
 MACHINE = Machine(address="192.0.2.7", status="ready")
 
@@ -46,6 +47,18 @@ async def test_every_node_reports_a_silent_voter_once(
     assert alerts.keys() == {"voter_silent", "node_unreachable"}
     assert (alerts["voter_silent"]["node"], alerts["voter_silent"]["critical"]) == ("c", True)
     assert alerts["node_unreachable"]["count"] == 1
+
+
+@pytest.mark.parametrize("is_gone", [False, True])
+async def test_a_rented_node_is_unreachable_only_while_its_machine_exists(
+    client: httpx.AsyncClient,  # noqa: F811
+    replica: MemoryReplica,
+    is_gone: bool,
+) -> None:
+    rentals = Rentals({"rented": Rental("small", 10, 0, "joined", gone=is_gone)})
+    replica.commit_commands(join_node("rented"), change_setting("rentals", rentals))
+    replica.advance_time(replica.machine.state.timing.suspect_after_ms + 1)
+    assert ("node_unreachable" in await fetch_alerts(client)) != is_gone
 
 
 async def test_a_machine_is_missing_while_it_runs_no_node(client: httpx.AsyncClient, replica: MemoryReplica) -> None:  # noqa: F811
