@@ -79,7 +79,7 @@ test-recovery: $(STAMP) ## measure the recovery from lost, frozen and cut-off ma
 test-real-fleet: $(STAMP) ## train on 50 workers behind NAT for 25 minutes, and show where their time goes; needs root (SCENARIO=short ARGS="--minutes 5")
 	$(ISOLATED) tests.system.real_fleet $(SCENARIO) --seed $(SEED) $(ARGS)
 
-test-unattended: $(STAMP) ## upgrade a local run, grow it to six machines, and train for 90 minutes while machines fail; needs root (SEED=1 ARGS="--minutes 30")
+test-unattended: $(STAMP) ## upgrade 30 autoscaled workers behind NAT, and train for an hour while machines fail; needs root (SEED=1 ARGS="--minutes 15 --workers 10")
 	$(ISOLATED) tests.system.unattended --seed $(SEED) $(ARGS)
 
 test-power-cuts: $(STAMP) ## lose the page cache of a loop device after builds, installations and saves; needs root

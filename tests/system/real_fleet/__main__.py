@@ -13,7 +13,12 @@ from pathlib import Path
 from tests.system.nemesis import network
 from tests.system.real_fleet.cases import CASES
 from tests.system.real_fleet.checks import count_promotions, list_missing_results, list_needless_disturbances
-from tests.system.real_fleet.fault_figures import ACCOUNT_MINUTES, compare_accounts, describe_effect_of_fault
+from tests.system.real_fleet.fault_figures import (
+    ACCOUNT_MINUTES,
+    compare_accounts,
+    describe_effect_of_fault,
+    format_accounts,
+)
 from tests.system.real_fleet.faults import FAULT_MINUTE, SETTLED_MINUTE
 from tests.system.real_fleet.figures import START_MINUTES, compute_figures, format_figures
 from tests.system.real_fleet.run import run_case
@@ -43,8 +48,8 @@ def main() -> int:
         if case.workload and first < last:
             print(f"minutes {first} to {last:.3g}: {format_figures(compute_figures(record, first, last))}")
     if case.workload and minutes >= ACCOUNT_MINUTES:
-        accounts = (f"{name} {shown:.1f} ({own:.1f})" for name, (shown, own) in compare_accounts(record).items())
-        print(f"final accounts in percent, with the programs' own records in parentheses: {', '.join(accounts)}")
+        accounts = format_accounts(compare_accounts(record, record.ended_s, record.accounts))
+        print(f"final accounts in percent, with the programs' own records in parentheses: {accounts}")
     if record.victims:
         print(*describe_effect_of_fault(record), sep="\n")
     for message, at_s in record.messages.items():

@@ -15,11 +15,10 @@ ACCOUNT_MINUTES = 10
 EARLIER_JOBS = 4
 
 
-def compare_accounts(record: Record) -> dict[str, tuple[float, float]]:
-    """Return each account's percentage at the end of the run, according to the cluster and to the programs."""
-    minutes = (record.ended_s - record.started_s) / 60
+def compare_accounts(record: Record, at_s: float, accounts: dict[str, float]) -> dict[str, tuple[float, float]]:
+    """Return each account's percentage according to `accounts`, which were read at `at_s`, and to the programs."""
+    minutes = (at_s - record.started_s) / 60
     figures = compute_figures(record, minutes - ACCOUNT_MINUTES, minutes)
-    accounts = record.accounts
     # A program cannot know whether its result is discarded, or why its machine has no job.
     return {
         "in programs": (accounts["programs"] + accounts["discarded"], 100 * figures.sum_shares("kept", "discarded")),
@@ -27,6 +26,10 @@ def compare_accounts(record: Record) -> dict[str, tuple[float, float]]:
         "outputs": (accounts["outputs"], 100 * figures.sum_shares("outputs")),
         "no job": (accounts["idle"] + accounts["out_of_service"], 100 * figures.sum_shares("no job")),
     }
+
+
+def format_accounts(comparison: dict[str, tuple[float, float]]) -> str:
+    return ", ".join(f"{name} {shown:.1f} ({own:.1f})" for name, (shown, own) in comparison.items())
 
 
 def _list_training_periods(record: Record) -> list[tuple[float, float]]:

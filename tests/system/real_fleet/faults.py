@@ -13,6 +13,8 @@ from tests.system.real_fleet.record import parse_programs_log
 from tests.system.real_fleet.wide_area import SCALE, SERVER_LINKS, WORKER_LINKS
 
 SLOWDOWN = 20
+#: A tunnel with a wrong MTU drops large packets.
+ONLY_SMALL_PACKETS = Rule(max_frame_bytes=1_400, keeps_order=True)
 #: When a fault begins, and from when the earlier rates are measured.
 FAULT_MINUTE, SETTLED_MINUTE = 5, 2
 
@@ -57,8 +59,7 @@ def break_gpus(fleet: Fleet, name: str) -> None:
 
 
 def stall_uplink(fleet: Fleet, name: str) -> None:
-    """Drop large packets, as a tunnel with a wrong MTU does."""
-    fleet.add_link_rules(towards([name], fleet.cluster.voting, Rule(max_frame_bytes=1_400, keeps_order=True)))
+    fleet.add_link_rules(towards([name], fleet.cluster.voting, ONLY_SMALL_PACKETS))
 
 
 def slow_down_uplink(fleet: Fleet, name: str) -> None:

@@ -18,8 +18,12 @@ class Span(NamedTuple):
     from_s: float
     to_s: float
 
+    def intersect(self, other: Span) -> Span:
+        return Span(max(self.from_s, other.from_s), min(self.to_s, other.to_s))
+
     def measure_overlap_s(self, other: Span) -> float:
-        return max(min(self.to_s, other.to_s) - max(self.from_s, other.from_s), 0.0)
+        overlap = self.intersect(other)
+        return max(overlap.to_s - overlap.from_s, 0.0)
 
 
 class Figures(NamedTuple):
@@ -31,10 +35,19 @@ class Figures(NamedTuple):
         return sum(share for (account, _), share in self.shares.items() if account in accounts)
 
 
-def compute_figures(record: Record, from_minute: float, to_minute: float) -> Figures:
-    """Return the figures of a period. A program that crosses an end of the period counts in proportion."""
+def compute_figures(record: Record, from_minute: float, to_minute: float, *, only_healthy: bool = False) -> Figures:
+    """Return the figures of a period. A program that crosses an end of the period counts in proportion.
+
+    With `only_healthy`, the time in which a worker has a temporary fault does not count.
+    """
     period = Span(record.started_s + 60 * from_minute, min(record.started_s + 60 * to_minute, record.ended_s))
-    paid_s = sum(period.measure_overlap_s(_get_rental_span(record, name)) for name in record.rentals)
+
+    def measure_counted_s(machine: str, span: Span) -> float:
+        outages = record.rentals[machine].outages if only_healthy else []
+        faulty_s = sum(period.intersect(span).measure_overlap_s(Span(*outage)) for outage in outages)
+        return period.measure_overlap_s(span) - faulty_s
+
+    paid_s = sum(measure_counted_s(name, _get_rental_span(record, name)) for name in record.rentals)
     runs_by_job = defaultdict(list)
     for run in record.programs:
         runs_by_job[run.job].append(run)
@@ -42,7 +55,7 @@ def compute_figures(record: Record, from_minute: float, to_minute: float) -> Fig
     games = 0.0
     for name, job in record.tables["jobs"].items():
         for account, span in _divide_job(record, job, runs_by_job[name]):
-            seconds = period.measure_overlap_s(span)
+            seconds = measure_counted_s(job["peer"], span)
             shares[account, job["work_type"]] += seconds / paid_s
             if account == "kept" and seconds:
                 run = runs_by_job[name][-1]
@@ -66,7 +79,9 @@ def _divide_job(record: Record, job: dict[str, Any], runs: list[ProgramRun]) -> 
         position_s = run.ended_s or end_s
         is_kept = run is runs[-1] and _is_result_kept(record, job)
         yield "kept" if is_kept else "discarded", Span(run.started_s, position_s)
-    yield "outputs" if runs else "inputs", Span(position_s, end_s)
+    # The cluster never learns when the program of a lost job has exited, and counts the whole job as discarded.
+    last_account = "discarded" if job["actual"] == "lost" else "outputs"
+    yield last_account if runs else "inputs", Span(position_s, end_s)
 
 
 def _is_result_kept(record: Record, job: dict[str, Any]) -> bool:

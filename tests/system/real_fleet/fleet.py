@@ -9,6 +9,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
 from pathlib import Path
 
 import httpx
@@ -35,15 +36,29 @@ SLOW_LINK_BUFFER_MS = 2_000
 
 
 class RentedWorker(NodeProcess):
-    """A node that learns everything about its cluster from the join value in its environment."""
+    """A node that learns about its cluster from the join value in its environment, or from a provider's flags."""
 
     def command(self) -> list[str]:
-        options = ("--node-id", self.name, "--data-dir", str(self.folder), "--cpu-slots", str(self.cpu_slots))
+        options = ("--data-dir", str(self.folder), "--cpu-slots", str(self.cpu_slots))
         return [*self.launcher, sys.executable, "-m", "ringrift_cluster", "serve", *options, *self.flags]
 
 
+@dataclass
 class VoterCluster(RecoveryCluster):
     """Voters whose disks can be slowed down."""
+
+    #: The unpacked release that each new machine runs. None is the code of this checkout.
+    image: Path | None = None
+
+    def install_image(self, node: NodeProcess) -> None:
+        """Replace a machine's installation, also under its running node, as pip does."""
+        if self.image is None:
+            return
+        link = self.folder / f"{node.name}.new-release"
+        link.symlink_to(self.image)
+        installation = link.replace(self.folder / f"{node.name}.release")
+        # The working directory is this checkout, whose packages would otherwise come first.
+        node.environment = {**node.environment, "PYTHONPATH": str(installation), "PYTHONSAFEPATH": "1"}
 
     def configure_nodes(self) -> None:
         super().configure_nodes()
@@ -52,11 +67,12 @@ class VoterCluster(RecoveryCluster):
         for name, node in self.nodes.items():
             variables = {"LD_PRELOAD": str(library), "SLOW_DISK": str(self.folder / f"{name}.slow-disk")}
             node.environment = {**node.environment, **variables}
+            self.install_image(node)
 
 
 class Fleet:
     def __init__(
-        self, cluster: RecoveryCluster, network: Network, worker_names: Sequence[str], cleanup: contextlib.ExitStack
+        self, cluster: VoterCluster, network: Network, worker_names: Sequence[str], cleanup: contextlib.ExitStack
     ) -> None:
         self.cluster = cluster
         self.network = network
@@ -65,6 +81,8 @@ class Fleet:
         self.programs_log.touch()
         #: Whether each worker that starts from now on has a simulated GPU.
         self.has_gpus = False
+        #: The machines that have a temporary fault, and that an observer therefore does not ask.
+        self.faulty_machines: set[str] = set()
         self._unused_names = iter(worker_names)
         self._cleanup = cleanup
         assignments = self.run_cli("nodes", "join-command", "--env").splitlines()
@@ -72,7 +90,7 @@ class Fleet:
 
     @property
     def voter(self) -> NodeProcess:
-        return next(node for node in self.cluster.voter_nodes if node.alive)
+        return next(node for node in self.cluster.voter_nodes if node.alive and node.name not in self.faulty_machines)
 
     def run_cli(self, *words: str) -> str:
         return self.cluster.run_cli(self.voter, *words)
@@ -80,10 +98,11 @@ class Fleet:
     def list_workers(self) -> list[str]:
         return [name for name, rental in self.rentals.items() if rental.destroyed_s is None]
 
-    def start_worker(self) -> str:
-        """Start a worker with one slot on a new machine, and return its name without waiting for it."""
+    def start_worker(self, provider_flags: Sequence[str] = ()) -> str:
+        """Start a worker with one slot on a new machine, and return the machine's name without waiting for it."""
         name, cluster = next(self._unused_names), self.cluster
-        variables = {"MACHINE": name, "PROGRAMS_LOG": str(self.programs_log), **self._join_variables}
+        variables = {"MACHINE": name, "PROGRAMS_LOG": str(self.programs_log)}
+        variables |= {} if provider_flags else self._join_variables
         mounted(cluster.folder / name, DISK_BYTES)
         cluster.nodes[name] = worker = RentedWorker(
             name,
@@ -92,11 +111,12 @@ class Fleet:
             folder=cluster.folder / name,
             role="follower",
             cpu_slots=1,
-            flags=cluster.hosts.flags,
+            flags=(*(provider_flags or ("--node-id", name)), *cluster.hosts.flags),
             launcher=self.network.launcher(name),
             environment=variables | (self._simulate_gpu(name) if self.has_gpus else {}),
             log_file=cluster.folder / f"{name}.log",
         )
+        cluster.install_image(worker)
         self.rentals[name] = Rental(time.time())
         worker.start()
         return name
@@ -142,7 +162,13 @@ class Fleet:
 
 @contextlib.contextmanager
 def open_fleet(
-    folder: Path, voters: int, max_workers: int, *, has_bucket: bool = False, scale: int = SCALE
+    folder: Path,
+    voters: int,
+    max_workers: int,
+    *,
+    has_bucket: bool = False,
+    scale: int = SCALE,
+    image: Path | None = None,
 ) -> Iterator[Fleet]:
     """Start the voters of a fleet. `max_workers` includes replacements. The nodes' logs remain in `folder`."""
     worker_names = [f"w{number + 1}" for number in range(max_workers)]
@@ -162,6 +188,7 @@ def open_fleet(
             hosts=Hosts(snapshot_every_entries=10_000, flags=flags),
             credentials=Credentials(machines),
             start_timeout_s=SETUP_S,
+            image=image,
         )
         cleanup.callback(cluster.stop)
         cluster.start()

@@ -22,10 +22,11 @@ sleep_and_record() {
         read_slowdown
         sleep "$(($1 * slowdown))e-4"
         echo "part $part of 10"
+        [ "$stage" != training ] || echo "step $part loss 0.$((99 - part))"
     done
 }
 
-# write_file PATH GENERATION BYTES
+# write_file PATH HEADER BYTES
 write_file() {
     { echo "$2 $RINGRIFT_JOB_ID"; head -c "$3" /dev/urandom; } > "$1"
 }
@@ -48,10 +49,10 @@ selfplay)
     ;;
 training)
     generation=0
-    [ ! -e "$2/state" ] || read -r generation _ < "$2/state"
+    [ ! -e "$2/state" ] || read -r _ generation _ < "$2/state"
     sleep_and_record "$training_ms" 0
     write_file "$1/model" $((generation + 1)) "$model_bytes"
-    write_file "$2/state" $((generation + 1)) "$state_bytes"
+    write_file "$2/state" "trainings $((generation + 1))" "$state_bytes"
     ;;
 match)
     generation_a=-1 generation_b=-1

@@ -13,6 +13,8 @@ class Rental(Struct):
     started_s: float
     destroyed_s: float | None = None
     has_slow_link: bool = False
+    #: The start and the end of each temporary fault.
+    outages: list[tuple[float, float]] = []
 
 
 class ProgramRun(Struct):
@@ -62,6 +64,10 @@ def parse_programs_log(text: str) -> list[ProgramRun]:
         if kind == "start":
             machine, stage, planned_ms, games = details
             runs[job, process] = ProgramRun(job, machine, stage, float(at_s), int(planned_ms) / 1000, int(games))
-        else:
+        elif kind == "end":
             runs[job, process].ended_s = float(at_s)
+        else:  # The machine has lost power. The line has its name in place of a job.
+            for run in runs.values():
+                if run.machine == job and run.ended_s is None:
+                    run.ended_s = float(at_s)
     return list(runs.values())

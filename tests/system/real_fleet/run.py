@@ -72,7 +72,7 @@ class Observer:
             self.record.log_bytes_per_s.append(len(response.content) / seconds)
 
     def record_results(self) -> Record:
-        self.record.accounts = self._fleet.voter.get("/overview", REQUEST_TIMEOUT_S)["machine_time"]
+        self.record.accounts = self._fleet.voter.get("/overview", REQUEST_TIMEOUT_S).get("machine_time", {})
         self.record.ended_s = time.time()
         self.record.tables = self._fleet.voter.get("/state/dump", REQUEST_TIMEOUT_S)["tables"]
         self.record.programs = parse_programs_log(self._fleet.programs_log.read_text())

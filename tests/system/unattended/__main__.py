@@ -1,128 +1,73 @@
-"""Upgrades a local run of the previous release, grows it to six machines, and takes one away every five minutes."""
+"""Upgrades an autoscaled fleet of the previous release under load, and then gives a machine a fault every 3 minutes."""
 
 from __future__ import annotations
 
 import argparse
+import io
 import shutil
-import subprocess
+import signal
 import sys
 import tempfile
-import threading
-import time
-from concurrent.futures import FIRST_COMPLETED, ThreadPoolExecutor, wait
+import zipfile
 from pathlib import Path
 
-import msgspec
-
-from ringrift_cluster.fleet.wheel import build_wheel_from_commit, build_wheel_from_running_code
+from ringrift_cluster.fleet.wheel import Wheel, build_wheel_from_commit, build_wheel_from_running_code
 from tests.system.nemesis import network
+from tests.system.real_fleet.fault_figures import format_accounts
+from tests.system.real_fleet.figures import format_figures
 from tests.system.unattended import checks
-from tests.system.unattended.faults import FaultInjector
-from tests.system.unattended.machines import ROOT, SYSTEM_PATH, Site
-from tests.system.unattended.observer import Observer
 from tests.system.unattended.record import Record
-from tests.system.unattended.workstation import Workstation
+from tests.system.unattended.run import run_scenario
 
 PREVIOUS_RELEASE = "81eda71"
-FAULT_INTERVAL_S = 300
-#: The time for which the complete fleet runs before the first fault.
-FIRST_FAULT_DELAY_S = 60
-#: The shell is process 1, which collects orphaned processes. The kernel ends all other processes when it exits.
-NAMESPACES = ("unshare", "--net", "--uts", "--pid", "--mount-proc", "--kill-child", "bash", "-c", '"$@"; exit', "bash")
 
 
-def run_scenario(folder: Path, record: Record, minutes: float, seed: int) -> None:
-    workstation = Workstation(folder / "workstation")
-    site = Site(folder, workstation.home / ".ssh")
-    voters = [site.add_machine("voter") for _ in range(checks.VOTER_COUNT)]
-    workers = [site.add_machine("worker") for _ in range(checks.NODE_COUNT - checks.VOTER_COUNT)]
-    workstation.install_release(next(folder.glob("previous/*.whl")))
-    start_s = time.monotonic()
-
-    def read_clock() -> float:
-        return time.monotonic() - start_s
-
-    observer = Observer(site, workstation, record, read_clock)
-    injector = FaultInjector(site, workstation, record, read_clock, seed)
-    stop = threading.Event()
-    with ThreadPoolExecutor(2) as pool:
-        watchers = [pool.submit(observer.watch_programs, stop)]
-
-        def watch_until(end_s: float) -> None:
-            for failed_watcher in wait(watchers, max(end_s - read_clock(), 0), FIRST_COMPLETED).done:
-                failed_watcher.result()
-
-        try:
-            record.first_champions = workstation.train_starter_project()
-            workstation.upgrade_local_node(next(folder.glob("current/*.whl")))
-            workstation.create_fleet(voters, workers)
-            workstation.train_sleeping_project()
-            record.fleet_ready_s = read_clock()
-            watchers.append(pool.submit(observer.watch_fleet, stop))
-            fault_s = record.fleet_ready_s + FIRST_FAULT_DELAY_S
-            while fault_s + FAULT_INTERVAL_S <= minutes * 60:
-                watch_until(fault_s)
-                injector.inject_fault()
-                fault_s += FAULT_INTERVAL_S
-                save_record(folder, record)
-            watch_until(max(minutes * 60, read_clock() + checks.DETECTION_S))
-        finally:
-            stop.set()
-
-
-def save_record(folder: Path, record: Record) -> None:
-    (folder / "record.json").write_bytes(msgspec.json.encode(record))
+def unpack_wheel(wheel: Wheel, folder: Path) -> Path:
+    zipfile.ZipFile(io.BytesIO(wheel.data)).extractall(folder)
+    return folder
 
 
 def print_report(record: Record) -> None:
-    last_sample = record.samples[-1]
-    print(f"== {len(record.outages)} faults and {len(record.samples)} samples in {last_sample.end_s / 60:.0f} minutes")
-    print(last_sample.text)
-    print(f"Longest standstill: {max(checks.list_standstills(record))}")
-    print(f"Longest generation: {max(checks.list_periods_without_model(record))}")
-    for growth in checks.list_growths(record):
-        print(growth)
-
-
-def run_in_namespaces(folder: Path, minutes: float, seed: int) -> int:
-    record = Record()
-    try:
-        run_scenario(folder, record, minutes, seed)
-    finally:
-        save_record(folder, record)
-    print_report(record)
-    violations = checks.find_violations(record)
-    for violation in violations:
-        print(f"FAILED: {violation}")
-    return 1 if violations else 0
+    for message, at_s in record.fleet.messages.items():
+        print(f"minute {(at_s - record.fleet.started_s) / 60:4.1f}: {message}")
+    print(
+        f"healthy workers during {len(record.faults)} faults: {format_figures(checks.compute_healthy_figures(record))}"
+    )
+    print(f"workers: {checks.compute_mean_workers(record):.1f} on average, at most {checks.count_most_workers(record)}")
+    for name, duration_s in sorted(checks.find_longest_generation_s(record).items()):
+        config = record.samples[-1].configs[name]
+        print(f"{name}: g{config.generation}, {len(config.champions)} champions, longest generation {duration_s:.0f} s")
+    print(f"loss curves: {sum(record.has_loss_curve.values())} of {len(record.has_loss_curve)}")
+    if comparisons := [comparison for _, comparison in checks.list_account_comparisons(record)]:
+        accounts = format_accounts(max(comparisons, key=checks.measure_account_error))
+        print(f"least accurate accounts in percent, with the programs' own records in parentheses: {accounts}")
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.system.unattended", description=__doc__)
-    parser.add_argument("--minutes", type=float, default=90, help="the length of the run, including its set-up")
+    parser.add_argument("--minutes", type=int, default=60, help="the duration of the faults")
+    parser.add_argument("--workers", type=int, default=30, help="the number of workers that the budget pays for")
     parser.add_argument("--seed", type=int, default=1, help="selects the faults and their machines")
-    parser.add_argument("--keep", action="store_true", help="also keep the logs of a run that passes")
-    parser.add_argument("--inside", type=Path, help=argparse.SUPPRESS)
+    parser.add_argument("--keep", action="store_true", help="also keep the logs and the record of a run that passes")
     args = parser.parse_args()
-    if args.inside:
-        return run_in_namespaces(args.inside, args.minutes, args.seed)
-    if reason := network.missing():
+    if args.minutes < 1 or args.workers < 5:
+        parser.error(f"{args.minutes} minutes with {args.workers} workers are too few; use at least 1 and 5")
+    if reason := network.find_missing_for_wide_area():
         parser.error(f"cannot run the check: {reason}")
+    network.sweep()
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
     folder = Path(tempfile.mkdtemp(prefix="unattended-"))
-    print(f"== the logs and record.json are in {folder}", flush=True)
-    # The previous release needs the package index for its build, which the namespaces cannot reach.
-    wheels = {"previous": build_wheel_from_commit(PREVIOUS_RELEASE, ROOT), "current": build_wheel_from_running_code()}
-    for name, wheel in wheels.items():
-        (folder / name).mkdir()
-        (folder / name / wheel.filename).write_bytes(wheel.data)
-    command = [sys.executable, "-m", "tests.system.unattended", *sys.argv[1:], "--inside", str(folder)]
-    # The private network makes the default ports safe to use, so the guard of the test isolation is not inherited.
-    variables = {"PATH": SYSTEM_PATH, "HOME": str(folder), "LANG": "C.UTF-8"}
-    exit_code = subprocess.run([*NAMESPACES, *command], cwd=ROOT, env=variables).returncode
-    print(f"== failed; the logs are in {folder}" if exit_code else "== passed")
-    if not exit_code and not args.keep:
+    print(f"== the logs and record.json will be in {folder}", flush=True)
+    previous_release = unpack_wheel(build_wheel_from_commit(PREVIOUS_RELEASE, network.ROOT), folder / "previous")
+    current_release = unpack_wheel(build_wheel_from_running_code(), folder / "current")
+
+    record = run_scenario(folder, (previous_release, current_release), args.workers, args.minutes, args.seed)
+    print_report(record)
+    violations = checks.find_violations(record)
+    print(*violations, f"== {'FAILED' if violations else 'passed'}", sep="\n")
+    if not violations and not args.keep:
         shutil.rmtree(folder)
-    return exit_code
+    return 1 if violations else 0
 
 
 if __name__ == "__main__":

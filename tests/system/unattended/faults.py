@@ -1,4 +1,4 @@
-"""Takes one random machine away at a time, so the quorum always remains."""
+"""Gives random machines a fault. At most one voter has a fault at any time, so the quorum always remains."""
 
 from __future__ import annotations
 
@@ -6,68 +6,114 @@ import random
 import signal
 import time
 from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, ExitStack, contextmanager
 
-from tests.system.unattended.machines import Machine, Site
-from tests.system.unattended.record import Outage, Record
-from tests.system.unattended.workstation import Workstation
+from tests.system.nemesis.links import CUT, Rule, towards
+from tests.system.nemesis.network import CLIENTS
+from tests.system.real_fleet import faults
+from tests.system.real_fleet.fleet import Fleet
+from tests.system.real_fleet.record import parse_programs_log
+from tests.system.real_fleet.wide_area import SCALE, SERVER_LINKS, WORKER_LINKS
+from tests.system.unattended.cloud import Cloud
+from tests.system.unattended.record import Fault
 
-KINDS = ("kill", "freeze", "cut-off", "replace")
-#: After these times, the cluster considers a machine alive, suspect, suspect and dead.
-ABSENCES_S = (20, 70, 130, 200)
-#: The operator begins to replace a machine only when the cluster must have recovered without help.
-OPERATOR_DELAY_S = 125
+INTERVAL_S = 180
+#: After these times, the cluster considers a silent machine alive, suspect and dead.
+VOTER_DURATIONS_S, WORKER_DURATIONS_S = (20, 70, 150), (20, 70, 200, 400)
+LOST = "lost"
+
+
+def _limit_uplink(fleet: Fleet, machine: str, rule: Rule) -> AbstractContextManager[None]:
+    return fleet.network.rules(towards([machine], [CLIENTS, *fleet.cluster.nodes], rule))
+
+
+def cut_uplink(fleet: Fleet, machine: str) -> AbstractContextManager[None]:
+    return _limit_uplink(fleet, machine, CUT)
+
+
+def stall_uplink(fleet: Fleet, machine: str) -> AbstractContextManager[None]:
+    return _limit_uplink(fleet, machine, faults.ONLY_SMALL_PACKETS)
+
+
+@contextmanager
+def restart_machine(fleet: Fleet, machine: str) -> Iterator[None]:
+    """End the node and its jobs without closing a connection, and start the node again afterwards."""
+    node = fleet.cluster.nodes[machine]
+    with cut_uplink(fleet, machine):
+        fleet.cluster.signal_machine(node, signal.SIGSTOP)
+        fleet.cluster.signal_machine(node, signal.SIGKILL)
+        node.kill()
+        with fleet.programs_log.open("a") as log:
+            print("power-off", machine, "-", time.time(), file=log)
+        yield
+    node.start()
+
+
+@contextmanager
+def slow_down_machine(fleet: Fleet, machine: str) -> Iterator[None]:
+    if machine in fleet.cluster.voting:
+        link, fault_file = SERVER_LINKS[0], fleet.get_fault_file(machine, "slow-disk")
+        faults.slow_down_voter(fleet, machine)
+    else:
+        link, fault_file = WORKER_LINKS[0], fleet.get_fault_file(machine, "slowdown")
+        faults.slow_down_programs(fleet, machine)
+        faults.slow_down_uplink(fleet, machine)
+    yield
+    fault_file.unlink()
+    fleet.network.limit_bandwidth(machine, link.up_mbit / SCALE, link.down_mbit / SCALE, link.buffer_ms)
+
+
+TEMPORARY_FAULTS: dict[str, Callable[[Fleet, str], AbstractContextManager[None]]] = {
+    "restarted": restart_machine,
+    "slowed down": slow_down_machine,
+    "without an uplink": cut_uplink,
+    "with a stalled uplink": stall_uplink,
+}
 
 
 class FaultInjector:
-    def __init__(
-        self, site: Site, workstation: Workstation, record: Record, read_clock: Callable[[], float], seed: int
-    ) -> None:
-        self._site = site
-        self._workstation = workstation
-        self._record = record
-        self._read_clock = read_clock
+    def __init__(self, fleet: Fleet, cloud: Cloud, seed: int) -> None:
+        self._fleet = fleet
+        self._cloud = cloud
         self._random = random.Random(seed)
-        self._kinds = self._shuffle_kinds()
+        self._kinds: list[str] = []
+        self._active_faults: list[tuple[Fault, ExitStack]] = []
 
-    def _shuffle_kinds(self) -> Iterator[str]:
-        while True:
-            yield from self._random.sample(KINDS, len(KINDS))
+    def inject_fault(self, max_duration_s: float) -> Fault:
+        self._kinds = self._kinds or self._random.sample([LOST, *TEMPORARY_FAULTS], 1 + len(TEMPORARY_FAULTS))
+        kind = self._kinds.pop()
+        machine = self._choose_machine(kind)
+        if kind == LOST:
+            self._cloud.take_away_machine(machine)
+            return Fault(kind, machine, time.time(), 0)
+        durations_s = VOTER_DURATIONS_S if machine in self._fleet.cluster.voting else WORKER_DURATIONS_S
+        fault = Fault(kind, machine, time.time(), min(self._random.choice(durations_s), max_duration_s))
+        repair = ExitStack()
+        repair.enter_context(TEMPORARY_FAULTS[kind](self._fleet, machine))
+        self._fleet.faulty_machines.add(machine)
+        self._active_faults.append((fault, repair))
+        return fault
 
-    def inject_fault(self) -> None:
-        """Return when the machine is back, or has been replaced."""
-        kind = next(self._kinds)
-        machine = self._random.choice(list(self._site.machines.values()))
-        absence_s = OPERATOR_DELAY_S if kind == "replace" else self._random.choice(ABSENCES_S)
-        outage = Outage(kind, machine.name, machine.name.startswith("voter"), self._read_clock())
-        print(f"== minute {outage.start_s / 60:.1f}: {kind} {machine.name} for {absence_s} s", flush=True)
-        self._record.outages.append(outage)
-        machine.has_fault = True
-        self._take_away(machine, kind)
-        time.sleep(absence_s)  # The duration is part of the fault, and the default timeouts need real time.
-        outage.lost_until_s = self._read_clock()
-        if kind == "replace":
-            self._site.remove_machine(machine.name)
-            new_machine = self._site.add_machine("voter" if outage.is_voter else "worker")
-            self._workstation.replace_machine(machine, new_machine, is_voter=outage.is_voter)
-        else:
-            self._bring_back(machine, kind)
-            machine.has_fault = False
-        outage.end_s = self._read_clock()
+    def _choose_machine(self, kind: str) -> str:
+        """Choose a role first, because voters and trainers are few, but their faults matter most."""
+        fleet = self._fleet
+        workers = sorted(set(fleet.list_workers()) - fleet.faulty_machines)
+        runs = parse_programs_log(fleet.programs_log.read_text())
+        trainers = sorted({run.machine for run in runs if run.stage == "training" and not run.ended_s} & set(workers))
+        # Only a command replaces a lost voter.
+        is_voter_eligible = kind != LOST and fleet.faulty_machines.isdisjoint(fleet.cluster.voting)
+        roles = [workers, trainers or workers, *([fleet.cluster.voting] if is_voter_eligible else [])]
+        return self._random.choice(self._random.choice(roles))
 
-    def _take_away(self, machine: Machine, kind: str) -> None:
-        if kind == "freeze":
-            machine.signal_processes(signal.SIGSTOP)
-        elif kind == "cut-off":
-            machine.set_link("down")
-        else:
-            machine.power_off()
-        if kind == "replace":
-            machine.erase_data()
-
-    def _bring_back(self, machine: Machine, kind: str) -> None:
-        if kind == "freeze":
-            machine.signal_processes(signal.SIGCONT)
-        elif kind == "cut-off":
-            machine.set_link("up")
-        else:
-            machine.boot()
+    def repair_machines(self) -> None:
+        """End the faults whose time is over."""
+        for fault, repair in list(self._active_faults):
+            if time.time() < fault.started_s + fault.duration_s:
+                continue
+            self._active_faults.remove((fault, repair))
+            self._fleet.faulty_machines.remove(fault.machine)
+            rental = self._fleet.rentals.get(fault.machine)
+            if rental:
+                rental.outages.append((fault.started_s, rental.destroyed_s or time.time()))
+            if not (rental and rental.destroyed_s):
+                repair.close()

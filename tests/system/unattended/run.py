@@ -1,0 +1,143 @@
+"""Trains with the previous release, upgrades the fleet, and then only injects faults."""
+
+from __future__ import annotations
+
+import json
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+
+import httpx
+import msgspec
+
+from ringrift_cluster import __version__
+from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
+from tests.system.real_fleet.fleet import STARTS_AT_ONCE, Fleet, open_fleet
+from tests.system.real_fleet.workload import AUTOMATIC_SIZES, Workload, write_project
+from tests.system.unattended import faults
+from tests.system.unattended.cloud import Cloud
+from tests.system.unattended.observer import Observer
+from tests.system.unattended.provider import PRICE_CENTS
+from tests.system.unattended.record import Record
+from tests.system.unattended.workstation import Workstation
+
+VOTER_COUNT, CONFIG_COUNT = 3, 3
+SAMPLE_INTERVAL_S = 30
+#: The time limit of each step before the faults.
+STEP_TIMEOUT_S = 1_500
+#: The time after the last fault in which its alerts must end. The accounts, and their alert, cover ten minutes.
+SETTLING_S = 660
+
+
+class Run:
+    def __init__(self, fleet: Fleet, worker_count: int, seed: int) -> None:
+        self._fleet = fleet
+        self._worker_count = worker_count
+        self._cloud = Cloud(fleet)
+        self._injector = faults.FaultInjector(fleet, self._cloud, seed)
+        self._next_sample_s = 0.0
+        self.workstation = Workstation(fleet)
+        self.observer = Observer(fleet, self._cloud, self.workstation, worker_count)
+        self.record = self.observer.record
+
+    def _pass_time(self, timeout_s: float, condition: Callable[[], bool] = lambda: False) -> bool:
+        """Operate the cloud and observe the fleet. Return whether the condition came true in time."""
+        deadline_s = time.time() + timeout_s
+        while time.time() < deadline_s:
+            self._cloud.start_and_destroy_machines()
+            self._injector.repair_machines()
+            if time.time() >= self._next_sample_s:
+                self._next_sample_s = time.time() + SAMPLE_INTERVAL_S
+                self.observer.take_sample()
+            with suppress(httpx.HTTPError):
+                if condition():
+                    return True
+            time.sleep(1)  # The default timeouts need real time.
+        return False
+
+    def _wait_for(self, description: str, condition: Callable[[], bool]) -> None:
+        assert self._pass_time(STEP_TIMEOUT_S, condition), f"waited {STEP_TIMEOUT_S} s for {description}"
+        self._report(description)
+
+    def _report(self, text: str) -> None:
+        minute = (time.time() - self.record.fleet.started_s) / 60
+        print(f"== minute {minute:.1f}, {len(self._fleet.list_workers())} workers: {text}", flush=True)
+
+    def start_training(self, project: Path) -> None:
+        write_project(project, Workload(), CONFIG_COUNT, AUTOMATIC_SIZES)
+        budget_cents = self._worker_count * PRICE_CENTS
+        autoscaling = {"enabled": True, "provider": self._cloud.provider_command, "up_at_once": STARTS_AT_ONCE}
+        # `fill_budget` spends 1/26 of the daily budget per hour.
+        budgets = {"fill_budget": True, "budget_cents": budget_cents, "day_budget_cents": 27 * budget_cents}
+        self.workstation.run_command("settings", "set", "autoscaling", json.dumps(autoscaling | budgets))
+        self.workstation.run_command("projects", "add", str(project), "--no-try")
+        self._wait_for("a trained model of each config", self._has_each_config_trained)
+
+    def _has_each_config_trained(self) -> bool:
+        configs = self.record.samples[-1].configs if self.record.samples else {}
+        return sum(config.state_generation > 0 for config in configs.values()) == CONFIG_COUNT
+
+    def upgrade_fleet(self, release: Path) -> None:
+        """Follow the manual's steps for manually deployed nodes, with several workers at a time."""
+        cluster = self._fleet.cluster
+        self.workstation.run_command("cluster", "backup", str(cluster.folder / "before-upgrade.backup"))
+        cluster.image = release
+        workers = self._fleet.list_workers()
+        for index in range(0, len(workers), STARTS_AT_ONCE):
+            self._upgrade_nodes(workers[index : index + STARTS_AT_ONCE])
+        for voter in sorted(cluster.voting, key=lambda name: name == cluster.leader().name):
+            self._upgrade_nodes([voter])
+        self.workstation.run_command("cluster", "feature-level", str(SUPPORTED_FEATURE_LEVEL))
+        self.record.upgraded_s = time.time()
+        self._wait_for("a complete fleet", lambda: self._count_live_nodes() == VOTER_COUNT + self._worker_count)
+
+    def _upgrade_nodes(self, machines: list[str]) -> None:
+        node_ids = {self._cloud.node_ids.get(machine, machine): machine for machine in machines}
+        # A machine that has just been launched cannot be restarted yet.
+        self._pass_time(STEP_TIMEOUT_S, lambda: node_ids.keys() <= self.observer.read_table("peers").keys())
+        for node_id, machine in node_ids.items():
+            self._fleet.cluster.install_image(self._fleet.cluster.nodes[machine])
+            self.workstation.run_command("nodes", "restart", node_id)
+
+        def are_upgraded() -> bool:
+            peers = self.observer.read_table("peers")
+            are_voters_ready = all(voter.get("/status")["ready"] for voter in self._fleet.cluster.voter_nodes)
+            return are_voters_ready and all(peers[node_id]["facts"]["release"] == __version__ for node_id in node_ids)
+
+        self._wait_for(f"the new release on {', '.join(machines)}", are_upgraded)
+
+    def _count_live_nodes(self) -> int:
+        return sum(peer["status"] == "alive" for peer in self.observer.read_table("peers").values())
+
+    def inject_faults(self, minutes: float) -> None:
+        record = self.record
+        record.from_s = time.time()
+        record.to_s = record.from_s + 60 * minutes
+        for offset_s in range(0, round(60 * minutes), faults.INTERVAL_S):
+            fault = self._injector.inject_fault(max_duration_s=record.to_s - time.time())
+            record.faults.append(fault)
+            self._report(f"{fault.machine} {fault.kind}{f' for {fault.duration_s:.0f} s' if fault.duration_s else ''}")
+            self._pass_time(min(record.from_s + offset_s + faults.INTERVAL_S, record.to_s) - time.time())
+        self._pass_time(SETTLING_S, self._has_settled)
+
+    def _has_settled(self) -> bool:
+        sample = self.record.samples[-1]
+        return sample.at_s > self.record.to_s + SAMPLE_INTERVAL_S and not sample.alerts
+
+
+def run_scenario(folder: Path, releases: tuple[Path, Path], worker_count: int, minutes: float, seed: int) -> Record:
+    """Leave the nodes' logs, `status.txt` and `record.json` in `folder`, also if the run is interrupted."""
+    # The autoscaler replaces lost machines, and may also replace one that has another fault.
+    machine_count = worker_count + round(60 * minutes / faults.INTERVAL_S) + 1
+    with open_fleet(folder, VOTER_COUNT, machine_count, image=releases[0]) as fleet:
+        run = Run(fleet, worker_count, seed)
+        try:
+            run.start_training(folder / "project")
+            run.upgrade_fleet(releases[1])
+            run.inject_faults(minutes)
+        finally:
+            (folder / "status.txt").write_text(run.workstation.try_command("status").stdout)
+            run.observer.record_results()
+            (folder / "record.json").write_bytes(msgspec.json.encode(run.record))
+        return run.record
