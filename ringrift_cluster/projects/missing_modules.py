@@ -18,6 +18,7 @@ def find_missing_module(error: str) -> str:
     """Return the top-level module whose absence has ended a program, or an empty string.
 
     Only the error's first line counts, because the output may also report optional imports that the program survived.
+    The interpreter's message is the only source of this fact. It selects advice, and decides nothing about the job.
     """
     match = _MISSING_MODULE.search(error.partition("\n")[0])
     return match[1] if match else ""

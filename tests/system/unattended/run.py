@@ -53,7 +53,8 @@ class Run:
             with suppress(httpx.HTTPError):
                 if condition():
                     return True
-            time.sleep(1)  # The default timeouts need real time.
+            # Real nodes with the default timeouts have no clock to inject. This interval only paces the polling.
+            time.sleep(1)
         return False
 
     def _wait_for(self, description: str, condition: Callable[[], bool]) -> None:

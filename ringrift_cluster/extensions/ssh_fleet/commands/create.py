@@ -16,6 +16,7 @@ from executors.text import files as text_files
 from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.core.exit_codes import EXIT_INTERRUPTED, EXIT_REFUSED, EXIT_UNAVAILABLE, fail
 from ringrift_cluster.cli.core.file_errors import describe_read_error
+from ringrift_cluster.cli.render.format import get_first_line
 from ringrift_cluster.cli.render.output import emit
 from ringrift_cluster.cli.render.suggested_commands import add_given_options
 from ringrift_cluster.client import Client, ClientError, Unreachable
@@ -227,7 +228,7 @@ def _format_job_check(check: JobCheck) -> Iterator[str]:
     for stage in check.stages:
         if stage.state == "failing":
             yield f"           {stage.config}: {stage.stage} failed; see `ringrift-node logs {stage.job}`"
-            yield " " * 13 + stage.error.partition("\n")[0]
+            yield " " * 13 + get_first_line(stage.error)
     for alert in check.alerts:
         yield f"Alert:     {textwrap.indent(alert, ' ' * 11).lstrip()}"
 

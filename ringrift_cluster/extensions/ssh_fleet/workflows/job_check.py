@@ -88,4 +88,5 @@ def check_jobs(client: Client, node_ids: Collection[str], wait_s: float = WAIT_S
             # One missing module raises several alerts.
             alerts = {(row.config, row.missing_module or row.sentence): row.sentence for row in client.status().alarms}
             return msgspec.structs.replace(result, alerts=list(alerts.values()))
-        time.sleep(POLL_INTERVAL_S)  # Give the jobs time to end.
+        # The jobs run on other machines, so their states are polled. The deadline above bounds the wait.
+        time.sleep(POLL_INTERVAL_S)
