@@ -1,10 +1,11 @@
-"""An ext4 file system on a loop device, which can lose everything that is only in the page cache."""
+"""Ext4 file systems on loop devices."""
 
 from __future__ import annotations
 
 import os
 import shutil
 import subprocess
+import tempfile
 from pathlib import Path
 
 from tests.support.waiting import wait_until
@@ -17,8 +18,19 @@ def find_missing_requirement() -> str:
     return "" if is_supported else "needs root, loop devices and mkfs.ext4"
 
 
+def mount_temporary_disk(folder: Path, size_bytes: int) -> None:
+    """Mount a file system that never waits for the host's disk, and whose contents vanish when it is unmounted."""
+    folder.mkdir(parents=True)
+    with tempfile.NamedTemporaryFile(suffix=".img") as image:
+        image.truncate(size_bytes)
+        subprocess.run([str(_MKFS), "-q", "-m", "0", "-N", "200000", "-O", "^has_journal", image.name], check=True)
+        subprocess.run(["mount", "-o", "loop,nobarrier", image.name, folder], check=True)
+    (folder / "lost+found").rmdir()
+    folder.chmod(0o700)
+
+
 class LoopDisk:
-    """A sparse disk image that is mounted at `path`."""
+    """A sparse disk image that is mounted at `path`, and can lose everything that is only in the page cache."""
 
     def __init__(self, folder: Path) -> None:
         self.path = folder / "disk"

@@ -8,7 +8,7 @@ import signal
 import subprocess
 import sys
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -27,12 +27,15 @@ from tests.system.real_fleet.wide_area import SCALE, open_wide_area
 from tests.system.recovery.site import SETUP_S, RecoveryCluster
 
 BUCKET, BUCKET_PORT = "bucket", 9000
-#: The data directories are in memory, because fifty machines would otherwise wait for one disk.
 DISK_BYTES = 200 << 30
 #: More simultaneous starts would take so much of the shared cores that the voters time out.
 STARTS_AT_ONCE = 10
 #: A usual buffer would hold only two packets of a slow link.
 SLOW_LINK_BUFFER_MS = 2_000
+
+#: Creates a directory with a file system of the given size. The default is in memory, because fifty machines would
+#: otherwise wait for one disk.
+MountDisk = Callable[[Path, int], None]
 
 
 class RentedWorker(NodeProcess):
@@ -72,7 +75,12 @@ class VoterCluster(RecoveryCluster):
 
 class Fleet:
     def __init__(
-        self, cluster: VoterCluster, network: Network, worker_names: Sequence[str], cleanup: contextlib.ExitStack
+        self,
+        cluster: VoterCluster,
+        network: Network,
+        worker_names: Sequence[str],
+        mount_disk: MountDisk,
+        cleanup: contextlib.ExitStack,
     ) -> None:
         self.cluster = cluster
         self.network = network
@@ -84,6 +92,7 @@ class Fleet:
         #: The machines that have a temporary fault, and that an observer therefore does not ask.
         self.faulty_machines: set[str] = set()
         self._unused_names = iter(worker_names)
+        self._mount_disk = mount_disk
         self._cleanup = cleanup
         assignments = self.run_cli("nodes", "join-command", "--env").splitlines()
         self._join_variables = dict(line.split("=", 1) for line in assignments)
@@ -103,7 +112,7 @@ class Fleet:
         name, cluster = next(self._unused_names), self.cluster
         variables = {"MACHINE": name, "PROGRAMS_LOG": str(self.programs_log)}
         variables |= {} if provider_flags else self._join_variables
-        mounted(cluster.folder / name, DISK_BYTES)
+        self._mount_disk(cluster.folder / name, DISK_BYTES)
         cluster.nodes[name] = worker = RentedWorker(
             name,
             cluster="",
@@ -169,6 +178,7 @@ def open_fleet(
     has_bucket: bool = False,
     scale: int = SCALE,
     image: Path | None = None,
+    mount_disk: MountDisk = mounted,
 ) -> Iterator[Fleet]:
     """Start the voters of a fleet. `max_workers` includes replacements. The nodes' logs remain in `folder`."""
     worker_names = [f"w{number + 1}" for number in range(max_workers)]
@@ -177,8 +187,10 @@ def open_fleet(
         mounted(machines, DISK_BYTES)
         cleanup.callback(unmount, machines)
         cleanup.callback(_copy_logs, machines, folder)
-        servers = [*RecoveryCluster.names(voters, 0), BUCKET]
-        network = cleanup.enter_context(open_wide_area(servers, worker_names, scale))
+        voter_names = RecoveryCluster.names(voters, 0)
+        for name in voter_names:
+            mount_disk(machines / name, DISK_BYTES)
+        network = cleanup.enter_context(open_wide_area([*voter_names, BUCKET], worker_names, scale))
         flags = cleanup.enter_context(_serve_bucket(network, machines)) if has_bucket else ()
         cluster = VoterCluster(
             machines,
@@ -194,7 +206,7 @@ def open_fleet(
         cluster.start()
         voter = cluster.voter_nodes[0]
         wait_until(lambda: voter.get("/status")["alive_peers"] == voters, "the voters to join", SETUP_S)
-        yield Fleet(cluster, network, worker_names, cleanup)
+        yield Fleet(cluster, network, worker_names, mount_disk, cleanup)
 
 
 def _copy_logs(source: Path, target: Path) -> None:

@@ -13,6 +13,7 @@ from pathlib import Path
 
 from ringrift_cluster.fleet.wheel import Wheel, build_wheel_from_commit, build_wheel_from_running_code
 from tests.system.nemesis import network
+from tests.system.power_cuts import loop_disk
 from tests.system.real_fleet.fault_figures import format_accounts
 from tests.system.real_fleet.figures import format_figures
 from tests.system.unattended import checks
@@ -52,7 +53,7 @@ def main() -> int:
     args = parser.parse_args()
     if args.minutes < 1 or args.workers < 5:
         parser.error(f"{args.minutes} minutes with {args.workers} workers are too few; use at least 1 and 5")
-    if reason := network.find_missing_for_wide_area():
+    if reason := network.find_missing_for_wide_area() or loop_disk.find_missing_requirement():
         parser.error(f"cannot run the check: {reason}")
     network.sweep()
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))

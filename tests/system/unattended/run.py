@@ -13,6 +13,7 @@ import msgspec
 
 from ringrift_cluster import __version__
 from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
+from tests.system.power_cuts.loop_disk import mount_temporary_disk
 from tests.system.real_fleet.fleet import STARTS_AT_ONCE, Fleet, open_fleet
 from tests.system.real_fleet.workload import AUTOMATIC_SIZES, Workload, write_project
 from tests.system.unattended import faults
@@ -131,7 +132,8 @@ def run_scenario(folder: Path, releases: tuple[Path, Path], worker_count: int, m
     """Leave the nodes' logs, `status.txt` and `record.json` in `folder`, also if the run is interrupted."""
     # The autoscaler replaces lost machines, and may also replace one that has another fault.
     machine_count = worker_count + round(60 * minutes / faults.INTERVAL_S) + 1
-    with open_fleet(folder, VOTER_COUNT, machine_count, image=releases[0]) as fleet:
+    # Every node sees the host's memory. Files in memory would look like a leak, and raise `memory_filling`.
+    with open_fleet(folder, VOTER_COUNT, machine_count, image=releases[0], mount_disk=mount_temporary_disk) as fleet:
         run = Run(fleet, worker_count, seed)
         try:
             run.start_training(folder / "project")
