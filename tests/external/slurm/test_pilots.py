@@ -159,7 +159,8 @@ def test_a_training_job_outlives_three_pilots_and_a_requeue(site: Site):
     site.change_policy(up_pause_ms=3_600_000)  # Otherwise a replacement could race with the requeued pilot.
     slurm.run("scontrol", "requeue", second)
     wait_until(lambda: second in slurm.pilots("PENDING"), "the requeue", 60.0)
-    slurm.run("scontrol", "update", f"job={second}", "StartTime=now")
+    # Slurm refuses to start a job in the same second in which the requeue has revoked its credential.
+    slurm.run("scontrol", "update", f"job={second}", "StartTime=now+2seconds")
     assert site.wait_for_attempt(3) == second
     site.change_policy(up_pause_ms=1)
     slurm.run("scancel", "--batch", "--signal=USR1", second)
