@@ -26,7 +26,8 @@ def cluster(guest: Guest) -> Cluster:
 
 def test_a_power_cut_loses_nothing_that_was_acknowledged(cluster: Cluster, guest: Guest) -> None:
     # Emulation is so slow that the kernel's periodic writeback would hide a missing sync.
-    guest.root.run("sysctl vm.dirty_writeback_centisecs=0")
+    # An interval of 0 would wake the flusher at every first write, and an idle cgroup's files would be written at once.
+    guest.root.run("sysctl vm.dirty_writeback_centisecs=360000; sync")
     node = cluster.get_node(SYSTEM.node_id)
     cluster.complete_job("before-cut", 'mkdir -p "$HOME/.cache"; [ "$HOME" = /root ]')
     jobs = cluster.wait_for_completion("before-cut")
