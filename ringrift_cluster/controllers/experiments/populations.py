@@ -147,10 +147,12 @@ class _RatedMember(NamedTuple):
 
 def _rate_members_and_choose_replacement(state: State, population: Population, number: int, plan: Plan) -> Round:
     """Rate the members from the matches of a round, and decide which member to replace."""
-    if plan.status is not PlanStatus.COMPLETED:
-        return Round(number)
     # Use only this round's matches, because the games that promoted a model overestimate its strength.
-    table = ConfigResults("", tuple(get_plan_results(state, plan.spec.plan).values()), {}, counts_all_pairs=True)
+    results = get_plan_results(state, plan.spec.plan)
+    # All games of a completed plan may have been voided since.
+    if plan.status is not PlanStatus.COMPLETED or not results:
+        return Round(number)
+    table = ConfigResults("", tuple(results.values()), {}, counts_all_pairs=True)
     ratings = {rating.participant: _RatedMember(rating.elo, rating.stderr) for rating in compute_rankings(table)}
     mean_elo = sum(rating.elo for rating in ratings.values()) / len(ratings)
     trainers = []

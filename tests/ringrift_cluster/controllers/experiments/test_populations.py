@@ -14,9 +14,10 @@ from ringrift_cluster.controllers.experiments.populations import advance_populat
 from statemachine import queries, snapshot_format
 from statemachine.commands.artifacts import DropHolder
 from statemachine.commands.branches import EndBranch, TakeBackBranch, TakeOverBranch
-from statemachine.commands.plans import EndPlan
+from statemachine.commands.matches import VoidNodeMatches
+from statemachine.commands.plans import EndPlan, ForfeitMatch
 from statemachine.commands.populations import ROUNDS, EndRound
-from statemachine.evaluation.progress import get_plan_results
+from statemachine.evaluation.progress import get_plan_results, list_playable_matches
 from statemachine.generated_ids import build_population_round_id
 from statemachine.schema.branches import BranchStatus
 from statemachine.tallies import total_games
@@ -113,6 +114,30 @@ def test_a_round_whose_matches_are_cancelled_or_have_one_champion_alone_replaces
         fleet.run_round()
     said = fleet.population.rounds[before]
     assert (said.elo, said.weakest) == ({}, "")
+
+
+@pytest.mark.parametrize(
+    ("cause", "status"), [("unplayable", "abandoned"), ("forfeited", "abandoned"), ("voided", "completed")]
+)
+def test_a_round_without_games_replaces_nobody(cause: str, status: str) -> None:
+    fleet = population(4, machine_ms=MACHINE_MS // 4)
+    while not (plan := next((p for p in fleet.state.plans.values() if p.status == "running"), None)):
+        fleet.run_round()
+    name, earlier_rounds = plan.spec.plan, len(fleet.population.rounds)
+    policies = fleet.policies
+    fleet.policies = {key: policy for key, policy in policies.items() if policy is not advance_population_rounds}
+    if cause != "voided":
+        while meetings := list_playable_matches(fleet.state.plans[name], {}):
+            loser = meetings[0].a if cause == "forfeited" else ""
+            fleet.apply_command(ForfeitMatch(name, meetings[0].name, "test", loser))
+    while fleet.state.plans[name].status == "running":
+        fleet.run_round()
+    for node in fleet.names:
+        fleet.apply_command(VoidNodeMatches(node, "test"))
+    assert (fleet.state.plans[name].status, get_plan_results(fleet.state, name)) == (status, {})
+    fleet.policies = policies
+    empty_round = ended(fleet).population.rounds[earlier_rounds]
+    assert (empty_round.elo, empty_round.weakest) == ({}, "")
 
 
 def test_a_manually_stopped_member_is_excluded_and_the_others_continue() -> None:
