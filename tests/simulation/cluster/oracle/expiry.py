@@ -8,6 +8,7 @@ from collections.abc import Iterable
 from statemachine.commands import Command
 from statemachine.commands.matches import VoidMatch, VoidNodeMatches
 from statemachine.feature_levels import EXPIRING_DETAILS, JOB_TIME_SUMS
+from statemachine.schema.job_times import JobTime
 from statemachine.schema.jobs import Job
 from statemachine.schema.matches import Match, pair_key
 from statemachine.schema.work import Work
@@ -27,6 +28,7 @@ class ExpiryOracle:
         #: The rows of the previous check. Only the configs that nobody deletes count.
         self._matches: list[Match] = []
         self._jobs: list[Job] = []
+        self._job_times: list[JobTime] = []
         self._trainings: list[Work] = []
         self._expired_counts: Counter[str] | None = None
         self._summed_ms: dict[str, int] = {}
@@ -80,9 +82,12 @@ class ExpiryOracle:
         summed_ms = {key: row.run_ms for key, row in state.job_times.items() if row.config in CONFIGS}
         if sum(run_ms - self._summed_ms.get(key, 0) for key, run_ms in summed_ms.items()) < deleted_ms:
             self._report("the bill lacks the time of jobs that were deleted early")
-        if any(row.end_ms < oldest_ms - DELAY_MS for row in state.job_times.values()):
+        # An item can end long after its first job, whose sum is then already due when it is created.
+        unchanged_rows = (row for row in self._job_times if state.job_times.get(row.key) == row)
+        if any(row.end_ms < oldest_ms - DELAY_MS for row in unchanged_rows):
             self._world.findings.report(Rule.LEFTOVERS, "a sum of job times has not expired")
         self._summed_ms = summed_ms
+        self._job_times = [*state.job_times.values()]
         if state.cluster.supports(JOB_TIME_SUMS):
             # A job can outlast its item by the time that it takes to stop, and is deleted with the item.
             jobs = (job for job in state.jobs.values() if job.config in CONFIGS)

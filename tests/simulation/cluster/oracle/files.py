@@ -15,7 +15,7 @@ from statemachine.commands.jobs import CompleteJob, ReinstateJob, SaveCheckpoint
 from statemachine.commands.orphans import RegisterOrphan
 from statemachine.schema.artifacts import TRAINING_STATE
 from statemachine.schema.plans import PlanStatus
-from statemachine.schema.work import OPEN_WORK
+from statemachine.schema.work import OPEN_WORK, WorkStatus
 from statemachine.work.availability import is_artifact_unavailable
 from statemachine.work.window import has_collapsed
 from tests.simulation.cluster.findings import Rule
@@ -51,6 +51,8 @@ class FileOracle:
         self._unread_games = unread_games
         #: The game files that the cluster played, by digest, oldest first.
         self._played: dict[str, PlayedFile] = {}
+        #: The played files of cancelled items. They count only if they are later registered as orphans.
+        self._discarded_games: set[str] = set()
         #: The queued imports that no completed item has read.
         self._unread_imports: set[str] = set()
         self._promotions: dict[str, Promotion] = {}
@@ -150,6 +152,8 @@ class FileOracle:
                 for output in job.outputs:
                     if output.kind == "games":
                         self._played[output.digest] = PlayedFile(job.config, output.counts["games"], model)
+                        if state.work[job.work].status is WorkStatus.CANCELLED:
+                            self._discarded_games.add(output.digest)
             case DeleteResource(resource=resource):
                 # A new config of the same name starts without games.
                 files = self._played.items()
@@ -157,6 +161,7 @@ class FileOracle:
             case QueueGames(digest=digest):
                 self._unread_imports.add(digest)
             case RegisterOrphan(digest=digest) if digest in self._played:
+                self._discarded_games.discard(digest)
                 # Recovered games count as the newest. A further copy of a registered file changes nothing.
                 if state.artifacts[digest].created_at_ms == state.now_ms:
                     self._played[digest] = self._played.pop(digest)
@@ -237,7 +242,7 @@ class FileOracle:
                 return
             # A copy on a lost disk counts, by the limit "The cluster learns of a node's changes with a delay".
             seems_available = digest in state.artifacts and not is_artifact_unavailable(state, digest)
-            exists = seems_available or self._training.exists(digest)
+            exists = seems_available or (self._training.exists(digest) and digest not in self._discarded_games)
             if file.config in sources and exists and not has_collapsed(state, file.model):
                 missing_games -= file.games
                 yield digest
