@@ -212,13 +212,16 @@ def test_every_simulated_card_passes(tmp_path: Path) -> None:
 @pytest.mark.long("test-gpu-variants")
 @pytest.mark.parametrize("has_openspiel", [True, False], ids=["openspiel", "built_in"])
 def test_wrong_numbers_fail_the_steps_that_use_them(tmp_path: Path, has_openspiel: bool) -> None:
-    policy_operator = "conv2d" if has_openspiel else "conv1d"
+    activations = ("relu", "relu_")
     faults = [
-        ({"convolution": 1.1, "conv2d": 1.1}, {"inference"}, set()),
-        ({"convolution_backward": 1.1}, {"training"}, {"inference", "selfplay", "evaluation"}),
+        # The startup check computes a convolution and its gradients, so the later steps need other faults.
+        ({"convolution": 1.1, "conv2d": 1.1}, {"startup"}, set()),
+        ({"convolution_backward": 1.1}, {"startup"}, set()),
+        (dict.fromkeys(activations, 1.1), {"inference"}, {"startup"}),
+        ({"threshold_backward": 1.1}, {"training"}, {"inference", "selfplay", "evaluation"}),
         ({"_foreach_sqrt": 2}, {"training"}, {"inference", "selfplay", "evaluation"}),
-        ({"convolution": -1, policy_operator: -1}, {"inference", "training", "evaluation"}, set()),
-        ({"convolution": math.nan, "conv2d": math.nan}, set(STEP_NAMES), set()),
+        (dict.fromkeys(activations, -1), {"inference", "training", "evaluation"}, set()),
+        (dict.fromkeys(activations, math.nan), set(STEP_NAMES), set()),
     ]
     variables = simulate_cuda_machine(tmp_path / "cuda", *[L4] * len(faults))
     if not has_openspiel:
