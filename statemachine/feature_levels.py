@@ -8,7 +8,7 @@ To find the commands that a rule adds, search `statemachine/commands/` for `requ
 """
 
 #: The newest feature level that this release can apply.
-SUPPORTED_FEATURE_LEVEL = 8
+SUPPORTED_FEATURE_LEVEL = 9
 #: A level higher than any real feature level.
 NEWEST = 1_000
 #: The level at which a cluster starts, before its first leader raises the level. No rule below applies.
@@ -395,3 +395,8 @@ EXPIRING_DETAILS = 8
 BOUNDED_DEPTH = 8
 #: The gating tests of a mature config can accept smaller gains, and do in new OpenSpiel configs on CPUs.
 MATURE_GATES = 8
+
+# Level 9
+
+#: The values of variables and of the provider's command are secrets, which only voters store.
+VOTER_SECRETS = 9

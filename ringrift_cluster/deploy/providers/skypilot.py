@@ -41,7 +41,7 @@ TYPES: dict[str, dict[str, Any]] = {
     },
 }
 #: The ringrift-cluster wheel to install on new machines. This file must exist on every voter.
-WHEEL = Path("/opt/ringrift/ringrift_cluster-0.8.0-py3-none-any.whl")
+WHEEL = Path("/opt/ringrift/ringrift_cluster-0.9.0-py3-none-any.whl")
 #: Setup script for new machines. SkyPilot's images have Python 3.10, so uv installs a newer version. ringrift-cluster
 #: then installs the tested versions of its dependencies, and the torch build that matches the GPU driver.
 #: pip runs in isolation, because the image's pip settings could send the wheel to another directory.
