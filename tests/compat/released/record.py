@@ -1,16 +1,11 @@
-"""Write down what a release offers and stores, once, from its own tree: python -m tests.compat.released.record COMMIT
+"""Records a release's data, once, in that release's tree: python -m tests.compat.released.record COMMIT
 
-COMMIT/interface.json   what it offers to programs
-COMMIT/types.json       the types of the Python client, by module
-COMMIT/closed.json      the names that the client accepts in responses, where it refuses any other name
-COMMIT/workloads.json   the public names that each module of the built-in workloads defines
 COMMIT/data.tar.xz      data directories of a voter `v1` and a follower `f1`, and a backup
 COMMIT/rows.json        the rows that they hold
 """
 
 from __future__ import annotations
 
-import ast
 import json
 import re
 import shutil
@@ -25,17 +20,16 @@ from typing import Any
 import httpx
 import msgspec
 
-import executors.workloads
 from statemachine.commands import Command, encode_command
 from statemachine.commands.cluster import ChangeSetting
+from statemachine.commands.plans import PinTemplate
 from statemachine.commands.tokens import CreateToken
-from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from statemachine.replica import CommittedProposal
 from statemachine.settings import codec as settings_codec
+from statemachine.settings.autoscaling import Autoscaling
 from statemachine.settings.templates import Template
 from statemachine.types import Scope
-from tests.compat.released.interface import list_closed_sets, metrics, offered, types
-from tests.ringrift_cluster.api.conftest import populate_cluster
+from tests.ringrift_cluster.api.conftest import CONFIG, populate_cluster
 from tests.support.node_processes import WORKLOAD, NodeProcess, TestCluster
 from tests.support.waiting import wait_until
 
@@ -58,31 +52,21 @@ def rows(directory: Path) -> Any:
     return json.loads(subprocess.run(words, check=True, capture_output=True).stdout)["tables"]
 
 
-def list_public_names(file: Path) -> list[str]:
-    """Return the functions, classes and variables without a leading underscore that a module defines."""
-    names: set[str] = set()
-    for statement in ast.parse(file.read_text()).body:
-        match statement:
-            case ast.FunctionDef(name=name) | ast.AsyncFunctionDef(name=name) | ast.ClassDef(name=name):
-                names.add(name)
-            case ast.Assign(targets=[ast.Name(id=name)]) | ast.AnnAssign(target=ast.Name(id=name)):
-                names.add(name)
-    return sorted(name for name in names if not name.startswith("_"))
+def run_command_with_secret(voter: NodeProcess) -> None:
+    command = ["run", "--api", voter.url, "-e", "API_KEY=secret-of-command", "--", "true"]
+    subprocess.run([*NODE, *command], check=True)
 
 
-def record_workloads(into: Path) -> None:
-    package = Path(executors.workloads.__file__).parent
-    lines = []
-    for file in sorted(package.rglob("*.py")):
-        module = ".".join(file.relative_to(package).with_suffix("").parts).removesuffix(".__init__")
-        if not any(part.startswith("_") for part in module.split(".")):
-            lines.append(f" {json.dumps(module)}: {json.dumps(list_public_names(file))}")
-    (into / "workloads.json").write_text("{\n" + ",\n".join(lines) + "\n}\n")
+def store_settings_with_secrets(voter: NodeProcess) -> None:
+    """Store a template, a pinned copy of its previous value, and a provider command, each with its own secret."""
 
+    def define_template(secret: str) -> ChangeSetting:
+        template = Template(argv=("true",), env={"API_KEY": secret, "RUN_NAME": "run-{work}"}, stdio="files")
+        return ChangeSetting("template/keyed", settings_codec.encode(template))
 
-def record_closed_sets(into: Path) -> None:
-    recording = {"level": SUPPORTED_FEATURE_LEVEL, "sets": list_closed_sets(SUPPORTED_FEATURE_LEVEL)}
-    (into / "closed.json").write_text(json.dumps(recording, indent=1, sort_keys=True) + "\n")
+    autoscaling = Autoscaling(provider=("provider", "--api-key", "secret-of-provider"))
+    run(voter, define_template("secret-of-pinned-template"), PinTemplate("keyed", CONFIG))
+    run(voter, define_template("secret-of-template"), ChangeSetting("autoscaling", settings_codec.encode(autoscaling)))
 
 
 def record(into: Path) -> None:
@@ -98,10 +82,11 @@ def record(into: Path) -> None:
             item = {"work_id": "real", "work_type": "games", "template": "games", "params": {"games": "3"}}
             voter.post("/work/add", item).raise_for_status()
             wait_until(lambda: voter.get("/work/real")["work"]["status"] == "completed", "the item to be done")
+            run_command_with_secret(voter)
             remote_replica = SimpleNamespace(commit_commands=lambda *commands: run(voter, *commands))
             populate_cluster(remote_replica)  # type: ignore[arg-type]
             run(voter, CreateToken(name="operator", scope=Scope.ADMIN, sha256="ab" * 32))
-            samples = metrics(httpx.get(f"{voter.url}/metrics").text)
+            store_settings_with_secrets(voter)
             subprocess.run([*NODE, "backup", str(Path(scratch, "backup")), "--api", voter.url], check=True)
             for node in cluster.nodes.values():
                 node.terminate()
@@ -111,13 +96,6 @@ def record(into: Path) -> None:
         with tarfile.open(into / "data.tar.xz", "w:xz") as packed:
             for name in ("v1", "f1", "backup"):
                 packed.add(Path(scratch, name), name, filter=lambda file: None if NOT_KEPT.search(file.name) else file)
-    found = offered()
-    found["metrics"] = sorted({*found["metrics"], *samples})
-    used = sorted(f"{kind.__module__}:{kind.__name__}" for kind in types(taken=True) | types(taken=False))
-    (into / "types.json").write_text(json.dumps(used, indent=1) + "\n")
-    (into / "interface.json").write_text(json.dumps(found, indent=1, sort_keys=True) + "\n")
-    record_workloads(into)
-    record_closed_sets(into)
 
 
 if __name__ == "__main__":

@@ -35,7 +35,7 @@ from tests.support.waiting import wait_until
 
 #: Shorter than `retention.dead_peer_ms`, so that a heartbeat after each step keeps a node.
 STEP_MS = 6 * 3_600_000
-RELEASES = sorted(path.parent for path in Path(__file__).parent.glob("*/interface.json"))
+RELEASES = sorted(path.parent for path in Path(__file__).parent.glob("*/rows.json"))
 
 
 def rows(directory):
@@ -92,10 +92,10 @@ def test_a_voter_goes_on_from_released_data_and_offers_what_was_offered(release,
     assert voter.get("/work/real")["work"]["counts"] == {"games": 3, "positions": 21}
     # The voter's own agent may have taken it already.
     assert voter.get("/work/later")["work"]["status"] in ("pending", "claimed", "running", "completed")
-    wanted = json.loads((release / "interface.json").read_text())
-    now = offered()
-    now["metrics"] = {*now["metrics"], *metrics(httpx.get(f"{voter.url}/metrics").text)}
-    assert [*lost(wanted, now)] == []
+    if (interface_file := release / "interface.json").exists():
+        now = offered()
+        now["metrics"] = {*now["metrics"], *metrics(httpx.get(f"{voter.url}/metrics").text)}
+        assert [*lost(json.loads(interface_file.read_text()), now)] == []
 
 
 def test_every_row_that_a_release_stored_is_there(release, data):
@@ -151,6 +151,20 @@ def test_a_backup_of_a_release_becomes_a_cluster(data):
     )
     assert result.returncode == 0, result.stderr
     assert rows(data / "anew")["work"]["real"]["status"] == "completed"
+
+
+def test_a_backup_in_format_4_is_restored_with_its_wrapped_rows(tmp_path):
+    """A node of 0.8.0 sent this backup to a client of feature level 6, so it wrapped the templates with `stdio`."""
+    release = Path(__file__).parent / "282da93"
+    backup = release / "format-4.backup"
+    assert b"format_4_section" in backup.read_bytes()
+    result = run_cli("restore", str(backup), "--data-dir", str(tmp_path / "new"), "--cluster", "v1=127.0.0.1:8770")
+    assert result.returncode == 0, result.stderr
+    recorded_rows = json.loads((release / "rows.json").read_text())
+    restored_rows = rows(tmp_path / "new")
+    for table in ("settings", "pinned_templates", "models", "matches"):
+        assert recorded_rows[table]
+        assert [*changed(recorded_rows[table], restored_rows[table], table)] == []
 
 
 @pytest.mark.parametrize("path", sorted(Path(__file__).parent.glob("*/closed.json")), ids=lambda path: path.parent.name)
