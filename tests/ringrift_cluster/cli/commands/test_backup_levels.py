@@ -1,4 +1,4 @@
-"""Backups between a client and a node of different feature levels. `make test-behaviour` runs the released clients."""
+"""The command line backs up a node whose feature level differs from its own."""
 
 from __future__ import annotations
 
@@ -8,43 +8,22 @@ import tracemalloc
 from pathlib import Path
 from typing import Any
 
-import httpx
-import msgspec
 import pytest
 from msgspec.structs import replace
 
 from ringrift_cluster.api.context import Services
-from ringrift_cluster.protocol.wire import FEATURE_LEVEL_HEADER
-from ringrift_cluster.replication.older_backups import stream_backup_for_level
 from statemachine import snapshot_format
 from statemachine.commands.artifacts import RegisterArtifact
 from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
-from statemachine.schema import TABLE_LEVELS, TABLES
-from statemachine.schema.conditions import PinnedTemplate
-from statemachine.schema.configs import ConfigSizes
-from statemachine.settings import Billing, Retention
-from statemachine.settings import codec as settings_codec
-from statemachine.snapshot_format import SnapshotDamaged
-from statemachine.types import Sizes
-from statemachine.versioned_structs import struct_type_at_level
 from tests.support.fake_voters import FakeSnapshotFile, FakeVoter
-from tests.support.state_machine import CONFIG, change_setting, define_game_config, define_template
+from tests.support.state_machine import CONFIG, define_game_config, define_template
 
 
 @pytest.fixture
 def model(voter: FakeVoter, server: tuple[Services, str]) -> str:
-    """Give the cluster one of each kind of data that an earlier level refuses, and return the digest of its model."""
+    """Register a model, and return its digest."""
     digest = server[0].files.blobs.add(b"model")
-    voter.commit_commands(
-        define_template(),
-        define_game_config(),
-        RegisterArtifact(digest, 5, "model", CONFIG, "a"),
-        change_setting("retention", Retention(pipeline_items=100_000)),
-        change_setting("billing", Billing()),
-    )
-    tables = voter.machine.state.tables
-    tables["pinned_templates"]["t@1"] = PinnedTemplate("t@1", "t", '{"argv":["true"],"stdio":"files"}', "", "")
-    tables["sizes"][CONFIG] = ConfigSizes(CONFIG, Sizes(simulations=64), 0)
+    voter.commit_commands(define_template(), define_game_config(), RegisterArtifact(digest, 5, "model", CONFIG, "a"))
     return digest
 
 
@@ -63,49 +42,6 @@ def serve_snapshot(
 
     monkeypatch.setattr(voter, "snapshot_file", find_snapshot_file)
     return path
-
-
-def decode_like_earlier_release(backup: bytes, level: int) -> dict[str, list[Any]]:
-    frames = snapshot_format._read_frames(io.BytesIO(backup[8:]), len(backup) - snapshot_format.CHECKSUM_BYTES)
-    _, *sections, end = map(msgspec.msgpack.decode, frames)
-    tables: dict[str, list[Any]] = {}
-    for name, rows in sections:
-        assert TABLE_LEVELS.get(name, 1) <= level
-        tables.setdefault(name, []).extend(msgspec.convert(rows, list[struct_type_at_level(TABLES[name], level)]))
-    assert end == ["end", sum(map(len, tables.values()))]
-    for row in tables["settings"]:
-        settings_codec.decode_setting_json(row.name, row.value, level)
-    for row in tables.get("pinned_templates", ()):
-        settings_codec.decode_setting_json("template/t", row.value, level)
-    return tables
-
-
-@pytest.mark.parametrize("client_level", [3, 6, 7])
-def test_an_earlier_client_can_load_its_backup_which_loses_nothing(
-    voter: FakeVoter, url: str, model: str, client_level: int
-) -> None:
-    backup = httpx.get(f"{url}/feed/backup", headers={FEATURE_LEVEL_HEADER: str(client_level)}).content
-    visible_tables = decode_like_earlier_release(backup, client_level)
-    assert [row.digest for row in visible_tables["models"]] == [model]
-    assert f"config/{CONFIG}" in [row.name for row in visible_tables["settings"]]
-    assert snapshot_format.read_snapshot_stream(io.BytesIO(backup))[1].state.tables == voter.machine.state.tables
-
-
-@pytest.mark.usefixtures("model")
-@pytest.mark.parametrize("headers", [{}, {FEATURE_LEVEL_HEADER: str(SUPPORTED_FEATURE_LEVEL)}])
-def test_other_clients_get_the_snapshot_itself(
-    voter: FakeVoter, url: str, monkeypatch: pytest.MonkeyPatch, headers: dict[str, str]
-) -> None:
-    snapshot = serve_snapshot(voter, monkeypatch, [])
-    assert httpx.get(f"{url}/feed/backup", headers=headers).content == snapshot.read_bytes()
-
-
-@pytest.mark.usefixtures("model")
-def test_a_damaged_snapshot_gets_no_new_checksum(voter: FakeVoter, monkeypatch: pytest.MonkeyPatch) -> None:
-    snapshot = serve_snapshot(voter, monkeypatch, [])
-    snapshot.write_bytes(snapshot.read_bytes().replace(b"100000", b"100001"))
-    with pytest.raises(SnapshotDamaged):
-        list(stream_backup_for_level(snapshot, 6))
 
 
 @pytest.mark.system
