@@ -28,7 +28,7 @@ from tests.system.cluster.test_fleet import WITHOUT_SYSTEMD, Operator
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long("test-upgrade")]
 
-PREVIOUS_COMMIT = os.environ.get("RINGRIFT_TEST_UPGRADE_FROM") or "81eda71"
+PREVIOUS_COMMIT = os.environ.get("RINGRIFT_TEST_UPGRADE_FROM") or "282da93"
 #: Leases are long enough to survive a node restart on a busy machine.
 TIMING = Timing(
     heartbeat_ms=1_000, suspect_after_ms=5_000, dead_after_ms=60_000, lease_ms={"default": 60_000}, grace_ms=5_000

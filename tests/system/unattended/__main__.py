@@ -20,7 +20,7 @@ from tests.system.unattended import checks
 from tests.system.unattended.record import Record
 from tests.system.unattended.run import run_scenario
 
-PREVIOUS_RELEASE = "81eda71"
+PREVIOUS_RELEASE = "282da93"
 
 
 def unpack_wheel(wheel: Wheel, folder: Path) -> Path:
