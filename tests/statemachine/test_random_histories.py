@@ -47,7 +47,8 @@ from statemachine.commands.tokens import CreateToken, RedeemToken, RevokeToken
 from statemachine.commands.work import AddWork, AddWork2, CancelWork, ClaimWork, PlaceWork, RetryWork
 from statemachine.errors import Code, Done, Rejected
 from statemachine.evaluation.elo import compute_rankings, get_config_match_results
-from statemachine.feature_levels import BASE_LEVEL, SUPPORTED_FEATURE_LEVEL
+from statemachine.feature_levels import BASE_LEVEL, GAME_DEDUPLICATION, SUPPORTED_FEATURE_LEVEL
+from statemachine.schema.artifacts import Artifact
 from statemachine.schema.jobs import LIVE_JOB, Job
 from statemachine.tallies import total_games
 from statemachine.types import Beat, Dimension, Evidence, Format, Input, JobProgress, Needs, Output, Scope, Take
@@ -144,6 +145,7 @@ class Histories(RuleBasedStateMachine):
     def send(self, command: Command, again: bool = True) -> None:
         """Commit a command on every replica. Rejected and repeated commands must change nothing."""
         before = rows_digest(self.cluster.state)
+        earlier_files = dict(self.cluster.state.artifacts)
         recalled = isinstance(command, IdempotentCommand) and command.request in self.cluster.state.requests
         self._commit(command)
         result = self.cluster.last
@@ -153,7 +155,7 @@ class Histories(RuleBasedStateMachine):
             assert result.detail
             assert after == before, f"{command} was refused and changed rows"
         elif not recalled:
-            self._count(command, result)
+            self._count(command, result, earlier_files)
         if again:
             self._commit(command)
             assert rows_digest(self.cluster.state) == after, f"{command} changed rows when it was repeated"
@@ -167,13 +169,18 @@ class Histories(RuleBasedStateMachine):
             assert self.twin.apply(*commands) == results
             assert self.twin.machine.chain == self.cluster.machine.chain, "the twin's chain went another way"
 
-    def _count(self, command: Command, result: Done) -> None:
+    def _count(self, command: Command, result: Done, earlier_files: dict[str, Artifact]) -> None:
         inner = command.command if isinstance(command, IdempotentCommand) else command
         if isinstance(inner, CompleteJob) and result.value.get("published") and "repeat" not in result.value:
             work = self.cluster.state.work[inner.job.rpartition(".")[0]]
             assert work.seq not in self.counted, "an item was completed twice"
             self.counted.add(work.seq)
-            if work.spec.work_type == "selfplay":
+            known_files = [earlier_files[file.digest] for file in inner.outputs if file.digest in earlier_files]
+            repeats_file = any(
+                file.config == work.spec.config and file.job not in ("", inner.job) for file in known_files
+            )
+            is_duplicate = repeats_file and self.cluster.state.cluster.supports(GAME_DEDUPLICATION)
+            if work.spec.work_type == "selfplay" and not is_duplicate:
                 self.games[work.spec.config] += inner.counts.get("games", 0)
 
     def _job(self, data: st.DataObject) -> tuple[str, int]:

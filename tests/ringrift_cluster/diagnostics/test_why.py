@@ -88,8 +88,8 @@ def test_work_goes_to_the_nodes_that_have_its_program() -> None:
 
 def check(state: State) -> None:
     """Check that exactly the items without a reason are placed next, and that a node without a reason gets work."""
-    enabled = state.controller("placement").enabled
-    commands = [one for one in place_work(state) if isinstance(one, PlaceWork)] if enabled else []
+    is_placing = state.controller("placement").enabled and not state.is_paused
+    commands = [one for one in place_work(state) if isinstance(one, PlaceWork)] if is_placing else []
     told = SchedulingExplainer(state)
     for row in state.work.values():
         found = told.explain_item(row)
