@@ -6,9 +6,10 @@ This file is also sent to SSH hosts, so it must run on Python 3.8 with only the 
 from __future__ import annotations
 
 import gzip
+import io
 import os
 import tarfile
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import IO
 
@@ -41,8 +42,12 @@ def open_archive_stream(file: IO[bytes], *, comment: str) -> tarfile.TarFile:
     return tar
 
 
-def pack_source_tree(root: Path, paths: Iterable[str], file: IO[bytes]) -> None:
+def pack_source_tree(
+    root: Path, paths: Iterable[str], file: IO[bytes], contents: Mapping[str, bytes] | None = None
+) -> None:
     """Write the files and symbolic links at `paths`, which are relative to `root`, to an archive.
+
+    `contents` replaces the content of some files, by path.
 
     Only the executable bit of each file's mode is preserved. Raises OSError. Raises TreeArchiveError if a path is
     neither a file nor a link, or is a link that points outside `root`.
@@ -50,10 +55,12 @@ def pack_source_tree(root: Path, paths: Iterable[str], file: IO[bytes]) -> None:
     with gzip.GzipFile("", "wb", 3, file, mtime=0) as packed:  # noqa: SIM117 - close the tar before the gzip stream
         with tarfile.open(fileobj=packed, mode="w|", format=tarfile.PAX_FORMAT) as tar:
             for path in sorted(set(paths)):
-                add_archive_entry(tar, root, path)
+                add_archive_entry(tar, root, path, content=(contents or {}).get(path))
 
 
-def add_archive_entry(tar: tarfile.TarFile, root: Path, path: str, time_s: int = FIXED_MTIME_S) -> None:
+def add_archive_entry(
+    tar: tarfile.TarFile, root: Path, path: str, time_s: int = FIXED_MTIME_S, content: bytes | None = None
+) -> None:
     """Add a file or link with a fixed time and mode. Raises OSError and TreeArchiveError."""
     member, source = tarfile.TarInfo(path), root / path
     member.mtime = time_s
@@ -68,10 +75,11 @@ def add_archive_entry(tar: tarfile.TarFile, root: Path, path: str, time_s: int =
         return
     if not source.is_file():
         raise TreeArchiveError(f"{path} is neither a file nor a link")
-    with source.open("rb") as content:
-        file_stat = os.fstat(content.fileno())
-        member.size, member.mode = file_stat.st_size, 0o755 if file_stat.st_mode & 0o100 else 0o644
-        tar.addfile(member, content)
+    with source.open("rb") as file:
+        file_stat = os.fstat(file.fileno())
+        member.size = file_stat.st_size if content is None else len(content)
+        member.mode = 0o755 if file_stat.st_mode & 0o100 else 0o644
+        tar.addfile(member, file if content is None else io.BytesIO(content))
 
 
 def unpack_source_tree(packed: Path, folder: Path) -> None:

@@ -14,6 +14,7 @@ import tarfile
 import tempfile
 import zipfile
 from base64 import urlsafe_b64encode
+from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -22,6 +23,7 @@ import ringrift_cluster
 import statemachine
 from executors.storage.tar_extraction import ExtractionRules, extract_members, is_safe_relative_path
 from ringrift_cluster.fleet.libraries import PINS_FILE
+from ringrift_cluster.projects.secret_files import detect_secret
 
 PROJECT = "ringrift-cluster"
 _NAME = re.compile(r"ringrift_cluster-([^-]+)-py3-none-any\.whl")
@@ -85,6 +87,7 @@ def build_wheel_from_running_code(version: str = ringrift_cluster.__version__) -
         for path in sorted(folder.rglob("*")):
             if path.is_file() and "__pycache__" not in path.parts:
                 files[f"{folder.name}/{path.relative_to(folder).as_posix()}"] = path.read_bytes()
+    _refuse_credentials(files, str(Path(ringrift_cluster.__file__).parents[1]))
     init = "ringrift_cluster/__init__.py"
     files[init] = _replace_version(files[init].decode(), version).encode()
     info = f"ringrift_cluster-{version}.dist-info"
@@ -130,7 +133,18 @@ def build_wheel_from_commit(ref: str, checkout: Path) -> Wheel:
         init.write_text(_replace_version(text, f"{match[1] if match else '0'}+g{short_hash}"), encoding="utf-8")
         _run_command(sys.executable, "-m", "pip", "wheel", "--quiet", "--no-deps", "--wheel-dir", folder, folder)
         (path,) = Path(folder).glob("*.whl")
+        with zipfile.ZipFile(path) as archive:
+            _refuse_credentials({name: archive.read(name) for name in archive.namelist()}, f"commit {short_hash}")
         return Wheel(path.name, path.read_bytes())
+
+
+def _refuse_credentials(files: Mapping[str, bytes], origin: str) -> None:
+    """Raise WheelUnavailable if a user has left a credential in the package, such as beside an example provider."""
+    for name, data in files.items():
+        if reason := detect_secret(name, io.BytesIO(data)):
+            raise WheelUnavailable(
+                f"{name} in {origin} {reason}, and every machine would receive it; move the file out of the package"
+            )
 
 
 def read_bundled_pip_wheel() -> dict[str, bytes]:

@@ -1,11 +1,11 @@
-"""Selects the project files to distribute to the nodes: all files that Git does not ignore, except secrets."""
+"""Selects the project files to distribute to the nodes: those that Git tracks, or all of a plain directory."""
 
 from __future__ import annotations
 
 import os
 import subprocess
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from functools import cache
 from pathlib import Path, PurePosixPath
 
@@ -13,8 +13,8 @@ from msgspec import Struct
 
 from executors.process import tree_commit
 from executors.storage.tar_extraction import link_escapes_root
-from ringrift_cluster.projects import ignore_files, packing_rules
-from ringrift_cluster.projects.manifest import BadProject
+from ringrift_cluster.projects import ignore_files, manifest_copy, packing_rules
+from ringrift_cluster.projects.manifest import FILE, BadProject
 
 #: Maximum total size of the files in a code version.
 MAX_BYTES = 500_000_000
@@ -38,17 +38,19 @@ class CheckoutFiles(Struct, frozen=True):
     empty_submodules: tuple[str, ...] = ()
     #: Symbolic links to targets outside `root`, which other machines do not have.
     external_links: tuple[str, ...] = ()
-    #: The entries of `paths` that Git does not track; empty outside a Git repository.
+    #: The files that are omitted only because Git does not track them.
     untracked: tuple[str, ...] = ()
     #: Notices about files that the user may expect to be packed but are not, and the reverse.
     notices: tuple[str, ...] = ()
+    #: The entries of `paths` that are packed with other content than they have on disk.
+    contents: dict[str, bytes] = {}
 
 
-def list_files_to_pack(root: Path) -> CheckoutFiles:
-    """List the files to pack.
+def list_files_to_pack(root: Path, working_directory: Path | None = None) -> CheckoutFiles:
+    """List the files to pack. If `root` is an exported commit, the ignore file of `working_directory` applies too.
 
-    Raises BadProject if Git fails, a merge is unresolved, Git tracks secrets, or the files are too large. May also
-    raise OSError.
+    Raises BadProject if Git fails, a merge is unresolved, a file looks like a credential, or the files are too large.
+    May also raise OSError.
     """
     in_git = any((directory / ".git").exists() for directory in (root, *root.parents))
     listed = list(_list_git_files(root)) if in_git else []
@@ -73,32 +75,56 @@ def list_files_to_pack(root: Path) -> CheckoutFiles:
                 f"empty directories are not packed: {packing_rules.abbreviate_list(directories)} "
                 "(to pack one, add a file such as .gitkeep to it)"
             )
-    rules = packing_rules.read_ignore_rules(root)
+    rules_file = (working_directory or root) / packing_rules.FILE
+    rules = packing_rules.read_ignore_rules(root, *([rules_file] if working_directory else []))
     paths = [path for path in dict.fromkeys((*listed, *sorted(rules.forced))) if not path.endswith("/")]
     paths, environments = packing_rules.exclude_ignored_paths(root, paths, tracked, rules)
+    # A directory in which Git tracks nothing, such as a new project inside another repository, is a plain directory.
+    untracked = set(paths) - tracked - rules.forced - {FILE} if tracked else set()
+    paths = [path for path in paths if path not in untracked]
     external_links = tuple(
         path for path in paths if (root / path).is_symlink() and link_escapes_root(root, root / path)
     )
     paths = [path for path in paths if path not in external_links]
     _check_total_size_within_limit(root, {path: (root / path).lstat().st_size for path in paths})
-    paths, secrets = packing_rules.exclude_secret_files(root, paths, tracked, rules)
-    untracked = tuple(path for path in paths if path not in tracked) if uses_git else ()
+    contents = _read_manifest_copy(root, paths)
+    credentials = packing_rules.find_credentials(root, paths, tracked, rules, contents)
+    # A line with `!` for a directory overrides the other lines, except for the credentials in that directory.
+    if refused := {path: reason for path, reason in credentials.items() if not rules.ignores(PurePosixPath(path))}:
+        raise packing_rules.build_credentials_error(refused, rules_file)
+    paths = [path for path in paths if path not in credentials]
     if pointers := [path for path in paths if _is_lfs_pointer(root / path)]:
         notices.append(
             f"warning: packed Git LFS pointers instead of the files: {packing_rules.abbreviate_list(pointers)}; "
             "run `git lfs pull` and update the project"
         )
-    clean = clean and not untracked and not (uses_git and pointers)
     return CheckoutFiles(
         root,
         tuple(paths),
         commit,
-        clean,
+        clean and not (uses_git and (pointers or not tracked.issuperset(paths))),
         empty_submodules,
         external_links,
-        untracked,
-        (*notices, *environments, *secrets),
+        tuple(sorted(untracked - {packing_rules.FILE})),
+        (*notices, *environments),
+        contents,
     )
+
+
+def list_single_file(file: Path) -> CheckoutFiles:
+    """List one file to pack, whether or not Git tracks it. Raises BadProject if it has a credential, and OSError."""
+    root, paths = file.parent, (file.name,)
+    if credentials := packing_rules.find_credentials(
+        root, paths, set(paths), packing_rules.read_ignore_rules(root), {}
+    ):
+        raise packing_rules.build_credentials_error(credentials, root / packing_rules.FILE, can_exclude=False)
+    return CheckoutFiles(root, paths)
+
+
+def _read_manifest_copy(root: Path, paths: Sequence[str]) -> dict[str, bytes]:
+    """Return the content to pack for `ringrift.toml`, or for the file to which it links, by path."""
+    path = os.path.relpath(os.path.realpath(root / FILE), os.path.realpath(root))
+    return {path: manifest_copy.read_manifest_without_env(root / path)} if path in paths else {}
 
 
 def _is_lfs_pointer(file: Path) -> bool:
@@ -180,5 +206,5 @@ def _check_total_size_within_limit(root: Path, sizes: dict[str, int]) -> None:
     summary = ", ".join(f"{prefix} has {size_by_path[prefix] / 1e6:,.0f} MB" for prefix in largest)
     raise BadProject(
         f"the files in {root} total {total / 1e6:,.0f} MB, but a code version is limited to {MAX_BYTES / 1e6:,.0f} MB: "
-        f"{summary}; add files that are not code to .gitignore, or register the project with --in-place"
+        f"{summary}; add files that are not code to {packing_rules.FILE}, or register the project with --in-place"
     )

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import os
 import re
+import shlex
 import time
 from collections.abc import Iterable, Iterator, Sequence
-from pathlib import Path
+from pathlib import Path, PurePosixPath
 
 import msgspec
 from msgspec import UNSET, Struct
@@ -41,15 +42,19 @@ class PackedCodeVersion(Struct, frozen=True):
     notes: tuple[str, ...]
 
 
-def pack_project(project: Project, place: Path) -> PackedCodeVersion:
-    """Pack a project's files into an archive in the directory `place`. Raises BadProject."""
+def pack_project(project: Project, place: Path, working_directory: Path | None = None) -> PackedCodeVersion:
+    """Pack a project's files into an archive in the directory `place`. Raises BadProject.
+
+    If the project's checkout is an exported commit, `working_directory` is the directory in which the user works.
+    """
     archive = place / "project.tar.gz"
     try:
-        files = checkout_files.list_files_to_pack(project.checkout)
+        files = checkout_files.list_files_to_pack(project.checkout, working_directory)
+        _refuse_untracked_scripts(project, files)
         with archive.open("wb") as file:
-            packed_tree.pack_source_tree(project.checkout, files.paths, file)
+            packed_tree.pack_source_tree(project.checkout, files.paths, file, files.contents)
     except TreeArchiveError as error:
-        raise BadProject(f"{error}; add it to .gitignore, or register the project with --in-place") from error
+        raise BadProject(f"{error}; add it to {packing_rules.FILE}, or register the project with --in-place") from error
     except OSError as error:
         raise BadProject(f"cannot pack the files in {project.checkout}: {error}") from error
     manifest_file = project.checkout / FILE
@@ -66,6 +71,32 @@ def pack_project(project: Project, place: Path) -> PackedCodeVersion:
     return PackedCodeVersion(version, archive, describe_packed_files(files))
 
 
+def _refuse_untracked_scripts(project: Project, files: checkout_files.CheckoutFiles) -> None:
+    """Raise BadProject if a stage runs a script that is not packed, because all of the stage's jobs would fail."""
+    arguments = (text.replace("{tree}/", "") for stage in project.stages for text in stage.program.argv)
+    words = {word.removeprefix("./") for text in arguments for word in _PATH.findall(text)}
+    scripts = [path for path in files.untracked if path in words and path.endswith((".py", ".sh"))]
+    if not scripts:
+        return
+    others = [path for path in files.untracked if path not in scripts]
+    advice = f". Jobs may also need these untracked files: {_abbreviate_omitted(others, files.paths)}"
+    raise BadProject(
+        f"only the files that git tracks are uploaded, and {FILE} runs untracked scripts; run "
+        f"`{shlex.join(['git', '-C', str(files.root), 'add', *scripts])}`, or list each as `!PATH` in "
+        f"{packing_rules.FILE}{advice if others else ''}"
+    )
+
+
+def _abbreviate_omitted(omitted: Iterable[str], packed: Iterable[str]) -> str:
+    """List omitted files. A directory without packed files stands for its contents, which could hide other names."""
+    packed_directories = {directory for path in packed for directory in PurePosixPath(path).parents}
+    names = set()
+    for path in omitted:
+        directories = reversed(PurePosixPath(path).parents[:-1])
+        names.add(next((f"{directory}/" for directory in directories if directory not in packed_directories), path))
+    return packing_rules.abbreviate_list(list(names))
+
+
 def describe_packed_files(files: checkout_files.CheckoutFiles) -> tuple[str, ...]:
     """Return notes about excluded files, and about packed files that the user may not expect."""
     notes = [
@@ -75,7 +106,10 @@ def describe_packed_files(files: checkout_files.CheckoutFiles) -> tuple[str, ...
     notes += [f"{path} is not packed because it links to a path outside the project" for path in files.external_links]
     notes += files.notices
     if files.untracked:
-        notes.append(f"packed files that git does not track: {packing_rules.abbreviate_list(files.untracked)}")
+        notes.append(
+            f"not packed, because git does not track them: {_abbreviate_omitted(files.untracked, files.paths)} "
+            "(run `git add` on those that jobs need)"
+        )
     return tuple(notes)
 
 
@@ -174,8 +208,9 @@ def build_excluded_file_hint(error_text: str, checkout: Path, copy: Path) -> str
     if (checkout / path).is_dir() and not any((checkout / path).iterdir()):
         return f"the empty directory {path} is not packed; add a file such as {path}/.gitkeep to it\n"
     return (
-        f"{path} exists in {checkout} but was not packed: it is ignored by git, links outside the project "
-        f"or looks like a secret. To pack it anyway, add the line `!{path}` to {packing_rules.FILE}\n"
+        f"{path} exists in {checkout} but was not packed: git does not track it, it is ignored, or it links outside "
+        f"the project. To pack it, run `git add {shlex.quote(path)}`, or add the line `!{path}` to "
+        f"{packing_rules.FILE}\n"
     )
 
 

@@ -10,7 +10,6 @@ from executors.storage import packed_tree
 from executors.storage.durable_files import sha256_of
 from executors.storage.tar_extraction import TreeArchiveError
 from ringrift_cluster.projects import checkout_files, code_versions
-from ringrift_cluster.projects.checkout_files import CheckoutFiles
 from ringrift_cluster.projects.code_versions import PackedCodeVersion
 from ringrift_cluster.projects.manifest import BadProject
 from statemachine.settings.projects import ProjectVersion
@@ -26,14 +25,15 @@ def pack_game_module(module: Path, place: Path) -> PackedCodeVersion:
     archive = place / "game.tar.gz"
     try:
         module = module.resolve()
-        if module.is_dir():
-            files = checkout_files.list_files_to_pack(module)
-        else:
-            files = CheckoutFiles(module.parent, (module.name,))
+        files = (
+            checkout_files.list_files_to_pack(module) if module.is_dir() else checkout_files.list_single_file(module)
+        )
         # A package keeps its name, because its modules may import each other by that name.
         root = module.parent if is_package(module) else files.root
+        prefix = files.root.relative_to(root)
+        contents = {str(prefix / path): content for path, content in files.contents.items()}
         with archive.open("wb") as file:
-            packed_tree.pack_source_tree(root, (str(files.root.relative_to(root) / path) for path in files.paths), file)
+            packed_tree.pack_source_tree(root, (str(prefix / path) for path in files.paths), file, contents)
     except (TreeArchiveError, OSError) as error:
         raise BadProject(f"cannot pack {module}: {error}") from error
     version = ProjectVersion(sha256_of(archive), files.commit, files.clean, time.time_ns() // 1_000_000)

@@ -25,7 +25,7 @@ def pack_commit(project: Project, commit: str, place: Path) -> PackedCodeVersion
     if not directory.is_dir() or all(path.name == ".git" for path in directory.iterdir()):
         raise BadProject(f"commit {commit[:10]} has no files in {project.checkout}; commit the project first")
     build = manifest.read_build_commands(directory) if (directory / manifest.FILE).is_file() else project.build
-    return code_versions.pack_project(replace(project, checkout=directory, build=build), place)
+    return code_versions.pack_project(replace(project, checkout=directory, build=build), place, project.checkout)
 
 
 def _export_commit(repository: Path, commit: str, target: Path) -> None:

@@ -1,16 +1,12 @@
-"""Excludes secrets and virtual environments from packed code, and applies the user's `.ringriftignore`.
-
-A file that looks like a secret is never packed without a notice. Untracked secrets are excluded. Tracked secrets are
-packed, because everyone who can read the repository already has them and commands may depend on them. The exception is
-a tracked private key or cluster token outside of tests and examples, which is an error.
-"""
+"""Applies the user's `.ringriftignore`, excludes virtual environments from packed code, and refuses credentials."""
 
 from __future__ import annotations
 
+import glob
+import io
 import os
 import unicodedata
-from collections import defaultdict
-from collections.abc import Iterable, Iterator, Sequence, Set
+from collections.abc import Iterable, Iterator, Mapping, Sequence, Set
 from fnmatch import fnmatchcase
 from functools import cache
 from pathlib import Path, PurePosixPath
@@ -22,10 +18,6 @@ from ringrift_cluster.projects import secret_files
 from ringrift_cluster.projects.manifest import BadProject
 
 FILE = ".ringriftignore"
-#: Directories in which a committed key or token is assumed to be a test fixture.
-FIXTURE_FOLDERS = frozenset(
-    {"test", "tests", "__tests__", "testing", "testdata", "test_data", "fixtures", "example", "examples", "doc", "docs"}
-)
 #: A directory that contains one of these entries is a virtual environment.
 ENVIRONMENT_MARKS = ("pyvenv.cfg", "conda-meta")
 #: Maximum number of paths listed in one notice.
@@ -37,19 +29,41 @@ class IgnoreRules(Struct, frozen=True):
 
     #: Patterns of the files and directories to exclude.
     ignored: tuple[str, ...] = ()
-    #: Files that match a line starting with `!`. They are packed regardless of all other rules.
+    #: Files that match a line starting with `!`, or are in a directory that does. They need not be tracked.
     forced: frozenset[str] = frozenset()
+    #: The forced files that match such a line themselves. Only these are packed if they look like credentials.
+    approved: frozenset[str] = frozenset()
+
+    def ignores(self, path: PurePosixPath) -> bool:
+        """Return whether a pattern matches the path or one of its directories."""
+        return any(path_matches_pattern(part, self.ignored) for part in (path, *path.parents[:-1]))
 
 
-def read_ignore_rules(root: Path) -> IgnoreRules:
-    """Read the `.ringriftignore` of a checkout, if it has one. Raises BadProject."""
-    file = root / FILE
+def read_ignore_rules(root: Path, *more_files: Path) -> IgnoreRules:
+    """Read the `.ringriftignore` of `root`, and any `more_files`, as rules for `root`. Raises BadProject."""
+    ignored: list[str] = []
+    forced: set[str] = set()
+    approved: set[str] = set()
+    for file in (root / FILE, *more_files):
+        for is_forced, pattern in _read_patterns(file):
+            for path in _list_unicode_variants(str(PurePosixPath(pattern.lstrip("/")))):
+                if is_forced:
+                    matches = list(root.glob(path))
+                    forced.update(_find_files_below(root, matches))
+                    approved.update(str(match.relative_to(root)) for match in matches)
+                else:
+                    ignored.append(f"/{path}" if "/" in pattern else path)
+                    if path.startswith("**/"):
+                        ignored.append(path.removeprefix("**"))  # `**/` also matches no directory at all
+    return IgnoreRules(tuple(ignored), frozenset(forced), frozenset(approved & forced))
+
+
+def _read_patterns(file: Path) -> Iterator[tuple[bool, str]]:
+    """Yield, for each line of an ignore file, whether the line starts with `!`, and its pattern. Raises BadProject."""
     try:
         lines = text_files.read(file).splitlines() if file.exists() else []
     except (OSError, text_files.InvalidTextError) as error:
         raise BadProject(f"{file} cannot be read: {error}") from error
-    ignored: list[str] = []
-    forced: set[str] = set()
     for number, line in enumerate(map(str.strip, lines), 1):
         if not line or line.startswith("#"):
             continue
@@ -57,14 +71,7 @@ def read_ignore_rules(root: Path) -> IgnoreRules:
         parts = PurePosixPath(pattern.lstrip("/")).parts
         if not parts or ".." in parts or any("**" in part and part != "**" for part in parts):
             raise BadProject(f"line {number} of {file} is {line!r}; expected a path or pattern inside the checkout")
-        for path in _list_unicode_variants("/".join(parts)):
-            if line.startswith("!"):
-                forced.update(_find_matching_files(root, path))
-            else:
-                ignored.append(f"/{path}" if "/" in pattern else path)
-                if path.startswith("**/"):
-                    ignored.append(path.removeprefix("**"))  # `**/` also matches no directory at all
-    return IgnoreRules(tuple(ignored), frozenset(forced))
+        yield line.startswith("!"), pattern
 
 
 def _list_unicode_variants(pattern: str) -> list[str]:
@@ -76,9 +83,9 @@ def _list_unicode_variants(pattern: str) -> list[str]:
     return sorted(forms | {os.fsdecode(form.encode()) for form in forms})
 
 
-def _find_matching_files(root: Path, pattern: str) -> Iterator[str]:
-    """Yield the files that match a pattern, and those in matching directories."""
-    for match in root.glob(pattern):
+def _find_files_below(root: Path, matches: Iterable[Path]) -> Iterator[str]:
+    """Yield the matches that are files, and the files in those that are directories."""
+    for match in matches:
         is_directory = match.is_dir() and not match.is_symlink()
         files = match.rglob("*") if is_directory else (match,)
         for file in files:
@@ -102,10 +109,6 @@ def exclude_ignored_paths(
     """Filter out ignored paths and untracked virtual environments. Return the remaining paths and notices."""
 
     @cache
-    def is_ignored(path: PurePosixPath) -> bool:
-        return bool(path.parts) and (path_matches_pattern(path, rules.ignored) or is_ignored(path.parent))
-
-    @cache
     def find_enclosing_environment(folder: PurePosixPath) -> str:
         if not folder.parts:
             return ""
@@ -116,7 +119,7 @@ def exclude_ignored_paths(
     for path in paths:
         if path in rules.forced:
             packed.append(path)
-        elif is_ignored(PurePosixPath(path)):
+        elif rules.ignored and rules.ignores(PurePosixPath(path)):
             continue
         elif not (environment := find_enclosing_environment(PurePosixPath(path).parent)):
             packed.append(path)
@@ -130,48 +133,50 @@ def exclude_ignored_paths(
     return packed, sorted(notices)
 
 
-def exclude_secret_files(
-    root: Path, paths: Sequence[str], tracked: Set[str], rules: IgnoreRules
-) -> tuple[list[str], list[str]]:
-    """Remove untracked secrets. Return the remaining paths and notices. Raises BadProject and OSError."""
+def find_credentials(
+    root: Path, paths: Sequence[str], tracked: Set[str], rules: IgnoreRules, contents: Mapping[str, bytes]
+) -> dict[str, str]:
+    """Return the reason for each unapproved file that looks like a credential. Raises OSError.
+
+    `contents` has the files whose uploaded content differs from that on disk.
+    """
     # Git does not record read permissions, so they do not indicate whether a tracked file is a secret.
-    private = secret_files.find_owner_only_files(root, paths) - tracked
-    packed, refused = [], []
-    left_out: dict[str, list[str]] = defaultdict(list)
-    exposed: dict[str, list[str]] = defaultdict(list)
-    for path in paths:
-        content = secret_files.detect_secret_by_content(root / path)
-        reason = content or secret_files.detect_secret_by_name(path)
-        if not reason and path in private:
-            reason = "is readable only by its owner"
-        if not reason:
-            packed.append(path)
-        elif path not in tracked and path not in rules.forced:
-            left_out[reason].append(path)
-        elif content and path not in rules.forced and not _is_test_fixture(path):
-            refused.append(f"{path} {content}")
+    private = secret_files.find_owner_only_files(root, paths) - tracked - contents.keys()
+    reasons = {}
+    for path in sorted(set(paths) - rules.approved):
+        if path in contents:
+            reason = secret_files.detect_secret(path, io.BytesIO(contents[path]))
         else:
-            packed.append(path)
-            exposed[reason].append(path)
-    if refused:
-        raise BadProject(
-            f"git tracks secrets that every node could read: {abbreviate_list(refused)}. Add the line `PATH` to "
-            f"{root / FILE} to exclude such a file, or `!PATH` to pack it"
+            reason = secret_files.detect_secret_in_file(root, path)
+        if reason or path in private:
+            reasons[path] = reason or "is readable only by its owner"
+    return reasons
+
+
+def build_credentials_error(reasons: Mapping[str, str], rules_file: Path, *, can_exclude: bool = True) -> BadProject:
+    """Return the refusal of the result of `find_credentials`, with the lines that resolve it."""
+    paths = list(reasons)[:MAX_LISTED_PATHS]
+    patterns = [f"/{glob.escape(path)}" for path in paths]
+    lines = ["nothing was uploaded, because nodes could read these files, which look like credentials:"]
+    lines += [f"  {path} {reasons[path]}" for path in paths]
+    if len(reasons) > len(paths):
+        lines.append(f"  and {len(reasons) - len(paths)} more files")
+    if can_exclude:
+        lines += [f"To leave them out, add these lines to {rules_file}:", *(f"  {pattern}" for pattern in patterns)]
+        lines.append(f"To upload a file that is not secret, start its line with `!`, as in `!{patterns[0]}`")
+    else:
+        lines.append(
+            f"Remove the secrets. If a file is not secret, add a line such as `!{patterns[0]}` to {rules_file}"
         )
-    notices = [
-        f"not packed, because the file {reason}: {abbreviate_list(files)} (to pack it, add `!PATH` to {FILE})"
-        for reason, files in left_out.items()
-    ]
-    notices += [
-        f"warning: packed and readable by every node, although the file {reason}: {abbreviate_list(files)}"
-        for reason, files in exposed.items()
-    ]
-    return packed, notices
+    return BadProject("\n".join(lines))
 
 
-def _is_test_fixture(path: str) -> bool:
-    *folders, name = PurePosixPath(path.lower()).parts
-    return name.startswith("test_") or not FIXTURE_FOLDERS.isdisjoint(folders)
+def refuse_credentials_in_directory(directory: Path) -> None:
+    """Raise BadProject if a directory that is uploaded whole has a credential. Raises OSError."""
+    paths = [str(file.relative_to(directory)) for file in directory.rglob("*") if file.is_file()]
+    # Libraries often save weights with owner-only permissions, so every file counts as tracked.
+    if reasons := find_credentials(directory, paths, set(paths), read_ignore_rules(directory), {}):
+        raise build_credentials_error(reasons, directory / FILE, can_exclude=False)
 
 
 def abbreviate_list(names: Sequence[str]) -> str:

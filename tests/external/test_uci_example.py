@@ -48,6 +48,7 @@ def test_one_command_tests_a_patch_on_a_real_node(
     for old, new in {**changes, "groups_per_job = 8": "groups_per_job = 3"}.items():
         manifest = manifest.replace(old, new)
     (project / "ringrift.toml").write_text(manifest)
+    (project / ".ringriftignore").write_text("".join(f"!/{file.name}\n" for file in sorted(project.iterdir())))
     git(project, "init", "-q")
     for branch, level in (("base", "0"), ("patch", "20")):
         git(project, "checkout", "-qb", branch)

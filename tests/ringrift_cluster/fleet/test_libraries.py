@@ -337,6 +337,14 @@ def test_a_release_carries_the_tested_versions() -> None:
         assert archive.read(PINS_FILE) == (Path(__file__).parents[3] / "constraints.txt").read_bytes()
 
 
+def test_a_credential_in_the_package_is_not_sent_to_machines(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    (tmp_path / "executors").mkdir()
+    (tmp_path / "executors/programs.env").write_text("PASSWORD=hunter2")
+    monkeypatch.setattr("executors.__file__", str(tmp_path / "executors/__init__.py"))
+    with pytest.raises(wheel.WheelUnavailable, match=r"executors/programs\.env"):
+        wheel.build_wheel_from_running_code()
+
+
 def test_the_installer_runs_before_any_library_is_installed(tmp_path: Path) -> None:
     command = [sys.executable, "-S", "-m", libraries.__name__, "gpu-torch"]
     root = Path(__file__).parents[3]

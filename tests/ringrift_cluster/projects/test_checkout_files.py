@@ -32,6 +32,10 @@ def test_ignored_and_machine_generated_files_are_not_uploaded(repository: Path) 
     write(repository, "data/games.db", "new/step.py", ".venv/bin/python", "new/__pycache__/step.pyc", ".env")
     (repository / "latest").symlink_to("new")
     found = checkout_files.list_files_to_pack(repository)
+    assert sorted(found.paths) == [".gitignore", "größe.py", "play.py", "venv/tracked"]
+    assert found.untracked == (".env", "latest", "new/step.py")
+    git(repository, "add", "latest", "new/step.py")
+    found = checkout_files.list_files_to_pack(repository)
     assert sorted(found.paths) == [".gitignore", "größe.py", "latest", "new/step.py", "play.py", "venv/tracked"]
     assert not found.clean
 
@@ -40,10 +44,11 @@ def test_submodules_are_uploaded_and_empty_ones_are_reported(repository: Path, t
     git(tmp_path, "clone", "-q", str(repository), "engine")
     git(repository, "submodule", "add", "-q", str(tmp_path / "engine"), "lib/engine")
     git(repository, "commit", "-qm", "2")
-    write(repository, "lib/engine/patch.py", "lib/engine/data/left-here")
+    write(repository, "lib/engine/patch.py", "lib/engine/untracked.py", "lib/engine/data/left-here")
+    git(repository / "lib/engine", "add", "patch.py")
     found = checkout_files.list_files_to_pack(repository)
     assert {"lib/engine/play.py", "lib/engine/patch.py", ".gitmodules"} < set(found.paths)
-    assert "lib/engine/data/left-here" not in found.paths
+    assert not {"lib/engine/untracked.py", "lib/engine/data/left-here"} & set(found.paths)
     assert not found.clean
     git(tmp_path, "clone", "-q", str(repository), "fresh")
     with monkeypatch.context() as hook:
@@ -95,14 +100,25 @@ def test_ignored_directory_is_uploaded_like_one_without_git(repository: Path) ->
     assert checkout_files.list_files_to_pack(repository / "data/project").paths == ("play.py",)
 
 
+def test_a_new_project_in_which_git_tracks_nothing_is_uploaded(repository: Path) -> None:
+    write(repository, "new/play.py", "new/data/ignored")
+    found = checkout_files.list_files_to_pack(repository / "new")
+    assert (found.paths, found.untracked, found.clean) == (("play.py",), (), False)
+
+
+def test_untracked_files_do_not_make_a_version_differ_from_its_commit(repository: Path) -> None:
+    write(repository, "notes.txt")
+    assert checkout_files.list_files_to_pack(repository).clean
+
+
 def test_too_large_a_version_is_refused_with_what_makes_it_so(repository: Path) -> None:
-    write(repository, "models/old/a.pt", "models/old/b.pt")
+    write(repository, "models/old/a.pt", "models/old/b.pt", *"cde")
+    git(repository, "add", "-A")
     for name in "ab":
         os.truncate(repository / f"models/old/{name}.pt", checkout_files.MAX_BYTES * 6 // 10)
     with raises_with(BadProject, "600 500 models/old"):
         checkout_files.list_files_to_pack(repository)
     for name in "cde":
-        write(repository, name)
         os.truncate(repository / name, checkout_files.MAX_BYTES)
     with raises_with(BadProject, "models 600"):
         checkout_files.list_files_to_pack(repository)

@@ -123,6 +123,7 @@ def test_a_version_names_its_commit_and_whether_files_differ_from_it(checkout: P
     made = code_versions.pack_project(found, tmp_path)
     assert (made.version.commit, made.version.clean) == (git(checkout, "rev-parse", "HEAD"), True)
     write(checkout, "new.py")
+    git(checkout, "add", "new.py")
     changed = code_versions.pack_project(found, tmp_path).version
     assert not changed.clean
     assert changed.digest != made.version.digest

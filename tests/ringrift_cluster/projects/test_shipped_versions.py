@@ -75,10 +75,10 @@ def test_changes_that_git_status_hides_are_found(repository: Path, flag: str) ->
     assert mentions(" ".join(checkout_files.list_files_to_pack(repository).notices), "book/a.txt")
 
 
-def test_a_new_file_is_a_change_even_if_git_status_omits_it(repository: Path) -> None:
+def test_an_untracked_file_changes_a_directory_even_if_git_status_omits_it(repository: Path) -> None:
     git(repository, "config", "status.showUntrackedFiles", "no")
     write(repository, "new.py")
-    assert labels(repository) == (False, False)
+    assert labels(repository) == (True, False)
 
 
 def test_a_version_with_an_empty_submodule_is_not_the_clean_commit(repository: Path) -> None:
@@ -100,6 +100,7 @@ def test_a_git_lfs_pointer_is_reported(repository: Path) -> None:
 def test_a_tracked_directory_may_be_replaced_by_a_link(repository: Path, tmp_path: Path) -> None:
     (repository / "book").rename(repository / "books")
     (repository / "book").symlink_to("books")
+    write(repository, ".ringriftignore", text="!book\n!books/")
     project = manifest.load_project(repository, "")
     copy = code_versions.unpack_project(
         project, code_versions.pack_project(project, tmp_path), tmp_path / "node"
@@ -128,6 +129,7 @@ def test_jobs_run_as_if_the_built_environment_were_activated(repository: Path, t
     site = f".venv/lib/python3.{sys.version_info.minor}/site-packages"
     build = f'[build]\nrun = ["{sys.executable} -m venv --without-pip .venv", "echo \'print(1)\' > {site}/mine.py"]'
     write(repository, manifest.FILE, text=FILE.replace("python init.py", "sh init.sh") + build)
+    git(repository, "add", "init.sh")
     project = manifest.load_project(repository, "")
     built = code_versions.unpack_project(project, code_versions.pack_project(project, tmp_path), tmp_path / "node")
     command = Trial(tmp_path / "job", built.stages[0].program, {}, {}).rendered

@@ -16,6 +16,7 @@ from statemachine.commands.artifacts import RemoveArtifacts
 from statemachine.commands.jobs import CompleteJob
 from statemachine.commands.work import AddWork, ClaimWork
 from statemachine.types import Output
+from tests.support.checkouts import write
 from tests.support.fake_voters import FakeVoter
 from tests.support.pipes import named_pipe
 
@@ -199,6 +200,15 @@ def test_a_directory_is_unpacked_behind_a_link_but_not_into_a_pipe(cli: Any, wor
             worker.client.download_output(digest, pipe)
         assert read_pipe() == b""
     assert contents(here) == {"target/w.bin": b"w"}
+
+
+def test_a_model_directory_with_a_credential_is_not_uploaded(cli: Any, worker: Worker, here: Path) -> None:
+    write(here, "net/w.bin", "net/.env")
+    before = worker.client.artifacts().artifacts
+    assert ".env" in cli("models", "add", CONFIG, "net", "--force", code=2)
+    assert worker.client.artifacts().artifacts == before
+    write(here, "net/.ringriftignore", text="!/.env")
+    cli("models", "add", CONFIG, "net", "--force")
 
 
 def test_a_token_is_not_written_to_a_file_named_like_stdout(cli: Any, here: Path) -> None:

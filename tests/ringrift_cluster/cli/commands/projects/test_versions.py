@@ -163,6 +163,19 @@ def test_another_clone_brings_versions_of_a_project_that_it_names(checkout: Path
     assert shell.state.configs()["hex8_2p"].selfplay.stage.params == {"temperature": "0.7"}
 
 
+def test_a_credential_stops_add_and_update_before_anything_is_sent(checkout: Path, shell: Shell) -> None:
+    write(checkout, ".env")
+    git(checkout, "add", ".env")
+    assert mentions(shell.run("add", checkout, "--no-try", code=2), "/.env", checkout / ".ringriftignore")
+    assert not shell.state.artifacts
+    git(checkout, "rm", "-q", "--cached", ".env")
+    assert mentions(shell.run("add", checkout, "--no-try"), ".env")
+    uploaded = set(shell.state.artifacts)
+    git(checkout, "add", ".env")
+    shell.run("update", checkout, code=2)
+    assert set(shell.state.artifacts) == uploaded
+
+
 def test_what_git_ignores_is_missed_before_anything_is_written(checkout: Path, shell: Shell) -> None:
     write(checkout, "data/book.txt")
     write(checkout, "play.py", text="open('data/book.txt'); " + PROGRAMS["play.py"])
@@ -188,6 +201,7 @@ def test_two_checkouts_that_are_called_alike_stay_two_projects(checkout: Path, t
     shell.adopt(checkout, "--no-try")
     assert len(shell.state.projects()) == 2
     write(other, "new.py")
+    git(other, "add", "new.py")
     shell.run("update", other)
     for key, where in (("hex8_2p", checkout), ("square8_2p", other)):
         template = shell.state.template(shell.state.configs()[key].selfplay.stage.template)
@@ -224,9 +238,11 @@ def test_update_finds_the_project_from_a_subdirectory_and_through_a_link(
 ) -> None:
     shell.adopt(checkout, "--no-try")
     write(checkout, "src/first.py")
+    git(checkout, "add", "src")
     monkeypatch.chdir(checkout / "src")
     shell.run("update")
     write(checkout, "src/second.py")
+    git(checkout, "add", "src")
     (tmp_path / "link").symlink_to(checkout)
     shell.run("update", tmp_path / "link")
     assert (list(shell.state.projects()), len(shell.project().versions)) == (["othello"], 3)
