@@ -19,7 +19,6 @@ ROOT = Path(__file__).resolve().parents[2]
 #: library to its opt-out variable and the only file that may import it
 LIBRARIES = {
     "onnxruntime": ("ORT_DISABLE_TELEMETRY", "executors/workloads/nn/compiled.py"),
-    "sky": ("SKYPILOT_DISABLE_USAGE_COLLECTION", "ringrift_cluster/deploy/providers/skypilot.py"),
 }
 
 

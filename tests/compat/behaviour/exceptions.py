@@ -103,6 +103,17 @@ EXCEPTIONS = (
         subject="output text",
         clients=("released",),
     ),
+    *(
+        PolicyException(
+            reason="Leaks are closed. The SkyPilot example sent cloud credentials to rented machines, and was deleted.",
+            version=version,
+            scripts=("settings",),
+            command="providers/skypilot.py",
+            subject="exit code",
+            clients=("current",),
+        )
+        for version in ("0.5.0", "0.6.0", "0.7.0")
+    ),
 )
 
 
