@@ -119,6 +119,7 @@ nav:
       - reference/cluster-settings.md
       - reference/fleet.md
       - reference/security.md
+      - reference/voter-credentials.md
       - reference/storage.md
       - reference/scheduling.md
       - reference/gpu-requirements.md

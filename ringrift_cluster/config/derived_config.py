@@ -52,17 +52,23 @@ from ringrift_cluster.config.network_exposure import (
 from ringrift_cluster.config.node_settings import MAX_LABELS, Role, Settings
 from ringrift_cluster.config.settings_loader import load_node_settings
 from ringrift_cluster.config.shell_fallbacks import CliEnvironmentFallbacks, resolve_cli_environment_fallbacks
+from ringrift_cluster.config.voter_credentials import (
+    VoterCredentials,
+    derive_settings_from_credentials,
+    find_voter_credentials,
+)
 from ringrift_cluster.config.voter_entry import (
     build_data_dir_conflict_error,
     check_settings_match_voter_entry,
     choose_raft_port,
     find_own_voter_entry,
-    find_own_voter_entry_by_interface,
+    find_voter_named_by_alias,
     is_unidentified_voter,
     list_missing_addresses,
     parse_advertised_address,
     resolve_voter_or_follower_role,
 )
+from ringrift_cluster.security.join_value import JoinValue, VoterJoinValue
 from ringrift_cluster.security.secret_text import clean_secret
 from ringrift_cluster.security.tls import TlsFiles
 from ringrift_cluster.security.trust import extract_certificates
@@ -99,6 +105,8 @@ class NodeConfig(Settings):
     is_data_dir_temporary: bool = False
     #: A CA certificate that was given as text. The node writes it to `tls.ca` when it starts.
     ca_text: str = ""
+    #: The CA and the root token that the node keeps in its data directory, unless the operator provides credentials.
+    voter_credentials: VoterCredentials | None = None
 
     def copy_with_assigned_port(self, port: int) -> NodeConfig:
         """Return the configuration for the port that the kernel chose, if the setting is 0."""
@@ -136,10 +144,26 @@ def load_node_config(flags: Mapping[str, Any], config: Path | None = None) -> No
         flags = {**flags, **defaults}
         settings = load_node_settings(flags, config)
     data_dir = settings.data_dir
+    stored_id, hostname = read_stored_node_id(data_dir), socket.gethostname()
+    interfaces = [interface.address for addresses in psutil.net_if_addrs().values() for interface in addresses]
+    members = parse_voter_list(settings.cluster)
+    own_entry = find_own_voter_entry(settings, members, settings.node_id or stored_id, hostname, interfaces)
+    if not (own_entry or stored_id) and (own_entry := find_voter_named_by_alias(settings, members, interfaces)):
+        flags = {**flags, "node_id": own_entry.id}
+    join_value = join_details.value if join_details else None
+    voter_value = join_value if isinstance(join_value, VoterJoinValue) else None
+    # `resolve_node_config` refuses the data directory of another node, and that error is the more useful one.
+    is_other_node = own_entry is not None and stored_id not in (None, own_entry.id)
+    credentials = None if is_other_node else find_voter_credentials(settings, voter_value, own_entry)
+    if credentials is not None:
+        flags = {**flags, **derive_settings_from_credentials(settings, credentials, own_entry)}
+    settings = load_node_settings(flags, config)
     joined = has_stored_node_token(data_dir)
     # A data directory that contains a Raft log belongs to a voter, even if the node first joined as a follower.
     shell = resolve_cli_environment_fallbacks(settings, os.environ, joined=joined and not (data_dir / "raft").exists())
-    ca_text = join_details.value.ca if join_details else extract_certificates(shell.settings.get("tls_ca", ""))
+    ca_text = (
+        join_value.ca if isinstance(join_value, JoinValue) else extract_certificates(shell.settings.get("tls_ca", ""))
+    )
     if shell.settings or ca_text:
         ca_setting = {"tls_ca": data_dir / CA_FILE} if ca_text else {}
         settings = load_node_settings({**flags, **shell.settings, **ca_setting}, config)
@@ -153,13 +177,12 @@ def load_node_config(flags: Mapping[str, Any], config: Path | None = None) -> No
             "join_token": settings.join_token or join_token,
         }
     )
-    hostname = socket.gethostname()
     id_prefix = re.sub(r"[^A-Za-z0-9.-]+", "-", hostname.partition(".")[0]).strip("-.") or "node"
     resolved = resolve_node_config(
         with_secrets,
-        stored_id=read_stored_node_id(data_dir),
+        stored_id=stored_id,
         hostname=hostname,
-        interfaces=[interface.address for addresses in psutil.net_if_addrs().values() for interface in addresses],
+        interfaces=interfaces,
         fresh_id=f"{id_prefix}-{secrets.token_hex(3)}",
         environ=os.environ,
         joined=joined,
@@ -175,7 +198,9 @@ def load_node_config(flags: Mapping[str, Any], config: Path | None = None) -> No
         ),
     )
     is_temporary = "data_dir" in defaults or has_inherited_temporary_data_dir(settings)
-    return resolved.model_copy(update={"is_data_dir_temporary": is_temporary, "ca_text": ca_text})
+    return resolved.model_copy(
+        update={"is_data_dir_temporary": is_temporary, "ca_text": ca_text, "voter_credentials": credentials}
+    )
 
 
 def resolve_node_config(
@@ -207,19 +232,7 @@ def resolve_node_config(
     members = parse_voter_list(settings.cluster)
     requested_id = settings.node_id or stored_id
     configured_host, configured_port = parse_advertised_address(settings)
-    if settings.port == 0:
-        # A voter's port is fixed by --cluster, so the voters on this host are other nodes.
-        own_entry = next((m for m in members if m.id == requested_id), None)
-    else:
-        own_entry = find_own_voter_entry(settings, members, requested_id, configured_host, configured_port, hostname)
-    if (settings.ephemeral or settings.port == 0) and (own_entry is not None or settings.role is Role.VOTER):
-        option = "--ephemeral" if settings.ephemeral else "--port 0"
-        raise SettingsError(
-            f"{option} is only for followers, but this node is configured as a voter; use another --node-id, --port"
-            " and --role."
-        )
-    if own_entry is None and configured_host is None and settings.role is not Role.FOLLOWER and settings.port != 0:
-        own_entry = find_own_voter_entry_by_interface(settings, members, interfaces)
+    own_entry = find_own_voter_entry(settings, members, requested_id, hostname, interfaces)
     if own_entry is None and is_unidentified_voter(settings, members, requested_id, configured_host):
         role = Role.VOTER  # `reject_insecure_bind` asks for its ID together with the other missing settings.
     else:

@@ -19,6 +19,7 @@ from ringrift_cluster.security.join_value import (
     LABELS_VARIABLE,
     VARIABLE,
     JoinValue,
+    VoterJoinValue,
     decode_join_value,
     parse_join_variables,
 )
@@ -32,7 +33,7 @@ _BYTE_ORDER_MARK = "\ufeff"
 class JoinDetails(NamedTuple):
     """A join value, and the comma-separated labels that `nodes join-command --env` printed with it."""
 
-    value: JoinValue
+    value: JoinValue | VoterJoinValue
     labels: str
 
 
@@ -44,14 +45,14 @@ def read_join_details(settings: Settings) -> JoinDetails | None:
     for name in ("auth_token", "auth_token_file", "join_token", "join_token_file", "tls_ca"):
         if getattr(settings, name) is not None:
             raise SettingsError(f"The join value already provides the credentials and the CA; remove {name}.")
-    if "ephemeral" in settings.model_fields_set and not settings.ephemeral:
-        raise SettingsError("A join value admits only ephemeral nodes; remove the setting `ephemeral = false`.")
     try:
         variables = parse_join_variables(secret.get_secret_value().replace(_BYTE_ORDER_MARK, ""))
         value = decode_join_value(clean_secret(variables[VARIABLE]))
     except ValueError as error:
         source = VARIABLE if settings.join else f"join_file {settings.join_file}"
         raise SettingsError(f"Invalid {source}: {error}.") from None
+    if isinstance(value, JoinValue) and "ephemeral" in settings.model_fields_set and not settings.ephemeral:
+        raise SettingsError("A join value admits only ephemeral nodes; remove the setting `ephemeral = false`.")
     return JoinDetails(value, variables.get(LABELS_VARIABLE, ""))
 
 
@@ -68,12 +69,14 @@ def _read_join_file(path: Path | None) -> SecretStr | None:
 
 
 def derive_settings_from_join_details(settings: Settings, details: JoinDetails) -> dict[str, Any]:
-    """Return the settings that a join value implies, except for the CA.
+    """Return the settings that a join value implies, except for the CA and the credentials of a voter.
 
     An explicit voter list takes precedence, and the labels are added to the node's other labels.
     """
     value = details.value
     labels = tuple(dict.fromkeys([*settings.labels, *details.labels.replace(",", " ").split()]))
+    if isinstance(value, VoterJoinValue):
+        return {"cluster": settings.cluster or value.cluster, "labels": labels}
     voters = settings.cluster or tuple(f"{node}={address}" for node, address in value.voters.items())
     return {"cluster": voters, "join_token": value.token, "ephemeral": True, "labels": labels}
 

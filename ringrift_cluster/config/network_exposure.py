@@ -16,15 +16,6 @@ GROWTH_HINT = (
 )
 
 
-class IncompleteVoterError(SettingsError):
-    """A voter lacks settings that it needs on a network. `own_entry` is None if the voter is not identified."""
-
-    def __init__(self, message: str, settings: Settings, own_entry: Member | None) -> None:
-        super().__init__(message)
-        self.settings = settings
-        self.own_entry = own_entry
-
-
 def resolve_tls_files(settings: Settings, role: Role) -> TlsFiles | None:
     """Return the TLS file paths, or None if TLS is not configured. Raises SettingsError if the set is incomplete."""
     cert, key, ca = settings.tls_cert, settings.tls_key, settings.tls_ca
@@ -67,28 +58,25 @@ def reject_insecure_bind(
             " machine is one of the voters, name it with --node-id."
         )
     name = f"voter {own_entry.id}" if own_entry else "a voter"
-    message = f"To listen on the network, {name} needs {needs}. {GROWTH_HINT}."
-    # The steps that start a new cluster do not apply to a cluster that is migrating to TLS.
-    raise SettingsError(message) if settings.tls_transition else IncompleteVoterError(message, settings, own_entry)
+    raise SettingsError(
+        f"To listen on the network, {name} needs {needs}. The voters of a new cluster set up TLS and tokens themselves"
+        f" if --cluster lists their network addresses and they have no TLS, token or secret settings. {GROWTH_HINT}."
+    )
 
 
 def _list_missing_protections(settings: Settings, role: Role, encrypted: bool, requires_token: bool) -> Iterator[str]:
     tls_files = {"--tls-cert": settings.tls_cert, "--tls-key": settings.tls_key, "--tls-ca": settings.tls_ca}
     missing_tls_options = ", ".join(option for option, path in tls_files.items() if path is None)
-    for_tls = []
+    if settings.insecure:
+        if role is Role.VOTER and not encrypted and settings.cluster_secret is None:
+            yield "a cluster secret (--cluster-secret-file)"
+        if missing_tls_options and (settings.tls_cert or settings.tls_key or (settings.tls_ca and role is Role.VOTER)):
+            yield f"the rest of its TLS files ({missing_tls_options})"
+        return
     if not encrypted:
-        for_tls.append(f"TLS ({missing_tls_options or 'without --tls-transition'})")
+        yield f"TLS ({missing_tls_options or 'without --tls-transition, or with --insecure until the transition ends'})"
     if not requires_token:
-        for_tls.append(f"a token (--auth-token-file{'' if role is Role.VOTER else ' or --join-token-file'})")
-    for_trusted_network = []
-    if for_tls and not settings.insecure:
-        for_trusted_network.append("--insecure")
-    if role is Role.VOTER and not encrypted and settings.cluster_secret is None:
-        for_trusted_network.append("a cluster secret (--cluster-secret-file)")
-    if for_trusted_network:
-        yield f"either {' and '.join(for_tls)}, or, on a trusted network, {' and '.join(for_trusted_network)}"
-    elif missing_tls_options and (settings.tls_cert or settings.tls_key or (settings.tls_ca and role is Role.VOTER)):
-        yield f"the rest of its TLS files ({missing_tls_options})"
+        yield f"a token (--auth-token-file{'' if role is Role.VOTER else ' or --join-token-file'})"
 
 
 def build_insecure_mode_warning(settings: Settings, encrypted: bool, requires_token: bool) -> str:

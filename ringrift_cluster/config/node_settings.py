@@ -109,7 +109,12 @@ class Settings(BaseSettings):
     raft_port: int | None = Field(
         None, ge=1, le=65535, description="Port for Raft traffic between voters. Default: the HTTP port + 1."
     )
-    bind: str = Field("127.0.0.1", min_length=1, description="Address to listen on. Default: 127.0.0.1.")
+    bind: str = Field(
+        "127.0.0.1",
+        min_length=1,
+        description="Address to listen on. Default: 127.0.0.1, or all addresses on a voter that creates or receives "
+        "the voter join value.",
+    )
     advertise: str | None = Field(
         None, min_length=1, description="Address that other nodes use to reach this node, as host[:port]."
     )
@@ -241,9 +246,12 @@ class Settings(BaseSettings):
     #: The cluster's root token. Setting it enables authentication.
     auth_token: SecretStr | None = None
     auth_token_file: AbsolutePath | None = Field(None, description="File that contains the cluster's root token.")
-    #: The value from `nodes join-command`. It sets the voters, the CA, a join token and `ephemeral`.
+    #: A join value. The value from `nodes join-command` sets the voters, the CA, a join token and `ephemeral`. The
+    #: voter join value sets the voters, the CA and the root token.
     join: SecretStr | None = None
-    join_file: AbsolutePath | None = Field(None, description="File that contains the value from `nodes join-command`.")
+    join_file: AbsolutePath | None = Field(
+        None, description="File that contains the voter join value, or a follower's value from `nodes join-command`."
+    )
     #: A join token, which a follower exchanges once for its own token.
     join_token: SecretStr | None = None
     join_token_file: AbsolutePath | None = Field(

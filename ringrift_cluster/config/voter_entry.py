@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import re
+import socket
 from collections.abc import Collection, Iterator
+from contextlib import suppress
 
 from executors.storage.addresses import is_loopback
 from ringrift_cluster.config.members import (
@@ -16,11 +18,11 @@ from ringrift_cluster.config.members import (
     normalized_host,
     parse_member,
 )
+from ringrift_cluster.config.network_exposure import GROWTH_HINT
 from ringrift_cluster.config.node_settings import Role, Settings
 
-
-class DataDirConflictError(SettingsError):
-    """The data directory belongs to another node."""
+#: With any of these settings, the user has said which node this is.
+_IDENTIFYING_SETTINGS = ("node_id", "role", "port", "advertise", "ephemeral", "join_token", "join_token_file")
 
 
 def parse_advertised_address(settings: Settings) -> tuple[str | None, int | None]:
@@ -42,6 +44,46 @@ def parse_advertised_address(settings: Settings) -> tuple[str | None, int | None
 
 
 def find_own_voter_entry(
+    settings: Settings,
+    members: tuple[Member, ...],
+    requested_id: str | None,
+    hostname: str,
+    interfaces: Collection[str],
+) -> Member | None:
+    """Return this node's entry in the voter list, if it has one. Raises SettingsError."""
+    configured_host, configured_port = parse_advertised_address(settings)
+    if settings.port == 0:
+        # A voter's port is fixed by --cluster, so the voters on this host are other nodes.
+        own_entry = next((m for m in members if m.id == requested_id), None)
+    else:
+        own_entry = _find_entry_by_name(settings, members, requested_id, configured_host, configured_port, hostname)
+    if (settings.ephemeral or settings.port == 0) and (own_entry is not None or settings.role is Role.VOTER):
+        option = "--ephemeral" if settings.ephemeral else "--port 0"
+        raise SettingsError(
+            f"{option} is only for followers, but this node is configured as a voter; use another --node-id, --port"
+            " and --role."
+        )
+    if own_entry is None and configured_host is None and settings.role is not Role.FOLLOWER and settings.port != 0:
+        return _find_entry_by_interface(settings, members, interfaces)
+    return own_entry
+
+
+def find_voter_named_by_alias(
+    settings: Settings, members: tuple[Member, ...], interfaces: Collection[str]
+) -> Member | None:
+    """Return the voter whose host name resolves to this machine, unless the settings say which node this is."""
+    if not settings.model_fields_set.isdisjoint(_IDENTIFYING_SETTINGS) or not is_loopback(settings.bind):
+        return None
+    for voter in members:
+        if voter.port == DEFAULT_PORT:
+            with suppress(OSError, UnicodeError):
+                addresses = {str(info[4][0]) for info in socket.getaddrinfo(voter.host, None)} & set(interfaces)
+                if not all(map(is_loopback, addresses)):
+                    return voter
+    return None
+
+
+def _find_entry_by_name(
     settings: Settings,
     members: tuple[Member, ...],
     requested_id: str | None,
@@ -85,7 +127,7 @@ def find_own_voter_entry(
     return by_id or by_address
 
 
-def find_own_voter_entry_by_interface(
+def _find_entry_by_interface(
     settings: Settings, members: tuple[Member, ...], interfaces: Collection[str]
 ) -> Member | None:
     """Return the voter that is listed with this node's port and one of this machine's network addresses, if any.
@@ -118,10 +160,11 @@ def resolve_voter_or_follower_role(
 
 def build_data_dir_conflict_error(settings: Settings, stored_id: str, requested_id: str) -> SettingsError:
     """Build the error for a data directory that belongs to another node, such as one from an earlier trial run."""
-    return DataDirConflictError(
+    is_local_run = is_loopback(stored_id.rpartition(":")[0])
+    return SettingsError(
         f"The data directory {settings.data_dir} belongs to node {stored_id}, but this node is configured as"
         f" {requested_id}. Use a different --data-dir, keep running as {stored_id} with its previous --cluster list,"
-        " or delete the directory if you no longer need its contents."
+        " or delete the directory if you no longer need its contents." + (f" {GROWTH_HINT}." if is_local_run else "")
     )
 
 
@@ -136,7 +179,7 @@ def check_settings_match_voter_entry(
     if requested_id is not None and own_entry.id != requested_id:
         if settings.node_id is None and own_entry.id == own_entry.address:
             # An entry without an ID is named after its address, so a new port looks like another node.
-            raise DataDirConflictError(
+            raise SettingsError(
                 f"The data directory {settings.data_dir} belongs to node {requested_id}, but --cluster lists this node"
                 f" as {own_entry.id}. To keep the node and its data at this address, list it in --cluster as"
                 f" {requested_id}={own_entry.address}. To start a new node instead, use a different --data-dir."

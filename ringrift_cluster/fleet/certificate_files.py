@@ -20,6 +20,8 @@ from ringrift_cluster.client.defaults import find_saved_cluster
 from ringrift_cluster.client.destinations import write_via_draft_file
 from ringrift_cluster.fleet.errors import InvalidFleetInputError
 from ringrift_cluster.security.certs import (
+    DEFAULT_AUTHORITY_DAYS,
+    DEFAULT_AUTHORITY_NAME,
     LOOPBACK_HOSTS,
     CertificateError,
     CertificateInfo,
@@ -35,8 +37,6 @@ from ringrift_cluster.security.certs import (
 AUTHORITY_FILE_STEM = "ca"
 #: Subdirectory that keeps every issued certificate by serial number, so that replaced certificates can be revoked.
 ISSUED_DIRECTORY = "issued"
-DEFAULT_AUTHORITY_NAME = "ringrift cluster authority"
-DEFAULT_AUTHORITY_DAYS = 3650
 #: The longest validity period that all browsers accept for a certificate signed by an imported CA.
 VOTER_DAYS = 825
 

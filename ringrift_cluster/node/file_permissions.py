@@ -6,13 +6,22 @@ import logging
 from pathlib import Path
 
 from ringrift_cluster.config.members import OWN_TOKEN_FILE
+from ringrift_cluster.config.voter_credentials import CREDENTIALS_DIRECTORY
 
 log = logging.getLogger("ringrift.node")
 
 #: Subdirectories that are created before any component writes to them. The `raft` package creates its own.
 PRIVATE_DIRECTORIES = ("artifacts", "checkpoints", "feed", "hosts", "jobs", "projects", "shown", "trials")
 #: Patterns for everything in the data directory that may contain secrets, logs or user data.
-PRIVATE_PATTERNS = (*PRIVATE_DIRECTORIES, "raft", "raft.*", "ledger.sqlite*", "history.sqlite*", f"{OWN_TOKEN_FILE}*")
+PRIVATE_PATTERNS = (
+    *PRIVATE_DIRECTORIES,
+    CREDENTIALS_DIRECTORY,
+    "raft",
+    "raft.*",
+    "ledger.sqlite*",
+    "history.sqlite*",
+    f"{OWN_TOKEN_FILE}*",
+)
 
 
 def restrict_data_dir_permissions(data_dir: Path) -> None:

@@ -25,7 +25,7 @@ from ringrift_cluster.config.members import (
 from ringrift_cluster.config.network_exposure import GROWTH_HINT
 from ringrift_cluster.config.node_settings import Role, Settings
 from ringrift_cluster.config.settings_loader import load_node_settings
-from ringrift_cluster.node.unintended_roles import find_voter_named_by_alias, warn_about_local_run
+from ringrift_cluster.node.unintended_roles import warn_about_local_run
 from ringrift_cluster.raft.data_dir import DataDir
 from ringrift_cluster.raft.errors import RaftError
 from ringrift_cluster.raft.recovery import read_state_offline
@@ -63,10 +63,7 @@ def load_config_of_any_node(flags: Mapping[str, Any], config_file: Path | None) 
     """Return the configuration of a node, which is a local node unless it has voters. Raises SettingsError."""
     settings = load_node_settings(flags, config_file)
     if any(getattr(settings, name) for name in _VOTER_SETTINGS):
-        config = load_node_config(flags, config_file)
-        if voter_id := find_voter_named_by_alias(settings, config):
-            return load_node_config({**flags, "node_id": voter_id}, config_file)
-        return warn_about_local_run(config)
+        return warn_about_local_run(load_node_config(flags, config_file))
     voter = find_local_voter(settings)
     entry = f"{voter.id}={voter.address}/{voter.raft_port}"
     defaults = {name: value for name, value in _LOCAL_DEFAULTS.items() if name not in settings.model_fields_set}
@@ -136,7 +133,7 @@ def _refuse_other_cluster_of_commands(voter: Member) -> None:
         if not _is_address_of(addresses, voter):
             raise OtherClusterError(f"RINGRIFT_API names the cluster at {addresses}")
     elif folder := find_folder_of_saved_cluster():
-        raise OtherClusterError(f"`fleet create` has saved a cluster in {folder}")
+        raise OtherClusterError(f"a cluster is saved in {folder}")
 
 
 def _is_address_of(addresses: str, voter: Member) -> bool:

@@ -21,7 +21,7 @@ from ringrift_cluster.api.server import BACKLOG
 from ringrift_cluster.config.derived_config import NodeConfig
 from ringrift_cluster.config.ephemeral import keep_temporary_dir_across_restart
 from ringrift_cluster.config.members import NODE_ID_FILE, SettingsError, store_node_id
-from ringrift_cluster.node import address_wait, interpreter_tuning, log_format
+from ringrift_cluster.node import address_wait, credential_setup, interpreter_tuning, log_format
 from ringrift_cluster.node.assembly import LoadedExtensions, load_extensions
 from ringrift_cluster.node.disk_space import free_space_before_node_starts
 from ringrift_cluster.node.disk_wait import wait_for_disk
@@ -49,6 +49,8 @@ def serve(config: NodeConfig, extensions: Sequence[Extension]) -> int:
         interpreter_tuning.use_single_malloc_arena()
     try:
         check_data_dir_mount(config.data_dir, is_voter=config.is_voter)
+        if config.voter_credentials is not None:
+            credential_setup.reject_credentials_of_other_cluster(config, config.voter_credentials)
         outcome = _run_node_or_wait_for_bind_address(config, loaded_extensions)
     except (SetupError, SettingsError, RaftError, ReplicaError, TlsError) as error:
         sys.stderr.write(f"ringrift-node: {error}\n")
@@ -94,6 +96,8 @@ def _run_node_and_wait_out_disk_error(config: NodeConfig, extensions: LoadedExte
         with _lock_data_dir(config), _open_http_socket(config) as listener:
             address_wait.record_bind_result(config, worked=True)
             bound_config = config.copy_with_assigned_port(listener.getsockname()[1])
+            if config.voter_credentials is not None:
+                credential_setup.set_up_credentials(bound_config, config.voter_credentials)
             return asyncio.run(_run_node_restarting_on_role_change(bound_config, extensions, listener))
     except (SetupError, SettingsError, RaftError, ReplicaError, OSError) as error:
         disk_error = find_underlying_disk_error(error, config.data_dir)

@@ -5,5 +5,6 @@ CERTIFICATE_EXPIRED = "certificate has expired"
 #: The advice for a client, which cannot know how the server was installed.
 RENEWAL_ADVICE = (
     "check this machine's clock, then run `ringrift-node fleet renew-certs` if the cluster was created with "
-    "`fleet create`, or else `ringrift-node cluster certs renew NODE`"
+    "`fleet create`, or `ringrift-node cluster certs renew NODE` if you issued the certificate, "
+    "or else restart the voter"
 )

@@ -31,6 +31,8 @@ _VOTER, _NODE = "urn:ringrift:voter:", "urn:ringrift:node:"
 BACKDATED = dt.timedelta(minutes=10)
 #: Hosts included in every certificate, so that it is valid for requests from the node's own machine.
 LOOPBACK_HOSTS = ("localhost", "127.0.0.1", "::1")
+DEFAULT_AUTHORITY_NAME = "ringrift cluster authority"
+DEFAULT_AUTHORITY_DAYS = 3650
 
 
 class CertificateError(Exception):

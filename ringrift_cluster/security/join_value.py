@@ -1,7 +1,10 @@
-"""The join value: one secret string with the voters' addresses, the cluster's CA certificate and a join token.
+"""Join values: secret strings with all that a new node needs to join a cluster.
 
-It is `rr1_`, followed by zlib-compressed JSON in URL-safe Base64. The zlib checksum detects a damaged copy. The
-script that `nodes join-command` prints decodes the same format.
+    rr1_     for a follower: the voters' addresses, the cluster's CA certificate and a join token
+    rrv1_    for a voter: the voter list, the CA certificate, the CA key and the root token
+
+The prefix is followed by zlib-compressed JSON in URL-safe Base64. The zlib checksum detects a damaged copy. The
+script that `nodes join-command` prints decodes a follower's value too.
 """
 
 from __future__ import annotations
@@ -15,10 +18,15 @@ import msgspec
 from statemachine.errors import UNDECODABLE
 
 PREFIX = "rr1_"
+VOTER_PREFIX = "rrv1_"
 VARIABLE = "RINGRIFT_JOIN"
 LABELS_VARIABLE = "RINGRIFT_LABELS"
 MAX_DECODED_BYTES = 1 << 20
 
+_SOURCES = (
+    "for a follower, create one with `ringrift-node nodes join-command --env`, and for a voter, copy the file"
+    " voter-join from another voter"
+)
 #: Splits a line at each `NAME=` or `export NAME=`, and keeps the name.
 _ASSIGNMENT = re.compile(r"(?:^|\s)(?:export\s+)?([A-Z][A-Z0-9_]{0,63})\s*=")
 _COMMENT = re.compile(r"(?:^|\s)#.*")
@@ -37,7 +45,27 @@ class JoinValue(msgspec.Struct, frozen=True):
         return f"JoinValue(voters={self.voters})"
 
     def encode(self) -> str:
-        return PREFIX + base64.urlsafe_b64encode(zlib.compress(msgspec.json.encode(self), 9)).decode().rstrip("=")
+        return PREFIX + _encode_fields(self)
+
+
+class VoterJoinValue(msgspec.Struct, frozen=True):
+    #: The entries of `--cluster`.
+    cluster: tuple[str, ...]
+    #: The CA certificate and its private key in PEM format.
+    ca: str
+    ca_key: str
+    #: The root token.
+    token: str
+
+    def __repr__(self) -> str:
+        return f"VoterJoinValue(cluster={self.cluster})"
+
+    def encode(self) -> str:
+        return VOTER_PREFIX + _encode_fields(self)
+
+
+def _encode_fields(value: msgspec.Struct) -> str:
+    return base64.urlsafe_b64encode(zlib.compress(msgspec.json.encode(value), 9)).decode().rstrip("=")
 
 
 def parse_join_variables(text: str) -> dict[str, str]:
@@ -68,7 +96,7 @@ def parse_join_variables(text: str) -> dict[str, str]:
                 raise ValueError(f"line {number} sets {name} a second time; keep only one value")
             variables[name] = value.strip()
     if VARIABLE not in variables:
-        raise ValueError("there is no join value; create one with `ringrift-node nodes join-command --env`")
+        raise ValueError(f"there is no join value; {_SOURCES}")
     return {name: _remove_quotes(name, value) for name, value in variables.items()}
 
 
@@ -80,18 +108,21 @@ def _remove_quotes(name: str, value: str) -> str:
     return value[1:-1]
 
 
-def decode_join_value(text: str) -> JoinValue:
+def decode_join_value(text: str) -> JoinValue | VoterJoinValue:
     """Decode a join value, ignoring white space and quotes.
 
     Raises ValueError with a message that does not contain the value.
     """
     compact = "".join(text.split()).strip("'\"")
-    if not compact.startswith(PREFIX):
-        raise ValueError(f"a join value starts with {PREFIX}; create one with `ringrift-node nodes join-command`")
+    if not compact.startswith((PREFIX, VOTER_PREFIX)):
+        raise ValueError(f"a join value starts with {PREFIX} or {VOTER_PREFIX}; {_SOURCES}")
+    _, _, encoded = compact.partition("_")
     try:
         decompressor = zlib.decompressobj()
-        data = decompressor.decompress(base64.urlsafe_b64decode(f"{compact[len(PREFIX) :]}=="), MAX_DECODED_BYTES)
+        data = decompressor.decompress(base64.urlsafe_b64decode(f"{encoded}=="), MAX_DECODED_BYTES)
         if decompressor.eof and not decompressor.unused_data:
+            if compact.startswith(VOTER_PREFIX):
+                return msgspec.json.decode(data, type=VoterJoinValue)
             return msgspec.json.decode(data, type=JoinValue)
     except (*UNDECODABLE, ValueError, zlib.error):
         pass

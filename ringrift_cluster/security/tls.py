@@ -42,6 +42,8 @@ RELOAD_INTERVAL_S = 2.0
 WARNING_DAYS = 21
 #: The name under which `fleet create` and `fleet add-voter` store a certificate on a machine.
 FLEET_CERTIFICATE_FILE = "tls_cert"
+#: The name of the certificate that a voter with the CA key issues to itself at each start.
+SELF_ISSUED_CERTIFICATE_FILE = "self-issued.crt"
 
 
 class TlsError(Exception):
@@ -346,6 +348,8 @@ def describe_certificate_expiry(cert: Path | None, certificate: CertificateInfo,
 
 def format_renewal_advice(cert: Path | None, node_id: str, *, is_revoked: bool = False) -> str:
     """Return how to renew a node's certificate, which depends on the command that installed the certificate."""
+    if cert is not None and cert.name == SELF_ISSUED_CERTIFICATE_FILE:
+        return f"run `ringrift-node nodes restart {node_id}`, because the node renews its certificate at each start"
     if cert is not None and cert.name == FLEET_CERTIFICATE_FILE:
         # The command skips a revoked certificate unless its machine is named.
         if is_revoked:

@@ -377,5 +377,6 @@ def describe_restored_cluster(new_cluster: RecoveredClusterInfo, member: Member,
     yield f"start the voter: `ringrift-node serve {shlex.join(options)}`"
     if member.scheme == "https":
         yield "replace CA, CERT, KEY and ROOT_TOKEN with the paths of its files, and add its other options"
+        yield "if the cluster has a voter join value, pass `--join-file FILE` instead of these four options"
     else:
         yield "add the other options that it used before, such as its token and cluster secret"

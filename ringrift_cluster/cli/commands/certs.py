@@ -22,8 +22,6 @@ from ringrift_cluster.cli.render.table import Printable, Table
 from ringrift_cluster.client.defaults import find_saved_cluster
 from ringrift_cluster.fleet.certificate_files import (
     AUTHORITY_FILE_STEM,
-    DEFAULT_AUTHORITY_DAYS,
-    DEFAULT_AUTHORITY_NAME,
     ISSUED_DIRECTORY,
     CertificateFile,
     create_ca_files,
@@ -40,6 +38,8 @@ from ringrift_cluster.fleet.certificate_files import (
     write_files,
 )
 from ringrift_cluster.security.certs import (
+    DEFAULT_AUTHORITY_DAYS,
+    DEFAULT_AUTHORITY_NAME,
     LOOPBACK_HOSTS,
     CertificateError,
     RevocationReason,

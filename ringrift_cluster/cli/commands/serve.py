@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import inspect
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Annotated, Any, get_args
 
@@ -73,8 +73,10 @@ def start_node(config: Path | None, **settings: Any) -> None:
     """Run a node until it is stopped.
 
     Without --cluster, this is a local node: a cluster of one machine, which stops its jobs when it is stopped. To
-    grow from a local node to several machines, use `fleet create`. With --cluster, a voter that lacks network
-    settings prints the commands that start the cluster.
+    grow from a local node to several machines, use `fleet create`.
+
+    To start a cluster by hand, run `serve --cluster a,b,c` on a, the first voter in alphabetical order. That voter sets
+    up TLS and tokens, and prints the commands for the other machines.
 
     A terminal shows promotions, failures and warnings. A file or a pipe receives all log records, in logfmt.
 
@@ -98,26 +100,11 @@ def start_node(config: Path | None, **settings: Any) -> None:
             keep_temporary_dir_across_restart(claim_data_dir(configuration))
             configuration = load_config_of_any_node(settings, config)
     except SettingsError as error:
-        from ringrift_cluster.cli.commands.serve_steps import describe_refusal
-
-        options = _name_given_options({"config": config, **settings})
-        raise fail(describe_refusal(error, settings, config, options), EXIT_USAGE) from error
+        raise fail(str(error), EXIT_USAGE) from error
     # The options that click converts have printed their warnings.
     unconverted_flags = {name: value for name, value in settings.items() if isinstance(value, str)}
     warn_about_unit_values(list_node_unit_values(unconverted_flags, configuration))
     raise Exit(run_node(configuration, get_extensions()))
-
-
-def _name_given_options(values: Mapping[str, Any]) -> dict[str, object]:
-    """Return the values that the command line has set, by their option. A switch has the value True."""
-    options: dict[str, object] = {}
-    for param in app.params:
-        value = values.get(param.name or "")
-        if value is False:
-            options |= dict.fromkeys(param.secondary_opts[:1], True)
-        elif value is not None:
-            options[param.opts[0]] = value
-    return options
 
 
 def _build_options_from_node_settings() -> Iterator[inspect.Parameter]:

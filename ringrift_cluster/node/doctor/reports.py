@@ -24,6 +24,7 @@ from executors.machine.host import GIB, DiskSpace
 from ringrift_cluster.config.derived_config import NodeConfig, load_node_config
 from ringrift_cluster.config.node_settings import Settings
 from ringrift_cluster.config.settings_loader import load_node_settings
+from ringrift_cluster.config.voter_credentials import CredentialFiles
 from ringrift_cluster.node.doctor import disk, gpus, jobs, service
 from ringrift_cluster.node.doctor.certificate import check_certificate
 from ringrift_cluster.node.doctor.network import VoterAddress, check_network
@@ -148,6 +149,9 @@ async def run_local_machine_diagnostics(
         ]
         if config.ca_text:
             verify = ssl.create_default_context(cadata=config.ca_text)
+        elif config.voter_credentials and not CredentialFiles(config.data_dir).cert.exists():
+            # The node writes its TLS files at its first start.
+            verify = ssl.create_default_context(cadata=config.voter_credentials.authority.cert.decode())
         elif config.tls is not None:
             tls = NodeTlsContexts(config.tls)
             verify = tls.http_client

@@ -78,12 +78,14 @@ def start_host_nodes(guest: Guest) -> Cluster:
     cluster.wait_for_voters("a")
     create_tokens = read_commands(PAGE, "tokens add alice")
     workstation.run(replace_once(create_tokens, "10.0.0.1:8770,10.0.0.2:8770,10.0.0.3:8770", address))
+    _, create_join_token, *_ = read_commands(PAGE, "tokens add gpus").splitlines()
+    workstation.run(create_join_token)
     start_node("spare", cpu_slots=1, port=free_ports(1)[0], join_token_file="gpus.join")
     return cluster
 
 
 def deploy_by_hand(guest: Guest) -> None:
-    """Follow "Add the followers". The image already has the package."""
+    """Follow "Run a node as a service" for a permanent follower. The image already has the package."""
     configuration = _format_configuration(
         guest,
         MANUAL.node_id,

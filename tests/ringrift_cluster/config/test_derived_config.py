@@ -152,12 +152,12 @@ CONTRADICTIONS: dict[str, tuple[dict[str, Any], str]] = {
     "raft port is not the listed one": ({"cluster": THREE, "node_id": "n1", "raft_port": 7}, "--raft-port 7"),
     "bound to loopback": ({"cluster": REMOTE, "node_id": "a"}, "--bind 0.0.0.0"),
     "wildcard without address": ({"cluster": THREE, "bind": "0.0.0.0"}, "--advertise 0.0.0.0"),
-    "open without saying so": ({"cluster": REMOTE, "bind": "10.0.0.9"}, "--insecure"),
-    "open without TLS": ({"cluster": REMOTE, "bind": "10.0.0.9", "auth_token": "t"}, "--insecure --tls-cert"),
-    "open without a token": ({"cluster": REMOTE, "bind": "10.0.0.9", **TLS}, "--insecure --auth-token-file"),
+    "open without protection": ({"cluster": REMOTE, "bind": "10.0.0.9"}, "--tls-cert --auth-token-file"),
+    "open without TLS": ({"cluster": REMOTE, "bind": "10.0.0.9", "auth_token": "t"}, "--tls-cert"),
+    "open without a token": ({"cluster": REMOTE, "bind": "10.0.0.9", **TLS}, "--auth-token-file"),
     "open as a client only": (
         {"cluster": REMOTE, "bind": "10.0.0.9", "tls_ca": "ca", "join_token": "j"},
-        "--insecure --tls-cert",
+        "--tls-cert",
     ),
     "half of TLS": ({"cluster": THREE, "port": 1, "tls_cert": "c"}, "--tls-cert --tls-key --tls-ca"),
     "a move to TLS without TLS": (

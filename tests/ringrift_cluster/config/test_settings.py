@@ -159,7 +159,7 @@ def test_the_documented_example_names_every_setting_with_its_default(tmp_path: P
     loaded = load_node_settings({}, path)
     for key in set(given) - {"cluster"}:
         assert getattr(loaded, key) == getattr(defaults, key), key
-    for key in commented:
+    for key in commented - {"bind"}:  # A voter that has the voter join value has another default.
         assert getattr(defaults, key) is None, key
     bare = re.sub(r"^# (\w+ = )", r"\1", text, flags=re.MULTILINE)
     file = tmp_path / "all.toml"

@@ -51,7 +51,9 @@ def network(monkeypatch: pytest.MonkeyPatch) -> Network:
 
 
 def start(data_dir: Path, bind: str = "127.0.0.1") -> process.NodeExitResult:
-    config: Any = SimpleNamespace(data_dir=data_dir, node_id="a", bind=bind, port=0, exit_with_parent=0, ca_text="")
+    config: Any = SimpleNamespace(
+        voter_credentials=None, data_dir=data_dir, node_id="a", bind=bind, port=0, exit_with_parent=0, ca_text=""
+    )
     config.copy_with_assigned_port = lambda port: config
     hangup_handler = signal.getsignal(signal.SIGHUP)
     try:

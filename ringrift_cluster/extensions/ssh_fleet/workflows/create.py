@@ -51,6 +51,7 @@ from ringrift_cluster.fleet.unfinished_creation import get_unfinished_marker_pat
 from ringrift_cluster.protocol.fleet import MachineView
 from ringrift_cluster.security.certs import create_browser_ca_certificate
 from ringrift_cluster.security.secret_text import generate_secret
+from ringrift_cluster.security.tls import SELF_ISSUED_CERTIFICATE_FILE
 
 
 class CreatedCluster(msgspec.Struct, frozen=True):
@@ -109,6 +110,11 @@ def plan_new_cluster(
 
 def _reject_directory_of_other_cluster(cluster_files: SavedClusterDirectory, voter_entries: tuple[str, ...]) -> None:
     """Raise InvalidFleetInputError if the operator's directory already belongs to a cluster with different voters."""
+    if (cluster_files.certs_dir / SELF_ISSUED_CERTIFICATE_FILE).exists():
+        raise InvalidFleetInputError(
+            f"{cluster_files.folder} already belongs to the cluster of a voter on this machine; add machines with"
+            " `ringrift-node fleet install`, or set RINGRIFT_HOME to a new directory to create a second cluster."
+        )
     if not cluster_files.voter_list_path.exists():
         return
     try:
