@@ -28,7 +28,10 @@ _KEY_PATTERNS = (
     ),
     ("a private key", re.compile(rb"Private-Lines: [0-9]+\s+[A-Za-z0-9+/]{40}")),
     ("a cluster token", re.compile(secret_text.PREFIX.encode() + rb"(?=[\w-]{0,42}[A-Z])[\w-]{43}(?![\w-])")),
-    ("a join value", re.compile(join_value.PREFIX.encode() + rb"(?=[\w-]{0,39}[A-Z])[\w-]{40}")),
+    *(
+        ("a join value", re.compile(prefix.encode() + rb"(?=[\w-]{0,39}[A-Z])[\w-]{40}"))
+        for prefix in (join_value.PREFIX, join_value.VOTER_PREFIX)
+    ),
 )
 #: The access tokens of services that training projects commonly use.
 _SERVICE_PATTERNS = (

@@ -13,7 +13,7 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ed25519, rsa
 
 from ringrift_cluster.projects.secret_files import detect_secret, detect_secret_in_file
-from ringrift_cluster.security.join_value import JoinValue
+from ringrift_cluster.security.join_value import JoinValue, VoterJoinValue
 from ringrift_cluster.security.secret_text import PREFIX
 
 PEM, Format = serialization.Encoding.PEM, serialization.PrivateFormat
@@ -50,6 +50,7 @@ def test_keys_are_recognized_in_their_usual_forms() -> None:
     [
         f"run --token {TOKEN}",
         "start with " + JoinValue({"a": "a:8770"}, "certificate", TOKEN).encode(),
+        "start with " + VoterJoinValue(("a",), "certificate", "key", TOKEN).encode(),
         f"{HEX}\r\n",
         f"{BASE64}=\n",
         f"export VAST_KEY={HEX}",
@@ -66,7 +67,7 @@ def test_keys_are_recognized_in_their_usual_forms() -> None:
         "login('hf_" + "aB" * 17 + "')",
         f"clone with ghp_{HEX[:36]}",
     ],
-    ids=range(17),
+    ids=range(18),
 )
 def test_a_secret_is_recognized_under_any_name(text: str, encoding: str) -> None:
     reason = detect(text.encode(encoding))
