@@ -11,6 +11,9 @@ from ringrift_cluster.protocol.problems import ClientDisconnected, Problem
 from statemachine.replica import caller_authorization
 from statemachine.types import Scope
 
+#: ASGI scope key for the error of a request that lacks the local token. Routes without a scope ignore it.
+AUTHORIZATION_PROBLEM = "ringrift.authorization_problem"
+
 
 class RequestContext:
     """The context of one HTTP request. A route receives it as `call: CurrentCall`."""
@@ -52,6 +55,8 @@ class RequestContext:
 
     def authorize(self, needs: Scope) -> None:
         """Authenticate the caller. Raises Problem if the token does not grant the scope `needs`."""
+        if AUTHORIZATION_PROBLEM in self.scope:
+            raise self.scope[AUTHORIZATION_PROBLEM]
         authorizer = self.services.authorizer
         if authorizer is not None:
             self.caller = authorizer.authenticate(self, needs, format_route_name(self.scope))

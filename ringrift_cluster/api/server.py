@@ -15,6 +15,7 @@ import uvicorn
 from ringrift_cluster.api.app import create_app
 from ringrift_cluster.api.authorizer import LOG_INTERVAL_S
 from ringrift_cluster.api.context import Services
+from ringrift_cluster.api.owner_guards import LocalTokenGuard, find_connection_rejection_reason
 from ringrift_cluster.config.members import voter_urls_from_state
 from ringrift_cluster.connections.cross_site import (
     Headers,
@@ -111,20 +112,49 @@ def _create_cross_site_guard(services: Services) -> Callable[[bytes, Headers], s
     return explain_request_rejection
 
 
+def _create_user_guard(services: Services) -> Callable[[socket.socket], str]:
+    """Return a check that rejects the connections of other Unix users, and logs the reason."""
+    quiet_until_s = 0.0
+
+    def explain_connection_rejection(connection: socket.socket) -> str:
+        nonlocal quiet_until_s
+        reason = find_connection_rejection_reason(connection)
+        if reason and (now_s := services.monotonic_s()) >= quiet_until_s:
+            quiet_until_s = now_s + LOG_INTERVAL_S
+            log.warning("event=request_refused reason=other_user detail=%s", reason)
+        return reason
+
+    return explain_connection_rejection
+
+
 def create_http_server(
-    services: Services, connections: ConnectionTracker, tls: ssl.SSLContext | None, *, allow_plaintext: bool = False
+    services: Services,
+    connections: ConnectionTracker,
+    tls: ssl.SSLContext | None,
+    *,
+    allow_plaintext: bool = False,
+    is_owner_only: bool = True,
+    local_token: str | None = None,
 ) -> NodeHttpServer:
     """Return a configured server that is not started yet. Set its `should_exit` to stop it.
 
-    If `allow_plaintext` is true, the server accepts plain HTTP in addition to TLS.
+    If `allow_plaintext` is true, the server accepts plain HTTP in addition to TLS. Without tokens, it admits only its
+    own Unix user and root, unless `is_owner_only` is false. A `local_token` replaces that check of the user.
     """
+    app = create_app(services)
+    if services.authorizer is not None:
+        # With tokens, no cross-site check is needed: a web page has no token and cannot make the browser send one.
+        protocol_class = connections.make_protocol_class()
+    elif is_owner_only and local_token is None:
+        protocol_class = connections.make_protocol_class(
+            _create_cross_site_guard(services), _create_user_guard(services)
+        )
+    else:
+        protocol_class = connections.make_protocol_class(_create_cross_site_guard(services))
     server = NodeHttpServer(
         uvicorn.Config(
-            create_app(services),
-            # With tokens, no cross-site check is needed: a web page has no token and cannot make the browser send one.
-            http=connections.make_protocol_class(_create_cross_site_guard(services))
-            if services.authorizer is None
-            else connections.make_protocol_class(),
+            app if local_token is None else LocalTokenGuard(app, local_token),
+            http=protocol_class,
             ws="none",
             loop="asyncio",
             lifespan="off",

@@ -15,6 +15,7 @@ from collections.abc import AsyncIterator, Callable
 
 import msgspec
 
+from ringrift_cluster.api.owner_guards import find_connection_rejection_reason
 from ringrift_cluster.connections.limits import build_raw_http_response, build_raw_rejection_response
 from ringrift_cluster.protocol.problems import Problem
 from ringrift_cluster.protocol.status import Health, Readiness
@@ -24,9 +25,17 @@ REQUEST_TIMEOUT_S = 5.0
 
 @contextlib.asynccontextmanager
 async def serve_errors_while_node_starts(
-    listener: socket.socket, tls: ssl.SSLContext | None, node_id: str, reason: Callable[[], str]
+    listener: socket.socket,
+    tls: ssl.SSLContext | None,
+    node_id: str,
+    reason: Callable[[], str],
+    *,
+    checks_user: bool = False,
 ) -> AsyncIterator[None]:
-    """Serve requests on a duplicate of the listening socket during the context. `reason` returns why the node waits."""
+    """Serve requests on a duplicate of the listening socket during the context. `reason` returns why the node waits.
+
+    If `checks_user` is true, other Unix users get only a rejection.
+    """
     started_s = time.monotonic()
 
     def build_response_for_path(path: bytes) -> bytes:
@@ -46,7 +55,10 @@ async def serve_errors_while_node_starts(
         with contextlib.suppress(OSError, TimeoutError, EOFError, asyncio.LimitOverrunError, asyncio.CancelledError):
             async with asyncio.timeout(REQUEST_TIMEOUT_S):
                 target = (await reader.readuntil(b"\r\n\r\n")).split(b" ", 2)[1:2]
-                writer.write(build_response_for_path(b"".join(target).partition(b"?")[0]))
+                if checks_user and (rejection := find_connection_rejection_reason(writer.get_extra_info("socket"))):
+                    writer.write(build_raw_rejection_response(Problem("other_user", rejection)))
+                else:
+                    writer.write(build_response_for_path(b"".join(target).partition(b"?")[0]))
                 await writer.drain()
         writer.close()
 

@@ -94,8 +94,11 @@ class Client(Operations, BlockingClientMarker):
     Each address is a URL or host:port. If the cluster uses TLS, `ca` is the path of its CA certificate. `timeout_s`
     limits a single request, and `retry_s` limits a call including its retries. Methods raise ClientError.
 
+    Without TLS, the client sends nothing to a loopback port of a Unix user other than its own and root, unless
+    `allow_other_user` is true.
+
     Proxy variables such as HTTP_PROXY are ignored. To use a proxy, pass a `transport`; the proxy can then read the
-    token. The client is not thread-safe.
+    token, and its user is not checked. The client is not thread-safe.
     """
 
     def __init__(
@@ -108,10 +111,13 @@ class Client(Operations, BlockingClientMarker):
         retry_s: float = 30.0,
         contact_s: float = 10.0,
         transport: httpx.BaseTransport | None = None,
+        allow_other_user: bool = False,
     ) -> None:
         self.session = Session(addresses, token=token, timeout_s=timeout_s, retry_s=retry_s, contact_s=contact_s)
         tls_context = _create_tls_context(addresses, ca)
-        self._http: HttpConnectionPool | CustomTransportSender = HttpConnectionPool(tls_context)
+        self._http: HttpConnectionPool | CustomTransportSender = HttpConnectionPool(
+            tls_context, allow_other_user=allow_other_user
+        )
         if transport is not None:
             from ringrift_cluster.client.through_httpx import CustomTransportSender
 
@@ -210,11 +216,14 @@ class AsyncClient(Operations, AsyncClientMarker):
         retry_s: float = 30.0,
         contact_s: float = 10.0,
         transport: httpx.AsyncBaseTransport | None = None,
+        allow_other_user: bool = False,
     ) -> None:
         self.session = Session(addresses, token=token, timeout_s=timeout_s, retry_s=retry_s, contact_s=contact_s)
         from ringrift_cluster.client.through_httpx import AsyncRequestSender
 
-        self._http = AsyncRequestSender(transport, _create_tls_context(addresses, ca))
+        self._http = AsyncRequestSender(
+            transport, _create_tls_context(addresses, ca), allow_other_user=allow_other_user
+        )
 
     async def close(self) -> None:
         await self._http.close()

@@ -11,10 +11,16 @@ from http.client import HTTPConnection, HTTPException, HTTPResponse, HTTPSConnec
 from urllib.parse import SplitResult, quote, unquote, urlencode, urlsplit
 
 from ringrift_cluster.client.session import RequestFailure, Send
+from ringrift_cluster.connections.local_token import find_local_authorization
+from ringrift_cluster.connections.peer_user import check_server_user
 
 #: Timeout for establishing a connection. A running node accepts connections much faster than this.
 CONNECT_S = 3.0
 CHUNK_BYTES = 1 << 16
+OTHER_USER_ADVICE = (
+    "run your own node on another port (RINGRIFT_PORT), or, to use that user's node, pass both its address (--api) and"
+    " a token from its owner (--token-file); in Python, pass the token and allow_other_user=True"
+)
 
 
 class HttpTransportError(Exception):
@@ -67,14 +73,18 @@ class SocketResponse:
 class HttpConnectionPool:
     """Keeps one idle connection per node. Proxy variables such as HTTP_PROXY do not apply to cluster traffic."""
 
-    def __init__(self, trust: ssl.SSLContext | None) -> None:
+    def __init__(self, trust: ssl.SSLContext | None, *, allow_other_user: bool = False) -> None:
         self._trust = trust
+        self._allow_other_user = allow_other_user
         self._idle: dict[tuple[str, str], HTTPConnection] = {}
 
     def open(self, send: Send, read_s: float) -> SocketResponse:
         """Send a request; `read_s` limits the time between two chunks of the response. Raises HttpTransportError."""
         url = urlsplit(send.url)
         headers = _encode_headers(url, send)
+        may_add_token = not self._allow_other_user and "authorization" not in headers
+        if may_add_token and (authorization := find_local_authorization(url.hostname or "")):
+            headers["authorization"] = authorization.encode()
         target = quote(url.path, safe="/%:@+!$&'()*,;=~") + (f"?{urlencode(send.params)}" if send.params else "")
         node = (url.scheme, url.netloc)
         connection = self._take_idle_connection(node) or self._connect(url, min(CONNECT_S, send.timeout_s))
@@ -111,6 +121,8 @@ class HttpConnectionPool:
         try:
             connection = connection_type(url.hostname or "", url.port or (443 if secure else 80), timeout=timeout_s)
             connection.connect()
+            if not secure and not self._allow_other_user:
+                check_server_user(connection.sock, OTHER_USER_ADVICE)
         except (OSError, HTTPException, UnicodeError) as error:
             if connection is not None:
                 connection.close()

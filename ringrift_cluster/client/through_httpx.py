@@ -8,7 +8,8 @@ from collections.abc import AsyncIterator, Iterator
 import httpx
 
 from ringrift_cluster.client.session import Send
-from ringrift_cluster.client.sockets import CONNECT_S, HttpTransportError
+from ringrift_cluster.client.sockets import CONNECT_S, OTHER_USER_ADVICE, HttpTransportError
+from ringrift_cluster.connections.owner_transport import OwnerOnlyTransport
 from ringrift_cluster.protocol.http_errors import NOT_SENT, safe_error_text
 
 
@@ -95,10 +96,15 @@ class AsyncResponse:
 class AsyncRequestSender:
     """Sends the asynchronous client's requests."""
 
-    def __init__(self, transport: httpx.AsyncBaseTransport | None, trust: ssl.SSLContext | None) -> None:
+    def __init__(
+        self, transport: httpx.AsyncBaseTransport | None, trust: ssl.SSLContext | None, *, allow_other_user: bool
+    ) -> None:
         # Loading the public CA certificates is slow, so use an empty TLS context if no address needs them.
         empty_context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-        self._http = httpx.AsyncClient(transport=transport, verify=trust or empty_context, trust_env=False)
+        if transport is None:
+            pool = httpx.AsyncHTTPTransport(verify=trust or empty_context, trust_env=False)
+            transport = pool if allow_other_user else OwnerOnlyTransport(pool, OTHER_USER_ADVICE)
+        self._http = httpx.AsyncClient(transport=transport, trust_env=False)
 
     async def open(self, send: Send, read_s: float) -> AsyncResponse:
         """Send a request. `read_s` limits the time between two chunks of the response. Raises HttpTransportError."""

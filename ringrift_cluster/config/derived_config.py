@@ -96,6 +96,8 @@ class NodeConfig(Settings):
     shell_variable: str
     #: None means plain HTTP and unencrypted connections between voters.
     tls: TlsFiles | None
+    #: Whether the API requires tokens, because the node has the root token or joins with a token.
+    requires_token: bool
     #: Warning that describes what --insecure exposes to the network, or empty.
     exposure: str
     warnings: tuple[str, ...]
@@ -282,6 +284,7 @@ def resolve_node_config(
         "voters": members,
         "bucket": _build_bucket_from_settings(settings),
         "tls": tls,
+        "requires_token": requires_token,
         "exposure": exposure,
         "shell_variable": shell.root_token_variable,
         "warnings": (

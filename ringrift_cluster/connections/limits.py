@@ -10,6 +10,7 @@ import asyncio
 import contextlib
 import http
 import resource
+import socket
 import time
 from collections import Counter
 from collections.abc import Callable
@@ -104,18 +105,18 @@ class ConnectionTracker:
         self._part = self._chunk = b""
 
     def make_protocol_class(
-        self, find_rejection_reason: Callable[[bytes, Headers], str] = lambda *_: ""
+        self,
+        find_rejection_reason: Callable[[bytes, Headers], str] = lambda *_: "",
+        check_user: Callable[[socket.socket], str] = lambda _: "",
     ) -> type[LimitedHttpConnection]:
         """Return the protocol class that uvicorn instantiates for each connection.
 
         `find_rejection_reason` is called with the method and headers of each request. If it returns a reason, the
-        request is rejected with that reason.
+        request is rejected with that reason. `check_user` is called once with the socket of each connection, and can
+        likewise return a reason to reject the connection's first request.
         """
-        return type(
-            "Connection",
-            (LimitedHttpConnection,),
-            {"tracker": self, "find_rejection_reason": staticmethod(find_rejection_reason)},
-        )
+        checks = {"find_rejection_reason": staticmethod(find_rejection_reason), "check_user": staticmethod(check_user)}
+        return type("Connection", (LimitedHttpConnection,), {"tracker": self, **checks})
 
     def metrics(self) -> dict[str, float]:
         """Return the connection count and the number of rejections as metrics."""
@@ -194,6 +195,7 @@ class LimitedHttpConnection(HttpToolsProtocol):
 
     tracker: ConnectionTracker
     find_rejection_reason: Callable[[bytes, Headers], str]
+    check_user: Callable[[socket.socket], str]
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
@@ -210,11 +212,13 @@ class LimitedHttpConnection(HttpToolsProtocol):
         self._linger_until: float | None = None
         #: The pending rejection, which is sent after the responses to earlier requests. Further input is discarded.
         self._pending_rejection: Problem | None = None
+        self._user_rejection_reason = ""
 
     # asyncio callbacks
 
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
         super().connection_made(WriteCoalescingTransport(transport, self.loop))  # type: ignore[arg-type]
+        self._user_rejection_reason = self.check_user(transport.get_extra_info("socket"))
         self.tracker.add_connection(self)
 
     def connection_lost(self, exc: Exception | None) -> None:
@@ -271,6 +275,8 @@ class LimitedHttpConnection(HttpToolsProtocol):
 
     def on_headers_complete(self) -> None:
         self._head_since = None
+        if self._user_rejection_reason:
+            self._abort_request_parsing("other_user", self._user_rejection_reason)
         method = self.parser.get_method()
         has_body = any(k == b"transfer-encoding" or (k == b"content-length" and v != b"0") for k, v in self.headers)
         if has_body and method in (b"GET", b"HEAD"):

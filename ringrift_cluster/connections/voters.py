@@ -307,6 +307,6 @@ def _convert_to_replica_error(voter: str, status: int, problem: ProblemDocument)
             return rp.ReadOnly(f"{message}; the voters run a different release")
         case "unauthorized" | "token_over" | "forbidden":
             return rp.ReadOnly(f"{message}; configure this node with a token that is authorized for the request")
-        case "other_site":
+        case "other_site" | "other_user":
             return rp.ReadOnly(message)
     return rp.OutcomeUnknown(message)

@@ -167,7 +167,7 @@ class NodeAssembly:
     ) -> Iterator[NodeComponent]:
         """Yield the components that every node starts first."""
         config = self.config
-        yield HttpServer(services, replica, self.listener, self.tls, allow_plaintext=config.tls_transition)
+        yield HttpServer(services, replica, self.listener, self.tls, config)
         yield self.tasks  # The tasks are cancelled after all later components have stopped.
         yield EssentialTask("parent", partial(stop_on_parent_exit, self.shutdown, config.exit_with_parent))
         if self.tls is not None:

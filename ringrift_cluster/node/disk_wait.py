@@ -14,7 +14,9 @@ from executors.storage.disk_errors import DiskError, probe_disk
 from ringrift_cluster.api.context import ShutdownRequest
 from ringrift_cluster.api.unjoined import serve_errors_while_node_starts
 from ringrift_cluster.config.derived_config import NodeConfig
+from ringrift_cluster.connections.peer_user import can_identify_peers
 from ringrift_cluster.node.lifecycle import NodeShutdown, handle_sighup, stop_on_parent_exit
+from ringrift_cluster.node.owner_access import admits_only_owner
 from ringrift_cluster.security.tls import NodeTlsContexts
 
 log = logging.getLogger("ringrift.node")
@@ -44,8 +46,11 @@ async def wait_for_disk(config: NodeConfig, listener: socket.socket, failure: st
     tls = NodeTlsContexts(config.tls).http_server if config.tls is not None and not config.tls_transition else None
     parent = asyncio.create_task(stop_on_parent_exit(shutdown, config.exit_with_parent), name="parent")
     retry_s = DESCRIPTOR_RETRY_S if disk_error.number == errno.EMFILE else POLL_INTERVAL_S
+    checks_user = admits_only_owner(config) and can_identify_peers()
     with handle_sighup(lambda: None):
-        async with serve_errors_while_node_starts(listener, tls, config.node_id, lambda: message):
+        async with serve_errors_while_node_starts(
+            listener, tls, config.node_id, lambda: message, checks_user=checks_user
+        ):
             while not shutdown.has_begun():
                 try:
                     async with asyncio.timeout(retry_s):

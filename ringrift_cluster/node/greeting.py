@@ -8,6 +8,9 @@ from contextlib import suppress
 from ringrift_cluster import __version__
 from ringrift_cluster.client.defaults import DEFAULT_API
 from ringrift_cluster.config.derived_config import NodeConfig
+from ringrift_cluster.connections.local_token import LOCAL_TOKEN_FILE
+from ringrift_cluster.connections.peer_user import can_identify_peers
+from ringrift_cluster.node.owner_access import admits_only_owner
 
 
 def print_greeting_on_terminal(config: NodeConfig, role: str) -> None:
@@ -19,6 +22,8 @@ def print_greeting_on_terminal(config: NodeConfig, role: str) -> None:
 
 def format_greeting(config: NodeConfig, role: str) -> str:
     token_note = " (asks for an API token)" if config.auth_token else ""
+    if admits_only_owner(config) and not can_identify_peers():
+        token_note = f" (asks for the token in {LOCAL_TOKEN_FILE})"
     api_option = "" if config.url == DEFAULT_API else f" --api {config.url}"
     lines = [
         f"ringrift-cluster {__version__}: node {config.node_id} is running as a {role}.",

@@ -22,7 +22,6 @@ from executors.agent.concurrency import run_until_first_done
 from executors.storage import paced_writes
 from ringrift_cluster.api.unjoined import serve_errors_while_node_starts
 from ringrift_cluster.config.derived_config import NodeConfig
-from ringrift_cluster.connections.tcp import create_node_transport
 from ringrift_cluster.node import credentials, interpreter_tuning
 from ringrift_cluster.node.assembly import LoadedExtensions, NodeAssembly
 from ringrift_cluster.node.ephemeral import shut_down_when_expired_or_idle
@@ -32,6 +31,7 @@ from ringrift_cluster.node.lifecycle import (
     NodeShutdown,
     handle_sighup,
 )
+from ringrift_cluster.node.owner_access import create_transport_to_other_nodes
 from ringrift_cluster.node.role import (
     LearnerReplica,
     NodeRole,
@@ -160,7 +160,7 @@ class Node:
             allows_named_token=self._accept_named_token_or_shut_down,
         )
         async with httpx.AsyncClient(
-            timeout=timeout, auth=self._auth, transport=create_node_transport(verify), trust_env=False
+            timeout=timeout, auth=self._auth, transport=create_transport_to_other_nodes(config, verify), trust_env=False
         ) as http:
             if await self._join_cluster(http):
                 async with self._open_replica(http) as replica:

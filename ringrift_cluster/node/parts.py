@@ -31,6 +31,7 @@ from ringrift_cluster.monitoring.history_store import HistoryStore
 from ringrift_cluster.node.doctor.reports import NodeDiagnosticsRunner
 from ringrift_cluster.node.lifecycle import EXIT_RESTART, EXIT_SETUP, BlockedLoopDetector, NodeShutdown
 from ringrift_cluster.node.local_agent import LocalAgent, NodeAgents
+from ringrift_cluster.node.owner_access import admits_only_owner, create_local_token_if_needed
 from ringrift_cluster.protocol.relay import OwnChannel
 from ringrift_cluster.relay.client import TunnelClient
 from ringrift_cluster.relay.server import TunnelServer
@@ -141,16 +142,23 @@ class HttpServer(NodeComponent):
         source: ReplicationSource,
         listener: socket.socket,
         tls: NodeTlsContexts | None,
-        *,
-        allow_plaintext: bool,
+        config: NodeConfig,
     ) -> None:
-        """Create the server. If `allow_plaintext` is true, TLS is offered but not required."""
+        """Create the server. Raises SettingsError."""
         super().__init__(self._connection_metrics)
         self._listener = listener
         self._connections = ConnectionTracker(fit_connections_to_open_file_limit(ConnectionLimits()))
         self._feed = services.links.feed = ReplicationApp(source)
         context = tls.http_server if tls is not None else None
-        self._server = create_http_server(services, self._connections, context, allow_plaintext=allow_plaintext)
+        is_owner_only = admits_only_owner(config)
+        self._server = create_http_server(
+            services,
+            self._connections,
+            context,
+            allow_plaintext=config.tls_transition,
+            is_owner_only=is_owner_only,
+            local_token=create_local_token_if_needed(config) if is_owner_only else None,
+        )
 
     def _connection_metrics(self) -> Mapping[str, float]:
         return {**self._connections.metrics(), "feed_streams": self._feed.streams}

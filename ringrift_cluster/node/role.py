@@ -20,6 +20,7 @@ from executors.storage.durable_files import sync_directory, write_atomically
 from ringrift_cluster.config.derived_config import NodeConfig
 from ringrift_cluster.config.members import Member, SettingsError, format_host_port, voter_urls_from_state
 from ringrift_cluster.config.node_settings import RaftTimingPreset
+from ringrift_cluster.node.owner_access import create_local_token_if_needed
 from ringrift_cluster.protocol.voters import Learner
 from ringrift_cluster.raft.data_dir import DataDir
 from ringrift_cluster.raft.errors import JournalNeverWritten, RaftError
@@ -118,7 +119,9 @@ def voter_urls(replica: Replica, first: Iterable[Member]) -> dict[str, str]:
 def build_voter_config(config: NodeConfig, tls: NodeTlsContexts | None, *, joins: bool) -> VoterConfig:
     """Build this node's Raft configuration. If `joins` is true, the existing cluster's log defines the voters."""
     initial_voters = () if joins or config.node_id not in {m.id for m in config.voters} else config.voters
-    secret = config.cluster_secret.get_secret_value().encode() if config.cluster_secret else None
+    secret = config.cluster_secret.get_secret_value() if config.cluster_secret else None
+    if secret is None and not config.requires_tls:
+        secret = create_local_token_if_needed(config)
     return VoterConfig(
         node_id=config.node_id,
         voters={m.id: m.raft_address for m in initial_voters},
@@ -126,7 +129,7 @@ def build_voter_config(config: NodeConfig, tls: NodeTlsContexts | None, *, joins
         fallback_addresses={m.id: m.raft_address for m in config.voters},
         data_dir=config.data_dir,
         bind=format_host_port(config.bind, config.raft_port),
-        secret=secret,
+        secret=secret.encode() if secret else None,
         server_tls=tls.raft_server_context if tls is not None else None,
         client_tls=tls.raft_client_context if tls is not None else None,
         allow_plaintext=config.tls_transition,

@@ -65,6 +65,7 @@ ERROR_KINDS: dict[str, ErrorKind] = {
     "token_over": ErrorKind(401, "The token is revoked or expired"),
     "forbidden": ErrorKind(403, "The token does not permit this request"),
     "other_site": ErrorKind(403, "The request was rejected as a possible cross-site request"),
+    "other_user": ErrorKind(403, "A node without a token admits only its own Unix user and root"),
     "method_not_allowed": ErrorKind(405, "Method not allowed"),
     "gone": ErrorKind(410, "This path was removed"),
     "digest_mismatch": ErrorKind(422, "The content does not match its sha256"),

@@ -2,7 +2,7 @@
 
 Each side sends a `Hello`, proves that it knows the cluster secret, and reports whether it accepts the other side. The
 proof is an HMAC over both `Hello` messages and the sender's role, which prevents reflection attacks. A handshake
-message may not exceed 64 KiB.
+message may not exceed 64 KiB. Without a secret or TLS, the other end must first belong to this Unix user or to root.
 
 Without TLS, every later frame carries a MAC, so an attacker between two voters cannot modify, replay, drop or inject
 frames undetected. The MAC key is derived from the secret and both `Hello` messages, and differs for each connection and
@@ -14,6 +14,7 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import hmac
+import logging
 import secrets
 import ssl
 from collections.abc import Callable
@@ -21,6 +22,13 @@ from dataclasses import dataclass
 from typing import Protocol
 
 from ringrift_cluster.connections.listener import UnauthenticatedConnection, UnauthenticatedConnections
+from ringrift_cluster.connections.peer_user import (
+    describe_user,
+    find_client_user,
+    find_server_user,
+    is_loopback_connection,
+    is_trusted_user,
+)
 from ringrift_cluster.raft.messages import (
     MAX_HANDSHAKE_BYTES,
     HandshakeMessage,
@@ -33,6 +41,8 @@ from ringrift_cluster.raft.messages import (
 )
 from ringrift_cluster.raft.status import RaftCounters
 from ringrift_cluster.security.tls import get_peer_identity_from_certificate
+
+log = logging.getLogger(__name__)
 
 MAC_BYTES = 16
 
@@ -132,6 +142,7 @@ class VoterHandshaker:
         self._counters = counters
         self._pending = pending
         self._should_dial = should_dial
+        self._logged_rejections: set[str] = set()
 
     async def perform_handshake(
         self,
@@ -145,6 +156,7 @@ class VoterHandshaker:
         `dialed` is the node that this voter connected to, or None for an incoming connection. Raises HandshakeFailed,
         and propagates read and decoding errors.
         """
+        self._check_unix_user(writer, dialed)
         our_hello = self._callbacks.build_hello(secrets.token_bytes(32))
         our_bytes = encode_raft_message(our_hello)
         writer.write(add_length_prefix(our_bytes))
@@ -201,6 +213,30 @@ class VoterHandshaker:
             return None
         transcript = len(dialer).to_bytes(4, "big") + dialer + acceptor
         return FrameMac(secret, our_role, transcript), FrameMac(secret, their_role, transcript)
+
+    def _check_unix_user(self, writer: asyncio.StreamWriter, dialed: str | None) -> None:
+        """Check the user at the other end of a loopback connection, unless a secret or TLS authenticates that end.
+
+        Raises HandshakeFailed and OSError.
+        """
+        connection = writer.get_extra_info("socket")
+        is_authenticated = self._security.secret is not None or writer.get_extra_info("ssl_object") is not None
+        if is_authenticated or not is_loopback_connection(connection):
+            return
+        user_id = find_server_user(connection) if dialed else find_client_user(connection)
+        if is_trusted_user(user_id):
+            return
+        self._counters.refusals["other_user"] += 1
+        message = (
+            f"{f'the Raft port of {dialed}' if dialed else 'a connection to the Raft port'} belongs to"
+            f" {describe_user(user_id)}; run all voters of this machine as one user, or give each voter the same"
+            " --cluster-secret-file"
+        )
+        # A connection that its voter has already closed has no user either, which is no reason for a warning.
+        if user_id is not None and message not in self._logged_rejections:
+            self._logged_rejections.add(message)
+            log.warning("event=link_refused reason=other_user detail=%s", message)
+        raise HandshakeFailed(message)
 
     def _check_certificate(self, writer: asyncio.StreamWriter, claimed_id: str) -> None:
         """Check that the peer's TLS certificate is a voter certificate for its claimed node ID.

@@ -19,6 +19,7 @@ from ringrift_cluster.cli.core.parameters import Option
 from ringrift_cluster.cli.render.output import print_text
 from ringrift_cluster.client import Unauthorized
 from ringrift_cluster.client.defaults import TOKEN_VARIABLES
+from ringrift_cluster.connections.local_token import LOCAL_TOKEN_FILE, find_local_authorization
 
 #: Browsers that would take over the terminal. The dashboard needs JavaScript, which they lack.
 TEXT_BROWSERS = frozenset({"browsh", "carbonyl", "elinks", "links", "links2", "lynx", "w3m", "www-browser"})
@@ -64,6 +65,7 @@ def _locate_dashboard(call: CliContext) -> DashboardAddress:
         needs_token = True
     parts = urlsplit(call.client.session.current_url)
     _, _, host = parts.netloc.rpartition("@")
+    needs_token = needs_token or bool(find_local_authorization(parts.hostname or ""))
     return DashboardAddress(parts._replace(netloc=host, query="", fragment="").geturl(), needs_token)
 
 
@@ -74,7 +76,10 @@ def _describe_requirements(call: CliContext, address: DashboardAddress) -> Itera
             "`ringrift-node cluster certs browser` writes as a certificate authority."
         )
     if address.needs_token:
-        source = f"the token in {call.token_file_path}" if call.token_file_path else "an API token"
+        token_file: Path | str | None = call.token_file_path
+        if token_file is None and not call.token and find_local_authorization(urlsplit(address.url).hostname or ""):
+            token_file = LOCAL_TOKEN_FILE
+        source = f"the token in {token_file}" if token_file else "an API token"
         yield f"The dashboard asks for a token. Paste {source}."
 
 

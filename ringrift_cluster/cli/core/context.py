@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any, Self, TypeVar
 
 import click
+from click.core import ParameterSource
 from click.exceptions import Exit
 from msgspec import Struct
 
@@ -26,6 +27,7 @@ from ringrift_cluster.cli.render.output import emit
 from ringrift_cluster.cli.render.table import Cells, Printable, Table
 from ringrift_cluster.client import Client, ClientError, NotFound, Unreachable
 from ringrift_cluster.client.defaults import DEFAULT_API, SavedClusterDirectory, find_saved_cluster
+from ringrift_cluster.connections.peer_user import NOTHING_SENT, ROOT_USER_ID, can_identify_peers
 from ringrift_cluster.protocol.certificate_errors import CERTIFICATE_EXPIRED, RENEWAL_ADVICE
 from ringrift_cluster.security.secret_text import UnusableSecret
 from statemachine.clock import ClusterClock
@@ -157,6 +159,7 @@ class CliContext:
                 timeout_s=timeout_s,
                 retry_s=retry_period_s,
                 contact_s=min(CONTACT_S, retry_period_s),
+                allow_other_user=self._may_use_node_of_other_user(has_token=bool(token)),
             )
         except UnusableSecret as error:
             raise self._fail_on_invalid_connection(str(error)) from error
@@ -182,6 +185,13 @@ class CliContext:
                 raise fail(message, exit_code_for_error(error)) from error
             except KeyboardInterrupt:
                 raise Exit(EXIT_INTERRUPTED) from None
+
+    def _may_use_node_of_other_user(self, *, has_token: bool) -> bool:
+        """Return whether the user has chosen the address, and a node of another Unix user could admit this user."""
+        context = click.get_current_context(silent=True)
+        source = context.get_parameter_source("api") if context is not None else None
+        is_chosen = source in (ParameterSource.COMMANDLINE, ParameterSource.ENVIRONMENT) or bool(self.saved_cluster)
+        return is_chosen and (has_token or (os.geteuid() == ROOT_USER_ID and can_identify_peers()))
 
     def _fail_on_invalid_connection(self, problem: str) -> Exit:
         origin = f" ({describe_saved_cluster(saved_cluster)})" if (saved_cluster := self.saved_cluster) else ""
@@ -275,6 +285,8 @@ def format_connection_error_hint(
 
 
 def _advise_on_unreachable_node(error: Unreachable, api: str, ca: Path | None, *, is_saved: bool) -> str:
+    if NOTHING_SENT in str(error):
+        return ""  # The error has its own advice.
     if CERTIFICATE_EXPIRED in str(error):
         return RENEWAL_ADVICE
     if "CERTIFICATE_VERIFY_FAILED" in str(error):

@@ -19,6 +19,7 @@ from executors.engines.extras import advise_on_extra
 from executors.machine.cgroups import count_usable_cores
 from ringrift_cluster.client.defaults import DEFAULT_API, build_other_cluster_env_warning, find_saved_cluster
 from ringrift_cluster.config import settings_profiles
+from ringrift_cluster.connections.owner_transport import OwnerOnlyTransport
 from ringrift_cluster.connections.voters import VoterConnection
 from ringrift_cluster.extensions.demo import view
 from ringrift_cluster.extensions.demo.cluster import (
@@ -121,7 +122,8 @@ class _DemoSession:
         self._progress.started_s = loop.time()
         reason = ""
         try:
-            async with httpx.AsyncClient(timeout=5.0, trust_env=False) as http:
+            transport = OwnerOnlyTransport(httpx.AsyncHTTPTransport(trust_env=False), "choose another --base-port")
+            async with httpx.AsyncClient(timeout=5.0, transport=transport, trust_env=False) as http:
                 self._observer = ClusterObserver([plan.node_url(name) for name in plan.node_names], http)
                 await self._wait_for_leader()
                 await self._apply_demo_settings(http)

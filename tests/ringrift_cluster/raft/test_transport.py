@@ -25,6 +25,7 @@ from ringrift_cluster.raft.messages import (
 from ringrift_cluster.raft.status import RaftCounters
 from ringrift_cluster.raft.transport import VoterTransport
 from tests.ringrift_cluster.raft.loopback import free_ports
+from tests.support.unix_users import STRANGER, hold_port_as, needs_root, read_line, run_script_as
 from tests.support.waiting import wait_until_async
 
 
@@ -119,6 +120,34 @@ async def test_another_secret_is_refused(secrets):
     async with Pair(secrets=secrets) as pair:
         await wait_until_async(lambda: sum(c.refusals["wrong_secret"] for c in pair.counters) > 0, "a refusal")
         assert not any(s[1] == "up" for h in pair.houses for s in h.seen)
+
+
+@needs_root
+@pytest.mark.parametrize(("secret", "is_greeted"), [(None, False), (b"s", True)], ids=["no secret", "secret"])
+@pytest.mark.parametrize("source", ["127.0.0.1", "127.0.0.9"])
+async def test_without_a_secret_another_user_gets_no_handshake(secret, is_greeted, source):
+    script = (
+        "client = socket.create_connection(('127.0.0.1', int(sys.argv[1])), source_address=(sys.argv[2], 0))\n"
+        "try: print(len(client.recv(4)), flush=True)\n"
+        "except ConnectionResetError: print(0, flush=True)"
+    )
+    async with Pair(secrets=(secret, secret)) as pair:
+        await pair.up()
+        with run_script_as(STRANGER, script, pair.port, source) as stranger:
+            assert bool(int(await asyncio.to_thread(read_line, stranger))) == is_greeted
+        assert pair.counters[1].refusals["other_user"] == (not is_greeted)
+
+
+@needs_root
+async def test_without_a_secret_the_port_of_another_user_gets_nothing(caplog):
+    pair = Pair(secrets=(None, None))
+    with hold_port_as(STRANGER, port=pair.port) as stranger:
+        await pair.start(0)
+        for _ in range(2):
+            assert await asyncio.to_thread(stranger.read_next_connection) == b""
+        await pair.transports[0].stop()
+    assert not pair.houses[0].seen
+    assert caplog.text.count("--cluster-secret-file") == 1
 
 
 async def test_a_refused_voter_learns_why_and_is_not_connected():

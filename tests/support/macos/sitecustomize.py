@@ -25,7 +25,7 @@ LINUX_ONLY = {
     resource: "prlimit",
     select: "POLLRDHUP",
     signal: "pidfd_send_signal sigtimedwait sigwaitinfo SIGPWR SIGRTMIN",
-    socket: "SOCK_CLOEXEC SOCK_NONBLOCK SO_PEERCRED TCP_CORK TCP_KEEPIDLE TCP_QUICKACK TCP_USER_TIMEOUT",
+    socket: "AF_NETLINK SOCK_CLOEXEC SOCK_NONBLOCK SO_PEERCRED TCP_CORK TCP_KEEPIDLE TCP_QUICKACK TCP_USER_TIMEOUT",
     time: "CLOCK_BOOTTIME",
 }
 ROOT = os.path.abspath(f"{__file__}/../../../..")  # noqa: PTH100

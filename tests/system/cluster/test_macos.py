@@ -7,7 +7,9 @@ import subprocess
 import sys
 from pathlib import Path
 
+from ringrift_cluster.connections.local_token import LOCAL_TOKEN_FILE
 from tests.support.node_processes import TestCluster
+from tests.support.waiting import wait_until
 
 MACOS = {"PYTHONPATH": f"{Path(__file__).parents[2]}/support/macos:{os.environ['PYTHONPATH']}"}
 
@@ -30,7 +32,8 @@ def test_a_voter_flushes_the_drive_and_keeps_its_state_across_a_kill(tmp_path: P
     cluster, syncs = TestCluster(tmp_path, voters=1, followers=0), tmp_path / "syncs"
     cluster.configure_nodes()
     voter = cluster.nodes["v1"]
-    voter.preloaded, voter.environment = False, {**MACOS, "MACOS_SYNC_LOG": str(syncs)}
+    voter.preloaded, voter.environment = False, {**MACOS, "MACOS_SYNC_LOG": str(syncs), "HOME": str(tmp_path)}
+    token_file = tmp_path / LOCAL_TOKEN_FILE.removeprefix("~/")
     voter.flags = ("--disk-floor-gib", "0")
 
     def command(*arguments: str) -> str:
@@ -41,6 +44,7 @@ def test_a_voter_flushes_the_drive_and_keeps_its_state_across_a_kill(tmp_path: P
 
     try:
         voter.start()
+        voter.token = wait_until(lambda: token_file.exists() and token_file.read_text().strip(), "the local token")
         cluster.leader()
         command("pause")
         command("backup", str(tmp_path / "backup"))

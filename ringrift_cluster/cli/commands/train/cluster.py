@@ -18,7 +18,6 @@ import click
 from click.core import ParameterSource
 
 from executors.storage.disk_errors import diagnose_error
-from ringrift_cluster.cli.commands.train.port_owner import is_port_of_this_user
 from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.core.exit_codes import EXIT_UNAVAILABLE, EXIT_USAGE, fail
 from ringrift_cluster.cli.core.interrupts import catch_termination_signals, treat_termination_as_interrupt
@@ -29,6 +28,7 @@ from ringrift_cluster.client.defaults import CONNECTION_VARIABLES, DEFAULT_API, 
 from ringrift_cluster.config.members import Member, SettingsError, parse_member
 from ringrift_cluster.config.node_settings import Settings
 from ringrift_cluster.config.settings_loader import load_node_settings
+from ringrift_cluster.connections.peer_user import find_server_user
 from ringrift_cluster.node.local_node import (
     OccupiedDataDirError,
     OtherClusterError,
@@ -79,7 +79,7 @@ class ForeignNodeError(Exception):
             )
         super().__init__(
             f"the server at {node.url} belongs to another user, under whose account the training would run; "
-            f"{own_advice}. To use that server deliberately, pass --api {node.url}."
+            f"{own_advice}. To use that server deliberately, pass --api {node.url} and a token from its owner."
         )
 
 
@@ -127,12 +127,22 @@ def _is_own_node_listening(node: Member, *, has_stored_port: bool) -> bool:
     """Raises ForeignNodeError."""
     if not _is_listening(node):
         return False
-    if is_port_of_this_user(node.port):
+    if _is_port_of_this_user(node):
         return True
     # The node may have exited between the two checks.
     if _is_listening(node):
         raise ForeignNodeError(node, has_stored_port=has_stored_port)
     return False
+
+
+def _is_port_of_this_user(node: Member) -> bool:
+    try:
+        with socket.create_connection((node.host, node.port), CONNECT_TIMEOUT_S) as connection:
+            return find_server_user(connection) == os.geteuid()
+    except TimeoutError:
+        return True  # A frozen node has no connection to check. The client checks each of its own connections.
+    except OSError:
+        return False
 
 
 @contextmanager
@@ -158,7 +168,7 @@ def _find_local_run_or_warn(default_api: str) -> str | LocalNodePlan:
         return default_api  # This machine has no local run.
     except ForeignNodeError as error:
         if error.node == DEFAULT_NODE and not error.has_stored_port:
-            return default_api  # A shared node, such as that of a system service.
+            return default_api  # The client or the node explains how to use another user's node.
         problem = f"The server at {error.node.url} belongs to another user. Free that port, or pass --api."
     except SettingsError as error:
         problem = str(error)

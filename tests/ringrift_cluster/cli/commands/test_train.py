@@ -7,22 +7,19 @@ import os
 import re
 import shlex
 import signal
-import socket
 from collections.abc import Iterator
 from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
-from types import SimpleNamespace
 from typing import Any
 
-import psutil
 import pytest
 from msgspec.structs import replace
 
 from ringrift_cluster.api.app import create_app
 from ringrift_cluster.cli.app import app
 from ringrift_cluster.cli.commands.configs import validate_config_name
-from ringrift_cluster.cli.commands.train import cluster, devices, port_owner, session, targets
+from ringrift_cluster.cli.commands.train import cluster, devices, session, targets
 from ringrift_cluster.cli.commands.train.targets import TrainingTarget, derive_config_name
 from ringrift_cluster.cli.commands.train.view import TrainingView, fetch_rows, format_progress, is_paused_at_limit
 from ringrift_cluster.cli.core import context
@@ -340,23 +337,10 @@ def test_a_node_of_another_user_is_used_only_on_request(
     assert str(tmp_path / "data") in own_result.stderr
 
     other_user_id = os.geteuid() + 1
-    monkeypatch.setattr(port_owner, "os", SimpleNamespace(geteuid=lambda: other_user_id))
+    monkeypatch.setattr(cluster, "find_server_user", lambda connection: other_user_id)
     assert runner.invoke(app, ["train", "hex"], env=variables).exit_code == EXIT_USAGE
     assert runner.invoke(app, ["train", "hex", "--api", url], env=variables).exit_code == 0
     assert not (tmp_path / "data").exists()
-
-
-@pytest.mark.parametrize("has_socket_tables", [True, False])
-def test_the_owner_of_a_port_is_found_with_and_without_procfs(
-    monkeypatch: pytest.MonkeyPatch, tmp_path: Path, has_socket_tables: bool
-) -> None:
-    if not has_socket_tables:
-        monkeypatch.setattr(port_owner, "IPV4_TABLE", tmp_path / "missing")
-        monkeypatch.setattr(port_owner.psutil, "process_iter", lambda: [psutil.Process()])
-    with socket.create_server(("127.0.0.1", 0)) as server:
-        port = server.getsockname()[1]
-        assert port_owner.is_port_of_this_user(port)
-    assert not port_owner.is_port_of_this_user(port)
 
 
 @pytest.mark.parametrize(("is_paused_meanwhile", "suggested_command"), [(False, "pause hex"), (True, "train hex")])
@@ -418,7 +402,7 @@ def test_a_model_command_warns_if_it_cannot_use_the_local_run(
     monkeypatch.setattr(local_node, "_read_only_voter", lambda data_dir, new_voter: parse_member("127.0.0.1:18780"))
     monkeypatch.setattr(cluster, "is_cluster_configured", lambda call: False)
     monkeypatch.setattr(cluster, "_is_listening", lambda node: is_foreign)
-    monkeypatch.setattr(cluster, "is_port_of_this_user", lambda port: False)
+    monkeypatch.setattr(cluster, "_is_port_of_this_user", lambda node: False)
     monkeypatch.setenv("RINGRIFT_PORT", "18780" if is_foreign else "18790")
     call = context.CliContext()
     with cluster.reach_local_run(call) as api:
@@ -439,7 +423,7 @@ def test_a_model_command_uses_the_default_address_silently_without_a_local_run(
 ) -> None:
     monkeypatch.setattr(cluster, "is_cluster_configured", lambda call: False)
     monkeypatch.setattr(cluster, "_is_listening", lambda node: is_foreign)
-    monkeypatch.setattr(cluster, "is_port_of_this_user", lambda port: False)
+    monkeypatch.setattr(cluster, "_is_port_of_this_user", lambda node: False)
     for name, value in variables.items():
         monkeypatch.setenv(name, value)
     call = context.CliContext()
