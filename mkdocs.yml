@@ -120,6 +120,7 @@ nav:
       - reference/fleet.md
       - reference/security.md
       - reference/voter-credentials.md
+      - reference/local-access.md
       - reference/storage.md
       - reference/scheduling.md
       - reference/gpu-requirements.md
