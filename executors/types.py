@@ -10,6 +10,9 @@ from statemachine.types import Counts, MatchResult
 MAX_BATCH_FILES = 128
 #: A header of the error `saturated`: the progress of a node that must fetch an artifact before it can send it.
 FETCHED_BYTES_HEADER = "ringrift-fetched-bytes"
+#: The request header that names the intended receiver. Each request to an address that a node advertises must have it:
+#: it selects the sender's credentials, and the address may lead to another node.
+TARGET_HEADER = "ringrift-target"
 
 
 class Progress(Struct, frozen=True):

@@ -400,3 +400,5 @@ MATURE_GATES = 8
 
 #: The values of variables and of the provider's command are secrets, which only voters store.
 VOTER_SECRETS = 9
+#: A node's token has a public key, with which other nodes verify that node's requests.
+NODE_KEYS = 9

@@ -22,6 +22,7 @@ from executors.storage.batches import (
     split_into_batches,
 )
 from executors.storage.fetch import ArtifactDownloader
+from executors.types import TARGET_HEADER
 from statemachine.artifacts.replication import PlannedCopy
 from statemachine.errors import UNDECODABLE
 from statemachine.queries import ResolvedInput
@@ -65,7 +66,11 @@ async def _upload_batch(
             yield piece
 
     url = f"{address.rstrip('/')}/artifacts/batch/contents"
-    headers = {"content-length": str(len(body)), "content-type": "application/octet-stream"}
+    headers = {
+        "content-length": str(len(body)),
+        "content-type": "application/octet-stream",
+        TARGET_HEADER: upload.target,
+    }
     async with contextlib.aclosing(iter_pieces(body)) as pieces:
         response = await transfers.http.put(url, content=pieces, headers=headers)
     response.raise_for_status()

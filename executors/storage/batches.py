@@ -28,7 +28,7 @@ from executors.storage.fetch import (
 from executors.storage.reservations import NoRoom
 from executors.storage.store import BlobStore
 from executors.storage.waiting_jobs import TransferPosition
-from executors.types import MAX_BATCH_FILES
+from executors.types import MAX_BATCH_FILES, TARGET_HEADER
 from statemachine.errors import UNDECODABLE
 from statemachine.queries import ResolvedInput
 
@@ -47,7 +47,7 @@ MAX_BUSY_ATTEMPTS = 3
 #: Every worker may hold a file, and each worker behind a firewall costs a timeout.
 MAX_HOLDERS_PER_FILE = 3
 
-#: The request header with `hash_batch_request`, which limits a node's proof of its token to the requested files.
+#: The request header with `hash_batch_request`, which limits a node's signature to the requested files.
 BATCH_HEADER = "ringrift-batch"
 
 decode_batch = msgspec.msgpack.Decoder(dict[str, bytes]).decode
@@ -218,7 +218,7 @@ async def _request_batch(transfers: ArtifactDownloader, holder: Holder, sizes: M
     name, address = holder
     digests = list(sizes)
     url = f"{address.rstrip('/')}/artifacts/batch"
-    headers = {BATCH_HEADER: hash_batch_request(digests), "accept-encoding": "identity"}
+    headers = {BATCH_HEADER: hash_batch_request(digests), TARGET_HEADER: name, "accept-encoding": "identity"}
     body = bytearray()
     async with transfers.http.stream("POST", url, json={"digests": digests}, headers=headers) as response:
         if response.status_code in BUSY_STATUSES:

@@ -44,7 +44,7 @@ from executors.storage.reservations import Reservation
 from executors.storage.store import BlobStore
 from executors.storage.upload_failures import RoomRefusals, UploadFailures
 from executors.storage.waiting_jobs import TransferPosition
-from executors.types import FETCHED_BYTES_HEADER
+from executors.types import FETCHED_BYTES_HEADER, TARGET_HEADER
 from statemachine.queries import ResolvedInput
 
 log = logging.getLogger(__name__)
@@ -357,7 +357,7 @@ class ArtifactDownloader:
             start_bytes = self._measure_partial_file(digest)
             try:
                 return await self._download_from_source(
-                    digest, name, partial(self._request_file_from_holder, digest, address)
+                    digest, name, partial(self._request_file_from_holder, digest, name, address)
                 )
             except HolderBusyError as error:
                 if error.fetched_bytes is not None:
@@ -391,10 +391,16 @@ class ArtifactDownloader:
         return sorted((h for h in holders if h[0] != self.peer), key=hash_holder)
 
     @asynccontextmanager
-    async def _request_file_from_holder(self, digest: str, address: str, offset: int) -> AsyncIterator[OffsetStream]:
+    async def _request_file_from_holder(
+        self, digest: str, name: str, address: str, offset: int
+    ) -> AsyncIterator[OffsetStream]:
         """Open a holder's file as a download `Source`. Raises BlobError, HolderBusyError and httpx.HTTPError."""
         url = f"{address.rstrip('/')}/artifacts/{digest}"
-        async with self.http.stream("GET", url, headers=build_resume_headers(offset)) as response:
+        headers = {**build_resume_headers(offset), TARGET_HEADER: name}
+        async with self.http.stream("GET", url, headers=headers) as response:
+            if response.status_code == httpx.codes.UNAUTHORIZED:
+                # A new token or key reaches the holder shortly, so wait as for an unreachable holder.
+                raise httpx.TransportError(f"GET {url} returned HTTP 401")
             if response.status_code in BUSY_STATUSES:
                 raise HolderBusyError(response)
             if response.status_code not in (httpx.codes.OK, httpx.codes.PARTIAL_CONTENT):

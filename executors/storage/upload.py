@@ -26,6 +26,7 @@ from executors.storage.paced_writes import open_paced
 from executors.storage.reservations import Reservation
 from executors.storage.store import BlobStore
 from executors.storage.upload_protocol import NO_RESPONSE, Chunk, UploadCursor, UploadProgress
+from executors.types import TARGET_HEADER
 from statemachine.artifacts.replication import PlannedCopy
 from statemachine.errors import UNDECODABLE
 
@@ -46,8 +47,6 @@ ACTIVE_UPLOAD_S = 30.0
 STALLED_FETCH_S = 10.0
 #: The interval at which a sender asks whether its target's own download has ended.
 FETCH_POLL_S = 0.25
-#: The request header that names the intended receiver. A loopback address leads to another node, often the sender.
-TARGET_HEADER = "ringrift-target"
 
 
 class UploadFailed(BlobError):  # noqa: N818

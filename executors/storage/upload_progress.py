@@ -5,13 +5,13 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import time
-from collections.abc import Iterable
+from collections.abc import Mapping
 
 import httpx
 
 from executors.storage.store import BlobStore
 from executors.storage.upload import ACTIVE_UPLOAD_S
-from executors.types import FETCHED_BYTES_HEADER
+from executors.types import FETCHED_BYTES_HEADER, TARGET_HEADER
 
 #: A client waits for the response, so a receiver that is down must not delay it for long.
 PROGRESS_TIMEOUT_S = 3.0
@@ -28,12 +28,13 @@ def count_incoming_bytes(blobs: BlobStore, digest: str) -> int:
     return max(positions)
 
 
-async def query_incoming_bytes(http: httpx.AsyncClient, addresses: Iterable[str], digest: str) -> int:
-    """Return the position of the furthest transfer of a file to one of the nodes at `addresses`, or 0."""
+async def query_incoming_bytes(http: httpx.AsyncClient, addresses: Mapping[str, str], digest: str) -> int:
+    """Return the position of the furthest transfer of a file to one of the nodes, or 0. The keys are node IDs."""
 
-    async def query_node(address: str) -> int:
+    async def query_node(node: str) -> int:
+        url = f"{addresses[node].rstrip('/')}/artifacts/{digest}"
         try:
-            response = await http.head(f"{address.rstrip('/')}/artifacts/{digest}", timeout=PROGRESS_TIMEOUT_S)
+            response = await http.head(url, headers={TARGET_HEADER: node}, timeout=PROGRESS_TIMEOUT_S)
             return int(response.headers.get(FETCHED_BYTES_HEADER, "0"))
         except (httpx.HTTPError, httpx.InvalidURL, ValueError):
             return 0

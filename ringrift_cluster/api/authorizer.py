@@ -4,9 +4,8 @@ The SHA-256 hash of a bearer token selects a record in the `tokens` table, and t
 that the route requires. Because the table is keyed by hash, lookup time reveals nothing about the secrets. The
 configured root token is compared in constant time.
 
-A node that exchanges files with a follower sends a proof instead of its token, because the follower may not be trusted.
-The proof is an HMAC of the path, keyed with the hash of the sender's secret. It is valid only for that path, and either
-for uploading or for reading.
+A node signs its requests to a follower instead of sending its token, because the follower may not be trusted (see
+`security.signatures`).
 """
 
 from __future__ import annotations
@@ -22,23 +21,27 @@ from typing import Any, Protocol
 from msgspec import Struct, structs
 
 from executors.storage.batches import BATCH_HEADER
+from executors.types import TARGET_HEADER
 from ringrift_cluster.api.code_selection import (
     UnknownTemplateError,
     UnknownWorkItemError,
     explain_why_command_needs_admin,
 )
 from ringrift_cluster.api.submit_limits import explain_why_command_exceeds_submit_scope
+from ringrift_cluster.compat.proofs import PROOF_SCHEME, build_proof_header
 from ringrift_cluster.protocol.problems import Problem
 from ringrift_cluster.relay.asgi_request import RELAYED_CALLER
 from ringrift_cluster.relay.protocol import RelayedCaller
-from statemachine.cluster.tokens import GRANTS, ROOT, node_token_name
+from ringrift_cluster.security.signatures import SIGNATURE_SCHEME, SignedRequest, is_signature_valid
+from statemachine.cluster.tokens import GRANTS, ROOT, find_valid_node_token, node_token_name
 from statemachine.commands import Effect, SignedCommand, UnattributedCommand, unwrap_command
 from statemachine.commands.artifacts import AddHolder, DropHolder
 from statemachine.commands.cluster import RecordAuditEvent
 from statemachine.commands.jobs import RenewJobs
 from statemachine.commands.peers import DrainGpu, RecordHeartbeats
-from statemachine.commands.tokens import RedeemToken
+from statemachine.commands.tokens import RedeemToken, SetNodeKey
 from statemachine.errors import Code
+from statemachine.feature_levels import NODE_KEYS
 from statemachine.replica import Replica
 from statemachine.schema.artifacts import STORE
 from statemachine.schema.tokens import Token
@@ -62,10 +65,8 @@ class Caller:
     peer: str = ""
 
 
-#: Routes that accept a proof instead of a token. The receiving node could replay the proof but would gain nothing: it
-#: already has the file or is itself the node that starts the Raft log, and anyone can probe an address. An upload with
-#: a proof registers no new artifact.
-PROOF_ROUTES = frozenset(
+#: The routes that nodes call on followers, and that therefore accept a signature instead of a token.
+SIGNED_ROUTES = frozenset(
     {
         "GET /artifacts/{digest}",
         "PUT /artifacts/{digest}",
@@ -76,7 +77,18 @@ PROOF_ROUTES = frozenset(
         "POST /raft/learn",
     }
 )
-PROOF = "Proof"
+#: The only routes of the scope `read` that a node's token may call. Nodes and external workers need no others.
+NODE_READ_ROUTES = frozenset(
+    {
+        "GET /artifacts/{digest}",
+        "GET /artifacts/{digest}/info",
+        "POST /artifacts/batch",
+        "GET /election/leader",
+        "GET /peers",
+        "POST /propose",
+        "GET /tokens/own",
+    }
+)
 
 #: The caller of requests that require no token.
 ANONYMOUS = Caller("", Scope.ADMIN)
@@ -93,24 +105,24 @@ class IncomingRequest(Protocol):
     def scope(self) -> Mapping[str, Any]: ...
 
 
-def build_node_authorization_header(node_id: str, sha256: str, path: str, batch: str = "", method: str = "GET") -> str:
-    """Return the Authorization header for a node's request to `path`. `sha256` is the node secret's hex digest.
-
-    `batch` is the value of `BATCH_HEADER`, if the request has that header.
-    """
-    if method == "PUT":
-        message = f"ringrift upload {node_id} {path} {batch}"
-    elif batch:
-        message = f"ringrift batch {node_id} {path} {batch}"
-    else:
-        message = f"ringrift read {node_id} {path}"
-    mac = hmac.digest(bytes.fromhex(sha256), message.encode(), hashlib.sha256)
-    return f"{PROOF} {node_id} {mac.hex()}"
+def is_signed_by_node(request: IncomingRequest) -> bool:
+    """Return whether a request carries a node's signature or proof instead of a token."""
+    return _get_header(request, "authorization").partition(" ")[0] in (SIGNATURE_SCHEME, PROOF_SCHEME)
 
 
-def has_proof(request: IncomingRequest) -> bool:
-    """Return whether a request carries a node's proof instead of a token."""
-    return request.headers.get(b"authorization", b"").partition(b" ")[0].lower() == PROOF.lower().encode()
+def check_intended_receiver(request: IncomingRequest, own_node_id: str) -> None:
+    """Raise Problem if the request is addressed to another node."""
+    target = _get_header(request, TARGET_HEADER)
+    if target not in ("", own_node_id):
+        raise Problem(
+            Code.CONFLICT,
+            f"this address leads to node {own_node_id}, not to {target[:128]}; give that node a `bind` and `advertise` "
+            "address that other nodes can reach",
+        )
+
+
+def _get_header(request: IncomingRequest, name: str) -> str:
+    return request.headers.get(name.encode(), b"").decode("latin-1")
 
 
 def _mark_token_if_expired(token: Token, state: State, silence_ms: int) -> Token:
@@ -148,8 +160,8 @@ class Authorizer:
         token: Token | None
         if (relayed_caller := request.scope.get(RELAYED_CALLER)) is not None:
             token = self._authenticate_relayed_caller(request, relayed_caller, route)
-        elif has_proof(request) and route in PROOF_ROUTES:
-            token = self._authenticate_node_signature(request, credentials, route)
+        elif route in SIGNED_ROUTES and is_signed_by_node(request):
+            token = self._authenticate_node_signature(request, route)
         else:
             token = self._authenticate_bearer_token(request, scheme, credentials, route)
         if token is None:
@@ -158,7 +170,8 @@ class Authorizer:
             raise self._log_and_build_auth_error(
                 request, route, "over", "token_over", f"token {token.name!r} is no longer valid: {token.ended}"
             )
-        if needed not in GRANTS[token.scope]:
+        is_node_read = token.scope is Scope.NODE and needed is Scope.READ and route in NODE_READ_ROUTES
+        if needed not in GRANTS[token.scope] and not is_node_read:
             message = f"token {token.name!r} has scope {token.scope}, but this request requires scope {needed}"
             raise self._log_and_build_auth_error(request, route, "scope", "forbidden", message)
         return Caller(token.name, token.scope, token.peer)
@@ -201,21 +214,43 @@ class Authorizer:
             return Token(caller.name, caller.scope, sha256="", created_at_ms=0, peer=caller.peer)
         return _mark_token_if_expired(token, state, self._ms_since_leader_contact())
 
-    def _authenticate_node_signature(self, request: IncomingRequest, credentials: bytes, route: str) -> Token:
-        """Verify a proof and return the record of the node token that signed it."""
-        node = credentials.partition(b" ")[0].decode("ascii", "replace")
+    def _authenticate_node_signature(self, request: IncomingRequest, route: str) -> Token:
+        """Verify a node's signature and return the record of that node's token."""
+        scheme, _, credentials = _get_header(request, "authorization").partition(" ")
+        sender, _, signature = credentials.partition(" ")
         state = self._require_cluster_state()
-        token = state.tokens.get(node_token_name(node))
-        header = f"{PROOF} ".encode() + credentials
-        batch = request.headers.get(BATCH_HEADER.encode(), b"").decode("latin-1")
-        path, method = request.scope["path"], request.scope["method"]
-        if token is None or not hmac.compare_digest(
-            header, build_node_authorization_header(node, token.sha256, path, batch, method).encode()
+        check_intended_receiver(request, self._replica.status().node_id)
+        token = state.tokens.get(node_token_name(sender))
+        if token is not None and (
+            self._is_signature_valid(request, state, token, signature)
+            if scheme == SIGNATURE_SCHEME
+            else self._is_proof_valid(request, state, token)
         ):
-            raise self._build_unknown_token_error(
-                request, route, "the proof does not match any node token known to this node"
-            )
-        return _mark_token_if_expired(token, state, self._ms_since_leader_contact())
+            return _mark_token_if_expired(token, state, self._ms_since_leader_contact())
+        message = f"this node cannot verify the {scheme.lower()} of node {sender[:128]!r}; retry if that node is new"
+        raise self._build_unknown_token_error(request, route, message)
+
+    def _is_signature_valid(self, request: IncomingRequest, state: State, token: Token, signature: str) -> bool:
+        own_token = find_valid_node_token(state, self._replica.status().node_id)
+        if own_token is None or not token.public_key:
+            return False
+        signed_request = SignedRequest(
+            sender=token.peer,
+            receiver=own_token.peer,
+            receiver_token_sha256=own_token.sha256,
+            method=request.scope["method"],
+            path=request.scope["path"],
+            query=request.scope["query_string"].decode("latin-1"),
+            batch=_get_header(request, BATCH_HEADER),
+        )
+        return is_signature_valid(token.public_key, signature, signed_request)
+
+    def _is_proof_valid(self, request: IncomingRequest, state: State, token: Token) -> bool:
+        if state.cluster.supports(NODE_KEYS) or self._replica.status().votes:
+            return False
+        method, path, batch = request.scope["method"], request.scope["path"], _get_header(request, BATCH_HEADER)
+        expected = build_proof_header(token.peer, token.sha256, method, path, batch)
+        return hmac.compare_digest(request.headers[b"authorization"], expected.encode())
 
     def _find_token_record(self, secret: bytes) -> Token | None:
         state = self._require_cluster_state()
@@ -304,6 +339,11 @@ class Authorizer:
                     raise self._count_and_build_forbidden_error(
                         f"token {caller.name!r} belongs to node {caller.peer!r} and cannot act for {peer!r}"
                     )
+            # A key outlives any other token of the same node, such as that of an external worker.
+            if isinstance(effect, SetNodeKey) and caller.name != node_token_name(effect.peer):
+                raise self._count_and_build_forbidden_error(
+                    f"token {caller.name!r} cannot set the key of the token {node_token_name(effect.peer)!r}"
+                )
         # A node may drain its own GPUs. Any other caller that drains a GPU is an operator.
         is_operator_command = required_scope is Scope.ADMIN or (isinstance(effect, DrainGpu) and not caller.peer)
         if is_operator_command and not isinstance(command, SignedCommand):

@@ -31,7 +31,7 @@ from fastapi.routing import APIRoute
 from msgspec import Struct
 from starlette.convertors import PathConvertor, register_url_convertor
 from starlette.responses import StreamingResponse
-from starlette.types import Send
+from starlette.types import Message, Send
 
 from ringrift_cluster.api import compression, older_clients
 from ringrift_cluster.api.call import RequestContext
@@ -43,7 +43,7 @@ from ringrift_cluster.compat.reports import LegacyReport, is_legacy_report
 from ringrift_cluster.connections.limits import RESPONSE_WRITER, LimitedHttpConnection
 from ringrift_cluster.protocol import decoding
 from ringrift_cluster.protocol.base import View
-from ringrift_cluster.protocol.problems import Problem
+from ringrift_cluster.protocol.problems import Problem, StreamInterrupted
 from statemachine.errors import Code
 from statemachine.replica import Consistency
 from statemachine.types import Scope
@@ -235,8 +235,10 @@ class ApiRoute(APIRoute):
                 result.body_iterator = stream_while_authorized(
                     call, cast(AsyncGenerator[Any, None], result.body_iterator)
                 )
-            if isinstance(result, Response):
                 await result(scope, call.receive, send)
+                return
+            if isinstance(result, Response):
+                await result(scope, call.receive, _send_while_authorized(call, send))
                 return
         body = older_clients.encode_response(result, client_level)
         status = call.status or self.status_code or 200
@@ -261,14 +263,38 @@ def _try_send_directly(call: RequestContext, status: int, headers: list[Header],
     return True
 
 
+def _create_periodic_token_check(call: RequestContext) -> Callable[[], bool]:
+    """Return a function that tells whether the caller's token is valid, and checks at most once per interval."""
+    checked_s = call.services.monotonic_s()
+
+    def is_token_valid() -> bool:
+        nonlocal checked_s
+        now_s = call.services.monotonic_s()
+        if now_s - checked_s < TOKEN_CHECK_INTERVAL_S:
+            return True
+        checked_s = now_s
+        return call.is_token_still_valid()
+
+    return is_token_valid
+
+
 async def stream_while_authorized(call: RequestContext, parts: AsyncGenerator[Any, None]) -> AsyncIterator[Any]:
     """Yield the chunks of a stream for as long as the caller's token remains valid."""
-    checked_s = call.services.monotonic_s()
+    is_token_valid = _create_periodic_token_check(call)
     async with aclosing(parts):
         async for part in parts:
-            now_s = call.services.monotonic_s()
-            if now_s - checked_s >= TOKEN_CHECK_INTERVAL_S:
-                checked_s = now_s
-                if not call.is_token_still_valid():
-                    return  # The response headers have already been sent, so the stream can only be ended.
+            if not is_token_valid():
+                return  # The response headers have already been sent, so the stream can only be ended.
             yield part
+
+
+def _send_while_authorized(call: RequestContext, send: Send) -> Send:
+    """Return a `send` that raises StreamInterrupted once the caller's token has ended, as during a slow download."""
+    is_token_valid = _create_periodic_token_check(call)
+
+    async def send_if_authorized(message: Message) -> None:
+        if message.get("more_body") and not is_token_valid():
+            raise StreamInterrupted(f"the token {call.caller.name!r} is no longer valid")
+        await send(message)
+
+    return send_if_authorized

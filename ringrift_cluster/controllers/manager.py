@@ -16,6 +16,7 @@ from urllib.parse import quote
 
 import httpx
 
+from executors.types import TARGET_HEADER
 from ringrift_cluster.connections.probe import is_node_reachable
 from ringrift_cluster.controllers.evaluation import target_elo
 from ringrift_cluster.controllers.evaluation.audits import queue_evaluation_spot_checks
@@ -339,16 +340,17 @@ class ControllerManager:
         """Return the name of a node that can reach the suspect, or "" if none can. This node is tried first."""
         if await is_node_reachable(self._http, suspect.peer, suspect.address):
             return node_id
-        results = await asyncio.gather(*(self._probe_via_node(address, suspect.peer) for _, address in suspect.helpers))
+        results = await asyncio.gather(*(self._probe_via_node(*helper, suspect.peer) for helper in suspect.helpers))
         for (helper_name, _), is_reachable in zip(suspect.helpers, results, strict=True):
             if is_reachable:
                 return helper_name
         return ""
 
-    async def _probe_via_node(self, helper: str, peer: str) -> bool:
-        """Ask the node at the address `helper` to probe `peer`, and return whether `peer` responded."""
+    async def _probe_via_node(self, helper: str, address: str, peer: str) -> bool:
+        """Ask the node `helper` at `address` to probe `peer`, and return whether `peer` responded."""
+        url = f"{address}/probes/{quote(peer, safe='')}"
         try:
-            response = await self._http.get(f"{helper}/probes/{quote(peer, safe='')}", timeout=INDIRECT_TIMEOUT_S)
+            response = await self._http.get(url, headers={TARGET_HEADER: helper}, timeout=INDIRECT_TIMEOUT_S)
             return response.is_success and response.json().get("answers") is True
         except (httpx.HTTPError, httpx.InvalidURL, ValueError, AttributeError):
             return False

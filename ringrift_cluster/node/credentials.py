@@ -4,7 +4,7 @@
     `node:ID` in the state    created each time a node with a configured token starts
     <data-dir>/node-token     obtained once in exchange for a join token
 
-Tokens are sent only to voters. Artifact requests to other nodes carry a proof of the token instead (see `authorizer`).
+Tokens are sent only to voters. Requests to followers are signed instead (see `security.signatures`).
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ import logging
 import os
 import random
 from collections.abc import Callable, Generator, Iterable, Mapping
+from functools import lru_cache
 from pathlib import Path
 
 import httpx
@@ -22,19 +23,23 @@ import msgspec
 from executors.backoff import Backoff
 from executors.storage.batches import BATCH_HEADER
 from executors.storage.durable_files import sync_descriptor
-from ringrift_cluster.api.authorizer import build_node_authorization_header
+from executors.types import TARGET_HEADER
 from ringrift_cluster.client.errors import parse_error_response
+from ringrift_cluster.compat.proofs import build_proof_header
 from ringrift_cluster.config.members import OWN_TOKEN_FILE as FILE
 from ringrift_cluster.config.members import voter_urls_from_state
 from ringrift_cluster.connections.voters import describe_voter_error
 from ringrift_cluster.protocol.http_errors import describe_error, safe_error_text
 from ringrift_cluster.protocol.tokens import Joining
 from ringrift_cluster.security.secret_text import generate_secret, hash_secret
-from statemachine.cluster.tokens import node_token_name
-from statemachine.commands import encode_command
-from statemachine.commands.tokens import CreateToken, RevokeToken
+from ringrift_cluster.security.signatures import NodeKey, ReceiverHasNoToken, SignedRequest
+from statemachine.cluster.tokens import find_valid_node_token, node_token_name
+from statemachine.commands import Command, encode_command
+from statemachine.commands.tokens import CreateToken, RevokeToken, SetNodeKey
 from statemachine.errors import Code, Rejected
+from statemachine.feature_levels import NODE_KEYS
 from statemachine.replica import Replica, ReplicaError
+from statemachine.state import State
 from statemachine.types import Scope
 
 log = logging.getLogger("ringrift.credentials")
@@ -52,7 +57,9 @@ class JoinRefused(Exception):  # noqa: N818 - an expected outcome
 
 
 class NodeAuth(httpx.Auth):
-    """Adds this node's credentials to outgoing requests. Tokens are sent only to the base URLs in `voters`.
+    """Adds this node's credentials to outgoing requests. Tokens are sent only to voters.
+
+    `TARGET_HEADER` names a request's receiver. Without that header, only the base URLs in `voters` get credentials.
 
     If `requires_tls` is true, no token is ever sent unencrypted, not even a forwarded one, because nodes report their
     own addresses. `allows_named_token` decides whether the node may continue if its configured token is a named token
@@ -76,6 +83,7 @@ class NodeAuth(httpx.Auth):
         self._own_token = own
         self._pending_secret = generate_secret()
         self._voters = self._parse_url_origins(voters)
+        self._read_state: Callable[[], State | None] = lambda: None
         #: The name of the configured token if it is a named token. Empty if it is the cluster's root token.
         self.owner = ""
 
@@ -89,43 +97,69 @@ class NodeAuth(httpx.Auth):
         self._own_token = own
 
     def auth_flow(self, request: httpx.Request) -> Generator[httpx.Request, httpx.Response, None]:
-        if self._requires_tls and (self._own_token or self._configured_token):
+        token = self._own_token or self._configured_token
+        if self._requires_tls and token:
             # The target node may still be listed with an http URL. Switching to https is safe: the node would reject a
             # request without a token anyway, and it accepts both schemes during a migration to TLS.
             request.url = request.url.copy_with(scheme="https")
         if self._requires_tls and request.url.scheme != "https":
             request.headers.pop("authorization", None)
-        elif "authorization" not in request.headers:
-            trusted = _get_url_origin(request.url) in self._voters
-            if trusted and (token := self._own_token or self._configured_token):
-                request.headers["authorization"] = f"Bearer {token}"
-            elif self._own_token:
-                batch = request.headers.get(BATCH_HEADER, "")
-                request.headers["authorization"] = build_node_authorization_header(
-                    self._node_id, hash_secret(self._own_token), request.url.path, batch, request.method
-                )
+        elif token and "authorization" not in request.headers and (header := self._build_authorization(request, token)):
+            request.headers["authorization"] = header
         yield request
+
+    def _build_authorization(self, request: httpx.Request, token: str) -> str:
+        """Return the Authorization header, or an empty string to send none. Raises ReceiverHasNoToken."""
+        receiver = request.headers.get(TARGET_HEADER)
+        if receiver is None:
+            return f"Bearer {token}" if _get_url_origin(request.url) in self._voters else ""
+        # The URL decides nothing here, because a follower can advertise any URL, including a path on a voter.
+        state = self._read_state()
+        if state is None:
+            return ""
+        if any(voter.node == receiver for voter in state.voters.voters):
+            return f"Bearer {token}"
+        receiver_token = find_valid_node_token(state, receiver)
+        if receiver_token is None:
+            # A revoked node stays listed until it is dead, and would receive copies of new files until then.
+            raise ReceiverHasNoToken(f"node {receiver} has no valid token", request=request)
+        if self._own_token is None:
+            return ""
+        batch = request.headers.get(BATCH_HEADER, "")
+        if not state.cluster.supports(NODE_KEYS):
+            return build_proof_header(self._node_id, hash_secret(token), request.method, request.url.path, batch)
+        signed_request = SignedRequest(
+            sender=self._node_id,
+            receiver=receiver,
+            receiver_token_sha256=receiver_token.sha256,
+            method=request.method,
+            path=request.url.path,
+            query=request.url.query.decode("latin-1"),
+            batch=batch,
+        )
+        return _derive_key(token).sign_request(signed_request)
 
     def _parse_url_origins(self, urls: Iterable[str]) -> frozenset[tuple[str, str, int]]:
         return frozenset(_get_url_origin(httpx.URL(url), tls=self._requires_tls) for url in urls)
 
     async def keep_token_valid(self, replica: Replica) -> None:
-        """Keep this node's token valid and its list of voters up to date, until cancelled."""
+        """Keep this node's token, its public key and its list of voters up to date, until cancelled."""
         while True:
-            valid = await self._register_token_if_not_valid(replica)
-            await asyncio.sleep(TOKEN_CHECK_INTERVAL_S if valid else TOKEN_RETRY_INTERVAL_S)
+            is_complete = await self.register_credentials(replica)
+            await asyncio.sleep(TOKEN_CHECK_INTERVAL_S if is_complete else TOKEN_RETRY_INTERVAL_S)
 
-    async def _register_token_if_not_valid(self, replica: Replica) -> bool:
-        """Return whether this node's token is valid, and propose a new one if it is not.
-
-        A node that joined with a join token already has a token.
-        """
+    async def register_credentials(self, replica: Replica) -> bool:
+        """Return whether the cluster has this node's token and public key, and propose the missing one if not."""
+        self._read_state = replica.live_state
         state = replica.live_state()
         if state is None or not replica.status().ready:
             return False
         self._voters |= self._parse_url_origins(voter_urls_from_state(state).values())
+        return await self._register_token(replica, state) and await self._register_key(replica, state)
+
+    async def _register_token(self, replica: Replica, state: State) -> bool:
         if self._configured_token is None:
-            return True
+            return True  # The node obtained its token with a join token.
         named_token = state.index.tokens.get(hash_secret(self._configured_token))
         self.owner = named_token.name if named_token is not None else ""
         if self.owner and not self._allows_named_token(self.owner):
@@ -137,20 +171,38 @@ class NodeAuth(httpx.Auth):
                 return True
             # The token was revoked or has expired. The configured token authorizes this node to create a new one.
             self._own_token, self._pending_secret = None, generate_secret()
-        commands: list[CreateToken | RevokeToken] = []
+        commands: list[Command] = []
         if node_token is not None and not node_token.ended:
             commands.append(RevokeToken(node_token.name, "its node was started anew"))
         name = node_token_name(self._node_id)
         commands.append(CreateToken(name, Scope.NODE, hash_secret(self._pending_secret), self._node_id))
-        try:
-            proposed = await replica.propose([encode_command(command) for command in commands])
-        except ReplicaError as error:
-            log.info("event=own_token_waits reason=%s", error)
-            return False
-        for result in proposed.results:
-            if isinstance(result, Rejected):
-                log.warning("event=own_token_refused reason=%s", result.detail)
+        await _propose_and_log_failure(replica, commands)
         return False
+
+    async def _register_key(self, replica: Replica, state: State) -> bool:
+        node_token = find_valid_node_token(state, self._node_id)
+        if self._own_token is None or node_token is None or not state.cluster.supports(NODE_KEYS):
+            return False
+        public_key = _derive_key(self._own_token).public_key
+        if node_token.public_key == public_key:
+            return True
+        if node_token.sha256 == hash_secret(self._own_token):
+            await _propose_and_log_failure(replica, [SetNodeKey(self._node_id, public_key)])
+        return False
+
+
+_derive_key = lru_cache(maxsize=1)(NodeKey)
+
+
+async def _propose_and_log_failure(replica: Replica, commands: Iterable[Command]) -> None:
+    try:
+        proposed = await replica.propose([encode_command(command) for command in commands])
+    except ReplicaError as error:
+        log.info("event=own_token_waits reason=%s", error)
+        return
+    for result in proposed.results:
+        if isinstance(result, Rejected):
+            log.warning("event=own_token_refused reason=%s", result.detail)
 
 
 def _get_url_origin(url: httpx.URL, *, tls: bool = False) -> tuple[str, str, int]:

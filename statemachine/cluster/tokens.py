@@ -16,11 +16,13 @@ from statemachine.commands.tokens import (
     RedeemToken,
     RevokeJoinToken,
     RevokeToken,
+    SetNodeKey,
 )
 from statemachine.errors import Code, Refused
 from statemachine.feature_levels import MACHINE_TOKEN_EVICTION, REGISTRATION_DEADLINES, SORTED_TOKEN_REVOCATION
 from statemachine.schema.peers import PeerStatus
 from statemachine.schema.tokens import Token
+from statemachine.state import State
 from statemachine.transitions import handles
 from statemachine.txn import Txn
 from statemachine.types import Scope
@@ -39,7 +41,7 @@ REGISTRATION_MS = 15 * 60_000
 GRANTS: dict[Scope, frozenset[Scope]] = {
     Scope.READ: frozenset({Scope.READ}),
     Scope.SUBMIT: frozenset({Scope.READ, Scope.SUBMIT}),
-    Scope.NODE: frozenset({Scope.READ, Scope.NODE}),
+    Scope.NODE: frozenset({Scope.NODE}),
     Scope.ADMIN: frozenset(Scope),
     Scope.JOIN: frozenset({Scope.JOIN}),
 }
@@ -48,6 +50,12 @@ GRANTS: dict[Scope, frozenset[Scope]] = {
 def node_token_name(peer: str) -> str:
     """Return the name of a node's token."""
     return f"node:{peer}"
+
+
+def find_valid_node_token(state: State, peer: str) -> Token | None:
+    """Return a node's token, or None if the node has no token or its token has ended."""
+    token = state.tokens.get(node_token_name(peer))
+    return token if token is not None and token.peer == peer and not token.ended else None
 
 
 @handles(CreateToken)
@@ -104,6 +112,14 @@ def _evict_oldest_ended_machine_token(txn: Txn) -> bool:
     if ended:
         txn.tokens.delete(min(ended)[1])
     return bool(ended)
+
+
+@handles(SetNodeKey)
+def set_node_key(txn: Txn, cmd: SetNodeKey) -> None:
+    token = find_valid_node_token(txn.state, cmd.peer)
+    if token is None:
+        raise Refused(Code.NOT_FOUND, f"node {cmd.peer!r} has no valid token; the node must join before it sets a key")
+    txn.tokens.change(token.name, public_key=cmd.public_key)
 
 
 @handles(RevokeToken)

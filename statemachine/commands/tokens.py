@@ -7,8 +7,8 @@ from typing import Annotated
 from msgspec import Meta
 
 from statemachine.commands.base import BaseCommand
-from statemachine.feature_levels import BASE_LEVEL, EPHEMERAL_NODES, JOIN_TOKEN_REVOCATION
-from statemachine.types import Count, Digest, Id, Natural, Scope, Short, TokenName
+from statemachine.feature_levels import BASE_LEVEL, EPHEMERAL_NODES, JOIN_TOKEN_REVOCATION, NODE_KEYS
+from statemachine.types import HEX, Count, Digest, Id, Natural, Scope, Short, TokenName
 
 
 class CreateToken(BaseCommand, frozen=True, tag="token.create"):
@@ -75,3 +75,15 @@ class RevokeJoinToken(BaseCommand, frozen=True, tag="token.revoke.nodes"):
 
     name: TokenName
     reason: Short = ""
+
+
+class SetNodeKey(BaseCommand, frozen=True, tag="token.key"):
+    """Store the public key of a node with the node's token. The key is valid for as long as that token is."""
+
+    required_level = NODE_KEYS
+    required_scope = Scope.NODE
+    feature = None
+
+    peer: Id
+    #: An Ed25519 public key, in hexadecimal.
+    public_key: Annotated[str, Meta(pattern=HEX)]

@@ -6,7 +6,7 @@ from typing import Annotated
 
 from msgspec import UNSET, Struct, UnsetType
 
-from statemachine.feature_levels import EPHEMERAL_NODES
+from statemachine.feature_levels import EPHEMERAL_NODES, NODE_KEYS
 from statemachine.types import Scope
 from statemachine.versioned_structs import SinceLevel
 
@@ -31,3 +31,5 @@ class Token(Struct, frozen=True, gc=False):
     ended_at_ms: int = 0
     #: On a join token: it admits only ephemeral nodes. On a node token: its join token may reclaim the node ID.
     ephemeral: Annotated[bool | UnsetType, SinceLevel(EPHEMERAL_NODES)] = UNSET
+    #: On the token `node:ID`: the Ed25519 key that verifies the node's signatures, in hexadecimal.
+    public_key: Annotated[str | UnsetType, SinceLevel(NODE_KEYS)] = UNSET

@@ -121,6 +121,7 @@ from statemachine.commands.tokens import (
     RedeemToken,
     RevokeJoinToken,
     RevokeToken,
+    SetNodeKey,
 )
 from statemachine.commands.trends import RecordTrend, Trend, TrendFinding, TrendPoint, TrendVerdict
 from statemachine.commands.work import (
@@ -145,6 +146,7 @@ from statemachine.feature_levels import (
     INPUT_WAITS,
     LEARNER_TUNING,
     LOSS_CURVE_FILES,
+    NODE_KEYS,
     NODE_PROBLEMS,
     NODE_REVIEWS,
     OPTION_SEARCHES,
@@ -647,6 +649,10 @@ def generate_token_commands(state: State, rng: random.Random) -> Iterator[Comman
             *(level_4 if state.cluster.feature_level >= 4 else ()),
         )
     )
+    if state.cluster.supports(NODE_KEYS):
+        if rng.random() < 0.5:
+            yield CreateToken(f"node:{peer}", Scope.NODE, digest_of(f"own secret {peer}"), peer)
+        yield SetNodeKey(peer, digest_of(f"key{number}"))
 
 
 _MAKERS = {

@@ -191,8 +191,12 @@ class StorageService:
             return 0
         plan = plan_copies_of_files(state, [digest])
         copies = (copy for copy in (*plan.copies, *plan.fallbacks) if copy.target != self._store.peer)
-        addresses = {copy.address for copy in copies if self._transfers.is_address_usable(copy.address)}
-        return await query_incoming_bytes(self._transfers.http, filter(None, addresses), digest)
+        addresses = {
+            copy.target: copy.address
+            for copy in copies
+            if copy.address and self._transfers.is_address_usable(copy.address)
+        }
+        return await query_incoming_bytes(self._transfers.http, addresses, digest)
 
     def schedule_local_copy_registration(self, digest: str) -> None:
         """Report this node as a holder of a stored file as soon as the cluster lists the file."""

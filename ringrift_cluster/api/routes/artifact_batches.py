@@ -14,7 +14,7 @@ from executors.storage.batches import BATCH_HEADER, decode_batch, hash_batch_req
 from executors.storage.reservations import NoRoom
 from executors.storage.upload import QuotaExceeded
 from executors.types import MAX_BATCH_FILES
-from ringrift_cluster.api.authorizer import ANONYMOUS, has_proof
+from ringrift_cluster.api.authorizer import ANONYMOUS, is_signed_by_node
 from ringrift_cluster.api.context import Services
 from ringrift_cluster.api.dependencies import NODE, READ, Body, CurrentCall
 from ringrift_cluster.api.openapi import declare_binary_body, declare_error_codes, declare_response_media
@@ -50,8 +50,8 @@ async def download_artifact_batch(call: CurrentCall, body: Body[ArtifactBatch]) 
     A batch that includes project code requires a token with the `node` scope. Without that scope, the response also
     omits files that the cluster does not list.
     """
-    if has_proof(call) and call.header(BATCH_HEADER.encode()) != hash_batch_request(body.digests):
-        raise Problem("unauthorized", "the node's proof was made for other artifacts; send a token instead")
+    if is_signed_by_node(call) and call.header(BATCH_HEADER.encode()) != hash_batch_request(body.digests):
+        raise Problem("unauthorized", "the node's signature was made for other artifacts; send a token instead")
     state = call.services.replica.live_state()
     rows = [state.artifacts.get(digest) for digest in body.digests] if state is not None else []
     # Without the cluster state, any file could be project code.

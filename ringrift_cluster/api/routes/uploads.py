@@ -14,8 +14,8 @@ from executors.engines.learner_checks import uses_builtin_trainer
 from executors.storage.download import write_stream_chunks
 from executors.storage.errors import FileTooLarge, WrongDigest
 from executors.storage.reservations import NoRoom
-from executors.storage.upload import TARGET_HEADER, QuotaExceeded, UploadBusy, WrongUploadOffset
-from ringrift_cluster.api.authorizer import ANONYMOUS, has_proof
+from executors.storage.upload import QuotaExceeded, UploadBusy, WrongUploadOffset
+from ringrift_cluster.api.authorizer import ANONYMOUS, check_intended_receiver, is_signed_by_node
 from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.api.context import Services
 from ringrift_cluster.api.dependencies import NODE, CurrentCall, Query
@@ -84,7 +84,7 @@ async def get_upload_progress(call: CurrentCall, digest: str) -> Received:
 
     A request with the header `Ringrift-Target: NODE` is rejected by every other node.
     """
-    _check_intended_receiver(call)
+    check_intended_receiver(call, call.services.replica.status().node_id)
     files = call.services.files
     will_fetch = files.will_fetch(validate_digest(digest))
     if not _is_registered_artifact(call.services, digest):
@@ -124,7 +124,7 @@ async def upload_artifact(call: CurrentCall, digest: str, query: Query[UploadQue
     """
     validate_digest(digest)
     services = call.services
-    _check_intended_receiver(call)
+    check_intended_receiver(call, services.replica.status().node_id)
     await _validate_upload_query(call, digest, query)
     if query.staged:
         # This removes a corrupt copy, which the upload then replaces.
@@ -170,21 +170,11 @@ async def upload_artifact(call: CurrentCall, digest: str, query: Query[UploadQue
     return Stored(digest, size, is_new, outcome.index)
 
 
-def _check_intended_receiver(call: RequestContext) -> None:
-    target, own_node_id = call.header(TARGET_HEADER.encode()), call.services.replica.status().node_id
-    if target not in ("", own_node_id):
-        raise Problem(
-            Code.CONFLICT,
-            f"this address leads to node {own_node_id}, not to {target[:128]}; give that node a `bind` and `advertise` "
-            "address that other nodes can reach",
-        )
-
-
 async def _validate_upload_query(call: RequestContext, digest: str, query: UploadQuery) -> None:
     """Raise Problem before the node receives gigabytes that it would then reject."""
-    if has_proof(call):
+    if is_signed_by_node(call):
         if query.kind:
-            raise Problem("unauthorized", "a node's proof cannot register an artifact; omit `kind`, or send a token")
+            raise Problem("unauthorized", "a signed upload cannot register an artifact; omit `kind`, or send a token")
         if not query.staged and not _is_registered_artifact(call.services, digest):
             raise Problem(Code.NOT_FOUND, f"this node does not know artifact {digest} yet; retry later")
     if query.staged and (query.kind or query.config or query.games):

@@ -13,6 +13,7 @@ import msgspec
 from fastapi import APIRouter
 from msgspec import Meta, Struct, structs
 
+from executors.types import TARGET_HEADER
 from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.api.dependencies import ADMIN, NODE, READ, Body, CurrentCall, Query
 from ringrift_cluster.api.leader_relay import serve_on_leader
@@ -31,6 +32,7 @@ from ringrift_cluster.protocol.voters import (
     VotersChanged,
     split_address,
 )
+from ringrift_cluster.security.signatures import ReceiverHasNoToken
 from statemachine.errors import UNDECODABLE, Code
 from statemachine.replica import (
     NEVER_MS,
@@ -266,9 +268,9 @@ def _build_voter_list(call: RequestContext, states: dict[str, VoterState]) -> Vo
 
 
 async def ask_node_to_start_raft_learner(call: RequestContext, node: str, address: str) -> Learner:
-    """Ask a node to create a Raft log. Use this voter's token, so that the node never sees the operator's token."""
+    """Ask a node to create a Raft log. Use this voter's credentials, so the node never sees the operator's token."""
     services = call.services
-    headers = {"content-type": "application/json"}
+    headers = {"content-type": "application/json", TARGET_HEADER: node}
     body = msgspec.json.encode(LearnFor(services.replica.status().cluster_id))
     if services.links.http is None:
         raise Problem("unreachable", "this node has no HTTP client for contacting other nodes")
@@ -277,12 +279,14 @@ async def ask_node_to_start_raft_learner(call: RequestContext, node: str, addres
         try:
             response = await services.links.http.post(url, content=body, headers=headers, timeout=REQUEST_TIMEOUT_S)
         except httpx.HTTPError as error:
-            raise Problem(
-                "change_refused", f"{node} does not respond at {address} ({str(error) or type(error).__name__})"
-            ) from None
-        if response.status_code != httpx.codes.UNAUTHORIZED or services.monotonic_s() > deadline_s:
-            break
-        # A newly started leader must first create its own token, and that token must replicate to the node.
+            if not isinstance(error, ReceiverHasNoToken) or services.monotonic_s() > deadline_s:
+                raise Problem(
+                    "change_refused", f"{node} does not respond at {address} ({str(error) or type(error).__name__})"
+                ) from None
+        else:
+            if response.status_code != httpx.codes.UNAUTHORIZED or services.monotonic_s() > deadline_s:
+                break
+        # A newly started leader or node must first create its own token, which must then replicate to the other.
         await asyncio.sleep(RETRY_INTERVAL_S)
     if response.status_code != 200:
         problem = decode_problem_document(response.content)

@@ -11,7 +11,7 @@ import httpx
 import pytest
 
 from ringrift_cluster.api.app import create_app
-from ringrift_cluster.api.authorizer import Authorizer, build_node_authorization_header
+from ringrift_cluster.api.authorizer import NODE_READ_ROUTES, Authorizer
 from ringrift_cluster.api.context import Services
 from ringrift_cluster.protocol.problems import Problem
 from statemachine.cluster.tokens import GRANTS, REGISTRATION_MS
@@ -53,7 +53,8 @@ async def test_every_endpoint_accepts_exactly_the_authorized_tokens(
         wrong_scopes = refused["scope"]
         answer = await auth_client.request(endpoint.method, path, content=body, headers={"authorization": credential})
         said = answer.json() if answer.status_code in (401, 403) else {}
-        if endpoint.scope is None or endpoint.scope in good_for:
+        is_node_read = Scope.NODE in good_for and str(endpoint) in NODE_READ_ROUTES
+        if endpoint.scope is None or endpoint.scope in good_for or is_node_read:
             # A token with the node scope can still act only on behalf of its own node.
             assert answer.status_code != 401, (credential, said)
             assert refused["scope"] == wrong_scopes, (credential, said)
@@ -66,38 +67,6 @@ async def test_every_endpoint_accepts_exactly_the_authorized_tokens(
             assert answer.headers["www-authenticate"] == "Bearer"
         assert "-secret" not in answer.text
         assert ROOT not in answer.text
-
-
-async def test_a_nodes_proof_opens_the_one_path_it_is_for(
-    auth_client: httpx.AsyncClient, replica: MemoryReplica
-) -> None:
-    secret = hash_secret("the secret of node gpu-1")
-    replica.commit_commands(CreateToken("node:gpu-1", Scope.NODE, secret, "gpu-1"))
-
-    async def ask(path: str, given: str, method: str = "GET") -> tuple[int, str]:
-        answer = await auth_client.request(method, path, headers={"authorization": given})
-        return answer.status_code, answer.json().get("code", "") if answer.status_code == 401 else ""
-
-    file = f"/artifacts/{'ab' * 32}"
-    good = build_node_authorization_header("gpu-1", secret, file)
-    assert await ask(file, good) == (404, "")
-    assert await ask(file, good, "PUT") == (401, "unauthorized")
-    assert await ask(f"/artifacts/{'cd' * 32}", good) == (401, "unauthorized")
-    for wrong in (
-        "Proof",
-        "Proof gpu-1",
-        good[:-1],
-        good.replace("gpu-1", "gpu-2"),
-        build_node_authorization_header("gpu-1", hash_secret("x"), file),
-    ):
-        assert await ask(file, wrong) == (401, "unauthorized"), wrong
-    assert await ask("/probes/nobody", build_node_authorization_header("gpu-1", secret, "/probes/nobody")) == (404, "")
-    for closed in ("/status", "/state/dump", f"{file}/info"):
-        assert await ask(closed, build_node_authorization_header("gpu-1", secret, closed)) == (401, "unauthorized"), (
-            closed
-        )
-    replica.commit_commands(RevokeToken("node:gpu-1", "gone"))
-    assert await ask(file, good) == (401, "token_over")
 
 
 async def test_leaderless_node_trusts_known_tokens_for_an_hour(replica: MemoryReplica) -> None:

@@ -49,7 +49,7 @@ from statemachine.commands.peers import (
     ReportNodeProblems,
     VouchForPeer,
 )
-from statemachine.commands.tokens import RedeemToken
+from statemachine.commands.tokens import RedeemToken, SetNodeKey
 from statemachine.commands.work import AddWork, ClaimWork
 from statemachine.errors import Done, Rejected
 from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
@@ -76,6 +76,8 @@ OTHERS: list[Command] = [
     JoinPeer("gpu-2", 1, "boot", "follower", "http://x:1", PeerFacts(feature_level=SUPPORTED_FEATURE_LEVEL)),
     JoinEphemeralPeer("gpu-2", 1, "boot", "follower", "http://x:1", PeerFacts(feature_level=SUPPORTED_FEATURE_LEVEL)),
     LeavePeer("gpu-2", 1),
+    SetNodeKey("gpu-2", "ab" * 32),
+    SetNodeKey("gpu-1", "ab" * 32),  # The sender has another token than `node:gpu-1`.
     ReportNodeProblems("gpu-2", ()),
     ReportOrphans("gpu-2", {"gpu-2": 1}),
     ReportOrphanedStates("gpu-2"),

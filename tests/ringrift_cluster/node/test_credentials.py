@@ -9,12 +9,14 @@ from pathlib import Path
 import httpx
 import pytest
 
-from ringrift_cluster.api.authorizer import build_node_authorization_header
+from executors.types import TARGET_HEADER
 from ringrift_cluster.node import credentials
 from ringrift_cluster.node.credentials import JoinRefused, NodeAuth
-from statemachine.commands.cluster import ConfigureVoters
+from statemachine.commands.cluster import ConfigureVoters, RaiseFeatureLevel
 from statemachine.commands.tokens import CreateToken, RevokeToken
+from statemachine.feature_levels import NODE_KEYS, SUPPORTED_FEATURE_LEVEL
 from statemachine.types import Scope, VoterInfo
+from tests.ringrift_cluster.api.guarded import add_node_with_key
 from tests.support.memory_replica import MemoryReplica
 
 VOTERS = {"a": "https://10.0.0.1:8770", "b": "https://10.0.0.2"}
@@ -37,13 +39,38 @@ def test_the_configured_token_is_shown_to_voters_alone() -> None:
     assert shown(NodeAuth("n", None, None, ()), "https://10.0.0.1:8770/") is None
 
 
-def test_other_nodes_are_shown_a_proof_that_is_good_for_one_path() -> None:
-    one = NodeAuth("n", "root", "own", VOTERS.values())
-    given = shown(one, "https://10.0.0.9:8770/artifacts/x?part=1")
-    assert given == build_node_authorization_header("n", hashlib.sha256(b"own").hexdigest(), "/artifacts/x")
-    assert "own" not in given
-    assert given != shown(one, "https://10.0.0.9:8770/artifacts/y")
-    assert shown(one, "http://10.0.0.8:1/artifacts/x") == given, "it is nothing that could be used elsewhere"
+async def test_only_a_current_voter_receives_the_token_at_its_advertised_address() -> None:
+    replica = MemoryReplica("n")
+    voters = tuple(VoterInfo(name, f"{name}:8771", url) for name, url in VOTERS.items())
+    replica.commit_commands(ConfigureVoters(voters, ""))
+    await add_node_with_key(replica, "b")
+    await add_node_with_key(replica, "worker")
+    auth = await add_node_with_key(replica, "n", "own")
+
+    assert shown(auth, f"{VOTERS['b']}/artifacts/x", **{TARGET_HEADER: "b"}) == "Bearer own"
+    replica.commit_commands(ConfigureVoters(voters[:1], ""))
+    # A removed voter, and a worker that advertises the URL of a voter.
+    for receiver, url in (("b", VOTERS["b"]), ("worker", VOTERS["a"])):
+        assert shown(auth, f"{url}/artifacts/x", **{TARGET_HEADER: receiver}).startswith("Signature n ")
+
+
+async def test_a_node_registers_its_key_once_the_level_allows_and_again_for_each_new_token() -> None:
+    replica = MemoryReplica("n", level=NODE_KEYS - 1)
+    auth = await add_node_with_key(replica, "n")
+    assert not await auth.register_credentials(replica)
+    assert not replica.machine.state.tokens["node:n"].public_key
+
+    replica.commit_commands(RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL))
+    assert [await auth.register_credentials(replica) for _ in range(2)] == [False, True]
+    first_key = replica.machine.state.tokens["node:n"].public_key
+    restarted = NodeAuth("n", None, "node:n-secret", ())
+    assert await restarted.register_credentials(replica)
+
+    replica.commit_commands(RevokeToken("node:n"))
+    await add_node_with_key(replica, "n", "another secret")
+    second_key = replica.machine.state.tokens["node:n"].public_key
+    await auth.register_credentials(replica)
+    assert replica.machine.state.tokens["node:n"].public_key == second_key != first_key
 
 
 async def test_node_with_an_exchanged_token_learns_of_new_voters() -> None:
@@ -52,7 +79,7 @@ async def test_node_with_an_exchanged_token_learns_of_new_voters() -> None:
     url = "http://10.0.0.5:8770"
     assert shown(one, f"{url}/peers") != "Bearer own"
     replica.commit_commands(ConfigureVoters((VoterInfo("e", "10.0.0.5:8771", url),), ""))
-    assert await one._register_token_if_not_valid(replica) is True
+    await one.register_credentials(replica)
     assert shown(one, f"{url}/peers") == "Bearer own"
     assert not replica.machine.state.tokens, "it has a token and draws none"
 
@@ -63,15 +90,13 @@ async def test_a_node_with_the_configured_token_keeps_a_token_of_its_own() -> No
         CreateToken("node:n", Scope.NODE, hashlib.sha256(b"of the process before").hexdigest(), "n")
     )
     one = NodeAuth("n", "root", None, ["https://x:1"])
-    assert await one._register_token_if_not_valid(replica) is False
-    assert await one._register_token_if_not_valid(replica) is True
+    assert [await one.register_credentials(replica) for _ in range(3)] == [False, False, True]
     first = shown(one, "https://x:1/")
     assert first is not None
     row = replica.machine.state.index.tokens[hashlib.sha256(first.split()[1].encode()).hexdigest()]
     assert (row.name, row.scope, row.peer) == ("node:n", Scope.NODE, "n")
     replica.commit_commands(RevokeToken("node:n"))
-    assert await one._register_token_if_not_valid(replica) is False
-    assert await one._register_token_if_not_valid(replica) is True
+    assert [await one.register_credentials(replica) for _ in range(3)] == [False, False, True]
     assert shown(one, "https://x:1/") not in (None, first)
     assert not one.used_join_token
 
@@ -173,7 +198,7 @@ def test_under_tls_no_token_leaves_for_an_address_without_it() -> None:
         for headers in ({}, {"authorization": "Bearer caller"}):
             request = next(one.auth_flow(httpx.Request("GET", url, headers=headers)))
             assert str(request.url) == url.replace("http:", "https:")
-            assert "authorization" in request.headers
+            assert ("authorization" in request.headers) == (bool(headers) or "10.0.0.1" in url)
     # A node without a token sends no credentials and forwards none.
     bare = NodeAuth("n", None, None, ("http://10.0.0.1:8770",), requires_tls=True)
     forwarded = httpx.Request("GET", "http://10.0.0.1:8770/", headers={"authorization": "Bearer caller"})

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from zlib import crc32
 
+from msgspec import UNSET
 from msgspec.structs import replace
 
 from executors.agent.node_programs import INITIAL_RETRY_DELAY_S, MAX_RETRY_DELAY_S
@@ -13,13 +14,13 @@ from executors.results.killed_shims import classify_killed_shim
 from executors.storage.upload import UploadFailed
 from statemachine.artifacts import last_copies
 from statemachine.artifacts.durability import storage_nodes
-from statemachine.cluster.tokens import node_token_name
+from statemachine.cluster.tokens import find_valid_node_token, node_token_name
 from statemachine.commands.gangs import ReportMemberReady
 from statemachine.commands.jobs import CompleteJob, FailJob, LossFile, ReleaseJob, RenewJobs, ReportJob
 from statemachine.commands.peers import JoinEphemeralPeer, JoinPeer, LeavePeer, RecordHeartbeats
-from statemachine.commands.tokens import RedeemToken
+from statemachine.commands.tokens import RedeemToken, SetNodeKey
 from statemachine.errors import Done
-from statemachine.feature_levels import GPU_SHARING_REPORTS, KILLED_SHIMS, LOSS_CURVE_FILES
+from statemachine.feature_levels import GPU_SHARING_REPORTS, KILLED_SHIMS, LOSS_CURVE_FILES, NODE_KEYS
 from statemachine.schema.artifacts import Artifact
 from statemachine.schema.jobs import LIVE_JOB, Actual, Desired, Job
 from statemachine.schema.work import Work
@@ -129,6 +130,7 @@ class Agents:
         if machine.stops_before_joining:
             machine.power_off()
             return False
+        self._register_key(machine)
         peer = self._world.state.peers.get(machine.name)
         if peer is not None and not peer.left and peer.incarnation == machine.incarnation:
             return True
@@ -143,6 +145,15 @@ class Agents:
             return True  # The node has the root token.
         token = self._world.state.tokens.get(node_token_name(machine.name))
         return token is not None and not token.ended and token.sha256 == machine.token_digest
+
+    def _register_key(self, machine: Machine) -> None:
+        token = find_valid_node_token(self._world.state, machine.name)
+        if token is None or not self._world.state.cluster.supports(NODE_KEYS):
+            return
+        public_key = digest_of(f"key {machine.token_digest}")
+        assert token.public_key in (UNSET, public_key), f"{machine.name} has the key of an earlier token"
+        if not token.public_key:
+            self._cluster.accepts(SetNodeKey(machine.name, public_key))
 
     def _redeem_join_token(self, machine: Machine) -> bool:
         digest = digest_of(f"token {self._world.next_serial()}")

@@ -38,7 +38,7 @@ COVERAGE = {
     *("alert training_state_unavailable", "alert unknown_machines", "alert jobs_not_starting"),
     *("DeleteResource", "refused DeleteResource", "PurgeConfig"),
     *("torn checkpoint", "group kill", "ReportResume", "DismissFailures"),
-    *("PauseConfig", "PauseConfigAtLimit", "ResumeConfig"),
+    *("PauseConfig", "PauseConfigAtLimit", "ResumeConfig", "SetNodeKey"),
     *("denied StartGauntlet", "denied AddWork", "RecordMatch", "ReproduceModel"),
     *("disconnection", "freeze", "RenewJobs", "RevokeJob", "ReplaceJob", "ReinstateJob"),
     *("slow program", "ReplaceLateJob", "broken GPUs", "automatic drain", "alert gpu_faults"),

@@ -10,7 +10,7 @@ from statemachine.cluster.tokens import GRANTS
 from statemachine.commands import IdempotentCommand, SignedCommand
 from statemachine.commands.cluster import ConfigureVoters, PauseCluster, RecordAuditEvent
 from statemachine.commands.peers import DrainPeer, JoinPeer, LeavePeer, RemovePeer
-from statemachine.commands.tokens import CreateToken, RedeemToken, RevokeToken
+from statemachine.commands.tokens import CreateToken, RedeemToken, RevokeToken, SetNodeKey
 from statemachine.errors import Code, Done
 from statemachine.feature_levels import MACHINE_TOKEN_EVICTION, REGISTRATION_DEADLINES, SUPPORTED_FEATURE_LEVEL
 from statemachine.types import Scope, VoterInfo
@@ -214,6 +214,21 @@ def test_an_action_without_a_command_is_audited():
 
 def test_admin_grants_every_scope_and_join_grants_no_other():
     assert GRANTS[Scope.ADMIN] == set(Scope)
-    assert [scope for scope in Scope if Scope.READ in GRANTS[scope]] == ["read", "submit", "node", "admin"]
+    assert [scope for scope in Scope if Scope.READ in GRANTS[scope]] == ["read", "submit", "admin"]
     assert [scope for scope in Scope if Scope.JOIN in GRANTS[scope]] == ["admin", "join"]
     assert not GRANTS[Scope.NODE] & {Scope.SUBMIT, Scope.ADMIN}
+
+
+def test_a_key_belongs_to_the_valid_token_of_its_node() -> None:
+    key = digest_of("key")
+    cluster = given(token("node:other", Scope.NODE, peer="gpu-1"))
+    for peer in ("gpu-1", "other"):
+        cluster.assert_refused(SetNodeKey(peer, key), Code.NOT_FOUND, repr(peer))
+
+    cluster.apply_steps(token("node:gpu-1", Scope.NODE, peer="gpu-1"), SetNodeKey("gpu-1", key))
+    assert cluster.state.tokens["node:gpu-1"].public_key == key
+
+    cluster.apply_steps(RevokeToken("node:gpu-1"))
+    cluster.assert_refused(SetNodeKey("gpu-1", key), Code.NOT_FOUND, "'gpu-1'")
+    cluster.apply_steps(token("node:gpu-1", Scope.NODE, peer="gpu-1", sha256=SECRET))
+    assert not cluster.state.tokens["node:gpu-1"].public_key

@@ -13,28 +13,25 @@ import pytest
 from executors.storage.fetch import ArtifactDownloader
 from executors.storage.store import BlobStore
 from executors.storage.upload import Uploader, UploadFailed, UploadOutcome
+from executors.types import TARGET_HEADER
 from ringrift_cluster.api.app import create_app
-from ringrift_cluster.api.authorizer import build_node_authorization_header
 from ringrift_cluster.api.context import Services
-from ringrift_cluster.node.credentials import NodeAuth
 from statemachine.artifacts.replication import PlannedCopy
 from statemachine.commands.artifacts import RegisterArtifact
-from statemachine.commands.tokens import CreateToken
-from statemachine.types import Scope
-from tests.ringrift_cluster.api.guarded import bearer, hash_secret
+from tests.ringrift_cluster.api.guarded import add_node_with_key, bearer
 from tests.support.memory_replica import MemoryReplica
 
 CONTENT = b"weights"
 DIGEST = hashlib.sha256(CONTENT).hexdigest()
 PATH = f"/artifacts/{DIGEST}"
-SECRET = "the secret of the sender"
 
 
 @pytest.fixture
 async def sender(guarded: Services, replica: MemoryReplica) -> AsyncIterator[httpx.AsyncClient]:
     """The HTTP client of a node for which the receiver is not a voter."""
-    replica.commit_commands(CreateToken("node:n", Scope.NODE, hash_secret(SECRET), "n"))
-    transport, auth = httpx.ASGITransport(create_app(guarded)), NodeAuth("n", None, SECRET, ())
+    for receiver in ("a", "loopback-node"):
+        await add_node_with_key(replica, receiver)
+    transport, auth = httpx.ASGITransport(create_app(guarded)), await add_node_with_key(replica, "n")
     async with httpx.AsyncClient(transport=transport, auth=auth, base_url="http://storage") as http:
         yield http
 
@@ -59,7 +56,7 @@ async def test_a_node_uploads_to_a_follower_without_revealing_its_token(
     assert await uploader.send(source, copy, staged=staged) is UploadOutcome.SENT
     assert guarded.files.blobs.path(DIGEST) is not None
     assert (DIGEST in replica.machine.state.artifacts) is not staged
-    assert schemes == {"Proof"}
+    assert schemes == {"Signature"}
 
 
 @pytest.mark.parametrize("is_stored", [False, True])
@@ -82,22 +79,13 @@ async def test_an_upload_fails_if_the_address_of_its_target_leads_to_another_nod
 @pytest.mark.parametrize(
     ("query", "status"), [("", 404), ("?kind=model", 401), ("?kind=games&config=hex&games=5", 401)]
 )
-async def test_a_proof_registers_no_artifact(
+async def test_a_signed_upload_registers_no_artifact(
     sender: httpx.AsyncClient, guarded: Services, replica: MemoryReplica, query: str, status: int, is_stored: bool
 ) -> None:
     if is_stored:
         guarded.files.blobs.add(CONTENT)
-    assert (await sender.put(PATH + query, content=CONTENT)).status_code == status
+    assert (await sender.put(PATH + query, content=CONTENT, headers={TARGET_HEADER: "a"})).status_code == status
     assert DIGEST not in replica.machine.state.artifacts
-
-
-@pytest.mark.usefixtures("sender")
-@pytest.mark.parametrize(("signed", "sent"), [("GET", "PUT"), ("PUT", "GET")])
-async def test_a_proof_allows_either_the_upload_or_the_download(
-    auth_client: httpx.AsyncClient, signed: str, sent: str
-) -> None:
-    proof = build_node_authorization_header("n", hash_secret(SECRET), PATH, method=signed)
-    assert (await auth_client.request(sent, PATH, headers={"authorization": proof})).status_code == 401
 
 
 @pytest.mark.parametrize("token", ["read", "submit", "node", "admin"])

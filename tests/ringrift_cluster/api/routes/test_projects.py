@@ -11,7 +11,6 @@ import pytest
 
 from executors.engines import version_players
 from ringrift_cluster.api.app import create_app
-from ringrift_cluster.api.authorizer import build_node_authorization_header
 from ringrift_cluster.api.context import Services
 from ringrift_cluster.api.examples import DIGEST, PEER
 from statemachine.cluster.tokens import node_token_name
@@ -187,11 +186,5 @@ async def test_only_administrators_choose_what_runs_and_only_nodes_get_it(
             headers = {"authorization": f"Bearer {scope}"}
             got = await auth_client.get(f"/artifacts/{digest}", headers=headers)
             assert got.is_success == (scope in (Scope.NODE, Scope.ADMIN)), scope
-            if scope is Scope.NODE:
-                proven = build_node_authorization_header(
-                    "gpu-1", hashlib.sha256(b"node").hexdigest(), f"/artifacts/{digest}"
-                )
-                got = await auth_client.get(f"/artifacts/{digest}", headers={"authorization": proven})
-                assert got.content == b"secret recipe"
             chosen = await auth_client.post("/projects/select", json={"version": digest}, headers=headers)
             assert chosen.is_success == (scope is Scope.ADMIN), scope
