@@ -11,7 +11,7 @@ import msgspec
 import pytest
 
 from executors.storage.batches import BATCH_HEADER, hash_batch_request
-from ringrift_cluster.api import examples
+from ringrift_cluster.api import examples, owner_guards
 from ringrift_cluster.api.app import list_api_routes
 from ringrift_cluster.api.context import Services
 from ringrift_cluster.compat.proofs import build_proof_header
@@ -24,9 +24,11 @@ from statemachine.types import Scope
 from tests.ringrift_cluster.api.guarded import add_node_with_key, bearer, sign_request
 from tests.ringrift_cluster.api.route_access import ROUTES_BY_ROW
 from tests.ringrift_cluster.api.test_openapi import KNOWN, encode_example_request
+from tests.ringrift_cluster.api.test_owner_guards import serve
 from tests.support.endpoints import Endpoint
 from tests.support.extensions import EXTENSION_PARTS
 from tests.support.memory_replica import MemoryReplica
+from tests.support.unix_users import STRANGER
 
 MANUAL = Path(__file__).parents[3] / "docs/reference/security.md"
 #: Unlike `ENDPOINTS`, this includes the routes that the OpenAPI document omits.
@@ -148,3 +150,10 @@ async def test_a_node_with_tokens_follows_the_table(
         caller, auth_client, lambda request: iterate_credentials(caller, request, worker, replica)
     )
     assert differences == []
+
+
+async def test_a_node_without_tokens_follows_the_table(services: Services, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Only root can connect as another user, which `test_owner_guards.py` does."""
+    monkeypatch.setattr(owner_guards, "find_client_user", lambda connection: STRANGER)
+    async with serve(services) as (port, _), httpx.AsyncClient(base_url=f"http://127.0.0.1:{port}") as http:
+        assert await find_differences("Other Unix user", http, lambda request: iter([{}])) == []
