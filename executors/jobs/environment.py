@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import sys
 from collections.abc import Mapping
 from pathlib import Path
 
@@ -18,6 +19,8 @@ THREAD_LIMIT_VARIABLES = (
 )
 #: A template sets this variable to the path of an interpreter to activate that interpreter's environment.
 PYTHON_VARIABLE = "RINGRIFT_PYTHON"
+#: The trials of `projects add` also run on macOS.
+LOOPBACK_INTERFACE = "lo0" if sys.platform == "darwin" else "lo"
 
 
 def build_python_activation_variables(python: Path, search_path: str) -> dict[str, str]:
@@ -44,6 +47,11 @@ def build_private_dir_env_variables(job_dir: Path) -> dict[str, str]:
     }
 
 
+def build_interface_env_variables(interface: str) -> dict[str, str]:
+    """Return the variables that keep Gloo and NCCL on one interface. Without `=`, NCCL would match a name prefix."""
+    return {"GLOO_SOCKET_IFNAME": interface, "NCCL_SOCKET_IFNAME": f"={interface}"}
+
+
 def build_job_environment(
     job: Job, job_dir: Path, inherited: Mapping[str, str], variables: Mapping[str, str], *, private: bool
 ) -> dict[str, str]:
@@ -51,6 +59,9 @@ def build_job_environment(
     threads = str(max(job.needs.cpu_slots, 1))
     env = {k: v for k, v in inherited.items() if not k.startswith("RINGRIFT_")}
     env |= dict.fromkeys(THREAD_LIMIT_VARIABLES, threads) | {"PYTHONUNBUFFERED": "1"}
+    if not job.gang:
+        # PET_LOCAL_ADDR is the default of torchrun's --local-addr, which is otherwise the machine's network name.
+        env |= build_interface_env_variables(LOOPBACK_INTERFACE) | {"PET_LOCAL_ADDR": "127.0.0.1"}
     if private:
         env |= build_private_dir_env_variables(job_dir)
     env |= variables

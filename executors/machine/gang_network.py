@@ -11,8 +11,3 @@ def find_interface_address(interface: str) -> str:
     """Return the first IPv4 address of a network interface, or an empty string if it has none or does not exist."""
     addresses = psutil.net_if_addrs().get(interface, ())
     return next((address.address for address in addresses if address.family == socket.AF_INET), "")
-
-
-def build_interface_env_variables(interface: str) -> dict[str, str]:
-    """Return the variables that keep Gloo and NCCL on one interface. Without `=`, NCCL would match a name prefix."""
-    return {"GLOO_SOCKET_IFNAME": interface, "NCCL_SOCKET_IFNAME": f"={interface}"}

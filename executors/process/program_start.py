@@ -29,6 +29,8 @@ else:
 
 #: Environment variable that passes the job's secrets to the shim as JSON, so that they are never written to disk.
 SECRETS = "RINGRIFT_PROGRAM_ENV"
+#: The directory of the plugin that keeps PyTorch's rendezvous server from listening on all interfaces.
+TORCH_PLUGIN_DIR = os.path.join(os.path.dirname(os.path.abspath(__file__)), "torch_plugin")  # noqa: PTH100, PTH118, PTH120
 
 
 def exec_program(order: dict[str, Any], argv: list[str]) -> None:
@@ -57,7 +59,14 @@ def exec_program(order: dict[str, Any], argv: list[str]) -> None:
     env = {**order["env"], **json.loads(os.environ.get(SECRETS, "{}"))}
     if "grace_s" in order:
         env = stop_signals.add_torchrun_variables(env, order["grace_s"], order.get("stop_target", "group"))
+    if "RINGRIFT_JOB_ID" in env:  # The installers in a project's build would take the plugin for an installed package.
+        env = add_torch_plugin(env)
     os.execvpe(argv[0], argv, env)  # noqa: S606
+
+
+def add_torch_plugin(env: dict[str, str]) -> dict[str, str]:
+    """Return the environment with the PyTorch plugin at the end of PYTHONPATH."""
+    return {**env, "PYTHONPATH": os.pathsep.join(filter(None, (env.get("PYTHONPATH"), TORCH_PLUGIN_DIR)))}
 
 
 def shorten_tmpdir(order: dict[str, Any], job_dir: str) -> short_tmpdir.ShortTmpdir:

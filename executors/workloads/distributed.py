@@ -11,7 +11,8 @@ import json
 import os
 import signal
 import sys
-from collections.abc import Callable, Sequence
+import tempfile
+from collections.abc import Callable, Mapping, Sequence
 from datetime import timedelta
 from pathlib import Path
 from typing import Any
@@ -26,6 +27,9 @@ from executors.workloads.contract import EXIT_FAILED, EXIT_OK, EXIT_STOPPED, Job
 
 #: How long a process waits for the others before it fails. This detects a frozen process on a healthy node.
 COLLECTIVE_TIMEOUT = timedelta(minutes=10)
+
+#: Names the file through which the processes of one node find each other.
+_STORE_FILE_VARIABLE = "RINGRIFT_STORE_FILE"
 
 #: Computes the mean losses of a network on the tensors of a batch, such as the policy loss and the value loss.
 LossFunction = Callable[..., tuple[Tensor, ...]]
@@ -42,17 +46,23 @@ def launch(module: str, arguments: Sequence[str]) -> int | None:
     spec = json.loads(Path(spec_path).read_bytes()) if spec_path and not _is_under_torchrun() else {}
     if spec.get("nodes", 1) * spec.get("nproc", 1) == 1:
         return None
+    options = {"nnodes": spec["nodes"], "nproc-per-node": spec["nproc"]}
+    if spec["nodes"] > 1:
+        options |= {"node-rank": spec["rank"], "master-addr": spec["master_addr"], "master-port": spec["master_port"]}
+        return _run_torchrun(options, module, arguments)
+    # Unlike a port, even on loopback, files in a private directory are closed to the other users of the machine.
+    with tempfile.TemporaryDirectory(prefix="ringrift-rendezvous-") as directory:
+        os.environ[_STORE_FILE_VARIABLE] = f"{directory}/workers"
+        os.environ["TORCH_DISABLE_SHARE_RDZV_TCP_STORE"] = "1"
+        options |= {"rdzv-backend": "c10d", "rdzv-conf": "store_type=file", "rdzv-endpoint": f"{directory}/launcher"}
+        return _run_torchrun(options | {"local-addr": "127.0.0.1"}, module, arguments)
+
+
+def _run_torchrun(options: Mapping[str, object], module: str, arguments: Sequence[str]) -> int:
     from torch.distributed import run
     from torch.distributed.elastic.multiprocessing.api import SignalException
     from torch.distributed.elastic.multiprocessing.errors import ChildFailedError
 
-    options = {
-        "nnodes": spec["nodes"],
-        "node-rank": spec["rank"],
-        "nproc-per-node": spec["nproc"],
-        "master-addr": spec["master_addr"],
-        "master-port": spec["master_port"],
-    }
     try:
         run.main([*(f"--{name}={value}" for name, value in options.items()), "--module", module, *arguments])
     except SignalException:
@@ -114,8 +124,15 @@ class ProcessGroup(SingleProcess):
             torch.cuda.set_device(int(os.environ["LOCAL_RANK"]))
         # An unusable GPU must fail here. Joining with Gloo while the others use NCCL would block until the timeout.
         self._device = torch.device(devices.select(requested_device).kind)
-        dist.init_process_group("nccl" if self._device.type == "cuda" else "gloo", timeout=COLLECTIVE_TIMEOUT)
-        self._rank, self._size = dist.get_rank(), dist.get_world_size()
+        self._rank, self._size = int(os.environ["RANK"]), int(os.environ["WORLD_SIZE"])
+        store_file = os.environ.get(_STORE_FILE_VARIABLE)
+        dist.init_process_group(
+            "nccl" if self._device.type == "cuda" else "gloo",
+            store=dist.FileStore(store_file, self._size) if store_file else None,  # type: ignore[attr-defined]
+            rank=self._rank,
+            world_size=self._size,
+            timeout=COLLECTIVE_TIMEOUT,
+        )
         self.is_primary = self._rank == 0
         self._parallel: nn.Module | None = None
 

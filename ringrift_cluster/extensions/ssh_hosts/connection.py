@@ -252,6 +252,9 @@ def read_module_sources_for_host() -> Mapping[str, str]:
     files = {module.__name__.replace(".", "/") + ".py": Path(str(module.__file__)) for module in modules}
     folder = Path(str(remote.__file__)).parent
     files |= {f"ringrift_cluster/extensions/ssh_hosts/remote/{file.name}": file for file in folder.glob("*.py")}
+    plugin = Path(program_start.TORCH_PLUGIN_DIR)
+    plugin_files = (*plugin.glob("*.py"), *plugin.glob("*.egg-info/*"))
+    files |= {f"executors/process/{file.relative_to(plugin.parent)}": file for file in plugin_files}
     texts = {path: file.read_text(encoding="utf-8") for path, file in sorted(files.items())}
     packages = {str(folder) for path in texts for folder in PurePosixPath(path).parents if folder.name}
     return {**{f"{package}/__init__.py": "" for package in sorted(packages)}, **texts}

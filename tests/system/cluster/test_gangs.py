@@ -164,6 +164,8 @@ def test_the_ringrift_template_starts_its_trainer_on_both_nodes(cluster: TestClu
 
 def test_a_killed_member_stops_the_gang_which_resumes_from_its_checkpoint(cluster: TestCluster, folder: Path) -> None:
     hold, (first, second) = hold_training(cluster, folder, "killed")
+    sockets = (entry for process in (first, *first.parents()[:1]) for entry in process.net_connections("tcp"))
+    assert {entry.laddr[0] for entry in sockets if entry.status == psutil.CONN_LISTEN} == {"127.0.0.1"}
     second.kill()
     wait_until(lambda: is_gone(first), "rank 0 to be stopped", 60.0)
     hold.unlink()

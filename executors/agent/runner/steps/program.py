@@ -17,8 +17,8 @@ from executors.agent.runner.steps.stop_requests import JobPreparationCancelled
 from executors.agent.state_db import StateDbError
 from executors.engines import learner_libraries
 from executors.jobs import secrets_file, templates
+from executors.jobs.environment import build_interface_env_variables
 from executors.jobs.job_dir import BadInputName
-from executors.machine.gang_network import build_interface_env_variables
 from executors.process.shim_client import ShimJobSpec
 from executors.storage.file_copies import ProgramNotInstalled
 from executors.text.files import InvalidTextError

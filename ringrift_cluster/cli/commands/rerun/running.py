@@ -12,6 +12,7 @@ from threading import Event
 
 from executors.agent.interactive.trial import Trial, TrialError
 from executors.jobs.logs import LogFollower
+from executors.process.program_start import add_torch_plugin
 from executors.storage import file_copies
 from executors.types import Report
 from ringrift_cluster.cli.core.interrupts import catch_termination_signals
@@ -61,7 +62,7 @@ def _follow_log(follower: LogFollower, finished: Event) -> Iterator[bytes]:
 
 def run_attached(trial: Trial, debugger: Sequence[str], *, post_mortem: bool) -> int:
     """Run the program with this process's terminal, and return its exit code. Raises TrialError."""
-    env = {**trial.rendered.env, **_build_uv_variables(trial)}
+    env = add_torch_plugin({**trial.rendered.env, **_build_uv_variables(trial)})
     if post_mortem:
         hook_dir = trial.folder.path / "debug"
         hook_dir.mkdir()

@@ -131,6 +131,8 @@ def test_interrupted_transfer_resumes_before_the_in_flight_chunks() -> None:
 def test_what_is_sent_to_hosts_is_python_3_8_and_needs_the_standard_library_alone() -> None:
     sources = read_module_sources_for_host()
     for name, text in sources.items():
+        if "/torch_plugin/" in name:
+            continue  # The plugin runs in a job's PyTorch, not in the host's Python.
         tree = ast.parse(text, name, feature_version=(3, 8))
         # The shim runs as a script, and imports the modules beside it by their own names.
         siblings = {Path(other).stem for other in sources if Path(other).parent == Path(name).parent}
