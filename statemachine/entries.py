@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 
 import msgspec
 from msgspec import Raw, Struct
 
-from statemachine.commands import Command, decode_msgpack_or_raise
+from statemachine.commands import Command, decode_msgpack_or_raise, encode_command
 
 #: Size at which no more commands are batched into an entry.
 MAX_ENTRY_BYTES = 512 * 1024
@@ -37,6 +37,16 @@ _decoder = msgspec.msgpack.Decoder(Entry)
 def encode_entry(clock_term: int, elapsed_ms: int, commands: Sequence[bytes]) -> bytes:
     """Combine a timestamp and encoded commands into one entry, without encoding the commands again."""
     return _encoder.encode(_EntryWithEncodedCommands(ENTRY_FORMAT, clock_term, elapsed_ms, [Raw(c) for c in commands]))
+
+
+def replace_commands(entry: bytes, commands: Mapping[int, Command]) -> bytes:
+    """Return an encoded entry with other commands at these positions."""
+    if not commands:
+        return entry
+    decoded = msgspec.msgpack.decode(entry, type=_EntryWithEncodedCommands)
+    for position, command in commands.items():
+        decoded.commands[position] = Raw(encode_command(command))
+    return _encoder.encode(decoded)
 
 
 def decode_entry(entry: bytes) -> Entry:

@@ -45,13 +45,13 @@ import statemachine.work.gang_placement
 import statemachine.work.manual_retries  # noqa: F401
 from statemachine.artifacts import orphans
 from statemachine.cluster import control as cluster_control
-from statemachine.cluster import tokens
+from statemachine.cluster import secrets, tokens
 from statemachine.cluster.tombstones import RECOVERY_FENCE_JUMP
 from statemachine.commands import AttributedCommand, Command, IdempotentCommand, SignedCommand
 from statemachine.deletion import details
 from statemachine.entries import ENTRY_FORMAT, Entry, decode_entry
 from statemachine.errors import Code, Done, Halt, Refused, Rejected, Result
-from statemachine.feature_levels import EARLIER_CLUSTER_IDS, EXPIRING_DETAILS, SUPPORTED_FEATURE_LEVEL
+from statemachine.feature_levels import EARLIER_CLUSTER_IDS, EXPIRING_DETAILS, SUPPORTED_FEATURE_LEVEL, VOTER_SECRETS
 from statemachine.jobs import lifecycle as job_lifecycle
 from statemachine.jobs.lifecycle import grant_full_leases_after_restore
 from statemachine.models import line_recovery
@@ -138,6 +138,8 @@ class StateMachine:
         #: The number of transitions that failed because of a bug, and the location of the last failure.
         self.internal_errors = 0
         self.last_internal_error = ""
+        #: The commands of the last entry that had secret values, by position, in the form that followers receive.
+        self.concealed_commands: dict[int, Command] = {}
         #: The number of refused commands in the current entry.
         self._refusals = 0
         self._txn = Txn(self.state)
@@ -161,15 +163,26 @@ class StateMachine:
             if setting_error:
                 raise Halt(f"this release cannot read entry {index} of term {term}: {setting_error}; upgrade this node")
         self._advance_clock(index, decoded.clock_term, decoded.elapsed_ms)
-        run = self._run_transaction
         self._refusals = 0
-        results = [run(HANDLERS[type(command)], command) for command in decoded.commands]
+        results = self._run_commands(decoded.commands)
         digested_results: Sequence[object] = results
         if self._refusals:
             digested_results = [result.code if type(result) is Rejected else result for result in results]
         self.chain = hashlib.sha256(self.chain + _encode((index, self._txn.finish(), digested_results))).digest()
         self.index = index
         self.term = term
+        return results
+
+    def _run_commands(self, commands: Sequence[Command]) -> list[Result]:
+        txn, run = self._txn, self._run_transaction
+        self.concealed_commands = {}
+        results: list[Result] = []
+        for command in commands:
+            # An earlier command of the same entry may have raised the level.
+            public = secrets.conceal_command(txn, command) if txn.cluster.feature_level >= VOTER_SECRETS else command
+            if public is not command:
+                self.concealed_commands[len(results)] = public
+            results.append(run(HANDLERS[type(public)], public))
         return results
 
     def retire(self) -> None:
@@ -233,6 +246,8 @@ class StateMachine:
         is_pass_due = after.clock_ms // details.PASS_INTERVAL_MS > before.clock_ms // details.PASS_INTERVAL_MS
         if is_pass_due and after.supports(EXPIRING_DETAILS):
             self._run_transaction(details.delete_expired_details, after.clock_ms)
+        if after.clock_ms // secrets.DELETION_INTERVAL_MS > before.clock_ms // secrets.DELETION_INTERVAL_MS:
+            secrets.delete_unused_secrets(state)
 
     def _run_transaction(self, handler: Handler, argument: object) -> Result:
         txn = self._txn

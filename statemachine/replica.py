@@ -199,6 +199,10 @@ class Replica(Protocol):
         """Run a short pure query on the applied state. Raises Stale, NoLeader, Halted."""
         ...
 
+    async def read_secrets(self, ids: Collection[str], *, timeout_s: float = 10.0) -> dict[str, str]:
+        """Return secret values by ID, omitting unknown IDs. A follower asks a voter. Raises ReplicaError."""
+        ...
+
     async def wait_for(self, index: int, timeout_s: float) -> int:
         """Wait until `index` is applied or the timeout expires, and return the applied index."""
         ...

@@ -4,14 +4,14 @@
     frame*      4-byte big-endian length, then msgpack
         1st     SnapshotHeader
         then    ["table", [row, ...]]   up to FRAME_ROWS rows per frame, starting with the table `cluster`
+        then    ["secrets", [row, ...]] only in the files of voters and in backups
         last    ["end", number of rows]
     SHA-256 digest of all preceding bytes (32 bytes)
 
 A reader verifies the checksum of the whole file first.
 
-In a backup for an earlier command line, a section can be wrapped in a carrier, which is followed by a stand-in that
-only earlier releases read. That is format version 4, which only the carriers state, because those releases refuse any
-other version in the header. See `ringrift_cluster.replication.older_backups`.
+In a backup that release 0.8.0 wrote for an earlier command line, a section can be wrapped in a carrier, which is
+followed by a stand-in that a reader skips. That is format version 4, which only the carriers state.
 """
 
 from __future__ import annotations
@@ -25,11 +25,13 @@ from typing import Any, BinaryIO, TypeVar
 
 import msgspec
 from msgspec import Struct
+from msgspec.structs import replace
 
 from statemachine.artifacts.backups import BackupSelection, select_backup_artifacts
 from statemachine.errors import UNDECODABLE
 from statemachine.machine import StateMachine
 from statemachine.schema import TABLES, Row
+from statemachine.secret_values import Secret, SecretStore
 from statemachine.shared_values import SharedValues
 from statemachine.state import State
 from statemachine.table_copies import SnapshotTableCopies
@@ -45,6 +47,8 @@ CHECKSUM_BYTES = 32
 _CHUNK_BYTES = 1 << 20
 #: The name of the last section, which differs from every table name.
 END = "end"
+#: The name of the sections with the secret values.
+SECRETS = "secrets"
 #: A carrier is a section of this table whose only row has this additional field, with an encoded section.
 CARRIER_TABLE, CARRIER_FIELD = "cluster", "format_4_section"
 
@@ -70,7 +74,7 @@ class SnapshotHeader(Struct, frozen=True):
     voters: tuple[str, ...]
     feature_level: int
     chain: bytes
-    #: The number of rows in each table, for display only.
+    #: The number of rows in each table, and of secrets.
     rows: dict[str, int] = {}
     #: The encoded `BackupSelection` of this state, which only a client decodes. Empty in snapshots of 0.7.0 or earlier.
     backup_selection: bytes = b""
@@ -80,6 +84,7 @@ _head = msgspec.msgpack.Decoder(SnapshotHeader)
 _section = msgspec.msgpack.Decoder(Section)
 _plain_rows = msgspec.msgpack.Decoder(list[dict[str, Any]])
 _backup_selection = msgspec.msgpack.Decoder(BackupSelection)
+_secrets = msgspec.msgpack.Decoder(list[Secret])
 _number = msgspec.msgpack.Decoder(int)
 
 
@@ -114,6 +119,8 @@ def freeze_state(machine: StateMachine) -> FrozenState:
         name: copied_tables[name].values() if name in copied_tables else list(rows.values())
         for name, rows in state.tables.items()
     }
+    if state.secrets:
+        tables[SECRETS] = state.secrets.list_secrets()
     copies = state.copies if frozen_copies is not None else None
     level, selection = state.cluster.feature_level, _encode_backup_selection(state)
     return FrozenState(machine.index, machine.term, machine.chain, level, tables, copies, selection)
@@ -197,6 +204,14 @@ def read_sections(src: BinaryIO) -> tuple[SnapshotHeader, Iterator[Section]]:
     return _decode_header(next(frames, b"")), _decode_sections(frames)
 
 
+def copy_without_secrets(src: BinaryIO) -> Iterator[bytes]:
+    """Yield the bytes of a snapshot for a follower. `src` must be seekable. Raises SnapshotDamaged."""
+    head, sections = read_sections(src)
+    row_counts = {name: count for name, count in head.rows.items() if name != SECRETS}
+    public_sections = (section for section in sections if section[0] not in (SECRETS, END))
+    return encode_file(replace(head, rows=row_counts), chain(public_sections, [(END, sum(row_counts.values()))]))
+
+
 def decode_backup_selection(head: SnapshotHeader) -> BackupSelection | None:
     """Return the artifacts that the node has selected for a backup of a snapshot, if any. Raises SnapshotDamaged."""
     if not head.backup_selection:
@@ -265,15 +280,20 @@ def _load_state_machine(head: SnapshotHeader, sections: Iterator[Section], previ
         for name, kind in TABLES.items()
     }
     pool = SharedValues()
+    secrets: list[Secret] = []
     count = 0
     for name, raw in sections:
         if name == END:
             if (
-                _decode_or_raise_damaged(_number, raw, "the end-of-snapshot marker") != count
+                _decode_or_raise_damaged(_number, raw, "the end-of-snapshot marker") != count + len(secrets)
                 or next(sections, None) is not None
             ):
                 raise SnapshotDamaged(f"the end-of-snapshot marker does not match the contents (rows read: {count})")
             break
+        if name == SECRETS:
+            secret_rows = _decode_or_raise_damaged(_secrets, raw, "a secret")
+            secrets += secret_rows
+            continue
         if name not in decoders:
             raise SnapshotDamaged(f"table {name!r} is unknown to this release; upgrade to a newer release")
         rows = _decode_or_raise_damaged(decoders[name], raw, f"a row of table {name}")
@@ -282,6 +302,7 @@ def _load_state_machine(head: SnapshotHeader, sections: Iterator[Section], previ
     else:
         raise SnapshotDamaged("the end-of-snapshot marker is missing")
     machine = StateMachine()
+    machine.state.secrets = SecretStore(secrets)
     try:
         machine.state.load(tables)
     except ValueError as error:

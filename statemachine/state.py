@@ -40,6 +40,7 @@ from statemachine.schema.timings import PipelineTimings
 from statemachine.schema.tokens import Token
 from statemachine.schema.training_lines import TrainingLines
 from statemachine.schema.work import COMMAND_TEMPLATE_PREFIX, Work, WorkStatus
+from statemachine.secret_values import SecretStore
 from statemachine.settings import branches as branch_settings
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.automatic_sizes import apply_sizes
@@ -102,6 +103,8 @@ class State:
         #: The configs and running branches as users have set them, without pauses and automatic sizes.
         self.stored_configs: dict[str, GameConfig] = {}
         self._voters = cast(dict[str, Voters], self.tables["voters"])
+        #: The values behind the secret references in the rows. A follower has none.
+        self.secrets = SecretStore()
         self.index = Indexes()
         self.copies = SnapshotTableCopies()
         self.timing = st.Timing()

@@ -38,7 +38,8 @@ NamePart = Annotated[str, Meta(min_length=1, max_length=32, pattern=NAME)]
 HEX = r"^[0-9a-f]{64}$(?!\n)"
 HEX_OR_NOTHING = f"{HEX}|^$"
 Digest = Annotated[str, Meta(pattern=HEX)]
-Text = Annotated[str, Meta(max_length=4096)]
+MAX_TEXT_CHARS = 4096
+Text = Annotated[str, Meta(max_length=MAX_TEXT_CHARS)]
 Short = Annotated[str, Meta(max_length=256)]
 Natural = Annotated[int, Meta(ge=0, le=2**62)]
 #: Small enough that the sum of millions of counts still fits in a wire format integer.

@@ -6,11 +6,17 @@ from msgspec.structs import replace
 
 from statemachine.accounting import prices
 from statemachine.champions.periods import store_inferred_periods
-from statemachine.cluster import tokens
+from statemachine.cluster import secrets, tokens
 from statemachine.cluster.control import nodes_below_feature_level
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.errors import Code, Refused
-from statemachine.feature_levels import CHAMPION_PERIODS, PRICE_HISTORY, REGISTRATION_DEADLINES, TRAINING_LINES
+from statemachine.feature_levels import (
+    CHAMPION_PERIODS,
+    PRICE_HISTORY,
+    REGISTRATION_DEADLINES,
+    TRAINING_LINES,
+    VOTER_SECRETS,
+)
 from statemachine.models.line_storage import store_inferred_lines
 from statemachine.transitions import handles
 from statemachine.txn import Txn
@@ -48,4 +54,6 @@ def raise_feature_level(txn: Txn, cmd: RaiseFeatureLevel) -> int:
             store_inferred_periods(txn)
         if cluster.feature_level < TRAINING_LINES <= cmd.level:
             store_inferred_lines(txn)
+        if cluster.feature_level < VOTER_SECRETS <= cmd.level:
+            secrets.conceal_stored_values(txn)
     return cmd.level

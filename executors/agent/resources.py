@@ -14,6 +14,7 @@ from executors.agent.artifacts.cache_usage import JobCacheUsage
 from executors.agent.artifacts.node_store import NodeStore
 from executors.agent.failing_caches import FailingCaches
 from executors.agent.options import AgentOptions
+from executors.agent.program_secrets import ProgramSecrets
 from executors.agent.project_builds import ProjectBuildCache
 from executors.agent.replica_client import ReplicaClient
 from executors.agent.state_db import StateDb
@@ -55,6 +56,7 @@ class NodeResources:
     options: AgentOptions
     data_dir: Path
     replica: ReplicaClient
+    secrets: ProgramSecrets
     clock: Clock
     store: NodeStore
     state_db: StateDb
@@ -146,6 +148,7 @@ def open_node_resources(
         options=options,
         data_dir=data_dir,
         replica=ReplicaClient(replica),
+        secrets=ProgramSecrets(replica),
         clock=clock,
         store=NodeStore(identity.peer, blobs, transfers, disk_pool, options, projects, caches),
         state_db=state_db,

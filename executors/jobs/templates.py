@@ -31,7 +31,7 @@ from statemachine.commands.work import AddWork
 from statemachine.feature_levels import AUTOMATIC_PLACEHOLDERS, JOB_CACHES, OPENING_SEEDS
 from statemachine.schema.jobs import Job
 from statemachine.settings.branches import CONFIG
-from statemachine.settings.templates import OutputRule, Template
+from statemachine.settings.templates import BRACES, OutputRule, Template
 
 BUILT_IN = (
     *("job", "work", "config", "board", "players", "fence", "seed", "gpus", "job_dir", "out"),
@@ -66,7 +66,6 @@ MAX_GROUPS = 32
 _NAME = re.compile(r"[A-Za-z0-9]( ?[A-Za-z0-9._:@/+-])*")
 #: Matches a config key. The key of an experiment branch has an additional ".NAME" suffix.
 _CONFIG = re.compile(r"([^.]+)_([0-9]+)p(?:\..+)?|(.+)_([0-9]+)p")
-_BRACES = re.compile(r"\{\{|\}\}|\{([^{}]*)\}|[{}]")
 _EACH = re.compile(r"\{each:([^{}:]*)((?::\.[A-Za-z0-9.]+)?)\}")
 _EXTENSION = re.compile(r"(.+):(\.[A-Za-z0-9.]+)")
 
@@ -117,7 +116,7 @@ def list_input_placeholder_prefixes(template: Template) -> tuple[str, ...]:
     prefixes = {
         name.removeprefix("inputs:")
         for _, text in _list_fields_with_placeholders(template)
-        for name in _BRACES.findall(text)
+        for name in BRACES.findall(text)
         if name.startswith("inputs:")
     }
     return tuple(sorted(prefixes))
@@ -144,7 +143,7 @@ def find_single_and_list_placeholders(template: Template) -> tuple[set[str], set
 def find_placeholder_names_in_text(text: str) -> list[str]:
     """Return the names of the values that a text uses. A list of inputs is returned as `PREFIX*`."""
     sources = []
-    for placeholder in filter(None, _BRACES.findall(text)):
+    for placeholder in filter(None, BRACES.findall(text)):
         name = _strip_placeholder_modifiers(placeholder).removeprefix("inputs:")
         sources.append(f"{name}*" if placeholder.startswith(("each:", "inputs:")) else name)
     return sources
@@ -207,7 +206,7 @@ def _list_template_placeholders(template: Template) -> tuple[str, ...]:
 @lru_cache(1024)
 def _extract_placeholder_names(texts: tuple[str, ...]) -> tuple[str, ...]:
     """Return the placeholder names in the texts, except `{inputs:PREFIX}`, which always has a value."""
-    names = dict.fromkeys(name for text in texts for name in _BRACES.findall(text))
+    names = dict.fromkeys(name for text in texts for name in BRACES.findall(text))
     return tuple(name for name in names if name and not name.startswith("inputs:"))
 
 
@@ -225,7 +224,7 @@ def add_input_extension_aliases(template: Template, files: Mapping[str, Path]) -
         for _, text in _list_fields_with_placeholders(template)
         for expanded in _expand_argument_per_matching_input(text, files)
     ]
-    placeholders = {name for text in texts for name in _BRACES.findall(text)}
+    placeholders = {name for text in texts for name in BRACES.findall(text)}
     extension_matches = (match for name in sorted(placeholders) if (match := _EXTENSION.fullmatch(name)))
     return {**files, **{match[1] + match[2]: files[match[1]] for match in extension_matches if match[1] in files}}
 
@@ -462,4 +461,4 @@ def _substitute_placeholders(
             raise TemplateError(f"{location} uses {describe_missing(name)}")
         return replacement
 
-    return _BRACES.sub(substitute, text)
+    return BRACES.sub(substitute, text)

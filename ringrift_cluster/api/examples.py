@@ -31,6 +31,7 @@ from ringrift_cluster.protocol import (
     projects,
     removals,
     searches,
+    secrets,
     settings,
     ssh_tournaments,
     tokens,
@@ -158,6 +159,7 @@ _COMMANDS: tuple[tuple[object, object], ...] = (
 )
 #: Request bodies of all other routes.
 _BODIES = (
+    secrets.SecretRequest(("1204.0",)),
     artifacts.ArtifactBatch((DIGEST, CHAMPION)),
     abtests.NewAbTest(test_id="deeper-1", config=CONFIG, model_a="champion", model_b="random"),
     admin.Shutdown("kernel update"),

@@ -13,18 +13,24 @@ Commands do not need this module, because the replica forwards them.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncGenerator, Awaitable, Callable
 from typing import TypeVar
 
 import httpx
 from msgspec import Struct
 
 from ringrift_cluster.api.call import RequestContext
-from ringrift_cluster.api.forward import CONNECT_TIMEOUT_S, get_voter_http_addresses
+from ringrift_cluster.api.forward import CONNECT_TIMEOUT_S, ForwardedResponse, get_voter_http_addresses
 from ringrift_cluster.api.older_clients import read_client_level
 from ringrift_cluster.api.writes import REQUEST_ID
 from ringrift_cluster.protocol.http_errors import NOT_SENT, describe_error
-from ringrift_cluster.protocol.problems import ERROR_KINDS, ClientDisconnected, Problem, decode_problem_document
+from ringrift_cluster.protocol.problems import (
+    ERROR_KINDS,
+    ClientDisconnected,
+    Problem,
+    StreamInterrupted,
+    decode_problem_document,
+)
 from ringrift_cluster.protocol.wire import FEATURE_LEVEL_HEADER, decode_response, encode_request
 from statemachine.errors import UNDECODABLE
 from statemachine.replica import NoLeader
@@ -36,6 +42,8 @@ HOPS_HEADER = b"ringrift-hops"
 MAX_HOPS = 2
 #: Timeouts for the leader's response. The slowest write waits for a new voter to start its log and catch up.
 READ_TIMEOUT_S, WRITE_TIMEOUT_S = 5.0, 45.0
+#: A voter writes a new snapshot before it starts to send a backup.
+STREAM_TIMEOUT_S = 120.0
 
 
 async def serve_on_leader(
@@ -55,6 +63,36 @@ async def serve_on_leader(
             if replica.status().role == "leader":
                 raise
     return await _cancel_on_disconnect(call, _relay_request(call, response_type, body))
+
+
+async def stream_from_voter(call: RequestContext) -> ForwardedResponse:
+    """Send a GET request to the first reachable voter, and stream that voter's response. Raises Problem."""
+    http = call.services.links.http
+    reason = "no voter is known"
+    for voter, url in _list_relay_targets(call, hops=0):
+        assert http is not None  # A node that knows another voter has an HTTP client.
+        request = http.build_request(
+            "GET",
+            url + call.scope["path"],
+            headers={b"authorization": call.headers.get(b"authorization", b"")},
+            timeout=httpx.Timeout(STREAM_TIMEOUT_S, connect=CONNECT_TIMEOUT_S),
+        )
+        try:
+            response = await http.send(request, stream=True)
+        except httpx.HTTPError as error:
+            reason = f"{voter}: {describe_error(error)}"
+            continue
+        media_type = response.headers.get("content-type", "")
+        return ForwardedResponse(_read_chunks(response), response.aclose, media_type, response.status_code)
+    raise Problem("no_leader", f"cannot relay the request to a voter ({reason}); retry, or send the request to a voter")
+
+
+async def _read_chunks(response: httpx.Response) -> AsyncGenerator[bytes, None]:
+    try:
+        async for chunk in response.aiter_bytes():
+            yield chunk
+    except httpx.HTTPError as error:
+        raise StreamInterrupted(describe_error(error)) from error
 
 
 async def _cancel_on_disconnect(call: RequestContext, relay: Awaitable[T]) -> T:

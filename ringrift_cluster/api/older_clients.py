@@ -50,14 +50,6 @@ def _is_unversioned_command_line(call: RequestContext) -> bool:
     return _HEADER not in call.headers and b"user-agent" not in call.headers
 
 
-def find_level_of_backup_loader(call: RequestContext) -> int | None:
-    """Return the level of a client that may load the state of its backup, or None if the client only saves it."""
-    level = read_client_level(call)
-    is_known_client = _HEADER in call.headers or _is_unversioned_command_line(call)
-    # Release 0.7.0, the first whose clients state their level, is the last whose command line loads the state.
-    return level if is_known_client and level <= VERSIONED_CLIENTS else None
-
-
 def choose_level_of_setting_list(call: RequestContext, values: Iterable[Struct]) -> int:
     """Return the level whose fields the list of all settings has for this client.
 

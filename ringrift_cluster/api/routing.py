@@ -33,7 +33,7 @@ from starlette.convertors import PathConvertor, register_url_convertor
 from starlette.responses import StreamingResponse
 from starlette.types import Message, Send
 
-from ringrift_cluster.api import compression, older_clients
+from ringrift_cluster.api import compression, older_clients, secret_references
 from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.api.dependencies import STREAM, find_unsupported_dependencies, reserve_stream_slot
 from ringrift_cluster.api.errors import Header, build_cluster_response_headers
@@ -241,6 +241,8 @@ class ApiRoute(APIRoute):
                 await result(scope, call.receive, _send_while_authorized(call, send))
                 return
         body = older_clients.encode_response(result, client_level)
+        if secret_references.has_references_for_administrator(call, body):
+            body = await secret_references.resolve_references(call, body)
         status = call.status or self.status_code or 200
         if len(body) >= compression.MIN_BYTES:
             response = await compression.build_compressible_response(call, body, "application/json", status)

@@ -48,6 +48,7 @@ API_PATH_ROOTS = frozenset(
         "ready",
         "relay",
         "schedule",
+        "secrets",
         "search",
         "selfplay",
         "settings",

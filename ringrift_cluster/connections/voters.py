@@ -3,7 +3,7 @@
 Raft log and snapshots    from `current_voter`, until `switch_to_next_voter` is called    (replication.voter_client)
 requests to this node     through a reverse tunnel to the voter that streams the log      (relay.client)
 commands, leadership      to the leader first, then to the other voters
-heartbeats                to `current_voter` first, which spreads the load across voters
+heartbeats, secrets       to `current_voter` first, which spreads the load across voters
 """
 
 from __future__ import annotations
@@ -22,6 +22,7 @@ import msgspec
 from executors.backoff import Backoff
 from ringrift_cluster.protocol.http_errors import NOT_SENT, describe_error
 from ringrift_cluster.protocol.problems import ERROR_KINDS, ProblemDocument, decode_problem_document
+from ringrift_cluster.protocol.secrets import SECRETS_PATH, SecretRequest, SecretValues
 from ringrift_cluster.protocol.voters import Transferred
 from statemachine import replica as rp
 from statemachine.errors import UNDECODABLE, Code, Refused
@@ -52,6 +53,7 @@ class _HeartbeatResponse(msgspec.Struct):
 _encode = msgspec.msgpack.Encoder().encode
 _decode_proposed = msgspec.msgpack.Decoder(rp.CommittedProposal).decode
 _decode_beat = msgspec.json.Decoder(_HeartbeatResponse).decode
+_decode_secrets = msgspec.json.Decoder(SecretValues).decode
 _decode_leader = msgspec.json.Decoder(Transferred).decode
 
 
@@ -171,6 +173,15 @@ class VoterConnection:
             return await self._post_to_voter(voter, HEARTBEAT, body, _decode_beat, remaining_s)
 
         return (await self._request_with_failover(self._order.copy, send_request, timeout_s)).index
+
+    async def read_secrets(self, request: SecretRequest, timeout_s: float) -> dict[str, str]:
+        """Read secret values from any voter that responds. Raises ReplicaError."""
+        body = _encode(request)
+
+        async def send_request(voter: str, remaining_s: float) -> SecretValues:
+            return await self._post_to_voter(voter, SECRETS_PATH, body, _decode_secrets, remaining_s)
+
+        return (await self._request_with_failover(self._order.copy, send_request, timeout_s)).values
 
     async def transfer_leadership(self, target: str | None) -> str:
         """Request a leadership transfer and return the ID of the new leader. Raises ReplicaError."""

@@ -45,6 +45,11 @@ class EntryBuffer:
         self._subscribers: dict[int, Callable[[], None]] = {}
         self._last_subscription_id = 0
 
+    @property
+    def start_index(self) -> int:
+        """The oldest position from which a reader can continue."""
+        return self._start
+
     def append(self, applied: AppliedEntry) -> None:
         with self._lock:
             self._entries.append(applied)

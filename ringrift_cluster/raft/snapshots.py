@@ -1,7 +1,7 @@
 """A voter's snapshot files, named `<index>-<term>.snap`, and log compaction.
 
-A file gets its final name only when it is complete. The same file is used to catch up other voters, to initialize
-followers, and for dumps and backups.
+A file gets its final name only when it is complete. The same file is used to catch up other voters, for dumps and
+backups, and, without its secret values, to initialize followers.
 """
 
 from __future__ import annotations
@@ -194,16 +194,15 @@ def request_snapshot(voter: Voter, max_behind: int, done: Callable[[SnapshotFile
     The entries after the snapshot are still buffered, so a reader can continue from it. If the disk has no space for a
     snapshot, `done` receives Stale.
     """
-    latest, machine = voter.snapshots.latest, voter.machine
-    if latest is not None and voter.buffer.entries_after(latest.index, 1) is None:
-        max_behind = 0
-    if latest is not None and machine.index - latest.index <= max_behind:
+    latest = voter.snapshots.latest
+    min_index = max(voter.machine.index - max_behind, voter.buffer.start_index)
+    if latest is not None and latest.index >= min_index:
         voter.snapshots.protect_from_deletion(latest, voter.clock())
         done(latest)
     elif voter.clock() < voter.compaction.deferred_until:
         done(Stale(voter.compaction.last_error))
     else:
-        voter.compaction.snapshot_requests.append((machine.index - max_behind, done))
+        voter.compaction.snapshot_requests.append((min_index, done))
 
 
 def start_snapshot_if_due(voter: Voter, now: float) -> None:

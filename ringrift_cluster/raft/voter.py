@@ -73,8 +73,8 @@ from ringrift_cluster.raft.voter_list import (
 )
 from statemachine.commands import Command, encode_command
 from statemachine.commands.cluster import ConfigureVoters, RaiseFeatureLevel
-from statemachine.entries import encode_entry
-from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
+from statemachine.entries import encode_entry, replace_commands
+from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL, VOTER_SECRETS
 from statemachine.machine import StateMachine
 from statemachine.replica import Halted, ReplicaStatus
 from statemachine.types import VoterInfo
@@ -409,12 +409,19 @@ class Voter:
         return self.journal.last_index
 
     def _apply_entry(self, index: int, term: int, data: bytes) -> None:
+        state = self.machine.state
+        previous_level = state.cluster.feature_level
         # Entries that this leader proposed are already decoded.
         results = self.machine.apply(index, term, self.proposals.get_cached_decoded_entry(index, term) or data)
         self.counters.entries_applied += 1
         self.counters.commands_applied += len(results)
         self.compaction.applied_bytes += len(data)
-        self.buffer.append(AppliedEntry(index, term, data, self.machine.chain))
+        if previous_level < VOTER_SECRETS <= state.cluster.feature_level and state.is_created:
+            # Earlier entries and snapshots contain secret values, so every follower starts over from a new snapshot.
+            self.buffer.reset_to_snapshot(index)
+        else:
+            public_entry = replace_commands(data, self.machine.concealed_commands)
+            self.buffer.append(AppliedEntry(index, term, public_entry, self.machine.chain))
         self.proposals.complete_proposals_of_applied_entry(index, term, results)
 
     def replace_state(self, machine: StateMachine) -> None:

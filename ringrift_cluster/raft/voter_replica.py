@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import threading
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import NamedTuple, TypeVar
@@ -124,6 +124,9 @@ class RaftReplica:
         if isinstance(result, _QueryFailure):
             raise result.error
         return result
+
+    async def read_secrets(self, ids: Collection[str], *, timeout_s: float = 10.0) -> dict[str, str]:
+        return (await self.read(lambda state: state.secrets.get_values(ids))).value
 
     async def wait_for(self, index: int, timeout_s: float) -> int:
         """Wait until `index` is applied or the timeout expires, and return the applied index. Raises Halted.

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import re
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
 
 from starlette.datastructures import Headers
@@ -12,7 +12,7 @@ from starlette.responses import Response, StreamingResponse
 
 from executors.storage.compression import zstd
 from ringrift_cluster.replication import protocol
-from statemachine.snapshot_format import SnapshotDamaged
+from statemachine.snapshot_format import SnapshotDamaged, copy_without_secrets
 
 #: A follower asks for compression by accepting this type. Voters of earlier releases send the plain file anyway.
 MEDIA_TYPE = "application/zstd"
@@ -30,7 +30,7 @@ class CompressedSnapshot:
         self._lock = asyncio.Lock()
 
     async def build_response(self, path: Path, headers: dict[str, str], request_headers: Headers) -> Response:
-        """`headers` are those of the plain file. Raises OSError."""
+        """`headers` are those of the plain file. Raises OSError or SnapshotDamaged."""
         etag = headers["etag"].removesuffix('"') + '-zstd"'
         async with self._lock:
             if etag != self._etag:
@@ -53,11 +53,16 @@ async def _iter_chunks(content: memoryview) -> AsyncIterator[bytes]:
         yield bytes(content[offset : offset + _CHUNK_BYTES])
 
 
+def read_snapshot_for_follower(path: Path) -> Iterator[bytes]:
+    """Yield a snapshot file without its secret values. Raises OSError or SnapshotDamaged."""
+    with path.open("rb") as source:
+        yield from copy_without_secrets(source)
+
+
 def _compress_file(path: Path) -> bytearray:
     compressor, content = zstd.ZstdCompressor(), bytearray()
-    with path.open("rb") as source:
-        while chunk := source.read(_CHUNK_BYTES):
-            content += compressor.compress(chunk)
+    for chunk in read_snapshot_for_follower(path):
+        content += compressor.compress(chunk)
     content += compressor.flush()
     return content
 

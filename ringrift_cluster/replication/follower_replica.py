@@ -10,7 +10,7 @@ import asyncio
 import logging
 import random
 import time
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Callable, Collection, Coroutine, Sequence
 from contextlib import aclosing
 from typing import Any, Self, TypeVar
 
@@ -19,6 +19,7 @@ import httpx
 from executors.backoff import Backoff
 from executors.storage.disk_errors import diagnose_error
 from ringrift_cluster.config.members import voter_urls_from_state
+from ringrift_cluster.protocol.secrets import SecretRequest
 from ringrift_cluster.raft.entry_buffer import AppliedEntry
 from ringrift_cluster.replication.applier import FollowerStateApplier, StateDiverged
 from ringrift_cluster.replication.follower_snapshot import StoredSnapshot
@@ -274,6 +275,10 @@ class FollowerReplica:
                 f" a fresh read allows at most {self.config.fresh_s:g} s"
             )
         return ReadResult(query(applier.require_state_machine().state), applier.applied)
+
+    async def read_secrets(self, ids: Collection[str], *, timeout_s: float = 10.0) -> dict[str, str]:
+        request = SecretRequest(tuple(ids), self.applier.applied)
+        return await self._run_on_replica_loop(lambda: self.voters.read_secrets(request, timeout_s))
 
     async def wait_for(self, index: int, timeout_s: float) -> int:
         """Wait until `index` is applied or the timeout expires, and return the applied index. Raises Halted."""

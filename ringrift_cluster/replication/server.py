@@ -26,10 +26,9 @@ from ringrift_cluster.protocol.problems import (
 )
 from ringrift_cluster.replication import compressed_snapshots, protocol
 from ringrift_cluster.replication.broadcast import TOKEN_VALID, FollowerStream, LogBroadcaster
-from ringrift_cluster.replication.older_backups import BACKUP_LOADER_LEVEL, stream_backup_for_level
 from ringrift_cluster.replication.protocol import ReplicationSource
 from statemachine import replica as rp
-from statemachine.snapshot_format import SnapshotDamaged, SnapshotHeader, read_header
+from statemachine.snapshot_format import SECRETS, SnapshotDamaged, SnapshotHeader, read_header
 
 #: Delay for batching entries into one message: the delay added per follower, and the maximum delay.
 _DELAY_PER_FOLLOWER_S = 0.0003
@@ -81,12 +80,11 @@ class ReplicationApp:
         method, path = scope["method"], scope["path"]
         match (method, path.rsplit("/", 1)[-1]):
             case ("GET" | "HEAD", "snapshot"):
-                return await self._build_snapshot_response(scope)
+                return await self._build_snapshot_response(scope, max_behind=5_000, with_secrets=False)
             case ("GET", "backup"):
                 # A linearizable read ensures that the backup includes every write acknowledged before this request.
                 await self._source.read(lambda state: None, consistency=rp.Consistency.LINEARIZABLE)
-                loader_level = scope.get("extensions", {}).get(BACKUP_LOADER_LEVEL)
-                return await self._build_snapshot_response(scope, max_behind=0, loader_level=loader_level)
+                return await self._build_snapshot_response(scope, max_behind=0, with_secrets=True)
             case ("GET", "entries"):
                 return self._build_entries_response(dict(parse_qsl(scope["query_string"].decode("latin-1"))), scope)
             case (_, "snapshot" | "entries" | "backup"):
@@ -100,9 +98,7 @@ class ReplicationApp:
 
     # Snapshot
 
-    async def _build_snapshot_response(
-        self, scope: Any, max_behind: int = 5_000, loader_level: int | None = None
-    ) -> Response:
+    async def _build_snapshot_response(self, scope: Any, *, max_behind: int, with_secrets: bool) -> Response:
         if not self._source.status().cluster_id:
             # A snapshot includes the cluster ID, which is assigned by the first leader.
             raise Problem("not_ready", "the cluster has not been assigned an ID yet; retry shortly")
@@ -117,19 +113,19 @@ class ReplicationApp:
             "ringrift-term": str(head.term),
             "ringrift-chain": head.chain.hex(),
         }
-        if loader_level is not None and loader_level < head.feature_level:
-            chunks = stream_backup_for_level(file.path, loader_level)
-            return StreamingResponse(chunks, headers=headers, media_type="application/octet-stream")
         size = file.path.stat().st_size
         # The ETag includes the node ID because nodes may serialize the same state differently, and a range request must
         # resume the same file.
         headers["etag"] = f'"{head.index}-{head.term}-{size}-{self._source.status().node_id}"'
         request_headers = Headers(scope=scope)
-        if compressed_snapshots.MEDIA_TYPE in request_headers.get("accept", ""):
+        if not with_secrets and compressed_snapshots.MEDIA_TYPE in request_headers.get("accept", ""):
             try:
                 return await self._compressed_snapshot.build_response(file.path, headers, request_headers)
-            except OSError as error:
+            except (OSError, SnapshotDamaged) as error:
                 raise _build_unreadable_snapshot_error(error) from error
+        if not with_secrets and SECRETS in head.rows:
+            chunks = compressed_snapshots.read_snapshot_for_follower(file.path)
+            return StreamingResponse(chunks, headers=headers, media_type="application/octet-stream")
         drop_unsupported_range_header(scope["headers"], size, "the snapshot")
         return FileResponse(file.path, headers=headers, media_type="application/octet-stream")
 

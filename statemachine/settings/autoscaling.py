@@ -29,7 +29,7 @@ class Autoscaling(Struct, frozen=True, forbid_unknown_fields=True):
     enabled: bool = False
     #: If true, the autoscaler reports its decisions without carrying them out.
     dry_run: bool = False
-    #: The provider command, which runs on the leader's machine.
+    #: The provider command, which runs on the leader's machine. Only administrators can read it.
     provider: Annotated[tuple[Text, ...], Meta(max_length=64)] = ()
     #: The provider's machine types that may be rented. If empty, all types are allowed.
     types: Annotated[tuple[Short, ...], Meta(max_length=64)] = ()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from typing import Annotated, Literal
 
 from msgspec import Meta, Struct
@@ -71,6 +72,9 @@ class Restart(Struct, frozen=True, forbid_unknown_fields=True):
     jitter_percent: Annotated[int, Meta(ge=0, le=100)] = 25
 
 
+#: Matches a placeholder, whose name is the group, and any other brace, which is doubled if it is literal.
+BRACES = re.compile(r"\{\{|\}\}|\{([^{}]*)\}|[{}]")
+
 ExitMeaning = Literal["verdict", "user", "infrastructure", "oom", "cuda", "preempted", "no_output"]
 
 
@@ -87,7 +91,7 @@ class Template(Struct, frozen=True, forbid_unknown_fields=True):
 
     #: The program and its arguments, with placeholders. They are not interpreted by a shell.
     argv: Annotated[tuple[Text, ...], Meta(min_length=1, max_length=256)]
-    #: Additional environment variables of the program.
+    #: Additional environment variables of the program. Only administrators and its nodes can read the values.
     env: Params = {}
     #: The working directory of the program. Default: the job's directory. For a stage in `ringrift.toml`, the default
     #: is `{tree}`, the job's copy of the project.

@@ -56,8 +56,10 @@ class UpgradeLoad:
     @contextmanager
     def run(self, connect: Callable[[], Client]) -> Iterator[None]:
         """Keep the cluster busy during the block. `connect` creates the client of the background thread."""
-        argv = ("{python}", "-I", "-S", str(PROGRAM), str(self._marks), "{work}", "{seconds}", "plain")
-        template = Template(argv=argv, require_outputs=("games",), require_counts=("games",))
+        program = ("{python}", "-I", "-S", str(PROGRAM), str(self._marks), "{work}", "{seconds}", "plain")
+        # A job fails unless it gets the value of its variable, which moves when the feature level is raised.
+        argv = ("sh", "-c", '[ "$KEY" = "key-of-$0" ] && exec "$@"', "{work}", *program)
+        template = Template(argv, {"KEY": "key-of-{work}"}, require_outputs=("games",), require_counts=("games",))
         self._client.change_setting("template/marked", template)
         with self._run_long_job(), connect() as client, ThreadPoolExecutor(1) as pool:
             self._submitter = pool.submit(self._submit_items, client)

@@ -19,7 +19,7 @@ from ringrift_cluster.protocol.status import AgentStatus
 from ringrift_cluster.raft.entry_buffer import AppliedEntry, EntryBuffer
 from ringrift_cluster.replication import protocol
 from ringrift_cluster.replication.server import ReplicationApp
-from statemachine.entries import encode_entry
+from statemachine.entries import encode_entry, replace_commands
 from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from statemachine.machine import StateMachine
 from statemachine.replica import CommittedProposal
@@ -70,7 +70,8 @@ class FakeVoter(MemoryReplica):
 
     def take(self, index: int, entry: bytes) -> tuple[Any, ...]:
         results = self.machine.apply(index, self.reported_status.term, entry)
-        self.window.append(AppliedEntry(index, self.reported_status.term, entry, self.machine.chain))
+        public_entry = replace_commands(entry, self.machine.concealed_commands)
+        self.window.append(AppliedEntry(index, self.reported_status.term, public_entry, self.machine.chain))
         self.window.notify_subscribers()
         if self._grown is not None:
             self._grown.set()

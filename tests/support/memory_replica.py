@@ -6,7 +6,7 @@ Every proposal is applied immediately as one entry. Tests can simulate failures,
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from dataclasses import replace
 from typing import TypeVar
 
@@ -108,6 +108,9 @@ class MemoryReplica:
             self._elapsed_ms += step
             ms -= step
             self.commit(())
+
+    async def read_secrets(self, ids: Collection[str], *, timeout_s: float = 10.0) -> dict[str, str]:
+        return (await self.read(lambda state: state.secrets.get_values(ids))).value
 
     async def read(
         self,

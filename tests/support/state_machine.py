@@ -26,6 +26,7 @@ from statemachine.errors import Code, Done, Rejected, Result
 from statemachine.feature_levels import BASE_LEVEL, SUPPORTED_FEATURE_LEVEL
 from statemachine.machine import StateMachine
 from statemachine.schema.jobs import Job
+from statemachine.secret_values import find_secret_ids, resolve_reference
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage, Training
 from statemachine.settings.projects import ProjectVersion, ProjectVersions
@@ -189,6 +190,11 @@ def given(*steps: Step, level: int = SUPPORTED_FEATURE_LEVEL) -> StateMachineClu
 
 
 # --- builders -------------------------------------------------------------------------------------
+
+
+def resolve_secret(state: State, text: str) -> str:
+    """Return the value behind a secret reference in a voter's state."""
+    return resolve_reference(text, state.secrets.get_values(find_secret_ids([text])))
 
 
 def digest_of(name: str) -> str:

@@ -10,6 +10,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from executors.agent.interactive.trial_gpus import choose_trial_gpus_of_node
+from executors.agent.program_secrets import UnknownSecretError
 from executors.agent.resources import NodeResources
 from executors.jobs import cache_names, model_inputs, python_tools
 from executors.jobs.project_build import BuildFailed, point_template_at_built_code
@@ -132,7 +133,7 @@ async def prepare_stage_program(
             stage_program.file, partial(resources.replica.resolve_file_holders, digest)
         )
         return await _prepare_stage_template(resources, stage_program), path
-    except TreeArchiveError as error:
+    except (TreeArchiveError, UnknownSecretError) as error:
         raise ProgramUnavailable(str(error)) from error
     except (ReplicaError, BlobError, OSError) as error:
         raise FileFetchError(str(error)) from error
@@ -145,6 +146,7 @@ async def _prepare_stage_template(resources: NodeResources, stage_program: Stage
             f"the `{stage_program.stage}` stage of config/{stage_program.config} "
             "refers to a template that does not exist"
         )
+    program = replace(program, env=await resources.secrets.resolve_variables(program.env))
     if not program.project:
         return program
     if stage_program.version is None or packed is None or projects is None:

@@ -61,6 +61,7 @@ from executors.agent.runner.steps.results import (
     set_job_outcome,
     upload_outputs_before_reporting,
 )
+from executors.agent.runner.steps.secrets import resolve_job_secrets
 from executors.agent.runner.steps.speed import measure_machine_speed
 from executors.agent.runner.steps.start_lease import acquire_full_job_lease, extend_lease_during_downloads
 from executors.agent.runner.steps.step import JobContext, JobOutcome, JobStartError, LocalRestartState, PreparedJob
@@ -97,6 +98,7 @@ _decode_failure = msgspec.msgpack.Decoder(Failure).decode
 #: OSError.
 PRE_RUN_STEPS: tuple[Callable[[JobContext, PreparedJob], Awaitable[None]], ...] = (
     fail_if_job_template_missing,
+    resolve_job_secrets,
     fetch_inputs,
     fetch_and_build_project_code,
     prepare_version_match_engines,

@@ -12,6 +12,7 @@ from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.api.dependencies import ADMIN, READ, Body, CurrentCall, CurrentState, Query
 from ringrift_cluster.api.reads import read_state
 from ringrift_cluster.api.routing import ApiRoute
+from ringrift_cluster.api.secret_references import refuse_references
 from ringrift_cluster.api.writes import choose_resource_id, commit_command
 from ringrift_cluster.diagnostics.waits import is_item_blocked
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
@@ -45,6 +46,7 @@ async def run_command(call: CurrentCall, body: Body[NewCommand]) -> QueuedComman
     """
     if problem := _describe_invalid_command(body):
         raise Problem(Code.INVALID, problem)
+    refuse_references("env", body.env.values())
     await _require_known_names(call, body)
     work_id = choose_resource_id(call, body.work_id, "run")
     command = RunCommand(

@@ -11,8 +11,8 @@ from msgspec import Meta, Struct
 
 from executors.text import decoder_errors
 from ringrift_cluster.api.admission.encoded_commands import admit_encoded_command
-from ringrift_cluster.api.dependencies import NODE, READ, CurrentCall, Query
-from ringrift_cluster.api.older_clients import find_level_of_backup_loader
+from ringrift_cluster.api.dependencies import ADMIN, NODE, READ, CurrentCall, Query
+from ringrift_cluster.api.leader_relay import stream_from_voter
 from ringrift_cluster.api.openapi import declare_binary_body, declare_response_media
 from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.protocol.base import build_struct_from_attributes
@@ -21,7 +21,6 @@ from ringrift_cluster.protocol.voters import Leader, RaftStatus
 from ringrift_cluster.raft.options import RaftLimits
 from ringrift_cluster.relay.asgi_request import AsgiApp
 from ringrift_cluster.replication.broadcast import TOKEN_VALID
-from ringrift_cluster.replication.older_backups import BACKUP_LOADER_LEVEL
 from statemachine.commands import ValidatedCommandBytes, encode_command
 from statemachine.commands.base import MAX_COMMAND_BYTES
 from statemachine.errors import UNDECODABLE, Code
@@ -66,10 +65,16 @@ class AsgiAppDelegatingResponse(Response):
         "busy",
     ),
 )
+async def serve_replication_feed(call: CurrentCall) -> AsgiAppDelegatingResponse:
+    """The format is binary and intended for other nodes. For JSON, use `GET /state/dump` or `GET /events`."""
+    if call.services.links.feed is None:
+        raise Problem(Code.NOT_FOUND, "this node does not serve the replication stream; send the request to a voter")
+    return AsgiAppDelegatingResponse(call.services.links.feed, {TOKEN_VALID: call.is_token_still_valid})
+
+
 @feed_router.get(
     "/feed/backup",
-    summary="Download a snapshot of the current state",
-    dependencies=[NODE],
+    dependencies=[ADMIN],
     responses=declare_response_media(
         {"application/octet-stream": "A snapshot file that includes every write acknowledged before the request."},
         Code.NOT_FOUND,
@@ -77,12 +82,14 @@ class AsgiAppDelegatingResponse(Response):
         "no_leader",
     ),
 )
-async def serve_replication_feed(call: CurrentCall) -> AsgiAppDelegatingResponse:
-    """The format is binary and intended for other nodes. For JSON, use `GET /state/dump` or `GET /events`."""
-    if call.services.links.feed is None:
-        raise Problem(Code.NOT_FOUND, "this node does not serve the replication stream; send the request to a voter")
-    extensions = {TOKEN_VALID: call.is_token_still_valid, BACKUP_LOADER_LEVEL: find_level_of_backup_loader(call)}
-    return AsgiAppDelegatingResponse(call.services.links.feed, extensions)
+async def download_backup(call: CurrentCall) -> Response:
+    """Download a snapshot of the current state.
+
+    The snapshot includes the secret values, so a follower relays it from a voter.
+    """
+    if call.services.replica.status().votes:
+        return await serve_replication_feed(call)
+    return await stream_from_voter(call)
 
 
 router = APIRouter(tags=["raft"], route_class=ApiRoute)

@@ -20,6 +20,7 @@ from ringrift_cluster.api.dependencies import ADMIN, READ, Body, CurrentCall, Qu
 from ringrift_cluster.api.feature_levels import read_feature_level
 from ringrift_cluster.api.reads import read_state
 from ringrift_cluster.api.routing import ApiRoute
+from ringrift_cluster.api.secret_references import refuse_references
 from ringrift_cluster.api.writes import commit_deduplicated
 from ringrift_cluster.config.prices import normalize_machine_price
 from ringrift_cluster.config.ssh_addresses import parse_host_address
@@ -151,7 +152,10 @@ async def change_setting(call: CurrentCall, name: str, body: Body[Change]) -> Se
     ):
         raise Problem(Code.INVALID, f"setting {name}: {reason}")
     # The state machine validates a template's fields, but only the executor code can check that it is runnable.
+    if isinstance(decoded, st.Autoscaling):
+        refuse_references(f"setting {name}: provider", decoded.provider)
     if isinstance(decoded, Template):
+        refuse_references(f"setting {name}: env", decoded.env.values())
         errors = templates.find_template_errors(decoded) or await asyncio.to_thread(
             output_patterns.describe_slow_regexes, decoded
         )

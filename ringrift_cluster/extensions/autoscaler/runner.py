@@ -33,6 +33,7 @@ from ringrift_cluster.extensions.autoscaler.state_writer import ScalingStateWrit
 from ringrift_cluster.supervise import CommandRejected, TaskReport
 from statemachine.feature_levels import MACHINE_TYPE_RECORDS, PILOTS, RENTAL_RECORDS
 from statemachine.replica import Replica, ReplicaError
+from statemachine.secret_values import find_secret_ids, resolve_reference
 from statemachine.settings import Autoscaling, Rentals
 from statemachine.state import State
 
@@ -132,7 +133,9 @@ class Autoscaler:
             rentals = replace(self._leader_state.rentals, types={})
             self._leader_state = replace(self._leader_state, rentals=rentals)
         self._setting = setting
-        provider = self._create_provider(setting.provider) if setting.provider else None
+        values = await self._replica.read_secrets(find_secret_ids(setting.provider))
+        command = tuple(resolve_reference(argument, values) for argument in setting.provider)
+        provider = self._create_provider(command) if command else None
         failure: ProviderFailed | None = None
         listed: list[ProviderInstance] | None = None
         if provider is not None:

@@ -69,9 +69,7 @@ def _may_read_spec_file(template: Template, *, uses_no_dimension: bool) -> bool:
     command = " ".join((*template.argv, *template.result))
     if any(program in command for program in OWN_PROGRAMS):
         return False
-    if any(reference in command for reference in SPEC_REFERENCES):
-        return True
-    if any("spec.json" in value for value in template.env.values()):
+    if any(reference in text for reference in SPEC_REFERENCES for text in (command, *template.env.values())):
         return True
     # A program that writes result.json itself was written for the cluster. If the template passes some dimensions as
     # placeholders, the others are more likely to be typing errors.

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 from collections.abc import Sequence
 from pathlib import Path
 from random import Random
@@ -38,7 +39,8 @@ def takes_one(folder: Path) -> Template:
 def run(folder: Path, a: Template, b: Template, groups: int = 6) -> dict:
     (folder / "model").write_text("none")
     sides = msgspec.json.encode([MatchSide(a, "sticks_2p"), MatchSide(b, "sticks_2p")]).decode()
-    words = ("--sides", sides, "--a", str(folder / "model"), "--b", str(folder / "model"), "--groups", str(groups))
+    os.environ["SIDES"] = sides  # The program removes the variable.
+    words = ("--sides", "SIDES", "--a", str(folder / "model"), "--b", str(folder / "model"), "--groups", str(groups))
     version_match.main(words, folder)
     return json.loads((folder / "result.json").read_text())
 

@@ -79,7 +79,8 @@ def test_the_local_node_takes_over_the_files_and_the_old_nodes_are_removed(backu
     assert state.artifacts[GAMES].holders == (LOCAL_NODE,)
     assert state.artifacts[LOST_GAMES].holders == ()
     assert set(state.machines()) == {"cloud-1"}
-    assert state.autoscaling == Autoscaling(enabled=False, provider=("true",))
+    assert not state.autoscaling.enabled
+    assert [steps.resolve_secret(state, text) for text in state.autoscaling.provider] == ["true"]
 
 
 def test_an_existing_run_is_never_replaced(backup: str, tmp_path: Path) -> None:

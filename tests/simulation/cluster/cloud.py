@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass
 from functools import partial
 from types import SimpleNamespace
@@ -146,6 +146,9 @@ class LeaderReplica:
 
     async def read(self, query: Callable[[State], Any]) -> SimpleNamespace:
         return SimpleNamespace(value=query(self._cluster.state))
+
+    async def read_secrets(self, ids: Collection[str]) -> dict[str, str]:
+        return self._cluster.state.secrets.get_values(ids)
 
     async def propose(self, commands: Sequence[bytes]) -> SimpleNamespace:
         if not self.is_leader:

@@ -10,14 +10,16 @@ from ringrift_cluster.controllers.manager import STALE_STATE_CODES
 from ringrift_cluster.controllers.wall_time import WallTimeReporter
 from statemachine.commands import Command, encode_command, explain_invalid_command, unwrap_command
 from statemachine.commands.cluster import ConfigureVoters
-from statemachine.entries import decode_entry, encode_entry
+from statemachine.entries import decode_entry, encode_entry, replace_commands
 from statemachine.errors import Done, Rejected, Result
+from statemachine.feature_levels import VOTER_SECRETS
 from statemachine.machine import StateMachine
+from statemachine.secret_values import find_secret_ids
 from statemachine.types import VoterInfo
 from tests.simulation.cluster.findings import Findings, Rule
-from tests.simulation.cluster.units import STEP_MS
+from tests.simulation.cluster.units import SECRET_MARK, STEP_MS
 from tests.support.fleet import Fleet, list_due_controllers
-from tests.support.snapshots import restore_from_snapshot
+from tests.support.snapshots import download_as_follower, restore_as_follower, restore_from_snapshot
 
 VOTER = VoterInfo("voter", "voter:8771")
 #: Commands per proposal of a controller. Few, so that a failover often interrupts a decision.
@@ -82,12 +84,18 @@ class SimulatedCluster(Fleet):
         self.elapsed_ms += step_ms
         self.wall_ms += step_ms
         index = self.machine.index + 1
-        entry = decode_entry(encode_entry(self.term, self.elapsed_ms, commands))
+        data = encode_entry(self.term, self.elapsed_ms, commands)
+        entry, previous_level = decode_entry(data), self.state.cluster.feature_level
         results = self.machine.apply(index, self.term, entry)
         if self.machine.internal_errors:
             self._findings.report(Rule.CONSISTENCY, self.machine.last_internal_error)
-        if self._follower is not None:
-            self._follower.apply(index, self.term, entry)
+        if previous_level < VOTER_SECRETS <= self.state.cluster.feature_level:
+            self._follower = restore_as_follower(self.machine)
+        elif self._follower is not None:
+            concealed_commands = self.machine.concealed_commands
+            self._follower.apply(
+                index, self.term, replace_commands(data, concealed_commands) if concealed_commands else entry
+            )
             if self._follower.chain != self.machine.chain:
                 self._findings.report(Rule.REPLICAS, f"the digests differ after entry {index}: {entry.commands}")
                 self._follower = None
@@ -162,7 +170,22 @@ class SimulatedCluster(Fleet):
         """Replace the second replica with one that loads a snapshot of the leader's state."""
         if self._follower is not None and _list_rows(self._follower) != _list_rows(self.machine):
             self._findings.report(Rule.REPLICAS, "the rows of a replica that loaded a snapshot differ")
-        self._follower = restore_from_snapshot(self.machine)
+        if self.state.cluster.supports(VOTER_SECRETS):
+            self._check_secrets()
+        self._follower = restore_as_follower(self.machine)
+
+    def _check_secrets(self) -> None:
+        state = self.state
+        if self._follower is not None and self._follower.state.secrets:
+            self._findings.report(Rule.SECRETS, "the log has given a follower secret values")
+        if SECRET_MARK.encode() in download_as_follower(self.machine):
+            self._findings.report(Rule.SECRETS, "the snapshot of a follower contains a secret value")
+        programs = (*state.templates().values(), *state.index.pinned_templates.values())
+        commands = (item.command for item in state.work.values() if item.command)
+        texts = [text for program in (*programs, *commands) for text in program.env.values()]
+        ids = find_secret_ids([*texts, *state.autoscaling.provider])
+        if lost_ids := ids - state.secrets.get_values(ids).keys():
+            self._findings.report(Rule.SECRETS, f"the voter has lost the secrets {sorted(lost_ids)}")
 
     def back_up(self) -> StateMachine:
         return restore_from_snapshot(self.machine)

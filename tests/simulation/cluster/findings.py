@@ -26,6 +26,8 @@ class Rule(StrEnum):
     CHECKPOINTS = "checkpoints"
     #: A replica that is restored from a snapshot stays identical.
     REPLICAS = "replicas"
+    #: A follower receives no secret value, and a voter keeps every value that is in use.
+    SECRETS = "secrets"
     #: After the faults, every config produces a model again.
     PROGRESS = "progress"
     #: The pipeline continues within minutes without an unreachable machine and its files.

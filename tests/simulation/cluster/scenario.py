@@ -23,7 +23,7 @@ from tests.simulation.cluster.machines import BAD_NODE, GANG_NETWORK, STORAGE, D
 from tests.simulation.cluster.programs import PACK, SHUFFLE
 from tests.simulation.cluster.strengths import LearningCurve
 from tests.simulation.cluster.trainers import Trainer, Workload
-from tests.simulation.cluster.units import GIB, HOUR_MS, MIB, MINUTE_MS
+from tests.simulation.cluster.units import GIB, HOUR_MS, MIB, MINUTE_MS, SECRET_MARK
 from tests.support.state_machine import change_setting, digest_of
 
 #: The first config trains on a gang of two nodes, the second on one GPU.
@@ -131,7 +131,7 @@ class Scenario:
         )
         autoscaling = st.Autoscaling(
             enabled=True,
-            provider=("provider",),
+            provider=("provider", f"{SECRET_MARK}-of-cloud"),
             min_nodes=1,
             budget_cents=3 * OFFER.cents,
             day_budget_cents=30 * OFFER.cents,
@@ -188,7 +188,7 @@ def build_tokens_and_templates() -> list[Command]:
     return [
         CreateToken(NODE_JOIN_TOKEN, Scope.JOIN, digest_of(NODE_JOIN_TOKEN)),
         CreateEphemeralJoinToken(POD_JOIN_TOKEN, digest_of(POD_JOIN_TOKEN)),
-        change_setting("template/run", Template(("run",), project=PROJECT)),
+        change_setting("template/run", Template(("run",), {"KEY": f"{SECRET_MARK}-of-run"}, project=PROJECT)),
         change_setting("template/train", Template(("train", "{state}"), project=PROJECT, state=True)),
     ]
 

@@ -25,7 +25,7 @@ from tests.simulation.cluster.cloud import OFFERED_GIB
 from tests.simulation.cluster.programs import Programs
 from tests.simulation.cluster.scenario import CONFIGS, WINDOW_GAMES
 from tests.simulation.cluster.storage import Storage
-from tests.simulation.cluster.units import GIB, HOUR_MS, MINUTE_MS
+from tests.simulation.cluster.units import GIB, HOUR_MS, MINUTE_MS, SECRET_MARK
 from tests.simulation.cluster.world import World
 from tests.support.state_machine import change_setting, digest_of
 
@@ -134,7 +134,8 @@ class Users:
         """Run a command or a batch, and sometimes stop the first job, as a preemption would."""
         serial = self._world.next_serial()
         name = f"run-{serial}"
-        self._send(RunCommand(name, ("true",), HOUR_MS, priority=URGENT_COMMAND_PRIORITY if serial % 2 else 50))
+        priority = URGENT_COMMAND_PRIORITY if serial % 2 else 50
+        self._send(RunCommand(name, ("true",), HOUR_MS, {"KEY": f"{SECRET_MARK}-{serial}"}, priority=priority))
         if serial % 3 == 0:
             for number in range(3):
                 self._send(RunCommand(f"{name}-{number}", ("true",), HOUR_MS, priority=URGENT_COMMAND_PRIORITY))

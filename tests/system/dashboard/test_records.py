@@ -12,6 +12,7 @@ import pytest
 from msgspec.structs import replace
 
 from executors.agent.interactive.show import GameViewCache
+from executors.agent.program_secrets import ProgramSecrets
 from ringrift_cluster.api.app import create_app
 from ringrift_cluster.api.context import Services
 from statemachine.commands.jobs import CompleteJob
@@ -46,7 +47,11 @@ def url(services: Services, replica: MemoryReplica, tmp_path: Path) -> Iterator[
     blobs = services.files.blobs
     store = SimpleNamespace(blobs=blobs, projects=None, caches=None)
     resources: Any = SimpleNamespace(
-        data_dir=tmp_path, replica=SimpleNamespace(read=read), run_in_disk_pool=call, store=store
+        secrets=ProgramSecrets(MemoryReplica()),
+        data_dir=tmp_path,
+        replica=SimpleNamespace(read=read),
+        run_in_disk_pool=call,
+        store=store,
     )
     services.files.read_game = GameViewCache(resources).read_game_positions
     outputs = []

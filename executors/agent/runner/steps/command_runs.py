@@ -20,8 +20,9 @@ async def set_command_line(runner: JobContext, prepared: PreparedJob) -> None:
     """Put the command into the rendered template. It is never rendered itself, so it cannot contain placeholders."""
     command, order = runner.assignment.work.command, prepared.order
     if command and order is not None:
+        variables = {**order.env, **prepared.command_variables}
         # Rotating a log would drop output that the user has not received yet.
-        prepared.order = replace(order, argv=command.argv, env={**order.env, **command.env}, max_log_bytes=sys.maxsize)
+        prepared.order = replace(order, argv=command.argv, env=variables, max_log_bytes=sys.maxsize)
 
 
 async def announce_command_start(runner: JobContext, prepared: PreparedJob) -> None:

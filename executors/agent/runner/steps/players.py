@@ -35,6 +35,8 @@ from statemachine.settings.projects import ProjectVersion
 from statemachine.settings.templates import Template
 from statemachine.state import State
 
+_SIDES_VARIABLE = "RINGRIFT_MATCH_SIDES"
+
 
 async def build_player_directories(runner: JobContext, prepared: PreparedJob) -> None:
     """Build the code version and the model of each player, for `{tree_a}`, `{tree_b}` or `{tree_model}`."""
@@ -151,6 +153,10 @@ async def prepare_version_match_engines(runner: JobContext, prepared: PreparedJo
             raise JobStartError("user", f"player {name} cannot play: {error}") from error
         cache = str(find_stage_cache(resources, stage_program) or "")
         sides.append(MatchSide(template, stage_program.config, stage_program.params, runner.job.gpus, cache))
+    # The engines' variables are secret, and all users of a machine can see arguments.
+    sides_text = msgspec.json.encode(sides).decode().replace("{", "{{").replace("}", "}}")
     prepared.template = replace(
-        prepared.template, defaults={**prepared.template.defaults, "sides": msgspec.json.encode(sides).decode()}
+        prepared.template,
+        env={**prepared.template.env, _SIDES_VARIABLE: sides_text},
+        defaults={**prepared.template.defaults, "sides": _SIDES_VARIABLE},
     )

@@ -13,7 +13,7 @@ from executors.storage.tar_extraction import TreeArchiveError
 
 
 async def fetch_and_build_project_code(runner: JobContext, prepared: PreparedJob) -> None:
-    template, version, packed = runner.assignment.template, runner.assignment.version, runner.assignment.packed
+    template, version, packed = prepared.template, runner.assignment.version, runner.assignment.packed
     if template is None or not template.project:
         return
     name = template.project

@@ -109,8 +109,10 @@ def release_unrunnable_job(
 class PreparedJob:
     """The results of the steps that prepare a job process."""
 
-    #: The job's template, with the project name replaced by the project's built directory.
+    #: The job's template, with the values of its variables, and with the project's built directory for its name.
     template: Template | None = None
+    #: The variables of a command line, with their values.
+    command_variables: dict[str, str] = field(default_factory=dict)
     #: Paths of the verified input files, by input name.
     files: dict[str, Path] = field(default_factory=dict)
     order: ShimJobSpec | None = None

@@ -32,6 +32,7 @@ from ringrift_cluster.projects.code_versions import build_excluded_file_hint
 from ringrift_cluster.projects.manifest import BadProject, Project
 from ringrift_cluster.projects.missing_modules import advise_on_missing_module
 from ringrift_cluster.protocol.reruns import RerunSpec
+from statemachine.secret_values import parse_reference
 
 
 class RerunResult(msgspec.Struct, frozen=True):
@@ -144,8 +145,21 @@ def _prepare_trial(
         raise fail(f"invalid --param: the job has no parameter {min(unknown)!r}; its parameters: {names}.", EXIT_USAGE)
     digests = {file.name: file.digest for file in input_files}
     archive = downloads.fetch(checkpoint.digest) if checkpoint is not None else None
-    original = OriginalJob(spec.job, spec.work, digests, archive, spec.is_result_optional)
+    template, item = msgspec.structs.replace(template, env=_drop_hidden_variables(template.env)), spec.work
+    if item.command:
+        command = msgspec.structs.replace(item.command, env=_drop_hidden_variables(item.command.env))
+        item = msgspec.structs.replace(item, command=command)
+    original = OriginalJob(spec.job, item, digests, archive, spec.is_result_optional)
     return Trial(run_dir, template, {**params, **overrides}, inputs, gpus=_choose_gpus(spec), original=original)
+
+
+def _drop_hidden_variables(variables: Mapping[str, str]) -> dict[str, str]:
+    """Return the variables whose values this token can read. The program inherits the others from this process."""
+    hidden_names = {name for name, text in variables.items() if parse_reference(text)}
+    if unset_names := sorted(hidden_names - os.environ.keys()):
+        names = ", ".join(unset_names)
+        print_text(f"warning: only an admin token can read the job's values of {names}; export your own", err=True)
+    return {name: text for name, text in variables.items() if name not in hidden_names}
 
 
 def _choose_gpus(spec: RerunSpec) -> tuple[str, ...]:

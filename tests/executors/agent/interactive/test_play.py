@@ -11,9 +11,11 @@ from typing import Any
 import pytest
 
 from executors.agent.interactive.play import MAX_PROGRAMS, REPLACEABLE_AFTER_S, PlayEnginePool, TooManyPlayRequests
+from executors.agent.program_secrets import ProgramSecrets
 from executors.engines.protocol import BadMove, EngineResponseError
 from statemachine.types import Needs
 from tests.executors import sticks
+from tests.support.memory_replica import MemoryReplica
 
 pytestmark = pytest.mark.anyio
 
@@ -42,6 +44,7 @@ async def games(tmp_path: Path) -> AsyncIterator[PlayEnginePool]:
         return tmp_path / digest
 
     resources: Any = SimpleNamespace(
+        secrets=ProgramSecrets(MemoryReplica()),
         data_dir=tmp_path,
         replica=SimpleNamespace(read=read),
         run_in_disk_pool=on_disk,

@@ -20,8 +20,10 @@ from executors.agent.interactive.show import (
     GameViewCache,
     TooManyGameViewRequestsError,
 )
+from executors.agent.program_secrets import ProgramSecrets
 from executors.engines.positions import Position
 from statemachine.types import Needs
+from tests.support.memory_replica import MemoryReplica
 
 GAME = (Position(board=(".",)),)
 
@@ -39,7 +41,11 @@ def games(tmp_path: Path) -> GameViewCache:
     blobs = SimpleNamespace(touch_if_intact=lambda digest: tmp_path / digest)
     store = SimpleNamespace(blobs=blobs, projects=None, caches=None)
     resources: Any = SimpleNamespace(
-        data_dir=tmp_path, replica=SimpleNamespace(read=read), run_in_disk_pool=on_disk, store=store
+        secrets=ProgramSecrets(MemoryReplica()),
+        data_dir=tmp_path,
+        replica=SimpleNamespace(read=read),
+        run_in_disk_pool=on_disk,
+        store=store,
     )
     return GameViewCache(resources)
 

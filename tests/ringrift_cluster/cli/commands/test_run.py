@@ -11,6 +11,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
+import httpx
 import pytest
 
 from executors.results.pipe_errors import COMMAND_HINT
@@ -109,8 +110,7 @@ def test_detach_prints_the_id_and_stores_the_options(voter: FakeVoter, url: str)
     assert invoke(url, "--detach", *options, "prog").stdout == "r\n"
     item = voter.machine.state.work["r"]
     assert (item.spec.needs, item.spec.timeout_ms) == (Needs(gpus=1, ram_bytes=2**30, peers=("gpu-1",)), 7_200_000)
-    assert item.command
-    assert item.command.env == {"A": "b=c"}
+    assert httpx.get(f"{url}/work/r").json()["work"]["command"]["env"] == {"A": "b=c"}
 
 
 @pytest.mark.parametrize("level", [COMMAND_BATCHES - 1, SUPPORTED_FEATURE_LEVEL])

@@ -19,7 +19,7 @@ from statemachine.feature_levels import BASE_LEVEL, PRICE_HISTORY, SUPPORTED_FEA
 from statemachine.types import Gpu, Needs, PeerFacts
 from tests.support.fake_voters import FakeVoter
 from tests.support.messages import mentions
-from tests.support.state_machine import join_node
+from tests.support.state_machine import join_node, resolve_secret
 
 
 def test_a_number_that_could_mean_two_things_is_refused_where_it_is_typed(cli: Any) -> None:
@@ -66,7 +66,8 @@ def test_a_field_that_holds_text_takes_what_looks_like_a_number(cli: Any, voter:
     cli("settings", "change", "template/train", "env.X=1", 'env.Y="2"', "env.Z=true", "defaults.lr=5", "private=true")
     train = voter.machine.state.template("train")
     assert train is not None
-    assert (train.env, train.defaults, train.private) == ({"X": "1", "Y": "2", "Z": "true"}, {"lr": "5"}, True)
+    assert (train.defaults, train.private) == ({"lr": "5"}, True)
+    assert [resolve_secret(voter.machine.state, train.env[name]) for name in "XYZ"] == ["1", "2", "true"]
 
 
 def test_a_parameter_that_a_template_does_not_have_is_refused_with_those_that_it_has(

@@ -4,17 +4,20 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
+from statemachine.cluster.secrets import DELETION_INTERVAL_MS
 from statemachine.commands.artifacts import RemoveArtifacts
 from statemachine.commands.branches import BranchSpec, StartBranches, TakeOverBranch
 from statemachine.commands.configs import PauseConfig, ResumeConfig
 from statemachine.commands.peers import RemovePeer
+from statemachine.commands.work import RunCommand
+from statemachine.types import Needs
 from tests.simulation.cluster.directed.runner import DirectedRun
 from tests.simulation.cluster.machines import STORAGE, Machine, build_facts
 from tests.simulation.cluster.scenario import (
     RETENTION,
     SOLO_CONFIG,
 )
-from tests.simulation.cluster.units import MINUTE_MS
+from tests.simulation.cluster.units import MINUTE_MS, SECRET_MARK
 from tests.simulation.cluster.users import REASON
 from tests.support.state_machine import change_setting
 
@@ -33,6 +36,14 @@ def take_snapshot_after_refused_removal(run: DirectedRun) -> None:
     assert not cluster.accepts(RemoveArtifacts(REASON, (run.list_files("games")[0], champion)))
     cluster.restart_follower()
     run.send(RemovePeer("gpu-1", REASON))
+
+
+def keep_secret_of_queued_command(run: DirectedRun) -> None:
+    """The voter deletes unused secret values while a command waits for a node."""
+    run.start_cluster(gpu_nodes=0)
+    run.send(RunCommand("waiting", ("true",), MINUTE_MS, {"KEY": SECRET_MARK}, needs=Needs(gpus=1)))
+    run.wait_until(lambda: run.state.now_ms > DELETION_INTERVAL_MS)
+    run.world.cluster.restart_follower()
 
 
 def exceed_quota_of_last_durable_holder(run: DirectedRun) -> None:

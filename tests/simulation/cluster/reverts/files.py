@@ -96,6 +96,11 @@ REVERTS = {
             "statemachine.nodes.membership.SORTED_HOLDER_REMOVAL": NEVER,
         },
     ),
+    "secret-of-command-is-deleted": Revert(
+        Rule.SECRETS,
+        files.keep_secret_of_queued_command,
+        {"statemachine.cluster.secrets.find_secret_ids": lambda texts: set()},
+    ),
     "import-deletes-recovered-games": Revert(
         Rule.FILES,
         restores.import_games_after_restore,
