@@ -68,9 +68,10 @@ async def serve_on_leader(
 async def stream_from_voter(call: RequestContext) -> ForwardedResponse:
     """Send a GET request to the first reachable voter, and stream that voter's response. Raises Problem."""
     http = call.services.links.http
+    if http is None:
+        raise Problem("no_leader", "this node does not contact other nodes; send the request to a voter")
     reason = "no voter is known"
     for voter, url in _list_relay_targets(call, hops=0):
-        assert http is not None  # A node that knows another voter has an HTTP client.
         request = http.build_request(
             "GET",
             url + call.scope["path"],

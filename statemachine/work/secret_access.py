@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from statemachine.cluster.secrets import get_variables_of_item
 from statemachine.secret_values import find_secret_ids
 from statemachine.state import State
 
@@ -20,9 +21,9 @@ def list_secret_ids_of_node(state: State, node: str) -> set[str]:
     jobs = (state.jobs[job] for name in machines for job in state.index.live_jobs.get(name, ()))
     # Any node's token can claim any item, and a claimed job does not run the item's template.
     items = [state.work[job.work] for job in jobs if not job.claim]
-    template_names = {*(item.spec.template for item in items), *_iterate_interactive_template_names(state)}
-    programs = (*map(state.template, template_names), *(item.command for item in items))
-    return find_secret_ids(text for program in programs if program for text in program.env.values())
+    templates = filter(None, map(state.template, _iterate_interactive_template_names(state)))
+    environments = [*(get_variables_of_item(state, item) for item in items), *(template.env for template in templates)]
+    return find_secret_ids(text for variables in environments for text in variables.values())
 
 
 def _iterate_interactive_template_names(state: State) -> Iterator[str]:

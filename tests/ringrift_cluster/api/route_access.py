@@ -39,11 +39,12 @@ ROUTES_BY_ROW = {
     "Read job logs": ["GET /jobs/{job_id}/log", "POST /relay/forward"],
     "Download project code": ["GET /artifacts/{digest}", "POST /artifacts/batch"],
     "Replicate the cluster state": [
-        *_list_routes("GET", "/feed/entries /feed/snapshot /feed/backup /artifacts/{digest}/upload /probes/{peer_id}"),
+        *_list_routes("GET", "/feed/entries /feed/snapshot /artifacts/{digest}/upload /probes/{peer_id}"),
         *_list_routes("PUT", "/artifacts/{digest} /artifacts/batch/contents"),
         # Only the node that has received a request knows its ID.
         "POST /relay/answers/{answer_id}",
     ],
+    "Read secret values": ["POST /secrets/read"],
     "Claim work": [
         "GET /relay/channel",
         *_list_routes("POST", "/heartbeat /work/claim /work/start /work/renew /work/complete /work/fail /work/release"),
@@ -58,6 +59,7 @@ ROUTES_BY_ROW = {
         """,
     ),
     "Run commands": [
+        "GET /feed/backup",
         "GET /tokens",
         "PUT /settings/{name}",
         # Besides an administrator, only a voter may send this request.

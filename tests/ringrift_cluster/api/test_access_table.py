@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+import re
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
@@ -19,8 +20,9 @@ from ringrift_cluster.node.credentials import NodeAuth
 from ringrift_cluster.relay.server import TunnelServer
 from statemachine.commands.artifacts import RegisterArtifact
 from statemachine.commands.tokens import RevokeToken
-from statemachine.commands.work import AddWork, ClaimWork
+from statemachine.commands.work import AddWork, ClaimWork, PlaceWork, RunCommand
 from statemachine.types import Scope
+from tests.ringrift_cluster.api.conftest import JOIN_WORKER
 from tests.ringrift_cluster.api.guarded import add_node_with_key, bearer, sign_request
 from tests.ringrift_cluster.api.route_access import ROUTES_BY_ROW
 from tests.ringrift_cluster.api.test_openapi import KNOWN, encode_example_request
@@ -34,6 +36,7 @@ MANUAL = Path(__file__).parents[3] / "docs/reference/security.md"
 #: Unlike `ENDPOINTS`, this includes the routes that the OpenAPI document omits.
 ALL_ENDPOINTS = {str(endpoint): endpoint for endpoint in map(Endpoint, list_api_routes(EXTENSION_PARTS))}
 WORKER, OTHER_WORKER = "gpu-1", "gpu-2"
+SECRET_IDS = {WORKER: "1.1", OTHER_WORKER: "1.2"}
 OUTPUT, CODE = b"an output", b"project code"
 
 
@@ -43,7 +46,7 @@ def read_access_table() -> dict[str, dict[str, str]]:
     (_, *callers), _, *rows = ([cell.strip(" `") for cell in line.strip("|").split("|")] for line in lines)
     table: dict[str, dict[str, str]] = {caller: {} for caller in callers}
     for title, *cells in rows:
-        row = next((key for key in ROUTES_BY_ROW if title.startswith(key)), title)
+        row = next((key for key in ROUTES_BY_ROW if re.sub(r"[][]", "", title).startswith(key)), title)
         for caller, cell in zip(callers, cells, strict=True):
             table[caller][row] = cell
     return table
@@ -67,6 +70,8 @@ def build_request(row: str, route: str, node: str) -> httpx.Request:
     body, headers = encode_example_request(endpoint) if endpoint.bodies else b"", {}
     if route == "POST /artifacts/batch":
         body, headers = msgspec.json.encode({"digests": [digest]}), {BATCH_HEADER: hash_batch_request([digest])}
+    elif route == "POST /secrets/read":
+        body = msgspec.json.encode({"ids": [SECRET_IDS[node]]})
     elif route == "POST /propose":
         body = msgspec.msgpack.encode([])
     elif route == "POST /relay/forward" and row == "Read job logs":
@@ -87,6 +92,12 @@ async def worker(guarded: Services, replica: MemoryReplica) -> NodeAuth:
         replica.commit_commands(RegisterArtifact(guarded.files.blobs.add(content), len(content), kind, "", "a"))
     for node in (WORKER, OTHER_WORKER):
         replica.commit_commands(AddWork(f"on-{node}", "export"), ClaimWork(f"claim-{node}", node, ("export",)))
+        variables = {"KEY": f"<secret:{SECRET_IDS[node]}>"}
+        replica.commit_commands(
+            msgspec.structs.replace(JOIN_WORKER, peer=node),
+            RunCommand(f"run-on-{node}", ("true",), 60_000, variables),
+            PlaceWork(f"run-on-{node}", node, JOIN_WORKER.incarnation),
+        )
     # A closed server ends each tunnel at once.
     guarded.links.tunnel_server = TunnelServer(guarded.new_id)
     guarded.links.tunnel_server.close()

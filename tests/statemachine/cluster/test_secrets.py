@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+from functools import partial
 
 import msgspec
 import pytest
@@ -11,23 +12,28 @@ from statemachine import settings as st
 from statemachine.cluster.secrets import DELETION_INTERVAL_MS
 from statemachine.commands import AttributedCommand, Command, IdempotentCommand, SignedCommand
 from statemachine.commands.cluster import ChangeSetting, RaiseFeatureLevel, get_max_setting_chars
+from statemachine.commands.jobs import FailJob, RestartJob
 from statemachine.commands.origins import Creator, Purpose, RowOrigin
 from statemachine.commands.plans import PinTemplate
 from statemachine.commands.work import CancelWork, RunCommand
 from statemachine.entries import replace_commands
 from statemachine.errors import Code, Done, Rejected
 from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL, VOTER_SECRETS
-from statemachine.settings.templates import BRACES, Template
+from statemachine.settings.templates import BRACES, Restart, Template
 from statemachine.state import State
 from statemachine.types import MAX_TEXT_CHARS
 from tests.support.snapshots import download_as_follower, restore_as_follower, restore_from_snapshot
 from tests.support.state_machine import (
     StateMachineCluster,
+    add_work,
+    assign_work,
     change_setting,
     define_template,
     given,
+    join_node,
     resolve_secret,
     rows_digest,
+    start_job,
 )
 
 MARK = "s3cret"
@@ -115,6 +121,23 @@ def test_a_reference_has_the_placeholders_of_its_value_and_none_of_its_text(seed
     for name, text in cluster.state.template("t").env.items():
         assert set(BRACES.findall(text)) - {""} == set(BRACES.findall(variables[name])) - {""}
         assert resolve_secret(cluster.state, text) == variables[name]
+
+
+@pytest.mark.parametrize("report", [FailJob, partial(RestartJob, count=1)], ids=["failure", "restart"])
+@pytest.mark.parametrize("work", ["item", "command", "unknown"])
+def test_the_error_of_a_job_has_names_instead_of_its_values(work, report):
+    cluster, key = ClusterWithFollower(), f"{MARK}-key"
+    cluster.apply_steps(
+        join_node("n1"),
+        define_template("t", env={"KEY": f"{key}{{seed}}", "THREADS": "1"}, restart=Restart()),
+        add_work("item", template="t"),
+        run_command("command", KEY=key, THREADS="1"),
+        *(step for name in ("item", "command") for step in (assign_work(name, "n1"), start_job(name))),
+    )
+    fence = cluster.job(work).fence if work in cluster.state.work else 0
+    cluster.apply(report(f"{work}.1", fence, error_class="user", error=f"line 1: bad {key if fence else 'job'}"))
+    errors = [command.error for command in cluster.machine.concealed_commands.values()]
+    assert errors == (["line 1: bad $KEY"] if fence else [])
 
 
 def test_a_value_of_only_placeholders_is_public():

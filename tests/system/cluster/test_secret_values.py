@@ -16,6 +16,7 @@ from ringrift_cluster.security.secret_text import generate_secret, hash_secret
 from statemachine import settings as st
 from statemachine.commands.peers import LeavePeer, RemovePeer
 from statemachine.feature_levels import VOTER_SECRETS
+from statemachine.secret_values import find_secret_ids
 from statemachine.settings.templates import Template
 from tests.support.node_processes import NodeProcess, TestCluster, free_ports
 from tests.support.preloaded import run_cli
@@ -101,8 +102,12 @@ def test_values_reach_only_their_jobs_and_survive_a_failover_and_a_restore(clust
     assert "SECRET-OF-FIRST" in run_template(leader, "first", "f1")
     assert b"secret-of" not in download_feed(leader, bystander.headers)
     assert httpx.get(f"{leader.url}/feed/backup", headers=bystander.headers).status_code == 403
-    cluster.wait_for_same_digest()
-    assert "secret-of" not in str(bystander.get("/settings"))
+    applied = leader.get("/raft/state")["applied"]
+    wait_until(lambda: int(httpx.get(f"{bystander.url}/ready").headers["ringrift-index"]) >= applied, "f2 to catch up")
+    ids = sorted(find_secret_ids([httpx.get(f"{leader.url}/state/dump", headers=leader.headers).text]))
+    for node in (leader, bystander):
+        responses = [httpx.post(f"{node.url}/secrets/read", json={"ids": [i]}, headers=bystander.headers) for i in ids]
+        assert {response.status_code for response in responses} == {403}
     bystander.terminate()
     assert b"keyed" in read_disk(bystander)
     assert b"secret-of" not in read_disk(bystander)
