@@ -11,18 +11,19 @@ from starlette.types import ASGIApp, Receive, Scope, Send
 from ringrift_cluster.api.call import AUTHORIZATION_PROBLEM
 from ringrift_cluster.connections.local_token import LOCAL_TOKEN_FILE
 from ringrift_cluster.connections.peer_user import describe_user, find_client_user, is_trusted_user
+from ringrift_cluster.connections.socket_table import SocketTable
 from ringrift_cluster.protocol.problems import Problem
 
 
-def find_connection_rejection_reason(connection: socket.socket) -> str:
+def find_connection_rejection_reason(connection: socket.socket, table: SocketTable | None = None) -> str:
     """Return the reason to reject all requests of an accepted connection, or an empty string if its user is trusted."""
-    user_id = find_client_user(connection)
+    user_id = find_client_user(connection, table)
     if is_trusted_user(user_id):
         return ""
     return (
-        f"this node has no token, so it admits only {describe_user(os.geteuid())} and root, but the connection belongs"
-        f" to {describe_user(user_id)}; connect from the node's account, or ask its owner to restart the node with"
-        " --auth-token-file and to give you a token from `ringrift-node cluster tokens add`"
+        f"this node has no token, so it admits only its own user and root; it runs as {describe_user(os.geteuid())},"
+        f" but the connection belongs to {describe_user(user_id)}; connect from the node's account, or ask its owner to"
+        " restart the node with --auth-token-file and to give you a token from `ringrift-node cluster tokens add`"
     )
 
 

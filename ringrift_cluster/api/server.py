@@ -25,6 +25,7 @@ from ringrift_cluster.connections.cross_site import (
 )
 from ringrift_cluster.connections.limits import ConnectionTracker
 from ringrift_cluster.connections.listener import HttpListener, ProtocolWithTransport
+from ringrift_cluster.connections.socket_table import SocketTable
 
 log = logging.getLogger("ringrift.api")
 
@@ -114,11 +115,12 @@ def _create_cross_site_guard(services: Services) -> Callable[[bytes, Headers], s
 
 def _create_user_guard(services: Services) -> Callable[[socket.socket], str]:
     """Return a check that rejects the connections of other Unix users, and logs the reason."""
+    table = SocketTable()
     quiet_until_s = 0.0
 
     def explain_connection_rejection(connection: socket.socket) -> str:
         nonlocal quiet_until_s
-        reason = find_connection_rejection_reason(connection)
+        reason = find_connection_rejection_reason(connection, table)
         if reason and (now_s := services.monotonic_s()) >= quiet_until_s:
             quiet_until_s = now_s + LOG_INTERVAL_S
             log.warning("event=request_refused reason=other_user detail=%s", reason)

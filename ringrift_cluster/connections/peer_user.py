@@ -16,7 +16,7 @@ from functools import cache
 from pathlib import Path
 
 from ringrift_cluster.connections import socket_table
-from ringrift_cluster.connections.socket_table import Endpoint, look_up_socket
+from ringrift_cluster.connections.socket_table import Endpoint, SocketTable
 
 ROOT_USER_ID = 0
 #: Part of the message of `check_server_user`, which reaches the command line only as text.
@@ -36,7 +36,7 @@ def can_identify_peers() -> bool:
     """Return whether the kernel names the owners of sockets, and can tell this process's user from all others."""
     try:
         with socket.create_server(("127.0.0.1", 0)) as probe:
-            entry = look_up_socket(probe.getsockname(), ("127.0.0.1", 0))
+            entry = SocketTable().look_up_socket(probe.getsockname(), ("127.0.0.1", 0))
     except OSError:
         return False
     return entry is not None and entry.user_id == os.geteuid() and not _is_reported_for_unmapped_users(entry.user_id)
@@ -71,10 +71,10 @@ def is_loopback_connection(connection: socket.socket) -> bool:
     return any(host == "::1" or host.startswith(("127.", "::ffff:127.")) for host in hosts)
 
 
-def find_client_user(connection: socket.socket) -> int | None:
+def find_client_user(connection: socket.socket, table: SocketTable | None = None) -> int | None:
     """Return the user who opened an accepted connection, or None if no process of this machine holds the other end."""
     try:
-        client = look_up_socket(connection.getpeername(), connection.getsockname())
+        client = (table or SocketTable()).look_up_socket(connection.getpeername(), connection.getsockname())
         # This call fails after a reset, when the client's port may already belong to another user's connection.
         connection.getpeername()
     except OSError:
@@ -90,9 +90,10 @@ def find_server_user(connection: socket.socket) -> int | None:
     client_address, server_address = connection.getsockname()[:2], connection.getpeername()[:2]
     if not can_identify_peers():
         return _find_server_user_among_processes(client_address, server_address)
+    table = SocketTable()
     # The listener comes first. If the connection is still queued afterwards, that listener has not been replaced.
-    listener = look_up_socket(server_address, (client_address[0], 0))
-    server = look_up_socket(server_address, client_address)
+    listener = table.look_up_socket(server_address, (client_address[0], 0))
+    server = table.look_up_socket(server_address, client_address)
     if server is None or server.state == socket_table.LISTEN:
         return None
     if server.inode:

@@ -35,28 +35,51 @@ class SocketEntry(NamedTuple):
     inode: int
 
 
-def look_up_socket(local: Endpoint, remote: Endpoint) -> SocketEntry | None:
-    """Return the socket at `local` that would receive a packet from `remote`, which may be a listening socket.
+class SocketTable:
+    """A connection to the kernel, which opens on first use. Threads and forked processes must not share one.
 
-    Raises OSError, also on a system without `sock_diag`.
+    A server keeps its table, because opening one takes longer than a lookup.
     """
-    if not hasattr(socket, "AF_NETLINK"):
-        raise OSError("this system has no netlink sockets")
+
+    def __init__(self) -> None:
+        self._kernel: socket.socket | None = None
+
+    def __del__(self) -> None:
+        if self._kernel is not None:
+            self._kernel.close()
+
+    def look_up_socket(self, local: Endpoint, remote: Endpoint) -> SocketEntry | None:
+        """Return the socket at `local` that would receive a packet from `remote`, which may be a listening socket.
+
+        Raises OSError, also on a system without `sock_diag`.
+        """
+        if self._kernel is None:
+            if not hasattr(socket, "AF_NETLINK"):
+                raise OSError("this system has no netlink sockets")
+            self._kernel = socket.socket(socket.AF_NETLINK, socket.SOCK_DGRAM, _NETLINK_SOCK_DIAG)
+        self._kernel.send(_encode_request(local, remote))
+        reply = self._kernel.recv(1024, socket.MSG_DONTWAIT)  # The kernel replies within `send`.
+        message_type, error_code = _ERROR.unpack_from(reply)
+        if message_type == _SOCK_DIAG_BY_FAMILY:
+            return SocketEntry(*_REPLY.unpack_from(reply))
+        if error_code == -ENOENT:
+            return None
+        raise OSError(-error_code, os.strerror(-error_code))
+
+
+def _encode_request(local: Endpoint, remote: Endpoint) -> bytes:
     family = socket.AF_INET6 if ":" in local[0] else socket.AF_INET
-    request = _REQUEST.pack(
-        *(_REQUEST.size, _SOCK_DIAG_BY_FAMILY, _NLM_F_REQUEST),
-        *(family, socket.IPPROTO_TCP, _ALL_STATES),
-        *(local[1].to_bytes(2, "big"), remote[1].to_bytes(2, "big")),
-        *(socket.inet_pton(family, local[0]), socket.inet_pton(family, remote[0])),
-        *(_LOOPBACK_INTERFACE, _NO_COOKIE),
+    return _REQUEST.pack(
+        _REQUEST.size,
+        _SOCK_DIAG_BY_FAMILY,
+        _NLM_F_REQUEST,
+        family,
+        socket.IPPROTO_TCP,
+        _ALL_STATES,
+        local[1].to_bytes(2, "big"),
+        remote[1].to_bytes(2, "big"),
+        socket.inet_pton(family, local[0]),
+        socket.inet_pton(family, remote[0]),
+        _LOOPBACK_INTERFACE,
+        _NO_COOKIE,
     )
-    # A socket that is kept open would be shared after a fork, and one process could read the reply to another.
-    with socket.socket(socket.AF_NETLINK, socket.SOCK_DGRAM, _NETLINK_SOCK_DIAG) as kernel:
-        kernel.send(request)
-        reply = kernel.recv(1024, socket.MSG_DONTWAIT)  # The kernel replies within `send`.
-    message_type, error_code = _ERROR.unpack_from(reply)
-    if message_type == _SOCK_DIAG_BY_FAMILY:
-        return SocketEntry(*_REPLY.unpack_from(reply))
-    if error_code == -ENOENT:
-        return None
-    raise OSError(-error_code, os.strerror(-error_code))

@@ -119,7 +119,7 @@ async def test_a_waiting_node_refuses_a_stranger_too() -> None:
 async def test_a_connection_is_checked_once(services: Services, monkeypatch: pytest.MonkeyPatch) -> None:
     checked_connections: list[object] = []
     monkeypatch.setattr(
-        owner_guards, "find_client_user", lambda connection: checked_connections.append(connection) or 0
+        owner_guards, "find_client_user", lambda connection, _: checked_connections.append(connection) or 0
     )
     async with serve(services) as (port, _), httpx.AsyncClient(verify=False) as http:
         for _ in range(3):

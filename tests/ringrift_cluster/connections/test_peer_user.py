@@ -7,6 +7,7 @@ import shutil
 import socket
 import subprocess
 import sys
+from pathlib import Path
 
 import psutil
 import pytest
@@ -76,6 +77,19 @@ def test_a_client_is_identified_only_while_it_holds_its_socket(script: str, user
             assert find_client_user(connection) == user_id
 
 
+def test_a_client_that_connects_to_loopback_from_a_network_address_is_identified() -> None:
+    entries = [entry for entries in psutil.net_if_addrs().values() for entry in entries]
+    sources = [entry.address for entry in entries if entry.family == socket.AF_INET and entry.address != "127.0.0.1"]
+    if not sources:
+        pytest.skip("this machine has no network address")
+    script = "client = socket.create_connection((sys.argv[1], int(sys.argv[2])), source_address=(sys.argv[3], 0))\n"
+    with listen("127.0.0.1") as listener, run_script_as(STRANGER, script + WAIT, *listener.getsockname(), sources[0]):
+        connection, _ = listener.accept()
+        with connection:
+            assert peer_user.is_loopback_connection(connection)
+            assert find_client_user(connection) == STRANGER
+
+
 def test_a_listener_on_the_port_of_a_vanished_client_is_not_that_client() -> None:
     with listen("127.0.0.1") as listener, socket.create_connection(listener.getsockname()) as client:
         address = client.getsockname()
@@ -131,6 +145,15 @@ def test_without_the_kernel_lookup_only_the_ports_of_own_processes_are_trusted(m
             assert find_server_user(connection) is None
         with socket.create_connection(own_listener.getsockname()) as connection:
             assert find_server_user(connection) == os.geteuid()
+
+
+def test_a_system_that_lists_no_sockets_leaves_the_owner_a_client(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    monkeypatch.setattr(peer_user, "can_identify_peers", lambda: False)
+    monkeypatch.setattr(psutil, "PROCFS_PATH", str(tmp_path))
+    with listen("127.0.0.1") as listener, socket.create_connection(listener.getsockname()) as connection:
+        assert find_server_user(connection) == os.geteuid()
 
 
 @pytest.mark.parametrize(
