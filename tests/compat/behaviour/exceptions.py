@@ -114,6 +114,16 @@ EXCEPTIONS = (
         )
         for version in ("0.5.0", "0.6.0", "0.7.0")
     ),
+    *(
+        PolicyException(
+            reason="Leaks are closed. A backup contains the secret values, so a worker's token cannot take one.",
+            version=version,
+            scripts=("cluster",),
+            command="cluster backup .* backup.token",
+            subject="exit code",
+        )
+        for version in ("0.5.0", "0.6.0", "0.7.0")
+    ),
 )
 
 
