@@ -31,6 +31,7 @@ from statemachine.commands.plans import AbandonPlan, ForfeitMatch, PinTemplate, 
 from statemachine.commands.populations import EndRound
 from statemachine.commands.reviews import ExcludeNode, HoldVerdict, RecheckVerdict
 from statemachine.commands.searches import BeginGeneration, ConfirmSearch, RecordSearchOptimum, StartSearch
+from statemachine.commands.tokens import SetNodeKey
 from statemachine.commands.trends import RecordTrend
 from statemachine.commands.work import AddWork2, AddWork3, AddWork4, CancelWork2
 from statemachine.feature_levels import BASE_LEVEL, CHAINED_WORK, MACHINE_INVENTORY
@@ -122,7 +123,7 @@ def test_every_gated_command_has_a_description() -> None:
         *(RevokeJob, ReplaceJob, ReplaceLateJob, ReinstateJob),
     }
     of_agents = {ReportMemberReady, ReportOrphans, ReportOrphanedStates, ReportCheckpointProblem, JoinEphemeralPeer}
-    of_agents |= {ReportOutputUpload, StartOutputUpload}
+    of_agents |= {ReportOutputUpload, StartOutputUpload, SetNodeKey}
     of_agents |= {ReportInputTransfer, ReportNodeProblems, ReportResume, SaveCheckpoint2}
     gated = {kind for kind in COMMAND_TYPES if kind.required_level > BASE_LEVEL}
     described = {kind for kind in COMMAND_TYPES if kind.feature}

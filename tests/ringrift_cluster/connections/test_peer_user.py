@@ -91,7 +91,9 @@ def test_a_client_that_connects_to_loopback_from_a_network_address_is_identified
 
 
 def test_a_listener_on_the_port_of_a_vanished_client_is_not_that_client() -> None:
-    with listen("127.0.0.1") as listener, socket.create_connection(listener.getsockname()) as client:
+    # Without an explicit bind, the client can share its port with other connections, which would block the listener.
+    source = ("127.0.0.1", 0)
+    with listen("127.0.0.1") as listener, socket.create_connection(listener.getsockname(), None, source) as client:
         address = client.getsockname()
         with listener.accept()[0] as connection:
             # In repair mode, a socket closes without a packet, so its peer remains connected to nothing.
