@@ -33,7 +33,15 @@ def build_pinned_template(state: State, name: str, config: str, version: str = "
     fingerprint = hashlib.sha256(f"{version} {setting.value}".encode()).hexdigest()[:FINGERPRINT_LENGTH]
     listed_version = project_versions.find_project_version_of_job(state, template, version)
     revision = listed_version.revision() if listed_version is not None else ""
-    return PinnedTemplate(f"{name}@{fingerprint}", name, setting.value, version, revision)
+    pinned_name = f"{name}@{fingerprint}"
+    if pinned_name not in state.pinned_templates:
+        # A copy from before `VOTER_SECRETS` is named after its text with the values, and its tests must continue.
+        content = (name, setting.value, version)
+        copies = state.pinned_templates.values()
+        pinned_name = min(
+            (row.name for row in copies if (row.source, row.value, row.version) == content), default=pinned_name
+        )
+    return PinnedTemplate(pinned_name, name, setting.value, version, revision)
 
 
 def pin_template(txn: Txn, name: str, config: str, version: str = "") -> str:

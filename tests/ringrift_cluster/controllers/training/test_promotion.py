@@ -17,6 +17,7 @@ from ringrift_cluster.controllers.training.promotion import (
 from ringrift_cluster.protocol.gauntlets import GauntletRun, Thoroughness
 from statemachine import settings as st
 from statemachine.commands.artifacts import AddHolder, DropHolder
+from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.gauntlets import ConcludeGauntlet
 from statemachine.commands.models import PromoteModel, RollbackModel
 from statemachine.commands.work import AddWork, CancelWork
@@ -26,6 +27,7 @@ from statemachine.feature_levels import (
     REPEATABLE_GATING,
     SUPPORTED_FEATURE_LEVEL,
     TEST_CONDITIONS,
+    VOTER_SECRETS,
 )
 from statemachine.schema.gauntlets import GauntletStatus
 from statemachine.schema.models import ModelStatus
@@ -396,3 +398,15 @@ def test_a_mature_gate_tests_for_half_the_gain(elo0: int, mature_games: int, elo
     (test,) = cluster.state.gauntlets.values()
     assert (test.spec.elo0, test.spec.elo1) == (elo0, elo1)
     assert test.spec.cap_games == gate.cap_games * (4 if mature_games == 100 else 1)
+
+
+def test_a_gating_match_continues_when_the_values_of_its_template_move_to_the_voters():
+    cluster = league_of("candidate", level=VOTER_SECRETS - 1)
+    cluster.apply_steps(define_template(env={"KEY": "old"}))
+    decided(cluster)
+    cluster.apply_steps(RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL))
+    decided(cluster)
+    assert verdicts(cluster) == ["running"]
+    cluster.apply_steps(define_template(env={"KEY": "new"}))
+    decided(cluster)
+    assert verdicts(cluster) == ["superseded", "running"]
