@@ -13,6 +13,8 @@ from typing import Any
 from msgspec import Struct
 
 REFERENCE_PREFIX = "<secret:"
+#: A shorter value, such as `1` or `true`, is not a key, and occurs in error messages by chance.
+MIN_MASKED_CHARS = 8
 _REFERENCE = re.compile(rf"{REFERENCE_PREFIX}([0-9]{{1,20}}\.[0-9]{{1,20}})>")
 
 

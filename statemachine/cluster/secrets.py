@@ -18,7 +18,7 @@ from statemachine.commands.cluster import ChangeSetting, get_max_setting_chars
 from statemachine.commands.jobs import FailJob, RestartJob
 from statemachine.commands.work import RunCommand
 from statemachine.schema.work import Work
-from statemachine.secret_values import find_secret_ids, parse_reference, replace_secret_fields
+from statemachine.secret_values import MIN_MASKED_CHARS, find_secret_ids, parse_reference, replace_secret_fields
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.templates import BRACES
 from statemachine.state import State
@@ -27,8 +27,6 @@ from statemachine.types import MAX_TEXT_CHARS
 
 #: Finding the unused values takes a scan of all work items.
 DELETION_INTERVAL_MS = 3_600_000
-#: A shorter value, such as `1` or `true`, is not a key, and occurs in error messages by chance.
-MIN_MASKED_CHARS = 8
 
 _WRAPPERS = (IdempotentCommand, SignedCommand, AttributedCommand)
 _PLACEHOLDERS_ONLY = re.compile(r"(?:\{\w+\})*")

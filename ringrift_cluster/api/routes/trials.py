@@ -10,6 +10,7 @@ from ringrift_cluster.api.dependencies import ADMIN, STREAM, Body, CurrentCall
 from ringrift_cluster.api.forward import ForwardedResponse, is_other_node, post_to_node
 from ringrift_cluster.api.openapi import declare_response_media
 from ringrift_cluster.api.routing import ApiRoute
+from ringrift_cluster.api.secret_references import refuse_references
 from ringrift_cluster.api.trials import TemplateTrial
 from ringrift_cluster.api.writes import record_audit_event
 from ringrift_cluster.protocol.decoding import decode_setting
@@ -68,4 +69,5 @@ def _decode_template(body: Try) -> Template:
     except (ValueError, *UNDECODABLE) as error:
         raise Problem(Code.INVALID, f"invalid template: {error}") from None
     assert isinstance(template, Template)  # Settings under `template/` always decode to a Template.
+    refuse_references("the template's env", template.env.values())
     return template

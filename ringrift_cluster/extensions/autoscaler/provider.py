@@ -13,6 +13,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
+import re
 import signal
 import sys
 from collections.abc import Sequence
@@ -26,11 +27,14 @@ from executors.text import decoder_errors
 from ringrift_cluster.config.prices import convert_price_to_setting_fields, round_price_up_to_cents
 from ringrift_cluster.extensions.autoscaler.instances import PROVIDER_CALL_TIMEOUT_MS, ProviderInstance
 from ringrift_cluster.extensions.autoscaler.offers import MachineOffer, build_peer_facts
+from statemachine.secret_values import MIN_MASKED_CHARS
 
 MAX_REASON_CHARS = 100
 QUERY_TIMEOUT_S = 60.0
 #: Launching a cloud machine can take several minutes.
 CREATE_TIMEOUT_S = PROVIDER_CALL_TIMEOUT_MS / 1000
+#: The parts of an argument such as `KEY=VALUE`, or of a script for `sh -c`.
+_WORD = re.compile(r"""[^\s='"]+""")
 
 
 class ProviderFailed(Exception):  # noqa: N818 - named after the outcome
@@ -117,7 +121,7 @@ class Provider:
         """Launch a machine. Raises MachineTypeUnavailable if the provider confirms that it created nothing."""
         machine: ListedMachine = await self._run_subcommand("create", request, ListedMachine, CREATE_TIMEOUT_S)
         if machine.sold_out:
-            raise MachineTypeUnavailable(machine.sold_out)
+            raise MachineTypeUnavailable(self._mask_arguments(machine.sold_out))
         return machine.to_provider_instance()
 
     async def destroy(self, machine: ProviderInstance) -> None:
@@ -134,7 +138,9 @@ class Provider:
                 *self._command, verb, stdin=-1, stdout=-1, stderr=-1, start_new_session=True
             )
         except OSError as error:
-            raise ProviderFailed(f"cannot run the provider command {self._command[0]}: {error.strerror}") from error
+            # A user may have put a whole command line, with its keys, into the first element.
+            program = re.sub(r"(?s)[\s=].*", " ...", self._command[0])
+            raise ProviderFailed(f"cannot run the provider command {program}: {error.strerror}") from error
         raise_oom_score(f"/proc/{process.pid}")
         try:
             async with asyncio.timeout(timeout_s):
@@ -146,7 +152,7 @@ class Provider:
                 with contextlib.suppress(ProcessLookupError):
                     os.killpg(process.pid, signal.SIGKILL)
         if process.returncode:
-            last_line = err.decode("utf-8", "replace").strip().rpartition("\n")[2]
+            last_line = self._mask_arguments(err.decode("utf-8", "replace")).strip().rpartition("\n")[2]
             raise ProviderFailed(f"`{verb}` exited with code {process.returncode}: {last_line or 'no error output'}")
         if output_type is None:
             return None
@@ -154,6 +160,14 @@ class Provider:
             return decode_provider_json_output(out, output_type)
         except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
             raise ProviderFailed(f"`{verb}` printed invalid output: {decoder_errors.explain(error)}") from error
+
+    def _mask_arguments(self, text: str) -> str:
+        """Remove the secret values from the provider's output, which every `read` token can see in the status."""
+        for number, argument in enumerate(self._command, 1):
+            for word in _WORD.findall(argument):
+                if len(word) >= MIN_MASKED_CHARS and not word.startswith("--"):
+                    text = text.replace(word, f"<argument {number}>")
+        return text
 
 
 def decode_provider_json_output(out: bytes, output_type: Any) -> Any:

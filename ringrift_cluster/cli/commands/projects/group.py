@@ -34,6 +34,7 @@ from ringrift_cluster.cli.core.argument_values import parse_name_value_pair, rea
 from ringrift_cluster.cli.core.command import Group
 from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.core.exit_codes import EXIT_REFUSED, EXIT_USAGE, fail
+from ringrift_cluster.cli.core.hidden_variables import drop_hidden_variables
 from ringrift_cluster.cli.core.interrupts import catch_termination_signals
 from ringrift_cluster.cli.core.parameters import Argument, Option
 from ringrift_cluster.cli.core.shared_options import Params
@@ -225,7 +226,8 @@ def _print_progress(progress: Progress) -> None:
 def _load_job_template(template: str, call: CliContext) -> Template:
     if not template.startswith("@"):
         with call.connect() as client:
-            return decode_response(client.setting(f"template/{template}").value, Template)
+            stored = decode_response(client.setting(f"template/{template}").value, Template)
+        return msgspec.structs.replace(stored, env=drop_hidden_variables(stored.env))
     raw = read_text_argument(template).encode()
     try:
         text_files.parse_json(raw.decode())

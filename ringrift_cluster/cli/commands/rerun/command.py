@@ -23,6 +23,7 @@ from ringrift_cluster.cli.commands.rerun.files import CheckpointChoice
 from ringrift_cluster.cli.core.argument_values import parse_name_value_pair
 from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.core.exit_codes import EXIT_INTERRUPTED, EXIT_REFUSED, EXIT_USAGE, fail
+from ringrift_cluster.cli.core.hidden_variables import drop_hidden_variables
 from ringrift_cluster.cli.core.parameters import Option
 from ringrift_cluster.cli.core.shared_options import Params
 from ringrift_cluster.cli.render.format import format_duration, format_key_values
@@ -32,7 +33,6 @@ from ringrift_cluster.projects.code_versions import build_excluded_file_hint
 from ringrift_cluster.projects.manifest import BadProject, Project
 from ringrift_cluster.projects.missing_modules import advise_on_missing_module
 from ringrift_cluster.protocol.reruns import RerunSpec
-from statemachine.secret_values import parse_reference
 
 
 class RerunResult(msgspec.Struct, frozen=True):
@@ -145,21 +145,12 @@ def _prepare_trial(
         raise fail(f"invalid --param: the job has no parameter {min(unknown)!r}; its parameters: {names}.", EXIT_USAGE)
     digests = {file.name: file.digest for file in input_files}
     archive = downloads.fetch(checkpoint.digest) if checkpoint is not None else None
-    template, item = msgspec.structs.replace(template, env=_drop_hidden_variables(template.env)), spec.work
+    template, item = msgspec.structs.replace(template, env=drop_hidden_variables(template.env)), spec.work
     if item.command:
-        command = msgspec.structs.replace(item.command, env=_drop_hidden_variables(item.command.env))
+        command = msgspec.structs.replace(item.command, env=drop_hidden_variables(item.command.env))
         item = msgspec.structs.replace(item, command=command)
     original = OriginalJob(spec.job, item, digests, archive, spec.is_result_optional)
     return Trial(run_dir, template, {**params, **overrides}, inputs, gpus=_choose_gpus(spec), original=original)
-
-
-def _drop_hidden_variables(variables: Mapping[str, str]) -> dict[str, str]:
-    """Return the variables whose values this token can read. The program inherits the others from this process."""
-    hidden_names = {name for name, text in variables.items() if parse_reference(text)}
-    if unset_names := sorted(hidden_names - os.environ.keys()):
-        names = ", ".join(unset_names)
-        print_text(f"warning: only an admin token can read the job's values of {names}; export your own", err=True)
-    return {name: text for name, text in variables.items() if name not in hidden_names}
 
 
 def _choose_gpus(spec: RerunSpec) -> tuple[str, ...]:

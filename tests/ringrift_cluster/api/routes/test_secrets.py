@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+from pathlib import Path
+
 import httpx
 import pytest
 
+from ringrift_cluster.api.context import Services
 from statemachine import settings as st
 from statemachine.commands.work import AddWork, PlaceWork, RunCommand
 from statemachine.replica import NoLeader
@@ -71,14 +74,18 @@ async def test_a_setting_that_an_administrator_writes_back_is_unchanged(client: 
     assert response.json()["result"]["version"] == setting["version"]
 
 
-async def test_a_reference_is_refused_as_a_value(client: httpx.AsyncClient, replica: MemoryReplica) -> None:
+async def test_a_reference_is_refused_as_a_value(
+    client: httpx.AsyncClient, replica: MemoryReplica, services: Services, tmp_path: Path
+) -> None:
+    services.files.trials = tmp_path
     reference, command_count = replica.machine.state.template("keyed").env["KEY"], len(replica.proposed)
     responses = [
         await client.put("/settings/template/copy", json={"value": {"argv": ["true"], "env": {"KEY": reference}}}),
         await client.put("/settings/autoscaling", json={"value": {"provider": [reference]}}),
         await client.post("/commands", json={"argv": ["true"], "env": {"KEY": reference}}),
+        await client.post("/workload/try", json={"template": {"argv": ["true"], "env": {"KEY": reference}}}),
     ]
-    assert [response.status_code for response in responses] == [400] * 3
+    assert [response.status_code for response in responses] == [400] * 4
     assert len(replica.proposed) == command_count
 
 
