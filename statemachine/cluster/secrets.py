@@ -13,12 +13,12 @@ from itertools import chain
 import msgspec
 from msgspec.structs import replace
 
+from statemachine.cluster.masked_errors import mask_error_of_job, mask_stored_errors
 from statemachine.commands import AttributedCommand, Command, IdempotentCommand, SignedCommand
 from statemachine.commands.cluster import ChangeSetting, get_max_setting_chars
 from statemachine.commands.jobs import FailJob, RestartJob
 from statemachine.commands.work import RunCommand
-from statemachine.schema.work import Work
-from statemachine.secret_values import MIN_MASKED_CHARS, find_secret_ids, parse_reference, replace_secret_fields
+from statemachine.secret_values import find_secret_ids, parse_reference, replace_secret_fields
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.templates import BRACES
 from statemachine.state import State
@@ -43,7 +43,7 @@ def conceal_command(txn: Txn, command: Command) -> Command:
             text = "null"  # A follower could not decode the longer command. Every replica refuses this one.
         return command if text == command.value else replace(command, value=text)
     if type(command) is FailJob or type(command) is RestartJob:
-        error = _mask_values_in_error(txn.state, command.job, command.error)
+        error = mask_error_of_job(txn.state, command.job, command.error)
         return command if error == command.error else replace(command, error=error)
     if isinstance(command, _WRAPPERS):
         inner_command = conceal_command(txn, command.command)
@@ -62,12 +62,7 @@ def conceal_stored_values(txn: Txn) -> None:
     commands = {name: item.command for name, item in txn.work.rows.items() if item.command and item.command.env}
     for name, command in sorted(commands.items()):
         txn.work.change(name, command=replace(command, env=_conceal_variables(txn, command.env)))
-
-
-def get_variables_of_item(state: State, item: Work) -> Mapping[str, str]:
-    """Return the variables that a user has set for an item's program, with references for their values."""
-    program = item.command or state.template(item.spec.template)
-    return program.env if program else {}
+    mask_stored_errors(txn)
 
 
 def delete_unused_secrets(state: State) -> None:
@@ -79,20 +74,6 @@ def delete_unused_secrets(state: State) -> None:
         (text for item in state.work.values() if item.command for text in item.command.env.values()),
     )
     state.secrets.keep_only(find_secret_ids(texts))
-
-
-def _mask_values_in_error(state: State, job_id: str, error: str) -> str:
-    """Replace the job's values with the names of their variables, because an error quotes the program's output."""
-    job = state.jobs.get(job_id)
-    item = state.work.get(job.work) if job is not None else None
-    if item is None:
-        return error
-    for name, reference in sorted(get_variables_of_item(state, item).items()):
-        for value in state.secrets.get_values([parse_reference(reference)]).values():
-            for text in (value, *BRACES.split(value)[::2]):
-                if len(text) >= MIN_MASKED_CHARS:
-                    error = error.replace(text, f"${name}"[: len(text)])  # The error has a maximum length.
-    return error
 
 
 def _conceal_setting(txn: Txn, name: str, text: str) -> str:

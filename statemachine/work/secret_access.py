@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from statemachine.cluster.secrets import get_variables_of_item
+from statemachine.cluster.masked_errors import get_variables_of_item
 from statemachine.secret_values import find_secret_ids
 from statemachine.state import State
 

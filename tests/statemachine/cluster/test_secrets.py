@@ -29,6 +29,7 @@ from tests.support.state_machine import (
     assign_work,
     change_setting,
     define_template,
+    fail_job,
     given,
     join_node,
     resolve_secret,
@@ -204,6 +205,32 @@ def test_raising_the_level_moves_the_stored_values_and_keeps_the_versions():
     ]
     assert resolve_secret(state, state.autoscaling.provider[0]) == f"{MARK}-provider"
     assert {name: (setting.version, setting.at_ms) for name, setting in state.settings.items()} == versions
+
+
+def test_raising_the_level_masks_the_values_in_earlier_errors():
+    cluster = given(
+        join_node("n1"),
+        define_template("t", env={"KEY": f"{MARK}-template"}, restart=Restart()),
+        add_work("item", template="t", max_attempts=1),
+        add_work("dependent", depends_on=("item",)),
+        run_command("command", KEY=f"{MARK}-command"),
+        *(step for name in ("item", "command") for step in (assign_work(name, "n1"), start_job(name))),
+        add_work("failing"),
+        assign_work("failing", "n1"),
+        fail_job("failing"),
+        level=VOTER_SECRETS - 1,
+    )
+    item_job, command_job = cluster.job("item"), cluster.job("command")
+    cluster.apply_steps(
+        RestartJob(item_job.job, item_job.fence, 1, "user", f"bad {MARK}-template"),
+        FailJob(item_job.job, item_job.fence, "user", f"bad {MARK}-template"),
+        FailJob(command_job.job, command_job.fence, "user", f"bad {MARK}-command"),
+    )
+    events = cluster.events()
+    cluster.apply_steps(RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL))
+    assert MARK.encode() not in download_as_follower(cluster.machine)
+    assert [cluster.state.jobs[job.job].error for job in (item_job, command_job)] == ["bad $KEY"] * 2
+    assert cluster.events()[:-1] == events
 
 
 def test_the_references_do_not_depend_on_the_order_of_rows_or_variables():
