@@ -7,7 +7,6 @@ the other end uses the `local_token` instead.
 
 from __future__ import annotations
 
-import _socket
 import os
 import pwd
 import socket
@@ -105,8 +104,6 @@ def _find_server_user_among_processes(client_address: Endpoint, server_address: 
     """Search the sockets of this user's processes. Those of other users are not visible."""
     import psutil  # Imported lazily, because every command loads this module.
 
-    # Importing pysyncobj replaces this function, which psutil may need, with one that works only on Windows.
-    socket.inet_ntop = _socket.inet_ntop
     own_user_id = os.geteuid()
     try:
         psutil.Process().net_connections("tcp")

@@ -7,8 +7,10 @@ name used here exists.
 
 from __future__ import annotations
 
+import _socket
 import importlib.util
 import random
+import socket
 import threading
 import time
 from collections.abc import Callable, Collection
@@ -22,6 +24,9 @@ from pysyncobj.transport import Transport
 
 from ringrift_cluster.raft.log import CONFIGURATION, NO_OP, REGULAR, Journal
 from ringrift_cluster.raft.options import MEBIBYTE, RaftLimits, RaftTiming
+
+# Importing pysyncobj replaces this function, which psutil needs, with one that works only on Windows.
+socket.inet_ntop = _socket.inet_ntop
 
 FOLLOWER, CANDIDATE, LEADER = 0, 1, 2
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import pickle
+import socket
 import subprocess
 import sys
 
@@ -114,3 +115,7 @@ def test_a_pickle_in_an_entry_is_bytes_and_nothing_else(tmp_path):
 def test_nothing_is_pickled():
     with pytest.raises(TypeError):
         private_syncobj.pickle.dumps((0, (b"x",)))
+
+
+def test_the_socket_module_still_formats_addresses() -> None:
+    assert socket.inet_ntop(socket.AF_INET, bytes((127, 0, 0, 1))) == "127.0.0.1"
