@@ -18,8 +18,9 @@ from ringrift_cluster.connections.peer_user import check_server_user
 CONNECT_S = 3.0
 CHUNK_BYTES = 1 << 16
 OTHER_USER_ADVICE = (
-    "run your own node on another port and pass that address, or, to use that user's node, pass both its address"
-    " (--api) and a token from its owner (--token-file); in Python, pass the token and allow_other_user=True"
+    "run your own node on another port and set RINGRIFT_API to its address, or, to use that user's node, pass both its"
+    " address (--api) and a token from its owner (--token-file); in Python, pass the token and"
+    " allow_other_user=True"
 )
 
 

@@ -193,7 +193,8 @@ DISCARDED_READS = 64
 TLS_REQUIRED_RESPONSE = build_raw_rejection_response(
     Problem(
         Code.INVALID,
-        "this port requires TLS: use https:// and the cluster's ca.crt (CLI: RINGRIFT_TLS_CA, nodes: --tls-ca)",
+        "this port requires TLS: use https:// and the cluster's ca.crt (CLI: RINGRIFT_TLS_CA, nodes: --tls-ca,"
+        " or --join-file with a value from `ringrift-node nodes join-command --env`)",
     )
 )
 

@@ -72,7 +72,7 @@ class ForeignNodeError(Exception):
     def __init__(self, node: Member, *, has_stored_port: bool) -> None:
         self.node = node
         self.has_stored_port = has_stored_port
-        own_advice = "to train on your own node, set RINGRIFT_PORT to a free port, such as 8780"
+        own_advice = "to train on your own node, use a free port: RINGRIFT_PORT=8780 RINGRIFT_API=127.0.0.1:8780"
         if has_stored_port:
             own_advice = (
                 "your local run has the same port, so free that port, or set RINGRIFT_DATA_DIR and RINGRIFT_PORT"
