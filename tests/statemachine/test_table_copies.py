@@ -30,7 +30,7 @@ LOG = generate_history(seed=7, entries=150)
 
 def listed(tables: object) -> dict[str, list[Row]]:
     assert isinstance(tables, dict)
-    return {name: list(rows) for name, rows in tables.items()}
+    return {name: list(rows) for name, rows in tables.items() if name != snapshot_format.SECRETS}
 
 
 @pytest.mark.system

@@ -30,6 +30,7 @@ from tests.support.checkouts import BAD_CHANGES, FILE, PROGRAMS
 from tests.support.fake_voters import FakeVoter, build_services
 from tests.support.http_server import serve_app
 from tests.support.messages import mentions, raises_with
+from tests.support.state_machine import resolve_secret
 
 pytestmark = pytest.mark.system
 
@@ -366,7 +367,8 @@ def test_adopting_again_keeps_what_the_team_has_set(checkout: Path, voter: tuple
         assert any(mentions(line, "selfplay.games_per_job 3 5") for line in said.splitlines())
         assert mentions(said, "config/hex8_2p --reset")
     state = replica.machine.state
-    assert (state.configs()["hex8_2p"].weight, state.template("checkout-selfplay").env["FAST"]) == (20, "1")
+    assert state.configs()["hex8_2p"].weight == 20
+    assert resolve_secret(state, state.template("checkout-selfplay").env["FAST"]) == "1"
     adopted(url, *words, "--reset")
     config = replica.machine.state.configs()["hex8_2p"]
     assert (config.weight, config.selfplay.games_per_job) == (10, 5)

@@ -14,6 +14,7 @@ run = "bash program.sh initial {out} {seed}"
 outputs = [{ glob = "model", kind = "model" }]
 [selfplay]
 run = "bash program.sh selfplay {out} {games} {model} {seed}"
+env = { API_KEY = "a value that each worker reads from a voter" }
 outputs = [{ glob = "games", kind = "games", count = "lines", unit = "games" }]
 [training]
 run = "bash program.sh training {out} {state} {each:games}"

@@ -163,7 +163,7 @@ class Voter:
 
     def __init__(self, site: Site, name: str) -> None:
         self.name, self._site = name, site
-        self.read = site.log.read
+        self.read, self.read_secrets = site.log.read, site.log.read_secrets
         self.start()
 
     def start(self) -> None:

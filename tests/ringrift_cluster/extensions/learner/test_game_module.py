@@ -84,8 +84,8 @@ def test_only_an_administrator_adds_a_game_and_failures_change_nothing(
     cluster.create("dom", EXAMPLE, code=EXIT_REFUSED)
     cluster.voter.commit_commands(RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL))
     cluster.voter.commit_commands(CreateToken("n", Scope.NODE, hash_secret("node"), "a"))
-    for token in ("submit", "node"):
-        assert "admin" in cluster.create("dom", EXAMPLE, token=token, code=EXIT_REFUSED)
+    assert "admin" in cluster.create("dom", EXAMPLE, token="submit", code=EXIT_REFUSED)
+    assert "scope" in cluster.create("dom", EXAMPLE, token="node", code=EXIT_REFUSED)
     cluster.create("dom", EXAMPLE, "no_such_value=1", code=EXIT_REFUSED)
     cluster.create("dom", EXAMPLE.with_name("missing.py"), code=EXIT_USAGE)
     cluster.run("configs", "create", "dom", "--module", EXAMPLE, code=EXIT_USAGE)
