@@ -212,7 +212,8 @@ class LimitedHttpConnection(HttpToolsProtocol):
         self._linger_until: float | None = None
         #: The pending rejection, which is sent after the responses to earlier requests. Further input is discarded.
         self._pending_rejection: Problem | None = None
-        self._user_rejection_reason = ""
+        #: asyncio keeps a connection open if `connection_made` raises, so only a completed check admits the user.
+        self._user_rejection_reason = "the user of this connection could not be checked; see the node log"
 
     # asyncio callbacks
 

@@ -165,6 +165,6 @@ async def test_a_node_with_tokens_follows_the_table(
 
 async def test_a_node_without_tokens_follows_the_table(services: Services, monkeypatch: pytest.MonkeyPatch) -> None:
     """Only root can connect as another user, which `test_owner_guards.py` does."""
-    monkeypatch.setattr(owner_guards, "find_client_user", lambda connection: STRANGER)
+    monkeypatch.setattr(owner_guards, "find_client_user", lambda connection, table: STRANGER)
     async with serve(services) as (port, _), httpx.AsyncClient(base_url=f"http://127.0.0.1:{port}") as http:
         assert await find_differences("Other Unix user", http, lambda request: iter([{}])) == []

@@ -155,3 +155,16 @@ async def test_the_local_token_admits_the_owner_and_reaches_no_route(
         response = await http.get(f"http://127.0.0.1:{port}/status", headers={"authorization": "Bearer local"})
     assert response.is_success
     assert b"authorization" not in header_names
+
+
+async def test_a_connection_is_refused_if_its_check_fails(
+    services: Services, served_paths: list[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def fail_lookup(*arguments: object) -> None:
+        raise ValueError("an unexpected reply from the kernel")
+
+    monkeypatch.setattr(owner_guards, "find_client_user", fail_lookup)
+    monkeypatch.setattr(asyncio.get_running_loop(), "call_exception_handler", lambda context: None)
+    async with serve(services) as (port, _), httpx.AsyncClient() as http:
+        assert (await http.get(f"http://127.0.0.1:{port}/status")).status_code == 403
+    assert served_paths == []
