@@ -124,6 +124,27 @@ EXCEPTIONS = (
         )
         for version in ("0.5.0", "0.6.0", "0.7.0")
     ),
+    *(
+        PolicyException(
+            reason="Leaks are closed. A state dump has references instead of the values of variables.",
+            version=version,
+            scripts=("jobs",),
+            command="run --env",
+            subject=r"work/run-<work \d+> command\.env\.\w+",
+        )
+        for version in ("0.5.0", "0.6.0", "0.7.0")
+    ),
+    *(
+        PolicyException(
+            reason="Leaks are closed. A command line before 0.8.0 refuses a backup that has secret values.",
+            version=version,
+            scripts=("jobs",),
+            command=r"cluster\.backup|--data-dir restored",
+            subject="exit code",
+            clients=("released",),
+        )
+        for version in ("0.5.0", "0.6.0", "0.7.0")
+    ),
 )
 
 
