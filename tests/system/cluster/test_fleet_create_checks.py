@@ -94,7 +94,8 @@ def test_closed_ports_leave_the_local_run_alone(reader: Reader) -> None:
     assert_refused(f"{CREATE_THREE} --carry-over", "10.0.0.3:8771")
     reader.run("ip rule add to 10.0.0.2 dport 8770 prohibit")
     _, errors = run_create(reader, f"{CREATE_THREE} --no-carry-over", 0)
-    assert re.findall(r"[\d.]+:877\d", errors) == ["10.0.0.2:8770"]
+    # On a busy machine, lines about the voters' slow start contain their URLs.
+    assert re.findall(r" ([\d.]+:877\d)", errors) == ["10.0.0.2:8770"]
     assert not (reader.home / ".config/ringrift/unfinished").exists()
 
 
