@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from msgspec.structs import replace
+
 from statemachine.commands import Command
 from statemachine.commands.jobs import CompleteJob
 from statemachine.schema.gauntlets import Gauntlet
@@ -9,6 +11,7 @@ from statemachine.schema.plans import Plan
 from statemachine.work.project_versions import is_version_in_any_project
 from tests.simulation.cluster.findings import Rule
 from tests.simulation.cluster.world import World
+from tests.support.state_machine import resolve_secret
 
 
 class ConditionsOracle:
@@ -41,7 +44,10 @@ class ConditionsOracle:
         test = self._find_running_test(spec.gauntlet)
         if test is None:
             return
-        conditions = (job.version or "", state.template(spec.template), job.needs)
+        if template := state.template(spec.template):
+            # Raising the feature level replaces the values with references, but the program gets the same values.
+            template = replace(template, env={name: resolve_secret(state, text) for name, text in template.env.items()})
+        conditions = (job.version or "", template, job.needs)
         if self._first_conditions.setdefault((spec.gauntlet, test.started_at_ms), conditions) != conditions:
             self._world.findings.report(Rule.CONDITIONS, f"{job.job} played under other conditions than earlier jobs")
 
