@@ -28,7 +28,7 @@ def train(rank=-1):
     dist.all_reduce(torch.ones(1), group=dist.new_group())
     if dist.get_rank() == 0:
         print("connected", flush=True)
-    time.sleep(600)
+    time.sleep(600)  # Keeps the sockets open until the test has listed them and kills the job.
 
 if __name__ == "__main__":
     if sys.argv[1:]:
