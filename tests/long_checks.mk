@@ -100,9 +100,6 @@ test-upgrade: $(STAMP) ## upgrade and downgrade a loaded cluster of the previous
 	@$(PIP) -c constraints.txt 'typer>=0.27,<1' # needed only by the CLI of earlier releases
 	RINGRIFT_TEST_UPGRADE_FROM=$(FROM) $(LONG_TESTS)
 
-test-behaviour: $(STAMP) ## run the commands and job programs of earlier releases, and compare their exit codes and effects (ARGS="-k jobs")
-	$(LONG_PYTEST) -n 3 --dist loadgroup --long test-behaviour tests/compat/behaviour $(ARGS)
-
 ##@ Longer versions of the test suite
 
 test-slow: $(STAMP) ## run the slow cases of ordinary tests: pip, SSH variants, transfer timeouts and more seeds

@@ -20,10 +20,10 @@ from ringrift_cluster.compat.variables import list_ignored_env_var_warnings
 from ringrift_cluster.config.node_settings import Settings
 from ringrift_cluster.protocol.problems import ERROR_KINDS
 from statemachine.settings import codec as settings_codec
-from tests.compat.released.interface import answers, metrics, variables
 from tests.docs.reference.monitoring import metrics_page
 from tests.support.endpoints import ENDPOINTS
 from tests.support.release_check.catalog import MAKEFILES
+from tests.support.sample_voter import fetch_sample_responses, list_metric_names
 
 ROOT = Path(__file__).resolve().parents[2]
 DOCS = [ROOT / "README.md", ROOT / "CHANGELOG.md", *sorted((ROOT / "docs").rglob("*.md"))]
@@ -304,7 +304,7 @@ def test_every_metric_of_the_alerts_and_the_documents_is_offered(tmp_path: Path)
     told = {name for document in DOCS for name in re.findall(r"`(ringrift_[a-z_]+)`", document.read_text())}
     assert len(alerts) >= 5
     assert told
-    offered = metrics(asyncio.run(answers(tmp_path, "/metrics"))[0])
+    offered = list_metric_names(asyncio.run(fetch_sample_responses(tmp_path, "/metrics"))[0])
     assert alerts - offered == set()
     # The generated reference also has the metrics of roles and hardware that the sample node does not have.
     declared = set(re.findall(r"^\| `(ringrift_\w+)`", "\n".join(metrics_page()), flags=re.MULTILINE))
@@ -347,7 +347,8 @@ def test_every_documented_settings_file_key_exists(document: Path) -> None:
 def known_variables() -> set[str]:
     """Return the environment variables of node settings and those that appear literally in the code."""
     code = "".join(path.read_text() for package in PACKAGES for path in (ROOT / package).rglob("*.py"))
-    return {*variables()} | set(re.findall(r"\"(RINGRIFT_[A-Z0-9_]+)\"", code))
+    aliases = (getattr(field.validation_alias, "choices", ()) for field in Settings.model_fields.values())
+    return {str(name) for names in aliases for name in names} | set(re.findall(r"\"(RINGRIFT_[A-Z0-9_]+)\"", code))
 
 
 @pytest.mark.parametrize("document", [*DOCS, *UNITS], ids=lambda path: path.name)

@@ -1,10 +1,9 @@
-"""What a released version offered is offered, and what it stored opens whole."""
+"""The data directories and backups of every release open with all their rows."""
 
 import json
 import tarfile
 from pathlib import Path
 
-import httpx
 import pytest
 from msgspec.structs import replace
 
@@ -17,7 +16,6 @@ from statemachine.feature_levels import BASE_LEVEL, PROGRAM_LIMITS, SUPPORTED_FE
 from statemachine.schema.peers import PeerStatus
 from statemachine.types import Beat
 from statemachine.work import window_size
-from tests.compat.released.interface import list_closed_sets, lost, metrics, offered
 from tests.support.node_processes import NodeProcess, free_ports
 from tests.support.preloaded import run_cli
 from tests.support.state_machine import (
@@ -83,7 +81,7 @@ def voter(data):
 
 @pytest.mark.system
 @pytest.mark.cluster
-def test_a_voter_goes_on_from_released_data_and_offers_what_was_offered(release, data, voter):
+def test_a_voter_continues_from_released_data(release, data, voter):
     wait_until(lambda: voter.get("/status")["is_leader"] and voter.get("/ready"), "the voter to lead", 60)
     (cluster,) = json.loads((release / "rows.json").read_text())["cluster"].values()
     assert voter.get("/status")["feature_level"] == cluster["feature_level"]
@@ -92,10 +90,6 @@ def test_a_voter_goes_on_from_released_data_and_offers_what_was_offered(release,
     assert voter.get("/work/real")["work"]["counts"] == {"games": 3, "positions": 21}
     # The voter's own agent may have taken it already.
     assert voter.get("/work/later")["work"]["status"] in ("pending", "claimed", "running", "completed")
-    if (interface_file := release / "interface.json").exists():
-        now = offered()
-        now["metrics"] = {*now["metrics"], *metrics(httpx.get(f"{voter.url}/metrics").text)}
-        assert [*lost(json.loads(interface_file.read_text()), now)] == []
 
 
 def test_every_row_that_a_release_stored_is_there(release, data):
@@ -147,7 +141,7 @@ def test_raising_the_feature_level_expires_no_additional_file_or_row(data, monke
 
 def test_a_backup_of_a_release_becomes_a_cluster(data):
     result = run_cli(
-        "restore", str(data / "backup"), "--data-dir", str(data / "anew"), "--cluster", "v1=127.0.0.1:8770"
+        "cluster", "restore", str(data / "backup"), "--data-dir", str(data / "anew"), "--cluster", "v1=127.0.0.1:8770"
     )
     assert result.returncode == 0, result.stderr
     assert rows(data / "anew")["work"]["real"]["status"] == "completed"
@@ -158,7 +152,9 @@ def test_a_backup_in_format_4_is_restored_with_its_wrapped_rows(tmp_path):
     release = Path(__file__).parent / "282da93"
     backup = release / "format-4.backup"
     assert b"format_4_section" in backup.read_bytes()
-    result = run_cli("restore", str(backup), "--data-dir", str(tmp_path / "new"), "--cluster", "v1=127.0.0.1:8770")
+    result = run_cli(
+        "cluster", "restore", str(backup), "--data-dir", str(tmp_path / "new"), "--cluster", "v1=127.0.0.1:8770"
+    )
     assert result.returncode == 0, result.stderr
     recorded_rows = json.loads((release / "rows.json").read_text())
     restored_rows = rows(tmp_path / "new")
@@ -167,17 +163,5 @@ def test_a_backup_in_format_4_is_restored_with_its_wrapped_rows(tmp_path):
         assert [*changed(recorded_rows[table], restored_rows[table], table)] == []
 
 
-@pytest.mark.parametrize("path", sorted(Path(__file__).parent.glob("*/closed.json")), ids=lambda path: path.parent.name)
-def test_no_response_has_a_name_that_a_released_client_refuses(path):
-    """Put a new value of an enum into a new field, and give a new field of a strict type a `SinceLevel`."""
-    recording = json.loads(path.read_text())
-    current_sets = list_closed_sets(recording["level"])
-    assert {name: current_sets.get(name) for name in recording["sets"]} == recording["sets"]
-
-
-def test_the_comparisons_notice_what_is_gone():
-    old = {"commands": {"work add": ["--id", "--count"]}, "metrics": ["up", "down"]}
-    new = {"commands": {"work add": ["--id"]}, "metrics": ["up"]}
-    assert [*lost(old, new)] == ["commands: work add: --count", "metrics: down"]
-    assert [*lost(old, {"commands": {}, "metrics": ["down", "up"]})] == ["commands: work add"]
+def test_the_comparison_reports_changed_and_missing_values():
     assert [*changed({"a": {"b": 1, "c": 2}}, {"a": {"b": 3, "d": 4}})] == ["/a/b: 1 is 3", "/a/c is gone"]

@@ -9,7 +9,7 @@ from functools import cache
 from pathlib import Path
 from typing import Any
 
-from tests.compat.released.interface import answers
+from tests.support.sample_voter import fetch_sample_responses
 
 PATHS = ("/openapi.json", "/metrics")
 
@@ -18,7 +18,7 @@ PATHS = ("/openapi.json", "/metrics")
 def responses() -> dict[str, str]:
     """Return the response of a voter with a GPU and some work, by path."""
     with tempfile.TemporaryDirectory() as directory:
-        return dict(zip(PATHS, asyncio.run(answers(Path(directory), *PATHS)), strict=True))
+        return dict(zip(PATHS, asyncio.run(fetch_sample_responses(Path(directory), *PATHS)), strict=True))
 
 
 @cache

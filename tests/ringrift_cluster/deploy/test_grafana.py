@@ -11,8 +11,8 @@ from typing import Any
 
 import pytest
 
-from tests.compat.released.interface import answers
 from tests.ringrift_cluster.deploy.test_prometheus_alerts import needs_promtool, promtool
+from tests.support.sample_voter import fetch_sample_responses
 
 BOARDS = sorted((Path(__file__).resolve().parents[3] / "deploy" / "grafana").glob("*.json"))
 each_board = pytest.mark.parametrize("board", [json.loads(path.read_text()) for path in BOARDS], ids=lambda b: b["uid"])
@@ -23,7 +23,7 @@ def expressions(board: dict[str, Any]) -> list[str]:
 
 
 def test_dashboards_use_only_exported_metrics_and_labels(tmp_path: Path) -> None:
-    text = asyncio.run(answers(tmp_path, "/metrics"))[0]
+    text = asyncio.run(fetch_sample_responses(tmp_path, "/metrics"))[0]
     asked = " ".join(expression for path in BOARDS for expression in expressions(json.loads(path.read_text())))
     named = set(re.findall(r"ringrift_\w+", asked))
     assert len(named) >= 25

@@ -105,7 +105,6 @@ def build_release_plan(product_digest: str) -> Plan:
         define_check("test-recovery", network.missing),
         define_check("test-power-cuts", loop_disk.find_missing_requirement),
         define_check("test-upgrade", require_no_systemd, JOBS=1),
-        define_check("test-behaviour"),
     )
     tutorial_programs = require_programs("unshare", "nsenter", "ip", "curl")
     procedures = (

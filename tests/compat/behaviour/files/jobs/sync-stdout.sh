@@ -1,1 +1,0 @@
-"$2" -c 'import os; print("1 results", flush=True); os.fsync(1)'

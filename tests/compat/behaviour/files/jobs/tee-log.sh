@@ -1,1 +1,0 @@
-seq -f '%g results' 100 | tee stdout.log

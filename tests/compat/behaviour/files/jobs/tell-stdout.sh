@@ -1,1 +1,0 @@
-"$2" -c 'import sys; print("1 results"); sys.stdout.tell()'
