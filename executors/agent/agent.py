@@ -32,7 +32,7 @@ from executors.agent.artifacts.service import StorageService
 from executors.agent.artifacts.ssh_host_storage import SshHostStorage
 from executors.agent.clones import guard_against_cloned_data_directory
 from executors.agent.concurrency import run_until_first_done
-from executors.agent.departure import NodeShutdownCoordinator, require_ephemeral_node_support
+from executors.agent.departure import NodeShutdownCoordinator
 from executors.agent.events import AgentEvents
 from executors.agent.gpu_monitor import GpuMonitor
 from executors.agent.heartbeat_sender import AgentRefused, HeartbeatSender, SendHeartbeat
@@ -254,8 +254,6 @@ class Agent:
         )
 
     async def _join_cluster_and_run_tasks(self) -> None:
-        if self.options.ephemeral:
-            await require_ephemeral_node_support(self.resources)
         await self.heartbeat.join_cluster()
         await self._kill_leftover_processes()
         self._start_limits.record_cluster_view_refresh()

@@ -18,7 +18,7 @@ from executors.agent.artifacts.durable_copies import upload_to_durable_node
 from executors.agent.artifacts.service import StorageService
 from executors.agent.artifacts.ssh_host_storage import SshHostStorage
 from executors.agent.concurrency import run_until_first_done
-from executors.agent.heartbeat_sender import AgentRefused, HeartbeatSender
+from executors.agent.heartbeat_sender import HeartbeatSender
 from executors.agent.reconcile import JobStartLimiter
 from executors.agent.resources import NodeResources
 from executors.agent.runner.job_runners import JobRunnerRegistry
@@ -26,7 +26,6 @@ from executors.agent.runtime_state import AgentRuntimeState
 from executors.storage.upload import UploadFailed
 from statemachine.artifacts import last_copies
 from statemachine.commands.peers import LeavePeer
-from statemachine.feature_levels import EPHEMERAL_NODES
 from statemachine.replica import Halted, ReplicaError
 from statemachine.schema.artifacts import Artifact
 from statemachine.schema.peers import STOPPING
@@ -48,20 +47,6 @@ RETRY_S = 0.2
 #: The reasons for leaving that `nodes` and `work show` print.
 HANDOVER_COMPLETE = "the node handed over its work"
 HANDOVER_INCOMPLETE = "the node stopped before it had uploaded all results and files"
-
-
-async def require_ephemeral_node_support(resources: NodeResources) -> None:
-    """Raise AgentRefused unless the cluster's feature level supports ephemeral nodes."""
-    while resources.replica.feature_level < EPHEMERAL_NODES:
-        with contextlib.suppress(ReplicaError):
-            await resources.replica.read_linearizable(lambda state: None)
-            if (level := resources.replica.feature_level) >= EPHEMERAL_NODES:
-                return
-            raise AgentRefused(
-                f"an ephemeral node requires feature level {EPHEMERAL_NODES}, but the cluster is at level {level}; "
-                "raise it with `ringrift-node cluster feature-level`, or start this node without --ephemeral"
-            )
-        await asyncio.sleep(RETRY_S)
 
 
 class NodeShutdownCoordinator:

@@ -175,8 +175,7 @@ class GpuMonitor:
             self.suspects.mark_gpus_suspect(blamed)
         if not self.suspects.suspicions:
             return
-        longest_ms, level = self._runtime.timing.gpu_suspect_ms, self._resources.replica.feature_level
-        drains = self.suspects.build_drains(self._resources.peer, longest_ms, level)
+        drains = self.suspects.build_drains(self._resources.peer, self._runtime.timing.gpu_suspect_ms)
         await self._resources.replica.propose(drains)
         for drain in drains:
             log.warning("event=gpu_drained gpu=%s for_ms=%d reason=%s", drain.gpu, drain.for_ms, drain.reason)

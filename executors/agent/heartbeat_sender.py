@@ -23,10 +23,8 @@ from executors.agent.runner.job_runner import JobRunner
 from executors.agent.runtime_state import AgentRuntimeState
 from executors.backoff import Backoff
 from executors.threads import run_in_thread_pool
-from statemachine.commands import Command
 from statemachine.commands.peers import JoinEphemeralPeer, JoinPeer, RecordHeartbeats
 from statemachine.errors import Code, Done, Refused
-from statemachine.feature_levels import GPU_SHARING_REPORTS, LEARNER_TUNING, REASON_CODES
 from statemachine.replica import ReplicaError
 from statemachine.types import Beat, GpuSharing, JobProgress, MachineLoad, NotReadyCode, PeerFacts
 
@@ -107,13 +105,11 @@ class HeartbeatSender:
             "load": self.load,
             "programs": self.programs,
             "idle_gpus": self.idle_gpus,
+            "gpu_sharing": self.gpu_sharing,
+            "missing_libraries": self.missing_libraries,
         }
-        if self._resources.replica.feature_level >= GPU_SHARING_REPORTS:
-            fields["gpu_sharing"] = self.gpu_sharing
-        if self._resources.replica.feature_level >= LEARNER_TUNING:
-            fields["missing_libraries"] = self.missing_libraries
         changed_fields = {name: value for name, value in fields.items() if value != self._acknowledged.get(name)}
-        if "facts" in changed_fields and self._resources.replica.feature_level >= REASON_CODES:
+        if "facts" in changed_fields:
             changed_fields["not_ready_code"] = self.not_ready_code
         return changed_fields
 
@@ -131,7 +127,7 @@ class HeartbeatSender:
         resources, clock = self._resources, self._resources.clock
         join_command = JoinEphemeralPeer if resources.options.ephemeral else JoinPeer
         for pause_s in Backoff(0.1, 5.0).retry_delays():
-            sent_s, facts = clock.boot_s(), self.facts
+            sent_s, facts, gpu_sharing = clock.boot_s(), self.facts, self.gpu_sharing
             command = join_command(
                 resources.peer,
                 self.incarnation,
@@ -141,23 +137,22 @@ class HeartbeatSender:
                 facts,
                 clock.wall_ms(),
             )
-            commands: list[Command] = [command]
-            joined_fields: dict[str, Any] = {"facts": facts, "programs": {}, "idle_gpus": (), "missing_libraries": ()}
-            if resources.replica.feature_level >= GPU_SHARING_REPORTS:
-                # In the same log entry, so that the scheduler never sees a GPU without its compute mode.
-                joined_fields["gpu_sharing"] = self.gpu_sharing
-                beat = Beat(resources.peer, self.incarnation, gpu_sharing=self.gpu_sharing)
-                if resources.replica.feature_level >= REASON_CODES:
-                    beat = replace(beat, not_ready_code=self.not_ready_code)
-                commands.append(RecordHeartbeats((beat,)))
+            # The heartbeat is in the same log entry, so that the scheduler never sees a GPU without its compute mode.
+            beat = Beat(resources.peer, self.incarnation, gpu_sharing=gpu_sharing, not_ready_code=self.not_ready_code)
             try:
-                result, *_ = await resources.replica.propose(commands)
+                result, _ = await resources.replica.propose([command, RecordHeartbeats((beat,))])
             except ReplicaError as error:
                 log.info("event=join_waits peer=%s retry_s=%.1f error=%s", resources.peer, pause_s, error)
             else:
                 if isinstance(result, Done):
                     self.joined = True
-                    self._acknowledged = joined_fields
+                    self._acknowledged = {
+                        "facts": facts,
+                        "gpu_sharing": gpu_sharing,
+                        "programs": {},
+                        "idle_gpus": (),
+                        "missing_libraries": (),
+                    }
                     self._runtime.last_heartbeat_s = sent_s
                     log.info("event=joined peer=%s incarnation=%d", resources.peer, self.incarnation)
                     return

@@ -24,7 +24,6 @@ from executors.jobs import secrets_file
 from executors.jobs.logs import JobLogReader
 from executors.machine.gpu.idle import GpuIdleTracker
 from executors.tracking import recorder
-from statemachine.feature_levels import IDLE_GPU_REPORTS, PROGRAM_STATUS
 from statemachine.types import NotReadyCode
 
 #: Intervals for reading the loss values of training jobs and for checking one old loss file.
@@ -96,16 +95,15 @@ class NodeMaintenance:
         }
         limit_s = self.runtime.timing.gpu_idle_ms / 1000
         self._idle_gpus.update(self.gpu_monitor.telemetry, running, self.resources.clock.boot_s(), limit_s)
-        if self.resources.replica.feature_level >= IDLE_GPU_REPORTS:  # Earlier releases cannot decode this report.
-            self.heartbeat.idle_gpus = self._idle_gpus.overdue
+        self.heartbeat.idle_gpus = self._idle_gpus.overdue
 
     def add_program_status_to_heartbeat(self) -> None:
         self.heartbeat.update_facts(self.heartbeat.facts, self._build_program_status())
 
     def _build_program_status(self) -> dict[str, str]:
-        """Return the status of templates and code versions for the heartbeat, if the feature level supports it."""
+        """Return the status of templates and code versions for the heartbeat."""
         state = self.resources.replica.live_state()
-        if state is None or not state.cluster.supports(PROGRAM_STATUS):
+        if state is None:
             return {}
         projects = self.resources.store.projects
         built_versions = projects.built_version_digests if projects is not None else ()

@@ -16,7 +16,6 @@ from executors.machine.disk_floor import round_free_bytes
 from executors.machine.gang_network import find_interface_address
 from executors.machine.gpu.reports import round_with_hysteresis
 from executors.process import job_cache
-from statemachine.feature_levels import LOAD_REPORTS
 from statemachine.replica import ReplicaError
 from statemachine.types import Gpu, MachineLoad, PeerFacts
 from statemachine.work.gang_members import NETWORK_LABEL
@@ -118,9 +117,9 @@ class NodeFactsCollector:
         return (NETWORK_LABEL + options.gang_network,) if self._has_gang_address else ()
 
     def _measure_load(self) -> None:
-        """Measure the CPU and RAM load if due. Nodes cannot decode these values below feature level 2."""
-        now, state = self._resources.clock.boot_s(), self._resources.replica.live_state()
-        if now - self._load_measured_s < LOAD_EVERY_S or state is None or not state.cluster.supports(LOAD_REPORTS):
+        """Measure the CPU and RAM load if due."""
+        now = self._resources.clock.boot_s()
+        if now - self._load_measured_s < LOAD_EVERY_S:
             return
         self._load_measured_s = now
         load = self._resources.driver.measure_load()

@@ -8,7 +8,6 @@ from typing import TypeVar
 from statemachine import queries
 from statemachine.commands import Command, encode_command
 from statemachine.errors import Result
-from statemachine.feature_levels import BASE_LEVEL
 from statemachine.queries import ResolvedInput
 from statemachine.replica import Consistency, Replica, ReplicaStatus
 from statemachine.state import State
@@ -27,12 +26,6 @@ class ReplicaClient:
 
     def __init__(self, replica: Replica) -> None:
         self._replica = replica
-
-    @property
-    def feature_level(self) -> int:
-        """The cluster's feature level, or the lowest level if it is not known yet."""
-        state = self.live_state()
-        return state.cluster.feature_level if state is not None else BASE_LEVEL
 
     def status(self) -> ReplicaStatus:
         return self._replica.status()

@@ -138,10 +138,10 @@ class Driver(Protocol):
         """Return the fields of `CheckpointContents` for a populated job directory. Raises OSError."""
         ...
 
-    async def snapshot_checkpoint(self, folder: JobDir, previous: str, exact: bool) -> CheckpointSnapshot:
+    async def snapshot_checkpoint(self, folder: JobDir, previous: str) -> CheckpointSnapshot:
         """Archive a running job's checkpoint as `SNAPSHOT` in the job directory, unless its fingerprint is `previous`.
 
-        For `exact`, see `pack_checkpoint_directory`. Raises OSError.
+        Raises OSError.
         """
         ...
 

@@ -131,8 +131,8 @@ class LocalDriver:
     async def hash_checkpoint_contents(self, folder: JobDir) -> tuple[str, str]:
         return await run_in_thread_pool(self._disk, hash_directory_contents, folder.path / "checkpoint")
 
-    async def snapshot_checkpoint(self, folder: JobDir, previous: str, exact: bool) -> CheckpointSnapshot:
-        return await run_in_thread_pool(self._disk, take_snapshot, folder.path, folder.work, previous, exact)
+    async def snapshot_checkpoint(self, folder: JobDir, previous: str) -> CheckpointSnapshot:
+        return await run_in_thread_pool(self._disk, take_snapshot, folder.path, folder.work, previous)
 
     async def fetch_checkpoint_archive(self, folder: JobDir) -> Path | None:
         return None

@@ -53,7 +53,7 @@ class Parameter:
         return " or ".join(self.choices)
 
     def accepts(self, text: str) -> bool:
-        """Return whether the programs of every release accept this text."""
+        """Return whether the built-in programs accept this text."""
         if self.kind is str:
             return not self.choices or text in self.choices
         try:

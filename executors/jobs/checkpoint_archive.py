@@ -33,7 +33,7 @@ MAX_FILES = 10_000
 #: Suffix of the marker, a file beside a checkpoint directory with the digest of the archive on which the directory is
 #: based. No encoded item ID has this suffix, because `%` is always followed by two hexadecimal digits there.
 MARKER_SUFFIX = "%saved"
-#: Releases up to 0.4.0 keep the marker inside the directory, and reject an archive with an entry of this name.
+#: Releases up to 0.4.0 stored the marker inside the directory, under this name.
 OLD_MARKER = ".saved"
 ZIP_MAGIC = b"PK\x03\x04"
 
@@ -48,26 +48,19 @@ def list_files_and_links(directory: Path) -> list[Path]:
     return sorted(path for path in paths if path.is_symlink() or path.is_file())
 
 
-def pack_checkpoint_directory(
-    directory: Path, file: IO[bytes], comment: str, *, links: bool = True, exact: bool = True
-) -> bool:
+def pack_checkpoint_directory(directory: Path, file: IO[bytes], comment: str) -> bool:
     """Write a directory to `file` as a tar archive. If it has no files, write nothing and return False.
 
     Hard links and symbolic links within the directory are preserved. A link to a file outside it is stored as a copy,
-    and other links are omitted. If `links` is false, every link to a file is stored as a copy, because releases before
-    0.4.0 reject archives with links. If `exact` is false, the entries for directories and for `OLD_MARKER` are omitted,
-    because release 0.4.0 rejects them. A different `comment` produces a different archive from the same files.
-
-    Of a file's mode, only the owner's executable bit is stored. Releases up to 0.5.0 accept and ignore that bit.
+    and other links are omitted. Of a file's mode, only the owner's executable bit is stored. A different `comment`
+    produces a different archive from the same files.
 
     Raises OSError, and BadCheckpoint if the checkpoint is too large.
     """
     directory = directory.resolve()
-    move_old_marker(directory, exact=exact)
-    members = list(build_tar_headers(directory, links))
-    folders = list(_build_directory_headers(directory)) if exact else []
-    if not exact:
-        members = [member for member in members if Path(member.name).parts[0] != OLD_MARKER]
+    move_old_marker(directory)
+    members = list(build_tar_headers(directory))
+    folders = list(_build_directory_headers(directory))
     for kind, entries in (("files", members), ("directories", folders)):
         if len(entries) > MAX_FILES:
             raise BadCheckpoint(f"the checkpoint has {len(entries)} {kind}, but the limit is {MAX_FILES}")
@@ -94,13 +87,13 @@ def _build_directory_headers(directory: Path) -> Iterator[tarfile.TarInfo]:
         yield member
 
 
-def build_tar_headers(directory: Path, links: bool) -> Iterator[tarfile.TarInfo]:
+def build_tar_headers(directory: Path) -> Iterator[tarfile.TarInfo]:
     """Yield a tar header for each file and link of a directory. The directory's path must already be resolved."""
     first_names: dict[tuple[int, int], str] = {}
     for path in list_files_and_links(directory):
         member = tarfile.TarInfo(str(path.relative_to(directory)))
         target = Path(os.path.realpath(path))
-        if links and path.is_symlink() and _is_path_inside_directory(target, directory) and path.exists():
+        if path.is_symlink() and _is_path_inside_directory(target, directory) and path.exists():
             # Store a relative link. An absolute link would point into an earlier job's directory, or be broken on
             # another node.
             member.type, member.linkname = tarfile.SYMTYPE, os.path.relpath(target, path.parent)
@@ -108,7 +101,7 @@ def build_tar_headers(directory: Path, links: bool) -> Iterator[tarfile.TarInfo]
         elif path.is_file():
             status = path.stat()
             first_name = first_names.setdefault((status.st_dev, status.st_ino), member.name)
-            if links and first_name != member.name:
+            if first_name != member.name:
                 member.type, member.linkname = tarfile.LNKTYPE, first_name
             else:
                 member.size, member.mtime = status.st_size, status.st_mtime
@@ -166,21 +159,18 @@ def clear_base_digest(directory: Path) -> None:
     marker.touch()
 
 
-def move_old_marker(directory: Path, *, exact: bool = True) -> None:
+def move_old_marker(directory: Path) -> None:
     """Create the marker if it is missing, and move the marker of an earlier release there. Raises OSError.
 
-    Every job calls this before its program starts, so that a program's own `.saved` is not taken for a marker. Both
-    markers exist if the node was downgraded and upgraded again. The old marker is then recognized if both are equal,
-    or if `exact` is false, which means that the feature level still allows a downgrade.
+    Every job calls this before its program starts, so that a program's own `.saved` is not taken for a marker.
     """
-    if not directory.is_dir():
-        return
     marker, old_marker = get_marker_path(directory), directory / OLD_MARKER
+    if not directory.is_dir() or marker.exists():
+        return
     old_digest = old_marker.read_bytes() if old_marker.is_file() and old_marker.stat().st_size == 64 else b""
-    is_digest = bool(re.fullmatch(b"[0-9a-f]+", old_digest))
-    if is_digest and (not exact or not marker.exists() or marker.read_bytes() == old_digest):
+    if re.fullmatch(b"[0-9a-f]+", old_digest):
         old_marker.replace(marker)
-    elif not marker.exists():
+    else:
         marker.touch()
 
 

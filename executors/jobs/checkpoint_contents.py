@@ -1,8 +1,8 @@
 """Hashes the contents of a checkpoint, to tell a new save from the files that a program writes whenever it starts.
 
 A directory and its archive have the same hashes. The file formats are not examined. Modes are not hashed, because a
-program can run `chmod` and then fail to load a torn checkpoint, and because the cluster compares the hashes with those
-of releases that do not restore modes.
+program can run `chmod` and then fail to load a torn checkpoint, and because the cluster compares the hashes with the
+stored hashes of earlier checkpoints.
 
 This module is uploaded to SSH hosts, so it must run on Python 3.8 with only the standard library.
 """
@@ -23,7 +23,7 @@ SMALL_FILE_BYTES = 16 * 1024
 
 def hash_directory_contents(directory: Path) -> tuple[str, str]:
     """Return the fields of `CheckpointContents` for a checkpoint directory. Raises OSError."""
-    members = checkpoint_archive.build_tar_headers(directory.resolve(), links=True)
+    members = checkpoint_archive.build_tar_headers(directory.resolve())
     return _hash_members(members, lambda member: (directory / member.name).read_bytes())
 
 

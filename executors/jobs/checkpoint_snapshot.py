@@ -41,14 +41,11 @@ class CheckpointSnapshot(NamedTuple):
     problem: str = ""
 
 
-def take_snapshot(job_dir: Path, work: str, previous: str, exact: bool = True) -> CheckpointSnapshot:
-    """Archive a job's checkpoint as `SNAPSHOT`, unless it is empty or its fingerprint is `previous`. Blocks.
-
-    For `exact`, see `pack_checkpoint_directory`.
-    """
+def take_snapshot(job_dir: Path, work: str, previous: str) -> CheckpointSnapshot:
+    """Archive a job's checkpoint as `SNAPSHOT`, unless it is empty or its fingerprint is `previous`. Blocks."""
     directory, target = (job_dir / "checkpoint").resolve(), job_dir / SNAPSHOT
     try:
-        checkpoint_archive.move_old_marker(directory, exact=exact)
+        checkpoint_archive.move_old_marker(directory)
         before = compute_directory_fingerprint(directory)
         if before in ("", previous):
             return CheckpointSnapshot(before)
@@ -57,7 +54,7 @@ def take_snapshot(job_dir: Path, work: str, previous: str, exact: bool = True) -
         _raise_if_directory_changed(directory, before)  # Avoid copying a directory that changes constantly.
         target.unlink(missing_ok=True)  # The previous snapshot may be hard-linked into the artifact store.
         with open_scratch_file(target) as file:
-            checkpoint_archive.pack_checkpoint_directory(directory, file, comment=work, exact=exact)
+            checkpoint_archive.pack_checkpoint_directory(directory, file, comment=work)
             size_bytes = file.tell()
         _raise_if_directory_changed(directory, before)
         if size_bytes > checkpoint_archive.MAX_BYTES:

@@ -297,7 +297,7 @@ class CheckpointDirectory:
         """Record that the archive `digest` is registered with the cluster. Raises OSError."""
         checkpoint_archive.record_base_digest(self.path, digest)
 
-    def pack(self, *, links: bool = True, exact: bool = True) -> tuple[str, int] | None:
+    def pack(self) -> tuple[str, int] | None:
         """Archive the directory into the artifact store. Return (digest, size), or None if the directory is empty.
 
         Raises OSError, and BadCheckpoint if the checkpoint is too large.
@@ -305,9 +305,7 @@ class CheckpointDirectory:
         writer = self._blobs.writer(MAX_BYTES)
         try:
             # Including the work item ID makes the digest unique, so the archive can be deleted with its item.
-            if checkpoint_archive.pack_checkpoint_directory(
-                self.path, cast("IO[bytes]", writer), comment=self._work, links=links, exact=exact
-            ):
+            if checkpoint_archive.pack_checkpoint_directory(self.path, cast("IO[bytes]", writer), comment=self._work):
                 return writer.commit(), writer.size_bytes
             return None
         except FileTooLarge as error:

@@ -31,8 +31,8 @@ class CandidatesResponse(Struct, frozen=True):
     optimizer: str
     #: True if the optimizer expects no further improvement.
     over: bool = False
-    #: The center of the distribution from which the candidates were drawn, which estimates the optimum. Nodes of
-    #: earlier releases omit it.
+    #: The center of the distribution from which the candidates were drawn, which estimates the optimum. A stored
+    #: result of an earlier release can lack this field.
     mean: tuple[str, ...] = ()
 
 

@@ -53,7 +53,6 @@ class JobOutput:
         self._streams_by_read_end: dict[int, str] = {}
         self._enlarged_read_ends: set[int] = set()
         self._direct_logs: dict[str, direct_log.DirectLog] = {}
-        # The keywords are optional, because during an upgrade the node process may be older than this file.
         self._keywords = [keyword.encode().lower() for keyword in order.get("log_keywords", ())]
         file_streams = stdio_choice.choose_file_streams(job_dir, order)
         logged_streams = ("stderr",) if order.get("stdout") else ("stdout", "stderr")

@@ -68,7 +68,7 @@ def open_segment_for_appending(job_dir: str, stream: str, offset: int) -> int:
         os.symlink(f"{stream}.{offset}.log", f"{log_path}.link")
         os.replace(f"{log_path}.link", log_path)
     except OSError:
-        pass  # The link serves only people and earlier releases.
+        pass  # The node reads the segments, and does not need the link.
     return descriptor
 
 

@@ -36,8 +36,7 @@ class OutputPaths:
         """`order` has fields of `shim_client.ShimJobSpec`. `result` takes the place of result.json."""
         self._job_dir = os.path.realpath(job_dir)
         self._has_result_command = bool(order.get("result"))
-        # An agent of an earlier release does not say which outputs are data, so all of them may be.
-        self._taken_outputs = order.get("taken_outputs", [ALL])
+        self._taken_outputs = order.get("taken_outputs", ())
         self._is_training = order.get("is_training", False)
         self.patterns: list[dict[str, Any]] = order.get("outputs", [])
         if result is None:

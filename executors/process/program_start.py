@@ -42,7 +42,6 @@ def exec_program(order: dict[str, Any], argv: list[str]) -> None:
 
     if order["nice"]:
         os.nice(order["nice"])
-    # These fields are optional, because during an upgrade the node process may be older than this file.
     if order.get("cpus") and hasattr(os, "sched_setaffinity"):
         os.sched_setaffinity(0, order["cpus"])
     if order.get("open_files") is not None:

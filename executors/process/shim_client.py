@@ -94,7 +94,10 @@ class OutputAfterStop(Struct, frozen=True):
 
 
 class ExitRecord(Struct, frozen=True):
-    """The contents of exit.json: the exit status of a job's process."""
+    """The contents of exit.json: the exit status of a job's process.
+
+    A shim outlives an upgrade of its node, so every new field needs a default.
+    """
 
     code: int
     signal: int
@@ -104,13 +107,13 @@ class ExitRecord(Struct, frozen=True):
     oom: bool = False
     started_at_s: float = 0.0
     ended_at_s: float = 0.0
-    #: None if the shim did not signal the job, or is from an earlier release.
+    #: None if the shim did not signal the job.
     after_stop: OutputAfterStop | None = None
     #: The number of OOM kills during the job, including those of other jobs. `oom` means that the job was the victim.
     oom_kills: int = 0
     #: Whether a command of a bash pipeline ended at the time of an OOM kill.
     oom_in_pipeline: bool = False
-    #: Whether stdout or stderr was a pipe to the shim. False if the shim is from an earlier release.
+    #: Whether stdout or stderr was a pipe to the shim.
     had_pipes: bool = False
     killed_writers: tuple[KilledWriter, ...] = ()
 

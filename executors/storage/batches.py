@@ -40,7 +40,7 @@ SMALL_FILE_BYTES = 512 * 1024
 MAX_BATCH_BYTES = 2 * 1024 * 1024
 #: A response also contains a digest and two length prefixes per file.
 _MAX_RESPONSE_BYTES = MAX_BATCH_BYTES + 128 * MAX_BATCH_FILES
-#: How long a holder is asked for single files after a batch has failed, for example because it runs release 0.4.0.
+#: How long a holder is asked for single files after a batch has failed.
 FALLBACK_S = 60.0
 #: Number of times that a batch is requested from a holder that is at its upload limit.
 MAX_BUSY_ATTEMPTS = 3

@@ -49,8 +49,7 @@ def measure_total_bytes(path: Path) -> int:
 def pack(directory: Path, file: IO[bytes], *, keep_order: bool = False) -> None:
     """Write a directory to an archive. Modification times, owners and all modes except `executable` are dropped.
 
-    `keep_order` stores the order of the modification times, for a program that resumes from its newest file. Earlier
-    releases ignore the order.
+    `keep_order` stores the order of the modification times, for a program that resumes from its newest file.
 
     Raises OSError. Raises TreeArchiveError for a special file, or a link that points outside the directory.
     """

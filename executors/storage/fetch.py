@@ -66,10 +66,7 @@ CORRUPT_HOLDER_EXCLUSION_S = 600.0
 
 
 class HolderBusyError(BlobError):
-    """The holder is still fetching the file from an object store, or has reached its limit of batches.
-
-    Holders of release 0.7.0 and earlier also limit the uploads of single files.
-    """
+    """The holder is still fetching the file from an object store, or has reached its limit of batches."""
 
     def __init__(self, response: httpx.Response) -> None:
         self.retry_after_s = _parse_retry_after_seconds(response)

@@ -23,8 +23,8 @@ _MS_PER_UNIT = {spelling: unit_ms for unit_ms, spellings in _DURATION_UNITS.item
 _BYTES_PER_UNIT = {"TiB": 2**40, "TB": 10**12, "GiB": 2**30, "GB": 10**9, "MiB": 2**20, "MB": 10**6, "KiB": 2**10}
 #: Splits a size into its number and the letters of its unit. A bandwidth may end with "/s".
 _SIZE = re.compile(r"(.*?)([a-z]*)(?-i:/s)?", re.IGNORECASE | re.DOTALL)
-#: The parts of a unit, such as "g", "i" and "b". Releases up to 0.4.0 accepted a doubled "b" in `--needs`.
-_SIZE_UNIT = re.compile(r"(?:(?P<prefix>[kmgtpe])(?P<binary>i?))?(?P<suffix>bit|b{0,2})")
+#: The parts of a unit, such as "g", "i" and "b".
+_SIZE_UNIT = re.compile(r"(?:(?P<prefix>[kmgtpe])(?P<binary>i?))?(?P<suffix>bit|b?)")
 _POWER_OF_PREFIX = {None: 0, "k": 1, "m": 2, "g": 3, "t": 4, "p": 5, "e": 6}
 _BITS_PER_BYTE = 8
 _SIZE_EXPECTED = "expected a number of bytes or a size such as 500GB or 8GiB"

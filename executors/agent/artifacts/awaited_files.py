@@ -15,7 +15,6 @@ from executors.agent.artifacts.replication import ArtifactReplicator
 from executors.agent.replica_client import ReplicaClient
 from executors.storage.waiting_jobs import TransferPosition
 from statemachine.commands.jobs import MAX_JOBS_PER_REPORT, ReportInputTransfer
-from statemachine.feature_levels import INPUT_WAITS
 from statemachine.jobs import input_waits
 from statemachine.schema.artifacts import STORE
 from statemachine.state import State
@@ -54,8 +53,7 @@ async def report_transfers_to_own_jobs(store: NodeStore, replica: ReplicaClient)
 async def _propose_reports(
     replica: ReplicaClient, peer: str, jobs_by_position: Mapping[TransferPosition, Sequence[str]]
 ) -> None:
-    if replica.feature_level >= INPUT_WAITS:
-        await replica.propose_all(list(_build_reports(peer, jobs_by_position)))
+    await replica.propose_all(list(_build_reports(peer, jobs_by_position)))
 
 
 def _build_reports(

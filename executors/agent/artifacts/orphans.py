@@ -12,7 +12,6 @@ from executors.agent.artifacts.inventory import ArtifactInventory
 from executors.agent.replica_client import ReplicaClient
 from executors.storage.metadata import ArtifactMetadata, OrphanedCopy
 from statemachine.commands.orphans import MAX_REPORTED_CONFIGS, ReportOrphanedStates, ReportOrphans
-from statemachine.feature_levels import ORPHAN_ORIGINS, ORPHAN_REGISTRATION
 from statemachine.schema.artifacts import TRAINING_STATE
 from statemachine.state import State
 
@@ -40,7 +39,7 @@ def build_orphaned_states_report(
     state: State, node: str, orphans: Iterable[ArtifactMetadata]
 ) -> ReportOrphanedStates | None:
     """Return the command that reports the training states among a node's orphans, or None if the cluster knows them."""
-    if not state.cluster.supports(ORPHAN_ORIGINS) or node not in state.peers:
+    if node not in state.peers:
         return None
     files = (orphan.artifact for orphan in orphans if orphan.artifact is not None)
     configs = sorted({file.config for file in files if file.kind == TRAINING_STATE and file.config})
@@ -83,9 +82,8 @@ class NodeOrphanTracker:
         """Update the orphans in the cluster state if they have changed. Raises BlobError, ReplicaError and OSError."""
         orphans = {holder: await holder.list_orphans() for holder in self.get_scanned_stores().values()}
         await self._report_orphan_counts({holder.name: len(digests) for holder, digests in orphans.items() if digests})
-        level = await self._cluster.read(lambda state: state.cluster.feature_level)
         # A report ends the wait after a restore, so it must not omit a store or a bucket that could not be listed.
-        if level >= ORPHAN_ORIGINS and self._has_scanned_all_stores():
+        if self._has_scanned_all_stores():
             await self._report_orphaned_training_states(orphans)
 
     def _has_scanned_all_stores(self) -> bool:
@@ -127,7 +125,7 @@ class NodeOrphanTracker:
 
         def are_reported_counts_outdated(state: State) -> bool:
             peer = state.peers.get(self._peer)
-            return state.cluster.supports(ORPHAN_REGISTRATION) and peer is not None and (peer.orphans or {}) != counts
+            return peer is not None and (peer.orphans or {}) != counts
 
         if await self._cluster.read(are_reported_counts_outdated):
             await self._replica.propose([ReportOrphans(self._peer, counts)])

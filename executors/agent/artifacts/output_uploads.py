@@ -23,7 +23,6 @@ from statemachine.artifacts.last_copies import list_permanent_nodes_to_upload_to
 from statemachine.artifacts.result_copies import UploadTarget, list_upload_targets, select_irreplaceable_outputs
 from statemachine.cluster.reliability import is_node_reliable
 from statemachine.commands.jobs import ReportOutputUpload, StartOutputUpload
-from statemachine.feature_levels import OUTPUT_UPLOADS, SINGLE_REQUEST_UPLOADS
 from statemachine.queries import Assignment
 from statemachine.replica import ReplicaError
 from statemachine.schema.artifacts import STORE
@@ -93,11 +92,8 @@ class OutputUploader:
                 if tries_once or self._clock.boot_s() - self._advanced_at_s >= self._max_wait_s:
                     history.has_given_up = True
                     raise UploadFailed(str(error)) from error
-            self._start_reporting()
+            self._is_reporting = True
             await asyncio.sleep(pause_s)
-
-    def _start_reporting(self) -> None:
-        self._is_reporting = self._replica.feature_level >= OUTPUT_UPLOADS
 
     async def _upload_each_output(self, outputs: Sequence[Output]) -> None:
         select = partial(select_irreplaceable_outputs, work=self._work, job=self._job, outputs=outputs)
@@ -215,7 +211,7 @@ class OutputUploader:
 
     async def _send_file(self, output: Output, target: UploadTarget) -> None:
         if not target.name.startswith(STORE):
-            is_new = not self._failure_counts and self._replica.feature_level >= SINGLE_REQUEST_UPLOADS
+            is_new = not self._failure_counts
             await push_file_to_node(self._store, output.digest, target.name, target.address, staged=True, is_new=is_new)
             return
         cluster_id = self._replica.status().cluster_id
@@ -229,7 +225,7 @@ class OutputUploader:
 
     async def _report_running_upload(self, output: Output, target: UploadTarget, done_bytes: int) -> None:
         if not self._is_reporting:
-            self._start_reporting()
+            self._is_reporting = True
             await self._report_start(output, target)
         await self._report_progress(output, target, done_bytes)
 

@@ -78,7 +78,6 @@ from executors.tracking.recorder import LossRecorder
 from statemachine.commands import Command
 from statemachine.commands.jobs import CompleteJob, FailJob, ReleaseJob, ReportJob
 from statemachine.errors import Code, Done, Rejected, Result
-from statemachine.feature_levels import OUTPUT_DURATIONS
 from statemachine.queries import Assignment
 from statemachine.replica import ReplicaError
 from statemachine.schema.jobs import Actual
@@ -368,7 +367,7 @@ class JobRunner:
             await step(self, outcome)
             if outcome.skip_remaining_steps:
                 break
-        if outcome.report is not None and self.resources.replica.feature_level >= OUTPUT_DURATIONS:
+        if outcome.report is not None:
             output_ms = round(1_000 * (self.resources.clock.boot_s() - exited_at_s))
             outcome.report = msgspec.structs.replace(outcome.report, output_ms=output_ms)
         return outcome

@@ -24,7 +24,6 @@ from executors.machine.gpu import xids
 from executors.machine.gpu.nvml import GpuReading
 from executors.machine.gpu.xids import DrainDuration
 from statemachine.commands.peers import DrainGpu
-from statemachine.feature_levels import OUTAGE_RECORDS
 from statemachine.schema.jobs import Actual, Job
 from statemachine.state import State
 from statemachine.types import Gpu
@@ -145,7 +144,7 @@ class SuspectGpuTracker:
             self._drain_counts[uuid] += 1
             self.suspicions.setdefault(uuid, SuspectedGpuFault(reason, max_drain_ms=drain_ms))
 
-    def build_drains(self, peer: str, longest_ms: int, feature_level: int) -> list[DrainGpu]:
+    def build_drains(self, peer: str, longest_ms: int) -> list[DrainGpu]:
         drains = []
         for uuid, suspicion in self.suspicions.items():
             reason, for_ms = suspicion.reason, min(suspicion.max_drain_ms or longest_ms, longest_ms)
@@ -153,7 +152,7 @@ class SuspectGpuTracker:
                 reason, for_ms = f"{reason}; then run `ringrift-node nodes gpus undrain {peer} {uuid}`", 0
                 if len(reason) > MAX_DRAIN_REASON_CHARS:
                     reason = f"{suspicion.reason}; then run `ringrift-node nodes gpus undrain NODE GPU`"
-            drains.append(DrainGpu(peer, uuid, True, reason, for_ms, is_automatic=feature_level >= OUTAGE_RECORDS))
+            drains.append(DrainGpu(peer, uuid, True, reason, for_ms, is_automatic=True))
         return drains
 
     def clear_suspicion(self, uuid: str) -> None:

@@ -440,10 +440,10 @@ class SshDriver:
         files, binary_files = response["hashes"]
         return str(files), str(binary_files)
 
-    async def snapshot_checkpoint(self, folder: JobDir, previous: str, exact: bool) -> CheckpointSnapshot:
+    async def snapshot_checkpoint(self, folder: JobDir, previous: str) -> CheckpointSnapshot:
         name = folder.path.name
         response = await self._connection.call(
-            "snapshot", within_s=SLOW_REQUEST_TIMEOUT_S, name=name, work=folder.work, previous=previous, exact=exact
+            "snapshot", within_s=SLOW_REQUEST_TIMEOUT_S, name=name, work=folder.work, previous=previous
         )
         snapshot = CheckpointSnapshot(
             str(response["fingerprint"]), int(response["size_bytes"]), str(response["problem"])

@@ -15,6 +15,7 @@ from executors.machine import host
 from executors.process import control as process_control
 from statemachine.commands.jobs import FailJob
 from statemachine.commands.peers import JoinPeer
+from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from statemachine.queries import Assignment
 from statemachine.schema.jobs import Actual
 from statemachine.schema.peers import STOPPING
@@ -102,13 +103,14 @@ async def test_an_attempt_of_an_unknown_release_is_ended_and_not_adopted(tmp_pat
         await wait_until_async(lambda: not list_job_pids(tmp_path))
 
 
-async def test_first_release_can_read_the_stored_job_state(tmp_path: Path) -> None:
-    """A node that is downgraded to the first release must be able to continue its jobs."""
+async def test_the_previous_release_can_read_the_stored_job_state(tmp_path: Path) -> None:
+    """A node that is downgraded to the previous release must be able to continue its jobs."""
 
     async with run_agent_node(tmp_path) as one:
         job = await one.start_program(STUBBORN)
         (entry,) = one.agent.resources.state_db.list_job_records()
-        read: Any = msgspec.msgpack.decode(entry.assignment, type=struct_type_at_level(Assignment, 1))
+        previous_type = struct_type_at_level(Assignment, SUPPORTED_FEATURE_LEVEL - 1)
+        read: Any = msgspec.msgpack.decode(entry.assignment, type=previous_type)
         template = one.cluster.state.template(read.work.spec.template)
         assert template is not None
         assert (read.job.job, read.template.argv) == (job.job, template.argv)

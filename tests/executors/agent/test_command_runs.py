@@ -13,10 +13,8 @@ import pytest
 from executors.process import shim_client
 from executors.results.pipe_errors import COMMAND_HINT
 from statemachine.commands import Command
-from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.jobs import ReportJob
 from statemachine.commands.work import RunCommand
-from statemachine.feature_levels import OPTIONAL_RESULTS, SUPPORTED_FEATURE_LEVEL
 from statemachine.schema.jobs import LIVE_JOB, Job
 from statemachine.settings.templates import Template
 from tests.executors.agents import AgentNode, run_agent_node, run_async_test
@@ -83,22 +81,13 @@ def test_only_the_exit_status_decides_the_outcome_of_a_command(tmp_path: Path):
     run_async_test(check)
 
 
-def test_exit_code_0_completes_one_off_work_only_when_every_node_agrees(tmp_path: Path):
-    async def run_true(node: AgentNode, work: str) -> str:
-        node.cluster.add_work(work, "t")
-        name = node.cluster.place_work(work, "n1").job
-        await wait_until_async(lambda: node.cluster.state.jobs[name].actual not in LIVE_JOB)
-        return node.cluster.state.jobs[name].error_class
-
-    async def check() -> None:
-        async with run_agent_node(tmp_path, level=OPTIONAL_RESULTS - 1) as node:
-            node.cluster.change_setting("template/t", Template(argv=("true",)))
-            assert await run_true(node, "before") == "no_output"
-            node.cluster.apply_commands(RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL))
-            assert await run_true(node, "after") == ""
-            assert node.cluster.work("after").status == "completed"
-
-    run_async_test(check)
+async def test_exit_code_0_completes_one_off_work(tmp_path: Path):
+    async with run_agent_node(tmp_path) as node:
+        node.cluster.change_setting("template/t", Template(argv=("true",)))
+        node.cluster.add_work("w", "t")
+        job = node.cluster.place_work("w", "n1").job
+        await wait_until_async(lambda: node.cluster.state.jobs[job].actual not in LIVE_JOB)
+        assert node.cluster.work("w").status == "completed"
 
 
 async def test_a_command_that_syncs_its_output_gets_a_hint(tmp_path: Path):

@@ -10,8 +10,6 @@ import pytest
 from executors.agent.reconcile import ActionKind, StartCapacity, plan_job_actions
 from executors.machine.gpu.nvml import NvmlScanner
 from ringrift_cluster.extensions.ssh_hosts.nvidia_smi import parse_nvidia_smi
-from statemachine.commands.cluster import RaiseFeatureLevel
-from statemachine.feature_levels import GPU_SHARING_REPORTS, SUPPORTED_FEATURE_LEVEL
 from statemachine.types import GpuSharing, Needs
 from statemachine.work.eligibility import free_gpus
 from tests.executors.agents import OPTIONS, AgentNode, run_agent_node, run_async_test
@@ -37,7 +35,7 @@ FIRST_GPU = format_card_uuid(0)
 def test_a_workstation_trains_beside_its_desktop_but_not_beside_a_notebook(tmp_path: Path, driver: Driver) -> None:
     async def go() -> None:
         driver.plays(*build_nvml_script(RTX_4090))
-        async with run_agent_node(tmp_path / "n", level=GPU_SHARING_REPORTS - 1, options=SCANNING_OPTIONS) as node:
+        async with run_agent_node(tmp_path / "n", options=SCANNING_OPTIONS) as node:
             cluster = node.cluster
 
             def can_train() -> bool:
@@ -45,7 +43,6 @@ def test_a_workstation_trains_beside_its_desktop_but_not_beside_a_notebook(tmp_p
                 return bool(free_gpus(peer, "training", Needs(gpus=1), (), cluster.state.limits))
 
             await wait_until_async(lambda: cluster.state.peers["n1"].facts.gpus[0].foreign_bytes)
-            cluster.apply_commands(RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL))
             await wait_until_async(can_train)
             assert cluster.state.peers["n1"].gpu_sharing == {FIRST_GPU: GpuSharing(2 * GIB)}
             notebook = GpuProcess("python", 5_000_009, 900)

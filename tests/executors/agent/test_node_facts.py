@@ -14,9 +14,7 @@ from executors.machine.disk_floor import FreeSpaceThreshold
 from executors.machine.host import DiskSpace
 from executors.storage.store import BlobStore
 from statemachine.commands.artifacts import ForgetArtifact, RegisterArtifact
-from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.peers import JoinPeer
-from statemachine.feature_levels import LOAD_REPORTS, SUPPORTED_FEATURE_LEVEL
 from statemachine.types import PeerFacts
 from tests.executors.agent.test_gpu_monitor import LOOKING
 from tests.executors.agents import run_agent_node, run_async_test
@@ -43,16 +41,6 @@ def test_the_join_carries_the_facts_of_the_machine_and_its_first_gpu_scan(tmp_pa
             facts = one.cluster.state.peers["n1"].facts
             assert [g.uuid for g in facts.gpus] == ["GPU-0"]
             assert (facts.cpu_slots, facts.labels, facts.not_ready) == (3, ("fast",), "")
-
-    run_async_test(go)
-
-
-def test_machine_load_is_reported_once_all_nodes_support_it(tmp_path: Path) -> None:
-    async def go() -> None:
-        async with run_agent_node(tmp_path, level=LOAD_REPORTS - 1, options=EAGER, gpus=ScriptedGpus()) as one:
-            assert not one.cluster.state.peers["n1"].load
-            one.cluster.apply_commands(RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL))
-            await wait_until_async(lambda: one.cluster.state.peers["n1"].load)
 
     run_async_test(go)
 

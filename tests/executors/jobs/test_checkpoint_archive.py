@@ -35,10 +35,10 @@ def directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return path
 
 
-def moved(directory: Path, *, links: bool = True, exact: bool = True) -> Path:
+def moved(directory: Path) -> Path:
     packed, destination = directory.parent / "packed", directory.parent / "other node/w"
     with packed.open("wb") as file:
-        assert pack_checkpoint_directory(directory, file, "w", links=links, exact=exact)
+        assert pack_checkpoint_directory(directory, file, "w")
     unpack_checkpoint_archive(packed, destination, "digest")
     return destination
 
@@ -70,15 +70,6 @@ def test_a_link_to_a_file_elsewhere_is_copied_and_other_links_are_left_out(direc
     assert sorted(path.name for path in restored.iterdir()) == ["model", "step1"]
     assert not (restored / "model").is_symlink()
     assert (restored / "model").read_text() == "outside"
-
-
-def test_links_become_copies_for_nodes_of_earlier_releases(directory: Path) -> None:
-    os.link(directory / "step1/net.pt", directory / "best.pt")
-    (directory / "latest.pt").symlink_to("best.pt")
-    restored = moved(directory, links=False, exact=False)
-    with tarfile.open(directory.parent / "packed") as tar:
-        assert all(member.isreg() for member in tar)
-    assert [(restored / name).read_text() for name in ("best.pt", "latest.pt")] == ["weights"] * 2
 
 
 @pytest.mark.parametrize(
@@ -129,8 +120,8 @@ def test_an_empty_directory_has_no_snapshot(directory: Path, tmp_path: Path) -> 
 def test_a_change_during_the_copy_discards_it(
     directory: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, change: Callable[[Path], object]
 ) -> None:
-    def pack_and_change(source: Path, file: IO[bytes], comment: str, exact: bool) -> None:
-        pack_checkpoint_directory(source, file, comment, exact=exact)
+    def pack_and_change(source: Path, file: IO[bytes], comment: str) -> None:
+        pack_checkpoint_directory(source, file, comment)
         change(directory)
 
     monkeypatch.setattr(checkpoint_archive, "pack_checkpoint_directory", pack_and_change)
@@ -194,17 +185,8 @@ def test_the_restored_directory_has_exactly_what_the_program_wrote(directory: Pa
     assert is_directory_as_new_as_archive(restored, "digest")
 
 
-def test_an_archive_for_release_0_4_0_has_no_entry_that_it_rejects(directory: Path) -> None:
-    (directory / ".saved").write_text("mine")
-    (directory / "empty").mkdir()
-    moved(directory, exact=False)
-    with tarfile.open(directory.parent / "packed") as tar:
-        assert tar.getnames() == ["step1/net.pt"]
-
-
-@pytest.mark.parametrize("exact", [True, False])
 @pytest.mark.parametrize("attribute", ["st_mtime_ns", "st_ctime_ns"])
-def test_saves_keep_their_order_in_time(directory: Path, attribute: str, exact: bool) -> None:
+def test_saves_keep_their_order_in_time(directory: Path, attribute: str) -> None:
     names = ["step1", "z.pt", "step900", "step1000", "last.ckpt", "a.pt"]
     for number, name in enumerate(names):
         path, time_s = directory / name, 1_700_000_000 + number / 1000
@@ -217,12 +199,21 @@ def test_saves_keep_their_order_in_time(directory: Path, attribute: str, exact: 
         else:
             path.touch()
         os.utime(path, (time_s, time_s), follow_symlinks=False)
-    restored = moved(directory, exact=exact)
+    restored = moved(directory)
     times = [getattr((restored / name).lstat(), attribute) for name in names]
     assert times == sorted(set(times))
     first_archive = (directory.parent / "packed").read_bytes()
-    moved(restored, exact=exact)
+    moved(restored)
     assert (restored.parent / "packed").read_bytes() == first_archive, "an unchanged checkpoint keeps its digest"
+
+
+def test_a_stored_archive_without_directories_dates_each_directory_by_its_newest_file(directory: Path) -> None:
+    packed, restored = directory.parent / "packed", directory.parent / "restored"
+    with tarfile.open(packed, "w") as tar:
+        tar.add(directory / "step1/net.pt", "step1/net.pt")
+    unpack_checkpoint_archive(packed, restored, "digest")
+    assert (restored / "step1/net.pt").read_text() == "weights"
+    assert (restored / "step1").stat().st_mtime == 1_000
 
 
 @pytest.mark.parametrize(
@@ -234,24 +225,6 @@ def test_saves_keep_their_order_in_time(directory: Path, attribute: str, exact: 
     ],
 )
 def test_the_marker_of_release_0_4_0_leaves_the_directory(directory: Path, use: Callable[[Path], object]) -> None:
-    (directory / ".saved").write_text("ab" * 32)
-    use(directory)
-    assert list_tree(directory) == ["step1", "step1/net.pt"]
-    assert is_directory_as_new_as_archive(directory, "ab" * 32)
-
-
-@pytest.mark.parametrize(
-    ("before_downgrade", "use"),
-    [
-        ("ab" * 32, lambda directory: is_directory_as_new_as_archive(directory, "ab" * 32)),
-        ("cd" * 32, lambda directory: take_snapshot(directory.parent, "w", "", exact=False)),
-        ("cd" * 32, lambda directory: pack_checkpoint_directory(directory, io.BytesIO(), "w", exact=False)),
-    ],
-)
-def test_the_marker_of_release_0_4_0_leaves_again_after_a_downgrade(
-    directory: Path, before_downgrade: str, use: Callable[[Path], object]
-) -> None:
-    checkpoint_archive.record_base_digest(directory, before_downgrade)
     (directory / ".saved").write_text("ab" * 32)
     use(directory)
     assert list_tree(directory) == ["step1", "step1/net.pt"]
@@ -323,15 +296,14 @@ def test_the_hashes_tell_a_save_from_logs_and_text_files(
     assert tuple(old != new for old, new in zip(before, hash_directory_contents(restored), strict=True)) == changed
 
 
-@pytest.mark.parametrize("links", [False, True])
-def test_a_moved_checkpoint_keeps_its_executable_bits(directory: Path, links: bool) -> None:
+def test_a_moved_checkpoint_keeps_its_executable_bits(directory: Path) -> None:
     for path in (directory / "engine", directory.parent / "outside"):
         path.write_text("#!/bin/sh\n")
         path.chmod(0o6777)
     (directory / "hard").hardlink_to(directory / "engine")
     (directory / "latest").symlink_to("engine")
     (directory / "copied").symlink_to(directory.parent / "outside")
-    restored = moved(directory, links=links, exact=links)
+    restored = moved(directory)
     modes = {path.name: path.stat().st_mode for path in checkpoint_archive.list_files_and_links(restored)}
     assert {name for name, mode in modes.items() if mode & 0o100} == {"engine", "hard", "latest", "copied"}
     assert not any(mode & 0o7022 for mode in modes.values())

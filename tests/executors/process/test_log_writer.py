@@ -138,7 +138,7 @@ def test_a_tail_has_the_requested_lines_or_starts_with_a_marker(tmp_path: Path, 
     assert tail_file(tmp_path, "stdout", line_count).encode() == expected
 
 
-def test_the_mirror_follows_a_log_that_an_earlier_shim_truncates(tmp_path: Path) -> None:
+def test_the_mirror_follows_a_log_that_the_program_truncates(tmp_path: Path) -> None:
     host, gateway = tmp_path / "host", tmp_path / "gateway"
     for path in (host, gateway):
         path.mkdir()

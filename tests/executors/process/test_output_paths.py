@@ -114,13 +114,3 @@ def test_the_outputs_of_a_result_file(tmp_path: Path) -> None:
     (tmp_path / "result.json").write_text(json.dumps({"outputs": listed}))
     outputs = OutputPaths(str(tmp_path), build_order())
     assert [outputs.is_output(f"out/{output['path']}") for output in listed] == [False, True, True, True]
-
-
-def test_an_order_of_an_earlier_agent_keeps_every_possible_input_protected(tmp_path: Path) -> None:
-    order = build_order(OutputRule("*.csv", "rows", "lines", "rows"))
-    del order["taken_outputs"], order["is_training"]
-    for pattern in order["outputs"]:
-        del pattern["is_counted"]
-    outputs = OutputPaths(str(tmp_path), order)
-    assert outputs.is_output("out/rows.csv")
-    assert not outputs.is_output("inputs/state/gpu.csv")

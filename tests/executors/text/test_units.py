@@ -1,4 +1,4 @@
-"""Sizes and durations keep the values that release 0.4.0 gave them, in node settings and on the command line."""
+"""The values of sizes and durations, in node settings and on the command line."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ def test_a_size_setting_has_the_value_that_pydantic_gives_it(amount, space, unit
     amount=AMOUNTS,
     space=SPACES,
     power=st.integers(1, 4),
-    suffix=st.sampled_from(["", "b", "bb", "i", "ib", "ibb"]),
+    suffix=st.sampled_from(["", "b", "i", "ib"]),
     case=CASES,
 )
 def test_a_size_option_is_binary_unless_its_unit_is_decimal(amount, space, power, suffix, case) -> None:

@@ -181,7 +181,7 @@ class Agents:
         state, suspects = self._world.state, machine.gpu_suspects
         failures = suspects.list_repeated_failures_by_gpu()
         suspects.mark_gpus_suspect(find_gpus_causing_failures(state, machine.name, failures))
-        for drain in suspects.build_drains(machine.name, state.timing.gpu_suspect_ms, state.cluster.feature_level):
+        for drain in suspects.build_drains(machine.name, state.timing.gpu_suspect_ms):
             self._world.record_event("automatic drain", drain.gpu)
             self._cluster.apply(drain)
             suspects.clear_suspicion(drain.gpu)

@@ -19,7 +19,6 @@ from executors.jobs.checkpoint_snapshot import SNAPSHOT
 from executors.storage.upload import Uploader, UploadFailed
 from statemachine.artifacts import checkpoint_needs
 from statemachine.artifacts.replication import PlannedCopy
-from statemachine.feature_levels import CHECKPOINT_REPLICATION, EXACT_CHECKPOINTS
 from statemachine.replica import ReplicaError
 from statemachine.state import State
 from statemachine.work import checkpoints
@@ -64,8 +63,7 @@ class CheckpointReplicator:
     @property
     def _interval_s(self) -> float:
         """The checkpoint interval in seconds, or 0 if replication is disabled."""
-        enabled = self._resources.replica.feature_level >= CHECKPOINT_REPLICATION and not self._runner.job.rank
-        return self._runner.runtime.timing.checkpoint_ms / 1000 if enabled else 0.0
+        return 0.0 if self._runner.job.rank else self._runner.runtime.timing.checkpoint_ms / 1000
 
     async def run(self) -> None:
         """Replicate until cancelled, or until the job belongs to another node."""
@@ -107,8 +105,7 @@ class CheckpointReplicator:
     async def _store_changed_checkpoint(self) -> None:
         """Store and register the checkpoint directory if it has changed. Raises BadCheckpoint and OSError."""
         runner, resources = self._runner, self._resources
-        is_exact = resources.replica.feature_level >= EXACT_CHECKPOINTS
-        snapshot = await resources.driver.snapshot_checkpoint(runner.folder, self._fingerprint, is_exact)
+        snapshot = await resources.driver.snapshot_checkpoint(runner.folder, self._fingerprint)
         if snapshot.problem:
             raise BadCheckpoint(snapshot.problem)
         if not snapshot.size_bytes:

@@ -17,9 +17,8 @@ from executors.storage.fetch import FetchFailed
 from statemachine import queries
 from statemachine.artifacts.result_copies import get_store_node
 from statemachine.commands.checkpoints import CheckpointContents, ReportResume, SaveCheckpoint2
-from statemachine.commands.jobs import ReportCheckpointProblem, SaveCheckpoint
+from statemachine.commands.jobs import ReportCheckpointProblem
 from statemachine.errors import Done
-from statemachine.feature_levels import CHECKPOINT_FALLBACK, CHECKPOINT_REPLICATION, EXACT_CHECKPOINTS
 from statemachine.jobs.replacements import may_run_twice
 from statemachine.queries import ResolvedInput
 from statemachine.replica import ReplicaError
@@ -73,7 +72,7 @@ async def report_resumption(runner: JobContext, prepared: PreparedJob) -> None:
     """Tell the cluster which files the program finds, so that it can tell later whether the program has saved."""
     resources, work, restored = runner.resources, runner.assignment.work, runner.assignment.checkpoint
     is_first_start = work.grants == 1 and runner.restarts.failure is None
-    if is_first_start or runner.job.rank or resources.replica.feature_level < CHECKPOINT_FALLBACK:
+    if is_first_start or runner.job.rank:
         return
     try:
         hashes = await runner.stop_requests.await_interruptible_step(
@@ -145,10 +144,7 @@ async def save_checkpoint(runner: JobContext) -> None:
             await resources.run_in_disk_pool(checkpoint.unpack, fetched, "")
             await resources.run_in_disk_pool(fetched.unlink)  # The archive would count against the space for logs.
         await _reject_truncated_checkpoint(runner)
-        level = resources.replica.feature_level
-        packed = await resources.run_in_disk_pool(
-            checkpoint.pack, links=level >= CHECKPOINT_REPLICATION, exact=level >= EXACT_CHECKPOINTS
-        )
+        packed = await resources.run_in_disk_pool(checkpoint.pack)
         is_registered = packed is not None and await register_checkpoint(runner, *packed, final=True)
     except JobPreparationCancelled:
         return
@@ -166,7 +162,7 @@ async def save_checkpoint(runner: JobContext) -> None:
 async def _reject_truncated_checkpoint(runner: JobContext) -> None:
     """Raise BadCheckpoint if the process was killed while saving and the work item has an earlier checkpoint.
 
-    This protects ZIP files without a failed job, and is the only protection below feature level 5.
+    Without this check, the cluster would fall back to the earlier checkpoint only after another job has failed.
     """
     resources, directory = runner.resources, runner.checkpoint.path
     truncated = await resources.run_in_disk_pool(find_truncated_checkpoint_file, directory)
@@ -189,10 +185,8 @@ async def register_checkpoint(runner: JobContext, digest: str, size_bytes: int, 
     """
     resources, blobs = runner.resources, runner.resources.store.blobs
     with blobs.pin_files([digest]):  # The cluster may take a long time to respond.
-        command: SaveCheckpoint | SaveCheckpoint2 = SaveCheckpoint(*runner.key, digest, size_bytes)
-        if resources.replica.feature_level >= CHECKPOINT_FALLBACK:
-            hashes = await resources.run_in_disk_pool(hash_archive_contents, blobs.path_for_digest(digest))
-            command = SaveCheckpoint2(*runner.key, digest, size_bytes, CheckpointContents(*hashes), final)
+        hashes = await resources.run_in_disk_pool(hash_archive_contents, blobs.path_for_digest(digest))
+        command = SaveCheckpoint2(*runner.key, digest, size_bytes, CheckpointContents(*hashes), final)
         result = await runner.report_to_cluster(command)
         accepted = isinstance(result, Done) and (bool(result.value) or await _is_registered(runner, digest))
     if accepted:
@@ -214,11 +208,10 @@ async def report_checkpoint_not_saved(runner: JobContext, error: str) -> None:
 
 
 async def report_checkpoint_problem(runner: JobContext, text: str, *, lost: bool) -> None:
-    """Report a checkpoint problem as a cluster event, if the feature level supports it."""
-    if runner.resources.replica.feature_level >= CHECKPOINT_REPLICATION:
-        # The text may contain file names that are not valid UTF-8.
-        printable = text.encode("utf-8", "replace").decode()[:MAX_PROBLEM_CHARS]
-        await runner.report_to_cluster(ReportCheckpointProblem(*runner.key, lost, printable))
+    """Report a checkpoint problem as a cluster event."""
+    # The text may contain file names that are not valid UTF-8.
+    printable = text.encode("utf-8", "replace").decode()[:MAX_PROBLEM_CHARS]
+    await runner.report_to_cluster(ReportCheckpointProblem(*runner.key, lost, printable))
 
 
 def has_item_completed(runner: JobContext) -> bool:

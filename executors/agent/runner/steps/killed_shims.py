@@ -10,7 +10,6 @@ from executors.agent.runner.steps.stop_requests import JobPreparationCancelled
 from executors.process import shim_client, shim_files
 from executors.process.kill_evidence import EVIDENCE_FILE
 from executors.results import killed_shims
-from statemachine.feature_levels import KILLED_SHIMS
 
 #: A shutdown or a batch system sends SIGTERM to the shims and the node at once. The node has reacted within this time.
 SHUTDOWN_NOTICE_S = 2.5
@@ -22,13 +21,12 @@ async def attribute_killed_shim(runner: JobContext, outcome: JobOutcome) -> None
         return
     ended = await resources.run_in_disk_pool(shim_client.read_exit_record, runner.folder.path)
     if ended is None:
-        # Only jobs that started at the required feature level have evidence. A restarted node may not know the level.
         evidence = await resources.run_in_disk_pool(_read_kill_evidence, runner.folder.path)
         if evidence is not None:
             outcome.record_failure(killed_shims.classify_killed_shim(runner.job.job, evidence))
         return
     was_terminated = ended.cause in killed_shims.SIGNALS_BY_CAUSE and outcome.failure.error_class == "stopped"
-    if was_terminated and resources.replica.feature_level >= KILLED_SHIMS and await _has_node_kept_running(runner):
+    if was_terminated and await _has_node_kept_running(runner):
         outcome.record_failure(killed_shims.build_signaled_shim_failure(killed_shims.SIGNALS_BY_CAUSE[ended.cause]))
 
 

@@ -9,7 +9,6 @@ from msgspec.structs import replace
 from executors.agent.runner.steps.step import JobContext, JobOutcome, PreparedJob
 from executors.tracking.reader import LossFileReader, encode_loss_file
 from statemachine.commands.jobs import CompleteJob, FailJob, LossFile
-from statemachine.feature_levels import LOSS_CURVE_FILES
 
 log = logging.getLogger(__name__)
 
@@ -38,7 +37,7 @@ async def record_losses(runner: JobContext, outcome: JobOutcome | None = None) -
 
 async def attach_loss_file(runner: JobContext, report: CompleteJob | FailJob) -> CompleteJob | FailJob:
     """Store a training job's curves on this node, and name their file in its report. A failure is only logged."""
-    if runner.losses is None or runner.resources.replica.feature_level < LOSS_CURVE_FILES:
+    if runner.losses is None:
         return report
     try:
         return replace(report, loss_file=await runner.resources.run_in_disk_pool(_store_loss_file, runner))

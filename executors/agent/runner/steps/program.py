@@ -24,14 +24,9 @@ from executors.storage.file_copies import ProgramNotInstalled
 from executors.text.files import InvalidTextError
 from executors.threads import run_in_thread_pool
 from executors.tracking.recorder import LOSS_KEYWORDS
-from statemachine.feature_levels import KILLED_SHIMS, PROGRAM_STATUS
-from statemachine.queries import Assignment
 from statemachine.settings.templates import Template
-from statemachine.versioned_structs import convert_to_lowest_feature_level
 
 log = logging.getLogger(__name__)
-
-_encode = msgspec.msgpack.Encoder().encode
 
 
 async def fail_if_job_template_missing(runner: JobContext, prepared: PreparedJob) -> None:
@@ -67,8 +62,6 @@ def _handle_missing_program(runner: JobContext, error: ProgramNotInstalled) -> N
     """Release or fail a job whose program is missing here. Always raises JobPreparationCancelled or JobStartError."""
     if command := runner.assignment.work.command:
         raise build_command_not_found_error(command.argv[0], runner.job.peer) from error
-    if runner.resources.replica.feature_level < PROGRAM_STATUS:
-        raise JobStartError("user", str(error)) from error
     release_unrunnable_job(runner, runner.assignment.work.spec.template, str(error), error.paths)
 
 
@@ -107,7 +100,7 @@ def _write_job_files_and_render_command(
         order,
         taken_outputs=assignment.taken_outputs,
         cpus=resources.cpus,
-        sample_memory=resources.replica.feature_level >= KILLED_SHIMS,
+        sample_memory=True,
         reserved_bytes=runner.job.needs.ram_bytes,
         grace_s=runner.grace_s,
         margin_s=resources.options.margin_s,
@@ -125,7 +118,7 @@ async def start_program(runner: JobContext, prepared: PreparedJob) -> None:
     assert prepared.order is not None  # Set by `create_job_dir`.
     start_s = resources.clock.boot_s()
     lease_ends_s = runner.runtime.last_heartbeat_s + runner.job.lease_ms / 1000
-    assignment = _encode_assignment(runner.assignment)
+    assignment = msgspec.msgpack.encode(runner.assignment)
     start_record = (*runner.key, assignment, str(path), resources.boot_id, start_s)
     try:
         await run_in_thread_pool(resources.start_pool, resources.state_db.record_job_before_start, *start_record)
@@ -167,12 +160,3 @@ async def start_program(runner: JobContext, prepared: PreparedJob) -> None:
         runner.kill()
     elif runner.stop_requests.release_reason:
         runner.stop("asked")
-
-
-def _encode_assignment(assignment: Assignment) -> bytes:
-    """Encode an assignment without newer default fields, so that a node can reattach to its jobs after a downgrade.
-
-    Earlier releases reject unknown fields.
-    """
-    template = assignment.template and convert_to_lowest_feature_level(assignment.template)
-    return _encode(replace(assignment, template=template))

@@ -31,7 +31,6 @@ from executors.storage.tar_extraction import TreeArchiveError
 from executors.storage.upload import UploadFailed
 from statemachine.commands import encode_command, explain_invalid_command
 from statemachine.commands.jobs import CompleteJob
-from statemachine.feature_levels import CODE_VERSIONS
 from statemachine.replica import ReplicaError
 from statemachine.schema.artifacts import RECORDS, TRAINING_STATE
 from statemachine.schema.jobs import Job
@@ -116,7 +115,7 @@ async def reject_duplicate_games(runner: JobContext, outcome: JobOutcome) -> Non
 async def publish_job_result(runner: JobContext, outcome: JobOutcome) -> None:
     if outcome.success is not None:
         resources, commit = runner.resources, runner.folder.source_commit
-        if commit and not runner.job.version and resources.replica.feature_level >= CODE_VERSIONS:
+        if commit and not runner.job.version:
             other_metrics = list(outcome.success.metrics.items())[: MAX_METRICS - 1]
             outcome.success = replace(outcome.success, metrics={**dict(other_metrics), COMMIT: commit})
         now_ms = resources.clock.wall_ms()

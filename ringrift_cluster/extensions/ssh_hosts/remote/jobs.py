@@ -193,11 +193,11 @@ class JobRequestHandler:
         with self._root.hold_file_lock(self._root.job_dir_path(name).name):
             return {"size": pack_checkpoint(self._root.job_dir_path(name))}
 
-    def snapshot_checkpoint(self, name: str, work: str, previous: str, exact: bool) -> dict[str, Any]:
+    def snapshot_checkpoint(self, name: str, work: str, previous: str) -> dict[str, Any]:
         """Archive a running job's checkpoint into its directory, if it has changed and is fully written."""
         folder = self._root.job_dir_path(name)
         with self._root.hold_file_lock(folder.name):
-            return checkpoint_snapshot.take_snapshot(folder, work, previous, exact)._asdict()
+            return checkpoint_snapshot.take_snapshot(folder, work, previous)._asdict()
 
     def list_output_files(self, name: str, globs: list[str]) -> dict[str, Any]:
         """Return the sizes of the regular files that match `globs`, including SQLite sidecar files.

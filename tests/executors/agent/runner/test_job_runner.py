@@ -13,7 +13,6 @@ from executors.machine import host
 from executors.process import control as process_control
 from statemachine.commands.jobs import FailJob, StopJob
 from statemachine.commands.work import CancelWork
-from statemachine.feature_levels import PROGRAM_STATUS, SUPPORTED_FEATURE_LEVEL
 from statemachine.schema.jobs import Actual
 from statemachine.schema.work import WorkStatus
 from statemachine.settings.templates import Template
@@ -97,19 +96,14 @@ async def test_failure_is_reported_with_its_class_and_final_output(
         assert one.cluster.work("w").status is WorkStatus.PENDING
 
 
-@pytest.mark.parametrize(
-    ("template", "words", "level"),
-    [("bad", "{missing}", SUPPORTED_FEATURE_LEVEL), ("absent", "/no/such/program", PROGRAM_STATUS - 1)],
-)
-async def test_a_job_that_cannot_start_says_why(tmp_path: Path, template: str, words: str, level: int) -> None:
-    async with run_agent_node(tmp_path, level=level) as one:
+async def test_a_job_that_cannot_start_says_why(tmp_path: Path) -> None:
+    async with run_agent_node(tmp_path) as one:
         one.cluster.change_setting("template/bad", Template(argv=("{python}", "{missing}")))
-        one.cluster.change_setting("template/absent", Template(argv=("/no/such/program",)))
-        one.cluster.add_work("w", template)
+        one.cluster.add_work("w", "bad")
         job = one.cluster.place_work("w", "n1")
         await wait_until_async(lambda: one.cluster.state.jobs[job.job].actual is Actual.FAILED)
         row = one.cluster.state.jobs[job.job]
-        assert words in row.error
+        assert "{missing}" in row.error
         assert row.error_class == "user"
 
 

@@ -57,7 +57,7 @@ class FailedTraining:
         (tmp_path / "saved").mkdir()
         (tmp_path / "saved" / "saved").write_text("C")
         with (tmp_path / "checkpoint").open("wb") as file:
-            pack_checkpoint_directory(tmp_path / "saved", file, comment="t", links=True, exact=True)
+            pack_checkpoint_directory(tmp_path / "saved", file, comment="t")
         self._checkpoint = self._store((tmp_path / "checkpoint").read_bytes(), register=False)
         self.state_dir = tmp_path / "state"
         self.state_dir.mkdir()

@@ -12,7 +12,6 @@ import pytest
 
 from executors.agent.runner.steps import checkpoints
 from statemachine.commands.work import AddWork
-from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from statemachine.schema.checkpoints import CheckpointRecord
 from statemachine.schema.work import WorkStatus
 from statemachine.settings.templates import Restart
@@ -88,7 +87,6 @@ def build_runner(records: tuple[str, ...], chosen: str, *, is_restart: bool = Fa
     runner.assignment.work.checkpoints = tuple(CheckpointRecord(digest, "w.1") for digest in records)
     runner.assignment.checkpoint = SimpleNamespace(digest=chosen) if chosen else None
     runner.resources = Mock(driver=AsyncMock(), run_in_disk_pool=asyncio.to_thread)
-    runner.resources.replica.feature_level = SUPPORTED_FEATURE_LEVEL
     runner.stop_requests.await_interruptible_step = await_step
     return runner
 
@@ -100,7 +98,7 @@ def build_runner(records: tuple[str, ...], chosen: str, *, is_restart: bool = Fa
         pytest.param(("new",), "", False, 1, id="starting over"),
         pytest.param(("new", "old"), "new", False, 0, id="the directory may be newer than the latest checkpoint"),
         pytest.param((), "", False, 0, id="the directory is the only copy"),
-        pytest.param((), "new", False, 0, id="level 4"),
+        pytest.param((), "new", False, 0, id="a checkpoint that was saved at level 4"),
         pytest.param(("new", "old"), "old", True, 0, id="a restart after the fallback"),
     ],
 )

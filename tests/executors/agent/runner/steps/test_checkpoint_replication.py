@@ -18,11 +18,10 @@ from statemachine.artifacts.replication import PlannedCopy
 from statemachine.commands import decode_command, encode_command
 from statemachine.commands.artifacts import AddHolder
 from statemachine.commands.checkpoints import SaveCheckpoint2
-from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.jobs import FailJob, SaveCheckpoint, StopJob
 from statemachine.commands.peers import JoinPeer
 from statemachine.commands.work import AddWork
-from statemachine.feature_levels import CHECKPOINT_REPLICATION, SUPPORTED_FEATURE_LEVEL
+from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from statemachine.replica import CommittedProposal
 from statemachine.schema.jobs import Job
 from statemachine.schema.work import WorkStatus
@@ -114,21 +113,17 @@ async def test_by_default_a_running_job_registers_its_checkpoint_after_5_minutes
         assert cluster.work("w").status is WorkStatus.RUNNING
 
 
-@pytest.mark.parametrize(
-    ("level", "interval_ms"), [(CHECKPOINT_REPLICATION - 1, QUICK.checkpoint_ms), (SUPPORTED_FEATURE_LEVEL, 0)]
-)
-async def test_replication_is_off_until_the_level_and_the_setting_allow_it(
-    tmp_path: Path, snapshots: list[CheckpointSnapshot], level: int, interval_ms: int
+async def test_replication_is_off_until_the_setting_allows_it(
+    tmp_path: Path, snapshots: list[CheckpointSnapshot]
 ) -> None:
     overdue_ms = 2 * QUICK.checkpoint_ms
-    timing = replace(PATIENT, checkpoint_ms=interval_ms)
-    async with run_agent_node(tmp_path, timing, level) as worker:
+    timing = replace(PATIENT, checkpoint_ms=0)
+    async with run_agent_node(tmp_path, timing) as worker:
         await worker.start_program(WAIT)
         worker.cluster.advance_clock(overdue_ms / 1000)
         beats = len(worker.cluster.beats)
         await worker.cluster.advance_until(lambda: len(worker.cluster.beats) > beats + 5)
         assert not snapshots
-        worker.cluster.apply_commands(RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL))
         enable(worker.cluster)
         await save(worker.cluster, tmp_path / "checkpoints/w", "1")
 

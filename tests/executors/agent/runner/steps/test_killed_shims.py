@@ -15,7 +15,6 @@ from executors.agent.runner.steps.killed_shims import SHUTDOWN_NOTICE_S
 from executors.process import control as process_control
 from executors.process import memory_samples, shim_files
 from statemachine.commands.work import RunCommand
-from statemachine.feature_levels import KILLED_SHIMS
 from statemachine.schema.jobs import LIVE_JOB, Job
 from tests.executors.agents import WAIT, AgentNode, build_python_template, list_job_pids, run_agent_node
 from tests.support.memory_cluster import PATIENT
@@ -80,12 +79,6 @@ async def test_job_that_kills_its_shim_uses_up_its_attempts_and_spares_the_other
             job = node.cluster.place_work("w", "n1")
         await wait_for_failure(node, job)
         assert (node.cluster.work("w").status, node.cluster.state.jobs[other_job.job].actual) == ("failed", "running")
-
-
-async def test_killed_shim_is_a_fault_of_the_node_below_the_feature_level(tmp_path: Path) -> None:
-    async with run_agent_node(tmp_path, level=KILLED_SHIMS - 1) as node:
-        job = node.assign_job(build_python_template(KILLS_SHIM))
-        assert await wait_for_failure(node, job) == ("infrastructure", 0)
 
 
 async def test_shim_that_fails_by_itself_is_not_held_against_the_job(tmp_path: Path) -> None:

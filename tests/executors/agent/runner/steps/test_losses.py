@@ -71,7 +71,7 @@ def test_rows_that_a_metrics_file_had_before_the_job_are_not_recorded(tmp_path: 
 
 
 @pytest.mark.system
-@pytest.mark.parametrize("obstacle", ["", "no losses", "full disk", "earlier level"])
+@pytest.mark.parametrize("obstacle", ["", "no losses", "full disk"])
 @pytest.mark.parametrize("exit_code", [0, 3])
 def test_an_ended_job_stores_its_curves_if_it_can(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, exit_code: int, obstacle: str
@@ -81,8 +81,6 @@ def test_an_ended_job_stores_its_curves_if_it_can(
 
     if obstacle == "full disk":
         monkeypatch.setattr(BlobStore, "add", refuse_file)
-    elif obstacle == "earlier level":
-        monkeypatch.setattr("executors.agent.runner.steps.losses.LOSS_CURVE_FILES", 1_000)
     line = "" if obstacle == "no losses" else "step 7 loss 0.5"
     code = f"print({line!r}); open('out/model', 'w').write('weights'); raise SystemExit({exit_code})"
     template = build_python_template(code, outputs=(OutputRule(glob="model", kind="model"),))
