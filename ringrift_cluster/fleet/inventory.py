@@ -11,15 +11,12 @@ import msgspec
 from msgspec.structs import replace
 
 from ringrift_cluster.config.members import DEFAULT_PORT, format_host_port
-from ringrift_cluster.config.prices import round_price_up_to_cents
 from ringrift_cluster.protocol.fleet import ChangedMachine, Fleet, MachineChange, MachineView
-from statemachine.feature_levels import PRICE_HISTORY, TERMINATION_CONSENT
 from statemachine.nodes import rentals
 from statemachine.schema.cluster import Setting, Voters
 from statemachine.schema.peers import Peer, PeerStatus
 from statemachine.settings import Machine, Rented
 from statemachine.state import State
-from statemachine.versioned_structs import reset_later_fields
 
 PREFIX = "machine/"
 #: Statuses of a machine that is expected to run a node. With any other status, no node is expected.
@@ -53,19 +50,10 @@ def format_voter_entries(voters: Voters) -> tuple[str, ...]:
     return tuple(format_voter_entry(voter.node, voter.url, voter.raft) for voter in voters.voters)
 
 
-def mark_for_termination(machine: Machine, reason: str, *, may_lose_files: bool, level: int) -> Machine:
+def mark_for_termination(machine: Machine, reason: str, *, may_lose_files: bool) -> Machine:
     """Return the inventory entry that records an operator's request to terminate a machine."""
-    rented = replace(machine.rented or Rented(type=machine.provider), ending=reason)
-    if level >= TERMINATION_CONSENT:
-        rented = replace(rented, ended_by="operator", may_lose_files=may_lose_files)
-    return replace(machine, rented=rented)
-
-
-def drop_fields_above_feature_level(machine: Machine, level: int) -> Machine:
-    """Return a machine without the fields that the given feature level cannot store."""
-    if machine.price_per_hour and level < PRICE_HISTORY:
-        machine = replace(machine, cents=round_price_up_to_cents(machine.price_per_hour))
-    return reset_later_fields(machine, level)
+    rented = machine.rented or Rented(type=machine.provider)
+    return replace(machine, rented=replace(rented, ending=reason, ended_by="operator", may_lose_files=may_lose_files))
 
 
 def compute_import_changes(

@@ -21,7 +21,6 @@ from ringrift_cluster.cli.render.table import Printable, Table
 from ringrift_cluster.client import Client
 from ringrift_cluster.fleet.saved_inventory import fetch_inventory, save_inventory
 from ringrift_cluster.protocol.fleet import ChangedMachine, Fleet, MachineChange, MachineView
-from statemachine.feature_levels import MACHINE_DETAILS, MACHINE_INVENTORY
 from statemachine.nodes.rentals import (
     STEM,
     matches_cluster_machine_name_format,
@@ -66,22 +65,12 @@ def import_hosts_file(
     except (OSError, text_files.InvalidTextError, hosts_file.InvalidHostsFile) as error:
         raise fail(f"{file} cannot be imported: {describe_read_error(error)}", EXIT_USAGE) from error
     existing = {view.name: view for view in call.client.fleet().machines}
-    level = max(call.client.feature_level().level, MACHINE_INVENTORY)
-    machines = {
-        name: inventory.drop_fields_above_feature_level(machine, level) for name, machine in parsed.machines.items()
-    }
-    changes = inventory.compute_import_changes(existing, machines, file.name)
+    changes = inventory.compute_import_changes(existing, parsed.machines, file.name)
     # If a host's entry cannot be parsed, keep its existing inventory record.
     changes = [entry for entry in changes if entry.change.name not in parsed.unreadable]
     refused = [] if dry_run else apply_inventory_changes(call.client, [entry.change for entry in changes])
     ignored = [IgnoredField(name, count, reason) for name, (count, reason) in parsed.ignored.items()]
     remarks = [*parsed.remarks, *parsed.unreadable.values()]
-    if machines != parsed.machines:
-        unsupported = (
-            "prices or jump hosts" if level < MACHINE_DETAILS else "fractions of a cent, so prices were rounded up"
-        )
-        advice = f"import the file again at level {max(level + 1, MACHINE_DETAILS)}"
-        remarks.append(f"feature level {level} does not support {unsupported}; {advice}")
     save_inventory(call.saved_cluster, call.client.fleet())
     call.emit(
         ImportResult(len(parsed.machines), parsed.understood, ignored, remarks, changes, refused, dry_run),

@@ -18,7 +18,6 @@ from ringrift_cluster.client import Client
 from ringrift_cluster.extensions.autoscaler.alerts import describe_unsuitable_machine_types
 from ringrift_cluster.protocol.fleet import MachineChange, Recommendations
 from ringrift_cluster.protocol.wire import decode_response
-from statemachine.feature_levels import TERMINATION_CONSENT
 from statemachine.nodes.rentals import (
     reset_machine_type_record,
     suspended_machine_types,
@@ -83,20 +82,14 @@ def terminate_cloud_machine(
 
     view = require_inventory_machine(call.client, machine, unless_rented=True)
     is_dead = bool(view.node_id) and call.client.peer(view.node_id).peer.status is PeerStatus.DEAD
-    level = call.client.feature_level().level
     reason = reason or "an operator gave it back"
-    updated = inventory.mark_for_termination(view.machine, reason, may_lose_files=is_dead, level=level)
+    updated = inventory.mark_for_termination(view.machine, reason, may_lose_files=is_dead)
     if refused := apply_inventory_changes(call.client, [MachineChange(machine, updated, view.version)]):
         raise fail(refused[0], EXIT_REFUSED)
     policy = decode_response(bytes(call.client.setting("autoscaling").value), Autoscaling)
     lines = [f"{machine} will be terminated {describe_when_machine_terminates(policy)}"]
-    if is_dead and level >= TERMINATION_CONSENT:
+    if is_dead:
         lines.append(f"! {view.node_id} is dead, so the files that exist only on that node will be lost")
-    elif is_dead:
-        lines.append(
-            f"! {view.node_id} is dead; if the node has the last copy of a file, the machine is kept until you run "
-            f"`ringrift-node nodes retire {view.node_id}`"
-        )
     if view.votes:
         node = view.node_id or machine
         lines.append(f"! {node} is a voter, and is kept until you run `ringrift-node cluster voters remove {node}`")

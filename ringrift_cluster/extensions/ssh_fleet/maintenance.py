@@ -8,6 +8,7 @@ from __future__ import annotations
 import http.client
 import json
 import os
+import re
 import shutil
 import socket
 import ssl
@@ -221,11 +222,13 @@ class NodeMaintenanceHandler(NodeInstallation):
         """Restore the uploaded backup as the cluster of `voter`. If that fails, the old Raft log stays in place."""
         backup, data_dir = self.folder / UPLOADED_BACKUP, self._get_data_dir()
         python = self.folder / "releases" / release / "bin" / "python"
+        # The way back from an upgrade can use a release before 0.5.0, which has no command group `cluster`.
+        command = ["restore"] if re.match(r"0\.[1-4]\.", release) else ["cluster", "restore"]
         with lock_installation(self.folder):
             archive = self.stop_node({}, archive_log=True)["archive"]
             try:
                 options = ("--data-dir", str(data_dir), "--cluster", voter, "--tls")
-                run_command(str(python), "-P", "-X", "utf8", "-m", "ringrift_cluster", "restore", str(backup), *options)
+                run_command(str(python), "-P", "-X", "utf8", "-m", "ringrift_cluster", *command, str(backup), *options)
             except (ServiceFailed, OSError):
                 if archive and not (data_dir / "raft").exists():
                     publish_directory(Path(archive), rename_to=data_dir / "raft")

@@ -99,7 +99,7 @@ class MachineRunner:
     def validate_forget_host_key_options(
         self, targets: Sequence[NamedMachine], current_inventory: Fleet | None
     ) -> None:
-        """Warn about each `--forget-host-key` that does not name a target, which release 0.4.0 accepted.
+        """Warn about each `--forget-host-key` that does not name a target.
 
         Raises InvalidFleetInputError if the cluster does not have the machine either. Pass None for a saved inventory,
         because it may lack a machine that exists.

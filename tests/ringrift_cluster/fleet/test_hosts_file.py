@@ -6,10 +6,9 @@ import pytest
 from msgspec import UNSET
 
 from executors.text.files import InvalidTextError
-from ringrift_cluster.fleet import hosts_file, inventory
+from ringrift_cluster.fleet import hosts_file
 from ringrift_cluster.fleet.hosts_file import InvalidHostsFile
 from ringrift_cluster.fleet.inventory import has_ready_status, is_coordinator
-from statemachine.feature_levels import PRICE_HISTORY
 from tests.support.messages import mentions, raises_with
 
 FILE = """
@@ -203,12 +202,9 @@ def test_a_price_is_read_as_people_write_it(written, cents):
     assert host(f"price_per_hour: '{written}'").machines["a"].cents == cents
 
 
-def test_a_fraction_of_a_cent_is_exact_from_level_4_and_rounded_up_below():
+def test_a_fraction_of_a_cent_is_exact():
     machine = host("price_per_hour: 0.0042").machines["a"]
     assert (machine.cents, machine.price_per_hour) == (None, "0.0042")
-    assert inventory.drop_fields_above_feature_level(machine, PRICE_HISTORY) == machine
-    rounded = inventory.drop_fields_above_feature_level(machine, PRICE_HISTORY - 1)
-    assert (rounded.cents, bool(rounded.price_per_hour)) == (1, False)
 
 
 @pytest.mark.parametrize("written", ["-1", "cheap", "nan"])

@@ -232,9 +232,9 @@ class Administrator:
     def _terminate(self, name: str) -> None:
         """Run `fleet terminate`."""
         machine = self._world.state.machines().get(name, Machine())
-        peer, level = self._world.state.peers.get(name), self._world.state.cluster.feature_level
+        peer = self._world.state.peers.get(name)
         is_dead = peer is not None and peer.status == "dead"
-        marked_machine = mark_for_termination(machine, REASON, may_lose_files=is_dead, level=level)
+        marked_machine = mark_for_termination(machine, REASON, may_lose_files=is_dead)
         self._spending.requested_terminations.add(name)
         if is_dead:
             for observe in self.consent_observers:

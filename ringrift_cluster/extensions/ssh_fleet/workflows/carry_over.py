@@ -38,7 +38,6 @@ from ringrift_cluster.fleet.cluster_access import ClusterAccess
 from ringrift_cluster.fleet.errors import InvalidFleetInputError, OperationAbortedError
 from ringrift_cluster.protocol.configs import PAUSED_BY_TRAIN
 from statemachine.errors import UNDECODABLE
-from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from statemachine.schema.peers import PeerStatus
 
 RECORD_FILE = "carry-over.json"
@@ -110,11 +109,6 @@ def carry_over_run(
             _replace_local_node(runner, client, run.node_id)
         else:
             _resume_last_training(client)
-        if (level := client.feature_level().level) < SUPPORTED_FEATURE_LEVEL:
-            runner.reporter.report_notice(
-                f"the cluster keeps the local run's feature level {level}; to enable the newer features, read the "
-                f"changelog's required actions, and run `ringrift-node cluster feature-level {SUPPORTED_FEATURE_LEVEL}`"
-            )
     _save_carried_run(cluster_files, structs.replace(run, is_finished=not missing_names))
     return missing_names
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import time
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
@@ -19,14 +18,10 @@ from ringrift_cluster.extensions.ssh_fleet.runner import MachineRunner
 from ringrift_cluster.extensions.ssh_fleet.ssh import SshMachineConnection
 from ringrift_cluster.extensions.ssh_fleet.workflows.cluster_requests import AsyncClusterRequester, JoinTokenIssuer
 from ringrift_cluster.fleet.errors import InvalidFleetInputError, OperationAbortedError
-from ringrift_cluster.fleet.inventory import drop_fields_above_feature_level
 from ringrift_cluster.fleet.unfinished_creation import get_unfinished_marker_path
 from ringrift_cluster.fleet.wheel import Wheel, WheelUnavailable, find_or_build_wheel
 from ringrift_cluster.protocol.fleet import MachineChange
-from statemachine.feature_levels import MACHINE_INVENTORY
-
-#: How long to retry adding a new machine to the inventory.
-INVENTORY_RETRY_S = 15.0
+from statemachine.versioned_structs import reset_later_fields
 
 
 def get_wheel_or_raise(source: str) -> Wheel:
@@ -116,6 +111,7 @@ def record_in_inventory(
 ) -> None:
     """Record new machines, host keys and installation directories. Raises OperationAbortedError."""
     inventory = {view.name: view for view in client.fleet().machines}
+    level = client.feature_level().level
     changes = []
     for target in targets:
         if target.name not in installed:
@@ -124,10 +120,12 @@ def record_in_inventory(
         machine = structs.replace(target.machine, user=result.user)
         if runner.access.root:
             machine = structs.replace(machine, folder=result.folder.removesuffix(f"/{target.name}"))
+        # `fleet restore --to` can start an earlier release, which rejects the fields of later feature levels.
+        machine = reset_later_fields(machine, level)
         entry = inventory.get(target.name)
         if entry is None or entry.machine != machine:
             changes.append(MachineChange(target.name, machine, entry.version if entry else 0))
-    _update_inventory_with_retries(client, changes)
+    _update_inventory(client, changes)
     # A repeated `fleet create` does not read the inventory, so it needs the accepted keys until it has finished.
     if get_unfinished_marker_path(SavedClusterDirectory.for_current_user()).exists():
         return
@@ -135,25 +133,10 @@ def record_in_inventory(
         runner.accepted_host_keys.mark_as_recorded([target for target in targets if target.name in installed])
 
 
-def _update_inventory_with_retries(client: Client, changes: list[MachineChange]) -> None:
-    # A new cluster accepts machine records only after its leader has raised the feature level.
-    deadline = time.monotonic() + INVENTORY_RETRY_S
-    while changes:
-        level = client.feature_level().level
-        compatible = [
-            MachineChange(
-                change.name,
-                change.machine and drop_fields_above_feature_level(change.machine, level),
-                change.expected_version,
+def _update_inventory(client: Client, changes: list[MachineChange]) -> None:
+    results = client.change_machines(changes, by="fleet install") if changes else []
+    for change, result in zip(changes, results, strict=True):
+        if result.code:
+            raise OperationAbortedError(
+                f"{change.name} is ready, but could not be added to the inventory: {result.detail}"
             )
-            for change in changes
-        ]
-        results = client.change_machines(compatible if level >= MACHINE_INVENTORY else changes, by="fleet install")
-        refusals = [(change, result.detail) for change, result in zip(changes, results, strict=True) if result.code]
-        if not refusals:
-            return
-        if time.monotonic() > deadline:
-            change, reason = refusals[0]
-            raise OperationAbortedError(f"{change.name} is ready, but could not be added to the inventory: {reason}")
-        changes = [change for change, _ in refusals]
-        time.sleep(0.2)  # Give the leader time to raise the level before the next attempt.

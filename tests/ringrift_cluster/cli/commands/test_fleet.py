@@ -24,10 +24,9 @@ from ringrift_cluster.extensions.ssh_fleet.machines import NamedMachine, resolve
 from ringrift_cluster.extensions.ssh_fleet.ssh import SshAccessOptions
 from ringrift_cluster.extensions.ssh_fleet.update import MachineUpdateResult, UpdateOutcome
 from ringrift_cluster.extensions.ssh_fleet.workflows.update import format_update_outcome
-from ringrift_cluster.fleet.inventory import drop_fields_above_feature_level
 from ringrift_cluster.protocol.fleet import Fleet, MachineView
 from statemachine.commands.peers import JoinPeer, ReportPeerConnection
-from statemachine.feature_levels import MACHINE_DETAILS, RENTAL_RECORDS, SUPPORTED_FEATURE_LEVEL
+from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from statemachine.settings import Machine, Rental, Rentals
 from statemachine.settings.autoscaling import MachineReport, MachineSize, MachineTypeRecord
 from statemachine.types import PeerFacts
@@ -58,13 +57,11 @@ def rentals() -> Rentals:
 
 
 @pytest.fixture
-def fleet(tmp_path: Path, level: int, rentals: Rentals) -> Iterator[Callable[..., str]]:
-    voter = FakeVoter("a", tmp_path, level=level)
+def fleet(tmp_path: Path, rentals: Rentals) -> Iterator[Callable[..., str]]:
+    voter = FakeVoter("a", tmp_path)
     facts = PeerFacts(cpu_slots=4, release="0.2.0", feature_level=SUPPORTED_FEATURE_LEVEL)
     joined = (JoinPeer(name, 1, "boot", "follower", "", facts) for name in ("gpu-1", "gpu-9"))
-    voter.commit_commands(*joined)
-    if level >= RENTAL_RECORDS:
-        voter.commit_commands(change_setting("rentals", rentals))
+    voter.commit_commands(*joined, change_setting("rentals", rentals))
     services = build_services(voter, {"a": "http://127.0.0.1:1"})
     decision = ScalingDecision((), {}, 2, 0, 0, "nothing waits", RentalCosts(5, 40, 900))
     services.scaling = lambda: describe_scaling_decision(decision)
@@ -102,17 +99,6 @@ def test_a_hosts_file_is_imported_compared_and_imported_again(fleet: Callable[..
     said = fleet("import", str(file))
     assert mentions(said, "address 10.0.0.1 10.0.0.3 removed")
     assert mentions(fleet("import", str(_bad(file)), code=2), "2 gpu-1 ssh_port")
-
-
-@pytest.mark.parametrize("level", [MACHINE_DETAILS - 1])
-def test_a_cluster_of_an_earlier_level_takes_a_hosts_file_without_what_came_later(
-    fleet: Callable[..., str], tmp_path: Path
-) -> None:
-    file = tmp_path / "hosts.yaml"
-    file.write_text("hosts:\n  a: {ssh_host: x, price_per_hour: 0.4}\n  b: {ssh_host: y, proxy_jump: a}\n")
-    imported = json.loads(fleet("import", str(file), "--json"))
-    assert (len(imported["changes"]), imported["refused"]) == (2, [])
-    assert any(mentions(remark, "2 3") for remark in imported["remarks"])
 
 
 def _bad(file: Path) -> Path:
@@ -219,12 +205,6 @@ def test_a_machine_is_named_by_its_name_or_by_where_it_is(text, name, address, p
     place = resolve_machine(text, KNOWN)
     assert (place.name, place.machine.address, place.machine.port, place.machine.user) == (name, address, port, user)
     assert place.version == (4 if name == "gpu-1" else 0)
-
-
-def test_a_cluster_of_an_earlier_level_is_told_no_more_of_a_machine_than_it_can_keep():
-    machine = Machine(address="10.0.0.1", jump="door", folder="/data/nodes")
-    assert drop_fields_above_feature_level(machine, MACHINE_DETAILS - 1) == Machine(address="10.0.0.1")
-    assert drop_fields_above_feature_level(machine, MACHINE_DETAILS) == machine
 
 
 def test_unknown_machine_name_gets_a_usage_hint():

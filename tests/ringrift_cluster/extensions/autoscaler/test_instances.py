@@ -32,7 +32,6 @@ from statemachine.artifacts.last_copies import COPY_MS, find_last_copy_digests
 from statemachine.commands.artifacts import AddHolder, RegisterArtifact
 from statemachine.commands.cluster import ConfigureVoters
 from statemachine.commands.peers import DrainPeer, JoinEphemeralPeer, LeavePeer, RemovePeer
-from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL, TERMINATION_CONSENT
 from statemachine.schema.artifacts import TRAINING_STATE
 from statemachine.settings import Artifacts, Autoscaling, Machine, Rental, Rentals, Rented, Retention
 from statemachine.types import VoterInfo
@@ -243,12 +242,8 @@ def test_the_machine_of_a_dead_ephemeral_node_is_kept_only_until_the_node_is_rem
 
 def test_consent_to_lose_files_applies_only_while_the_node_is_dead():
     cluster = holding()
-    machine = mark_for_termination(MACHINE, "over", may_lose_files=True, level=SUPPORTED_FEATURE_LEVEL)
+    machine = mark_for_termination(MACHINE, "over", may_lose_files=True)
     cluster.apply_steps(change_setting("machine/r", machine))
     assert cluster.state.machines()["r"].rented.ended_by == "operator"
     assert step(cluster, machine) is None
     assert step(cluster.advance_time(240_000), machine) == TerminateMachineStep(HERE)
-
-
-def test_consent_is_not_recorded_at_a_level_that_cannot_store_it():
-    assert mark_for_termination(MACHINE, "over", may_lose_files=True, level=TERMINATION_CONSENT - 1) == ENDING

@@ -171,7 +171,7 @@ async def test_a_rejected_command_holds_up_no_requested_termination(rejects_reco
         change_setting(f"machine/{first}", replace(site.machines[first], provider_id="earlier")),
         change_setting(
             f"machine/{second}",
-            mark_for_termination(site.machines[second], "done", may_lose_files=False, level=SUPPORTED_FEATURE_LEVEL),
+            mark_for_termination(site.machines[second], "done", may_lose_files=False),
         ),
     )
     site.replica.frozen_settings = {"rentals" if rejects_records else f"machine/{first}"}
@@ -184,7 +184,7 @@ async def test_a_drained_machine_is_terminated_while_the_leader_accepts_no_write
     site = BilledSite(1)
     await site.run_minutes(10)
     ((name, machine),) = site.machines.items()
-    ending = mark_for_termination(machine, "done", may_lose_files=False, level=SUPPORTED_FEATURE_LEVEL)
+    ending = mark_for_termination(machine, "done", may_lose_files=False)
     site.replica.commit_commands(change_setting(f"machine/{name}", ending), DrainPeer(name, True))
     site.replica.proposal_error = Busy("the disk is full")
     await site.run_minutes(3)
