@@ -402,3 +402,5 @@ MATURE_GATES = 8
 VOTER_SECRETS = 9
 #: A node's token has a public key, with which other nodes verify that node's requests.
 NODE_KEYS = 9
+#: Refusals recommend `projects update` and `cluster voters remove`, because the former commands no longer exist.
+GROUPED_COMMANDS = 9

@@ -1,4 +1,4 @@
-"""The application, which imports each command of `cli.tree` on demand and adds the aliases of `compat.cli_names`."""
+"""The application, which imports each command of `cli.tree` on demand."""
 
 from __future__ import annotations
 
@@ -7,7 +7,6 @@ import re
 import sys
 from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
-from copy import copy
 from functools import partial
 from importlib import import_module
 from io import TextIOWrapper
@@ -18,14 +17,10 @@ import click
 from executors.text.suggestions import find_similar_names
 from ringrift_cluster import __version__
 from ringrift_cluster.cli.core.command import EXTENSIONS_KEY, Command, Group
-from ringrift_cluster.cli.core.parameters import AliasedOption
 from ringrift_cluster.cli.guesses import rewrite_command_line
 from ringrift_cluster.cli.tree import ADVANCED_COMMANDS, COMMANDS, EMPTY_GROUP, FROM_EXTENSION, SUBCOMMANDS
-from ringrift_cluster.compat import cli_names
 
 if TYPE_CHECKING:
-    from click.shell_completion import CompletionItem
-
     from ringrift_cluster.node.extension import Extension
 
 HELP = """Train board-game AI by self-play on a fleet of machines.
@@ -63,7 +58,6 @@ SUMMARIES = {name: summary for section in COMMANDS.values() for name, (summary, 
 LOCATIONS = {
     **{name: (module, attribute) for section in COMMANDS.values() for name, (_, module, attribute) in section.items()},
     **SUBCOMMANDS,
-    **cli_names.HIDDEN_COMMANDS,
 }
 
 
@@ -71,12 +65,6 @@ def _list_extensions() -> Sequence[Extension]:
     from ringrift_cluster.extensions.registry import EXTENSIONS  # Most commands start faster without it.
 
     return EXTENSIONS
-
-
-def _copy_as_hidden_command(command: click.Command) -> click.Command:
-    hidden_copy = copy(command)
-    hidden_copy.hidden = True
-    return hidden_copy
 
 
 def _write_commands(formatter: click.HelpFormatter, omitted: Collection[str] = ()) -> None:
@@ -107,33 +95,23 @@ class RootCommandGroup(Group):
 
     def find_command_at(self, path: str) -> click.Command:
         """Return the command at a path that is known to exist, such as `nodes gpus list`."""
-        command = self._find_command_at(path)
+        command: click.Command | None = self
+        for name in path.split():
+            command = command.find_command(name) if isinstance(command, Group) else None
         if command is None:
             raise LookupError(f"the command tree has no command {path!r}")
         return command
 
-    def _find_command_at(self, path: str) -> click.Command | None:
-        command: click.Command | None = self
-        for name in path.split():
-            command = command.find_command(name) if isinstance(command, Group) else None
-        return command
-
     def _register_loaders(self, group: Group, group_path: str) -> None:
-        """Tell a group how to load the commands and aliases that the tables place directly below it."""
-        for paths, load in ((LOCATIONS, self._import_command), (cli_names.COMMANDS, self._load_alias)):
-            for path in paths:
-                parent, _, name = path.rpartition(" ")
-                if parent == group_path:
-                    group.loaders[name] = partial(load, path)
-
-    def _load_alias(self, path: str) -> click.Command | None:
-        command = self._find_command_at(cli_names.COMMANDS[path])
-        return None if command is None else _copy_as_hidden_command(command)
+        """Tell a group how to load the commands that the tree places directly below it."""
+        for path in LOCATIONS:
+            parent, _, name = path.rpartition(" ")
+            if parent == group_path:
+                group.loaders[name] = partial(self._import_command, path)
 
     def _import_command(self, path: str) -> click.Command | None:
         """Return the command at a path of the tree, or None if its extension is not listed."""
         module, attribute = LOCATIONS[path]
-        is_hidden = path in cli_names.HIDDEN_COMMANDS
         target: Callable[..., Any]
         if (module, attribute) == EMPTY_GROUP:
             target = Group(help=SUMMARIES[path])
@@ -145,21 +123,17 @@ class RootCommandGroup(Group):
         else:
             target = getattr(import_module(f"ringrift_cluster.cli.commands.{module}"), attribute)
         command = target if isinstance(target, click.Command) else Command(path.split()[-1], target)
-        self._add_aliases_and_default(command, path)
-        return _copy_as_hidden_command(command) if is_hidden else command
+        self._complete_group(command, path)
+        return command
 
-    def _add_aliases_and_default(self, command: click.Command, path: str) -> None:
-        """Add the aliases of a command and its subcommands. A group without a subcommand runs its `list` command."""
-        for alias, flag in cli_names.OPTIONS.get(path, {}).items():
-            for param in command.params:
-                if flag in param.opts and isinstance(param, AliasedOption):
-                    param.add_alias(alias)
+    def _complete_group(self, command: click.Command, path: str) -> None:
+        """Add the tree's commands to a group and its subgroups. Without a subcommand, a group runs `list`."""
         if not isinstance(command, Group):
             return
         self._register_loaders(command, path)
         for name, subcommand in command.commands.items():
             if name not in command.loaders:
-                self._add_aliases_and_default(subcommand, f"{path} {name}")
+                self._complete_group(subcommand, f"{path} {name}")
         listing = command.find_command("list")
         if listing and not any(param.required for param in listing.params):
             command.set_default_command("list")
@@ -185,13 +159,6 @@ class RootCommandGroup(Group):
             ctx.exit(EXIT_INTERRUPTED)
         return super().parse_args(ctx, args)
 
-    def shell_complete(self, ctx: click.Context, incomplete: str) -> list[CompletionItem[str]]:
-        """Complete the listed commands or, if none matches, the names from earlier releases."""
-        from click.shell_completion import CompletionItem
-
-        matches = super().shell_complete(ctx, incomplete)
-        return matches or [CompletionItem(name) for name in self.loaders if name.startswith(incomplete)]
-
     def invoke(self, ctx: click.Context) -> Any:
         ctx.meta[EXTENSIONS_KEY] = _list_extensions
         try:
@@ -212,8 +179,10 @@ class RootCommandGroup(Group):
             for name, summary in summaries.items()
             if re.search(rf"\b{re.escape(word.lower().rstrip('s'))}s?\b", summary)
         ]
-        moved = {path.split()[-1]: path for path in SUBCOMMANDS if path.split()[-1] in cli_names.COMMANDS}
-        similar = [moved.get(name, name) for name in find_similar_names(word, [*summaries, *moved], 1, least=0.8)]
+        # A user can omit the group, as in `drain` for `nodes drain`.
+        closest = find_similar_names(word, [path.split()[-1] for path in LOCATIONS], 1, least=0.8)
+        paths = [path for path in LOCATIONS if path.split()[-1] in closest]
+        similar = [path for path in paths if path in SUMMARIES] or paths
         return similar or related[:2] or find_similar_names(word, summaries)
 
     def list_command_usages(self, ctx: click.Context) -> list[str]:
@@ -281,13 +250,6 @@ def __getattr__(name: str) -> Any:
 
 def run_command_line() -> None:
     """Run the command-line interface and exit the process."""
-    completion_request = os.environ.get("_RINGRIFT_NODE_COMPLETE", "")
-    if completion_request.startswith("complete_"):
-        from ringrift_cluster.cli.commands.legacy.completion import answer_legacy_completion_request
-
-        raise SystemExit(
-            not answer_legacy_completion_request(build_application(), completion_request.removeprefix("complete_"))
-        )
     for stream in (sys.stdout, sys.stderr):
         if isinstance(stream, TextIOWrapper):
             # Print characters that the terminal cannot encode as escape sequences.

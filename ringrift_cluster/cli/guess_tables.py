@@ -37,9 +37,21 @@ VERB_SYNONYMS = _expand_keys(
     }
 )
 
+#: The singular or plural of a resource, to the name of its group.
+NOUN_FORMS = {
+    **{noun: f"{noun}s" for noun in ("artifact", "config", "game", "job", "model", "node", "project", "template")},
+    "branches": "branch",
+    "searches": "search",
+    "tournaments": "tournament",
+}
+
 #: Typed words to the start of the command line that replaces them.
 REDIRECTS = _expand_keys(
     {
+        **NOUN_FORMS,
+        # Installed copies of the compose.yaml of release 0.4.0 run these two commands.
+        "certs": "cluster certs",
+        "join-command": "nodes join-command",
         "version": "--version",
         "health|info|overview|progress|stats|alerts|alert": "status",
         "alerts list|ls|show": "status",
@@ -105,7 +117,6 @@ REDIRECTS = _expand_keys(
         "configs losses": "losses",
         "games pause": "configs pause",
         "games resume": "configs resume",
-        "games new": "configs create",
         "games replay|watch": "games show",
         "jobs logs|log|tail|output": "logs",
         "jobs why|explain": "why",
@@ -195,6 +206,8 @@ HINTS = _expand_keys(
         "`ringrift-node nodes shutdown NODE`.",
         "cluster tokens rm|delete|remove": "Revoke a token with `ringrift-node cluster tokens revoke NAME`.",
         "fleet add|join": "Add machines to the cluster with `ringrift-node fleet install HOST`.",
+        "games create|new": "Create a config with `ringrift-node configs create CONFIG`, or import files of games with "
+        "`ringrift-node games add CONFIG FILE`.",
         "games rm|delete": "Delete a game that is being trained with `ringrift-node configs delete CONFIG`, or "
         "single files of games with `ringrift-node games remove CONFIG FILE`.",
         "jobs submit|create|start": "Run a command with `ringrift-node run -- COMMAND`, or queue an item with "

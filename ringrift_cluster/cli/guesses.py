@@ -15,7 +15,6 @@ import click
 from executors.text.suggestions import find_similar_names
 from ringrift_cluster.cli import guess_tables as tables
 from ringrift_cluster.cli.core.command import Group
-from ringrift_cluster.compat.cli_names import standardize_command
 
 #: The common options that may precede the command, and the number of words that each takes, including itself.
 LEADING_OPTIONS = {"--api": 2, "--token-file": 2, "--output": 2, "-o": 2, "--json": 1}
@@ -32,7 +31,7 @@ class _SplitLine:
 
     @property
     def path(self) -> str:
-        return " ".join(standardize_command(self.typed_path))
+        return " ".join(self.typed_path)
 
     @property
     def names(self) -> list[str]:
@@ -110,7 +109,7 @@ def _guess_command(root: Group, line: _SplitLine) -> list[str] | None:
 
 def _put_noun_first(root: Group, verb: str, arguments: list[str]) -> list[str] | None:
     """Turn `VERB NOUN ...`, as in kubectl, into `NOUN VERB ...`."""
-    noun = _split_line(root, arguments[:1])
+    noun = _split_line(root, [tables.NOUN_FORMS.get(word, word) for word in arguments[:1]])
     if not noun.typed_path:
         return None
     if isinstance(noun.command, Group):
@@ -118,7 +117,7 @@ def _put_noun_first(root: Group, verb: str, arguments: list[str]) -> list[str] |
     else:
         is_verb = noun.path in tables.VERBLESS_COMMANDS and verb in tables.IGNORED_VERBS
     # `get` only reads in kubectl, whereas `models get` writes a file.
-    return [arguments[0], "describe" if verb == "get" else verb, *arguments[1:]] if is_verb else None
+    return [noun.path, "describe" if verb == "get" else verb, *arguments[1:]] if is_verb else None
 
 
 def _choose_verb(group: Group, word: str, *, has_name: bool) -> str:

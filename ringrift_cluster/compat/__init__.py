@@ -6,7 +6,7 @@
 | removed URL paths | `paths.REMOVED_PATHS` | HTTP 410 with a message that identifies the replacement |
 | job reports that specify a work item instead of a job | `reports` | converted to a report for the item's job |
 | names of fields, parameters, counts and events | `names` | mapped to the current names |
-| names of CLI commands | `cli_names` | mapped to the current names |
+| stored names of a setting and of a requirement | `cli_names` | mapped to the names of the CLI |
 | environment variables | `variables` | mapped to node settings |
 | background loops in `/status` | `loops` | mapped to the loops that replace them |
 
@@ -14,7 +14,6 @@ This package is the lowest layer of the server. Compatibility code that belongs 
 
 | Legacy interface | Defined in |
 |---|---|
-| the `gauntlet` and `abtest` commands, and completion scripts | `ringrift_cluster/cli/commands/legacy/` |
 | the root token in a CLI environment variable | `ringrift_cluster/config/shell_fallbacks.py` |
 | Python module names | `statemachine/old_names.py` |
 | records, commands and settings of released feature levels | `SinceLevel` in `statemachine/versioned_structs.py` |

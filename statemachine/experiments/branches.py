@@ -34,6 +34,7 @@ from statemachine.feature_levels import (
     BRANCH_NESTING_CHECK,
     BRANCH_POSITION_COUNTS,
     CHECKED_TAKEOVERS,
+    GROUPED_COMMANDS,
     LATE_TAKEOVER_UNDO,
 )
 from statemachine.models import line_changes
@@ -187,10 +188,11 @@ def apply_branch_to_parent(txn: Txn, cmd: TakeOverBranch) -> dict[str, object]:
         and version
         and not project_versions.is_version_in_any_project(txn.state, version)
     ):
+        command = "projects update" if txn.cluster.supports(GROUPED_COMMANDS) else "workload update"
         raise Refused(
             Code.CONFLICT,
             f"cannot take over branch {key}: its code version {version[:12]} is no longer listed; upload the same "
-            "files again with `ringrift-node workload update`",
+            f"files again with `ringrift-node {command}`",
         )
     champion = txn.state.index.champions.get(key, "")
     previous_champion = txn.state.index.champions.get(parent, "")

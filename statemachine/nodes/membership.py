@@ -40,6 +40,7 @@ from statemachine.feature_levels import (
     DEAD_NODE_RETENTION,
     DRAIN_START_TIMES,
     GPU_SHARING_REPORTS,
+    GROUPED_COMMANDS,
     IDLE_GPU_REPORTS,
     LEARNER_TUNING,
     REASON_CODES,
@@ -333,8 +334,9 @@ def remove_node(txn: Txn, cmd: RemovePeer) -> bool:
             f"node {cmd.peer!r} is {node.status}; drain it and stop its process before removing it",
         )
     if any(voter.node == cmd.peer for voter in txn.state.voters.voters):
+        command = "cluster voters remove" if txn.cluster.supports(GROUPED_COMMANDS) else "voters remove"
         raise Refused(
-            Code.ILLEGAL_TRANSITION, f"node {cmd.peer!r} is a voter; run `ringrift-node voters remove {cmd.peer}` first"
+            Code.ILLEGAL_TRANSITION, f"node {cmd.peer!r} is a voter; run `ringrift-node {command} {cmd.peer}` first"
         )
     tokens.revoke_node_tokens(txn, node.peer, f"node {node.peer} was removed")
     tokens.set_whether_node_id_is_reusable(txn, node.peer, reclaimable=False)

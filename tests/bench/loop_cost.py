@@ -89,12 +89,12 @@ def main() -> None:
             node = subprocess.Popen(serve, stdout=log, stderr=log)
         while subprocess.run((*command, "status"), env=where, capture_output=True, check=False).returncode:
             time.sleep(1)
-        adopt = (*command, "workload", "adopt", str(project), "--python", sys.executable, "--no-try")
+        adopt = (*command, "projects", "add", str(project), "--python", sys.executable, "--no-try")
         subprocess.run(adopt, env=where, check=True, stdin=subprocess.DEVNULL)
         noted.unlink(missing_ok=True)
         before, began = _used_s(), _process_s(node.pid)
         time.sleep(60 * chosen.minutes)
-        subprocess.run((*command, "shutdown", "--stop-jobs"), env=where, check=False, capture_output=True)
+        subprocess.run((*command, "nodes", "shutdown", "--stop-jobs"), env=where, check=False, capture_output=True)
         node.send_signal(signal.SIGTERM)
         _reap_all()
         total = _used_s() - before - began

@@ -158,7 +158,7 @@ def learn(rules: str, cluster: TestCluster, minutes: float, *, full: bool) -> bo
         result = CliRunner().invoke(app, words, env={"RINGRIFT_API": node.url})
         assert result.exit_code == 0, result.output
 
-    run("games", "create", KEY, "--openspiel", rules)
+    run("configs", "create", KEY, "--openspiel", rules)
     generation = 0
     while (seconds := cpu_seconds(cluster)) < 60 * minutes:
         champions = [row for row in node.get("/models")["models"] if row["status"] == "champion"]

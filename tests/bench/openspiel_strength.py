@@ -69,7 +69,7 @@ def train_champions(
             for node in cluster.nodes.values():
                 node.start()
             wait_until(lambda: voter.get("/status")["ready"], "the voter to be ready")
-            run_command("games", "create", key, "--openspiel", rules, *values)
+            run_command("configs", "create", key, "--openspiel", rules, *values)
             before_import = os.times()
             if records:
                 run_command("games", "add", key, str(records))

@@ -41,7 +41,7 @@ def train_champions(cluster: TestCluster, node: NodeProcess, minutes: float) -> 
         while cpu_seconds(cluster) < 60 * minutes * fraction:
             time.sleep(POLL_S)  # The cluster trains in real time.
         champions.append(read_champion_periods(node)[-1]["model"])
-        run_command(node, "models", "keep", champions[-1])
+        run_command(node, "models", "pin", champions[-1])
     return champions
 
 

@@ -404,9 +404,8 @@ def test_document_checks_detect_errors(tmp_path: Path) -> None:
     assert unknown_node_settings("```toml\nnode_id = 'a'\ncolor = 1\n[build]\nrun = []\n```\n") == {"color"}
     assert wrong_in(["status", "too", "many"]) == "2 arguments"
     assert wrong_in(["status", "--api"]) == "--api without its value"
-    assert [wrong_in(words) for words in command_lines("`raft verify --json` `raft verify` `voters fly v1`")] == [
-        "--data-dir is left out", "", "no command 'fly'"
-    ]  # fmt: skip
+    lines = command_lines("`cluster raft verify --json` `cluster raft verify` `cluster voters fly v1`")
+    assert [wrong_in(words) for words in lines] == ["--data-dir is left out", "", "no command 'fly'"]
     assert broken_links(page, "[x](page.md#a-title) [y](#nowhere) [z](none.md) [w](https://a)") == [
         "#nowhere", "none.md#"
     ]  # fmt: skip

@@ -56,8 +56,8 @@ def test_one_command_tests_a_patch_on_a_real_node(
         git(project, "add", "engine.sh")  # The files of the example stay untracked.
         git(project, "commit", "-qm", branch)
 
-    def abtest(*words: str) -> None:
-        command = [sys.executable, "-m", "ringrift_cluster", "abtest", *words, "--api", cluster.nodes["v1"].url]
+    def run_tests_command(*words: str) -> None:
+        command = [sys.executable, "-m", "ringrift_cluster", "tests", *words, "--api", cluster.nodes["v1"].url]
         subprocess.run(command, cwd=project, check=True)
 
     def finished(name: str) -> Any:
@@ -66,14 +66,14 @@ def test_one_command_tests_a_patch_on_a_real_node(
 
     try:
         cluster.start()
-        abtest("start", "chess", "git:patch", "git:base", "--sprt", "0,200", "--id", "patch")
+        run_tests_command("start", "chess", "git:patch", "git:base", "--sprt", "0,200", "--id", "patch")
         patch = wait_until(lambda: finished("patch"), "the test of the patch", 600.0)
-        abtest("games", "patch", "--out", str(tmp_path / "patch.pgn"))
-        abtest(
+        run_tests_command("games", "patch", "--out", str(tmp_path / "patch.pgn"))
+        run_tests_command(
             "start", "chess", "current,tc=40/0.3+0.003,Skill Level=5", "current", "--fixed", "--games", "2", "--id", "c"
         )
         clock = wait_until(lambda: finished("c"), "the test with a clock", 600.0)
-        abtest("games", "c", "--out", str(tmp_path / "clock.pgn"))
+        run_tests_command("games", "c", "--out", str(tmp_path / "clock.pgn"))
         with Client(cluster.nodes["v1"].url) as client:
             shown = client.game(client.games("chess").files[0].file, last=1)
     finally:

@@ -73,6 +73,6 @@ def test_a_client_goes_straight_to_its_node(proxy: str, tmp_path: Path, monkeypa
 def test_cli_command_bypasses_the_proxy(tmp_path: Path) -> None:
     environment = {**os.environ, **dict.fromkeys(NAMES, "socks5://127.0.0.1:9")}
     with serve_app(create_app(build_services(FakeVoter("a", tmp_path), {}))) as url:
-        command = [sys.executable, "-m", "ringrift_cluster", "leader", "--api", url]
+        command = [sys.executable, "-m", "ringrift_cluster", "cluster", "leader", "--api", url]
         ended = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=60, check=False)
     assert (ended.returncode, ended.stderr) == (0, "")

@@ -106,7 +106,7 @@ def test_a_workstation_with_a_desktop(cluster: TestCluster, project: str, tmp_pa
     voter = start_voter(cluster, simulate_cuda_machine(tmp_path / "gpu", card))
     if not card.processes:
         tolerate_unlisted_memory(voter)
-    run_command(voter, "workload", "adopt", project)
+    run_command(voter, "projects", "add", project)
     assert {usage.command[2] for usage in read_cuda_usage(tmp_path / "gpu")} == STAGES
     # The model of the trial is the first champion.
     wait_for_promotion_on_gpu(voter, tmp_path / "gpu", STAGES - {"initial"})
@@ -116,8 +116,8 @@ def test_a_workstation_with_a_desktop(cluster: TestCluster, project: str, tmp_pa
 def test_a_gpu_node_that_joins_later(cluster: TestCluster, project: str, tmp_path: Path) -> None:
     voter = start_voter(cluster, {})
     tolerate_unlisted_memory(voter)
-    assert mentions(run_command(voter, "workload", "adopt", project, code=1), "--no-try")
-    run_command(voter, "workload", "adopt", project, "--no-try")
+    assert mentions(run_command(voter, "projects", "add", project, code=1), "--no-try")
+    run_command(voter, "projects", "add", project, "--no-try")
     cluster.nodes["f1"].environment = simulate_cuda_machine(tmp_path / "gpu", SHARED_L4)
     cluster.nodes["f1"].start()
     wait_for_promotion_on_gpu(voter, tmp_path / "gpu", STAGES)
@@ -135,7 +135,7 @@ def test_an_autoscaled_node(
     tolerate_unlisted_memory(voter)
     try:
         run_command(voter, "settings", "set", "autoscaling", json.dumps(setting))
-        run_command(voter, "workload", "adopt", project, "--no-try")
+        run_command(voter, "projects", "add", project, "--no-try")
         wait_for_promotion_on_gpu(voter, tmp_path / "gpu", STAGES)
         assert len(list(local.ROOT.iterdir())) == 1
     finally:

@@ -1,4 +1,4 @@
-"""The options of a new A/B test, which `tests start` and the hidden `abtest` group share."""
+"""The options of `tests start` for a new A/B test, and the request that starts the test."""
 
 from __future__ import annotations
 

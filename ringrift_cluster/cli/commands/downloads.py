@@ -164,23 +164,12 @@ def download_config_games(
         if result is not None:
             _report_download_result(call, result, out)
             return
-    _download_games(call, out, config, test, cast("GamesKind | None", kind and kind.value), newest)
+    save_games(call, out, config, test, cast("GamesKind | None", kind and kind.value), newest)
 
 
-def download_ab_test_games(
-    call: CliContext,
-    test_id: Annotated[str, Argument(help="The A/B test ID, or a unique prefix.", ids="abtest")],
-    out: GamesOut = "",
-    newest: Newest = 0,
-) -> None:
-    """Download the games of an A/B test.
+def save_games(call: CliContext, out: str, config: str, test_id: str, kind: GamesKind | None, newest: int) -> None:
+    """Download the games of a config or a test to the file, directory or stream `out`."""
 
-    Games are stored only if the evaluation program writes them to an output of kind `records`.
-    """
-    _download_games(call, out, "", test_id, None, newest)
-
-
-def _download_games(call: CliContext, out: str, config: str, test_id: str, kind: GamesKind | None, newest: int) -> None:
     def download(path: Path, *, join: bool) -> Downloaded:
         return call.client.download_games(path, config=config, test_id=test_id, kind=kind, newest=newest, join=join)
 

@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import math
 import sys
-from collections.abc import Iterator, Sequence
-from contextlib import suppress
+from collections.abc import Iterator
 from dataclasses import fields
 from typing import Annotated
 
@@ -13,7 +12,7 @@ from click.exceptions import Exit
 
 from ringrift_cluster.cli.commands.ab_test_options import PLAYER_FORMS, AbTestOptions, submit_ab_test
 from ringrift_cluster.cli.commands.conditions import format_conditions, warn_if_project_file_differs
-from ringrift_cluster.cli.commands.downloads import GamesOut, Newest, download_ab_test_games
+from ringrift_cluster.cli.commands.downloads import GamesOut, Newest, save_games
 from ringrift_cluster.cli.core.clock import fetch_clock
 from ringrift_cluster.cli.core.command import Group
 from ringrift_cluster.cli.core.config_inference import infer_config, list_root_configs
@@ -22,7 +21,6 @@ from ringrift_cluster.cli.core.durations import parse_duration_seconds
 from ringrift_cluster.cli.core.exit_codes import EXIT_NOT_FOUND, EXIT_USAGE, fail
 from ringrift_cluster.cli.core.parameters import Argument, Option
 from ringrift_cluster.cli.core.shared_options import Limit, OfConfig, Reason
-from ringrift_cluster.cli.core.unknown_names import exit_if_config_is_unknown
 from ringrift_cluster.cli.render.format import format_key_values, shorten_digest
 from ringrift_cluster.cli.render.live_area import LIVE_AREA
 from ringrift_cluster.cli.render.output import make_outcome_renderer, print_text
@@ -36,14 +34,12 @@ from ringrift_cluster.cli.render.player_tests import (
 from ringrift_cluster.cli.render.reviews import format_review
 from ringrift_cluster.cli.render.sprt import format_sprt_history
 from ringrift_cluster.cli.render.table import Printable
-from ringrift_cluster.client import Client, NotFound
-from ringrift_cluster.protocol.abtests import AbTestList
-from ringrift_cluster.protocol.gauntlets import GauntletList, GauntletRun, Thoroughness
+from ringrift_cluster.client import Client
+from ringrift_cluster.protocol.gauntlets import GauntletRun, Thoroughness
 from ringrift_cluster.protocol.player_tests import (
     PlayerTest,
     PlayerTestFilter,
     PlayerTestKind,
-    PlayerTestList,
     PlayerTestResult,
 )
 from ringrift_cluster.protocol.reviews import FaultCounts
@@ -88,17 +84,8 @@ def list_tests(
     when its log-likelihood ratio (LLR) reaches a bound.
     """
     page = call.client.tests(PlayerTestFilter(config=config, kind=kind or "", result=result or "", limit=limit))
-    emit_test_list(call, page, page.tests)
-
-
-def emit_test_list(
-    call: CliContext, page: PlayerTestList | AbTestList | GauntletList, tests: Sequence[PlayerTest], config: str = ""
-) -> None:
-    """Print `page` as JSON, or its tests as a table. Exit with an error if `config` does not exist."""
-    if not tests:
-        exit_if_config_is_unknown(call.client, config)
     clock = fetch_clock(call.client) if call.wide else ClusterClock()
-    call.emit(page, lambda _: format_test_table(tests, clock, has_more=bool(page.next), wide=call.wide))
+    call.emit(page, lambda _: format_test_table(page.tests, clock, has_more=bool(page.next), wide=call.wide))
 
 
 @app.command("show")
@@ -109,7 +96,7 @@ def show_test(call: CliContext, test: TestName = "") -> None:
     (LLR) over time.
     """
     value = call.client.test(test or _find_newest_test_id(call.client))
-    call.emit(value, lambda _: format_test_with_history(call.client, value))
+    call.emit(value, lambda _: _format_test_with_history(call.client, value))
 
 
 def _find_newest_test_id(client: Client) -> str:
@@ -119,7 +106,7 @@ def _find_newest_test_id(client: Client) -> str:
     return tests[0].test_id
 
 
-def format_test_with_history(client: Client, test: PlayerTest) -> Iterator[Printable]:
+def _format_test_with_history(client: Client, test: PlayerTest) -> Iterator[Printable]:
     """Yield everything about a test: the result, the conditions, the nodes and the course of its SPRT."""
     is_ab_test = test.kind is PlayerTestKind.AB
     counts = client.abtest(test.test_id).counts if is_ab_test else {}
@@ -133,10 +120,8 @@ def format_test_with_history(client: Client, test: PlayerTest) -> Iterator[Print
     shown_counts = FaultCounts.__struct_fields__ if test.review and test.review.faults else ()
     if other_counts := {name: count for name, count in counts.items() if name not in shown_counts}:
         yield f"other counts: {format_key_values(other_counts)}"
-    # Nodes of earlier releases have no history routes.
-    with suppress(NotFound):
-        history = client.abtest_history(test.test_id) if is_ab_test else client.gauntlet_history(test.test_id)
-        yield from format_sprt_history(history)
+    history = client.abtest_history(test.test_id) if is_ab_test else client.gauntlet_history(test.test_id)
+    yield from format_sprt_history(history)
 
 
 @app.command("start")
@@ -191,7 +176,7 @@ def start_test(
     if wait:
         _wait_for_verdict(call, test, timeout_s)
     else:
-        call.emit(test, format_start_result)
+        call.emit(test, _format_start_result)
 
 
 def _validate_start_options(options: AbTestOptions, *, gating: bool, has_mode: bool) -> None:
@@ -216,7 +201,7 @@ def _split_config_from_players(
     return config or infer_config(client, configs, words), words
 
 
-def format_start_result(test: PlayerTest) -> Iterator[Printable]:
+def _format_start_result(test: PlayerTest) -> Iterator[Printable]:
     """Confirm the start of a test. Starting a test again with the same ID has no effect."""
     if test.result is not PlayerTestResult.RUNNING:
         yield format_test_headline(test)
@@ -283,4 +268,4 @@ def download_test_games(call: CliContext, test: TestName, out: GamesOut = "", ne
 
     Games are stored only if the evaluation program writes them to an output of kind `records`.
     """
-    download_ab_test_games(call, call.client.test(test).test_id, out, newest)
+    save_games(call, out, "", call.client.test(test).test_id, None, newest)

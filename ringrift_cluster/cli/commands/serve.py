@@ -23,7 +23,6 @@ from ringrift_cluster.config.unit_values import list_node_unit_values
 FLAGS: dict[str, tuple[str, ...]] = {
     "cluster": ("--cluster", "--peers"),
     "bind": ("--bind", "--host"),
-    "advertise": ("--advertise", "--advertise-host"),
     "stop_jobs": ("--stop-jobs/--leave-jobs",),
 }
 #: Types that click converts. All other settings are passed as strings, which `Settings` parses.
@@ -124,7 +123,9 @@ def _build_options_from_node_settings() -> Iterator[inspect.Parameter]:
         yield inspect.Parameter(
             name, inspect.Parameter.KEYWORD_ONLY, default=None, annotation=Annotated[kind | None, option]
         )
-    option = Option("--config-file", help="Node configuration file (TOML). See `cluster examples node.example.toml`.")
+    # The start scripts that `fleet install` has written to machines use --config.
+    help_text = "Node configuration file (TOML). See `cluster examples node.example.toml`."
+    option = Option("--config-file", "--config", help=help_text)
     yield inspect.Parameter(
         "config", inspect.Parameter.KEYWORD_ONLY, default=None, annotation=Annotated[Path | None, option]
     )

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 F = TypeVar("F", bound=Callable[..., Any])
 
 #: Read-only commands, which accept `--watch`.
-WATCHABLE = {"list", "show", "status", "why", "pipeline", "schedule", "elo", "cost", "history", "channels"}
+WATCHABLE = {"list", "show", "status", "why", "schedule", "elo", "cost", "history", "channels"}
 #: Commands whose `--config` option can also be given as the last positional argument.
 CONFIG_LAST = {"list", "add", "start"}
 #: The key in the context's `meta` of the application's function that lists the optional features.
@@ -200,9 +200,9 @@ class Group(click.Group):
             if isinstance(command, Group):
                 command.load_all_commands()
 
-    def _list_visible_commands(self, ctx: click.Context) -> dict[str, click.Command]:
+    def _load_listed_commands(self, ctx: click.Context) -> dict[str, click.Command]:
         commands = {name: self.find_command(name) for name in self.list_commands(ctx)}
-        return {name: command for name, command in commands.items() if command and not command.hidden}
+        return {name: command for name, command in commands.items() if command}
 
     def command(self, name: str, **more: Any) -> Callable[[F], F]:  # type: ignore[override]
         """Register the decorated function as the command `name`."""
@@ -255,11 +255,11 @@ class Group(click.Group):
 
     def suggest_commands(self, word: str, ctx: click.Context) -> list[str]:
         """Return the commands whose names resemble the unknown command `word`."""
-        return find_similar_names(word, self._list_visible_commands(ctx))
+        return find_similar_names(word, self._load_listed_commands(ctx))
 
     def list_command_usages(self, ctx: click.Context) -> list[str]:
-        """Return the name and arguments of each visible command."""
+        """Return the name and arguments of each command."""
         return [
             " ".join([name, *command.collect_usage_pieces(ctx)[1:]])
-            for name, command in self._list_visible_commands(ctx).items()
+            for name, command in self._load_listed_commands(ctx).items()
         ]

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import suppress
 from itertools import islice
 from operator import attrgetter
 from typing import Any
@@ -13,7 +12,7 @@ from ringrift_cluster.cli.core.exit_codes import EXIT_USAGE, fail
 from ringrift_cluster.cli.core.work_names import fetch_work_names, format_full_name
 from ringrift_cluster.cli.render.output import print_text
 from ringrift_cluster.cli.render.shorten import ELLIPSIS
-from ringrift_cluster.client import Client, ClientError, NotFound
+from ringrift_cluster.client import Client, NotFound
 from ringrift_cluster.protocol.base import ALL_ROWS, MAX_PAGE_SIZE
 
 #: An error about an ambiguous prefix lists at most this many IDs.
@@ -33,17 +32,15 @@ def fetch_all_pages(read_page: Callable[[Any], Any], query_type: Callable[..., A
 
 def _fetch_all_resource_ids(client: Client, kind: str) -> Iterator[str]:
     # Imported here because a command with an exact ID does not need these modules.
-    from ringrift_cluster.protocol import gauntlets, jobs, match_plans, player_tests, searches, ssh_tournaments, work
+    from ringrift_cluster.protocol import jobs, match_plans, player_tests, searches, ssh_tournaments, work
 
     endpoints: dict[str, tuple[Callable[[Any], Any], Callable[..., Any], str, str]] = {
         "item": (client.work_list, work.WorkFilter, "items", "spec.work"),
         "job": (client.jobs, lambda **page: jobs.JobFilter(ended=True, **page), "ended_jobs", "job"),
         "test": (client.tests, player_tests.PlayerTestFilter, "tests", "test_id"),
-        "abtest": (client.abtests, match_plans.PlanFilter, "tests", "test_id"),
         "tournament": (client.tournaments, match_plans.PlanFilter, "tournaments", "tournament_id"),
         "ssh-tournament": (client.ssh_tournaments, ssh_tournaments.SshTournamentQuery, "runs", "run_id"),
         "search": (client.searches, searches.SearchFilter, "searches", "search_id"),
-        "gauntlet": (client.gauntlet_results, gauntlets.GauntletFilter, "gauntlets", "spec.gauntlet"),
     }
     read_page, query_type, rows_field, id_field = endpoints[kind]
     if kind == "job":
@@ -55,8 +52,7 @@ def _fetch_all_resource_ids(client: Client, kind: str) -> Iterator[str]:
 
 def _fetch_ids_with_prefix(client: Client, kind: str, prefix: str) -> set[str]:
     if kind == "test":  # Tests never expire, so there can be too many to download.
-        with suppress(ClientError):  # A node of 0.7.0 or earlier lacks the filter.
-            return {test.test_id for test in client.tests(id_prefix=prefix, limit=ALL_ROWS).tests}
+        return {test.test_id for test in client.tests(id_prefix=prefix, limit=ALL_ROWS).tests}
     return {name for name in _fetch_all_resource_ids(client, kind) if name.startswith(prefix)}
 
 

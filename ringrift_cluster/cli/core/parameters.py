@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Callable
-from copy import copy
 from enum import Enum
 from functools import partial
 from pathlib import Path
@@ -15,22 +14,6 @@ import click
 
 #: A numeric parameter whose name ends with one of these words is a duration, and also accepts a value such as `8h`.
 MS_PER_NAME_ENDING = {"s": 1_000, "sec": 1_000, "minutes": 60_000, "hours": 3_600_000, "days": 86_400_000}
-
-
-class AliasedOption(click.Option):
-    """An option with additional spellings that the help does not show."""
-
-    aliases: tuple[str, ...] = ()
-
-    def add_alias(self, alias: str) -> None:
-        if alias not in self.opts:
-            self.opts.append(alias)
-            self.aliases += (alias,)
-
-    def get_help_record(self, ctx: click.Context) -> tuple[str, str] | None:
-        visible = copy(self)
-        visible.opts = [flag for flag in self.opts if flag not in self.aliases]
-        return click.Option.get_help_record(visible, ctx)
 
 
 class Argument:
@@ -73,7 +56,7 @@ def _complete_resource_name(names: str, context: click.Context, param: click.Par
 class Option(Argument):
     """Metadata of an option. If no flags are given, the flag is derived from the parameter name."""
 
-    click_class = AliasedOption
+    click_class = click.Option
 
     def build_click_declarations(self, name: str, kind: Any) -> list[str]:
         flag = f"--{name.strip('_').replace('_', '-')}"
@@ -149,7 +132,7 @@ def build_click_parameter(parameter: inspect.Parameter) -> click.Parameter:
         click_options["required"] = True
     else:
         click_options["default"] = parameter.default.value if isinstance(parameter.default, Enum) else parameter.default
-    if declaration.click_class is AliasedOption:
+    if declaration.click_class is click.Option:
         click_options.setdefault("show_default", kind is not bool and parameter.default not in (None, "", 0))
         click_options.setdefault("show_envvar", True)
         click_options["is_flag"] = kind is bool

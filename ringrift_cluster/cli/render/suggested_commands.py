@@ -17,7 +17,6 @@ import click
 from click.core import ParameterSource
 
 from ringrift_cluster.cli.render.styles import Style, Styled
-from ringrift_cluster.compat.cli_names import standardize_command
 
 _QUOTED_COMMAND = r"(?<=`)ringrift-node [a-z][^`\n]*(?=`(?! on ))"
 BARE_COMMAND = r"(?:^|(?<=  )|(?<=: ))ringrift-node [a-z][^`\n]*$"
@@ -77,8 +76,8 @@ def _complete_command(context: click.Context, suggestion: str) -> str:
     if isinstance(command, click.Group) and words and not words[0].startswith("-"):
         return suggestion  # The subcommand is a placeholder, or belongs to another release.
 
-    source_path = " ".join(standardize_command(_get_command_path(context)))
-    target_path = " ".join(standardize_command(path))
+    source_path = " ".join(_get_command_path(context))
+    target_path = " ".join(path)
     accepted_flags = {flag for param in command.params for flag in param.opts}
     options = []
     for flag, values in given_options.items():

@@ -10,7 +10,6 @@ import click
 
 from ringrift_cluster.cli import app as cli
 from ringrift_cluster.cli import tree
-from ringrift_cluster.compat import cli_names
 from tests.docs.reference.markdown import Row, code, docstring, paragraph, table
 
 PROGRAM = "ringrift-node"
@@ -19,12 +18,11 @@ COMMON_OPTION_USES = 20
 
 
 def _contexts(command: click.Command, name: str, parent: click.Context | None) -> Iterator[click.Context]:
-    """Yield the context of a command and of each visible command below it."""
+    """Yield the context of a command and of each command below it."""
     context = click.Context(command, parent, info_name=name)
     yield context
     for child_name, child in getattr(command, "commands", {}).items():
-        if not child.hidden:
-            yield from _contexts(child, child_name, context)
+        yield from _contexts(child, child_name, context)
 
 
 def _parameter_rows(context: click.Context) -> list[Row]:
@@ -86,9 +84,6 @@ def _render_index_page() -> Iterator[str]:
     yield "## Common options"
     yield "Commands that contact a cluster accept these options. `--watch` applies only to commands that read."
     yield table(("Option", "Description"), _find_common_options())
-    yield "## Aliases"
-    yield "The command names of earlier releases still work, but the help does not list them."
-    yield table(("Alias", "Command"), ((code(alias), code(name)) for alias, name in sorted(cli_names.COMMANDS.items())))
 
 
 PAGES: dict[str, Callable[[], Iterator[str]]] = {

@@ -103,8 +103,8 @@ def fleet(voter: FakeVoter) -> Fleet:
 def test_work_items_and_nodes(shell: Shell, voter: FakeVoter, snapshot: SnapshotAssertion) -> None:
     transcript = shell("""
         status
-        peers
-        pipeline
+        nodes
+        configs show
         work add --file '{"work_type": "selfplay", "work_id": "w1", "max_attempts": 1}'
         why w1
         why gpu-1
@@ -118,9 +118,9 @@ def test_work_items_and_nodes(shell: Shell, voter: FakeVoter, snapshot: Snapshot
         jobs --ended
         work retry w1
         work cancel w1
-        drain gpu-1 --monitor
-        retire gpu-1
-        undrain gpu-1
+        nodes drain gpu-1 --monitor
+        nodes retire gpu-1
+        nodes undrain gpu-1
         pause --reason 'new cables'
     """)
     voter.pass_time(360)
@@ -134,8 +134,8 @@ def test_command_errors(shell: Shell, snapshot: SnapshotAssertion) -> None:
         statsu
         work zzz
         settings --api x set timing {}
-        token list --token secret
-        drain gpu-7
+        cluster tokens list --token secret
+        nodes drain gpu-7
         why xyzzy
         work show w9
         work add
@@ -146,7 +146,7 @@ def test_command_errors(shell: Shell, snapshot: SnapshotAssertion) -> None:
         work list --type selfplay
         events --kinds WorkFaild
         events --since monday
-        history --day monday
+        cluster history --day monday
         settings seed demo
         elo hex9_3p
         settings set timing {
@@ -162,12 +162,12 @@ def test_command_errors(shell: Shell, snapshot: SnapshotAssertion) -> None:
         branch start hex8_3p x
         branch start hex8_3p aaaaaaaaaaaaaaaaaaaaaaaaa weight=2 --runs 2
         branch show hex8_3p
-        restore damaged --data-dir new --cluster n=127.0.0.1:9000
-        restore damaged --data-dir new --cluster 127.0.0.1:9000
-        restore damaged --data-dir new --cluster a=h:1/2,b=h:3/4
-        raft verify --data-dir none
-        certs show --dir none
-        certs issue v1 --dir none
+        cluster restore damaged --data-dir new --cluster n=127.0.0.1:9000
+        cluster restore damaged --data-dir new --cluster 127.0.0.1:9000
+        cluster restore damaged --data-dir new --cluster a=h:1/2,b=h:3/4
+        cluster raft verify --data-dir none
+        cluster certs show --dir none
+        cluster certs issue v1 --dir none
         projects add .
     """
     assert shell(script) == snapshot
@@ -178,15 +178,15 @@ def test_training_and_branches(shell: Shell, fleet: Fleet, snapshot: SnapshotAss
     for _ in range(40):
         fleet.run_round()
     transcript += shell("""
-        pipeline connect4_2p
+        configs show connect4_2p
         elo connect4_2p
         models show connect4_2p champion
-        models keep connect4_2p champion
-        models release connect4_2p champion
+        models pin connect4_2p champion
+        models unpin connect4_2p champion
         branch show connect4_2p
-        branch take-over connect4_2p slow --reason stronger
-        branch take-back connect4_2p slow --reason chance
-        branch end connect4_2p slow --reason enough
+        branch promote connect4_2p slow --reason stronger
+        branch rollback connect4_2p slow --reason chance
+        branch cancel connect4_2p slow --reason enough
         branch start connect4_2p x --version 1a2b
         branch start connect4_2p wide initial.params.channels=96
         tournament start connect4_2p heuristic random --id cup
@@ -204,7 +204,7 @@ def test_fleet(shell: Shell, snapshot: SnapshotAssertion) -> None:
         fleet import hosts.yaml
         fleet list
         fleet terminate cpu-1 --reason unused
-        fleet forget gpu-2
+        fleet remove gpu-2
     """
     assert shell(script) == snapshot
 

@@ -15,8 +15,7 @@ from ringrift_cluster.cli.app import app
 def paths_below(command: Any, *path: str) -> Iterator[tuple[str, ...]]:
     yield path
     for name, subcommand in getattr(command, "commands", {}).items():
-        if not subcommand.hidden:
-            yield from paths_below(subcommand, *path, name)
+        yield from paths_below(subcommand, *path, name)
 
 
 def help_of(*path: str) -> str:
@@ -29,6 +28,6 @@ def test_overview(snapshot: SnapshotAssertion) -> None:
     assert help_of() == snapshot
 
 
-@pytest.mark.parametrize("name", sorted(name for name, command in app.commands.items() if not command.hidden))
+@pytest.mark.parametrize("name", sorted(app.commands))
 def test_command(name: str, snapshot: SnapshotAssertion) -> None:
     assert "\n".join(help_of(*path) for path in paths_below(app.commands[name], name)) == snapshot

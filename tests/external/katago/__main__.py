@@ -68,7 +68,7 @@ def kill_training_process(worker: NodeProcess, work: str) -> bool:
 
 def run(cluster: TestCluster, project: Path, python: Path) -> None:
     voter, worker = cluster.nodes["v1"], cluster.nodes["f1"]
-    cli(voter, "workload", "adopt", str(project), "--python", str(python), "--no-gpus")
+    cli(voter, "projects", "add", str(project), "--python", str(python), "--no-gpus")
     started_s = time.monotonic()
     # Generation 0 is the initial model, so the job for generation 2 is the first that has state.
     second_training = f"training-{CONFIG}-g2-0"
@@ -83,7 +83,7 @@ def run(cluster: TestCluster, project: Path, python: Path) -> None:
     wait_until(is_finished, "a promotion and the second network", TIMEOUT_S)
     print(f"finished after {time.monotonic() - started_s:.0f} s", flush=True)
     cli(voter, "models", "list")
-    cli(voter, "gauntlet", "list")
+    cli(voter, "tests", "list")
     cli(voter, "models", "show", CONFIG, "g2")
     cli(voter, "games", "show", CONFIG)
 

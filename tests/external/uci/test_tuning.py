@@ -45,7 +45,7 @@ def test_a_search_finds_that_stockfish_is_stronger_at_a_higher_skill_level(tmp_p
         verify_command = run_command("search show skill").splitlines()[-1]
         run_command(f"{verify_command.removeprefix('ringrift-node ')} --id verify")
         verification = cluster.nodes["v1"].get("/abtest/status?test_id=verify")
-        run_command("abtest cancel verify")
+        run_command("tests cancel verify")
         run_command("search start --id typo --config chess --space Hsh=2..64,integer --population-size 4")
         rejected = wait_until(lambda: read_finished_search("typo"), "the search with a misspelled option", 600.0)
         run_command("search show typo")

@@ -17,7 +17,6 @@ from ringrift_cluster.cli.app import EXIT_CODES, app
 from ringrift_cluster.cli.core.context import format_connection_error_hint
 from ringrift_cluster.cli.tree import ADVANCED_COMMANDS
 from ringrift_cluster.client import Problem, Unreachable
-from ringrift_cluster.compat import cli_names
 from ringrift_cluster.config.node_settings import Settings
 from statemachine.commands.matches import RecordMatch
 from statemachine.commands.peers import JoinPeer
@@ -43,8 +42,7 @@ def commands(group: Any, *path: str) -> Iterator[tuple[tuple[str, ...], Any]]:
     if path and group.invoke_without_command:
         yield path, group
     for name, command in group.commands.items():
-        if " ".join([*path, name]) not in cli_names.COMMANDS:
-            yield from commands(command, *path, name)
+        yield from commands(command, *path, name)
 
 
 ALL = dict(commands(root))
@@ -72,32 +70,32 @@ def test_serve_takes_every_setting_but_the_secrets_themselves() -> None:
 
 #: Arguments for each command that prints output, for the small cluster below.
 CALLS: dict[tuple[str, ...], list[str]] = {
-    ("voters", "list"): [],
+    ("cluster", "voters", "list"): [],
     ("status",): [],
     ("nodes",): [],
-    ("leader",): [],
-    ("drain",): ["gpu-1", "--reason", "new disk"],
-    ("undrain",): ["gpu-1"],
-    ("gpus",): [],
-    ("gpus", "list"): [],
+    ("cluster", "leader"): [],
+    ("nodes", "drain"): ["gpu-1", "--reason", "new disk"],
+    ("nodes", "undrain"): ["gpu-1"],
+    ("nodes", "gpus"): [],
+    ("nodes", "gpus", "list"): [],
     ("artifacts", "list"): ["--kind", "model"],
     ("artifacts", "manifest"): ["gpu-1"],
     ("artifacts", "status"): [],
     ("artifacts", "sync"): ["--reason", "after the move"],
-    ("gpus", "drain"): ["gpu-1", "GPU-0", "--reason", "a reset", "--for-s", "60"],
-    ("gpus", "undrain"): ["gpu-1", "GPU-0"],
+    ("nodes", "gpus", "drain"): ["gpu-1", "GPU-0", "--reason", "a reset", "--for-s", "60"],
+    ("nodes", "gpus", "undrain"): ["gpu-1", "GPU-0"],
     ("pause",): ["--reason", "power work"],
     ("resume",): [],
-    ("feature-level",): [],
-    ("shutdown",): ["--force"],
+    ("cluster", "feature-level"): [],
+    ("nodes", "shutdown"): ["--force"],
     ("events",): [],
-    ("history",): [],
+    ("cluster", "history"): [],
     ("jobs",): ["--ended"],
     ("elo",): [],
-    ("cost",): [],
-    ("schedule",): [],
+    ("cluster", "cost"): [],
+    ("configs", "schedule"): [],
     ("why",): ["gpu-1"],
-    ("pipeline",): [],
+    ("configs", "show"): [],
     ("models",): [],
     ("models", "list"): [],
     ("matches", "list"): [],
@@ -108,18 +106,17 @@ CALLS: dict[tuple[str, ...], list[str]] = {
     ("work", "show"): ["w1"],
     ("work", "cancel"): ["w1"],
     ("work", "retry"): ["w1"],
-    ("gauntlet", "results"): [],
     ("tournament", "start"): ["connect4_2p", "heuristic", "random", "--format", "swiss"],
     ("tournament", "show"): ["cup"],
     ("tournament", "list"): [],
     ("tournament", "cancel"): ["cup"],
-    ("abtest", "start"): ["connect4_2p", "heuristic", "random", "--fixed"],
-    ("abtest", "show"): [],
-    ("abtest", "list"): [],
-    ("abtest", "cancel"): ["ab"],
-    ("ssh-tournament", "run"): ["r1", "--board", "hex8", "--tiers", "D1,D2", "-p", "mode=fast", "--dry-run"],
-    ("ssh-tournament", "status"): ["r0"],
-    ("ssh-tournament", "cancel"): ["r0", "--reason", "the wrong tiers"],
+    ("tests", "start"): ["connect4_2p", "heuristic", "random", "--fixed"],
+    ("tests", "show"): [],
+    ("tests", "list"): [],
+    ("tests", "cancel"): ["ab"],
+    ("tournament", "ssh", "start"): ["r1", "--board", "hex8", "--tiers", "D1,D2", "-p", "mode=fast", "--dry-run"],
+    ("tournament", "ssh", "show"): ["r0"],
+    ("tournament", "ssh", "cancel"): ["r0", "--reason", "the wrong tiers"],
     ("search", "start"): ["--space", "x=1..9,integer", "--space", "y=a|b", "--id", "s1"],
     ("search", "list"): [],
     ("search", "show"): ["s0"],
@@ -127,14 +124,14 @@ CALLS: dict[tuple[str, ...], list[str]] = {
     ("search", "apply"): ["s0", "template/probe"],
     ("search", "cancel"): ["s0", "--reason", "good enough"],
     ("settings",): [],
-    ("settings", "get"): [],
+    ("settings", "show"): [],
     ("settings", "set"): ["retention", '{"work_ms": 60000}'],
     ("settings", "change"): ["limits", "jobs_per_gpu=2"],
     ("settings", "seed"): ["demo"],
     ("state", "dump"): [],
-    ("token", "list"): [],
-    ("token", "own"): [],
-    ("token", "revoke"): ["t1"],
+    ("cluster", "tokens", "list"): [],
+    ("cluster", "tokens", "own"): [],
+    ("cluster", "tokens", "revoke"): ["t1"],
 }
 
 
@@ -148,21 +145,21 @@ def test_each_command_prints_text_for_people_and_json_for_programs(
     if path == ("matches", "void"):
         tally = (Tally(seats_a=1, seats_b=1, wins_a=3, wins_b=0, draws=0),)
         voter.commit_commands(RecordMatch("m1", "hex8_2p", MatchResult(a="heuristic", b="random", tally=tally)))
-    if path[0] == "ssh-tournament":
+    if path == ("cluster", "tokens", "revoke"):
+        cli("cluster", "tokens", "add", "t1")
+    if path[:2] == ("tournament", "ssh"):
         cli("settings", "set", "template/tournament", '{"argv": ["play"]}')
         cli("settings", "set", "host/h1", '{"gateway": "a", "address": "10.0.0.9", "user": "u"}')
-        cli("ssh-tournament", "run", "r0", "--board", "hex8", "--tiers", "D1,D2", "--hosts", "h1")
-    if path[0] == "search":
+        cli("tournament", "ssh", "start", "r0", "--board", "hex8", "--tiers", "D1,D2", "--hosts", "h1")
+    elif path[0] == "search":
         cli("settings", "set", "template/probe", '{"argv": ["probe"]}')
         cli("search", "start", "--space", "x=1e-3..1,log,start=0.1", "--id", "s0")
         voter.commit_commands(BeginGeneration("s0", 1, (("0.1",), ("0.2",)), ""))
         cli("search", "report", "s0", "1", "0", "0.5")
-    if path == ("token", "revoke"):
-        cli("token", "create", "t1")
-    if path[0] in ("tournament", "abtest"):
+    elif path[0] in ("tournament", "tests"):
         cli("settings", "seed", "demo")
         cli("tournament", "start", "connect4_2p", "heuristic", "random", "--id", "cup")
-        cli("abtest", "start", "connect4_2p", "heuristic", "random", "--id", "ab")
+        cli("tests", "start", "connect4_2p", "heuristic", "random", "--id", "ab")
     text = cli(*path, *CALLS[path])
     assert text.strip()
     if path == ("work", "retry"):
@@ -192,7 +189,7 @@ def test_repeated_start_reports_that_nothing_new_started(cli: Any) -> None:
 
 @pytest.mark.parametrize("group", sorted({path[0] for path in ALL if len(path) == 2}))
 def test_a_group_names_its_commands_when_another_one_is_typed(group: str) -> None:
-    mine = [path[1] for path, command in ALL.items() if path[0] == group and len(path) == 2 and not command.hidden]
+    mine = [path[1] for path, command in ALL.items() if path[0] == group and len(path) == 2]
     said = runner.invoke(app, [group, "zzz", "zzz"])
     assert said.exit_code == 2
     assert mentions(said.output, "zzz", *mine)
@@ -213,21 +210,21 @@ def test_a_command_that_does_not_exist_names_the_one_that_is_meant(typed: str, m
 
 
 def test_a_test_of_two_players_without_start_shows_how_it_is_written() -> None:
-    assert "start CONFIG MODEL_A MODEL_B" in runner.invoke(app, ["abtest", "hex8_2p", "g2", "g1"]).output
+    assert "start [CONFIG] PLAYER [OPPONENT]" in runner.invoke(app, ["tests", "hex8_2p", "g2", "g1"]).output
 
 
 def test_a_group_that_lists_alone_takes_options_for_its_list_only(cli: Any) -> None:
-    assert cli("gpus", "--node", "gpu-1") == cli("gpus", "list", "--node", "gpu-1")
-    assert cli("settings", "--json") == cli("settings", "get", "--json")
+    assert cli("nodes", "gpus", "--node", "gpu-1") == cli("nodes", "gpus", "list", "--node", "gpu-1")
+    assert cli("settings", "--json") == cli("settings", "show", "--json")
     assert mentions(cli("settings", "--api", "x", "set", "timing", "{}", code=2), "set")
 
 
 def test_an_unknown_node_or_item_names_the_nearest_or_who_lists_them(cli: Any) -> None:
     cli("work", "add", "selfplay", "--id", "sp-1")
-    for words in (("drain", "gpu-7"), ("why", "gpu-7"), ("work", "cancel", "sp-7"), ("work", "show", "sp-7")):
+    for words in (("nodes", "drain", "gpu-7"), ("why", "gpu-7"), ("work", "cancel", "sp-7"), ("work", "show", "sp-7")):
         near = "gpu-1" if words[-1] == "gpu-7" else "sp-1"
         assert mentions(cli(*words, code=5), near)
-    assert "ringrift-node nodes" in cli("drain", "xyzzy", code=5)
+    assert "ringrift-node nodes" in cli("nodes", "drain", "xyzzy", code=5)
     assert "ringrift-node work list" in cli("logs", "xyzzy", code=5)
     assert mentions(cli("why", "xyzzy", code=5), "nodes work list")
 
@@ -282,31 +279,33 @@ def test_a_list_that_a_wrong_word_leaves_empty_names_the_right_ones(cli: Any, ur
 
 
 def test_the_loop_of_a_cluster_without_configs_says_how_to_get_some(cli: Any) -> None:
-    for words, code in ((("pipeline",), 0), (("pipeline", "hex8_2p"), 5), (("schedule",), 0)):
+    for words, code in ((("configs", "show"), 0), (("configs", "show", "hex8_2p"), 5), (("configs", "schedule"), 0)):
         assert "ringrift-node train" in cli(*words, code=code)
 
 
 def test_all_commands_are_called_by_some_test() -> None:
     others = {
-        ("serve",), ("demo",), ("dev",), ("logs",), ("gauntlet", "run"), ("raft", "verify"),
-        ("models", "promote"), ("models", "rollback"), ("models", "undo"), ("models", "add"), ("models", "get"),
+        ("serve",), ("demo",), ("logs",), ("cluster", "raft", "verify"),
+        ("models", "promote"), ("models", "rollback"), ("models", "add"), ("models", "get"),
         ("models", "export"),
-        ("models", "show"), ("models", "keep"), ("models", "release"), ("models", "reproduce"),
-        ("token", "create"), ("backup",), ("restore",), ("raft", "recover"), ("voters", "add"), ("voters", "remove"),
-        ("certs", "init"), ("certs", "issue"), ("certs", "renew"), ("certs", "revoke"), ("certs", "show"),
-            ("restart",), ("channels",),  # test_relay.py
-        ("retire",), ("examples",), ("games", "add"), ("games", "show"),  # test_games.py
+        ("models", "show"), ("models", "pin"), ("models", "unpin"), ("models", "reproduce"),
+        ("cluster", "tokens", "add"), ("cluster", "backup"), ("cluster", "restore"), ("cluster", "raft", "recover"),
+        ("cluster", "voters", "add"), ("cluster", "voters", "remove"),
+        ("cluster", "certs", "init"), ("cluster", "certs", "issue"), ("cluster", "certs", "renew"),
+        ("cluster", "certs", "revoke"), ("cluster", "certs", "show"),
+        ("nodes", "restart"), ("cluster", "channels"),  # test_relay.py
+        ("nodes", "retire"), ("cluster", "examples"), ("games", "add"), ("games", "show"),  # test_games.py
         ("games", "play"),  # test_play.py
         ("games", "list"), ("games", "remove"), ("artifacts", "remove"), ("artifacts", "show"),  # test_games.py
-        ("certs", "browser"),  # test_browser_certificate.py
+        ("cluster", "certs", "browser"),  # test_browser_certificate.py
         ("settings", "remove"),  # test_settings.py
         *(("artifacts", name) for name in ("orphans", "register", "purge", "claim-bucket")),  # test_orphans.py
-        ("work", "get"), ("games", "get"), ("abtest", "games"),  # test_downloads.py
+        ("work", "get"), ("games", "get"), ("tests", "games"),  # test_downloads.py
         ("init",),  # test_init.py
         ("train",),  # test_train.py
-        ("games", "create"),  # test_create_config.py
+        ("configs", "create"),  # test_create_config.py
         ("losses",),  # test_losses.py
-        ("join-command",),  # tests/system/cluster/test_join_command.py
+        ("nodes", "join-command"),  # tests/system/cluster/test_join_command.py
         ("doctor",),  # tests/system/cluster/test_doctor.py
     }  # fmt: skip
     others |= {path for path in ALL if path[0] == "branch"}  # test_branches.py
@@ -314,21 +313,27 @@ def test_all_commands_are_called_by_some_test() -> None:
     others |= {path for path in ALL if path[0] == "fleet"}  # test_fleet.py
     others |= {path for path in ALL if path[0] == "projects"}  # test_workload.py, test_versions.py
     others |= {("jobs", "cancel"), ("jobs", "retry"), ("templates", "list"), ("templates", "show")}  # test_resources.py
-    others |= {("nodes", "show"), ("jobs", "show"), ("gauntlet", "show")}  # test_conventions.py
+    others |= {("nodes", "show"), ("jobs", "show")}  # test_conventions.py
     others |= {path for path in ALL if path[0] == "tests"}  # test_player_tests.py
     others |= {("run",), ("dashboard",), ("templates", "delete")}  # test_run.py, test_dashboard.py, test_deletions.py
     others |= {("jobs", "dismiss"), ("jobs", "rerun")}  # test_rerun.py
-    others |= {("gauntlet", "cancel")}  # test_sprt.py
-    others |= {("ssh-tournament", "list"), ("settings", "list")}  # test_conventions.py
-    # An alias runs the same function as its command, and a group alone runs its `list` command.
+    others |= {("tournament", "ssh", "list"), ("settings", "list")}  # test_conventions.py
+    # A group alone runs its `list` command.
     listing = {path: (*path, "list") for path, command in ALL.items() if hasattr(command, "commands")}
-    called = map(cli_names.standardize_command, {*CALLS, *others})
-    assert {listing.get(path, path) for path in ALL} == {listing.get(path, path) for path in called}
+    assert {listing.get(path, path) for path in ALL} == {listing.get(path, path) for path in {*CALLS, *others}}
 
 
 def test_missing_resource_is_named_in_the_error(tmp_path: Path) -> None:
-    assert str(tmp_path) in runner.invoke(app, ["certs", "show", "--dir", str(tmp_path)]).output
-    missing = ["restore", str(tmp_path / "none"), "--data-dir", str(tmp_path / "d"), "--cluster", "a=127.0.0.1:1"]
+    assert str(tmp_path) in runner.invoke(app, ["cluster", "certs", "show", "--dir", str(tmp_path)]).output
+    missing = [
+        "cluster",
+        "restore",
+        str(tmp_path / "none"),
+        "--data-dir",
+        str(tmp_path / "d"),
+        "--cluster",
+        "a=127.0.0.1:1",
+    ]
     said = runner.invoke(app, missing)
     assert said.exit_code == 2
     assert mentions(said.output, tmp_path / "none")
@@ -341,10 +346,10 @@ def test_the_list_of_commands_fits_80_columns_and_cuts_no_sentence_off(group: st
     assert max(map(len, said.splitlines())) <= 80
 
 
-def test_help_lists_each_command_once_by_task_without_aliases() -> None:
+def test_help_lists_each_command_once_by_task() -> None:
     listed = runner.invoke(app, ["help", "all"], env={"COLUMNS": "80"}).output
     named = re.findall(r"^  ([a-z-]+)  ", listed, flags=re.MULTILINE)
-    assert sorted(named) == sorted(name for name, command in app.commands.items() if not command.hidden)
+    assert sorted(named) == sorted(app.commands)
     assert len(named) <= 33
 
 
@@ -382,7 +387,7 @@ def test_errors_are_one_sentence_and_the_documented_exit_code(cli: Any, url: str
     assert "--file" in cli("work", "add", code=2)
     assert "nope" in cli("state", "dump", "--table", "nope", code=2)
     assert "--data-dir" in cli("state", "dump", "--index", "1", code=2)
-    assert "nope" in cli("gauntlet", "run", "nope", code=5)
+    assert "nope" in cli("tests", "start", "--gating", "--config", "nope", code=5)
     with socket.create_server(("127.0.0.1", 0)) as taken:
         port = taken.getsockname()[1]
     result = runner.invoke(app, ["status", "--api", f"127.0.0.1:{port}"])
@@ -411,15 +416,15 @@ def test_command_without_a_node_argument_asks_for_confirmation(
     monkeypatch.setattr(server[0].process, "shutdown", lambda _: told.append(command))
     monkeypatch.setattr("click.testing._NamedTextIOWrapper.isatty", lambda _: True, raising=False)
     monkeypatch.setattr("ringrift_cluster.cli.commands.node_shutdown._identify_voter", lambda *_: None)
-    cli(command)  # The cluster has no other node that could be meant.
+    cli("nodes", command)  # The cluster has no other node that could be meant.
     assert told.pop() == command
     server[0].replica.commit_commands(
         JoinPeer("gpu-2", 1, "boot", "follower", "http://gpu-2", PeerFacts(feature_level=SUPPORTED_FEATURE_LEVEL))
     )
-    asked = cli(command, text="n\n", code=1)
+    asked = cli("nodes", command, text="n\n", code=1)
     assert mentions(asked, "a leader")
     assert not told
-    cli(command, text="y\n")
-    cli(command, "a")
-    cli(command, "--json")
+    cli("nodes", command, text="y\n")
+    cli("nodes", command, "a")
+    cli("nodes", command, "--json")
     assert len(told) == 3

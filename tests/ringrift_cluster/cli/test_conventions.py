@@ -1,4 +1,4 @@
-"""Behavior that all commands share: aliases, configs, ID prefixes, output options and exit codes."""
+"""Behavior that all commands share: configs, ID prefixes, output options and exit codes."""
 
 from __future__ import annotations
 
@@ -13,31 +13,11 @@ from executors.jobs.job_dir import id_to_file_name
 from ringrift_cluster.cli.app import app
 from ringrift_cluster.cli.commands import jobs
 from ringrift_cluster.cli.core import context, id_prefixes, watch
-from ringrift_cluster.compat import cli_names
 from tests.ringrift_cluster.cli.calls import runner
 
 
 def statuses(cli: Any) -> dict[str, str]:
     return {row["spec"]["work"]: row["status"] for row in json.loads(cli("work", "-o", "json"))["items"]}
-
-
-def command_at(path: str) -> Any:
-    command = app
-    for name in path.split():
-        command = command.commands[name]
-    return command
-
-
-@pytest.mark.parametrize(("alias", "name"), cli_names.COMMANDS.items())
-def test_an_alias_is_a_hidden_copy_of_its_command(alias: str, name: str) -> None:
-    assert command_at(alias).hidden
-    assert cli_names.standardize_command(name.split()) == tuple(name.split())
-    assert command_at(alias).help == command_at(name).help
-
-
-def test_an_old_option_name_works_but_is_not_in_the_help(cli: Any) -> None:
-    assert cli("jobs", "--peer", "gpu-1") == cli("jobs", "list", "--node", "gpu-1")
-    assert "--peer" not in cli("jobs", "--help")
 
 
 def test_a_kubectl_command_works(cli: Any) -> None:
@@ -85,10 +65,10 @@ def test_id_prefixes(cli: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     assert {name for name, status in statuses(cli).items() if status == "cancelled"} == {"run", "run-alpha"}
 
 
-@pytest.mark.parametrize("resource", ["work", "jobs", "abtest", "tournament", "ssh-tournament", "search", "gauntlet"])
+@pytest.mark.parametrize("resource", ["work", "jobs", "tests", "tournament", "tournament ssh", "search"])
 def test_an_unknown_id_is_not_found(cli: Any, resource: str) -> None:
-    cli(resource, "list")
-    cli(resource, "show", "nothing", code=5)
+    cli(*resource.split(), "list")
+    cli(*resource.split(), "show", "nothing", code=5)
 
 
 def test_watch_prints_only_changes(cli: Any, url: str, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -22,7 +22,7 @@ from tests.support.messages import mentions
 
 
 def test_a_token_is_not_taken_from_the_command_line() -> None:
-    said = CliRunner().invoke(app, ["token", "list", "--token", "hush"])
+    said = CliRunner().invoke(app, ["cluster", "tokens", "list", "--token", "hush"])
     assert said.exit_code == 2
     assert "--token-file" in " ".join(said.output.replace("│", " ").split())
     assert "hush" not in said.output
@@ -32,7 +32,7 @@ def test_a_certificate_and_its_key_are_written_both_or_not_at_all(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def certs(*words: str) -> int:
-        return runner.invoke(app, ["certs", *words, "--dir", str(tmp_path)]).exit_code
+        return runner.invoke(app, ["cluster", "certs", *words, "--dir", str(tmp_path)]).exit_code
 
     def held() -> dict[Path, bytes]:
         return {path: path.read_bytes() for path in tmp_path.iterdir() if path.is_file()}
@@ -59,7 +59,7 @@ def test_no_token_is_made_when_the_disk_has_no_room_for_its_secret(
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
     monkeypatch.setattr(os, "write", full)
-    said = cli("token", "create", "t1", "--scope", "admin", "--out", str(tmp_path / "t1"), code=2)
+    said = cli("cluster", "tokens", "add", "t1", "--scope", "admin", "--out", str(tmp_path / "t1"), code=2)
     assert mentions(said, tmp_path / "t1")
     assert not voter.machine.state.tokens
     assert not list(tmp_path.glob("t1"))
@@ -68,18 +68,18 @@ def test_no_token_is_made_when_the_disk_has_no_room_for_its_secret(
 def test_the_secret_of_a_token_is_shown_once_or_kept_in_a_file_for_its_owner(
     cli: Any, voter: FakeVoter, tmp_path: Path
 ) -> None:
-    secret = cli("token", "create", "t1", "--scope", "submit", "--expires-s", "60").split()[-1]
+    secret = cli("cluster", "tokens", "add", "t1", "--scope", "submit", "--expires-s", "60").split()[-1]
     (row,) = voter.machine.state.tokens.values()
     assert (row.scope, row.sha256) == ("submit", hashlib.sha256(secret.encode()).hexdigest())
     out = tmp_path / "t2"
-    said = cli("token", "create", "t2", "--scope", "join", "--uses", "3", "--out", str(out), "--json")
+    said = cli("cluster", "tokens", "add", "t2", "--scope", "join", "--uses", "3", "--out", str(out), "--json")
     assert json.loads(said)["secret"] == ""
     assert out.stat().st_mode & 0o777 == 0o600
     assert hashlib.sha256(out.read_text().strip().encode()).hexdigest() in voter.machine.state.index.tokens
-    assert str(out) in cli("token", "create", "t3", "--out", str(out), code=2)
-    assert "'t1'" in cli("token", "create", "t1", "--out", str(tmp_path / "t1"), code=1)
+    assert str(out) in cli("cluster", "tokens", "add", "t3", "--out", str(out), code=2)
+    assert "'t1'" in cli("cluster", "tokens", "add", "t1", "--out", str(tmp_path / "t1"), code=1)
     assert not (tmp_path / "t1").exists()
-    shown = cli("token", "list")
+    shown = cli("cluster", "tokens", "list")
     assert mentions(next(line for line in shown.splitlines() if line.startswith("t2")), "0 3")
     assert secret not in shown
 
@@ -88,7 +88,7 @@ def test_an_authority_and_certificates_are_made_shown_and_renewed(tmp_path: Path
     where = ["--dir", str(tmp_path / "pki")]
 
     def certs(*words: str, code: int = 0) -> str:
-        result = runner.invoke(app, ["certs", *words, *where])
+        result = runner.invoke(app, ["cluster", "certs", *words, *where])
         assert result.exit_code == code, result.output
         return result.output
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from pathlib import Path
 from typing import Any
 
 import click
@@ -10,12 +11,11 @@ import pytest
 from ringrift_cluster.cli import guess_tables
 from ringrift_cluster.cli.app import app
 from ringrift_cluster.cli.guesses import rewrite_command_line
-from ringrift_cluster.compat.cli_names import standardize_command
 from tests.ringrift_cluster.cli.calls import runner
 
 
 def rewrite(line: str) -> str:
-    return " ".join(standardize_command(rewrite_command_line(app, line.split())))
+    return " ".join(rewrite_command_line(app, line.split()))
 
 
 def list_paths(command: Any, *path: str) -> list[str]:
@@ -49,9 +49,9 @@ GUESSES = {
     "models download othello -o best.pt": "models get othello --out best.pt",
     "models download othello --output=./best": "models get othello --out=./best",
     "models download othello -o json": "models get othello -o json",
-    "workload ls": "projects list",
+    "project ls": "projects list",
     "cluster status": "status",
-    "backup create a.backup": "cluster backup a.backup",
+    "cluster backup create a.backup": "cluster backup a.backup",
     "match g3 g2": "tests start g3 g2",
     "help run hostname": "run --help",
     "exec tail -n 5 -f": "run tail -n 5 -f",
@@ -61,7 +61,7 @@ GUESSES = {
     "artifacts list --type model": "artifacts list --kind model",
     "cluster storage": "artifacts manifest",
     "cluster costs --since 7d": "cluster cost --hours 7d",
-    "tokens create alice --role read --ttl 7d": "cluster tokens add alice --scope read --expires-s 7d",
+    "cluster token create alice --role read --ttl 7d": "cluster tokens add alice --scope read --expires-s 7d",
     "models rollback othello --to g1": "models rollback othello g1",
     "models rollback --to=g1 othello --reason --to": "models rollback othello --reason --to g1",
     "models get --model g2 othello": "models get othello g2",
@@ -137,8 +137,7 @@ NEVER_GUESSED = {"retire", "shutdown", "restart", "purge", "terminate", "uninsta
 
 def test_a_guess_never_reaches_a_destructive_command_that_it_does_not_name() -> None:
     groups = [path for path in PATHS if path and isinstance(app.find_command_at(path), click.Group)]
-    standard_groups = {" ".join(standardize_command(path.split())) for path in groups}
-    lines = [f"{group} {verb}" for group in standard_groups for verb in guess_tables.VERB_SYNONYMS]
+    lines = [f"{group} {verb}" for group in groups for verb in guess_tables.VERB_SYNONYMS]
     reached = set()
     for line in {*lines, *guess_tables.REDIRECTS} - {*guess_tables.HINTS, *PATHS}:
         word, verb = line.split()[-1], rewrite(f"{line} NAME").partition(" --")[0].removesuffix(" NAME").split()[-1]
@@ -158,6 +157,8 @@ def test_a_guess_never_reaches_a_destructive_command_that_it_does_not_name() -> 
         ("delete node gpu-1", "nodes retire"),
         ("fleet add me@host", "fleet install"),
         ("games delete othello x", "configs delete"),
+        ("games create othello x", "configs create"),
+        ("create game othello x", "configs create"),
         ("describe othello", "configs show"),
         ("models lsit", "list"),
         ("models prune othello --keep 2", "settings change retention"),
@@ -180,6 +181,39 @@ def test_an_ambiguous_guess_runs_nothing_and_names_the_command(typed: str, recom
     result = runner.invoke(app, typed.split())
     assert result.exit_code == 2
     assert recommended in result.output
+
+
+@pytest.mark.parametrize(
+    ("typed", "suggested"),
+    [
+        ("drain gpu-1", "nodes drain"),
+        ("backup state.backup", "cluster backup"),
+        ("restore state.backup", "cluster restore"),
+        ("restore state.backup", "fleet restore"),
+        ("token list", "cluster tokens"),
+        ("schedule", "configs schedule"),
+    ],
+)
+def test_a_command_without_its_group_runs_nothing_and_names_the_group(typed: str, suggested: str) -> None:
+    result = runner.invoke(app, typed.split())
+    assert result.exit_code == 2
+    assert suggested in result.output
+
+
+@pytest.mark.parametrize(
+    ("line", "path", "parameter", "value"),
+    [
+        ("serve --config node.toml", "serve", "config", Path("node.toml")),
+        ("certs init --dir /authority", "cluster certs init", "directory", Path("/authority")),
+        ("certs issue v1 --voter --host v1 --dir /authority", "cluster certs issue", "host", ["v1"]),
+        ("join-command --env --expires 365d", "nodes join-command", "expires", "365d"),
+    ],
+)
+def test_installed_start_scripts_and_manifests_are_understood(line: str, path: str, parameter: str, value: Any) -> None:
+    words = rewrite(line)
+    assert words.startswith(path)
+    context = app.find_command_at(path).make_context(path, words.removeprefix(path).split())
+    assert context.params[parameter] == value
 
 
 def test_the_short_help_option_works_at_every_level() -> None:

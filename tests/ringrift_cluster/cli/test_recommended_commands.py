@@ -11,7 +11,6 @@ import click
 import pytest
 
 from ringrift_cluster.cli.app import app
-from ringrift_cluster.compat.cli_names import standardize_command
 from tests.ringrift_cluster.cli.calls import runner
 
 ROOT = Path(__file__).parents[3]
@@ -19,9 +18,11 @@ ROOT = Path(__file__).parents[3]
 VALUE = "1"
 #: The only command in which the value stands for a list of options instead of an argument.
 SERVE_WITH_OPTIONS = ("serve", VALUE)
+#: A refusal that only logs of feature level 1 reach. Its text is part of the state, so it cannot change.
+FROZEN = ("feature-level", "2")
 #: A command in backquotes, or a bare command up to the next punctuation.
 COMMAND = re.compile(r"`ringrift-node ([a-z][^`\n]*)|(?<![`/])ringrift-node ([a-z][^`\n,;:()]*)")
-#: The subcommands of each group that are executed, by their standard names. Add a command only if it does nothing but
+#: The subcommands of each group that are executed. Add a command only if it does nothing but
 #: call the API and print the response. All other commands are only parsed.
 EXECUTED_SUBCOMMANDS = {
     "": "elo logs pause resume status why",
@@ -85,7 +86,7 @@ def recommended_commands() -> dict[tuple[str, ...], bool]:
             for quoted, bare in (match for text in texts for match in COMMAND.findall(text)):
                 text = re.sub(r"""(?<= )(["']).*?\1""", VALUE, quoted or bare)
                 words = tuple(word.strip("[]") for word in re.split(r"""["'|>]|\.$|\. """, text)[0].split())
-                if quoted or words[0] in app.commands:
+                if (quoted or words[0] in app.commands) and words != FROZEN:
                     commands[words] = bool(quoted)
     return commands
 
@@ -98,8 +99,7 @@ def list_options(words: Sequence[str]) -> set[str]:
 
 
 def is_executed(words: Sequence[str]) -> bool:
-    standard_words = standardize_command(words)
-    has_allowed_path = any(standard_words[: len(path)] == path for path in EXECUTED_PATHS)
+    has_allowed_path = any(tuple(words[: len(path)]) == path for path in EXECUTED_PATHS)
     return has_allowed_path and list_options(words) <= EXECUTED_OPTIONS
 
 
@@ -107,15 +107,14 @@ def test_the_extraction_finds_commands() -> None:
     assert len(list(filter(is_executed, COMMANDS))) > 40
 
 
-def test_the_allow_list_names_single_commands_by_their_standard_paths() -> None:
+def test_the_allow_list_names_single_commands() -> None:
     for path in EXECUTED_PATHS:
-        assert standardize_command(path) == path
         assert not isinstance(app.find_command_at(" ".join(path)), click.Group), path
 
 
-def test_only_allowed_commands_and_their_aliases_are_executed() -> None:
-    allowed_lines = ["projects show", "workload show", "token create NAME --scope join"]
-    other_lines = ["init ~/game", "projects add ~/game", "workload adopt ~/game", "logs -f 1", "new-command"]
+def test_only_allowed_commands_are_executed() -> None:
+    allowed_lines = ["projects show", "cluster tokens add NAME --scope join"]
+    other_lines = ["init ~/game", "projects add ~/game", "logs -f 1", "new-command"]
     assert [line for line in allowed_lines + other_lines if is_executed(line.split())] == allowed_lines
 
 

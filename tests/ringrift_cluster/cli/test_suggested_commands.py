@@ -59,7 +59,7 @@ RESTORE = "fleet restore f --ca-key k --set cpu_slots=1 --extra s3 --to v1 --dir
         (RESTORE, "fleet install g", "fleet install g --to v1 --extra s3 --dir /d"),
         (RESTORE, "cluster certs revoke g", "cluster certs revoke g"),
         ("fleet update --to v1", "cluster leader", "cluster leader"),
-        ("certs show --dir c", "cluster certs init", "cluster certs init --dir c"),
+        ("cluster certs show --dir c", "cluster certs init", "cluster certs init --dir c"),
         ("projects use v1 --project p", "projects use v0", "projects use v0 --project p"),
         ("fleet start 'g=ssh -p 2 me@h'", "fleet install g", "fleet install 'g=ssh -p 2 me@h'"),
         ("fleet start g=me@h", "nodes retire g", "nodes retire g"),

@@ -112,7 +112,7 @@ def url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
         yield found
 
 
-@pytest.mark.parametrize("words", [("status",), ("work", "list"), ("peers",)], ids=" ".join)
+@pytest.mark.parametrize("words", [("status",), ("work", "list"), ("nodes",)], ids=" ".join)
 def test_a_command_that_asks_a_node_imports_only_what_it_uses(words: tuple[str, ...], url: str) -> None:
     # Ignore modules that the interpreter loads at startup, such as coverage's hook.
     code = (

@@ -277,7 +277,7 @@ def voter(tmp_path: Path, level: int) -> Iterator[tuple[FakeVoter, str]]:
 
 
 def adopted(url: str, *words: str, code: int = 0, text: str | None = None) -> str:
-    result = CliRunner().invoke(app, ["workload", "adopt", *words], env={"RINGRIFT_API": url}, input=text)
+    result = CliRunner().invoke(app, ["projects", "add", *words], env={"RINGRIFT_API": url}, input=text)
     assert result.exit_code == code, f"{words}: {result.output} {result.exception}"
     return result.output
 

@@ -191,7 +191,7 @@ class SimulatedCluster(Fleet):
         return restore_from_snapshot(self.machine)
 
     def restore(self, backup: StateMachine) -> None:
-        """Continue from a backup under a new cluster ID, as `ringrift-node restore` does."""
+        """Continue from a backup under a new cluster ID, as `ringrift-node cluster restore` does."""
         previous_id, self.cluster_id = self.cluster_id, self._new_id()
         self.earlier_ids.append(previous_id)
         backup.begin_new_cluster(self.cluster_id, VOTER, "restored", previous_id)

@@ -86,7 +86,7 @@ def test_the_code_of_a_finished_branch_is_protected_and_never_silently_left_out(
     cluster.advance_time(11_000)
     assert NEW.digest not in versions_in_use(cluster.state)
     cluster.apply_steps(change_setting("project/othello", ProjectVersions((OLD,), selected=OLD.digest)))
-    cluster.assert_refused(TakeOverBranch(SLOW, "late"), Code.CONFLICT)
+    cluster.assert_refused(TakeOverBranch(SLOW, "late"), Code.CONFLICT, "projects update")
     assert queries.champion_digest(cluster.state, CONFIG) == digest_of("first")
 
 

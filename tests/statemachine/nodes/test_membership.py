@@ -229,7 +229,7 @@ def test_a_dead_voter_is_not_removed_while_it_counts():
     cluster = given(
         join_node("a"), ConfigureVoters((VoterInfo("a", "a:8771", "http://a:8770", "l1"),), "r1")
     ).advance_time(182_000)
-    cluster.assert_refused(RemovePeer("a"), Code.ILLEGAL_TRANSITION, "voters remove a")
+    cluster.assert_refused(RemovePeer("a"), Code.ILLEGAL_TRANSITION, "cluster voters remove a")
     cluster.apply_steps(ConfigureVoters((VoterInfo("b", "b:8771", "http://b:8770", "l2"),), "r2"), RemovePeer("a"))
     assert not cluster.state.peers
 

@@ -55,4 +55,4 @@ def test_a_group_omits_the_commands_of_absent_extensions() -> None:
     fleet_help = run_command("fleet", "--help")
     assert "import" in fleet_help
     assert "add-voter" not in fleet_help
-    run_command("dev", code=EXIT_USAGE)
+    run_command("demo", code=EXIT_USAGE)

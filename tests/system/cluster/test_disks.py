@@ -90,7 +90,7 @@ def test_voter_started_on_a_full_disk_waits_and_recovers(voter: NodeProcess) -> 
     fill(voter.folder / "filler")
     voter.start()
     assert "journal.db" in why_not(voter, trouble(errno.ENOSPC))
-    cli("raft", "verify", "--data-dir", str(voter.folder))
+    cli("cluster", "raft", "verify", "--data-dir", str(voter.folder))
     assert "kept" in json.loads(cli("state", "dump", "--data-dir", str(voter.folder)))["tables"]["work"]
     assert trouble(errno.ENOSPC) in cli("status", "--api", voter.url, code=3)
     (voter.folder / "filler").unlink()
@@ -149,7 +149,7 @@ def test_a_voter_on_a_read_only_disk_waits_until_it_can_write(voter: NodeProcess
     assert add(voter, "kept")
     voter.terminate()
     make_read_only(voter.folder)
-    cli("raft", "verify", "--data-dir", str(voter.folder))
+    cli("cluster", "raft", "verify", "--data-dir", str(voter.folder))
     voter.start()
     why_not(voter, trouble(errno.EROFS))
     make_read_only(voter.folder, read_only=False)

@@ -65,30 +65,30 @@ def test_the_named_model_and_code_version_play(tmp_path: Path, monkeypatch: pyte
             log = run_command("logs", wait_for_job(test, "succeeded")["job"])
             return [line.split()[2:] for line in log.splitlines() if line.startswith("engine ")]
 
-        run_command("workload", "adopt", ".", "--no-gpus", "--json")
+        run_command("projects", "add", ".", "--no-gpus", "--json")
         wait_until(lambda: any(model["status"] == "former" for model in read_rows("models")), "a promotion", 120.0)
         run_command("settings", "change", "config/nim", "enabled=false")
         # g0 is the random initial network, and g1 is the first trained one.
         run_command("models", "get", "nim", "g1", "--out", str(tmp_path / "g1.bin"))
         network = (tmp_path / "g1.bin").read_bytes().hex()
 
-        run_command("abtest", "start", "nim", "g1@git:patch", "g1@git:master", "--fixed", "--games", "20", "--id", "ab")
+        run_command("tests", "start", "nim", "g1@git:patch", "g1@git:master", "--fixed", "--games", "20", "--id", "ab")
         assert read_engines("ab/") == [["patch", network], ["master", network]]
-        test = json.loads(run_command("abtest", "show", "ab", "--json"))
-        assert test["wins_b"] > test["wins_a"]
+        test = json.loads(run_command("tests", "show", "ab", "--json"))
+        assert test["losses"] > test["wins"]
 
-        run_command("abtest", "start", "nim", "g1@git:broken", "g1", "--id", "broken")
+        run_command("tests", "start", "nim", "g1@git:broken", "g1", "--id", "broken")
         job = wait_for_job("broken/", "failed")
         assert job["error"].startswith("player a cannot play: ")
         assert git(project, "rev-parse", "broken")[:10] in job["error"]
         assert "bset" in job["error"][:600]
         assert "bset" in run_command("logs", job["job"])
-        run_command("abtest", "cancel", "broken")
+        run_command("tests", "cancel", "broken")
 
         git(project, "checkout", "-q", "broken")
-        assert "bset" in run_command("workload", "update", code=2)
+        assert "bset" in run_command("projects", "update", code=2)
         git(project, "checkout", "-q", "patch")
-        run_command("workload", "update")
+        run_command("projects", "update")
         (tmp_path / "added.bin").write_bytes(bytes(range(32)))
         run_command("models", "add", "nim", str(tmp_path / "added.bin"))
         added = hashlib.sha256(bytes(range(32))).hexdigest()
@@ -97,7 +97,7 @@ def test_the_named_model_and_code_version_play(tmp_path: Path, monkeypatch: pyte
         assert read_engines("manual-gate") == [["patch", bytes(range(32)).hex()], ["patch", network]]
 
         tried = run_command(
-            "workload", "try", "nim-selfplay", "-i", f"model={tmp_path}/g1.bin", "-p", "games=3", "--json"
+            "projects", "try", "nim-selfplay", "-i", f"model={tmp_path}/g1.bin", "-p", "games=3", "--json"
         )
         assert json.loads(tried)["counts"]["games"] == 3
     finally:

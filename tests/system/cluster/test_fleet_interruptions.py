@@ -66,7 +66,7 @@ def interrupt_at(operator: Lifecycle, arguments: list[str], line_start: str) -> 
 
 def test_an_interrupted_restore_continues_and_keeps_new_writes_and_host_keys(operator: Lifecycle) -> None:
     backup, ca_key = str(operator.folder / "cluster.backup"), operator.folder / "my ca.key"
-    operator.run("backup", backup)
+    operator.run("cluster", "backup", backup)
     operator.run("fleet", "stop", "--all")
     (operator.own.certs_dir / "ca.key").rename(ca_key)
     for name in "bc":

@@ -100,7 +100,7 @@ def test_install_keeps_the_release_and_replaces_a_revoked_token(operator: Lifecy
     operator.run("fleet", "install", "gpu-1")
     assert operator.pid("gpu-1") == pid
 
-    operator.run("token", "revoke", "node:gpu-1")
+    operator.run("cluster", "tokens", "revoke", "node:gpu-1")
     wait_until(lambda: "shut_out" in (operator.node("gpu-1") / "node.log").read_text(), "the node to exit", 60)
     operator.run("fleet", "install", "gpu-1")
     operator.wait_for("abc", "gpu-1")
@@ -162,15 +162,15 @@ def test_a_backup_is_restored_and_newer_followers_join(operator: Lifecycle) -> N
     restore = ("fleet", "restore", backup, "--ca-key", str(operator.folder / "ca.key"))
     with operator.client() as client:
         client.work_add(NewWork(work_id="before", work_type="export"))
-        operator.run("backup", backup, "--with-files")
+        operator.run("cluster", "backup", backup, "--with-files")
         client.work_add(NewWork(work_id="after", work_type="export"))
         old_cluster = client.status().cluster_id
     # Three tokens are newer than the backup: those of both followers, and the operator's.
     port = f"port={free_ports(1)[0]}"
     operator.run("fleet", "install", operator.place("gpu-2", "b"), "--set", port, "--accept-new")
-    operator.run("token", "revoke", "node:gpu-1")
+    operator.run("cluster", "tokens", "revoke", "node:gpu-1")
     operator.run("fleet", "install", "gpu-1")
-    operator.run("token", "add", "newer", "--scope", "admin", "--out", str(operator.folder / "newer.token"))
+    operator.run("cluster", "tokens", "add", "newer", "--scope", "admin", "--out", str(operator.folder / "newer.token"))
     (operator.folder / "newer.token").replace(operator.own.operator_token_path)
 
     operator.kill("a", "d")
@@ -210,7 +210,7 @@ def test_only_the_backup_survives_and_the_restored_leader_is_then_replaced(tmp_p
         operator.run("fleet", "create", operator.place("a", "a"), *ports, "--accept-new")
         with operator.client() as client:
             client.work_add(NewWork(work_id="before", work_type="export"))
-        operator.run("backup", backup, "--with-files")
+        operator.run("cluster", "backup", backup, "--with-files")
         operator.kill("a")
         operator.machines["a"].kill()
         shutil.rmtree(operator.own.folder)

@@ -37,7 +37,7 @@ def test_a_game_created_for_gpus_plays_trains_and_evaluates_on_the_gpu(tmp_path:
         sizes = ("--channels=8", "--blocks=1", "--simulations=2")
         for words in (
             ("settings", "change", "limits", "tolerated_gpu_bytes=2GiB"),
-            ("games", "create", "ttt", "--openspiel=tic_tac_toe", "--gpu", *sizes),
+            ("configs", "create", "ttt", "--openspiel=tic_tac_toe", "--gpu", *sizes),
             ("settings", "change", "config/ttt", *SMALLER_SETTINGS),
         ):
             result = CliRunner().invoke(app, words, env={"RINGRIFT_API": voter.url})

@@ -57,7 +57,7 @@ def start_script(folder: Path, line: str) -> subprocess.Popen[bytes]:
 
 
 def test_the_line_installs_the_release_and_starts_a_follower_that_can_be_revoked(voter: NodeProcess, tmp_path: Path):
-    line = cli(voter, "join-command", "--name", "vast", "--labels", "rented, a100").strip()
+    line = cli(voter, "nodes", "join-command", "--name", "vast", "--labels", "rented, a100").strip()
     value = line.split()[0].partition("=")[2]
     script = start_script(tmp_path, line)
 
@@ -71,7 +71,9 @@ def test_the_line_installs_the_release_and_starts_a_follower_that_can_be_revoked
         (node,) = psutil.Process(script.pid).children()
         assert node.cmdline()[0].startswith(str(tmp_path / "installed"))
         arguments = " ".join(node.cmdline())
-        assert json.loads(cli(voter, "token", "revoke", "vast", "--nodes", "--json"))["result"] == [peer["peer"]]
+        assert json.loads(cli(voter, "cluster", "tokens", "revoke", "vast", "--nodes", "--json"))["result"] == [
+            peer["peer"]
+        ]
         assert script.wait(60) == 70
     finally:
         if script.poll() is None:
@@ -132,12 +134,12 @@ def test_two_containers_run_the_start_command_with_pip_variables_and_one_volume(
 
 @pytest.mark.parametrize("fault", ["another CA", "revoked", "truncated"])
 def test_the_line_installs_nothing_with_a_bad_value(voter: NodeProcess, tmp_path: Path, fault: str):
-    command = json.loads(cli(voter, "join-command", "--json"))
+    command = json.loads(cli(voter, "nodes", "join-command", "--json"))
     value = command["value"]
     assert command["variables"] == {"RINGRIFT_JOIN": value}
     assert command["line"] == f"RINGRIFT_JOIN={value} {command['start_command']}"
     if fault == "revoked":
-        cli(voter, "token", "revoke", command["name"])
+        cli(voter, "cluster", "tokens", "revoke", command["name"])
     elif fault == "truncated":
         value = value[:-20]
     else:
@@ -153,4 +155,4 @@ def test_revoking_a_node_names_its_join_token_only_if_that_has_a_use_left(voter:
     secret = voter.post("/tokens", {"name": issuer, "scope": "join", "uses": uses}).json()["secret"]
     joiner = NodeProcess("v1", "", voter.port, voter.folder, "voter", 0, token=secret, trust=voter.trust)
     joiner.post("/tokens/join", {"node_id": node, "sha256": str(uses) * 64}).raise_for_status()
-    assert (issuer in cli(voter, "token", "revoke", f"node:{node}")) == warns
+    assert (issuer in cli(voter, "cluster", "tokens", "revoke", f"node:{node}")) == warns

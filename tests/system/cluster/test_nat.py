@@ -208,7 +208,7 @@ def _use_the_channel(cluster: HiddenCluster) -> None:
     _it_is_looked_at(cluster)
     _a_template_is_tried_on_it(cluster)
     _it_begins_anew_and_keeps_its_job(cluster, f1)
-    cluster.run(CLIENTS, "shutdown", "f1", "--api", cluster.voters_api)
+    cluster.run(CLIENTS, "nodes", "shutdown", "f1", "--api", cluster.voters_api)
     assert f1.process is not None
     assert f1.process.wait(20 * TIMEOUT_SCALE) == 0
 
@@ -258,7 +258,7 @@ def _it_is_looked_at(cluster: HiddenCluster) -> None:
 
 def _a_template_is_tried_on_it(cluster: HiddenCluster) -> None:
     said = cluster.run(
-        "f2", "workload", "try", "talker", "-p", "until=/", "--node", "f1", "--json",
+        "f2", "projects", "try", "talker", "-p", "until=/", "--node", "f1", "--json",
         "--api", cluster.nodes["f2"].url,
     )  # fmt: skip
     lines = [json.loads(line) for line in said.splitlines()]
@@ -272,7 +272,7 @@ def _it_begins_anew_and_keeps_its_job(cluster: HiddenCluster, f1: NodeProcess) -
     job = cluster.add("two", enough)
     wait_until(lambda: cluster.job(job)["actual"] == "running", "the second job to run")
     assert f1.process is not None
-    cluster.run(CLIENTS, "restart", "f1", "--api", cluster.voters_api)
+    cluster.run(CLIENTS, "nodes", "restart", "f1", "--api", cluster.voters_api)
     wait_until(lambda: f1.log.count("event=node_started") == 2, "the node to begin anew", 60.0)
     assert f1.process.poll() is None, "it is another process"
     wait_until(lambda: "event=adopted jobs=1" in f1.log, "its job to be adopted")

@@ -26,7 +26,7 @@ def test_a_created_game_is_promoted_rated_replayed_and_played(tmp_path: Path) ->
             assert result.exit_code == 0, result.output
             return json.loads(result.stdout)
 
-        run("games", "create", "hex4", "--openspiel", "hex(board_size=4)")
+        run("configs", "create", "hex4", "--openspiel", "hex(board_size=4)")
 
         def has_rated_promotion() -> bool | None:
             champions = node.get("/elo/history?champions=true")["configs"].get("hex4", ())

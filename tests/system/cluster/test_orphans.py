@@ -41,14 +41,14 @@ def test_a_champion_that_is_newer_than_the_backup_survives_the_restore(tmp_path:
         first = promote("first", "")
         # The restored cluster accepts only the node tokens that are in the backup.
         wait_until(lambda: "node:f1" in str(voter.get("/tokens")), "the storage node's token")
-        cli("backup", str(tmp_path / "backup"), *api)
+        cli("cluster", "backup", str(tmp_path / "backup"), *api)
         second = promote("second", first)
         metadata = storage.folder / "artifacts" / second[:2] / f"{second}.json"
         wait_until(lambda: metadata.exists() and '"champion"' in metadata.read_text(), "the champion's metadata")
 
         voter.kill()
         shutil.rmtree(voter.folder)
-        cli("restore", str(tmp_path / "backup"), "--data-dir", str(voter.folder), "--cluster", voter.cluster)
+        cli("cluster", "restore", str(tmp_path / "backup"), "--data-dir", str(voter.folder), "--cluster", voter.cluster)
         voter.start()
         assert storage.process is not None
         assert storage.process.wait(30 * TIMEOUT_SCALE) == 75

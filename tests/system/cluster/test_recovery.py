@@ -37,7 +37,7 @@ def test_backup_under_load_is_consistent_and_can_be_restored(cluster: TestCluste
     with submit_in_background(cluster.nodes["v2"], "before", "validation") as added:
         wait_until(lambda: len(added) > 20, "some acknowledged items")
         certain = set(added)
-        taken = json.loads(cli("backup", str(file), "--json", "--api", node.url))
+        taken = json.loads(cli("cluster", "backup", str(file), "--json", "--api", node.url))
     index = str(taken["index"])
 
     def live() -> Any:
@@ -53,7 +53,7 @@ def test_backup_under_load_is_consistent_and_can_be_restored(cluster: TestCluste
 
     port, raft = free_ports(2)
     where, folder = f"n1=127.0.0.1:{port}/{raft}", tmp_path / "n1"
-    cli("restore", str(file), "--data-dir", str(folder), "--cluster", where)
+    cli("cluster", "restore", str(file), "--data-dir", str(folder), "--cluster", where)
     restored = json.loads(cli("state", "dump", "--json", "--data-dir", str(folder)))
     assert restored["index"] == taken["index"]
     assert restored["cluster_id"] != taken["cluster_id"]
@@ -85,11 +85,11 @@ def test_cluster_recovers_from_the_last_of_three_voters(cluster: TestCluster, tm
     kept = work_of(keep)
     for name in ("v1", "v3"):
         cluster.nodes[name].kill()
-    assert str(keep.folder) in cli("raft", "verify", "--data-dir", str(keep.folder), code=2)
+    assert str(keep.folder) in cli("cluster", "raft", "verify", "--data-dir", str(keep.folder), code=2)
     keep.kill()
 
     member = next(m for m in keep.cluster.split(",") if m.startswith("v2="))
-    words = ("raft", "recover", "--data-dir", str(keep.folder), "--keep", member)
+    words = ("cluster", "raft", "recover", "--data-dir", str(keep.folder), "--keep", member)
     assert "--yes-i-have-lost-quorum" in cli(*words, code=2)
     output = cli(*words, "--yes-i-have-lost-quorum")
     (old_files,) = (path for path in keep.folder.glob("raft.*") if path.is_dir())
@@ -128,7 +128,7 @@ def test_cluster_recovers_from_the_last_of_three_voters(cluster: TestCluster, tm
     lost.start()
     wait_until(lambda: lost.get("/status")["ready"], "the replaced voter to follow", 60.0)
     wait_until(lambda: status_of(again, "v1") == "alive", "the replaced voter to be heard", 60.0)
-    cli("voters", "add", "v1", "--api", again.url)
+    cli("cluster", "voters", "add", "v1", "--api", again.url)
     wait_until(lambda: lost.get("/status")["voters"] == ["v1", "v2"], "the voter to know that it counts", 60.0)
     # The node restarts as a voter.
     wait_until(lambda: "new" in work_of(lost), "the voter to answer with the work", 30.0)

@@ -21,7 +21,7 @@ def test_the_starter_project_promotes_a_stronger_model(tmp_path: Path) -> None:
     try:
         cluster.start()
         voter = cluster.nodes["v1"]
-        cli("workload", "adopt", str(project), "--no-gpus", "--json", "--api", voter.url)
+        cli("projects", "add", str(project), "--no-gpus", "--json", "--api", voter.url)
 
         def has_promoted() -> bool:
             models = voter.get("/state/dump?table=models")["tables"]["models"].values()

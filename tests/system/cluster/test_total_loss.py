@@ -101,7 +101,7 @@ def test_training_continues_from_the_champion_after_every_machine_is_lost(
         write(checkout, name, text=text)
     voter = old.nodes["v1"]
     api = ("--api", voter.url)
-    cli("workload", "adopt", str(checkout), "--no-gpus", "--no-try", "--json", *api)
+    cli("projects", "add", str(checkout), "--no-gpus", "--no-try", "--json", *api)
     wait_until(lambda: any(row["status"] == "former" for row in table(voter, "models")), "a promotion", 90.0)
 
     # The hardest state to recover from: self-play is waiting for a training job whose games are about to be lost.
@@ -116,7 +116,7 @@ def test_training_continues_from_the_champion_after_every_machine_is_lost(
         "copies of the loss curves",
         60.0,
     )
-    taken = json.loads(cli("backup", str(file), "--with-files", "--json", *api))
+    taken = json.loads(cli("cluster", "backup", str(file), "--with-files", "--json", *api))
     (saved,) = (entry["digest"] for entry in taken["files"] if entry["role"] == "champion of hex8_2p")
     weights = (voter.folder / "artifacts" / saved[:2] / saved).read_text()
     losses = read_losses_by_run(voter)
@@ -129,7 +129,7 @@ def test_training_continues_from_the_champion_after_every_machine_is_lost(
 
     voter, worker = new.nodes["v1"], new.nodes["f1"]
     api = ("--api", voter.url)
-    cli("restore", str(file), "--data-dir", str(voter.folder), "--cluster", voter.cluster)
+    cli("cluster", "restore", str(file), "--data-dir", str(voter.folder), "--cluster", voter.cluster)
     worker.name, worker.cpu_slots = "f2", 3
     voter.start()
     worker.start()
@@ -139,7 +139,7 @@ def test_training_continues_from_the_champion_after_every_machine_is_lost(
     assert (tmp_path / "restored").read_text() == weights
     assert read_losses_by_run(voter) == losses
     known = {row["digest"] for row in table(voter, "models")}
-    cli("retire", "f1", *api)
+    cli("nodes", "retire", "f1", *api)
     successor = wait_until(lambda: {champion(voter)} - known, "a new champion", 120.0).pop()
     successor_weights = (worker.folder / "artifacts" / successor[:2] / successor).read_text()
     assert successor_weights.startswith(f"{weights} ")

@@ -88,13 +88,23 @@ def file(tmp_path: Path) -> Path:
 
 def restore(cli: Any, file: Path, code: int = 0) -> str:
     data_dir = file.parent.with_name("new")
-    return cli("restore", str(file), "--data-dir", str(data_dir), "--cluster", "n=127.0.0.1:9000", "--json", code=code)
+    return cli(
+        "cluster",
+        "restore",
+        str(file),
+        "--data-dir",
+        str(data_dir),
+        "--cluster",
+        "n=127.0.0.1:9000",
+        "--json",
+        code=code,
+    )
 
 
 def test_restore_brings_back_the_files_that_training_needs(
     cli: Any, digests: dict[str, str], file: Path, tmp_path: Path
 ) -> None:
-    taken = json.loads(cli("backup", str(file), "--with-files", "--json"))
+    taken = json.loads(cli("cluster", "backup", str(file), "--with-files", "--json"))
     expected = {digests[name]: name in REQUIRED for name in (*REQUIRED, *OPTIONAL)}
     assert {entry["digest"]: entry["required"] for entry in taken["files"]} == expected
     assert list(file.parent.iterdir()) == [file]
@@ -110,7 +120,7 @@ def test_many_loss_files_share_a_row_of_the_summary(cli: Any, voter: FakeVoter, 
     voter.commit_commands(
         join_node("a"), *(RegisterArtifact(digest, 1, LOSS_CURVES, CONFIG, "a") for digest in digests)
     )
-    assert cli("backup", str(file), "--with-files").count(CONFIG) == 1
+    assert cli("cluster", "backup", str(file), "--with-files").count(CONFIG) == 1
     assert {entry["digest"] for entry in json.loads(restore(cli, file))["files"]} == digests
 
 
@@ -125,7 +135,7 @@ def test_a_backup_waits_only_briefly_for_loss_curves(
         return stream_artifact(session, digest, out)
 
     monkeypatch.setattr(backup_files, "stream_artifact", record_time_limit)
-    cli("backup", str(file), "--with-files")
+    cli("cluster", "backup", str(file), "--with-files")
     assert limits_s.pop(curves) == backup.DISPENSABLE_RETRY_S
     assert set(limits_s.values()) == {backup.DOWNLOAD_RETRY_S}
 
@@ -158,7 +168,7 @@ def test_restore_brings_back_the_training_state_to_continue_and_that_of_the_cham
         voter.commit_commands(RemoveArtifacts(reason="diverged", digests=(digests["newest state"],)))
     continued = "previous" if is_newest_removed else "newest"
 
-    cli("backup", str(file), "--with-files")
+    cli("cluster", "backup", str(file), "--with-files")
     restore(cli, file)
 
     new = BlobStore(tmp_path / "new" / "artifacts")
@@ -189,7 +199,7 @@ def test_a_backup_has_the_newest_training_state_that_it_can_get(
         return stream_artifact(session, digest, out)
 
     monkeypatch.setattr(backup_files, "stream_artifact", stream_after_deletions)
-    taken = json.loads(cli("backup", str(file), "--with-files", "--json"))
+    taken = json.loads(cli("cluster", "backup", str(file), "--with-files", "--json"))
     restore(cli, file)
 
     assert [entry["digest"] for entry in taken["missing"]] == ([] if problem == "none" else [digests["newest state"]])
@@ -208,9 +218,9 @@ def test_a_backup_has_the_newest_training_state_that_it_can_get(
 
 @pytest.mark.usefixtures("digests")
 def test_a_plain_backup_is_a_bare_snapshot(cli: Any, file: Path) -> None:
-    cli("backup", str(file), "--allow-missing", code=2)
+    cli("cluster", "backup", str(file), "--allow-missing", code=2)
     assert not file.exists()
-    cli("backup", str(file))
+    cli("cluster", "backup", str(file))
     assert backup_archive.read_backup(file).manifest is None
 
 
@@ -220,7 +230,7 @@ def test_a_plain_backup_is_a_bare_snapshot(cli: Any, file: Path) -> None:
 def test_a_missing_or_damaged_file_is_never_left_out_silently(
     cli: Any, digests: dict[str, str], store: BlobStore, file: Path, name: str, damaged: bool
 ) -> None:
-    digest, words = digests[name], ["backup", str(file), "--with-files", "--json"]
+    digest, words = digests[name], ["cluster", "backup", str(file), "--with-files", "--json"]
     store.path_for_digest(digest).unlink()
     if damaged:
         store.path_for_digest(digest).write_text(name.upper())
@@ -259,7 +269,7 @@ def rewrite(file: Path, change: Callable[[dict[str, bytes]], object]) -> None:
 def test_a_damaged_archive_changes_nothing(
     cli: Any, digests: dict[str, str], file: Path, tmp_path: Path, damage: Callable[..., object]
 ) -> None:
-    cli("backup", str(file), "--with-files")
+    cli("cluster", "backup", str(file), "--with-files")
     rewrite(file, lambda members: damage(members, f"artifacts/{digests['champion']}"))
     restore(cli, file, code=2)
     assert not (tmp_path / "new").exists()
@@ -268,7 +278,7 @@ def test_a_damaged_archive_changes_nothing(
 @pytest.mark.system
 @pytest.mark.usefixtures("digests")
 def test_random_damage_is_detected_or_loses_nothing(cli: Any, file: Path) -> None:
-    cli("backup", str(file), "--with-files")
+    cli("cluster", "backup", str(file), "--with-files")
     whole, original, rng = file.read_bytes(), backup_archive.read_backup(file), random.Random(1)
     detected = 0
     for _ in range(200):
@@ -291,7 +301,7 @@ def test_a_restore_that_fills_the_disk_leaves_no_voter_and_can_be_repeated(
     def full(*_: object) -> None:
         raise OSError(errno.ENOSPC, "No space left on device")
 
-    cli("backup", str(file), "--with-files")
+    cli("cluster", "backup", str(file), "--with-files")
     with monkeypatch.context() as patch:
         patch.setattr(BlobWriter, "write", full)
         restore(cli, file, code=2)
@@ -306,10 +316,10 @@ def test_files_are_streamed(cli: Any, voter: FakeVoter, store: BlobStore, file: 
     size_bytes = 64 << 20
     digest = store.add(bytes(size_bytes))
     voter.commit_commands(RegisterArtifact(digest, size_bytes, "model", CONFIG, "a"))
-    cli("backup", str(file))  # loads the modules
+    cli("cluster", "backup", str(file))  # loads the modules
     tracemalloc.start()
     try:
-        cli("backup", str(file), "--with-files")
+        cli("cluster", "backup", str(file), "--with-files")
         restored = json.loads(restore(cli, file))
         peak_bytes = tracemalloc.get_traced_memory()[1]
     finally:
@@ -335,10 +345,10 @@ def test_a_backup_can_be_piped_to_a_restore(
     url: str, tmp_path: Path, temporary_directory: Path, monkeypatch: pytest.MonkeyPatch, options: tuple[str, ...]
 ) -> None:
     monkeypatch.chdir(temporary_directory)
-    taken = runner.invoke(app, ["backup", "-", *options, "--json", "--api", url])
+    taken = runner.invoke(app, ["cluster", "backup", "-", *options, "--json", "--api", url])
     summary = json.loads(taken.stderr)
     assert (taken.exit_code, len(taken.stdout_bytes)) == (0, summary["size_bytes"])
-    words = ["restore", "-", "--data-dir", str(tmp_path / "new"), "--cluster", "n=127.0.0.1:9000", "--json"]
+    words = ["cluster", "restore", "-", "--data-dir", str(tmp_path / "new"), "--cluster", "n=127.0.0.1:9000", "--json"]
     restored = json.loads(runner.invoke(app, words, input=taken.stdout_bytes).stdout)
     assert (restored["index"], restored["files"]) == (summary["index"], summary["files"])
     assert not list(temporary_directory.iterdir())
@@ -349,11 +359,11 @@ def test_a_backup_can_be_piped_to_a_restore(
 def test_a_backup_replaces_neither_a_link_nor_a_pipe(cli: Any, file: Path, options: tuple[str, ...]) -> None:
     file.write_text("earlier")
     (link := file.with_name("link")).symlink_to(file.name)
-    cli("backup", str(link), *options)
+    cli("cluster", "backup", str(link), *options)
     assert link.is_symlink()
     index = backup_archive.read_backup(file).header.index
     with named_pipe(pipe := file.with_name("pipe")) as read_pipe:
-        assert not cli("backup", str(pipe), *options)
+        assert not cli("cluster", "backup", str(pipe), *options)
         file.write_bytes(read_pipe())
     assert backup_archive.read_backup(file).header.index >= index
     assert set(file.parent.iterdir()) == {file, link, pipe}
@@ -362,15 +372,15 @@ def test_a_backup_replaces_neither_a_link_nor_a_pipe(cli: Any, file: Path, optio
 @pytest.mark.usefixtures("digests")
 def test_a_file_can_be_named_like_stdout(cli: Any, file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(file.parent)
-    cli("backup", "./-")
+    cli("cluster", "backup", "./-")
     assert Path("-").is_file()
-    cli("restore", "./-", "--data-dir", "new", "--cluster", "n=127.0.0.1:9000")
+    cli("cluster", "restore", "./-", "--data-dir", "new", "--cluster", "n=127.0.0.1:9000")
 
 
 def test_a_failed_backup_streams_nothing(cli: Any, digests: dict[str, str], store: BlobStore, file: Path) -> None:
     store.path_for_digest(digests["champion"]).unlink()
     with named_pipe(file) as read_pipe:
-        cli("backup", str(file), "--with-files", code=3)
+        cli("cluster", "backup", str(file), "--with-files", code=3)
         assert read_pipe() == b""
 
 
@@ -379,7 +389,7 @@ def test_a_backup_fails_if_the_reader_of_its_pipe_exits(cli: Any, monkeypatch: p
     reader, writer = os.pipe()
     os.close(reader)
     monkeypatch.setattr(backup, "open_stream", lambda _: os.fdopen(writer, "wb"))
-    cli("backup", "-", code=2)
+    cli("cluster", "backup", "-", code=2)
 
 
 @pytest.mark.usefixtures("digests")
@@ -387,7 +397,7 @@ def test_a_terminal_is_refused(cli: Any, file: Path) -> None:
     controller, terminal = os.openpty()
     with os.fdopen(controller, "rb"), os.fdopen(terminal, "wb"):
         file.symlink_to(f"/dev/fd/{terminal}")
-        cli("backup", str(file), code=2)
+        cli("cluster", "backup", str(file), code=2)
         restore(cli, file, code=2)
 
 
@@ -396,7 +406,7 @@ def test_a_stream_that_also_receives_stderr_is_refused(url: str, file: Path, mon
     with file.open("w") as output, monkeypatch.context() as patch:
         patch.setattr(sys, "stdout", output)
         patch.setattr(sys, "stderr", output)
-        code = app.main(["backup", "-", "--api", url], standalone_mode=False)
+        code = app.main(["cluster", "backup", "-", "--api", url], standalone_mode=False)
     assert code == 2
     assert MAGIC not in file.read_bytes()
 
@@ -413,7 +423,7 @@ def test_a_compressed_backup_is_restored_unless_it_is_damaged(
     options: tuple[str, ...],
     compress: Callable[[bytes], bytes],
 ) -> None:
-    taken = json.loads(cli("backup", str(file), *options, "--json"))
+    taken = json.loads(cli("cluster", "backup", str(file), *options, "--json"))
     plain = file.read_bytes()
     whole = compress(plain)
     middle = len(whole) // 2

@@ -51,11 +51,11 @@ def test_a_large_state_of_a_later_level_is_saved_without_being_loaded(
     later_sections = [("later_table", [bytes(1 << 20)])] * 32
     snapshot = serve_snapshot(voter, monkeypatch, later_sections, feature_level=SUPPORTED_FEATURE_LEVEL + 1)
     file = tmp_path / "cluster.backup"
-    cli("backup", str(file))
+    cli("cluster", "backup", str(file))
     assert file.read_bytes() == snapshot.read_bytes()
     tracemalloc.start()
     try:
-        summary = json.loads(cli("backup", str(file), "--with-files", "--json"))
+        summary = json.loads(cli("cluster", "backup", str(file), "--with-files", "--json"))
         peak_bytes = tracemalloc.get_traced_memory()[1]
     finally:
         tracemalloc.stop()
@@ -68,7 +68,16 @@ def test_a_backup_of_a_later_level_is_not_restored(
     cli: Any, voter: FakeVoter, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     snapshot = serve_snapshot(voter, monkeypatch, [], feature_level=SUPPORTED_FEATURE_LEVEL + 1)
-    cli("restore", str(snapshot), "--data-dir", str(tmp_path / "new"), "--cluster", "n=127.0.0.1:9000", code=2)
+    cli(
+        "cluster",
+        "restore",
+        str(snapshot),
+        "--data-dir",
+        str(tmp_path / "new"),
+        "--cluster",
+        "n=127.0.0.1:9000",
+        code=2,
+    )
     assert not (tmp_path / "new").exists()
 
 
@@ -78,5 +87,5 @@ def test_the_client_selects_the_files_if_the_node_has_not(
     with monkeypatch.context() as patch:
         patch.setattr(snapshot_format, "select_backup_artifacts", lambda state: 1 / 0)
         serve_snapshot(voter, monkeypatch, [])
-    summary = json.loads(cli("backup", str(tmp_path / "cluster.backup"), "--with-files", "--json"))
+    summary = json.loads(cli("cluster", "backup", str(tmp_path / "cluster.backup"), "--with-files", "--json"))
     assert [entry["digest"] for entry in summary["files"]] == [model]

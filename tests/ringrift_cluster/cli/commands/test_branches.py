@@ -65,21 +65,22 @@ def test_a_branch_is_started_shown_taken_over_and_back_and_ended(cli: Cli, fleet
     assert mentions(shown, 40)
     assert f"{RATE}=3e-4" in cli("list", "-o", "wide")
     before = fleet.state.config(GAME)
-    said = cli("take-over", GAME, "slow", "--reason", "it learns faster")
+    said = cli("promote", GAME, "slow", "--reason", "it learns faster")
     assert mentions(said, f"{GAME}.slow config/{GAME}")
     assert float(fleet.state.config(GAME).training.stage.params["learning_rate"]) == 3e-4
     shown = cli("show", GAME, "slow")
     assert re.search(rf"{re.escape(RATE)} +3e-4 +0.004\b", shown)
-    cli("take-back", GAME, "slow", "--reason", "it was chance")
+    cli("rollback", GAME, "slow", "--reason", "it was chance")
     assert fleet.state.config(GAME) == before
-    ended = cli("end", GAME, "slow", "--reason", "enough")
+    ended = cli("cancel", GAME, "slow", "--reason", "enough")
     assert mentions(ended, f"{GAME}.slow")
-    assert cli("end", GAME, "slow", "--reason", "enough") != ended
+    assert cli("cancel", GAME, "slow", "--reason", "enough") != ended
 
 
 @pytest.mark.system
 @pytest.mark.parametrize(
-    "command", [("status",), ("elo",), ("elo", "--history"), ("pipeline",), ("cost",), ("schedule",)]
+    "command",
+    [("status",), ("elo",), ("elo", "--history"), ("configs", "show"), ("cluster", "cost"), ("configs", "schedule")],
 )
 def test_tables_of_configs_have_a_branch_below_its_parent(url: str, fleet: Fleet, command: tuple[str, ...]) -> None:
     start = ["branch", "start", GAME, "slow", f"{RATE}=3e-4"]
@@ -120,7 +121,7 @@ def test_several_runs_and_other_nets_get_control_runs_which_end_with_them(cli: C
     assert [name for name, spec in specs.items() if spec.anew] == ["wide", "wide-control"]
 
     def ended(name: str) -> set[str]:
-        return set(re.findall(rf"{GAME}\.([\w-]+)", cli("end", GAME, name, "--reason", "no more")))
+        return set(re.findall(rf"{GAME}\.([\w-]+)", cli("cancel", GAME, name, "--reason", "no more")))
 
     assert ended("fast-2") == {"fast-2"}
     assert ended("fast") >= {"fast", "fast-3", "fast-control"}
@@ -142,7 +143,7 @@ def test_unknown_names_are_rejected_with_suggestions(cli: Cli, fleet: Fleet) -> 
     assert "conect4_2p" in cli("start", "conect4_2p", "x", "weight=2", code=5)
     cli("start", GAME, "a" * 25, "weight=2", "--runs", "2", code=1)
     cli("show", GAME, code=5)
-    assert "slwo" in cli("end", GAME, "slwo", "--reason", "x", code=5)
+    assert "slwo" in cli("cancel", GAME, "slwo", "--reason", "x", code=5)
     assert not fleet.state.branches
     cli("start", GAME, "a", "weight=2", "--runs", "2")
 
@@ -177,7 +178,7 @@ def test_a_population_is_started_and_its_history_is_read_and_its_strongest_taken
     assert cli(*wanted) != said
     assert fleet.state.branches == started
     assert mentions(cli("show", GAME), "0.001 0.02")
-    cli("take-over", GAME, "population", "--reason", "why not", code=1)
+    cli("promote", GAME, "population", "--reason", "why not", code=1)
     for _ in range(2_000):
         fleet.run_round()
         if fleet.state.populations[f"{GAME}.population"].is_over:
@@ -188,8 +189,8 @@ def test_a_population_is_started_and_its_history_is_read_and_its_strongest_taken
     assert re.search(r"population-\d .*population-\d .*learning_rate=", shown)
     strongest = re.search(rf"promote {GAME} (population-\d) --reason", shown)
     assert strongest
-    assert f"{GAME}.{strongest[1]}" in cli("take-over", GAME, "population", "--reason", "it won")
-    assert f"{GAME}.{strongest[1]}" in cli("take-back", GAME, "population", "--reason", "it was chance")
+    assert f"{GAME}.{strongest[1]}" in cli("promote", GAME, "population", "--reason", "it won")
+    assert f"{GAME}.{strongest[1]}" in cli("rollback", GAME, "population", "--reason", "it was chance")
 
 
 @pytest.mark.parametrize(

@@ -244,7 +244,7 @@ def test_a_branch_is_controlled_through_its_parent(cli, state, voter):
     cli("configs", "pause", "othello.b", code=1)
     cli("configs", "pause", "othelo", code=5)
     cli("configs", "pause", "othello")
-    assert json.loads(cli("pipeline", "othello.b", "--json"))["config"]["paused"]
+    assert json.loads(cli("configs", "show", "othello.b", "--json"))["config"]["paused"]
 
 
 def test_resume_removes_only_the_limit_that_was_reached(cli, state, voter):

@@ -91,17 +91,17 @@ def test_games_of_a_test_are_joined_oldest_first(cli: Any, worker: Worker, here:
     for name in "ab":
         Path(name).write_text(name)
         cli("models", "add", CONFIG, name)
-    cli("abtest", "start", CONFIG, "g1", "g2", "--id", "test")
-    cli("abtest", "games", "test", code=5)
+    cli("tests", "start", CONFIG, "g1", "g2", "--id", "test")
+    cli("tests", "games", "test", code=5)
     worker.complete("first", {"1.pgn": b"one", "2.pgn": b"two\n", "1.bin": b"x"}, test="test")
     worker.complete("unrelated", {"1.pgn": b"other"})
     worker.complete("second", {"1.pgn": b"three\r\n\r\n", "1.bin": b"y"}, test="test")
-    assert json.loads(cli("abtest", "games", "test", "--out", "test.pgn", "--json"))["games"] == 3
+    assert json.loads(cli("tests", "games", "test", "--out", "test.pgn", "--json"))["games"] == 3
     assert Path("test.pgn").read_bytes() == b"one\n\ntwo\n\nthree\r\n\r\n"
-    cli("abtest", "games", "test", "--out", "test.pgn", "--newest", "2")
+    cli("tests", "games", "test", "--out", "test.pgn", "--newest", "2")
     assert Path("test.pgn").read_bytes() == b"two\n\nthree\r\n\r\n"
     for out in ("test.bin", "test.sgf", "-"):
-        cli("abtest", "games", "test", "--out", out, code=1)
+        cli("tests", "games", "test", "--out", out, code=1)
     cli("games", "get", CONFIG, "--test", "test", "--out", "all")
     assert len(contents(here / "all")) == 5
     cli("games", "get", CONFIG, "--test", "none", code=5)
@@ -212,18 +212,18 @@ def test_a_model_directory_with_a_credential_is_not_uploaded(cli: Any, worker: W
 
 
 def test_a_token_is_not_written_to_a_file_named_like_stdout(cli: Any, here: Path) -> None:
-    cli("token", "add", "reader", "--out", "-", code=2)
+    cli("cluster", "tokens", "add", "reader", "--out", "-", code=2)
     assert contents(here) == {}
 
 
 def test_a_renewed_certificate_replaces_the_targets_of_links(cli: Any, here: Path) -> None:
-    cli("certs", "init")
-    cli("certs", "issue", "a")
+    cli("cluster", "certs", "init")
+    cli("cluster", "certs", "issue", "a")
     for name in ("a.key", "a.crt"):
         Path("certs", name).rename(name)
         Path("certs", name).symlink_to(here / name)
     before = contents(here)
-    cli("certs", "renew", "a")
+    cli("cluster", "certs", "renew", "a")
     after = contents(here)
     assert all(before[name] != after[name] == after[f"certs/{name}"] for name in ("a.key", "a.crt"))
     assert Path("a.key").stat().st_mode & 0o777 == 0o600

@@ -111,19 +111,19 @@ def test_machines_are_given_back_and_forgotten_by_name(fleet: Callable[..., str]
     file = tmp_path / "hosts.yaml"
     file.write_text(HOSTS)
     fleet("import", str(file))
-    assert "autoscaling" in fleet("give-back", "gpu-2", "--reason", "over")
+    assert "autoscaling" in fleet("terminate", "gpu-2", "--reason", "over")
     (_, row) = json.loads(fleet("list", "--json"))["machines"]
     assert row["machine"]["rented"]["ending"] == "over"
-    fleet("forget", "gpu-2")
-    assert "gpu-2" in fleet("forget", "gpu-2", code=5)
+    fleet("remove", "gpu-2")
+    assert "gpu-2" in fleet("remove", "gpu-2", code=5)
     assert "gpu-2" in fleet("update", "--only", "gpu-2", "--dry-run", code=2)
     assert "gpu-9" in fleet("update", "--dry-run")
 
 
 def test_a_machine_that_only_the_provider_knows_is_shown_and_given_back(fleet: Callable[..., str]) -> None:
     assert "fleet terminate rented-0badcafe" in fleet("list")
-    assert "rented-89abcdef-1" in fleet("give-back", "rented-89abcdef-1", code=1)
-    assert "rented-0badcafe" in fleet("give-back", "rented-0badcafe")
+    assert "rented-89abcdef-1" in fleet("terminate", "rented-89abcdef-1", code=1)
+    assert "rented-0badcafe" in fleet("terminate", "rented-0badcafe")
     (row,) = json.loads(fleet("list", "--json"))["machines"]
     assert (row["name"], bool(row["machine"]["rented"]["ending"])) == ("rented-0badcafe", True)
     assert not re.search("fleet (terminate|install)", fleet("list"))

@@ -15,7 +15,7 @@ def test_init_creates_a_valid_project_with_its_schema(tmp_path: Path) -> None:
     result = runner.invoke(app, ["init", str(directory), "--json"])
     assert sorted(json.loads(result.stdout)["files"]) == sorted(path.name for path in directory.iterdir())
     assert all((directory / stage.program.argv[1]).is_file() for stage in manifest.load_project(directory, "").stages)
-    assert (directory / "ringrift.schema.json").read_text() == runner.invoke(app, ["workload", "schema"]).stdout
+    assert (directory / "ringrift.schema.json").read_text() == runner.invoke(app, ["projects", "schema"]).stdout
 
 
 def test_init_changes_nothing_if_a_file_exists(tmp_path: Path) -> None:

@@ -61,10 +61,10 @@ def test_a_model_tells_where_it_comes_from_is_kept_and_made_again(cli: Any, vote
     assert mentions(said, "hex8_2p g1 candidate 1,200 cccccccccccc dddddddddddd")
     assert json.loads(cli("models", "show", "hex8_2p", "g1", "--json"))["derivation"]["window"]["games"] == 1_200
     cli("models", "show", "a", "b", "c", code=2)
-    assert mentions(cli("models", "keep", "g1"), "hex8_2p g1")
+    assert mentions(cli("models", "pin", "g1"), "hex8_2p g1")
     assert voter.machine.state.models[model.digest].kept is True
     assert cli("models", "show", "g1") != said
-    cli("models", "release", "g1")
+    cli("models", "unpin", "g1")
     assert voter.machine.state.models[model.digest].kept is False
     before = set(voter.machine.state.work)
     cli("models", "reproduce", "g1")
@@ -136,7 +136,6 @@ def test_games_add_restores_missing_files_without_counting_them_again(
 def test_a_champion_is_rolled_back_by_a_command(cli: Any) -> None:
     words = ("models", "rollback", "hex8_2p", "a" * 64)
     assert "hex8_2p" in cli(*words, "--reason", "loses to random", code=5)
-    assert cli(*words, code=5) == cli("models", "undo", *words[2:], code=5)
 
 
 def test_an_operator_promotes_a_candidate_by_a_command(cli: Any) -> None:

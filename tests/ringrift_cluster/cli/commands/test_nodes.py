@@ -92,20 +92,20 @@ def test_a_drain_that_is_no_longer_watched_says_that_it_goes_on(cli: Any, monkey
         raise KeyboardInterrupt
 
     monkeypatch.setattr("ringrift_cluster.cli.commands.nodes.watch_drain", interrupted)
-    said = cli("drain", "gpu-1", "--monitor", code=130)
+    said = cli("nodes", "drain", "gpu-1", "--monitor", code=130)
     assert "ringrift-node nodes undrain gpu-1" in said
 
 
 def test_a_drain_that_is_watched_returns_when_the_node_is_empty_and_it_can_be_retired(
     cli: Any, voter: FakeVoter
 ) -> None:
-    assert "gpu-1" in cli("drain", "gpu-1", "--deadline", "10m", "--monitor")
-    assert json.loads(cli("drain", "gpu-1", "--monitor", "--json"))["running"] == 0
-    refused = cli("retire", "gpu-1", code=1)
+    assert "gpu-1" in cli("nodes", "drain", "gpu-1", "--deadline", "10m", "--monitor")
+    assert json.loads(cli("nodes", "drain", "gpu-1", "--monitor", "--json"))["running"] == 0
+    refused = cli("nodes", "retire", "gpu-1", code=1)
     assert mentions(refused, "gpu-1 drain suspect")
     voter.commit_commands(LeavePeer("gpu-1", 1, "its machine was given back"))
-    cli("retire", "gpu-1", "--reason", "given back")
-    assert "gpu-1" not in cli("peers")
+    cli("nodes", "retire", "gpu-1", "--reason", "given back")
+    assert "gpu-1" not in cli("nodes")
 
 
 MODEL = digest_of("champion")
@@ -137,23 +137,23 @@ def test_monitoring_fails_when_copying_stalls() -> None:
 def stopped(cli: Any, voter: FakeVoter) -> FakeVoter:
     """Return a cluster whose drained node gpu-1 has the only copy of a model and has just become unreachable."""
     voter.commit_commands(RegisterArtifact(MODEL, 1, "model", "square8_2p", "gpu-1"))
-    for words in (("drain", "gpu-1", "--monitor"), ("retire", "gpu-1")):
+    for words in (("nodes", "drain", "gpu-1", "--monitor"), ("nodes", "retire", "gpu-1")):
         assert MODEL[:12] in cli(*words, code=1)
-    cli("retire", "gpu-1", "--force", code=1)
+    cli("nodes", "retire", "gpu-1", "--force", code=1)
     peers = voter.machine.state.peers
     peers["gpu-1"] = replace(peers["gpu-1"], status=PeerStatus.SUSPECT)
-    assert MODEL[:12] in cli("retire", "gpu-1", code=1)
+    assert MODEL[:12] in cli("nodes", "retire", "gpu-1", code=1)
     return voter
 
 
 def test_force_retires_a_node_with_a_last_copy(cli: Any, stopped: FakeVoter) -> None:
-    cli("retire", "gpu-1", "--force")
+    cli("nodes", "retire", "gpu-1", "--force")
     assert stopped.machine.state.artifacts[MODEL].holders == ()
 
 
 def test_a_dead_node_is_retired_without_force(cli: Any, stopped: FakeVoter) -> None:
     stopped.commit_commands(LeavePeer("gpu-1", 1))
-    cli("retire", "gpu-1")
+    cli("nodes", "retire", "gpu-1")
     assert "gpu-1" not in stopped.machine.state.peers
 
 
@@ -162,7 +162,7 @@ def test_a_node_is_retired_once_its_files_are_copied(cli: Any, stopped: FakeVote
         JoinPeer("b", 1, "boot", "follower", "http://b", PeerFacts(feature_level=SUPPORTED_FEATURE_LEVEL)),
         AddHolder(MODEL, "b"),
     )
-    cli("retire", "gpu-1")
+    cli("nodes", "retire", "gpu-1")
     assert stopped.machine.state.artifacts[MODEL].holders == ("b",)
 
 

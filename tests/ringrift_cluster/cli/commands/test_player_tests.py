@@ -112,7 +112,7 @@ def test_a_tournament_of_models_needs_no_config(cli: Any, voter: FakeVoter, clie
     cli("tournament", "start", "connect5", "g2", "g1", code=5)
 
 
-@pytest.mark.parametrize("group", ["tests", "abtest", "tournament"])
+@pytest.mark.parametrize("group", ["tests", "tournament"])
 def test_start_stores_the_priority(cli: Any, voter: FakeVoter, client: Client, group: str) -> None:
     start = (group, "start", CONFIG, "random", "heuristic")
     cli(*start, "--id", "default")

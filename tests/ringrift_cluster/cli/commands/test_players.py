@@ -68,20 +68,22 @@ def repository(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 def test_one_command_registers_a_project_and_tests_two_commits(cli: Any, voter: FakeVoter, repository: Path) -> None:
     write(repository, "search.c", text="uncommitted")
-    cli("abtest", "start", "chess", "git:patch,Skill Level=3,Hash=64", "git:base", "--id", "t")
+    cli("tests", "start", "chess", "git:patch,Skill Level=3,Hash=64", "git:base", "--id", "t")
     state = voter.machine.state
     current, base, patch = sorted(
         state.project("engine").versions, key=lambda v: (v.clean, v.commit == head(repository))
     )
     assert state.project("engine").selected == state.project("engine").versions[-1].digest == current.digest
     assert {base.digest, patch.digest} <= find_versions_to_keep(state)
-    test = json.loads(cli("abtest", "show", "t", "--json"))
-    assert test["names"][test["a"]] == f"git:{patch.commit[:10]},Hash=64,Skill Level=3"
+    test = json.loads(cli("tests", "show", "t", "--json"))
+    assert test["name_a"] == f"git:{patch.commit[:10]},Hash=64,Skill Level=3"
     params = advance_match_plans(state)[0].params
     assert json.loads(params["options_a"]) == {"Hash": "64", "Skill Level": "3"}
     assert (params["participant_b"], "options_b" in params) == (f"build:{base.digest[:12]}", False)
     assert [name for name, (policy, _) in ALL_POLICIES.items() if policy(state)] == ["plans"]
-    assert [stage["stage"] for stage in json.loads(cli("pipeline", "--json"))["configs"][0]["stages"]] == ["evaluation"]
+    assert [stage["stage"] for stage in json.loads(cli("configs", "show", "--json"))["configs"][0]["stages"]] == [
+        "evaluation"
+    ]
 
     cli("tournament", "start", "chess", "current,Hash=1", "current", f"git:{base.commit[:7]},Hash=1", "--id", "cup")
     assert list(voter.machine.state.plans["cup"].options.values()) == [{"Hash": "1"}] * 2
@@ -96,11 +98,11 @@ def test_a_new_commit_does_not_displace_its_opponent(
 ) -> None:
     monkeypatch.setattr(project_versions, "MAX_LISTED_VERSIONS", 3)
     for number in range(2):
-        cli("abtest", "start", "chess", "git:HEAD", "git:base", "--id", f"t{number}")
-        cli("abtest", "cancel", f"t{number}")
+        cli("tests", "start", "chess", "git:HEAD", "git:base", "--id", f"t{number}")
+        cli("tests", "cancel", f"t{number}")
         write(repository, "search.c", text=f"patch {number}")
         git(repository, "commit", "-qam", "next")
-    cli("abtest", "start", "chess", "git:HEAD", "git:base")
+    cli("tests", "start", "chess", "git:HEAD", "git:base")
     commits = {version.commit for version in voter.machine.state.project("engine").versions}
     assert commits == {*git(repository, "rev-parse", "HEAD", "HEAD~2", "base").split()}
 

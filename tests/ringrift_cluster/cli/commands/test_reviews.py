@@ -27,7 +27,7 @@ from tests.support.state_machine import build_pair_result, digest_of, model_file
 
 CONFIG = "connect4_2p"
 #: The players are not in alphabetical order, in which the indexes keep them.
-START = ("abtest", "start", CONFIG, "random", "heuristic", "--id", "t", "--sprt", "0,20")
+START = ("tests", "start", CONFIG, "random", "heuristic", "--id", "t", "--sprt", "0,20")
 BUILD_ERROR = "player b cannot play: make failed\nsearch.c:12: <b>error</b>\n\x1b[2Jmake: *** Error 1"
 
 
@@ -74,11 +74,11 @@ def test_unreported_crashes_differ_from_zero(cli: Any, voter: FakeVoter, client:
     cli(*START)
     play_pairs(voter, "good", 1, 1)
     assert client.abtest("t").review.faults is None
-    assert "0/0" not in cli("abtest", "list", "-o", "wide")
+    assert "0/0" not in cli("tests", "list", "-o", "wide")
     play_pairs(voter, "good", 1, 1, crashes_a=0)
     assert client.abtest("t").review.faults == FaultCounts(0, 0, 0, 0)
-    assert "0/0" in cli("abtest", "list", "-o", "wide")
-    assert "good" not in cli("abtest", "show"), "a single healthy node is not listed"
+    assert "0/0" in cli("tests", "list", "-o", "wide")
+    assert "good" not in cli("tests", "show"), "a single healthy node is not listed"
 
 
 def test_each_node_shows_its_results_and_problems(cli: Any, voter: FakeVoter, client: Client) -> None:
@@ -95,11 +95,11 @@ def test_each_node_shows_its_results_and_problems(cli: Any, voter: FakeVoter, cl
     assert (broken.failed_jobs, broken.faults, good.games, good.score) == (1, None, 8, 0.75)
     assert client.abtests().tests[0].review == test.review
     assert [point.games for point in client.abtest_history("t").points] == [8]
-    text = cli("abtest", "show")
+    text = cli("tests", "show")
     for value in ("it deviates", "no compiler", "75.0%", "8/0", "adjudications=7"):
         assert value in text
     assert "crashes_a" not in text
-    assert {"1/0", "0/2"} <= set(cli("abtest", "list").split())
+    assert {"1/0", "0/2"} <= set(cli("tests", "list").split())
 
 
 def read_counts_of_test(cli: Any, client: Client, kind: str) -> list[Any]:
@@ -143,7 +143,7 @@ def test_a_voided_match_leaves_no_trace_in_the_counts_of_a_test(
 def test_games_that_finish_after_a_test_are_not_in_its_counts(cli: Any, voter: FakeVoter, client: Client) -> None:
     cli(*START)
     play_pairs(voter, "good", 1, 1, aborted=1)
-    cli("abtest", "cancel", "t")
+    cli("tests", "cancel", "t")
     play_pairs(voter, "good", 1, 1, aborted=2)
     assert client.abtest("t").counts == {"aborted": 1}
 
@@ -155,10 +155,10 @@ def test_only_a_completed_test_has_a_winner(cli: Any, voter: FakeVoter, client: 
     test = client.abtest("t")
     assert (test.winner, test.review.hold.nodes) == ("", ("good",))
     for command in ("show", "list"):
-        text = cli("abtest", command)
+        text = cli("tests", command)
         assert "only one node has played" in text
         assert "H1" not in text
-    cli("abtest", "cancel", "t")
+    cli("tests", "cancel", "t")
     test = client.abtest("t")
     assert (test.winner, test.review.hold) == ("", None)
     assert "H1" not in test.verdict
@@ -176,7 +176,7 @@ def test_a_voided_verdict_is_rechecked_and_withdrawn(cli: Any, voter: FakeVoter,
     voter.commit_commands(*advance_match_plans(voter.machine.state))
     test = client.abtest("t")
     assert (test.status, test.winner, test.review.withdrawn_at_ms > 0) == ("running", "", True)
-    assert test.review.notes[0] in cli("abtest", "list")
+    assert test.review.notes[0] in cli("tests", "list")
 
 
 def test_a_recorded_decision_is_not_contradicted_by_the_remaining_games(cli, voter, client) -> None:
@@ -214,15 +214,15 @@ def test_a_book_with_unusable_openings_is_exhausted_when_the_test_ends(cli, vote
     assert client.abtest("t").review.book.exhausted
 
 
-@pytest.mark.parametrize(("group", "player"), [("abtest", "heuristic"), ("gauntlet", "the opponent")])
-def test_only_show_prints_the_build_log_of_an_abandoned_test(cli, voter, client, group, player) -> None:
-    if group == "abtest":
+@pytest.mark.parametrize(("kind", "player"), [("ab", "heuristic"), ("gating", "the opponent")])
+def test_only_show_prints_the_build_log_of_an_abandoned_test(cli, voter, client, kind, player) -> None:
+    if kind == "ab":
         cli(*START)
         voter.commit_commands(AbandonPlan("t", BUILD_ERROR))
     else:
         start_gauntlet(voter)
         voter.commit_commands(ConcludeGauntlet("t", "abandoned", Evidence(kind="gauntlet", note=BUILD_ERROR)))
-    details, listing = cli(group, "show", "t"), cli(group, "list")
+    details, listing = cli("tests", "show", "t"), cli("tests", "list")
     for text in (details, listing):
         assert f"{player} cannot play: make failed" in text
         assert "\x1b" not in text
@@ -234,14 +234,14 @@ def test_a_gauntlet_shows_its_crashes_and_a_withdrawn_status(cli: Any, voter: Fa
     candidate = start_gauntlet(voter)
     play_pairs(voter, "good", 1, 1, candidate, crashes_a=1)
     play_pairs(voter, "bad", 0, 9, candidate, crashes_b=3)
-    assert "1/3" in cli("gauntlet", "list").split()
+    assert "1/3" in cli("tests", "list").split()
     voter.commit_commands(ConcludeGauntlet("t", "rejected", Evidence(kind="gauntlet", games=22, groups=11)))
     # A match cannot continue without its candidate's file.
     del voter.machine.state.artifacts[digest_of("new")]
     voter.commit_commands(VoidNodeMatches("bad", "broken", 0), RecheckVerdict("t", 4, withdraw=True))
-    review = json.loads(cli("gauntlet", "show", "t", "--json"))["reviews"]["t"]
+    review = json.loads(cli("tests", "show", "t", "--json"))["review"]
     assert (review["is_status_withdrawn"], review["voided_games"], review["faults"]["crashes_b"]) == (True, 18, 0)
-    assert "rejected (withdrawn)" in cli("gauntlet", "list", "-o", "wide")
+    assert "rejected (withdrawn)" in cli("tests", "list", "-o", "wide")
     cli("tests", "wait", "t", code=11)
 
 

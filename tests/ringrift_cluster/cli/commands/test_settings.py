@@ -26,26 +26,26 @@ def test_a_number_that_could_mean_two_things_is_refused_where_it_is_typed(cli: A
     assert mentions(cli("search", "report", "s0", "1", "0", "1,234", code=2), "1234 1.234")
     assert mentions(cli("settings", "change", "limits", "jobs_per_gpu=1,234", code=2), "1234 1.234")
     cli("settings", "change", "limits", "jobs_per_gpu=1_234")
-    assert '"jobs_per_gpu": 1234' in cli("settings", "get", "limits")
+    assert '"jobs_per_gpu": 1234' in cli("settings", "show", "limits")
 
 
 @pytest.mark.parametrize(("typed", "jobs"), [("1e1", 10), ("12.0", 12), ("12,0", 12), ("1.5k", 1500)])
 def test_a_whole_number_in_any_notation_is_one_for_a_setting(typed: str, jobs: int, cli: Any) -> None:
     cli("settings", "change", "limits", f"jobs_per_peer={typed}")
-    assert f'"jobs_per_peer": {jobs},' in cli("settings", "get", "limits")
+    assert f'"jobs_per_peer": {jobs},' in cli("settings", "show", "limits")
     assert "jobs_per_peer" in cli("settings", "change", "limits", "jobs_per_peer=1,5", code=1)
 
 
 def test_true_and_false_are_read_in_any_letter_case(cli: Any) -> None:
     for typed in ("True", "FALSE"):
         cli("settings", "change", "autoscaling", f"dry_run={typed}")
-        assert f'"dry_run": {typed.lower()}' in cli("settings", "get", "autoscaling")
+        assert f'"dry_run": {typed.lower()}' in cli("settings", "show", "autoscaling")
 
 
 def test_scaling_that_is_off_names_a_command_that_turns_it_on(cli: Any) -> None:
     (command,) = re.findall("`ringrift-node (settings change .*?)`", DISABLED_MESSAGE)
     cli(*command.split())
-    assert '"enabled": true' in cli("settings", "get", "autoscaling")
+    assert '"enabled": true' in cli("settings", "show", "autoscaling")
 
 
 def test_one_field_of_a_setting_is_changed_and_the_others_stay(cli: Any, voter: FakeVoter) -> None:
@@ -91,15 +91,15 @@ def test_one_of_several_words_is_taken_in_any_letter_case(cli: Any, voter: FakeV
 @pytest.mark.parametrize("level", [BASE_LEVEL])
 def test_the_feature_level_is_shown_with_what_it_waits_for_and_raised(cli: Any, voter: FakeVoter) -> None:
     voter.commit_commands(join_node("old", feature_level=BASE_LEVEL))
-    shown = cli("feature-level")
+    shown = cli("cluster", "feature-level")
     assert mentions(shown, "1 2 old")
     assert "ringrift-node cluster feature-level 2" not in shown
-    assert "'old'" in cli("feature-level", "2", code=1)
+    assert "'old'" in cli("cluster", "feature-level", "2", code=1)
     voter.commit_commands(join_node("old", incarnation=2))
     for level in range(BASE_LEVEL + 1, SUPPORTED_FEATURE_LEVEL + 1):
-        assert f"ringrift-node cluster feature-level {level}" in cli("feature-level")
-        cli("feature-level", str(level))
-        assert json.loads(cli("feature-level", "--json"))["level"] == level
+        assert f"ringrift-node cluster feature-level {level}" in cli("cluster", "feature-level")
+        cli("cluster", "feature-level", str(level))
+        assert json.loads(cli("cluster", "feature-level", "--json"))["level"] == level
 
 
 def test_only_the_setting_of_a_controller_can_be_removed(cli: Any, voter: FakeVoter) -> None:
@@ -115,7 +115,7 @@ def test_a_setting_can_be_set_to_what_get_printed(cli: Any, voter: FakeVoter, tm
     before = voter.machine.state.template("probe")
     assert before is not None
     printed = tmp_path / "probe"
-    printed.write_text(cli("settings", "get", "template/probe").replace('"probe"', '"other"'))
+    printed.write_text(cli("settings", "show", "template/probe").replace('"probe"', '"other"'))
     cli("settings", "set", "template/probe", f"@{printed}")
     assert voter.machine.state.template("probe") == replace(before, argv=("other",))
 

@@ -23,7 +23,7 @@ from tests.support.messages import mentions
 from tests.support.state_machine import build_pair_result, digest_of, model_file
 
 CONFIG = "connect4_2p"
-START = ("abtest", "start", CONFIG, "heuristic", "random", "--id", "t")
+START = ("tests", "start", CONFIG, "heuristic", "random", "--id", "t")
 
 
 @pytest.fixture(autouse=True)
@@ -47,34 +47,33 @@ def test_a_one_sided_test_shows_its_llr_history_bounds_and_pairs(cli: Any, voter
     voter.commit_commands(
         *(RecordPlanGames(f"m{n}", "t", "test", result) for n, result in enumerate(results)), VoidMatch("m0", "bad")
     )
-    test = json.loads(cli("abtest", "show", "t", "--json"))
-    assert (test["pairs"], test["target_games"]) == ([125, 0, 124, 0, 248], 10**6)
+    test = json.loads(cli("tests", "show", "t", "--json"))
+    assert test["max_games"] == 10**6
     expected = {"method": "one-sided", "exact": True, "elo0": -1.75, "elo1": 0.25, "normalized": True}
     assert expected.items() <= test["sprt"].items()
     with Client(url) as client:
+        assert list(client.abtest("t").pairs) == [125, 0, 124, 0, 248]
         points = client.abtest_history("t").points
     assert (len(points), points[-1].games, points[-1].llr) == (MAX_POINTS, 994, test["sprt"]["llr"])
     assert [point.games for point in points] == sorted({point.games for point in points})
-    text = cli("abtest", "show")
+    text = cli("tests", "show")
     assert f"{test['sprt']['llr']:.2f} (-2.94, 2.94)" in text
     assert "125 0 124 0 248" in text
 
 
-@pytest.mark.parametrize(
-    ("wins", "losses", "winner", "decision"), [(99, 0, "heuristic", "H1"), (0, 99, "random", "H0")]
-)
-def test_a_perfect_score_decides_a_test_without_an_elo_figure(cli, voter, wins, losses, winner, decision) -> None:
+@pytest.mark.parametrize(("wins", "losses", "result", "decision"), [(99, 0, "passed", "H1"), (0, 99, "failed", "H0")])
+def test_a_perfect_score_decides_a_test_without_an_elo_figure(cli, voter, wins, losses, result, decision) -> None:
     cli(*START, "--sprt", "[0, 20]")
     voter.commit_commands(RecordPlanGames("m", "t", "test", build_pair_result("heuristic", "random", wins, losses)))
     voter.commit_commands(*advance_match_plans(voter.machine.state))
-    test = json.loads(cli("abtest", "show", "--json"))
-    assert (test["status"], test["winner"], test["verdict"][:2]) == ("completed", winner, decision)
-    assert "2000" not in cli("abtest", "show") + cli("abtest", "list")
+    test = json.loads(cli("tests", "show", "--json"))
+    assert (test["status"], test["result"], test["summary"][:2]) == ("completed", result, decision)
+    assert "2000" not in cli("tests", "show") + cli("tests", "list")
 
 
 def test_released_options_start_a_two_sided_test(cli: Any) -> None:
     test = json.loads(cli(*START, "--elo", "10", "--json"))
-    assert (test["sprt"]["method"], test["sprt"]["elo1"], test["target_games"]) == ("two-sided", 10, 1_000)
+    assert (test["sprt"]["method"], test["sprt"]["elo1"], test["max_games"]) == ("two-sided", 10, 1_000)
     assert json.loads(cli(*START[:-1], "fixed", "--fixed", "--json"))["sprt"] is None
 
 
@@ -97,13 +96,13 @@ def test_a_gauntlet_shows_its_history_and_can_be_cancelled(cli: Any, voter: Fake
     with Client(url) as client:
         history = client.gauntlet_history()
     assert [(point.games, round(point.llr)) for point in history.points] == [(100, 18), (200, 36)]
-    text = cli("gauntlet", "show", "gate")
+    text = cli("tests", "show", "gate")
     assert "35.86" in text
     assert "2000" not in text
-    cli("gauntlet", "cancel", "ga", "--reason", "wrong opponent")
+    cli("tests", "cancel", "ga", "--reason", "wrong opponent")
     state = voter.machine.state
     assert (state.gauntlets["gate"].status, state.models[model].status) == ("abandoned", "candidate")
-    cli("gauntlet", "cancel", "unknown", code=5)
+    cli("tests", "cancel", "unknown", code=5)
 
 
 def test_clamped_elo_values_are_printed_as_open_intervals() -> None:

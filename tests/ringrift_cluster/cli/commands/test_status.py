@@ -42,7 +42,7 @@ def test_a_day_is_one_of_the_calendar_and_today_ends_now() -> None:
         == (yesterday, today)
     )
     assert parse_day_to_time_range("today", now) == (today, moment)
-    assert mentions(runner.invoke(app, ["history", "--day", "monday"]).output, "monday today yesterday")
+    assert mentions(runner.invoke(app, ["cluster", "history", "--day", "monday"]).output, "monday today yesterday")
 
 
 def test_what_matters_is_told_without_each_item(cli: Any) -> None:
@@ -177,8 +177,8 @@ def test_leader_and_voters_exit_with_3_without_a_leader(cli: Any, url: str, monk
         answers = {"status": client.status(), "leader": client.leader(), "voters": client.voters()}
     for name, answer in answers.items():
         monkeypatch.setattr(Client, name, lambda _, answer=answer: replace(answer, leader_id=None))
-    cli("leader", code=3)
-    cli("voters", "list", "--json", code=3)
+    cli("cluster", "leader", code=3)
+    cli("cluster", "voters", "list", "--json", code=3)
 
 
 @pytest.mark.parametrize("is_older_node", [False, True])
@@ -299,7 +299,7 @@ def test_status_and_show_say_why_nothing_runs(cli: Any) -> None:
     assert mentions(reason, "template")
     assert mentions(cli("why", "gpu-1"), "gpu-1 w1 template")
     assert "gpu-7" in cli("why", "gpu-7", code=5)
-    assert mentions(cli("peers"), "gpu-1 alive")
+    assert mentions(cli("nodes"), "gpu-1 alive")
 
 
 def test_why_waits_only_briefly_for_the_gpus_of_a_node(cli: Any, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -321,7 +321,7 @@ def test_the_list_of_nodes_has_the_disk_that_each_has_left_for_work(voter: FakeV
             disk_bytes=9 << 30, disk_free_bytes=free, release="0.2.0", feature_level=SUPPORTED_FEATURE_LEVEL
         )
         voter.commit_commands(JoinPeer(name, 1, "boot", "follower", f"http://{name}:8770", facts))
-    _, first, *told = cli("peers", "-o", "wide").splitlines()
+    _, first, *told = cli("nodes", "-o", "wide").splitlines()
     assert first.startswith("gpu-1 ")
     assert first.count(" B ") == 1, "that of its memory: it does not say how large its disk is"
     assert "  3.0 GiB  0.2.0  " in told[0]

@@ -32,18 +32,18 @@ def test_a_dump_is_the_same_from_a_node_and_from_a_followers_file(cli: Any, vote
 def test_a_backup_is_verified_and_becomes_a_new_cluster(cli: Any, tmp_path: Path) -> None:
     cli("work", "add", "x", "--id", "w1")
     file = tmp_path / "state.backup"
-    taken = json.loads(cli("backup", str(file), "--json"))
+    taken = json.loads(cli("cluster", "backup", str(file), "--json"))
     assert taken["size_bytes"] == file.stat().st_size
     assert not file.with_name("state.backup.part").exists()
     assert file.stat().st_mode & 0o777 == 0o600
     data = str(tmp_path / "new")
     where = ("--data-dir", data, "--cluster", "n=127.0.0.1:9000/9001")
-    said = cli("restore", str(file), *where)
+    said = cli("cluster", "restore", str(file), *where)
     assert mentions(said, taken["index"])
     assert "ringrift-node serve --node-id n" in said
     assert Path(data).stat().st_mode & 0o777 == 0o700
-    assert data in cli("restore", str(file), *where, code=2)
-    assert json.loads(cli("raft", "verify", "--data-dir", data, "--json"))["damages"] == []
+    assert data in cli("cluster", "restore", str(file), *where, code=2)
+    assert json.loads(cli("cluster", "raft", "verify", "--data-dir", data, "--json"))["damages"] == []
     stored = json.loads(cli("state", "dump", "--data-dir", data, "--json"))
     assert "w1" in stored["tables"]["work"]
 
@@ -59,7 +59,7 @@ def test_a_backup_that_was_cut_short_leaves_the_earlier_one(cli: Any, tmp_path: 
         return made
 
     voter.snapshot_file = cut  # type: ignore[method-assign]
-    cli("backup", str(file), code=3)
+    cli("cluster", "backup", str(file), code=3)
     assert file.read_bytes() == b"earlier"
     assert [p.name for p in tmp_path.glob("state.backup*")] == ["state.backup"]
 
@@ -68,38 +68,38 @@ def test_invalid_backup_file_creates_no_cluster(cli: Any, tmp_path: Path) -> Non
     file = tmp_path / "file"
     file.write_bytes(b"RRSNAP1\nx")
     where = ("--data-dir", str(tmp_path / "new"), "--cluster")
-    assert str(file) in cli("restore", str(file), *where, "n=127.0.0.1:9000", code=2)
+    assert str(file) in cli("cluster", "restore", str(file), *where, "n=127.0.0.1:9000", code=2)
     file = tmp_path / "sound"
-    cli("backup", str(file))
+    cli("cluster", "backup", str(file))
     for voters in ("127.0.0.1:9000", "a=h:1/2,b=h:3/4"):
-        cli("restore", str(file), *where, voters, code=2)
+        cli("cluster", "restore", str(file), *where, voters, code=2)
     assert not (tmp_path / "new").exists()
-    cli("restore", str(file), *where, "n=127.0.0.1:9000")
+    cli("cluster", "restore", str(file), *where, "n=127.0.0.1:9000")
 
 
 def test_recover_says_what_it_would_do_and_does_it_when_that_is_confirmed(cli: Any, tmp_path: Path) -> None:
     cli("work", "add", "x", "--id", "w1")
     file = tmp_path / "state.backup"
-    cli("backup", str(file))
+    cli("cluster", "backup", str(file))
     data = ("--data-dir", str(tmp_path / "n"))
-    cli("restore", str(file), *data, "--cluster", "n=127.0.0.1:9000", "--tls")
+    cli("cluster", "restore", str(file), *data, "--cluster", "n=127.0.0.1:9000", "--tls")
     stored = json.loads(cli("state", "dump", *data, "--json"))
     (first,) = stored["tables"]["voters"]["voters"]["voters"]
     assert (first["node"], first["raft"], first["url"]) == ("n", "127.0.0.1:9001", "https://127.0.0.1:9000")
-    words = ("raft", "recover", *data, "--keep", "n=127.0.0.1:9000")
+    words = ("cluster", "raft", "recover", *data, "--keep", "n=127.0.0.1:9000")
     before = (tmp_path / "n" / "raft" / "journal.db").read_bytes()
     assert "--yes-i-have-lost-quorum" in cli(*words, code=2)
-    assert mentions(cli("raft", "recover", *data, "--keep", "m=127.0.0.1:9000", code=2), "n m")
+    assert mentions(cli("cluster", "raft", "recover", *data, "--keep", "m=127.0.0.1:9000", code=2), "n m")
     assert (tmp_path / "n" / "raft" / "journal.db").read_bytes() == before
     said = cli(*words, "--yes-i-have-lost-quorum")
     assert str(tmp_path / "n") in said
-    assert json.loads(cli("raft", "verify", *data, "--json"))["damages"] == []
-    assert str(tmp_path / "nobody") in cli("raft", "verify", "--data-dir", str(tmp_path / "nobody"), code=2)
+    assert json.loads(cli("cluster", "raft", "verify", *data, "--json"))["damages"] == []
+    assert str(tmp_path / "nobody") in cli("cluster", "raft", "verify", "--data-dir", str(tmp_path / "nobody"), code=2)
     journal = tmp_path / "n" / "raft" / "journal.db"
     mark = read_high_water_mark(journal)
     assert mark is not None
     journal.with_suffix(".mark").write_bytes(encode_high_water_mark(HighWaterMark(mark.log_id, mark.batch + 7)))
-    assert mentions(cli("raft", "verify", *data, code=1), 7)
+    assert mentions(cli("cluster", "raft", "verify", *data, code=1), 7)
     assert "--accept-damage" in cli(*words, "--yes-i-have-lost-quorum", code=2)
     cli(*words, "--yes-i-have-lost-quorum", "--accept-damage")
-    cli("raft", "verify", *data)
+    cli("cluster", "raft", "verify", *data)

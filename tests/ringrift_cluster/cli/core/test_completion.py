@@ -65,19 +65,19 @@ def tab(url: str, shell: str, *words: str) -> Result:
 @pytest.mark.parametrize(
     ("words", "offered"),
     [
-        (("drain", "gp"), "gpu-1"),
+        (("nodes", "drain", "gp"), "gpu-1"),
         (("why", ""), "gpu-1"),
         (("why", "s"), "sp-1"),
-        (("abtest", "start", "hex8_3p", "champion", "g"), "g0"),
+        (("tests", "start", "--config", "hex8_3p", "champion", "g"), "g0"),
         (("work", "add", "--template", "tr"), "training"),
-        (("jobs", "--peer", "g"), "gpu-1"),
+        (("job", "--node", "g"), "gpu-1"),
         (("work", "show", "sp"), "sp-1"),
         (("branch", "show", "hex8_3p", "s"), "slow"),
         (("logs", "sp"), "sp-1"),
         (("elo", "hex"), "hex8_3p"),
         (("models", "list", "--config", "h"), "hex8_3p"),
         (("models", "promote", "hex8_3p", "g"), "g0"),
-        (("settings", "get", "tim"), "timing"),
+        (("settings", "show", "tim"), "timing"),
         (("work", "sh"), "show"),
         (("sta",), "status"),
     ],
@@ -91,35 +91,13 @@ def test_names_that_exist_are_offered(shell: str, words: tuple[str, ...], offere
 
 
 def test_bash_gets_only_what_follows_a_colon(url: str) -> None:
-    assert tab(url, "bash", "drain", "127.0.0.1", ":", "87").stdout == "plain,8770\n"
-    assert tab(url, "bash", "drain", "127.0.0.1", ":", "").stdout == "plain,8770\n"
-
-
-@pytest.mark.parametrize(
-    ("shell", "asked", "told"),
-    [
-        ("bash", {"COMP_WORDS": "ringrift-node\ndrain\ngp", "COMP_CWORD": "2"}, "gpu-1\n"),
-        ("zsh", {"_TYPER_COMPLETE_ARGS": "ringrift-node drain gp"}, "compadd -U -- gpu-1\n"),
-        ("fish", {"_TYPER_COMPLETE_ARGS": "ringrift-node drain gp"}, ""),
-        (
-            "fish",
-            {"_TYPER_COMPLETE_ARGS": "ringrift-node work show sp", "_TYPER_COMPLETE_FISH_ACTION": "get-args"},
-            "sp-1\n",
-        ),
-    ],
-)
-def test_completion_installed_by_an_earlier_release_still_works(
-    shell: str, asked: dict[str, str], told: str, url: str
-) -> None:
-    env = {**os.environ, **asked, completion.COMPLETE_VARIABLE: f"complete_{shell}", "RINGRIFT_API": url}
-    command = [sys.executable, "-m", "ringrift_cluster"]
-    done = subprocess.run(command, env=env, capture_output=True, text=True, cwd=Path(__file__).parents[4])
-    assert (done.returncode, done.stdout, done.stderr) == (0, told, "")
+    assert tab(url, "bash", "nodes", "drain", "127.0.0.1", ":", "87").stdout == "plain,8770\n"
+    assert tab(url, "bash", "nodes", "drain", "127.0.0.1", ":", "").stdout == "plain,8770\n"
 
 
 def test_nothing_is_offered_and_nothing_said_when_no_node_answers() -> None:
     for address in ("http://127.0.0.1:1", "no address"):
-        said = tab(address, "zsh", "drain", "")
+        said = tab(address, "zsh", "nodes", "drain", "")
         assert (said.exit_code, said.output.strip()) == (0, "")
 
 
@@ -132,7 +110,7 @@ def test_a_shell_that_was_told_once_completes_names(url: str, tmp_path: Path, mo
     script = tmp_path / ".bash_completions" / "ringrift-node.sh"
     assert (tmp_path / ".bashrc").read_text() == f"alias ll='ls -l'\nsource '{script}'\n"
     pressed = (
-        f"source {tmp_path}/.bashrc; COMP_WORDS=(ringrift-node drain gp); COMP_CWORD=2; "
+        f"source {tmp_path}/.bashrc; COMP_WORDS=(ringrift-node why gp); COMP_CWORD=2; "
         "_ringrift_node_completion ringrift-node; echo ${COMPREPLY[@]}"
     )
     env = {**os.environ, "RINGRIFT_API": url, "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}"}
@@ -155,12 +133,12 @@ def test_every_tab_press_of_a_new_zsh_completes(tmp_path: Path, before: bytes) -
         assert CliRunner().invoke(app, ["--install-completion"], env=env).exit_code == 0
     assert (directory / ".zshrc").read_bytes().count(b"source") == 1
     # After each Tab, Ctrl-A moves to the start of the line, so that the completed line is echoed into a file.
-    keys = "".join(f"ringrift-node {word}\t\x01echo >>~/lines \n" for word in ("doc", "undr", "pipel"))
+    keys = "".join(f"ringrift-node {word}\t\x01echo >>~/lines \n" for word in ("doc", "dashb", "tourn"))
     typist = (
         'zmodload zsh/zpty; zpty z zsh -i; zpty -r z seen "*2004h*"; zpty -wn z $1; while zpty -r z seen; do :; done'
     )
     subprocess.run(["zsh", "-fc", typist, "zsh", f"{keys}exit\n"], env=env, check=False, timeout=120)
-    assert (tmp_path / "lines").read_text().split()[1::2] == ["doctor", "undrain", "pipeline"]
+    assert (tmp_path / "lines").read_text().split()[1::2] == ["doctor", "dashboard", "tournament"]
 
 
 @pytest.mark.smoke

@@ -37,10 +37,10 @@ MORE = (
     ("artifacts", "list"),
     ("artifacts", "manifest"),
     ("fleet", "list"),
-    ("feature-level",),
+    ("cluster", "feature-level"),
     ("nodes", "show", NODES[0]),
     ("work", "list", "--status", "failed"),
-    ("schedule", "--nodes-for", "training"),
+    ("configs", "schedule", "--nodes-for", "training"),
     *(("state", "dump", "--table", name) for name in ("work", "jobs", "peers", "models", "settings")),
 )
 HOSTS = "hosts:\n" + "".join(f"  {name}: {{ssh_host: 10.0.0.1, gpu: 8x RTX 4090}}\n" for name in (*NODES, "new"))
@@ -49,11 +49,11 @@ PREPARED = (
     ("settings", "set", "template/tournament", '{"argv": ["play"]}'),
     ("settings", "set", "template/probe", '{"argv": ["probe"]}'),
     ("settings", "set", "host/h1", '{"gateway": "a", "address": "10.0.0.9", "user": "u"}'),
-    ("ssh-tournament", "run", "r0", "--board", "hex8", "--tiers", "D1,D2", "--hosts", "h1"),
+    ("tournament", "ssh", "start", "r0", "--board", "hex8", "--tiers", "D1,D2", "--hosts", "h1"),
     ("search", "start", "--space", "learning_rate=1e-3..1,log,start=0.1", "--id", "s0"),
     ("tournament", "start", "hex8_2p", "champion", "random", "--id", "cup"),
-    ("abtest", "start", "hex8_2p", "champion", "random", "--id", "ab"),
-    ("token", "create", "t1"),
+    ("tests", "start", "hex8_2p", "champion", "random", "--id", "ab"),
+    ("cluster", "tokens", "add", "t1"),
 )
 
 
@@ -167,7 +167,7 @@ def test_commands_accept_shortened_ids_and_refuse_ambiguous_ones(url: str) -> No
     node, uuid = NODES[0], HERE["GPU-0"]
     short_node = f"{node[:8]}{ELLIPSIS}{node[10:]}"
     assert json.loads(ringrift("nodes", "show", short_node, "--json").stdout)["peer"]["peer"] == node
-    assert uuid in ringrift("gpus", "drain", node, f"{uuid[:6]}{ELLIPSIS}{uuid[-8:]}").stdout
+    assert uuid in ringrift("nodes", "gpus", "drain", node, f"{uuid[:6]}{ELLIPSIS}{uuid[-8:]}").stdout
 
 
 def test_nodes_show_has_every_value_of_the_wide_list(url: str) -> None:

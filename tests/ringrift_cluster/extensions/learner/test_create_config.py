@@ -34,7 +34,7 @@ def test_a_game_is_created_once_and_bad_input_changes_nothing(tmp_path: Path, op
     with serve_app(create_app(build_services(voter, {"a": "http://127.0.0.1:1"}))) as url, Client(url) as client:
 
         def create(*words: str, code: int = 0) -> str:
-            result = CliRunner().invoke(app, ["games", "create", *words, *options], env={"RINGRIFT_API": url})
+            result = CliRunner().invoke(app, ["configs", "create", *words, *options], env={"RINGRIFT_API": url})
             assert result.exit_code == code, result.output
             return result.output
 

@@ -89,7 +89,7 @@ def restore(site: Site) -> None:
     """Take a backup during a training job, train on, lose all voters, and follow the manual's restore procedure."""
     backup, voter = str(site.folder / "cluster.backup"), site.nodes["v1"]
     start = site.take_training_job()
-    site.run_command("backup", backup, "--with-files", "--api", site.cluster.leader().url)
+    site.run_command("cluster", "backup", backup, "--with-files", "--api", site.cluster.leader().url)
     site.train("weak", start)
     site.train("strong")
     site.train("weak")
@@ -100,7 +100,7 @@ def restore(site: Site) -> None:
         node.kill()
         shutil.rmtree(node.folder)
     voter.cluster = voter.cluster.split(",")[0]
-    site.run_command("restore", backup, "--data-dir", str(voter.folder), "--cluster", voter.cluster)
+    site.run_command("cluster", "restore", backup, "--data-dir", str(voter.folder), "--cluster", voter.cluster)
     voter.start()
     api = ("--api", voter.url)
 
@@ -114,7 +114,7 @@ def restore(site: Site) -> None:
 
     site.wait_for(have_lost_voters_died, "the lost voters to be declared dead")
     for name in ("v2", "v3"):
-        site.run_command("retire", name, *api)
+        site.run_command("nodes", "retire", name, *api)
     site.wait_for(has_every_follower_reported, "the followers to join the restored cluster")
     site.wait_for(lambda: site.has_alert("orphaned_files"), "the alert about orphans")
     output = site.run_command("artifacts", "register", *api)

@@ -26,7 +26,7 @@ def template(where: Path, code: str = PLAYS, **more: object) -> str:
 
 
 def tried(*words: str, code: int = 0) -> str:
-    result = runner.invoke(app, ["workload", "try", *words])
+    result = runner.invoke(app, ["projects", "try", *words])
     assert result.exit_code == code, f"{words}: {result.output} {result.exception}"
     return result.output
 

@@ -93,7 +93,7 @@ def read_needs(voter, key="g"):
 
 
 def adopt(cli, project, *options):
-    return json.loads(cli("workload", "adopt", project, "--no-try", "--json", *options))
+    return json.loads(cli("projects", "add", project, "--no-try", "--json", *options))
 
 
 def test_requirements_are_kept_without_a_gpu_node(cli, voter, project):
@@ -139,14 +139,14 @@ def test_only_gpu_requirements_are_removed_and_an_update_keeps_that_choice(cli, 
     assert mentions(adopt(cli, project, "--no-gpus")["warnings"][0], "[selfplay] [training] --gpus")
     assert read_needs(voter) == WITHOUT_GPUS
     write_manifest(project, STAGES.replace("cpu_slots = 2", "cpu_slots = 3"))
-    assert mentions(cli("workload", "update", project, "--no-try"), "[selfplay] [training] --gpus")
+    assert mentions(cli("projects", "update", project, "--no-try"), "[selfplay] [training] --gpus")
     assert read_needs(voter) == WITHOUT_GPUS | {"evaluation": Needs(cpu_slots=3)}
 
 
 def test_an_added_requirement_reaches_a_config_with_manual_changes(cli, voter, project):
     adopt(cli, write_manifest(project, STAGES.replace("gpus = 1, ", "")))
     cli("settings", "change", "config/g", "weight=20")
-    cli("workload", "update", write_manifest(project, STAGES), "--no-try")
+    cli("projects", "update", write_manifest(project, STAGES), "--no-try")
     assert read_needs(voter) == DECLARED
 
 
@@ -157,7 +157,7 @@ def test_requirements_that_an_earlier_release_discarded_are_reported_and_restore
     for group in ("selfplay", "training", "gate"):
         config[group]["stage"]["needs"] = {}
     voter.commit_commands(ChangeSetting("config/g", json.dumps(config), by=author))
-    assert mentions(cli("workload", "update", project), "[selfplay] [training] [evaluation] --gpus")
+    assert mentions(cli("projects", "update", project), "[selfplay] [training] [evaluation] --gpus")
     warnings = adopt(cli, project, "--gpus")["warnings"]
     if author != "adopt":
         cli(*warnings[0].split("`")[1].split()[1:])
@@ -210,13 +210,13 @@ def test_the_gpu_of_a_bundled_template_yields_only_to_a_cpu_variant(cli, voter, 
 
 def test_trials_get_a_healthy_free_gpu_only_if_they_need_one(cli, project, monkeypatch):
     monkeypatch.setattr(trial_gpus, "scan_local_gpus", lambda: LOCAL_GPUS)
-    assert "needs = { gpus = 1 }" in cli("workload", "adopt", write_manifest(project, ONLY_MATCH), code=1)
-    cli("workload", "adopt", write_manifest(project, ONLY_MATCH + "needs = { gpus = 1 }"))
-    cli("workload", "try", "project-evaluation")
+    assert "needs = { gpus = 1 }" in cli("projects", "add", write_manifest(project, ONLY_MATCH), code=1)
+    cli("projects", "add", write_manifest(project, ONLY_MATCH + "needs = { gpus = 1 }"))
+    cli("projects", "try", "project-evaluation")
 
 
 def test_a_machine_without_a_gpu_offers_a_way_to_continue_before_and_after_the_trial(cli, project):
-    output = cli("workload", "adopt", write_manifest(project, ONLY_MATCH + "needs = { gpus = 1 }"), code=1)
+    output = cli("projects", "add", write_manifest(project, ONLY_MATCH + "needs = { gpus = 1 }"), code=1)
     before, _, after = output.partition("No CUDA GPUs")
     assert "--no-try" in before
     assert "--no-try" in after
@@ -228,7 +228,7 @@ def test_a_trial_on_a_node_gets_a_gpu_of_that_node(cli, voter, server, tmp_path,
     argv = ["sh", "-c", "echo got=$CUDA_VISIBLE_DEVICES"]
     template.write_text(json.dumps({"argv": argv, "summary": "got=(?P<got>.*)", "needs": {"gpus": 2}}))
     voter.commit_commands(join_node("a", gpus=1))
-    started, ended = map(json.loads, cli("workload", "try", f"@{template}", "--node", "a", "--json").splitlines())
+    started, ended = map(json.loads, cli("projects", "try", f"@{template}", "--node", "a", "--json").splitlines())
     assert mentions(started["warning"], 2, 1)
     assert ended["report"]["metrics"]["got"] == "gpu0"
 
@@ -249,6 +249,6 @@ def test_only_speeds_that_were_measured_on_a_gpu_decide_the_sizes(project, gpus)
 def test_the_cache_of_the_trials_is_deleted_even_if_a_trial_fails(cli, project, tmp_path, exit_code):
     Path(project, "match.sh").write_text(f"touch $1/kernel {tmp_path}/ran && echo 2 won, 0 lost; exit {exit_code}")
     write_manifest(project, ONLY_MATCH.replace("match.sh", "match.sh {cache}"))
-    cli("workload", "adopt", project, code=exit_code)
+    cli("projects", "add", project, code=exit_code)
     assert (tmp_path / "ran").exists()
     assert not list(tmp_path.rglob("kernel"))

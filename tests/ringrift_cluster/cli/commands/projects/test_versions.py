@@ -37,12 +37,12 @@ class Shell:
         return self.voter.machine.state
 
     def run(self, *words: object, code: int = 0) -> str:
-        result = CliRunner().invoke(app, ["workload", *map(str, words)], env={"RINGRIFT_API": self._url})
+        result = CliRunner().invoke(app, ["projects", *map(str, words)], env={"RINGRIFT_API": self._url})
         assert result.exit_code == code, f"{words}: {result.output} {result.exception}"
         return result.output
 
     def adopt(self, checkout: Path, *words: str, code: int = 0) -> str:
-        return self.run("adopt", checkout, "--no-gpus", *words, code=code)
+        return self.run("add", checkout, "--no-gpus", *words, code=code)
 
     def project(self, name: str = "othello") -> ProjectVersions:
         found = self.state.project(name)
@@ -210,7 +210,7 @@ def test_two_checkouts_that_are_called_alike_stay_two_projects(checkout: Path, t
         assert len(shell.project(template.project).versions) == (1 if where == checkout else 2)
 
 
-@pytest.mark.parametrize("command", [("update",), ("adopt", "--no-gpus", "--no-try")])
+@pytest.mark.parametrize("command", [("update",), ("add", "--no-gpus", "--no-try")])
 @pytest.mark.parametrize("loss_is_known", [True, False])
 def test_unchanged_code_is_uploaded_again_when_its_file_is_lost(
     checkout: Path, tmp_path: Path, shell: Shell, command: tuple[str, ...], loss_is_known: bool

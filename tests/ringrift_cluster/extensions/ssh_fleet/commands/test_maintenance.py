@@ -122,7 +122,7 @@ class Site:
 
     def back_up(self) -> str:
         """Take a backup, after which the operator can no longer reach the cluster."""
-        self.run("backup", str(self.folder / "backup"))
+        self.run("cluster", "backup", str(self.folder / "backup"))
         self.own.save_api_addresses([f"http://127.0.0.1:{self.ports['a']}"])
         return str(self.folder / "backup")
 
@@ -231,7 +231,7 @@ def test_stop_gives_up_the_quorum_only_on_request(site: Site, monkeypatch: pytes
 
 def test_a_revocation_list_is_not_distributed_if_that_costs_the_quorum(site: Site) -> None:
     for name in "bc":
-        site.run("certs", "revoke", name, "--dir", str(site.own.certs_dir))
+        site.run("cluster", "certs", "revoke", name, "--dir", str(site.own.certs_dir))
     assert "renew-certs b c" in site.refuses("renew-certs")
     site.run("fleet", "renew-certs", "a", "--force")
     site.run("fleet", "renew-certs", "b", "c")
@@ -456,7 +456,7 @@ def test_a_voter_is_not_removed_before_its_replacement_has_passed_all_checks(sit
 
 def test_renewal_skips_revoked_and_foreign_nodes_and_copies_the_revocation_list(site: Site) -> None:
     site.refuses("renew-certs", "--days", "4000", code=2)
-    site.run("certs", "revoke", "b", "--dir", str(site.own.certs_dir))
+    site.run("cluster", "certs", "revoke", "b", "--dir", str(site.own.certs_dir))
     site.make_foreign("c")
     site.run("fleet", "renew-certs", code=1)
     assert (site.folder / "a/tls_cert").read_bytes() == (site.own.certs_dir / "a.crt").read_bytes()
@@ -492,7 +492,7 @@ def test_revoking_a_node_names_its_join_token_only_if_it_has_a_use_left(
         CreateToken("admission", Scope.JOIN, hash_secret("join-secret"), uses=uses),
         RedeemToken("admission", "gpu-2", hash_secret("secret-of-gpu-2")),
     )
-    assert ("admission" in site.run("token", "revoke", "node:gpu-2")) is can_rejoin
+    assert ("admission" in site.run("cluster", "tokens", "revoke", "node:gpu-2")) is can_rejoin
 
 
 def test_the_host_key_of_a_name_applies_only_to_its_old_machine() -> None:

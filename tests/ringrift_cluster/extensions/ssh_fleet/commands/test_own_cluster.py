@@ -103,7 +103,7 @@ def test_certificates_are_those_of_the_own_cluster_where_there_are_no_others(
     own = SavedClusterDirectory(tmp_path / "own")
 
     def certs(*words: str) -> str:
-        return CliRunner().invoke(app, ["certs", *words], env={"RINGRIFT_HOME": str(own.folder)}).output
+        return CliRunner().invoke(app, ["cluster", "certs", *words], env={"RINGRIFT_HOME": str(own.folder)}).output
 
     certs("init", "--dir", str(own.certs_dir))
     assert str(own.ca_cert_path) not in certs("show")
