@@ -1,14 +1,16 @@
 """The rules that each feature level adds. The value of each constant is the first level at which its rule applies.
 
 Ask `cluster.supports(RULE)`, or `level >= RULE` for a plain level. Fields, commands, tables and setting groups declare
-their level with the same constants. Stored logs replay through the code for lower levels, so keep that code, and never
-change the value of a released rule.
+their level with the same constants. Stored logs replay through the transitions of lower levels, so keep that code, and
+never change the value of a released rule. Code outside `statemachine` relies on the rules up to the minimum level.
 
 To find the commands that a rule adds, search `statemachine/commands/` for `required_level = RULE`.
 """
 
 #: The newest feature level that this release can apply.
 SUPPORTED_FEATURE_LEVEL = 9
+#: The lowest level at which a cluster operates. An older state is upgraded before a node serves it.
+MINIMUM_FEATURE_LEVEL = 8
 #: A level higher than any real feature level.
 NEWEST = 1_000
 #: The level at which a cluster starts, before its first leader raises the level. No rule below applies.
@@ -404,3 +406,7 @@ VOTER_SECRETS = 9
 NODE_KEYS = 9
 #: Refusals recommend `projects update` and `cluster voters remove`, because the former commands no longer exist.
 GROUPED_COMMANDS = 9
+#: A cluster below the minimum level is upgraded in one step, and records which of its rows are older than that step.
+OLD_CLUSTER_UPGRADES = 9
+#: The heartbeats of a node whose release does not support the cluster's level are refused, as it cannot read the log.
+OUTDATED_NODE_REFUSAL = 9

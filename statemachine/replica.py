@@ -15,6 +15,7 @@ from msgspec import Struct
 
 from statemachine.clock import ClockGap
 from statemachine.errors import Result
+from statemachine.feature_levels import MINIMUM_FEATURE_LEVEL
 from statemachine.types import VoterInfo
 
 if TYPE_CHECKING:
@@ -238,6 +239,16 @@ class Replica(Protocol):
         ...
 
     async def stop(self) -> None: ...
+
+
+def explain_pending_upgrade(state: State) -> str | None:
+    """Explain why a replica does not serve this state, or return None if the state needs no upgrade."""
+    if not state.needs_upgrade:
+        return None
+    return (
+        f"the cluster is at feature level {state.cluster.feature_level}, but this release needs level"
+        f" {MINIMUM_FEATURE_LEVEL} or higher; start all voters with this release, and they upgrade the cluster"
+    )
 
 
 def explain_no_leader(voters: Sequence[str], heard: Collection[str]) -> str:

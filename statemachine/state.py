@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from statemachine import settings as st
 from statemachine.clock import ClusterClock
 from statemachine.commands.work import AddWork, ClaimWork
-from statemachine.feature_levels import STRICT_DEPENDENCIES
+from statemachine.feature_levels import MINIMUM_FEATURE_LEVEL, STRICT_DEPENDENCIES
 from statemachine.indexes import Indexes, deadlines
 from statemachine.schema import KEYS, TABLES, Row
 from statemachine.schema.artifacts import Artifact
@@ -144,6 +144,11 @@ class State:
     def is_created(self) -> bool:
         """Whether the first voter configuration has been applied, which follows a new cluster's feature level."""
         return bool(self.voters.voters)
+
+    @property
+    def needs_upgrade(self) -> bool:
+        """Whether the cluster's level is too low to operate. Such a state is replicated, but nothing may act on it."""
+        return self.cluster.feature_level < MINIMUM_FEATURE_LEVEL and self.is_created
 
     @property
     def is_paused(self) -> bool:

@@ -8,7 +8,7 @@ from statemachine.accounting import prices
 from statemachine.champions.periods import store_inferred_periods
 from statemachine.cluster import secrets, tokens
 from statemachine.cluster.control import nodes_below_feature_level
-from statemachine.commands.cluster import RaiseFeatureLevel
+from statemachine.commands.cluster import RaiseFeatureLevel, UpgradeOldCluster
 from statemachine.errors import Code, Refused
 from statemachine.feature_levels import (
     CHAMPION_PERIODS,
@@ -18,11 +18,21 @@ from statemachine.feature_levels import (
     VOTER_SECRETS,
 )
 from statemachine.models.line_storage import store_inferred_lines
+from statemachine.schema.cluster import OldClusterUpgrade
+from statemachine.schema.peers import PeerStatus
 from statemachine.transitions import handles
 from statemachine.txn import Txn
 
 #: Maximum number of nodes listed in an error message.
 MAX_NAMED = 10
+#: The rules that need the existing rows in another form, in the order in which their conversions run.
+_CONVERSIONS = (
+    (PRICE_HISTORY, prices.initialize_price_histories),
+    (REGISTRATION_DEADLINES, tokens.set_expiry_on_unused_ephemeral_tokens),
+    (CHAMPION_PERIODS, store_inferred_periods),
+    (TRAINING_LINES, store_inferred_lines),
+    (VOTER_SECRETS, secrets.conceal_stored_values),
+)
 
 
 @handles(RaiseFeatureLevel)
@@ -44,16 +54,34 @@ def raise_feature_level(txn: Txn, cmd: RaiseFeatureLevel) -> int:
             Code.CONFLICT, f"feature level {cmd.level} is not supported by {names}{more}; upgrade or remove them first"
         )
     if cmd.level != cluster.feature_level:
-        txn.cluster = replace(cluster, feature_level=cmd.level)
-        txn.emit("FeatureLevelRaised", "cluster", level=str(cmd.level))
-        if cluster.feature_level < PRICE_HISTORY <= cmd.level:
-            prices.initialize_price_histories(txn)
-        if cluster.feature_level < REGISTRATION_DEADLINES <= cmd.level:
-            tokens.set_expiry_on_unused_ephemeral_tokens(txn)
-        if cluster.feature_level < CHAMPION_PERIODS <= cmd.level:
-            store_inferred_periods(txn)
-        if cluster.feature_level < TRAINING_LINES <= cmd.level:
-            store_inferred_lines(txn)
-        if cluster.feature_level < VOTER_SECRETS <= cmd.level:
-            secrets.conceal_stored_values(txn)
+        _enter_level(txn, cmd.level)
     return cmd.level
+
+
+@handles(UpgradeOldCluster)
+def upgrade_old_cluster(txn: Txn, cmd: UpgradeOldCluster) -> int:
+    cluster = txn.cluster
+    # Stored logs replay this limit, so it must not follow MINIMUM_FEATURE_LEVEL.
+    if cluster.feature_level >= cmd.level - 1:
+        raise Refused(
+            Code.ILLEGAL_TRANSITION,
+            f"the cluster is at feature level {cluster.feature_level} and needs no upgrade to reach level {cmd.level};"
+            " use `ringrift-node cluster feature-level`",
+        )
+    txn.cluster = replace(cluster, upgrade=OldClusterUpgrade(cluster.feature_level, txn.seq, txn.now_ms))
+    _enter_level(txn, cmd.level)
+    for name, node in sorted(txn.state.peers.items()):
+        if node.status is PeerStatus.ALIVE:
+            # A node gets no job until it has joined with the new release. If the nodes were declared dead instead, the
+            # controllers would abandon the tests and terminate the machines that depend on them.
+            txn.peers.change(name, status=PeerStatus.SUSPECT, vouched_at_ms=txn.now_ms)
+    return cmd.level
+
+
+def _enter_level(txn: Txn, level: int) -> None:
+    previous_level = txn.cluster.feature_level
+    txn.cluster = replace(txn.cluster, feature_level=level)
+    txn.emit("FeatureLevelRaised", "cluster", level=str(level))
+    for rule, convert_rows in _CONVERSIONS:
+        if previous_level < rule <= level:
+            convert_rows(txn)

@@ -84,7 +84,7 @@ def _find_artifacts_past_lifetime(state: State, needs: FileNeeds) -> Iterator[Ex
     for key in _iter_configs_whose_files_expire(state, cutoff_ms):
         yield from _find_expired_games(state, needs, key)
         yield from _find_expired_models(state, key)
-    yield from _find_expired_training_states(state)
+    yield from _omit_permanent_outputs(state, _find_expired_training_states(state))
     for (kind, key), files in state.index.artifacts.items():
         if kind == PROJECT:
             for _, digest in files:
@@ -92,8 +92,14 @@ def _find_artifacts_past_lifetime(state: State, needs: FileNeeds) -> Iterator[Ex
                     yield digest, "no project lists this code version any more"
         elif is_loss_file_kind(state, kind):
             yield from _find_expired_loss_files(state, key)
-        elif kind not in KINDS_WITH_OWN_RULES and key and state.cluster.supports(OUTPUT_EXPIRY):
-            yield from _find_expired_pipeline_outputs(state, kind, key)
+        elif kind not in KINDS_WITH_OWN_RULES and key:
+            yield from _omit_permanent_outputs(state, _find_expired_pipeline_outputs(state, kind, key))
+
+
+def _omit_permanent_outputs(state: State, expiries: Iterator[Expiry]) -> Iterator[Expiry]:
+    """Omit the outputs from a time when outputs did not expire, because an upgrade must not delete them."""
+    upgrade = state.cluster.find_upgrade_to(OUTPUT_EXPIRY)
+    return (expiry for expiry in expiries if upgrade is None or state.artifacts[expiry[0]].seq > upgrade.seq)
 
 
 def _iter_configs_whose_files_expire(state: State, cutoff_ms: int) -> Iterator[str]:
@@ -152,8 +158,7 @@ def _find_expired_models(state: State, key: str) -> Iterator[Expiry]:
 
 def _keeps_candidates_for_manual_promotion(state: State) -> bool:
     """An earlier release tested no candidate while promotions were disabled, so an upgrade must not expire them."""
-    is_upgraded = state.cluster.supports(MANUAL_PROMOTIONS) and not state.cluster.was_created_with(MANUAL_PROMOTIONS)
-    return is_upgraded and not state.controller("promotion").enabled
+    return not state.cluster.was_created_with(MANUAL_PROMOTIONS) and not state.controller("promotion").enabled
 
 
 def _find_expired_training_states(state: State) -> Iterator[Expiry]:
@@ -161,10 +166,7 @@ def _find_expired_training_states(state: State) -> Iterator[Expiry]:
 
     A state that belongs to no model yet may still get one from a stage after training, as long as its job exists.
     """
-    keys = [key for kind, key in state.index.artifacts if kind == TRAINING_STATE]
-    if not keys or not state.cluster.supports(OUTPUT_EXPIRY):
-        return
-    for key in keys:
+    for key in [key for kind, key in state.index.artifacts if kind == TRAINING_STATE]:
         states_of_models = state.index.model_states.get(key, {})
         for _, digest in state.index.artifacts[TRAINING_STATE, key]:
             job = state.artifacts[digest].job

@@ -41,6 +41,7 @@ from ringrift_cluster.controllers.training.rollback import check_champion_regres
 from ringrift_cluster.controllers.training.selfplay import queue_selfplay
 from ringrift_cluster.controllers.training.train import queue_training
 from ringrift_cluster.controllers.training.validation import advance_candidate_baseline_checks
+from ringrift_cluster.controllers.upgrade import UPGRADE_CONTROLLER, raise_level_when_due
 from ringrift_cluster.scheduler.placement import place_work
 from ringrift_cluster.scheduler.preemption import preempt_selfplay
 from ringrift_cluster.supervise import CommandRejected, TaskReport, supervise
@@ -78,9 +79,10 @@ POLICIES: Mapping[str, tuple[Policy, float]] = {
     "branch_populations": (advance_population_rounds, 5.0),
     "growth": (grow_stalled_networks, 5.0),
     "pause_limits": (pause_configs_at_limits, 5.0),
+    UPGRADE_CONTROLLER: (raise_level_when_due, 10.0),
 }
 #: The controllers that keep running while the cluster is paused.
-RUN_WHILE_PAUSED = frozenset({"holds"})
+RUN_WHILE_PAUSED = frozenset({"holds", UPGRADE_CONTROLLER})
 #: Maximum number of commands and bytes per proposal. A Raft log entry can hold twice as many bytes.
 MAX_BATCH_COMMANDS = 64
 MAX_BATCH_BYTES = MAX_COMMAND_BYTES

@@ -140,6 +140,8 @@ class FeatureLevel(Struct, frozen=True):
     supported: int
     #: The nodes that must be upgraded or removed before the level can be raised by one.
     not_ready: list[NotReady]
+    #: Whether `controller/upgrade` is disabled, so that the level does not rise by itself.
+    is_held: bool = False
 
 
 class Raise(Struct, frozen=True, forbid_unknown_fields=True):

@@ -23,6 +23,7 @@ import msgspec
 from ringrift_cluster.raft.errors import NodeIdMismatch, RaftLogLost
 from ringrift_cluster.raft.log import NO_OP, Journal
 from ringrift_cluster.raft.messages import HandshakeResponse, Hello
+from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from statemachine.replica import VoterConfiguration
 from statemachine.types import VoterInfo
 
@@ -62,6 +63,8 @@ class Membership:
         self._welcomed_by: dict[str, str] = {}
         #: The reason for the latest rejected handshake with each node.
         self.refused: dict[str, str] = {}
+        #: The highest feature level that each accepted peer supports, as of its latest handshake.
+        self.peer_levels: dict[str, int] = {}
         #: Another voter's explanation of why this node is no longer a voter.
         self.dismissed: str | None = None
         #: Nodes that receive entries although they are not in any configuration yet.
@@ -210,6 +213,7 @@ class Membership:
             list(self.voters),
             nonce,
             self.configuration.index,
+            SUPPORTED_FEATURE_LEVEL,
         )
 
     def accept_or_reject_peer(self, hello: Hello) -> HandshakeResponse:
@@ -223,6 +227,7 @@ class Membership:
                 self.refused[hello.node_id] = response.detail
         else:
             self.refused.pop(hello.node_id, None)
+            self.peer_levels[hello.node_id] = hello.feature_level
             self._record_peer_log_id(hello.node_id, hello.log_id, admitted=hello.admitted)
         return response
 

@@ -140,6 +140,7 @@ class Hello(Message, frozen=True, tag="hello"):
 
     `log_id` identifies the sender's Raft log, and `admitted` is whether the sender may vote. `voters` is the sender's
     current configuration, and `configured` is the log index of that configuration (0 for the initial voter list).
+    `feature_level` is the highest level that the sender supports, or 0 for releases up to 0.8.0.
     """
 
     protocol: Natural
@@ -150,6 +151,7 @@ class Hello(Message, frozen=True, tag="hello"):
     voters: Annotated[list[Name], Meta(max_length=64)]
     nonce: Annotated[bytes, Meta(max_length=64)]
     configured: Natural = 0
+    feature_level: Natural = 0
 
 
 class HandshakeProof(Message, frozen=True, tag="proof"):

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 
 from ringrift_cluster.raft.messages import PreVote, PreVoteReply
 from ringrift_cluster.raft.pysyncobj_adapter import LEADER, environment
+from ringrift_cluster.raft.upgrade import has_upgraded_majority
 
 if TYPE_CHECKING:
     from ringrift_cluster.raft.voter import Voter
@@ -109,6 +110,8 @@ def may_start_election(voter: Voter, now: float) -> bool:
 
 def is_eligible_candidate(voter: Voter) -> bool:
     """Return whether this voter is eligible for election and either is the only voter or has a connected peer."""
+    if voter.machine.state.needs_upgrade and not has_upgraded_majority(voter):
+        return False  # As the leader, it could neither upgrade the cluster nor accept a command.
     return voter.membership.is_admitted and (not voter.membership.other_voters or bool(voter.connected_peers))
 
 

@@ -8,7 +8,16 @@ from dataclasses import dataclass
 from ringrift_cluster.raft.options import RaftTiming
 from ringrift_cluster.raft.proposals import Outcome, ProposalQueue
 from statemachine.machine import StateMachine
-from statemachine.replica import Busy, CommittedProposal, Consistency, Halted, NoLeader, ReplicaError, Stale
+from statemachine.replica import (
+    Busy,
+    CommittedProposal,
+    Consistency,
+    Halted,
+    NoLeader,
+    ReplicaError,
+    Stale,
+    explain_pending_upgrade,
+)
 
 #: Callback that receives the state machine to read from, or the error that prevented the read.
 Reader = Callable[[StateMachine | ReplicaError], None]
@@ -78,19 +87,20 @@ class PendingReads:
     def run_ready_reads(self, machine: StateMachine, applied: int, contact_age_s: float, now: float) -> None:
         """Run the reads whose requirements are met, and fail those that have timed out."""
         pending_reads, self._waiting = self._waiting, []
+        pending_upgrade = explain_pending_upgrade(machine.state)
         for read in pending_reads:
             fresh = read.consistency is not Consistency.FRESH or contact_age_s <= self._timing.fresh_s
-            if applied >= read.at_least and fresh:
+            if applied >= read.at_least and fresh and not pending_upgrade:
                 read.reader(machine)
             elif now >= read.deadline:
-                read.reader(self._build_stale_read_error(read, applied, contact_age_s))
+                read.reader(Stale(pending_upgrade or self._explain_stale_read(read, applied, contact_age_s)))
             else:
                 self._waiting.append(read)
 
-    def _build_stale_read_error(self, read: _PendingReadRequest, applied: int, contact_age_s: float) -> Stale:
+    def _explain_stale_read(self, read: _PendingReadRequest, applied: int, contact_age_s: float) -> str:
         if applied < read.at_least:
-            return Stale(f"entry {read.at_least} has not been applied on this voter yet (last applied: {applied})")
-        return Stale(
+            return f"entry {read.at_least} has not been applied on this voter yet (last applied: {applied})"
+        return (
             f"this voter's last contact with a leader was {contact_age_s:.1f} s ago; "
             f"a fresh read requires contact within {self._timing.fresh_s:g} s"
         )

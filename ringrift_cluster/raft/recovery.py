@@ -24,8 +24,10 @@ from ringrift_cluster.raft.log_store import SqliteJournalStore
 from ringrift_cluster.raft.snapshots import SnapshotDir, load_voter_snapshot
 from ringrift_cluster.raft.verify import DataDirIntegrityReport, verify_data_dir
 from statemachine.commands import Command, encode_command
+from statemachine.commands.cluster import UpgradeOldCluster
 from statemachine.entries import encode_entry
 from statemachine.errors import Halt
+from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from statemachine.machine import StateMachine
 from statemachine.snapshot_format import SnapshotHeader, build_header, freeze_state
 from statemachine.types import VoterInfo
@@ -233,10 +235,12 @@ def _write_new_cluster_files(
     staging.create()
     cluster_id = secrets.token_hex(12)
     voter = msgspec.structs.replace(voter, log_id=secrets.token_hex(16))
+    if machine.state.needs_upgrade:
+        # An old level would not record the previous cluster's ID, nor which training states may be newer than its own.
+        _apply_commands(machine, [UpgradeOldCluster(SUPPORTED_FEATURE_LEVEL)])
     machine.begin_new_cluster(cluster_id, voter, reason, old_cluster_id)
     if first_commands:
-        # An entry without a clock term leaves the cluster clock as it is.
-        machine.apply(machine.index + 1, machine.term, encode_entry(0, 0, list(map(encode_command, first_commands))))
+        _apply_commands(machine, first_commands)
     frozen = freeze_state(machine)
     snapshots = SnapshotDir(staging.snapshots_dir)
     snapshots.rename_into_place(snapshots.write(frozen, build_header(frozen, cluster_id, (voter.node,))))
@@ -255,6 +259,11 @@ def _write_new_cluster_files(
         store.close()
     rows = sum(len(rows) for rows in frozen.tables.values())
     return RecoveredClusterInfo(cluster_id, old_cluster_id, voter.node, machine.index, machine.term, rows)
+
+
+def _apply_commands(machine: StateMachine, commands: Sequence[Command]) -> None:
+    # An entry without a clock term leaves the cluster clock as it is.
+    machine.apply(machine.index + 1, machine.term, encode_entry(0, 0, list(map(encode_command, commands))))
 
 
 def read_metadata(data_dir: Path) -> dict[str, str]:

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 from ringrift_cluster.raft import prevote
 from ringrift_cluster.raft.pysyncobj_adapter import CANDIDATE, LEADER
-from statemachine.replica import NEVER_MS, ReplicaStatus, explain_no_leader
+from statemachine.replica import NEVER_MS, ReplicaStatus, explain_no_leader, explain_pending_upgrade
 
 if TYPE_CHECKING:
     from ringrift_cluster.raft.voter import Voter
@@ -81,6 +81,7 @@ def is_ready(voter: Voter) -> bool:
     return (
         prevote.get_current_leader_id(voter) is not None
         and voter.machine.state.is_created
+        and not voter.machine.state.needs_upgrade
         and voter.journal.term_at(voter.raft.applied) == voter.raft.term
     )
 
@@ -149,6 +150,7 @@ def current_status(voter: Voter) -> TimestampedVoterStatus:
         contact_age_ms=min(int(seconds_since_leader_contact(voter, now) * 1000), NEVER_MS),
         clock_ms=voter.machine.state.now_ms,
         halted=halted,
+        read_only=explain_pending_upgrade(voter.machine.state),
         refused={**membership.refused, **voter.replication.excluded},
     )
     return TimestampedVoterStatus(status, now)

@@ -9,6 +9,7 @@
     leadership_transfer  transfers leadership to another voter
     snapshots            writes snapshots and compacts the log
     snapshot_transfer    downloads and installs the leader's snapshot
+    upgrade              upgrades an old cluster, and saves the state before its level rises
     status               publishes the voter's status
 
 The driver (the consensus thread, or the simulation with its virtual clock) repeats these steps. One iteration is called
@@ -40,6 +41,7 @@ from ringrift_cluster.raft import (
     pysyncobj_guard,
     snapshot_transfer,
     status,
+    upgrade,
 )
 from ringrift_cluster.raft.entry_buffer import AppliedEntry, EntryBuffer
 from ringrift_cluster.raft.errors import REPAIR_INSTRUCTIONS, JournalDamaged
@@ -160,6 +162,8 @@ class Voter:
         self.election = prevote.PreVoteState()
         self.transfer = leadership_transfer.LeadershipTransfer()
         self.changes = membership_change.MembershipChangeState()
+        #: The last term in which this voter appended the upgrade of an old cluster.
+        self.upgrade_term = 0
 
         # Pending proposals and reads
         self.proposals = ProposalQueue(config.limits, config.timing, self.counters, links.send, salt)
@@ -277,6 +281,10 @@ class Voter:
 
     def _append_or_forward_proposals(self, now: float) -> None:
         raft, proposals = self.raft, self.proposals
+        if self.machine.state.needs_upgrade:
+            if raft.role == LEADER:
+                upgrade.append_upgrade_if_due(self)
+            return
         if raft.role == LEADER:
             if not self.machine.state.is_created:
                 return  # A command or a read must not precede the entry that records a new cluster's feature level.
@@ -397,10 +405,11 @@ class Voter:
         """Append a configuration entry, which takes effect immediately, and return its index. Leader only."""
         if not self.membership.configuration.index:
             # The first configuration entry creates the cluster, which starts at this release's feature level.
-            self._append_command(RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL))
-        return self._append_command(ConfigureVoters(voters, request), configuration=True)
+            self.append_command(RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL))
+        return self.append_command(ConfigureVoters(voters, request), configuration=True)
 
-    def _append_command(self, command: Command, *, configuration: bool = False) -> int:
+    def append_command(self, command: Command, *, configuration: bool = False) -> int:
+        """Append a command without the checks of a proposal, and return its index. Leader only."""
         term = self.raft.term
         entry = encode_entry(
             term, self.proposals.next_entry_timestamp_ms(term, self.clock()), [encode_command(command)]
@@ -411,6 +420,7 @@ class Voter:
     def _apply_entry(self, index: int, term: int, data: bytes) -> None:
         state = self.machine.state
         previous_level = state.cluster.feature_level
+        upgrade.save_state_if_entry_raises_level(self, data)
         # Entries that this leader proposed are already decoded.
         results = self.machine.apply(index, term, self.proposals.get_cached_decoded_entry(index, term) or data)
         self.counters.entries_applied += 1

@@ -73,7 +73,12 @@ class FollowerStateApplier:
         if self.frozen is not None or self.machine is None:
             return self.frozen
         level = self.machine.state.cluster.feature_level
-        return self._format_upgrade_required_message(level) if level > SUPPORTED_FEATURE_LEVEL else None
+        return self._format_upgrade_required_message(level) if level > SUPPORTED_FEATURE_LEVEL else self.pending_upgrade
+
+    @property
+    def pending_upgrade(self) -> str | None:
+        """The reason why the state is too old to be served, or None."""
+        return rp.explain_pending_upgrade(self.machine.state) if self.machine is not None else None
 
     def _format_upgrade_required_message(self, level: int) -> str:
         return (

@@ -259,13 +259,15 @@ class FollowerReplica:
         fresh = consistency is Consistency.FRESH
 
         def is_readable() -> bool:
-            is_applied = applier.machine is not None and applier.applied >= at_least
+            is_applied = applier.machine is not None and applier.applied >= at_least and not applier.pending_upgrade
             return is_applied and (not fresh or applier.state_age_ms <= self.config.fresh_s * 1000)
 
         if not await applier.wait_until(is_readable, wait_s):
             if applier.machine is None and applier.halted is None and self._replication_error:
                 raise rp.Stale(f"{self.config.node_id} has no cluster state yet: {self._replication_error}")
             applier.require_state_machine()
+            if applier.pending_upgrade:
+                raise rp.Stale(applier.pending_upgrade)
             if applier.applied < at_least:
                 raise rp.Stale(
                     f"{self.config.node_id} has not applied log entry {at_least} yet; it is at entry {applier.applied}"
@@ -331,7 +333,7 @@ class FollowerReplica:
             commit=max(source.commit if source else 0, applier.applied),
             applied=applier.applied,
             chain=(machine.chain if machine else bytes(32)).hex(),
-            ready=machine is not None and applier.has_caught_up and applier.halted is None,
+            ready=machine is not None and applier.has_caught_up and not (applier.halted or applier.pending_upgrade),
             voters=source.voters if source else tuple(sorted(self.config.voters)),
             voters_heard=(self.voters.source,) if self.voters.source else (),
             contact_age_ms=applier.state_age_ms,

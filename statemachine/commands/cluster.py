@@ -7,7 +7,7 @@ from typing import Annotated
 from msgspec import Meta
 
 from statemachine.commands.base import BaseCommand
-from statemachine.feature_levels import BASE_LEVEL, CLOCK_GAPS, LARGE_SETTINGS
+from statemachine.feature_levels import BASE_LEVEL, CLOCK_GAPS, LARGE_SETTINGS, OLD_CLUSTER_UPGRADES
 from statemachine.types import Id, Natural, Scope, Short, VoterInfo
 from statemachine.versioned_structs import NarrowerBelowLevel
 
@@ -71,6 +71,19 @@ class RaiseFeatureLevel(BaseCommand, frozen=True, tag="cluster.feature"):
     feature = None
 
     level: Annotated[int, Meta(ge=1, le=1000)]
+
+
+class UpgradeOldCluster(BaseCommand, frozen=True, tag="cluster.upgrade"):
+    """Raise the level of a cluster that is too old to operate. Only the leader and a restore issue this command.
+
+    The nodes are not checked, because none can join with its new release before the upgrade.
+    """
+
+    required_level = OLD_CLUSTER_UPGRADES
+    required_scope = Scope.ADMIN
+    feature = None
+
+    level: Annotated[int, Meta(ge=OLD_CLUSTER_UPGRADES, le=1000)]
 
 
 class RecordAuditEvent(BaseCommand, frozen=True, tag="audit.record"):

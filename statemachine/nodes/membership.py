@@ -43,6 +43,7 @@ from statemachine.feature_levels import (
     GROUPED_COMMANDS,
     IDLE_GPU_REPORTS,
     LEARNER_TUNING,
+    OUTDATED_NODE_REFUSAL,
     REASON_CODES,
     SORTED_HOLDER_REMOVAL,
 )
@@ -162,10 +163,10 @@ def _refuse_duplicate_node_id(txn: Txn, existing: Peer, cmd: JoinPeer) -> None:
 def record_heartbeats(txn: Txn, cmd: RecordHeartbeats) -> dict[str, str]:
     """Record heartbeats. Return the error code for each node whose heartbeat was refused."""
     refused: dict[str, str] = {}
-    now = txn.now_ms
+    now, level = txn.now_ms, txn.cluster.feature_level
     for beat in cmd.beats:
         node = txn.peers.get(beat.peer)
-        if node is None or node.left:
+        if node is None or node.left or (node.is_outdated(level) and level >= OUTDATED_NODE_REFUSAL):
             refused[beat.peer] = Code.NOT_FOUND
             continue
         if node.incarnation != beat.incarnation:

@@ -12,6 +12,7 @@ from statemachine.feature_levels import (
     CLOCK_GAPS,
     EARLIER_CLUSTER_IDS,
     INITIAL_LEVELS,
+    OLD_CLUSTER_UPGRADES,
     ORPHAN_ORIGINS,
     PROGRESS_TIMES,
 )
@@ -28,6 +29,15 @@ class WallClock(Struct, frozen=True, gc=False):
     setback_ms: int = 0
     #: The periods in which the cluster clock stood still, oldest first.
     gaps: tuple[ClockGap, ...] = ()
+
+
+class OldClusterUpgrade(Struct, frozen=True, gc=False):
+    """The point at which a cluster was upgraded from a level below the minimum."""
+
+    from_level: int
+    #: The last sequence number that was assigned before the upgrade.
+    seq: int
+    at_ms: int
 
 
 class Cluster(Struct, frozen=True, gc=False):
@@ -58,6 +68,8 @@ class Cluster(Struct, frozen=True, gc=False):
     initial_level: Annotated[int | UnsetType, SinceLevel(INITIAL_LEVELS)] = UNSET
     #: Unset until a leader has reported its wall clock.
     wall_clock: Annotated[WallClock | UnsetType, SinceLevel(CLOCK_GAPS)] = UNSET
+    #: Set if the cluster was upgraded from a level below the minimum. Later rules spare the rows from before that step.
+    upgrade: Annotated[OldClusterUpgrade | UnsetType, SinceLevel(OLD_CLUSTER_UPGRADES)] = UNSET
 
     def supports(self, rule: int) -> bool:
         """Return whether a rule of `statemachine.feature_levels` applies at the cluster's feature level."""
@@ -66,6 +78,10 @@ class Cluster(Struct, frozen=True, gc=False):
     def was_created_with(self, rule: int) -> bool:
         """Return whether a rule from feature level 7 or later has applied since the cluster was created."""
         return (self.initial_level or 0) >= rule
+
+    def find_upgrade_to(self, rule: int) -> OldClusterUpgrade | None:
+        """Return the upgrade that introduced a rule, or None if the rule already applied or there was no upgrade."""
+        return self.upgrade if self.upgrade and self.upgrade.from_level < rule else None
 
 
 class Setting(Struct, frozen=True, gc=False):

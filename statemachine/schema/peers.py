@@ -172,6 +172,10 @@ class Peer(Struct, frozen=True, gc=False):
         """Whether it is normal that the node is not running, because it is ephemeral or has left the cluster."""
         return bool(self.ephemeral or self.left)
 
+    def is_outdated(self, level: int) -> bool:
+        """Return whether the node runs a release that cannot read the log of a cluster at this feature level."""
+        return bool(self.facts.release) and self.facts.feature_level < level
+
     @property
     def lacking(self) -> dict[str, str]:
         """The templates and code versions that cannot run on this node, each with the reason."""

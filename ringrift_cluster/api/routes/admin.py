@@ -16,6 +16,7 @@ from ringrift_cluster.api.reads import read_state
 from ringrift_cluster.api.routes import status as probes
 from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.api.writes import commit_command, commit_deduplicated, record_audit_event
+from ringrift_cluster.controllers.upgrade import UPGRADE_CONTROLLER
 from ringrift_cluster.protocol.admin import (
     AdminHealth,
     Pause,
@@ -182,29 +183,21 @@ def get_feature_level(state: CurrentState, query: Query[View]) -> FeatureLevel:
         NotReady(peer.peer, peer.status, peer.facts.release, peer.facts.feature_level)
         for peer in nodes_below_feature_level(state, level + 1)
     ]
-    return FeatureLevel(level, SUPPORTED_FEATURE_LEVEL, outdated_nodes)
+    is_held = not state.controller(UPGRADE_CONTROLLER).enabled
+    return FeatureLevel(level, SUPPORTED_FEATURE_LEVEL, outdated_nodes, is_held)
 
 
 @router.post("/admin/feature-level", dependencies=[ADMIN])
 async def raise_feature_level(call: CurrentCall, body: Body[Raise]) -> Outcome:
-    """Raise the feature level to enable newer commands.
+    """Raise the feature level at once, even if it is held.
 
-    The level can be raised by only one step at a time and cannot be lowered. Nodes whose release does not support the
-    new level become read-only immediately. A request for a level that the cluster has already reached succeeds and
-    changes nothing. `result` is the cluster's level.
-
-    A level that this node's release does not support is rejected, because it would make every node read-only.
+    This node, all voters and all live nodes must support the new level. The level cannot be lowered, so a request for
+    a level that the cluster has already reached succeeds and changes nothing. `result` is the cluster's level.
     """
     current_level = await read_state(call, lambda state: state.cluster.feature_level)
     if body.level < current_level:
         await record_audit_event(call, "confirm feature level", str(body.level))
         return Outcome(current_level, call.services.replica.status().applied)
-    if body.level > current_level + 1:
-        message = (
-            f"cannot set feature level {body.level}: "
-            f"the current level is {current_level} and the next is {current_level + 1}"
-        )
-        raise Problem(Code.INVALID, message)
     if body.level > SUPPORTED_FEATURE_LEVEL:
         message = (
             f"this node's release supports feature levels up to {SUPPORTED_FEATURE_LEVEL}; "

@@ -102,6 +102,8 @@ def check_readiness(status: ReplicaStatus, closing: bool) -> Readiness:
         return Readiness(False, "this node is shutting down")
     if status.halted is not None:
         return Readiness(False, f"the replica has stopped: {status.halted}")
+    if status.read_only and not status.ready:
+        return Readiness(False, status.read_only)
     if status.trouble and not status.ready:
         return Readiness(False, f"this node cannot replicate the cluster state: {status.trouble}")
     if status.role == "follower" and not status.cluster_id:

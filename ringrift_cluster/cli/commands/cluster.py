@@ -71,8 +71,8 @@ def show_or_raise_feature_level(
 ) -> None:
     """Show or raise the feature level.
 
-    Raising the level enables the features of a new release, and requires that every node runs that release. The level
-    is raised one step at a time and cannot be lowered.
+    The level rises by itself some minutes after every node has been upgraded, unless `controller/upgrade` is disabled.
+    With LEVEL, it rises at once. The level cannot be lowered.
     """
     if level is None:
         call.emit(call.client.feature_level(), _format_feature_level_status)
@@ -86,11 +86,13 @@ def show_or_raise_feature_level(
 def _format_feature_level_status(value: FeatureLevel) -> Iterable[Printable]:
     """Describe the current feature level and the nodes that are not ready for the next level."""
     yield f"the cluster is at feature level {value.level}"
+    if value.is_held:
+        yield "the level does not rise by itself, because controller/upgrade is disabled"
     next_level = value.level + 1
     if value.supported < next_level:
         yield f"the queried node's release supports feature levels up to {value.supported}"
     elif not value.not_ready:
-        yield f"every node is ready for level {next_level}: ringrift-node cluster feature-level {next_level}"
+        yield f"every node is ready; to raise the level now: ringrift-node cluster feature-level {next_level}"
     else:
         yield f"these nodes do not support level {next_level}; upgrade or retire them first:"
         yield Table.from_objects(

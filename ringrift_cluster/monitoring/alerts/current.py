@@ -14,6 +14,7 @@ from ringrift_cluster.monitoring.alerts import (
     node_problems,
     orphans,
     training_states,
+    upgrades,
     verdicts,
 )
 from statemachine.query_results import Alarm
@@ -38,4 +39,5 @@ def find_state_alerts(state: State) -> tuple[Alarm, ...]:
     alerts += deviations.find_match_deviation_alerts(state)
     alerts += verdicts.find_doubtful_verdict_alerts(state)
     alerts += failed_work.find_missing_template_alerts(state)
+    alerts += upgrades.find_upgrade_alerts(state)
     return tuple(alerts)

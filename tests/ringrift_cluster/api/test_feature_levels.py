@@ -7,7 +7,7 @@ import pytest
 
 from statemachine.commands import COMMAND_TYPES
 from statemachine.commands.checkpoints import ReportResume, SaveCheckpoint2
-from statemachine.commands.cluster import RaiseFeatureLevel, RecordWallTime
+from statemachine.commands.cluster import RaiseFeatureLevel, RecordWallTime, UpgradeOldCluster
 from statemachine.commands.configs import PauseConfigAtLimit, ResizeConfig
 from statemachine.commands.deletions import PurgeConfig
 from statemachine.commands.gangs import PlaceGang, ReportMemberReady
@@ -119,6 +119,7 @@ def test_every_gated_command_has_a_description() -> None:
         SkipCandidate,
         RecordTrend,
         RecordWallTime,
+        UpgradeOldCluster,
         ReportPeerConnection,
         *(RevokeJob, ReplaceJob, ReplaceLateJob, ReinstateJob),
     }

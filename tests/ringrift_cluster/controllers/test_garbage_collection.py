@@ -12,7 +12,8 @@ from statemachine.commands.jobs import SaveCheckpoint
 from statemachine.commands.models import KeepModel, PromoteModel, RefuseModel, ReproduceModel
 from statemachine.commands.orphans import ReportOrphans
 from statemachine.commands.plans import EndPlan, StartPlan
-from statemachine.feature_levels import OUTPUT_EXPIRY, SUPPORTED_FEATURE_LEVEL
+from statemachine.feature_levels import MINIMUM_FEATURE_LEVEL, OUTPUT_EXPIRY, SUPPORTED_FEATURE_LEVEL
+from statemachine.schema.artifacts import RECORDS, TRAINING_STATE
 from statemachine.settings import Retention
 from statemachine.settings.projects import ProjectVersion
 from statemachine.types import Evidence, Format, Input, Output
@@ -39,6 +40,7 @@ from tests.support.state_machine import (
     run_work,
     train_candidate,
 )
+from tests.support.upgrades import upgrade_cluster
 
 
 def forgotten(cluster: StateMachineCluster) -> list[str]:
@@ -207,11 +209,12 @@ def export_and_train(cluster: StateMachineCluster, generation: int) -> None:
     cluster.apply_steps(*run_work(training, outputs=(model_file(f"m{generation}"), output(f"log{generation}", "log"))))
 
 
-@pytest.mark.parametrize("level", [OUTPUT_EXPIRY - 1, SUPPORTED_FEATURE_LEVEL])
+@pytest.mark.parametrize("level", [OUTPUT_EXPIRY - 1, MINIMUM_FEATURE_LEVEL - 1, SUPPORTED_FEATURE_LEVEL])
 def test_exports_expire_except_those_of_contenders_kept_models_and_the_latest(level: int) -> None:
     cluster = playing(level)
     for generation in range(1, 6):
         export_and_train(cluster, generation)
+    upgrade_cluster(cluster)
     cluster.apply_steps(PromoteModel(CONFIG, digest_of("m1"), digest_of("m0"), Evidence("operator", note="by hand")))
     cluster.apply_steps(KeepModel(digest_of("m2"), keep=True))
     cluster.apply_steps(*(RefuseModel(CONFIG, digest, "it loses") for digest in digests("m2", "m3", "m5")))
@@ -221,6 +224,17 @@ def test_exports_expire_except_those_of_contenders_kept_models_and_the_latest(le
     assert set(forgotten(cluster)) == (
         set(digests("d1", "d4", "d5", "log3", "log5")) if level >= OUTPUT_EXPIRY else set()
     )
+
+
+@pytest.mark.parametrize("kind", ["dataset", "log", RECORDS, TRAINING_STATE])
+def test_an_upgrade_keeps_the_outputs_that_never_expired_but_not_later_ones(kind: str) -> None:
+    cluster = playing(OUTPUT_EXPIRY - 1)
+    for generation, name in enumerate(("old", "new"), 1):
+        export = add_work(f"training-{CONFIG}-g{generation}-0-export", "export")
+        cluster.apply_steps(*run_work(export, outputs=(output(name, kind),)))
+        upgrade_cluster(cluster)
+    cluster.advance_time(62_000, beating=("a",))
+    assert forgotten(cluster) == digests("new")
 
 
 @pytest.mark.parametrize("kind", ["dataset", "report", "heuristic", "checkpoint"])

@@ -34,6 +34,7 @@ from ringrift_cluster.raft.pysyncobj_adapter import SyncObjStateAccessor, build_
 from ringrift_cluster.raft.snapshots import SnapshotDir
 from ringrift_cluster.raft.voter import Voter
 from statemachine.entries import encode_entry
+from statemachine.feature_levels import BASE_LEVEL
 from tests.simulation.raft.disk import Disk
 
 M = TypeVar("M", bound=Message)
@@ -104,9 +105,11 @@ class SingleVoter:
     def raft(self) -> SyncObjStateAccessor:
         return self.node.raft
 
-    def exchange_handshake(self, peer: str, *, log_id: str = "", cluster_id: str = "", configured: int = 0) -> None:
+    def exchange_handshake(
+        self, peer: str, *, log_id: str = "", cluster_id: str = "", configured: int = 0, feature_level: int = BASE_LEVEL
+    ) -> None:
         voters = list(self.node.membership.voters)
-        hello = Hello(1, peer, cluster_id, log_id or f"log-of-{peer}", True, voters, b"", configured)
+        hello = Hello(1, peer, cluster_id, log_id or f"log-of-{peer}", True, voters, b"", configured, feature_level)
         answer = self.node.membership.accept_or_reject_peer(hello)
         assert not answer.reason, answer.detail
         self.node.membership.on_handshake_response(hello, answer)

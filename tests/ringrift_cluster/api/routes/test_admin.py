@@ -30,6 +30,7 @@ from statemachine.errors import Done, Rejected, Result
 from statemachine.feature_levels import (
     BASE_LEVEL,
     EXACT_LLR,
+    MINIMUM_FEATURE_LEVEL,
     PROMOTION_OF_REJECTED_MODELS,
     REPEATABLE_GATING,
     SUPPORTED_FEATURE_LEVEL,
@@ -307,31 +308,25 @@ async def test_a_match_that_must_not_count_is_taken_out_over_http(
     assert (await client.post("/elo/void", json={"match_id": "m-0"})).status_code == 400
 
 
-@pytest.mark.parametrize("level", [BASE_LEVEL])
-async def test_the_feature_level_is_raised_one_step_and_only_to_what_this_release_supports(
-    client: httpx.AsyncClient, replica: MemoryReplica, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize("level", [MINIMUM_FEATURE_LEVEL])
+async def test_the_feature_level_is_raised_only_to_a_level_that_all_nodes_support(
+    client: httpx.AsyncClient, replica: MemoryReplica
 ) -> None:
-    async def raised(level: int) -> tuple[int, str]:
+    async def request_level(level: int) -> tuple[int, str]:
         answer = await client.post("/admin/feature-level", json={"level": level})
         return answer.status_code, answer.json().get("detail", "")
 
-    replica.commit_commands(JOIN_OUTDATED_WORKER)
-    status, detail = await raised(3)
-    assert (status, "2" in detail) == (400, True)
-    status, detail = await raised(2)
+    replica.commit_commands(JOIN_OUTDATED_WORKER, ChangeSetting("controller/upgrade", '{"enabled": false}'))
+    status, detail = await request_level(SUPPORTED_FEATURE_LEVEL)
     assert (status, "gpu-1" in detail) == (409, True)
-    waits = (await client.get("/admin/feature-level")).json()
-    assert (waits["level"], [row["node_id"] for row in waits["not_ready"]]) == (1, ["gpu-1"])
+    report = (await client.get("/admin/feature-level")).json()
+    assert (report["is_held"], [row["node_id"] for row in report["not_ready"]]) == (True, ["gpu-1"])
     replica.commit_commands(JOIN_WORKER)
     assert (await client.get("/admin/feature-level")).json()["not_ready"] == []
-    assert await raised(2) == (200, "")
-    assert await raised(2) == (200, "")  # Retry after a lost response.
-    assert replica.machine.state.cluster.feature_level == 2
-    reached = await client.post("/admin/feature-level", json={"level": 1})
-    assert (reached.status_code, reached.json()["result"], replica.machine.state.cluster.feature_level) == (200, 2, 2)
-    monkeypatch.setattr("ringrift_cluster.api.routes.admin.SUPPORTED_FEATURE_LEVEL", 2)
-    status, detail = await raised(3)
-    assert (status, "2" in detail, replica.machine.state.cluster.feature_level) == (400, True, 2)
+    assert (await request_level(SUPPORTED_FEATURE_LEVEL + 1))[0] == 400
+    for level in (SUPPORTED_FEATURE_LEVEL, SUPPORTED_FEATURE_LEVEL, MINIMUM_FEATURE_LEVEL):
+        assert await request_level(level) == (200, "")
+        assert replica.machine.state.cluster.feature_level == SUPPORTED_FEATURE_LEVEL
 
 
 async def test_a_rollback_needs_a_former_champion(client: httpx.AsyncClient) -> None:
