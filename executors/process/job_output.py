@@ -1,7 +1,7 @@
 """Connects a job's stdout and stderr to its logs. The shim imports this module, so its rules apply here too.
 
 A stream is usually a pipe, which the shim copies to the log. A program can reopen a pipe, as in
-`echo done > /dev/stdout`, but cannot truncate it. `stdio_choice` decides which streams are the log files themselves.
+`echo done > /dev/stdout`, but cannot truncate it. With `stdio = "files"`, the streams are the log files themselves.
 """
 
 # pathlib would double the shim's start-up time.
@@ -16,14 +16,14 @@ import time
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from collections.abc import Sequence
     from typing import Any
 
 if TYPE_CHECKING or __package__:
-    from executors.process import direct_log, log_writer, stdio_choice
+    from executors.process import direct_log, log_writer
 else:
     import direct_log
     import log_writer
-    import stdio_choice
 
 #: The capacity of a pipe on Linux, and its capacity once the program has filled it. Linux limits each user's total.
 DEFAULT_PIPE_BYTES, LARGE_PIPE_BYTES = 64 * 1024, 256 * 1024
@@ -37,6 +37,14 @@ F_SETPIPE_SZ = 1031
 BATCH_S = 0.001
 #: The disk space that is held for the end of the output, and the part of each stream that may use it.
 SPARE_BYTES, LAST_OUTPUT_BYTES = 128 * 1024, 16 * 1024
+SHELL_PUNCTUATION = str.maketrans(dict.fromkeys("\"';&|()", " "))
+
+
+def runs_nodejs(argv: Sequence[str]) -> bool:
+    """Return whether a command starts Node.js, also inside `sh -c`."""
+    words = " ".join(argv).translate(SHELL_PUNCTUATION).split()
+    names = (word.rpartition("/")[2] for word in words)
+    return any(name in ("node", "nodejs", "npm", "npx") or name.endswith((".js", ".mjs", ".cjs")) for name in names)
 
 
 class JobOutput:
@@ -54,10 +62,10 @@ class JobOutput:
         self._enlarged_read_ends: set[int] = set()
         self._direct_logs: dict[str, direct_log.DirectLog] = {}
         self._keywords = [keyword.encode().lower() for keyword in order.get("log_keywords", ())]
-        file_streams = stdio_choice.choose_file_streams(job_dir, order)
+        open_stream = self._open_file if order.get("stdio") == "files" else self._open_pipe
         logged_streams = ("stderr",) if order.get("stdout") else ("stdout", "stderr")
         for stream in logged_streams:
-            self.write_ends[stream] = self._open_file(stream) if stream in file_streams else self._open_pipe(stream)
+            self.write_ends[stream] = open_stream(stream)
         #: The names of the pipes in /proc.
         self.pipe_names = {f"pipe:[{os.fstat(end).st_ino}]" for end in self._streams_by_read_end}
         self._logs = self._open_logs()
@@ -75,7 +83,7 @@ class JobOutput:
         read_end, write_end = os.pipe()
         os.set_blocking(read_end, False)
         self._streams_by_read_end[read_end] = stream
-        if stream == "stdout" and stdio_choice.runs_nodejs(self._order.get("argv", ())):
+        if stream == "stdout" and runs_nodejs(self._order.get("argv", ())):
             # Node.js can fill the pipe and exit before the first read, and drops the output that did not fit.
             self._enlarged_read_ends.add(read_end)
             _enlarge_pipe(read_end, MAX_PIPE_BYTES)

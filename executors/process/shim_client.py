@@ -63,7 +63,7 @@ class ShimJobSpec(Struct, frozen=True):
     #: Whether the shim records the job's memory, and the reservation that it records with it. See `memory_samples`.
     sample_memory: bool = False
     reserved_bytes: int = 0
-    #: The kind of stdout and stderr: `auto`, `pipes` or `files`. See `stdio_choice`.
+    #: With `files`, stdout and stderr are regular files. Otherwise they are pipes. See `job_output`.
     stdio: str = "pipes"
     #: The files whose writers may finish after the program has exited with 0 or one of `verdict_codes`.
     outputs: tuple[OutputPattern, ...] = ()

@@ -8,7 +8,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from executors.jobs import logs
-from executors.process import stdio_choice
+from executors.process.job_output import runs_nodejs
 from executors.results.outcome import Failure
 from statemachine.settings.templates import Template
 
@@ -36,7 +36,7 @@ def add_pipe_advice(failure: Failure, folder: Path, template: Template) -> Failu
         return failure
     if _has_failed_file_operation(folder, template.argv):
         return replace(failure, error=f"{_insert_hint(failure.error, FILE_OPERATION_HINT)}\n{FILE_OPERATION_ADVICE}")
-    if failure.error_class == "no_output" and template.summary and stdio_choice.runs_nodejs(template.argv):
+    if failure.error_class == "no_output" and template.summary and runs_nodejs(template.argv):
         return replace(failure, error=f"{_insert_hint(failure.error, NODEJS_HINT)}\n{NODEJS_ADVICE}")
     return failure
 

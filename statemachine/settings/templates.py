@@ -145,6 +145,5 @@ class Template(Struct, frozen=True, forbid_unknown_fields=True):
     #: `projects add` sets `main` for new stages.
     stop_target: Annotated[Literal["group", "main"], SinceLevel(STOP_TARGETS)] = "group"
     #: Whether the program's stdout and stderr are `pipes` or regular `files`. Only files support `fsync` and `seek`,
-    #: and only pipes keep the earlier output after `> /dev/stdout`. `auto` is a pipe, unless the command or its script
-    #: names the stream's log, such as `stdout.log`.
+    #: and only pipes keep the earlier output after `> /dev/stdout`. The default is stored as `auto`, and means `pipes`.
     stdio: Annotated[Literal["auto", "pipes", "files"], SinceLevel(STDIO_FILES)] = "auto"

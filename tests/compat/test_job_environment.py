@@ -95,14 +95,20 @@ async def test_the_environment_of_a_job(tmp_path: Path, fields: dict[str, str], 
         ("kill -STOP $PPID; seq 300; cp stdout.log {out}/games.txt; kill -CONT $PPID", 300),
     ],
 )
-def test_a_program_finds_its_whole_output_in_its_log(tmp_path: Path, script: str, games: int) -> None:
-    assert run_program(tmp_path, "sh", "-c", script, outputs=(GAMES_FILE,)).counts == {"games": games}
+def test_a_program_with_files_finds_its_whole_output_in_its_log(tmp_path: Path, script: str, games: int) -> None:
+    assert run_program(tmp_path, "sh", "-c", script, outputs=(GAMES_FILE,), stdio="files").counts == {"games": games}
 
 
 def test_a_result_is_found_in_a_log_that_is_too_long_to_search(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("executors.results.collect.SUMMARY_SEARCH_TIMEOUT_S", -1.0)
     script = "echo 4 games; echo 5 games; seq 100"
     assert run_program(tmp_path, "sh", "-c", script, summary=SUMMARY).counts == {"games": 5}
+
+
+@pytest.mark.parametrize(("stdio", "file_test"), [("auto", "-p"), ("pipes", "-p"), ("files", "-f")])
+def test_only_the_template_chooses_between_pipes_and_files(tmp_path: Path, stdio: str, file_test: str) -> None:
+    script = f"cat stdout.log; test {file_test} /proc/$$/fd/1 && echo 5 games"
+    assert run_program(tmp_path, "sh", "-c", script, summary=SUMMARY, stdio=stdio).counts == {"games": 5}
 
 
 def test_a_reopened_stream_keeps_the_earlier_output(tmp_path: Path) -> None:

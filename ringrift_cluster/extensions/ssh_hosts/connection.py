@@ -53,7 +53,6 @@ from executors.process import (
     shim_files,
     shim_watchdog,
     short_tmpdir,
-    stdio_choice,
     stop_signals,
     tree_commit,
     writer_activity,
@@ -246,7 +245,7 @@ def read_module_sources_for_host() -> Mapping[str, str]:
     modules += [kill_evidence, memory_samples, job_output, log_files, log_writer, output_filters]
     modules += [leftover_processes, log_names, output_paths, output_writers, writer_activity]
     modules += [linked_inputs, verified_marks, working_copies]
-    modules += [checkpoint_recovery, publishing, direct_log, log_excerpt, stdio_choice]
+    modules += [checkpoint_recovery, publishing, direct_log, log_excerpt]
     modules += [durable_files, job_cache, oom_kills, paced_writes, short_tmpdir, stop_signals]
     modules += [boot_clock, job_processes, program_start, shim_files, shim_watchdog]
     files = {module.__name__.replace(".", "/") + ".py": Path(str(module.__file__)) for module in modules}
