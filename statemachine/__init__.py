@@ -6,8 +6,6 @@ of those, the proposer determines the value and includes it in the command.
 
 from typing import TYPE_CHECKING
 
-from statemachine import old_names as old_names
-
 #: Shows that this file has not been replaced by another distribution with a package of the same name.
 DISTRIBUTION = "ringrift-cluster"
 

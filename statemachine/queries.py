@@ -9,13 +9,12 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from heapq import merge
 from itertools import islice
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import msgspec
 from msgspec import Struct
 from msgspec.structs import replace
 
-from statemachine import old_names
 from statemachine.accounting import speeds
 from statemachine.cluster.control import OPERATOR_ACTED
 from statemachine.commands.origins import Purpose
@@ -35,9 +34,6 @@ from statemachine.types import Input
 from statemachine.work import chains, checkpoints, project_versions
 from statemachine.work.availability import find_object_store_proxy_nodes, is_artifact_unavailable, reachable_holders
 from statemachine.work.window import all_item_inputs
-
-if not TYPE_CHECKING:  # pragma: no branch
-    __getattr__ = old_names.build_legacy_module_getattr(__name__)
 
 #: The audit action with which a new leader records its term.
 ELECTED = "leader.elected"

@@ -1,4 +1,8 @@
-"""Built-in workloads: games, search, self-play, training and evaluation, run as standalone programs."""
+"""Built-in workloads: games, search, self-play, training and evaluation, run as standalone programs.
+
+Users import only `bot.ModelBot`. Stored templates and the manual name the modules that run with `python -m`, so those
+modules cannot move.
+"""
 
 import os
 import sys

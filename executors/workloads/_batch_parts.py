@@ -1,12 +1,15 @@
 """Lets each process of the built-in trainer prepare only its own part of a batch.
 
+With small parts, batch normalization uses the statistics of the whole batch, so the updates equal those of one process,
+within rounding.
+
 The host takes longer to launch a step of the default networks than a GPU takes to run it. One collective therefore sums
 all gradients and losses. `DistributedDataParallel` would add host time for each parameter, and import torch's compiler.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import nullcontext
 
 import torch
@@ -15,18 +18,20 @@ from torch import Tensor, nn
 
 from executors.workloads._synchronized_norms import synchronize_batch_norms
 from executors.workloads.contract import WorkloadError
-from executors.workloads.distributed import LossFunction, ProcessGroup, SingleProcess
+from executors.workloads.distributed import ProcessGroup, SingleProcess
 
 #: Parts of at least this many positions are normalized with their own statistics, which are accurate enough.
 #: Synchronizing each layer would more than double the time for launching a step.
 MIN_LOCALLY_NORMALIZED_ROWS = 256
 
+#: Computes the mean losses of a network on the tensors of a batch, such as the policy loss and the value loss.
+LossFunction = Callable[..., tuple[Tensor, ...]]
+
 
 class WholeBatch:
     """The work of a process that trains alone."""
 
-    def __init__(self, group: SingleProcess, network: nn.Module, batch_rows: int) -> None:
-        self._group = group
+    def __init__(self, network: nn.Module, batch_rows: int) -> None:
         self._network = network
         self.batch_rows = batch_rows
         #: The rows of each batch that this process prepares.
@@ -34,7 +39,7 @@ class WholeBatch:
 
     def compute_gradients(self, function: LossFunction, tensors: Sequence[Tensor], weights: Tensor) -> Tensor:
         """Give the network the gradients of the whole batch's weighted losses, and return the unweighted losses."""
-        losses = self._group.stacked_losses(function, self._network, tensors)
+        losses = torch.stack(function(self._network, *tensors))
         losses.backward(weights[: len(losses)])  # type: ignore[no-untyped-call]
         return losses.detach()
 
@@ -43,7 +48,7 @@ class BatchPart(WholeBatch):
     """The work of one process of a group."""
 
     def __init__(self, group: SingleProcess, network: nn.Module, batch_rows: int) -> None:
-        super().__init__(SingleProcess(), network, batch_rows)
+        super().__init__(network, batch_rows)
         process_count = dist.get_world_size()
         if batch_rows < process_count:
             raise WorkloadError(
@@ -66,8 +71,7 @@ class BatchPart(WholeBatch):
 
 def divide_batch(group: SingleProcess, network: nn.Module, batch_rows: int) -> WholeBatch:
     """Return this process's work in each step. Raises WorkloadError if any process would have no row."""
-    part_type = BatchPart if isinstance(group, ProcessGroup) else WholeBatch
-    return part_type(group, network, batch_rows)
+    return BatchPart(group, network, batch_rows) if isinstance(group, ProcessGroup) else WholeBatch(network, batch_rows)
 
 
 class _GradientExchange:

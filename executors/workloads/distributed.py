@@ -1,9 +1,4 @@
-"""Data-parallel training on several GPUs or nodes, with `torchrun` and `DistributedDataParallel`.
-
-For `losses`, every process builds the same batch and computes the gradients of its own part. Batch normalization uses
-the statistics of the whole batch, so the updates equal those of one process, within rounding. The built-in trainer uses
-`_batch_parts` instead, which is faster.
-"""
+"""Data-parallel training on several GPUs or nodes, with `torchrun`. `_batch_parts` divides each batch."""
 
 from __future__ import annotations
 
@@ -12,27 +7,23 @@ import os
 import signal
 import sys
 import tempfile
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from datetime import timedelta
 from pathlib import Path
 from typing import Any
 
 import torch
 import torch.distributed as dist
-from torch import Tensor, nn
+from torch import nn
 
 from executors.workloads import devices
-from executors.workloads._synchronized_norms import synchronize_batch_norms
-from executors.workloads.contract import EXIT_FAILED, EXIT_OK, EXIT_STOPPED, Job, WorkloadError
+from executors.workloads.contract import EXIT_FAILED, EXIT_OK, EXIT_STOPPED, Job
 
 #: How long a process waits for the others before it fails. This detects a frozen process on a healthy node.
 COLLECTIVE_TIMEOUT = timedelta(minutes=10)
 
 #: Names the file through which the processes of one node find each other.
 _STORE_FILE_VARIABLE = "RINGRIFT_STORE_FILE"
-
-#: Computes the mean losses of a network on the tensors of a batch, such as the policy loss and the value loss.
-LossFunction = Callable[..., tuple[Tensor, ...]]
 
 
 def _is_under_torchrun() -> bool:
@@ -90,14 +81,6 @@ class SingleProcess:
     def open_job(self, job_dir: Path | None) -> Job:
         return Job.open(job_dir)
 
-    def losses(self, function: LossFunction, network: nn.Module, batch: Sequence[Tensor]) -> tuple[Tensor, ...]:
-        """Return the losses of the whole batch. Their backward pass leaves the whole batch's gradients."""
-        return self.stacked_losses(function, network, batch).unbind()
-
-    def stacked_losses(self, function: LossFunction, network: nn.Module, batch: Sequence[Tensor]) -> Tensor:
-        """Return the result of `losses` as one vector."""
-        return torch.stack(function(network, *batch))
-
     def copy_primary_weights(self, network: nn.Module) -> None:
         """Give every process the primary's weights, after a change that was not an optimizer step."""
 
@@ -124,37 +107,21 @@ class ProcessGroup(SingleProcess):
             torch.cuda.set_device(int(os.environ["LOCAL_RANK"]))
         # An unusable GPU must fail here. Joining with Gloo while the others use NCCL would block until the timeout.
         self._device = torch.device(devices.select(requested_device).kind)
-        self._rank, self._size = int(os.environ["RANK"]), int(os.environ["WORLD_SIZE"])
+        rank, size = int(os.environ["RANK"]), int(os.environ["WORLD_SIZE"])
         store_file = os.environ.get(_STORE_FILE_VARIABLE)
         dist.init_process_group(
             "nccl" if self._device.type == "cuda" else "gloo",
-            store=dist.FileStore(store_file, self._size) if store_file else None,  # type: ignore[attr-defined]
-            rank=self._rank,
-            world_size=self._size,
+            store=dist.FileStore(store_file, size) if store_file else None,  # type: ignore[attr-defined]
+            rank=rank,
+            world_size=size,
             timeout=COLLECTIVE_TIMEOUT,
         )
-        self.is_primary = self._rank == 0
-        self._parallel: nn.Module | None = None
+        self.is_primary = rank == 0
 
     def open_job(self, job_dir: Path | None) -> Job:
         if self.is_primary:
             return Job.open(job_dir)
         return _NonPrimaryProcessJob(job_dir or Path(os.environ.get("RINGRIFT_JOB_DIR", ".")))
-
-    def stacked_losses(self, function: LossFunction, network: nn.Module, batch: Sequence[Tensor]) -> Tensor:
-        rows = len(batch[0])
-        if rows < self._size:
-            raise WorkloadError(f"A batch of {rows} cannot be split among {self._size} processes; raise --batch-size.")
-        if self._parallel is None:
-            self._parallel = nn.parallel.DistributedDataParallel(network)
-        part = [tensor[self._rank :: self._size] for tensor in batch]
-        with synchronize_batch_norms(network):
-            local_losses = torch.stack(function(self._parallel, *part))
-        # DDP averages the gradients with equal weights, but the parts may differ in size.
-        weighted = local_losses * (len(part[0]) * self._size / rows)
-        mean = weighted.detach() / self._size
-        dist.all_reduce(mean)
-        return weighted + (mean - weighted.detach())
 
     def copy_primary_weights(self, network: nn.Module) -> None:
         for tensor in network.state_dict().values():
@@ -168,7 +135,6 @@ class ProcessGroup(SingleProcess):
     def leave(self) -> None:
         # No process may close its connections while another is still receiving its last message.
         dist.barrier()
-        self._parallel = None
         dist.destroy_process_group()
 
 

@@ -10,8 +10,9 @@ import numpy as np
 
 from executors.engines.names import BASELINES, ENGINES
 from executors.workloads.contract import WorkloadError
+from executors.workloads.evaluator import Evaluator, Network
 from executors.workloads.games.base import Array, Game, LineGame, S, State
-from executors.workloads.search import Evaluator, GumbelSearch, Network, softmax
+from executors.workloads.search import GumbelSearch, softmax
 
 NAMES = (*BASELINES, *ENGINES)
 HEURISTIC_CHUNK = 16384

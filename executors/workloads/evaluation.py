@@ -23,7 +23,7 @@ from executors.engines.learner_parameters import MATCH_OPENING_PLIES
 from executors.engines.names import BASELINES
 from executors.workloads import devices, games, players
 from executors.workloads._options import add_program_options
-from executors.workloads.contract import EXIT_OK, Arguments, Job, StopSignal, WorkloadError, run, whole  # noqa: F401 - 0.3.0 exported whole
+from executors.workloads.contract import EXIT_OK, Arguments, Job, StopSignal, WorkloadError, run
 from executors.workloads.engines import Engine, Heuristic, sample
 from executors.workloads.equal_time import EQUAL_TIME, EqualTimeEngine, TimedEngine
 from executors.workloads.games.base import AnyGame, Array, State

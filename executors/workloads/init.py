@@ -6,9 +6,9 @@ from collections.abc import Sequence
 
 from executors.workloads import games
 from executors.workloads._options import add_program_options
-from executors.workloads.contract import EXIT_OK, Arguments, Job, StopSignal, WorkloadError, run, whole  # noqa: F401 - 0.3.0 exported whole
+from executors.workloads.contract import EXIT_OK, Arguments, Job, StopSignal, WorkloadError, run
 from executors.workloads.nn import net
-from executors.workloads.nn.modelfile import MAX_BLOCKS, MAX_CHANNELS, NetSpec  # noqa: F401 - 0.3.0 exported them
+from executors.workloads.nn.modelfile import NetSpec
 
 
 def parser() -> Arguments:

@@ -21,13 +21,14 @@ from msgspec.structs import asdict, replace
 from executors.engines.protocol import BadMove, Turn
 from executors.workloads import games, players
 from executors.workloads.contract import WorkloadError
+from executors.workloads.evaluator import Evaluator, Network
 from executors.workloads.games.base import Array, Game, S
 from executors.workloads.games.dropk import Drop, DropK
 from executors.workloads.games.grid import LEAST_SHARE, Grid, shares
 from executors.workloads.games.openspiel import OpenSpielGame, OpenSpielState
 from executors.workloads.games.openspiel_view import OpenSpielView
 from executors.workloads.nn import modelfile
-from executors.workloads.search import Evaluator, GumbelSearch, Improved, Network
+from executors.workloads.search import GumbelSearch, Improved
 
 OTHERS = "The built-in player supports only the built-in games; set [play] in ringrift.toml to a program for your game"
 #: Initial and maximum number of simulations per search.

@@ -12,15 +12,15 @@ import numpy as np
 
 from executors.engines import heuristic_weights
 from executors.engines.learner_parameters import ENGINE_PARAMETERS
-from executors.engines.names import BASELINES, parse_engine, parse_engine_list  # noqa: F401 - 0.4.0 exported it
+from executors.engines.names import BASELINES, parse_engine_list
 from executors.workloads import devices
 from executors.workloads._options import add_option
-from executors.workloads.contract import WorkloadError, real, whole  # noqa: F401 - 0.3.0 exported them
+from executors.workloads.contract import WorkloadError
 from executors.workloads.engines import Engine, GumbelMcts, Heuristic, PolicyOnly, Random, Weights
+from executors.workloads.evaluator import Network
 from executors.workloads.games.base import AnyGame, LineGame, State
 from executors.workloads.nn import modelfile
 from executors.workloads.nn.modelfile import Model, NetSpec
-from executors.workloads.search import Network
 
 MAX_WEIGHTS_BYTES = 1 << 20
 

@@ -24,10 +24,7 @@ from executors.workloads._search.machine_code import is_compiled
 from executors.workloads._search.positions import GamePositions, OpenSpielPositions
 from executors.workloads._search.state_sizes import measure_state_bytes
 from executors.workloads._search.trees import TreeBatch
-from executors.workloads.evaluator import IMPOSSIBLE as IMPOSSIBLE
-from executors.workloads.evaluator import Evaluation as Evaluation
-from executors.workloads.evaluator import Evaluator as Evaluator
-from executors.workloads.evaluator import Network as Network
+from executors.workloads.evaluator import Evaluation, Evaluator
 from executors.workloads.games.base import Array, Game, S
 from executors.workloads.games.openspiel import OpenSpielGame, OpenSpielState
 

@@ -31,13 +31,9 @@ from executors.workloads.engines import NAMES, Decision, Engine, Weights, sample
 from executors.workloads.evaluator import Network
 from executors.workloads.games.base import AnyGame, Array, State
 from executors.workloads.nn.modelfile import MAX_BLOCKS, MAX_CHANNELS, NetSpec
-from executors.workloads.recorder import (  # noqa: F401 - 0.3.0 exported these
-    SEARCH_SHARE,
+from executors.workloads.recorder import (
     Recorder,
-    beliefs,
-    targets,
 )
-from executors.workloads.shards import Positions  # noqa: F401 - 0.3.0 exported it
 from executors.workloads.shared_network import Message, MessageKind
 
 PLAY, OPENINGS, SEATS = 0, 1, 2

@@ -28,17 +28,17 @@ from executors.workloads._batch_parts import WholeBatch, divide_batch
 from executors.workloads._options import add_program_options
 from executors.workloads._readable_window import load_readable_window
 from executors.workloads._training_log import TrainingLog, format_metrics
-from executors.workloads.contract import (  # noqa: F401 - 0.3.0 exported Job
+from executors.workloads.contract import (
     EXIT_OK,
     EXIT_STOPPED,
     Arguments,
     Job,
     StopSignal,
     WorkloadError,
-    real,
     run,
     whole,
 )
+from executors.workloads.evaluator import IMPOSSIBLE
 from executors.workloads.games.base import AnyGame
 from executors.workloads.nn import net
 from executors.workloads.nn.dataset import Window
@@ -47,7 +47,6 @@ from executors.workloads.nn.layers import ResidualNet
 from executors.workloads.nn.modelfile import MAX_BLOCKS, MAX_CHANNELS, SCORE_HIDDEN, NetSpec
 from executors.workloads.nn.optimizer import Optimizer
 from executors.workloads.nn.window_memory import Reservation
-from executors.workloads.search import IMPOSSIBLE
 from executors.workloads.shards import NO_ACTION
 
 #: The cluster lengthens generations to hide the time for loading the window. A shorter time is not worth that.
@@ -93,7 +92,7 @@ class Trainer:
 
     @cached_property
     def _part(self) -> WholeBatch:
-        """Computed in the first step, because callers assign `group` after they have created the trainer."""
+        """Computed in the first step, so that all processes get the weights with which the primary has resumed."""
         return divide_batch(self.group, self.network, min(self.chosen.batch_size, len(self.window)))
 
     def advance(self) -> None:

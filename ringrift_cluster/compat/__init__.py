@@ -15,7 +15,6 @@ This package is the lowest layer of the server. Compatibility code that belongs 
 | Legacy interface | Defined in |
 |---|---|
 | the root token in a CLI environment variable | `ringrift_cluster/config/shell_fallbacks.py` |
-| Python module names | `statemachine/old_names.py` |
 | records, commands and settings of released feature levels | `SinceLevel` in `statemachine/versioned_structs.py` |
 | self-play parameters given as top-level fields | `start_selfplay` in `ringrift_cluster/api/routes/work.py` |
 | `capabilities` of a claim, `participants` of an SSH tournament | alias fields in `ringrift_cluster/protocol/` |

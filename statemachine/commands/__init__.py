@@ -19,8 +19,6 @@ from typing import TYPE_CHECKING, TypeVar
 
 import msgspec
 
-from statemachine import old_names
-
 # Every module of commands is imported here, so that `COMMAND_TYPES` includes its classes.
 from statemachine.commands import (  # noqa: F401
     artifacts,
@@ -89,7 +87,6 @@ COMMAND_TYPES = tuple(_walk_subclasses(BaseCommand))
 if TYPE_CHECKING:
     Effect = BaseCommand
 else:
-    __getattr__ = old_names.build_legacy_module_getattr(__name__)
     Effect = reduce(or_, COMMAND_TYPES)
 UnattributedCommand = Effect | IdempotentCommand | SignedCommand
 Command = UnattributedCommand | AttributedCommand

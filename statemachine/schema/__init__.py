@@ -44,11 +44,10 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from operator import attrgetter
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from msgspec import Struct
 
-from statemachine import old_names
 from statemachine.feature_levels import (
     CHAMPION_PERIODS,
     CONFIG_CONTROLS,
@@ -91,9 +90,6 @@ from statemachine.schema.timings import PipelineTimings
 from statemachine.schema.tokens import Token
 from statemachine.schema.training_lines import TrainingLines
 from statemachine.schema.work import Work
-
-if not TYPE_CHECKING:  # pragma: no branch
-    __getattr__ = old_names.build_legacy_module_getattr(__name__)
 
 #: A row of any table.
 Row = Struct

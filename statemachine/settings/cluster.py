@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 from msgspec import Meta, Struct, field
 
-from statemachine import old_names
 from statemachine.feature_levels import (
     CHECKPOINT_REPLICATION,
     EXPIRING_DETAILS,
@@ -17,9 +16,6 @@ from statemachine.feature_levels import (
 )
 from statemachine.types import Natural, Short
 from statemachine.versioned_structs import SinceLevel
-
-if not TYPE_CHECKING:  # pragma: no branch
-    __getattr__ = old_names.build_legacy_module_getattr(__name__)
 
 Span = Annotated[int, Meta(ge=1, le=10**12)]
 

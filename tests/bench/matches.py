@@ -10,7 +10,7 @@ from executors.workloads import games, players
 from executors.workloads.contract import StopSignal
 from executors.workloads.engines import PolicyOnly
 from executors.workloads.evaluation import Openings, play_out, score, seatings
-from executors.workloads.search import Network
+from executors.workloads.evaluator import Network
 from ringrift_cluster.config.settings_profiles import DEMO_SIZES
 from statemachine.evaluation.elo import compute_rankings
 from statemachine.query_results import Ranking

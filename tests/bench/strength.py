@@ -14,9 +14,10 @@ from pathlib import Path
 import numpy as np
 
 from executors.workloads import games, players
+from executors.workloads.evaluator import Evaluator
 from executors.workloads.games.base import Array
 from executors.workloads.games.dropk import Drop, DropK
-from executors.workloads.search import Evaluator, GumbelSearch
+from executors.workloads.search import GumbelSearch
 from tests.bench import connect_four
 
 CONFIG = "connect4_2p"

@@ -18,7 +18,7 @@ ROOT = Path(__file__).parents[2]
 STARTUP_FILES = (
     *(f"ringrift_cluster/{name}.py" for name in ("__init__", "cli/__init__", "cli/main", "client/__init__")),
     *("ringrift_cluster/compat/__init__.py", "ringrift_cluster/compat/package_conflicts.py"),
-    *("statemachine/__init__.py", "statemachine/old_names.py", "executors/__init__.py"),
+    *("statemachine/__init__.py", "executors/__init__.py"),
 )
 START = "import sys; sys.argv[1:] = ['--version']; from ringrift_cluster.cli.main import main; main()"
 

@@ -18,8 +18,7 @@ from statemachine.schema import TABLES
 pytestmark = pytest.mark.many_cases
 
 ROOT = Path(statemachine.__file__).parent
-#: All modules except the one that only resolves module aliases.
-MODULES = sorted(path for path in ROOT.rglob("*.py") if path.name != "old_names.py")
+MODULES = sorted(ROOT.rglob("*.py"))
 #: These modules may use floats, because ratings, test statistics, window sizes and reader wait times are never stored.
 FLOAT_MODULES = {
     "elo.py",

@@ -12,7 +12,6 @@ from executors.engines.positions import Position
 from executors.workloads.games.base import Array
 from executors.workloads.games.grid import LEAST_SHARE
 from executors.workloads.games.openspiel import OpenSpielGame, OpenSpielState
-from executors.workloads.games.openspiel_boards import GRIDS as GRIDS
 from executors.workloads.games.openspiel_boards import StoneBoard, choose_board
 
 MAX_TEXT_SIZE, MAX_NAME_LENGTH = 256, 80

@@ -13,7 +13,7 @@ os.environ["ORT_DISABLE_TELEMETRY"] = "1"
 import numpy as np
 import onnxruntime
 
-from executors.workloads.games.base import AnyGame, Array, LineGame  # noqa: F401 - 0.3.0 exported AnyGame
+from executors.workloads.games.base import Array, LineGame
 from executors.workloads.games.boards import OFF_BOARD
 from executors.workloads.nn.compiled_stem import existing_cells, first_layer
 from executors.workloads.nn.lines import stem_shape

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import numpy as np
 
-from executors.workloads.games.base import AnyGame, Array, LineGame  # noqa: F401 - 0.3.0 exported AnyGame
+from executors.workloads.games.base import Array, LineGame
 from executors.workloads.games.boards import OFF_BOARD
 from executors.workloads.nn.lines import LineTables
 from executors.workloads.nn.modelfile import DISCS

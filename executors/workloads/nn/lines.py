@@ -9,7 +9,7 @@ from dataclasses import dataclass
 
 import numpy as np
 
-from executors.workloads.games.base import AnyGame, Array, LineGame  # noqa: F401 - 0.3.0 exported AnyGame
+from executors.workloads.games.base import Array, LineGame
 from executors.workloads.nn.modelfile import DISCS, LANDING, STEM, NetSpec
 
 #: Only lines with at most this many missing discs are counted.

@@ -38,12 +38,10 @@ class NetSpec:
     """The architecture of a network, stored with its weights.
 
     ``rows``: whether the network has a bias for each board row and seat to move. Models from release 0.1 do not.
-    ``lines``: whether the network receives line features, and its blocks use column and board averages. Releases before
-    feature level 3 cannot read models with ``lines``.
+    ``lines``: whether the network receives line features, and its blocks use column and board averages.
     ``openspiel``: the OpenSpiel game that the network plays. Such a network has neither ``rows`` nor ``lines``.
     ``architecture``: the version of the network for OpenSpiel games. Version 2 also predicts the final board, sees the
-    corrected board of a game whose shape OpenSpiel declares wrongly, and plays in int8 on CPUs. Releases before feature
-    level 5 cannot read it.
+    corrected board of a game whose shape OpenSpiel declares wrongly, and plays in int8 on CPUs.
     """
 
     config: str

@@ -16,31 +16,28 @@ from torch.nn import functional
 from executors.storage.durable_files import write_atomically
 from executors.workloads import devices
 from executors.workloads.contract import WorkloadError
-from executors.workloads.games.base import AnyGame, Array, LineGame  # noqa: F401 - 0.3.0 exported Array
+from executors.workloads.evaluator import Network
+from executors.workloads.games.base import AnyGame, LineGame
 from executors.workloads.games.openspiel import OpenSpielGame
 from executors.workloads.nn import modelfile
 from executors.workloads.nn.device_network import DeviceNetwork
 from executors.workloads.nn.general import GeneralNet
-from executors.workloads.nn.layers import (  # noqa: F401 - 0.3.0 exported BoardMeans
+from executors.workloads.nn.layers import (
     Block,
-    BoardMeans,
     Convolution,
     ResidualNet,
     mean_max_pool,
     zero_outputs,
 )
 from executors.workloads.nn.lines import LineTables, stem_shape
-from executors.workloads.nn.modelfile import (  # noqa: F401 - 0.3.0 exported the sizes of the score head
+from executors.workloads.nn.modelfile import (
     ARCHITECTURE_FORMAT,
     DISCS,
     FORMAT,
     OPENSPIEL_FORMAT,
     POLICY_MAPS,
-    SCORE_HIDDEN,
-    SCORE_MAPS,
     NetSpec,
 )
-from executors.workloads.search import Network
 
 #: Maps a float ONNX graph to an int8 graph, or to b"" if there is none.
 Quantizer = Callable[[bytes], bytes]

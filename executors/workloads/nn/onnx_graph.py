@@ -76,23 +76,19 @@ class Graph:
         self,
         inputs: Mapping[str, str],
         outputs: Sequence[str],
-        shapes: Mapping[str, Shape] | None = None,
+        shapes: Mapping[str, Shape],
         metadata: Mapping[str, str] | None = None,
     ) -> bytes:
-        """Serialize the graph as an ONNX model. ``inputs`` maps names to data types; outputs with a shape are float32.
+        """Serialize the graph as an ONNX model. ``inputs`` maps names to data types; outputs are float32.
 
-        The format requires a shape for each input and output, but ONNX Runtime infers shapes omitted from ``shapes``.
+        ``shapes`` has the shape of each input and output.
         """
-        shapes = shapes or {}
         graph = _encode_message(
             *((1, node) for node in self._nodes),
             (2, "graph"),
             *((5, constant) for constant in self._constants),
-            *((11, _encode_value_info(name, _DATA_TYPES[kind], shapes.get(name))) for name, kind in inputs.items()),
-            *(
-                (12, _encode_value_info(name, FLOAT32, shapes[name]) if name in shapes else _encode_message((1, name)))
-                for name in outputs
-            ),
+            *((11, _encode_value_info(name, _DATA_TYPES[kind], shapes[name])) for name, kind in inputs.items()),
+            *((12, _encode_value_info(name, FLOAT32, shapes[name])) for name in outputs),
         )
         properties = [(14, _encode_message((1, key), (2, value))) for key, value in (metadata or {}).items()]
         return _encode_message((1, IR_VERSION), (7, graph), (8, _encode_message((2, OPERATORS))), *properties)
@@ -118,12 +114,10 @@ def _read_varint(stream: io.BytesIO) -> int:
     return value | byte << shift
 
 
-def _encode_value_info(name: str, number_type: int, shape: Shape | None) -> bytes:
+def _encode_value_info(name: str, number_type: int, shape: Shape) -> bytes:
     """Encode a ValueInfoProto."""
-    tensor_type = _encode_message((1, number_type))
-    if shape is not None:
-        axes = [(1, _encode_message((1 if isinstance(size, int) else 2, size))) for size in shape]
-        tensor_type += _encode_message((2, _encode_message(*axes)))
+    axes = [(1, _encode_message((1 if isinstance(size, int) else 2, size))) for size in shape]
+    tensor_type = _encode_message((1, number_type), (2, _encode_message(*axes)))
     return _encode_message((1, name), (2, _encode_message((1, tensor_type))))
 
 

@@ -127,12 +127,6 @@ class Muon:
         _copy_state_tensors(state["means"], self.means)
 
 
-def levelled(gradient: Tensor) -> Tensor:
-    """Approximately orthogonalize a gradient, viewed as an [outputs, inputs] matrix, and scale it to unit norm."""
-    matrix = _orthogonalize_matrices(gradient.flatten(1)[None])
-    return (matrix / _compute_matrix_norms(matrix)).view_as(gradient)
-
-
 def _rotate_kernels(kernels: list[Tensor], directions: list[Tensor], angle: float) -> None:
     """Move kernels of one shape against their orthogonalized directions, and restore their norms."""
     # The kernels are stored with their input channels last. Tensors in that order are stacked and copied by a single

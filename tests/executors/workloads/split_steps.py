@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 from unittest import mock
@@ -12,24 +11,24 @@ import torch
 from torch import Tensor, nn
 
 from executors.workloads import distributed, games, selfplay, training
+from executors.workloads._batch_parts import LossFunction
 from executors.workloads.contract import EXIT_OK, StopSignal
 from executors.workloads.games.base import AnyGame
 from executors.workloads.nn import net
 from executors.workloads.nn.dataset import Window
 from executors.workloads.nn.modelfile import LATEST_ARCHITECTURE, NetSpec
+from executors.workloads.training import losses
 
 KEY, RULES = "connect4_2p", "tic_tac_toe"
 #: Two processes get small parts, one small and one large part, and large parts.
 BATCH_SIZES = (33, 511, 513)
 
 
-class SeparateHalves(distributed.SingleProcess):
-    """One process that normalizes the even and the odd rows of a batch separately."""
-
-    def stacked_losses(self, function: distributed.LossFunction, network: nn.Module, batch: Sequence[Tensor]) -> Tensor:
-        halves = [[tensor[first_row::2] for tensor in batch] for first_row in range(2)]
-        even_sums, odd_sums = (torch.stack(function(network, *half)) * len(half[0]) for half in halves)
-        return (even_sums + odd_sums) / len(batch[0])
+def compute_losses_by_halves(network: nn.Module, *batch: Tensor) -> tuple[Tensor, ...]:
+    """Normalize the even and the odd rows of a batch separately, as two processes with large parts do."""
+    halves = [[tensor[first_row::2] for tensor in batch] for first_row in range(2)]
+    even_sums, odd_sums = (torch.stack(losses(network, *half)) * len(half[0]) for half in halves)
+    return ((even_sums + odd_sums) / len(batch[0])).unbind()
 
 
 def play_games(directory: Path, rules: str) -> None:
@@ -42,7 +41,9 @@ def load_window(directory: Path, rules: str) -> tuple[AnyGame, Window]:
     return game, Window.load(game, sorted(directory.glob("out/*.npz")), 0, net.prepare(1, "cpu"))
 
 
-def record_steps(directory: Path, group: distributed.SingleProcess) -> dict[int, dict[str, Any]]:
+def record_steps(
+    directory: Path, group: distributed.SingleProcess, loss_function: LossFunction = losses
+) -> dict[int, dict[str, Any]]:
     """Return one step for each batch size. The optimizer is left out, because it amplifies rounding errors."""
     game, window = load_window(directory, RULES)
     network = net.untrained(game, NetSpec.of(game, 8, 2, architecture=LATEST_ARCHITECTURE), 0).train()
@@ -53,7 +54,7 @@ def record_steps(directory: Path, group: distributed.SingleProcess) -> dict[int,
         trainer.group = group
         with (
             mock.patch.object(trainer.optimizer, "step"),
-            mock.patch.object(training, "losses", wraps=training.losses) as compute_losses,
+            mock.patch.object(training, "losses", wraps=loss_function) as compute_losses,
             mock.patch("torch.distributed.all_reduce", wraps=torch.distributed.all_reduce) as all_reduce,
         ):
             trainer.advance()
@@ -69,21 +70,10 @@ def record_steps(directory: Path, group: distributed.SingleProcess) -> dict[int,
     return records
 
 
-def compute_gradient_of_own_trainer(directory: Path, group: distributed.SingleProcess) -> tuple[Tensor, int]:
-    """Use a group as a project's trainer does. Return the gradient, and the rows that this process has computed."""
-    game, window = load_window(directory, RULES)
-    network = net.untrained(game, NetSpec.of(game, 8, 2, architecture=LATEST_ARCHITECTURE), 0).train()
-    compute_losses = mock.Mock(wraps=training.losses)
-    sum(group.losses(compute_losses, network, window.batch(0, 0, 32, with_last_turn=True))).backward()
-    _, observation, *_ = compute_losses.call_args.args
-    return torch.cat([weight.grad.flatten() for weight in network.parameters()]), len(observation)
-
-
 def main() -> None:
     directory, group = Path(sys.argv[1]), distributed.join("cpu")
     rank = torch.distributed.get_rank()
     torch.save(record_steps(directory, group), directory / f"{rank}.pt")
-    torch.save(compute_gradient_of_own_trainer(directory, group), directory / f"own-{rank}.pt")
     group.leave()
 
 

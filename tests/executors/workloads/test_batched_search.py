@@ -10,8 +10,9 @@ import pytest
 from executors.workloads import benchmark, games, search
 from executors.workloads._search.trees import TreeBatch
 from executors.workloads.contract import StopSignal
+from executors.workloads.evaluator import IMPOSSIBLE, Evaluator
 from executors.workloads.games.base import AnyGame, Array, State
-from executors.workloads.search import IMPOSSIBLE, Evaluator, GumbelSearch, halving_schedule, softmax
+from executors.workloads.search import GumbelSearch, halving_schedule, softmax
 from executors.workloads.trained_model import wrap_position
 
 #: Less than the size of any state of Go.

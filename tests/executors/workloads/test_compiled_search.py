@@ -18,8 +18,9 @@ import executors
 from executors.workloads import benchmark, games
 from executors.workloads._search import machine_code, position_kernels
 from executors.workloads._search.positions import OpenSpielPositions
+from executors.workloads.evaluator import IMPOSSIBLE, Evaluation, Evaluator
 from executors.workloads.games.base import AnyGame, Array
-from executors.workloads.search import IMPOSSIBLE, Evaluation, Evaluator, GumbelSearch, softmax
+from executors.workloads.search import GumbelSearch, softmax
 from executors.workloads.trained_model import wrap_position
 from tests.executors.workloads.test_batched_search import TableNetwork
 
@@ -29,7 +30,8 @@ import sys
 from concurrent.futures import ThreadPoolExecutor
 import numpy as np
 from executors.workloads import games
-from executors.workloads.search import Evaluator, GumbelSearch
+from executors.workloads.evaluator import Evaluator
+from executors.workloads.search import GumbelSearch
 game = games.load("connect4_2p")
 state = game.start(1)
 for column in (4, 1, 4, 1, 4):

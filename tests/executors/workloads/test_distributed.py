@@ -87,7 +87,7 @@ def test_two_processes_prepare_their_parts_and_compute_the_gradients_of_one(
     command = [sys.executable, "-m", "torch.distributed.run", *options, "--module", split_steps.__name__, tmp_path]
     subprocess.run(command, cwd=Path(__file__).parents[3], check=True, timeout=300)
     first, second = (torch.load(tmp_path / f"{rank}.pt") for rank in range(2))
-    in_halves = split_steps.record_steps(tmp_path, split_steps.SeparateHalves())
+    in_halves = split_steps.record_steps(tmp_path, distributed.SingleProcess(), split_steps.compute_losses_by_halves)
     for size, alone in split_steps.record_steps(tmp_path, distributed.SingleProcess()).items():
         assert (first[size]["rows"], second[size]["rows"]) == (size - size // 2, size // 2)
         assert torch.equal(first[size]["gradient"], second[size]["gradient"])
@@ -96,7 +96,3 @@ def test_two_processes_prepare_their_parts_and_compute_the_gradients_of_one(
         expected = in_halves[size] if has_large_parts else alone
         for name in ("gradient", "losses"):
             assert (first[size][name] - expected[name]).norm() < 1e-4 * expected[name].norm(), (size, name)
-    gradient, rows = torch.load(tmp_path / "own-1.pt")
-    whole_gradient, all_rows = split_steps.compute_gradient_of_own_trainer(tmp_path, distributed.SingleProcess())
-    assert 2 * rows == all_rows
-    assert (gradient - whole_gradient).norm() < 1e-4 * whole_gradient.norm()

@@ -6,12 +6,13 @@ import numpy as np
 import pytest
 
 from executors.workloads import games
+from executors.workloads.evaluator import IMPOSSIBLE, Evaluation, Evaluator, Network
 from executors.workloads.games.base import Array
 from executors.workloads.games.dropk import Drop, DropK
 from executors.workloads.nn import net
 from executors.workloads.nn.compiled import Compiled
 from executors.workloads.nn.modelfile import NetSpec
-from executors.workloads.search import IMPOSSIBLE, Evaluation, Evaluator, GumbelSearch, Network, halving_schedule
+from executors.workloads.search import GumbelSearch, halving_schedule
 
 
 def flat(game: DropK) -> Callable[[Drop], Evaluation]:

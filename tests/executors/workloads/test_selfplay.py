@@ -15,7 +15,8 @@ from executors.workloads.engines import Random
 from executors.workloads.games.dropk import DropK
 from executors.workloads.nn import net
 from executors.workloads.nn.modelfile import NetSpec
-from executors.workloads.selfplay import Recorder, Seating, play
+from executors.workloads.recorder import SEARCH_SHARE, Recorder, targets
+from executors.workloads.selfplay import Seating, play
 from executors.workloads.shards import Positions
 from tests.executors.workloads import programs
 
@@ -156,8 +157,8 @@ def test_every_engine_can_play_for_data(tmp_path: Path, engine: str) -> None:
 def test_score_targets_blend_outcomes_with_later_search_values() -> None:
     ply, nan = np.array([0, 1, 0, 1]), np.nan
     score = np.array([[1, 0], [0, 1], [0.5, 0.5], [0.5, 0.5]], np.float32)
-    share = selfplay.SEARCH_SHARE
-    found = selfplay.targets(score, np.array([0.7, 0.2, nan, nan]), ply)
+    share = SEARCH_SHARE
+    found = targets(score, np.array([0.7, 0.2, nan, nan]), ply)
     last = share * 0.2
     first = share * 0.7 + (1 - share) * (1 - last)
     assert np.allclose(found, [[first, 1 - first], [last, 1 - last], [0.5, 0.5], [0.5, 0.5]])
@@ -165,9 +166,9 @@ def test_score_targets_blend_outcomes_with_later_search_values() -> None:
 
 def test_remaining_score_is_split_among_other_seats_by_later_plies() -> None:
     score = np.array([[0, 0, 1], [1, 0, 0]], np.float32)
-    found = selfplay.targets(score, np.array([0.4, np.nan]), np.array([0, 0]))
+    found = targets(score, np.array([0.4, np.nan]), np.array([0, 0]))
     assert np.allclose(found[0], [0.04, 0, 0.96])
-    won = selfplay.targets(np.array([[1, 0, 0]], np.float32), np.array([0.6]), np.array([0]))
+    won = targets(np.array([[1, 0, 0]], np.float32), np.array([0.6]), np.array([0]))
     assert np.allclose(won, [[0.96, 0.02, 0.02]]), "nobody else scored"
 
 

@@ -10,7 +10,7 @@ import pytest
 
 from executors.agent.interactive import show as shown_games
 from executors.agent.interactive.show import GameDisplayError
-from executors.workloads import games, selfplay, show
+from executors.workloads import games, recorder, selfplay, show
 from executors.workloads.contract import StopSignal, WorkloadError
 
 
@@ -70,7 +70,7 @@ def test_a_game_ends_with_the_move_that_won_it(tmp_path: Path) -> None:
 def test_search_values_are_recovered_from_the_training_targets() -> None:
     score = np.array([[1, 0], [0, 1], [0.5, 0.5]], np.float32)
     belief, ply = np.array([0.75, 0.5, np.nan]), np.array([0, 1, 0])
-    found = selfplay.beliefs(score, selfplay.targets(score, belief, ply), ply)
+    found = recorder.beliefs(score, recorder.targets(score, belief, ply), ply)
     assert np.allclose(found, [[0.75, 0.25], [0.5, 0.5], [np.nan, np.nan]], equal_nan=True, atol=1e-5)
 
 

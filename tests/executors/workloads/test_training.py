@@ -18,7 +18,7 @@ from executors.workloads.contract import EXIT_OK, EXIT_STOPPED, StopSignal, Work
 from executors.workloads.nn import net
 from executors.workloads.nn.dataset import JUDGED, Window, validates
 from executors.workloads.nn.modelfile import NetSpec
-from executors.workloads.nn.optimizer import Optimizer, levelled
+from executors.workloads.nn.optimizer import Optimizer
 from statemachine.jobs.timings import LOAD_METRIC, STEP_METRIC
 from tests.executors.workloads import programs
 from tests.executors.workloads.test_shards import positions
@@ -285,13 +285,13 @@ def test_a_step_turns_a_kernel_equally_far_in_all_directions_and_keeps_its_lengt
     kernel = torch.randn(shape, generator=generator)
     # Gradients of one kind are a thousand times those of another.
     gradient = torch.randn(shape, generator=generator) * torch.logspace(-3, 0, shape[0])[:, None, None, None]
-    before, after = (torch.linalg.svdvals(matrix.flatten(1)) for matrix in (gradient, levelled(gradient)))
-    assert before.max() > 100 * before.min()
-    assert after.max() < 10 * after.min()
     moved = kernel.clone().requires_grad_()
     moved.grad = gradient.clone()
     Optimizer([moved], [moved], weight_decay=0.1).step(0.01, clip=1.0)
     moved = moved.detach()
+    before, after = (torch.linalg.svdvals(matrix.flatten(1)) for matrix in (gradient, moved - kernel))
+    assert before.max() > 100 * before.min()
+    assert after.max() < 10 * after.min()
     assert float(moved.norm()) == pytest.approx(float(kernel.norm()), rel=1e-4)
     angle = torch.cosine_similarity(moved.flatten(), kernel.flatten(), 0).arccos()
     assert float(angle) == pytest.approx(0.1, rel=0.1)
