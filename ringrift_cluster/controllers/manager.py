@@ -27,7 +27,7 @@ from ringrift_cluster.controllers.experiments.growth import grow_stalled_network
 from ringrift_cluster.controllers.experiments.populations import advance_population_rounds
 from ringrift_cluster.controllers.garbage_collection import expire_artifacts
 from ringrift_cluster.controllers.health import suspect_probes
-from ringrift_cluster.controllers.health.faults import lift_quarantine_if_majority_affected, stop_hung_jobs
+from ringrift_cluster.controllers.health.faults import stop_hung_jobs
 from ringrift_cluster.controllers.health.heartbeat_batches import split_into_batches
 from ringrift_cluster.controllers.health.replacement import replace_jobs_of_unreliable_nodes
 from ringrift_cluster.controllers.health.suspect_probes import SuspectNode
@@ -72,7 +72,6 @@ POLICIES: Mapping[str, tuple[Policy, float]] = {
     "retention": (expire_artifacts, 60.0),
     "hung": (stop_hung_jobs, 10.0),
     "replacement": (replace_jobs_of_unreliable_nodes, 1.0),
-    "holds": (lift_quarantine_if_majority_affected, 5.0),
     "audits": (queue_evaluation_spot_checks, 30.0),
     "branches": (end_over_budget_or_failing_branches, 5.0),
     #: Population-based training. The unrelated `population` controller above queues self-play.
@@ -82,7 +81,7 @@ POLICIES: Mapping[str, tuple[Policy, float]] = {
     UPGRADE_CONTROLLER: (raise_level_when_due, 10.0),
 }
 #: The controllers that keep running while the cluster is paused.
-RUN_WHILE_PAUSED = frozenset({"holds", UPGRADE_CONTROLLER})
+RUN_WHILE_PAUSED = frozenset({UPGRADE_CONTROLLER})
 #: Maximum number of commands and bytes per proposal. A Raft log entry can hold twice as many bytes.
 MAX_BATCH_COMMANDS = 64
 MAX_BATCH_BYTES = MAX_COMMAND_BYTES

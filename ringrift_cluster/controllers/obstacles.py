@@ -8,7 +8,6 @@ from enum import Enum, auto
 from ringrift_cluster.compat.cli_names import setting_display_name
 from statemachine.accounting.pause_limits import has_trained_last_generation
 from statemachine.commands import Command
-from statemachine.feature_levels import MANUAL_PROMOTIONS
 from statemachine.settings import branches as branch_settings
 from statemachine.state import State
 
@@ -98,7 +97,7 @@ def describe_settings_conflict(state: State, key: str) -> str:
 
 
 def are_promotions_manual(state: State) -> bool:
-    return not state.controller("promotion").enabled and state.cluster.supports(MANUAL_PROMOTIONS)
+    return not state.controller("promotion").enabled
 
 
 def find_disabled_controller(state: State, name: str) -> StageObstacle | None:

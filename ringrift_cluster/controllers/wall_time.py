@@ -12,7 +12,6 @@ from collections.abc import Callable
 from statemachine.cluster.clock_gaps import measure_offset_change_ms
 from statemachine.commands import Command, encode_command
 from statemachine.commands.cluster import RecordWallTime
-from statemachine.feature_levels import CLOCK_GAPS
 from statemachine.replica import Replica, ReplicaError
 from statemachine.state import State
 
@@ -31,8 +30,6 @@ class WallTimeReporter:
     def plan_report(self, state: State, wall_ms: int) -> list[Command]:
         """Return a report if the state has no wall time yet, or if the clocks have moved apart."""
         cluster = state.cluster
-        if not cluster.supports(CLOCK_GAPS):
-            return []
         if cluster.clock_term != self._term:
             # The cluster clock has been running again since the first entry of the term.
             self._term = cluster.clock_term

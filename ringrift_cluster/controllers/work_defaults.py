@@ -16,7 +16,6 @@ from ringrift_cluster.controllers.work_items import add_upstream_inputs
 from statemachine import queries
 from statemachine.artifacts import heuristics
 from statemachine.commands.work import AddWork, AddWork2
-from statemachine.feature_levels import CHAINED_WORK
 from statemachine.schema.work import Work
 from statemachine.settings.game_configs import GameConfig, Stage
 from statemachine.settings.search_depth import SIMULATIONS
@@ -304,7 +303,7 @@ def _find_item_that_creates_first_model(state: State, config: str, existing: Wor
             if take.name == "model":
                 return take.work
         return ""
-    if not state.cluster.supports(CHAINED_WORK) or queries.champion_digest(state, config):
+    if queries.champion_digest(state, config):
         return ""
     return state.index.unique.get(f"initial/{config}", "")
 

@@ -15,7 +15,6 @@ from statemachine import generated_ids
 from statemachine.cluster.tombstones import find_config_tombstone
 from statemachine.commands import Command
 from statemachine.commands.work import AddWork, AddWork2, CancelWork
-from statemachine.feature_levels import RETRY_AFTER_CHANGE
 from statemachine.reasons import add_reason_code, get_item_reason_code
 from statemachine.schema.artifacts import HEURISTIC, STORE
 from statemachine.schema.work import OPEN_WORK, Work, WorkStatus, get_last_job_id
@@ -28,7 +27,6 @@ from statemachine.work.chains import list_item_and_later_stages
 #: Delay before a permanently failed work item is queued again under the next number.
 RETRY_AFTER_MS = 600_000
 
-#: Clusters below feature level 6 recognize this text, so it must not change.
 LOST_INPUT_REASON = "no node has one of its input files any more"
 
 #: Each deletion of a config moves the numbers of its items up by this much.
@@ -219,8 +217,6 @@ def compute_retry_time_ms(state: State, item: Work) -> int:
 
 def _has_failed_stage_changed(state: State, item: Work) -> bool:
     """Return whether an item or a dependency has failed, and its config, template or code has changed since."""
-    if not state.cluster.supports(RETRY_AFTER_CHANGE):
-        return False
     failed_items = (
         link for link in (item, *list_transitive_dependencies(state, item)) if link.status is WorkStatus.FAILED
     )

@@ -40,7 +40,6 @@ from statemachine import queries
 from statemachine.accounting.pause_limits import has_trained_last_generation
 from statemachine.accounting.program_limits import STEPS, WINDOW_GAMES, find_size_limit
 from statemachine.evaluation.elo import describe_if_target_elo_reached
-from statemachine.feature_levels import INDEPENDENT_STAGES
 from statemachine.schema.figures import Totals
 from statemachine.schema.jobs import Desired
 from statemachine.schema.timings import PipelineTimings
@@ -185,10 +184,6 @@ def _describe_lockstep(
     if runs_builtin_program(state.template(config.selfplay.stage.template), "selfplay"):
         values += " played_by=newest"
     command = f"`ringrift-node configs set {state.index.root_config(key)} {values}`"
-    if not state.cluster.supports(INDEPENDENT_STAGES):
-        command = (
-            f"`ringrift-node cluster feature-level {INDEPENDENT_STAGES}` once all nodes are upgraded, then {command}"
-        )
     return BottleneckKind.LOCKSTEP, summary, f"to let its sizes follow the machines, run {command}"
 
 

@@ -9,7 +9,6 @@ from ringrift_cluster.controllers.evaluation.pairings import games_per_group
 from statemachine.evaluation.mature_gates import MAX_CAP_GAMES
 from statemachine.evaluation.samples import build_sample
 from statemachine.evaluation.sprt import Sprt
-from statemachine.feature_levels import EXACT_LLR
 from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
 from statemachine.types import Tally
@@ -19,7 +18,7 @@ def build_low_gating_game_limit_warning(state: State, key: str, config: GameConf
     """Return a warning if `gate.cap_games` games cannot accept even a candidate that wins them all, or ""."""
     gate, group_games = config.gate, games_per_group(config)
     is_gated = config.enabled and not config.evaluation_only and gate.promote == "test"
-    if not is_gated or not state.cluster.supports(EXACT_LLR):
+    if not is_gated:
         return ""
     test = Sprt(gate.elo0, gate.elo1, gate.alpha_milli / 1000, gate.beta_milli / 1000, exact=True)
 

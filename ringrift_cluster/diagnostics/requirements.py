@@ -9,7 +9,6 @@ from ringrift_cluster.controllers.config_advice import describe_branch_restart, 
 from ringrift_cluster.projects.game_modules import is_game_module_template
 from ringrift_cluster.protocol.setting_fields import list_stage_paths
 from ringrift_cluster.scheduler.shortfalls import MIB, Shortfall
-from statemachine.feature_levels import ITEMS_FOLLOW_STAGE_NEEDS
 from statemachine.schema.work import Work
 from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
@@ -49,8 +48,6 @@ def describe_requirement_change(state: State, item: Work, shortfall: Shortfall) 
         return f"{advice} cancel the item and add it again with {own_change} in `--needs`"
     if spec.gauntlet in state.plans:
         change += ", and start the test again, because a test keeps the requirements with which it started"
-    elif follows_stage and not state.cluster.supports(ITEMS_FOLLOW_STAGE_NEEDS):
-        change += ", and cancel the item, so that the pipeline queues another"
     return f"{advice} {change}"
 
 

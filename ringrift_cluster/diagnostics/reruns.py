@@ -9,7 +9,6 @@ from ringrift_cluster.protocol.reruns import RerunFile, RerunSpec
 from statemachine.accounting.speeds import copy_item_with_job_params
 from statemachine.commands.origins import STAGE_PURPOSES
 from statemachine.errors import Code
-from statemachine.feature_levels import CHECKPOINT_FALLBACK, RETRY_AFTER_CHANGE
 from statemachine.origins import get_item_origin
 from statemachine.queries import is_result_optional
 from statemachine.schema.jobs import Job
@@ -39,7 +38,7 @@ def build_rerun_spec(state: State, name: str) -> RerunSpec:
         stage=_find_stage_name(state, item),
         is_result_optional=is_result_optional(state, item),
         inputs=[_describe_file(state, file.name, file.digest) for file in all_item_inputs(state.artifacts, item)],
-        checkpoint=_find_starting_checkpoint(state, item, job),
+        checkpoint=_find_starting_checkpoint(state, job),
         latest_checkpoint=_describe_file(state, checkpoints.KIND, retained[0].digest) if retained else None,
         version=find_project_version_of_job(state, template, job.version),
         player_versions=_find_player_versions(state, item, template),
@@ -94,16 +93,9 @@ def _describe_file(state: State, name: str, digest: str) -> RerunFile:
     return RerunFile(name, digest, artifact.size_bytes, problem)
 
 
-def _find_starting_checkpoint(state: State, item: Work, job: Job) -> RerunFile | None:
+def _find_starting_checkpoint(state: State, job: Job) -> RerunFile | None:
     first_job = state.jobs[job.gang.first_job] if job.gang else job
-    if first_job.resumed:
-        digest = first_job.resumed.digest
-    elif state.cluster.supports(CHECKPOINT_FALLBACK):
-        digest = ""
-    else:
-        # Below that level, a job always resumes from the newest checkpoint, and its row does not record which.
-        earlier = (row for row in checkpoints.retained_checkpoints(state, item) if row.fence < first_job.fence)
-        digest = next((row.digest for row in earlier), "")
+    digest = first_job.resumed.digest if first_job.resumed else ""
     return _describe_file(state, checkpoints.KIND, digest) if digest else None
 
 
@@ -127,6 +119,6 @@ def _explain_why_no_retry_is_needed(state: State, item: Work) -> str:
         return f"the test {spec.gauntlet} replaces its failed items, but keeps the code with which it started"
     config = state.config(spec.config)
     is_pipeline_item = get_item_origin(item).purpose in STAGE_PURPOSES
-    if config is not None and config.enabled and is_pipeline_item and state.cluster.supports(RETRY_AFTER_CHANGE):
+    if config is not None and config.enabled and is_pipeline_item:
         return f"{spec.config} queues its {spec.work_type} stage again after a delay, or as soon as its code changes"
     return ""

@@ -16,7 +16,6 @@ from ringrift_cluster.controllers.sizing.search import (
 from ringrift_cluster.controllers.sizing.trainer import count_slots_taken_by_training, measure_slow_upload_ms
 from ringrift_cluster.diagnostics.size_limits import describe_size_limits
 from ringrift_cluster.scheduler.surplus import get_usable_job_count
-from statemachine.feature_levels import AUTOMATIC_DEPTH
 from statemachine.settings import Limits
 from statemachine.settings.game_configs import GameConfig
 from statemachine.settings.search_depth import DEPTH_PATH, MAX_EFFICIENT_DEPTH, is_depth_automatic, read_config_depth
@@ -70,7 +69,7 @@ def advise_on_slow_search(state: State, key: str, config: GameConfig) -> str:
 def advise_on_automatic_depth(state: State, key: str, config: GameConfig, fleet: SelfplayFleet, slots: float) -> str:
     """Return how the built-in search comes to use the spare machines, or an empty string if it cannot use them."""
     depth = _read_builtin_depth(state, config)
-    if not 0 < depth < MAX_EFFICIENT_DEPTH or not state.cluster.supports(AUTOMATIC_DEPTH):
+    if not 0 < depth < MAX_EFFICIENT_DEPTH:
         return ""
     has_surplus = 0 < MIN_SEARCH_FACTOR * get_usable_job_count(state, key, config) <= slots
     if key in state.branches or not has_surplus or not can_use_spare_machines(config):

@@ -10,7 +10,6 @@ from ringrift_cluster.controllers.health.replacement import (
 )
 from ringrift_cluster.diagnostics.node_survey import is_job_on_unreachable_node
 from statemachine.cluster.reliability import describe_node_status
-from statemachine.feature_levels import JOB_REPLACEMENT
 from statemachine.indexes.deadlines import lease_end_ms
 from statemachine.schema.jobs import Job
 from statemachine.schema.peers import PeerStatus
@@ -23,7 +22,7 @@ from statemachine.work.replaced_jobs import list_reinstatable_jobs
 
 def advise_on_enabling_replacement(state: State, item: Work) -> str:
     """Return the instruction that enables `replace_jobs`, or "" if that setting would not release the item."""
-    if not state.cluster.supports(JOB_REPLACEMENT) or state.config(item.spec.config) is None:
+    if state.config(item.spec.config) is None:
         return ""
     if not is_replaceable_item(item) or is_replacement_enabled(state, item):
         return ""

@@ -34,9 +34,8 @@ from ringrift_cluster.diagnostics.unreachable_jobs import describe_replaced_job,
 from ringrift_cluster.scheduler.node_selection import NodeRequirements, build_node_requirements
 from ringrift_cluster.scheduler.shortfalls import Shortfall, sort_shortfalls_by_closeness
 from statemachine.commands.work import AddWork
-from statemachine.feature_levels import OUTPUT_UPLOADS
 from statemachine.query_results import Reason, Why
-from statemachine.schema.jobs import Actual, Job
+from statemachine.schema.jobs import Job
 from statemachine.schema.peers import SSH, Peer
 from statemachine.schema.work import LIVE_WORK, Work, WorkStatus
 from statemachine.settings.game_configs import Stage
@@ -138,17 +137,9 @@ class SchedulingExplainer:
         if obstacle := find_input_transfer_obstacle(self.state, job) or find_output_upload_obstacle(self.state, job):
             message += f"; {obstacle.detail}"
             reasons = (Reason(obstacle.code, 1, obstacle.detail),)
-        message += describe_wait_for_unreachable_node(self.state, job) or self._describe_possible_upload(job)
+        message += describe_wait_for_unreachable_node(self.state, job)
         message += describe_replaced_job(self.state, item)
         return Why(item.status, message, reasons)
-
-    def _describe_possible_upload(self, job: Job) -> str:
-        """Return a message suffix for a running job on an ephemeral node that cannot report its upload yet."""
-        if self.state.cluster.supports(OUTPUT_UPLOADS):
-            return ""
-        if job.claim or job.actual is not Actual.RUNNING or not self.state.peers[job.peer].ephemeral:
-            return ""
-        return f"; {job.peer} is ephemeral, so the program may have ended while the node is still uploading its outputs"
 
     def explain_pending_item(self, item: Work) -> Why:
         obstacle = self.find_cluster_wide_obstacle() or self.find_item_obstacle(item)

@@ -12,7 +12,6 @@ from msgspec import Struct
 from statemachine.accounting.speeds import HOUR_MS
 from statemachine.champions.periods import iter_line_of_champions
 from statemachine.evaluation.elo import collect_promotion_match_results, compute_rankings
-from statemachine.feature_levels import CHAMPION_PERIODS
 from statemachine.models.registry import find_gauntlet_that_promoted_model
 from statemachine.models.rejections import was_skipped
 from statemachine.schema.matches import PairStanding, pair_key
@@ -78,7 +77,7 @@ def _estimate_gain_of_model(
     state: State, key: str, model: Model, line_of_champions: Sequence[str]
 ) -> tuple[float, float] | None:
     """Return a model's gain over the champion that it replaced and the standard error, or None if that is unknown."""
-    is_undone = state.cluster.supports(CHAMPION_PERIODS) and model.digest not in line_of_champions
+    is_undone = model.digest not in line_of_champions
     if is_undone:
         return 0.0, 0.0
     gauntlet = find_gauntlet_that_promoted_model(state, model)

@@ -16,7 +16,6 @@ from statistics import median
 
 from ringrift_cluster.scheduler.gpu_performance import estimate_relative_gpu_power
 from statemachine.accounting import speeds
-from statemachine.feature_levels import SPEED_MEASUREMENT
 from statemachine.schema.figures import Speed
 from statemachine.schema.peers import Peer
 from statemachine.state import State
@@ -37,9 +36,6 @@ FIT_ITERATIONS = 3
 
 def build_max_jobs_per_gpu_function(state: State) -> Callable[[str], int]:
     """Return a function that maps a GPU name to its maximum number of jobs. Memory and `limits` may allow fewer."""
-    if not state.cluster.supports(SPEED_MEASUREMENT):
-        bound = state.limits.jobs_per_gpu
-        return lambda device: bound
     measurements = []
     samples = []
     for measurement in state.speeds.values():

@@ -5,7 +5,6 @@ from __future__ import annotations
 from itertools import islice
 
 from statemachine.commands.origins import LOOP_PURPOSES, Purpose
-from statemachine.feature_levels import JOB_REPLACEMENT
 from statemachine.origins import get_item_origin, was_created_by_request
 from statemachine.schema.work import Work
 from statemachine.state import State
@@ -17,7 +16,7 @@ MAX_EXAMINED = 64
 
 def is_interrupted(state: State, item: Work) -> bool:
     """Return whether a pending item of the pipeline has lost its node, or repeats the training of a generation."""
-    if was_created_by_request(item) or not state.cluster.supports(JOB_REPLACEMENT):
+    if was_created_by_request(item):
         return False
     origin = get_item_origin(item)
     if item.replacements and item.error_class == "lost":

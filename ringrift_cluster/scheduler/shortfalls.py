@@ -172,11 +172,7 @@ def _describe_gpu_taken_by_other_programs(peer: Peer, gpu: Gpu, subject: str) ->
         remedy = "stop them, or run `nvidia-smi --compute-mode=DEFAULT` as root on the node"
         return _GpuProblem(f"{text}, which is in exclusive compute mode", remedy)
     command = f"ringrift-node settings change limits tolerated_gpu_bytes={size.replace(',', '').replace(' ', '')}"
-    # Nodes report the use of their GPUs in this detail only if the cluster also has the setting.
-    condition = (
-        "" if isinstance(peer.gpu_sharing, dict) else " (this needs feature level 5, which also ignores desktops)"
-    )
-    remedy = f"stop them, or run `{command}` to use the GPU beside them{condition}"
+    remedy = f"stop them, or run `{command}` to use the GPU beside them"
     return _GpuProblem(f"{text}, and the item needs exclusive use of a GPU", remedy)
 
 

@@ -30,7 +30,6 @@ from ringrift_cluster.scheduler.node_selection import Allocation, build_placehol
 from ringrift_cluster.scheduler.offer_cache import NodeOfferCache
 from ringrift_cluster.scheduler.reservation_offers import ReservationRequirements
 from statemachine.commands.origins import Purpose
-from statemachine.feature_levels import GANGS
 from statemachine.indexes.work import WorkGroup
 from statemachine.origins import has_purpose
 from statemachine.schema.work import Work
@@ -244,8 +243,6 @@ def _reserve_nodes_for_starving_gangs(
 
 def _iter_starving_gangs(state: State) -> Iterator[Work]:
     """Yield the pending gangs that have waited too long. Queues without a gang are not scanned."""
-    if not state.cluster.supports(GANGS):
-        return
     for _, _, group in state.index.groups():
         if not _has_gang_item(state, group):
             continue

@@ -11,12 +11,12 @@ from statemachine.feature_levels import BASE_LEVEL, CLOCK_GAPS, LARGE_SETTINGS, 
 from statemachine.types import Id, Natural, Scope, Short, VoterInfo
 from statemachine.versioned_structs import NarrowerBelowLevel
 
-_MAX_SETTING_CHARS, _MAX_EARLIER_SETTING_CHARS = 196_608, 65_536
+MAX_SETTING_CHARS, _MAX_EARLIER_SETTING_CHARS = 196_608, 65_536
 
 
 def get_max_setting_chars(level: int) -> int:
     """Return the maximum length of a setting's JSON text at a feature level."""
-    return _MAX_SETTING_CHARS if level >= LARGE_SETTINGS else _MAX_EARLIER_SETTING_CHARS
+    return MAX_SETTING_CHARS if level >= LARGE_SETTINGS else _MAX_EARLIER_SETTING_CHARS
 
 
 class ChangeSetting(BaseCommand, frozen=True, tag="setting.change"):
@@ -32,7 +32,7 @@ class ChangeSetting(BaseCommand, frozen=True, tag="setting.change"):
     name: Id
     value: Annotated[
         str,
-        Meta(max_length=_MAX_SETTING_CHARS),
+        Meta(max_length=MAX_SETTING_CHARS),
         NarrowerBelowLevel(LARGE_SETTINGS, Annotated[str, Meta(max_length=_MAX_EARLIER_SETTING_CHARS)]),
     ]
     #: Use -1 to accept any current version.

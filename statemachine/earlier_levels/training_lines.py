@@ -63,7 +63,7 @@ def _iter_steps_of_models(state: State, key: str) -> Iterator[LineStep]:
             continue
         if keeps_state and (_is_reproduced(state, model) or not (model.work or model.promoted_at_ms)):
             continue
-        if not has_replaced_network(state, key, digest):
+        if not _has_replaced_network(state, key, digest):
             # A model that was imported during the current training job must not make that job outdated.
             position = min(seq, training.seq - 1) if training is not None else seq
             yield LineStep(digest, get_training_state_digest(state, model), position)
@@ -120,7 +120,7 @@ def _list_inherited_steps(state: State, key: str) -> list[LineStep]:
     return [LineStep(model.digest, digest) for digest in digests if digest in state.artifacts]
 
 
-def has_replaced_network(state: State, key: str, digest: str) -> bool:
+def _has_replaced_network(state: State, key: str, digest: str) -> bool:
     """Return whether the pipeline trained a model from a network that a switch or a rollback has since replaced."""
     champion = state.index.champions.get(key)
     if not champion or key not in state.index.growth_parents.values():

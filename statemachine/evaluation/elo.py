@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
-from functools import lru_cache
 
 from msgspec import UNSET
 from msgspec.structs import replace
@@ -22,7 +21,6 @@ from statemachine.evaluation.joint_ratings import JointEloRatings
 from statemachine.evaluation.ladder import Ladder, build_ladders
 from statemachine.evaluation.pair_results import PairResult, RatedGames, build_pair_result, select_rated_games
 from statemachine.evaluation.strength_fit import SCALE, fit_strengths
-from statemachine.feature_levels import RECORDED_RATINGS
 from statemachine.models.registry import find_gauntlet_that_promoted_model, participant_model_digest
 from statemachine.query_results import Ranking
 from statemachine.schema.artifacts import HEURISTIC
@@ -250,12 +248,7 @@ def describe_if_target_elo_reached(state: State, key: str) -> str:
     config, champion = state.config(key), state.index.champions.get(key, "")
     if config is None or not config.target_elo or not champion:
         return ""
-    if state.cluster.supports(RECORDED_RATINGS):
-        elo = get_recorded_champion_rating(state, key)
-    else:
-        table = get_config_match_results(state, key)
-        standings = tuple(select_rated_games(standing, table.promoting).standing for standing in table.standings)
-        elo = _fit_rating_with_cache(champion, standings)
+    elo = get_recorded_champion_rating(state, key)
     if elo is None or elo < config.target_elo:
         return ""
     return f"its champion's Elo rating of {elo} has reached `target_elo` ({config.target_elo})"
@@ -267,13 +260,6 @@ def get_recorded_champion_rating(state: State, key: str) -> int | None:
     if totals is None or totals.champion_elo is UNSET:
         return None
     return totals.champion_elo
-
-
-@lru_cache(256)
-def _fit_rating_with_cache(model: str, standings: tuple[PairStanding, ...]) -> int | None:
-    """Fit all ratings and return the model's; None if no games connect the model to a baseline."""
-    ranked = select_most_reliable_rankings(compute_rankings(ConfigResults("", standings, {})))
-    return next((round(row.elo) for row in ranked if row.model == model and row.anchored), None)
 
 
 def expected_score(elo: float, part: float = 0.5) -> float:

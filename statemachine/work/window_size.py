@@ -19,7 +19,6 @@ from statemachine.accounting.program_limits import (
     find_size_limit,
     get_program_limits,
 )
-from statemachine.earlier_levels.memory_capacity import infer_memory_capacity
 from statemachine.feature_levels import PROGRAM_LIMITS
 from statemachine.schema.figures import Totals
 from statemachine.settings.game_configs import GameConfig, Training
@@ -79,8 +78,6 @@ class TrainerLimits(NamedTuple):
 
 
 def read_trainer_limits(state: State, key: str, config: GameConfig) -> TrainerLimits:
-    if not state.cluster.supports(PROGRAM_LIMITS):
-        return TrainerLimits(infer_memory_capacity(state, key, config) or math.inf)
     window_limit, steps_limit = find_size_limit(state, key, WINDOW_GAMES), find_size_limit(state, key, STEPS)
     return TrainerLimits(
         min(find_memory_capacity(state, key, config) or math.inf, window_limit.size if window_limit else math.inf),

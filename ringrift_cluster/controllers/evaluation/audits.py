@@ -22,7 +22,6 @@ from statemachine.commands.origins import Purpose
 from statemachine.commands.plans import PinTemplate
 from statemachine.commands.work import AddWork, CancelWork
 from statemachine.evaluation.equal_time import is_equal_time_pairing
-from statemachine.feature_levels import MATCH_AUDITS, TEST_CONDITIONS
 from statemachine.jobs.results import AUDITED
 from statemachine.origins import add_item_origin, build_pipeline_origin, has_purpose
 from statemachine.schema.jobs import Job
@@ -45,8 +44,6 @@ MAX_PEERS = 64
 
 def queue_evaluation_spot_checks(state: State) -> list[Command]:
     """Queue audits for a sample of the most recent evaluation jobs."""
-    if not state.cluster.supports(MATCH_AUDITS):
-        return []
     commands = _cancel_audits_of_dead_nodes(state)
     for match in islice(reversed(state.matches.values()), MAX_RECENT_MATCHES):
         job = state.jobs.get(generated_ids.read_job_of_match(match.match))
@@ -77,7 +74,7 @@ def _queue_with_program_of_job(state: State, audit_item: AddWork, job: Job) -> l
     """Queue an audit with the template and code version that `job` ran. Return no command if either is gone."""
     name, version = audit_item.template, job.version or ""
     # The players of a version match name their own code versions, and agents recognize its template by name.
-    if not state.cluster.supports(TEST_CONDITIONS) or name == version_players.TEMPLATE:
+    if name == version_players.TEMPLATE:
         return [audit_item]
     if version and find_project_version_of_job(state, state.template(name), version) is None:
         return []

@@ -20,7 +20,6 @@ from statemachine.commands.origins import Purpose
 from statemachine.commands.work import AddWork
 from statemachine.evaluation.conditions import apply_conditions_of_test
 from statemachine.evaluation.samples import ScoreSample, build_sample
-from statemachine.feature_levels import SEAT_COUNTS
 from statemachine.schema.gauntlets import Gauntlet
 from statemachine.schema.work import Work, WorkStatus
 from statemachine.settings.game_configs import GameConfig
@@ -55,7 +54,7 @@ def compute_seat_calibration(state: State, config: GameConfig, test: Gauntlet) -
     """Return the calibration of a gating match, or None if the match does not need calibration."""
     config = apply_conditions_of_test(state, config, test.spec.gauntlet)
     template = state.template(config.gate.stage.template)
-    if not state.cluster.supports(SEAT_COUNTS) or template is None or template.seats_a is not None:
+    if template is None or template.seats_a is not None:
         return None
     reports_groups = len(test.histogram) > 3
     if reports_groups or not test.tally:

@@ -10,7 +10,6 @@ from ringrift_cluster.scheduler.evaluation_nodes import (
 )
 from statemachine.evaluation import reviews
 from statemachine.evaluation.reviews import TwoPlayerTest, format_node_names
-from statemachine.feature_levels import NODE_REVIEWS
 from statemachine.jobs.retries import POISONED
 from statemachine.reasons import get_item_reason_code
 from statemachine.schema.work import Work, WorkStatus, get_last_job_id
@@ -44,8 +43,6 @@ def find_blamed_side(reason: str) -> tuple[str, str] | None:
 
 def select_failures_of_test(state: State, config: GameConfig, test: TwoPlayerTest, failed: list[Work]) -> list[Work]:
     """Return the failed or cancelled items of a two-player test that cannot be blamed on particular nodes."""
-    if not state.cluster.supports(NODE_REVIEWS):
-        return select_failures_of_match(state, failed)
     review = reviews.get_review(test)
     failed = [item for item in failed if item.finished_at_ms >= review.withdrawn_at_ms]
     if not failed:

@@ -44,7 +44,6 @@ from statemachine.evaluation import sprt
 from statemachine.evaluation.conditions import apply_conditions_of_test
 from statemachine.evaluation.equal_time import EQUAL_TIME, is_equal_time_test
 from statemachine.evaluation.verdicts import compute_gauntlet_verdict
-from statemachine.feature_levels import SOUND_MODELS, STRICT_DEPENDENCIES
 from statemachine.models.gate_role import uses_untested_models
 from statemachine.models.registry import get_failed_gauntlets_of_candidate, participant_model_digest
 from statemachine.origins import get_test_origin
@@ -135,7 +134,7 @@ def _can_reveal_collapse(state: State, config: GameConfig, test: Gauntlet) -> bo
 
 def _add_findings(state: State, conclusion: ConcludeGauntlet, code: ReasonCode, loss: LossSize) -> Command:
     """Return the version of a conclusion that has the reason code, and says whether the candidate is sound."""
-    if loss is not LossSize.SMALL and state.cluster.supports(SOUND_MODELS):
+    if loss is not LossSize.SMALL:
         return ConcludeGauntlet3(**asdict(conclusion), code=code, is_sound=False)
     return conclusion if code is ReasonCode.OTHER else add_reason_code(state.cluster, conclusion, code)
 
@@ -252,12 +251,11 @@ def _build_gating_evaluations(state: State, config: GameConfig, test: Gauntlet, 
     addable_jobs = concurrency.count_jobs_addable_within_limit(config, ready_items, games_in_flight, groups)
     independent_count = min(addable_jobs, concurrency.count_free_pending_job_slots(ready_items))
     dependencies: list[tuple[str, ...]] = [()] * independent_count
-    if state.cluster.supports(STRICT_DEPENDENCIES):
-        running = [item.work for item in ready_items if item.status in LIVE_WORK and item.work not in successors]
-        # If the limit has fallen, the excess evaluations get no successor. Successors leave half the queue to others.
-        queue_places = state.limits.pending_per_class // 2 - len(successors)
-        successor_count = max(min(len(running) + addable_jobs, queue_places), 0)
-        dependencies += [(name,) for name in running[:successor_count]]
+    running = [item.work for item in ready_items if item.status in LIVE_WORK and item.work not in successors]
+    # If the limit has fallen, the excess evaluations get no successor. Successors leave half the queue to others.
+    queue_places = state.limits.pending_per_class // 2 - len(successors)
+    successor_count = max(min(len(running) + addable_jobs, queue_places), 0)
+    dependencies += [(name,) for name in running[:successor_count]]
 
     existing_items = [*ready_items, *successors.values()]
     new_items = build_test_items(

@@ -51,7 +51,6 @@ from statemachine.evaluation.meetings import MatchState, PlanScoreboard, Results
 from statemachine.evaluation.plans import MEETING
 from statemachine.evaluation.progress import TEST, compute_plan_state, get_plan_results, list_playable_matches
 from statemachine.evaluation.verdicts import compute_ab_test_verdict
-from statemachine.feature_levels import UNPLAYABLE_TESTS
 from statemachine.models.registry import participant_model_digest
 from statemachine.reasons import add_reason_code
 from statemachine.schema.plans import Plan, PlanStatus
@@ -127,10 +126,10 @@ def _advance_ab_test(state: State, config: GameConfig, plan: Plan) -> list[Comma
     stem = generated_ids.build_meeting_stem(name, TEST)
     if plan.forfeits:
         # The leader of an earlier release has recorded a forfeit.
-        return [_abandon_plan(state, name, plan.forfeits[-1].reason)]
+        return [AbandonPlan(name, plan.forfeits[-1].reason)]
     check = check_nodes_of_test(state, config, plan, partial(compute_ab_test_verdict, plan), plan.spec.games)
     if check.failure:
-        return [_abandon_plan(state, name, check.failure)]
+        return [AbandonPlan(name, check.failure)]
     if check.commands:
         return [*check.commands]
     results = get_plan_results(state, name)
@@ -145,7 +144,7 @@ def _advance_ab_test(state: State, config: GameConfig, plan: Plan) -> list[Comma
         return [add_reason_code(state.cluster, completion, ReasonCode.BOOK_EXHAUSTED)]
     items = list_evaluations_of_match(state, stem)
     if error := _explain_if_ab_test_cannot_be_played(state, config, plan, meeting, items):
-        return [_abandon_plan(state, name, error)]
+        return [AbandonPlan(name, error)]
     if not check.may_queue:
         return []
     if cancellations := openings.cancel_items_beyond_end_of_book(state, name):
@@ -177,12 +176,6 @@ def _explain_if_ab_test_cannot_be_played(
         return f"{last_failure.work}: {reason}"
     side, error = blame
     return CANNOT_PLAY.format(side) + error
-
-
-def _abandon_plan(state: State, name: str, reason: str) -> Command:
-    if state.cluster.supports(UNPLAYABLE_TESTS):
-        return AbandonPlan(name, reason)
-    return EndPlan(name, PlanStatus.ABANDONED, reason[:MAX_REASON])
 
 
 def _advance_tournament(state: State, config: GameConfig, plan: Plan) -> list[Command]:

@@ -18,7 +18,6 @@ from statemachine.commands import Command
 from statemachine.commands.work import AddWork, CancelWork
 from statemachine.evaluation.match_details import OPENING_RANGE, find_book_of_test, read_opening_range
 from statemachine.evaluation.reviews import find_two_player_test
-from statemachine.feature_levels import MATCH_DETAILS
 from statemachine.reasons import add_reason_code
 from statemachine.schema.work import WorkStatus
 from statemachine.settings.game_configs import Stage
@@ -55,7 +54,7 @@ def build_opening_params(state: State, item: AddWork, first_item_name: str, posi
         has_own_seed = OPENING_SEED in item.params or OPENING_SEED in template.defaults
         if not has_own_seed:
             params[OPENING_SEED] = str(seed)
-    if state.cluster.supports(MATCH_DETAILS) and find_two_player_test(state, test) is not None:
+    if find_two_player_test(state, test) is not None:
         params[OPENING_RANGE] = f"{positions.start}:{positions.stop}"
     return params
 

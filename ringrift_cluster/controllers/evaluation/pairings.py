@@ -20,7 +20,6 @@ from statemachine.accounting.program_limits import GROUPS_PER_JOB, apply_size_li
 from statemachine.commands.origins import Purpose, RowOrigin
 from statemachine.commands.work import AddWork
 from statemachine.evaluation.conditions import apply_conditions_of_test
-from statemachine.feature_levels import TEST_CONDITIONS
 from statemachine.models.registry import participant_model_digest
 from statemachine.origins import add_item_origin, build_pipeline_origin, get_test_origin, is_pipeline_test
 from statemachine.schema.artifacts import HEURISTIC
@@ -181,8 +180,7 @@ def _build_evaluation_item(state: State, config: GameConfig, pairing: Pairing, n
         params["participant_b"] = pairing.b
     if compares_versions:
         params["players"] = str(config.players)
-        if state.cluster.supports(TEST_CONDITIONS):
-            params[version_players.CONDITIONS_OF] = pairing.gauntlet
+        params[version_players.CONDITIONS_OF] = pairing.gauntlet
     else:
         params |= _build_engine_params(pairing, gate.harness)
 

@@ -37,7 +37,6 @@ from statemachine.commands import Command
 from statemachine.commands.origins import Purpose
 from statemachine.evaluation.elo import collect_promotion_match_results
 from statemachine.evaluation.pair_results import IMPARTIAL_GAMES, select_rated_games
-from statemachine.feature_levels import CHAMPION_PERIODS, RATING_GAMES
 from statemachine.origins import has_purpose
 from statemachine.schema.champions import PeriodCause
 from statemachine.schema.matches import PairStanding, pair_key
@@ -131,7 +130,7 @@ def _queue_baseline_games(state: State, key: str, config: GameConfig, champion: 
 def _queue_rating_games_for_next_pair(state: State, key: str, config: GameConfig) -> list[Command]:
     """Queue the next rating games between two champions, or a champion and a baseline, one work item at a time."""
     unique = generated_ids.build_unique_name(generated_ids.RATING, key)
-    if not state.cluster.supports(RATING_GAMES) or not config.gate.rating_games or unique in state.index.unique:
+    if not config.gate.rating_games or unique in state.index.unique:
         return []
     pair = _choose_next_player_pair(state, key, config)
     if pair is None:
@@ -246,11 +245,6 @@ def _find_uncompared_branch_pair(
 
 def _find_champion_at_time(state: State, key: str, at_ms: int) -> str:
     """Return the model that was a config's champion at `at_ms`, or "" if there was none or a branch inherited it."""
-    if state.cluster.supports(CHAMPION_PERIODS):
-        periods = iter_stored_periods_newest_first(state, key)
-        period = next((period for period in periods if period.started_at_ms <= at_ms), None)
-        return period.model if period and period.cause is not PeriodCause.INHERITED else ""
-    for digest in queries.champion_history(state, key):
-        if state.models[digest].promoted_at_ms <= at_ms:
-            return digest
-    return ""
+    periods = iter_stored_periods_newest_first(state, key)
+    period = next((period for period in periods if period.started_at_ms <= at_ms), None)
+    return period.model if period and period.cause is not PeriodCause.INHERITED else ""

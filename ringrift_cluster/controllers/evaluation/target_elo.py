@@ -15,7 +15,6 @@ from statemachine.commands.models import RecordRating
 from statemachine.evaluation.elo import (
     get_recorded_champion_rating,
 )
-from statemachine.feature_levels import RECORDED_RATINGS
 from statemachine.state import State
 
 
@@ -26,8 +25,6 @@ class RatingFitInput(NamedTuple):
 
 def collect_rating_inputs(state: State) -> list[RatingFitInput]:
     """Collect the input of every config that has a target and a champion."""
-    if not state.cluster.supports(RECORDED_RATINGS):
-        return []
     inputs = []
     for key, config in state.configs().items():
         champion = state.index.champions.get(key)

@@ -19,7 +19,6 @@ from statemachine.commands.reviews import MAX_HELD_NODES, ExcludeNode, HoldVerdi
 from statemachine.evaluation import reviews
 from statemachine.evaluation.node_comparison import Decider, Doubt, NodeComparison, count_faults
 from statemachine.evaluation.reviews import TwoPlayerTest, format_node_names
-from statemachine.feature_levels import NODE_REVIEWS
 from statemachine.schema.gauntlets import GauntletStatus
 from statemachine.schema.plans import Plan
 from statemachine.settings.game_configs import GameConfig
@@ -75,8 +74,6 @@ def check_nodes_of_test(
     state: State, config: GameConfig, test: TwoPlayerTest, decide: Decider, game_limit: int
 ) -> VerdictCheck:
     """Exclude a deviating node from a running test, or decide whether its verdict must wait for other nodes."""
-    if not state.cluster.supports(NODE_REVIEWS):
-        return VerdictCheck()
     name = reviews.get_test_name(test)
     results_by_node = reviews.get_results_by_node(state, test)
     comparison = NodeComparison(results_by_node)

@@ -1,17 +1,13 @@
-"""Stops hung jobs, and releases nodes from quarantine if too many are quarantined."""
+"""Stops hung jobs."""
 
 from __future__ import annotations
 
-from collections import defaultdict
 from itertools import islice
 
 from statemachine.commands import Command
 from statemachine.commands.jobs import StopJob
-from statemachine.commands.peers import DrainPeer
-from statemachine.feature_levels import FAIR_QUARANTINE
-from statemachine.jobs import hung_jobs, quarantine
+from statemachine.jobs import hung_jobs
 from statemachine.schema.jobs import Actual, Desired
-from statemachine.schema.peers import Peer
 from statemachine.state import State
 
 #: Maximum number of jobs stopped in one pass.
@@ -39,27 +35,4 @@ def stop_hung_jobs(state: State) -> list[Command]:
                 commands.append(StopJob(job.job, job.fence, evidence, "hung"))
             if len(commands) >= MAX_STOPPED:
                 return commands
-    return commands
-
-
-def lift_quarantine_if_majority_affected(state: State) -> list[Command]:
-    """End the quarantine of all GPU nodes, or of all CPU-only nodes, if more than half of them are quarantined.
-
-    If work fails on most nodes, the nodes are not at fault, and quarantining them would block all other work. From
-    feature level 2, the state machine itself never quarantines more than half of a hardware class.
-    """
-    if state.cluster.supports(FAIR_QUARANTINE):
-        return []
-    peers_by_class: dict[str, list[Peer]] = defaultdict(list)
-    for peer in state.peers.values():
-        hardware_class = quarantine.hardware_class(peer)
-        if hardware_class:
-            peers_by_class[hardware_class].append(peer)
-    commands: list[Command] = []
-    for peers in peers_by_class.values():
-        quarantined = [peer.peer for peer in peers if peer.held_until_ms]
-        if 2 * len(quarantined) > len(peers):
-            commands += [
-                DrainPeer(name, False, "most nodes of this hardware class were quarantined") for name in quarantined
-            ]
     return commands

@@ -20,7 +20,6 @@ from statemachine.cluster.reliability import is_node_reliable
 from statemachine.commands import Command
 from statemachine.commands.jobs import ReinstateJob, ReplaceJob, ReplaceLateJob, RevokeJob, StopJob
 from statemachine.commands.origins import Purpose
-from statemachine.feature_levels import JOB_REPLACEMENT, LATE_JOBS
 from statemachine.jobs.lifecycle import is_revocable
 from statemachine.jobs.replacements import may_replace_late_job, may_run_twice
 from statemachine.origins import has_purpose
@@ -37,8 +36,6 @@ MAX_PLACEMENT_WAIT_MS = 180_000
 
 def replace_jobs_of_unreliable_nodes(state: State) -> list[Command]:
     """Requeue unstarted jobs and pipeline jobs of unreachable nodes, replace late jobs, and keep the better job."""
-    if not state.cluster.supports(JOB_REPLACEMENT):
-        return []
     return [*_plan_replacements(state), *_plan_returns(state), *_plan_late_replacements(state)]
 
 
@@ -71,7 +68,7 @@ def will_job_be_moved(state: State, job: Job) -> bool:
 
 
 def _is_controller_active(state: State) -> bool:
-    return state.cluster.supports(JOB_REPLACEMENT) and not state.is_paused and state.controller("replacement").enabled
+    return not state.is_paused and state.controller("replacement").enabled
 
 
 def _plan_replacements(state: State) -> Iterator[Command]:
@@ -97,8 +94,6 @@ def _needs_replacement(state: State, job: Job) -> bool:
 
 def _plan_late_replacements(state: State) -> Iterator[Command]:
     """If a program has become slower everywhere, all of its jobs are late, so each stage has one race at a time."""
-    if not state.cluster.supports(LATE_JOBS):
-        return
     replaced_jobs = map(state.jobs.__getitem__, state.index.replaced_jobs)
     racing_stages = {(job.config, job.work_type) for job in replaced_jobs if job.late}
     for late_job in iter_late_jobs(state):

@@ -13,7 +13,6 @@ from functools import partial
 
 from statemachine.commands import Command, encode_command
 from statemachine.commands.peers import ReportPeerConnection
-from statemachine.feature_levels import DISCONNECTED_VOTERS
 from statemachine.replica import Replica, ReplicaError, ReplicaStatus
 from statemachine.schema.peers import SSH
 from statemachine.state import State
@@ -35,8 +34,6 @@ def plan_connection_reports(
     state: State, unreachable: Collection[str], unconfirmed: Collection[str] = ()
 ) -> list[Command]:
     """Mark the `unreachable` voters as disconnected, keep the marks of `unconfirmed` voters, and clear the others."""
-    if not state.cluster.supports(DISCONNECTED_VOTERS):
-        return []
     marked_nodes = state.index.disconnected
     voters = {*unreachable, *marked_nodes.intersection(unconfirmed)}
     nodes = {name for name in voters if name in state.peers}

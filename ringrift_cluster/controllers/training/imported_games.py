@@ -14,7 +14,6 @@ from msgspec.structs import replace
 from statemachine import queries
 from statemachine.accounting.omitted_games import is_omitted, list_omissions
 from statemachine.accounting.program_limits import WINDOW_GAMES, apply_size_limit, find_size_limit
-from statemachine.feature_levels import IMPORT_QUEUES
 from statemachine.models.baseline_checks import list_validation_items_and_next_name
 from statemachine.schema.artifacts import Artifact
 from statemachine.schema.figures import Totals
@@ -67,8 +66,6 @@ def waits_for_baseline_check(state: State, key: str, config: GameConfig) -> bool
 
 def plan_import_generation(state: State, key: str, config: GameConfig, totals: Totals) -> ImportGeneration | None:
     """Return the next files of the queue with the games before them, or None if no queued file is available."""
-    if not state.cluster.supports(IMPORT_QUEUES):
-        return None
     queued_files: list[Artifact] = []
     games, max_games = 0, apply_size_limit(state, key, WINDOW_GAMES, count_games_of_largest_generation(config))
     last_seq = state.cluster.seq

@@ -55,7 +55,6 @@ from statemachine.evaluation.equal_time import is_equal_time_test
 from statemachine.evaluation.gauntlets import get_regression_check_name_and_opponent
 from statemachine.evaluation.mature_gates import adapt_gate_to_age
 from statemachine.evaluation.reviews import get_review
-from statemachine.feature_levels import REPEATABLE_GATING
 from statemachine.models.registry import (
     UNGATED,
     get_failed_gauntlets_of_candidate,
@@ -172,8 +171,8 @@ def list_untested_candidates(state: State, key: str) -> list[str]:
         for digest in queries.candidate_digests(state, key)
         if not get_failed_gauntlets_of_candidate(state.models[digest]) and digest not in withheld
     ]
-    if not state.cluster.supports(REPEATABLE_GATING) or not waiting:
-        return waiting  # Below level 2, a candidate whose file is lost is rejected by abandoning its match.
+    if not waiting:
+        return []
     undecided = _find_inconclusive_gating_matches(state, key)
     return [digest for digest in waiting if digest not in undecided and is_promotable_file(state, digest)]
 
@@ -242,20 +241,19 @@ def _promote_first_model_or_start_gating(state: State, key: str, config: GameCon
         # An undecided match would otherwise be extended indefinitely, and the config would never pause.
         return obstacle
 
-    if state.cluster.supports(REPEATABLE_GATING):
-        inconclusive_tests = _find_inconclusive_gating_matches(state, key)
-        for digest in reversed(validated):
-            test = inconclusive_tests.get(digest)
-            if test is None or not is_promotable_file(state, digest):
-                continue
-            if not may_start_routine_match(state, key, config):
-                obstacle = _NO_MATCH_TIME
-                break
-            has_champion_changed = test.spec.opponent != rated_player_name(champion, config)
-            if has_champion_changed or test.matches_expired or _describe_changed_conditions(state, config, test):
-                return [_build_gating_match(state, key, config, digest, champion)]
-            if not is_book_of_gauntlet_exhausted(state, config, test):
-                return [ResumeGauntlet(test.spec.gauntlet, total_games(test.tally) + config.gate.cap_games)]
+    inconclusive_tests = _find_inconclusive_gating_matches(state, key)
+    for digest in reversed(validated):
+        test = inconclusive_tests.get(digest)
+        if test is None or not is_promotable_file(state, digest):
+            continue
+        if not may_start_routine_match(state, key, config):
+            obstacle = _NO_MATCH_TIME
+            break
+        has_champion_changed = test.spec.opponent != rated_player_name(champion, config)
+        if has_champion_changed or test.matches_expired or _describe_changed_conditions(state, config, test):
+            return [_build_gating_match(state, key, config, digest, champion)]
+        if not is_book_of_gauntlet_exhausted(state, config, test):
+            return [ResumeGauntlet(test.spec.gauntlet, total_games(test.tally) + config.gate.cap_games)]
 
     for digest in _list_candidates_to_retest(state, key, config):
         if digest in validated:
@@ -324,7 +322,7 @@ def _describe_changed_conditions(state: State, config: GameConfig, test: Gauntle
 
 def _is_match_outdated(state: State, test: Gauntlet, champion: str) -> bool:
     """Return whether the champion or its harness has changed since a gating match started."""
-    if not state.cluster.supports(REPEATABLE_GATING) or participant_model_digest(test.spec.opponent) == champion:
+    if participant_model_digest(test.spec.opponent) == champion:
         return True
     model = state.models.get(champion)
     return model is None or model.promoted_at_ms > test.started_at_ms

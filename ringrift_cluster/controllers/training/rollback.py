@@ -17,17 +17,15 @@ from ringrift_cluster.controllers.evaluation.gauntlets import (
 from ringrift_cluster.controllers.evaluation.pairings import (
     rated_player_name,
 )
-from ringrift_cluster.controllers.training.trend_games import advance_trend, queue_watch_games
+from ringrift_cluster.controllers.training.trend_games import advance_trend
 from ringrift_cluster.controllers.work_items import is_available
 from ringrift_cluster.scheduler.match_budget import may_start_routine_match
 from statemachine import queries
 from statemachine.commands import AttributedCommand, Command
 from statemachine.commands.models import RollbackModel
 from statemachine.commands.origins import Purpose
-from statemachine.earlier_levels.regressions import check_ungated_champions_for_regression
 from statemachine.evaluation.gauntlets import get_regression_check_name_and_opponent
 from statemachine.evaluation.reviews import get_review
-from statemachine.feature_levels import INDEPENDENT_STAGES, REGRESSION_CHECKS
 from statemachine.models.registry import participant_model_digest
 from statemachine.origins import add_test_origin, build_pipeline_origin
 from statemachine.schema.gauntlets import Gauntlet, GauntletStatus
@@ -40,13 +38,10 @@ from statemachine.work.availability import lacks_copy_for_promotion
 
 def check_champion_regressions(state: State) -> list[Command]:
     """Measure the strength trend of each config, and roll back a new champion that is weaker than its predecessor."""
-    if not state.cluster.supports(REGRESSION_CHECKS):
-        return []
     commands: list[Command] = []
     for key, config in state.configs().items():
         if config.enabled:
             commands += advance_trend(state, key, config)
-            commands += _queue_ungated_champion_check_games(state, key, config)
             commands += check_champion_for_regression(state, key, config)
     return commands
 
@@ -81,14 +76,6 @@ def check_champion_for_regression(state: State, key: str, config: GameConfig) ->
     return []
 
 
-def _queue_ungated_champion_check_games(state: State, key: str, config: GameConfig) -> list[Command]:
-    """Queue the next games from which the regression alert of a champion without a gating match is computed."""
-    comparison, _ = check_ungated_champions_for_regression(state, key, config)
-    if comparison is None or comparison.is_regression or not may_start_routine_match(state, key, config):
-        return []
-    return queue_watch_games(state, key, config, comparison.model.digest, comparison.reference.digest)
-
-
 def _start_regression_check(
     state: State, config: GameConfig, champion: Model, name: str, predecessor: str
 ) -> list[Command]:
@@ -119,7 +106,5 @@ def _roll_back_champion(state: State, champion: Model, test: Gauntlet, predecess
     result = f"{won + drawn / 2:g} points in {won + drawn + lost} games"
     reason = f"the model scored {result} against the previous champion in {test.spec.gauntlet}"
     rollback = RollbackModel(champion.config, predecessor, champion.digest, reason)
-    if not state.cluster.supports(INDEPENDENT_STAGES):
-        return [rollback]
     # The line of training treats this rollback differently from that of an operator.
     return [AttributedCommand(build_pipeline_origin(Purpose.REGRESSION_CHECK, group=test.spec.gauntlet), rollback)]

@@ -42,7 +42,6 @@ from statemachine.cluster.reliability import is_node_reliable
 from statemachine.commands import Command
 from statemachine.commands.origins import Purpose
 from statemachine.commands.work import CancelWork
-from statemachine.feature_levels import CURRENT_CHAMPION_SELFPLAY, SPEED_MEASUREMENT
 from statemachine.origins import add_item_origin, build_pipeline_origin, has_purpose
 from statemachine.reasons import add_reason_code
 from statemachine.schema.work import LIVE_WORK, WorkStatus
@@ -254,10 +253,7 @@ def _refill_queue(
     totals = state.totals.get(key)
     params = get_params_scheduled_at_game_count(selfplay.params_by_games, totals.champion_game_count if totals else 0)
     is_sized_at_start = selfplay.job_ms or config.training.is_automatic("games_per_job")
-    if is_sized_at_start and state.cluster.supports(SPEED_MEASUREMENT):
-        params["games"] = speeds.AUTO
-    else:
-        params["games"] = str(selfplay.games_per_job)
+    params["games"] = speeds.AUTO if is_sized_at_start else str(selfplay.games_per_job)
     inputs = (Input(name="model", digest=model),)
     stage = apply_depth(state.stored_configs[key], find_current_depth(state, key)).selfplay.stage
     stem = generated_ids.build_selfplay_stem(key)
@@ -286,7 +282,7 @@ def _list_items_of_earlier_models(state: State, key: str, model: str) -> list[st
 
     On a few cores, these items would play all games of the next generation with the weaker model.
     """
-    if not state.cluster.supports(CURRENT_CHAMPION_SELFPLAY) or availability.is_artifact_unavailable(state, model):
+    if availability.is_artifact_unavailable(state, model):
         return []
     models = filter_models_read_by_unfinished_work(state, key, lambda state, digest: digest in state.models)
     names = _list_pending_pipeline_items_that_read(state, key, models - {model})

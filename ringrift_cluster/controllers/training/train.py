@@ -58,7 +58,6 @@ from statemachine.artifacts.removals import list_training_and_preprocessing_item
 from statemachine.commands import Command
 from statemachine.commands.origins import Purpose, RowOrigin
 from statemachine.commands.work import AddWork, AddWork3, AddWork4, CancelWork
-from statemachine.feature_levels import LARGE_TRAINING_WINDOWS, MULTIPLE_OUTPUT_INPUTS, TRAINING_LINES
 from statemachine.models.training_line import find_head, starts_from_head
 from statemachine.models.training_states import (
     explain_if_newer_states_may_exist,
@@ -78,7 +77,6 @@ from statemachine.work import chains
 from statemachine.work.window import build_numbered_game_file_inputs, select_training_window, totals_with_shared_games
 from statemachine.work.window_size import count_games_of_generation, count_window_games, read_trainer_limits
 
-#: Clusters below feature level 6 recognize this text, so it must not change.
 OUTDATED_STATE_REASON = "it might not start from the newest training state"
 OUTDATED_MODEL_REASON = "training now continues from another model"
 
@@ -313,9 +311,9 @@ def _build_items_after_training(
 
 
 def _select_upstream_outputs(state: State, previous: AddWork, stage: Stage) -> list[Take]:
-    """Return the outputs of the previous item that a stage reads. Below feature level 4, that is the first one."""
+    """Return the outputs of the previous item that a stage reads."""
     template, producer = state.template(stage.template), state.template(previous.template)
-    if template is None or producer is None or not state.cluster.supports(MULTIPLE_OUTPUT_INPUTS):
+    if template is None or producer is None:
         return [Take(stage_inputs.DATA, previous.work)]
     return stage_inputs.select_previous_stage_outputs(template, stage.params, previous.work, producer)
 
@@ -341,7 +339,7 @@ def _attach_training_window(state: State, item: AddWork, games: int) -> AddWork 
         if files != select_training_window(state, item.config, games, only_available=True):
             # A window that is given by its size would include the oversized file that this selection omits.
             return _attach_game_files(state, item, files)
-    if len(files) > imported_games.MAX_FILES and state.cluster.supports(LARGE_TRAINING_WINDOWS):
+    if len(files) > imported_games.MAX_FILES:
         if isinstance(item, AddWork4):
             return structs.replace(item, window_games=games)
         return AddWork3(**structs.asdict(item), window_games=games)
@@ -397,7 +395,7 @@ def _cancel_training_if_outdated(state: State, training: Work) -> list[Command]:
         is_outdated = explain_if_newer_states_may_exist(state, key) is not None or not starts_from_head(state, training)
         reason = OUTDATED_STATE_REASON
     else:
-        is_outdated = state.cluster.supports(TRAINING_LINES) and not starts_from_head(state, training)
+        is_outdated = not starts_from_head(state, training)
         reason = OUTDATED_MODEL_REASON
     if not is_outdated:
         return []

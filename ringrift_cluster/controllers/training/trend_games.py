@@ -30,7 +30,6 @@ from statemachine.commands import Command
 from statemachine.commands.origins import Purpose
 from statemachine.commands.trends import RecordTrend, Trend
 from statemachine.evaluation.samples import build_sample
-from statemachine.feature_levels import STRENGTH_TRENDS
 from statemachine.models.training_line import list_models_after
 from statemachine.schema.matches import pair_key
 from statemachine.schema.models import Model
@@ -45,7 +44,7 @@ MAX_FAILED_MODELS = 2
 def advance_trend(state: State, key: str, config: GameConfig) -> list[Command]:
     """Start a config's trend, add a model whose games are complete, or queue games. Branches have no trend."""
     row = state.training_lines.get(key)
-    if not state.cluster.supports(STRENGTH_TRENDS) or row is None or key in state.branches:
+    if row is None or key in state.branches:
         return []
     if not config.gate.watch_games or generated_ids.build_unique_name(generated_ids.WATCH, key) in state.index.unique:
         return []
@@ -71,7 +70,7 @@ def advance_trend(state: State, key: str, config: GameConfig) -> list[Command]:
         return _make_champion_the_reference(state, key, trend, trend_seq)
     if not may_start_trend_games(state, key, config):
         return []
-    return queue_watch_games(state, key, config, player.digest, trend.reference)
+    return _queue_watch_games(state, key, config, player.digest, trend.reference)
 
 
 def _make_champion_the_reference(state: State, key: str, trend: Trend, trend_seq: int) -> list[Command]:
@@ -84,7 +83,7 @@ def _make_champion_the_reference(state: State, key: str, trend: Trend, trend_seq
     return [RecordTrend(key, new_trend, trend_seq)]
 
 
-def queue_watch_games(state: State, key: str, config: GameConfig, model: str, reference: str) -> list[Command]:
+def _queue_watch_games(state: State, key: str, config: GameConfig, model: str, reference: str) -> list[Command]:
     """Queue the next job of the `watch_games` games between two models. A config has one such job at a time."""
     unique = generated_ids.build_unique_name(generated_ids.WATCH, key)
     if unique in state.index.unique or not is_available(state, model) or not is_available(state, reference):

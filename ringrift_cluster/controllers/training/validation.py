@@ -36,8 +36,6 @@ from statemachine.commands import Command
 from statemachine.commands.models import RefuseModel
 from statemachine.commands.origins import Purpose
 from statemachine.commands.work import CancelWork
-from statemachine.earlier_levels.training_lines import has_replaced_network
-from statemachine.feature_levels import BASELINE_CHECKS, TRAINING_LINES
 from statemachine.jobs.results import match_id_of_job
 from statemachine.models.baseline_checks import find_failed_validation_item, list_validation_items_and_next_name
 from statemachine.models.registry import may_skip_gating_match
@@ -132,21 +130,11 @@ def may_become_first_champion(state: State, key: str, digest: str) -> bool:
     """Return whether a candidate is likely to become the first champion of its config."""
     if not may_skip_gating_match(state, digest):
         return False
-    if not state.cluster.supports(BASELINE_CHECKS):
-        return True
     return is_available(state, digest) and find_failed_validation_item(state, key, digest) is None
 
 
 def _determine_baseline_check_result(state: State, key: str, config: GameConfig, digest: str) -> BaselineCheckResult:
-    # From feature level 6 on, the state machine rejects such a candidate when its config changes the line of training.
-    checks_network = state.controller("validation").enabled and not state.cluster.supports(TRAINING_LINES)
-    if checks_network and has_replaced_network(state, key, digest):
-        return BaselineCheckResult("the config has changed to a network of another size")
-    if (
-        not state.cluster.supports(BASELINE_CHECKS)
-        or not config.gate.baselines
-        or not state.controller("validation").enabled
-    ):
+    if not config.gate.baselines or not state.controller("validation").enabled:
         return BaselineCheckResult("")
     champion = queries.champion_digest(state, key)
     if not champion and state.models[digest].work:

@@ -16,7 +16,6 @@ from collections.abc import Collection, Iterable, Mapping
 from msgspec import Struct
 from msgspec.structs import replace
 
-from statemachine.feature_levels import BLOCKED_PILOTS
 from statemachine.nodes.rentals import (
     MAX_TRIAL_MACHINES,
     machine_name_prefix,
@@ -206,7 +205,7 @@ def _record_batch_job_start_or_requeue(name: str, old: Rental, state: State, rep
 def _record_pilot_block(name: str, old: Rental, state: State, report: ProviderMachineListing) -> Rental:
     """Record why and since when a queued pilot is blocked. A failed pilot keeps its reason, which an alert quotes."""
     is_unlisted = old.is_queued and name not in report.copies
-    if not state.cluster.supports(BLOCKED_PILOTS) or old.node == "failed" or is_unlisted:
+    if old.node == "failed" or is_unlisted:
         return old
     block = report.blocked.get(name)
     if block is None or not old.is_queued:

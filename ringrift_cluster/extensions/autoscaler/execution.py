@@ -11,7 +11,7 @@ import logging
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 
-from msgspec import UNSET, UnsetType
+from msgspec import UNSET
 from msgspec.structs import replace
 
 from ringrift_cluster.extensions.autoscaler.costs import get_node_join_timeout_ms
@@ -39,7 +39,6 @@ from ringrift_cluster.security.secret_text import generate_secret, hash_secret
 from ringrift_cluster.supervise import CommandRejected
 from statemachine.commands.peers import DrainPeer, LeavePeer, RemovePeer
 from statemachine.commands.tokens import CreateEphemeralJoinToken, CreateToken, RevokeToken
-from statemachine.feature_levels import PRICE_HISTORY, TERMINATION_CONSENT
 from statemachine.nodes.rentals import machine_name_prefix
 from statemachine.replica import Replica, ReplicaError
 from statemachine.settings import Autoscaling, Machine, Rented
@@ -134,9 +133,7 @@ class ScalingPlanExecutor:
                 await self._rent_machine(provider, policy, offer)
 
     async def _mark_machine_for_termination(self, name: str, machine: Machine, reason: str) -> None:
-        terms = replace(_get_rental_terms(machine), ending=reason)
-        if (await self._replica.read(lambda state: state.cluster.supports(TERMINATION_CONSENT))).value:
-            terms = replace(terms, ended_by="autoscaler", may_lose_files=False)
+        terms = replace(_get_rental_terms(machine), ending=reason, ended_by="autoscaler", may_lose_files=False)
         if await self._writer.replace_inventory_entry(name, replace(machine, rented=terms), machine):
             self.last_termination_ms = self._replica.status().clock_ms
             log.info("event=machine_ending machine=%s reason=%s", name, reason)
@@ -145,10 +142,7 @@ class ScalingPlanExecutor:
         """Add a new machine to the inventory, then ask the provider to create it."""
         status = self._replica.status()
         name = f"{machine_name_prefix(status.cluster_id)}{self._fresh_name()}"
-        supports_exact_price = (await self._replica.read(lambda state: state.cluster.supports(PRICE_HISTORY))).value
-        exact_price: str | UnsetType = UNSET
-        if offer.price_per_hour and supports_exact_price:
-            exact_price = offer.price_per_hour
+        exact_price = offer.price_per_hour or UNSET
         machine = Machine(rented=Rented(offer.type, offer.cents, status.clock_ms, price_per_hour=exact_price))
         if await self._writer.replace_inventory_entry(name, machine, None):
             log.info("event=machine_wanted machine=%s type=%s cents=%d", name, offer.type, offer.cents)

@@ -16,7 +16,6 @@ from ringrift_cluster.extensions.autoscaler.machine_types import (
 )
 from ringrift_cluster.extensions.autoscaler.offers import MachineOffer, describe_shortfall_of_closest_offer
 from ringrift_cluster.extensions.autoscaler.trials import RentedMachineAssessment
-from statemachine.feature_levels import PILOTS
 from statemachine.nodes.rentals import suspended_machine_types
 from statemachine.schema.peers import Peer, PeerStatus
 from statemachine.settings import Autoscaling, Rentals, Rented
@@ -288,9 +287,7 @@ class _LaunchPlanner:
     def _iter_offers_within_type_limits(self, offers: Sequence[MachineOffer]) -> Iterator[MachineOffer]:
         """Yield the types of which the provider allows another machine, and record why the others are skipped."""
         for offer in offers:
-            if offer.is_batch_queue_job and not self._state.cluster.supports(PILOTS):
-                self.reasons.append(f"{offer.type} pilots require feature level {PILOTS}")
-            elif 0 < offer.max_running <= self._existing[offer.type]:
+            if 0 < offer.max_running <= self._existing[offer.type]:
                 self.reasons.append(f"{offer.type} is at its limit (max_running is {offer.max_running})")
             elif 0 < offer.max_queued <= self._queued[offer.type]:
                 self.reasons.append(f"the queue of {offer.type} is full (max_queued is {offer.max_queued})")

@@ -7,7 +7,7 @@ from collections.abc import Collection
 
 from msgspec.structs import replace
 
-from statemachine.commands.cluster import get_max_setting_chars
+from statemachine.commands.cluster import MAX_SETTING_CHARS
 from statemachine.settings import Rentals
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.autoscaling import MachineTypeRecord
@@ -17,7 +17,7 @@ from statemachine.settings.autoscaling import MachineTypeRecord
 MIN_DEPARTED_RECORDS = 100
 
 
-def drop_excess_records(rentals: Rentals, inventory: Collection[str], level: int, max_nodes: int = 0) -> Rentals:
+def drop_excess_records(rentals: Rentals, inventory: Collection[str], max_nodes: int = 0) -> Rentals:
     """Drop the oldest records of departed machines, and then of machine types, until the setting fits.
 
     The budgets need neither: the cost of a departed machine is in `cent_ms`. A machine that reappears without a record
@@ -37,7 +37,7 @@ def drop_excess_records(rentals: Rentals, inventory: Collection[str], level: int
         )
 
     def fits_after_dropping(count: int) -> bool:
-        return len(settings_codec.encode(drop_oldest(count)).encode()) <= get_max_setting_chars(level)
+        return len(settings_codec.encode(drop_oldest(count)).encode()) <= MAX_SETTING_CHARS
 
     drop_count = max(len(departed) - max(MIN_DEPARTED_RECORDS, 2 * max_nodes), 0)
     if not fits_after_dropping(drop_count):

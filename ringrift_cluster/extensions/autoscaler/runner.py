@@ -31,7 +31,6 @@ from ringrift_cluster.extensions.autoscaler.reconcile import (
 from ringrift_cluster.extensions.autoscaler.record_limits import drop_excess_records
 from ringrift_cluster.extensions.autoscaler.state_writer import ScalingStateWriter
 from ringrift_cluster.supervise import CommandRejected, TaskReport
-from statemachine.feature_levels import MACHINE_TYPE_RECORDS, PILOTS, RENTAL_RECORDS
 from statemachine.replica import Replica, ReplicaError
 from statemachine.secret_values import find_secret_ids, resolve_reference
 from statemachine.settings import Autoscaling, Rentals
@@ -129,9 +128,6 @@ class Autoscaler:
         Raises ReplicaError, CommandRejected or ProviderFailed.
         """
         setting = (await self._replica.read(lambda state: state.autoscaling)).value
-        if setting != self._setting:
-            rentals = replace(self._leader_state.rentals, types={})
-            self._leader_state = replace(self._leader_state, rentals=rentals)
         self._setting = setting
         values = await self._replica.read_secrets(find_secret_ids(setting.provider))
         command = tuple(resolve_reference(argument, values) for argument in setting.provider)
@@ -184,9 +180,6 @@ class Autoscaler:
         leader_state = replace(self._leader_state, rentals=self._select_current_records(state))
 
         unavailable_types = executor.get_unavailable_machine_types()
-        pilot_types = set()
-        if state.cluster.supports(PILOTS):
-            pilot_types = {offer.type for offer in self._offers if offer.is_batch_queue_job}
         view = ProviderStateSnapshot(
             cluster_id=self._replica.status().cluster_id,
             offers=[offer for offer in self._offers if offer.type not in unavailable_types],
@@ -195,7 +188,7 @@ class Autoscaler:
             requested_at_ms=listed_at_ms,
             calls=executor.calls,
             ended_at_ms=executor.last_termination_ms,
-            pilot_types=pilot_types,
+            pilot_types={offer.type for offer in self._offers if offer.is_batch_queue_job},
             all_offers=self._offers,
         )
         plan = build_scaling_plan(state, policy, leader_state, view)
@@ -205,12 +198,9 @@ class Autoscaler:
         return plan
 
     def _select_current_records(self, state: State) -> Rentals:
-        """Return the stored records. The leader's memory supplies those that the cluster could not store."""
-        remembered = self._leader_state.rentals
-        if not state.cluster.supports(RENTAL_RECORDS) or self._outdated_rentals_version == _get_rentals_version(state):
-            return remembered
-        if not state.cluster.supports(MACHINE_TYPE_RECORDS):
-            return replace(state.rentals, types=remembered.types)
+        """Return the stored records, or those in the leader's memory if the leader has failed to store them."""
+        if self._outdated_rentals_version == _get_rentals_version(state):
+            return self._leader_state.rentals
         return state.rentals
 
     async def _refresh_stale_machine_offers(
@@ -247,12 +237,8 @@ class Autoscaler:
 
 def _compute_rentals_update(state: State, policy: Autoscaling, rentals: Rentals) -> tuple[Rentals, int] | None:
     """Return the `rentals` setting to store and the version that it replaces, or None if there is nothing to store."""
-    if not state.cluster.supports(RENTAL_RECORDS):
-        return None
-    if not state.cluster.supports(MACHINE_TYPE_RECORDS):
-        rentals = replace(rentals, types={})
     if rentals != state.rentals:
-        rentals = drop_excess_records(rentals, state.machines(), state.cluster.feature_level, policy.max_nodes)
+        rentals = drop_excess_records(rentals, state.machines(), policy.max_nodes)
     return None if rentals == state.rentals else (rentals, _get_rentals_version(state))
 
 

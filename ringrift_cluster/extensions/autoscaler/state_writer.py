@@ -7,9 +7,8 @@ import logging
 from ringrift_cluster.fleet.inventory import PREFIX
 from ringrift_cluster.supervise import CommandRejected
 from statemachine.commands import Command, command_wire_name, encode_command
-from statemachine.commands.cluster import ChangeSetting, get_max_setting_chars
+from statemachine.commands.cluster import MAX_SETTING_CHARS, ChangeSetting
 from statemachine.errors import Code, Rejected
-from statemachine.feature_levels import LARGE_SETTINGS
 from statemachine.replica import TRANSIENT_ERRORS, Busy, Replica, ReplicaError
 from statemachine.settings import Machine, Rentals
 from statemachine.settings import codec as settings_codec
@@ -36,15 +35,13 @@ class ScalingStateWriter:
     async def save_rentals_setting(self, rentals: Rentals, expected_version: int) -> bool:
         """Store the `rentals` setting, and return whether that succeeded."""
         value = settings_codec.encode(rentals)
-        level = (await self._replica.read(lambda state: state.cluster.feature_level)).value
-        if len(value) <= get_max_setting_chars(level):
+        if len(value) <= MAX_SETTING_CHARS:
             return await self._change_setting("rentals", value, expected_version)
         machine_count = sum(not rental.gone for rental in rentals.machines.values())
-        remedy = "lower autoscaling.max_nodes" if level >= LARGE_SETTINGS else "raise the cluster's feature level"
         self._record_rejection(
             "too_large",
-            f"the records of {machine_count} rented machines exceed the limit of {get_max_setting_chars(level)} "
-            f"characters for the setting `rentals`, so no machines are launched; {remedy}",
+            f"the records of {machine_count} rented machines exceed the limit of {MAX_SETTING_CHARS} "
+            "characters for the setting `rentals`, so no machines are launched; lower autoscaling.max_nodes",
         )
         return False
 

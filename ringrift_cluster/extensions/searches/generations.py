@@ -49,7 +49,6 @@ from statemachine.experiments.searches import (
     map_parameter_names_to_values,
     must_reevaluate_best_candidate,
 )
-from statemachine.feature_levels import SEARCH_OPTIMA
 from statemachine.origins import add_item_origin, build_pipeline_origin
 from statemachine.schema.searches import Search, SearchStatus
 from statemachine.schema.work import OPEN_WORK, Work, WorkStatus
@@ -258,7 +257,7 @@ def _should_estimate_optimum(state: State, search: Search) -> bool:
     Other values may be exact, and the best candidate is then a safer result than parameters that were never evaluated.
     """
     spec = search.spec
-    if not state.cluster.supports(SEARCH_OPTIMA) or spec.evaluation is None or search.best is None:
+    if spec.evaluation is None or search.best is None:
         return False
     # The confirmations and the exported weights must belong to the result that is shown beside them.
     final_items = [*list_reevaluation_work_item_ids(state, search), choose_weights_export_item_id(state, spec.search)]

@@ -13,7 +13,6 @@ from statemachine.commands import Command
 from statemachine.commands.origins import Purpose
 from statemachine.commands.plans import StartPlan
 from statemachine.commands.work import AddWork
-from statemachine.feature_levels import HEURISTIC_PLAYERS
 from statemachine.origins import add_test_origin, build_pipeline_origin
 from statemachine.schema.artifacts import HEURISTIC
 from statemachine.schema.plans import PlanStatus
@@ -27,8 +26,6 @@ CANDIDATE = "candidate"
 
 def start_ab_tests_of_new_weights(state: State) -> list[Command]:
     """Start an SPRT match for the newest heuristic weights of each config, unless such a match is already running."""
-    if not state.cluster.supports(HEURISTIC_PLAYERS):
-        return []
     commands: list[Command] = []
     for key, config in state.configs().items():
         commands += _start_ab_test_of_newest_weights(state, key, config)

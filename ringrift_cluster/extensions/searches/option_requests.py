@@ -23,12 +23,11 @@ from ringrift_cluster.controllers.evaluation.pairings import (
 from ringrift_cluster.extensions.searches.generations import SCORE
 from ringrift_cluster.projects.engine_configs import choose_default_base
 from ringrift_cluster.protocol.base import param_to_string
-from ringrift_cluster.protocol.problems import Problem, format_feature_level_requirement
+from ringrift_cluster.protocol.problems import Problem
 from ringrift_cluster.protocol.searches import SearchStart
 from statemachine.commands.searches import MAX_OPTION_DIMENSIONS, StartOptionSearch, StartSearch
 from statemachine.commands.work import AddWork
 from statemachine.errors import Code
-from statemachine.feature_levels import OPTION_SEARCHES
 from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
 from statemachine.types import Dimension
@@ -56,9 +55,6 @@ def build_option_search(
     state: State, body: SearchStart, search: StartSearch, base_name: str, confirmations: int
 ) -> StartOptionSearch:
     """Return the command in which the dimensions of `search` are options of a base. Raises Problem."""
-    if (level := state.cluster.feature_level) < OPTION_SEARCHES:
-        requirement = format_feature_level_requirement(OPTION_SEARCHES, level)
-        raise Problem(Code.INVALID, f"{StartOptionSearch.feature} {requirement}")
     roster = PlayerNameResolver(state, body.key)
     config = roster.require_config()
     _require_template_with_options(state, config, search.space)

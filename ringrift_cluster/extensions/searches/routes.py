@@ -36,7 +36,7 @@ from ringrift_cluster.extensions.searches.heuristics import build_candidate_eval
 from ringrift_cluster.extensions.searches.inputs import check_search_inputs
 from ringrift_cluster.extensions.searches.option_requests import build_option_search, find_base_of_request
 from ringrift_cluster.protocol.base import Outcome, View, build_struct_from_attributes, param_to_string
-from ringrift_cluster.protocol.problems import Problem, format_feature_level_requirement
+from ringrift_cluster.protocol.problems import Problem
 from ringrift_cluster.protocol.ranges import range_to_dimension
 from ringrift_cluster.protocol.searches import (
     Best,
@@ -70,7 +70,6 @@ from statemachine.experiments.searches import (
     get_result_candidate,
     map_parameter_names_to_values,
 )
-from statemachine.feature_levels import HEURISTIC_PLAYERS, SEARCH_CONFIRMATIONS
 from statemachine.replica import Consistency
 from statemachine.schema.searches import Search, SearchStatus
 from statemachine.state import State
@@ -130,9 +129,8 @@ async def start_search(call: CurrentCall, body: Body[SearchStart]) -> Outcome:
     note = await _validate_evaluation(call, body, command)
     confirmations = body.confirmations
     if confirmations is msgspec.UNSET:
-        level = await read_state(call, lambda state: state.cluster.feature_level)
         # The A/B test that follows a heuristic search already measures the best weights with new games.
-        confirmations = DEFAULT_CONFIRMATIONS if body.evaluation and level >= SEARCH_CONFIRMATIONS else 0
+        confirmations = DEFAULT_CONFIRMATIONS if body.evaluation else 0
     outcome = await commit_command(call, _upgrade_search_command_if_needed(command, confirmations))
     return replace(outcome, result={**outcome.result, "note": note}) if note else outcome
 
@@ -174,12 +172,9 @@ def _prepare_heuristic_tuning(
     """Return the search space and the evaluation work item for tuning the weights of a config's heuristic."""
     if name in state.searches and (existing_spec := state.searches[name].spec).evaluation is not None:
         return space or existing_spec.space, existing_spec.evaluation
-    config, level = state.config(body.key), state.cluster.feature_level
+    config = state.config(body.key)
     if config is None:
         raise build_unknown_config_error(body.key, state.configs())
-    if level < HEURISTIC_PLAYERS:
-        message = f"tuning the weights of a heuristic {format_feature_level_requirement(HEURISTIC_PLAYERS, level)}"
-        raise Problem(Code.INVALID, message)
     template = state.template(config.gate.stage.template)
     space = space or heuristic_weights.find_weight_search_space(template.argv if template else ())
     if not space:

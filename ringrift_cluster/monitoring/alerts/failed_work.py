@@ -13,7 +13,6 @@ from ringrift_cluster.diagnostics.error_lines import advise_on_item_error, find_
 from ringrift_cluster.monitoring.alerts.kinds import AlertKind, format_other_configs
 from ringrift_cluster.projects.missing_modules import find_missing_module
 from statemachine.commands.origins import Purpose
-from statemachine.feature_levels import CLEARED_FAILURES
 from statemachine.origins import has_purpose, is_pipeline_item
 from statemachine.queries import champion_digest
 from statemachine.query_results import Alarm
@@ -88,7 +87,7 @@ def _build_stage_alert(state: State, stage: StageFailures) -> Alarm:
     if not module and has_purpose(item, Purpose.TRAINING) and (advice := suggest_game_files_to_remove(state, item)):
         details += f"; {advice}"
     # The pipeline repeats its work after the remedy, which ends the alert.
-    if state.cluster.supports(CLEARED_FAILURES) and not (module and is_pipeline_item(item)):
+    if not (module and is_pipeline_item(item)):
         selection = item.work if count == 1 else f"{spec.config} --type {spec.work_type}".lstrip()
         details += f"; to clear this alert, run `ringrift-node jobs dismiss {selection}`"
     alert = DEAD_LETTERS.build_alert(count, headline, details, work_type=spec.work_type)

@@ -16,7 +16,6 @@ from ringrift_cluster.diagnostics.error_lines import summarize_error
 from ringrift_cluster.monitoring.alerts.kinds import AlertKind, format_other_configs
 from statemachine.accounting.pause_limits import has_trained_last_generation
 from statemachine.commands.trends import Trend, TrendVerdict
-from statemachine.earlier_levels.regressions import check_ungated_champions_for_regression
 from statemachine.evaluation.elo import describe_if_target_elo_reached
 from statemachine.models.collapses import find_collapse_series
 from statemachine.models.registry import is_initial_champion
@@ -79,7 +78,6 @@ def find_training_progress_alerts(state: State) -> Iterator[Alarm]:
         text += format_other_configs(key, dict(worse))
         yield WORSE_THAN_GUESSING.build_alert(len(worse), text, work_type="training")
     yield from _find_decline_alerts(state, enabled)
-    yield from _find_champion_regression_alerts(state, enabled)
     yield from _find_collapse_alerts(state, enabled)
     stuck = [(key, reasons) for key in enabled if (reasons := tuple(_find_stall_reasons(state, key)))]
     if stuck:
@@ -114,24 +112,6 @@ def _advise_on_decline(state: State, key: str, trend: Trend) -> str:
         if state.keeps_training_state(key):
             advice += ". Training continues from its newest state until you remove the newer training states"
     return advice
-
-
-def _find_champion_regression_alerts(state: State, keys: list[str]) -> Iterator[Alarm]:
-    """Report configs without a gate whose champions have become weaker, in a cluster without strength trends."""
-    reviews = ((key, check_ungated_champions_for_regression(state, key, state.configs()[key])[1]) for key in keys)
-    regressed = [(key, regression) for key, regression in reviews if regression is not None]
-    if regressed:
-        key, (model, reference, won, drawn, lost) = regressed[0]
-        text = (
-            f"{_format_config_count(len(regressed), 'has', 'have')} a champion that regressed; in {key}, "
-            f"g{model.generation} won {won}, drew {drawn} and lost {lost} games against g{reference.generation}"
-        )
-        text += format_other_configs(key, dict(regressed))
-        advice = (
-            f"; the alert clears when a later champion is as strong as g{reference.generation}. To restore that model, "
-            f"run `ringrift-node models rollback {key} g{reference.generation} --reason regression`"
-        )
-        yield REGRESSION.build_alert(len(regressed), text, advice, work_type="training")
 
 
 COLLAPSE = AlertKind("collapse", "A trained model cannot play, or is much weaker than the champion.")

@@ -8,7 +8,6 @@ from msgspec.structs import replace
 
 from ringrift_cluster.monitoring.alerts.kinds import AlertKind
 from ringrift_cluster.protocol.status import Status
-from statemachine.feature_levels import NODE_PROBLEMS
 from statemachine.query_results import Alarm
 
 NODE_DEGRADED = AlertKind(
@@ -30,11 +29,8 @@ def _describe_problems(status: Status) -> Iterator[str]:
     complaints = [text for text in status.complaints if not any(text in alert.sentence for alert in status.alarms)]
     # `status.exposure` is no alert: the operator chose it with --insecure, and a permanent alert would hide new ones.
     yield from filter(None, (status.read_only, *complaints, *status.refused.values()))
-    agent, files = status.managers.job_manager, status.managers.sync_planner
+    agent = status.managers.job_manager
     if status.leader_id is not None and not status.ready and status.halted is None:
         yield "this node has not caught up with the Raft log yet"
     if not agent.healthy:
         yield f"this node cannot run jobs: {agent.not_ready or 'its agent has not joined the cluster yet'}"
-    # At later levels, an error that outlasts the retries raises `storage_failing`.
-    if files.last_error and status.feature_level < NODE_PROBLEMS:
-        yield f"node {status.node_id} could not store or copy a file: {files.last_error}"

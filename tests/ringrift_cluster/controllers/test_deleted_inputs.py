@@ -1,4 +1,4 @@
-"""A pipeline item whose input has been deleted gives up its slot, even at a level that accepts its retry."""
+"""A pipeline item whose input has been deleted gives up its slot, even if it was retried before an upgrade."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ from statemachine.commands.artifacts import ForgetArtifact
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.work import CancelWork, RetryWork
 from statemachine.feature_levels import OBSOLETE_ITEM_CHECKS, SUPPORTED_FEATURE_LEVEL
+from statemachine.types import ReasonCode
 from tests.support.state_machine import (
     CONFIG,
     add_work,
@@ -31,10 +32,9 @@ def test_a_retried_training_item_with_a_deleted_input_is_cancelled() -> None:
         level=OBSOLETE_ITEM_CHECKS - 1,
     )
     cluster.apply_steps(add_work(name, "training", inputs=build_game_inputs("old", "new"), unique=f"training/{CONFIG}"))
-    assert queue_training(cluster.state) == []
     cluster.apply_steps(CancelWork(name), ForgetArtifact(digest_of("old"), "expired"), RetryWork(name))
     # Later levels refuse the retry, but an upgraded cluster may still have such an item.
     cluster.apply_steps(RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL))
     cluster.apply_steps(*queue_training(cluster.state))
-    assert cluster.status(name) == "cancelled"
+    assert cluster.state.work[name].reason_code is ReasonCode.LOST_INPUT
     assert find_unfinished_training_item(cluster.state, CONFIG) is None

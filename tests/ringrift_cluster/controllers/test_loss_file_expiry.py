@@ -7,12 +7,10 @@ import pytest
 from ringrift_cluster.controllers import garbage_collection
 from ringrift_cluster.extensions.autoscaler.policy import list_artifacts_blocking_termination
 from statemachine.artifacts.last_copies import COPY_MS
-from statemachine.commands.artifacts import ForgetArtifact, RegisterArtifact
+from statemachine.commands.artifacts import ForgetArtifact
 from statemachine.commands.jobs import FailJob, LossFile
 from statemachine.commands.models import SkipCandidate
 from statemachine.commands.work import CancelWork
-from statemachine.feature_levels import LOSS_CURVE_FILES
-from statemachine.schema.artifacts import LOSS_CURVES
 from statemachine.settings import Retention
 from statemachine.types import Input
 from tests.support.replacements import address_job, create_cluster, silence_nodes
@@ -70,11 +68,6 @@ def test_the_last_attempt_of_a_model_lasts_as_long_as_the_model_file(monkeypatch
     assert list_jobs_of_expired_files(cluster) == ["w.1"]
     cluster.apply_steps(SkipCandidate(CONFIG, model.digest), ForgetArtifact(model.digest))
     assert list_jobs_of_expired_files(cluster) == ["w.2", "w.1"]
-
-
-def test_no_file_expires_as_loss_curves_at_an_earlier_level():
-    cluster = create_cluster(RegisterArtifact("1" * 64, 100, LOSS_CURVES, CONFIG, "a"), level=LOSS_CURVE_FILES - 1)
-    assert list_jobs_of_expired_files(cluster) == []
 
 
 def test_curves_keep_a_machine_beyond_the_budget_for_only_one_copying_period():

@@ -96,13 +96,13 @@ async def test_a_paused_cluster_is_left_as_it_is_until_it_goes_on() -> None:
         return lambda state: [] if name in state.work else [AddWork(name, "selfplay")]
 
     async with httpx.AsyncClient() as http:
-        policies = {name: (adding(name), 0.01) for name in ("test", "holds")}
+        policies = {name: (adding(name), 0.01) for name in ("test", manager.UPGRADE_CONTROLLER)}
         controllers = ControllerManager(cast(Any, replica), http=http, policies=policies)
         task = asyncio.create_task(controllers.run())
         async with asyncio.timeout(30):
             while min(controllers.reports[name].rounds for name in policies) < 3:
                 await asyncio.sleep(0.001)
-            assert list(replica.machine.state.work) == ["holds"]
+            assert list(replica.machine.state.work) == [manager.UPGRADE_CONTROLLER]
             replica.commit_commands(PauseCluster(paused=False))
             while "test" not in replica.machine.state.work:
                 await asyncio.sleep(0.001)

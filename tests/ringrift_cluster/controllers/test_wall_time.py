@@ -5,7 +5,6 @@ from __future__ import annotations
 from ringrift_cluster.controllers.wall_time import WallTimeReporter
 from statemachine.clock import ClockGap
 from statemachine.commands.cluster import PauseCluster
-from statemachine.feature_levels import CLOCK_GAPS
 from tests.support.state_machine import StateMachineCluster
 
 START_MS = 1_800_000_000_000
@@ -17,10 +16,6 @@ def report_wall_time(cluster: StateMachineCluster, reporter: WallTimeReporter, s
     commands = reporter.plan_report(cluster.state, START_MS + cluster.now_ms + stopped_ms)
     cluster.apply(*commands)
     return len(commands)
-
-
-def test_a_cluster_of_an_earlier_level_gets_no_report() -> None:
-    assert report_wall_time(StateMachineCluster(level=CLOCK_GAPS - 1), WallTimeReporter()) == 0
 
 
 def test_a_new_leader_places_the_gap_before_its_own_entries() -> None:

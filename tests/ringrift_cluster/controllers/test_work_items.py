@@ -6,7 +6,6 @@ import pytest
 
 from ringrift_cluster.controllers.obstacles import Wait
 from ringrift_cluster.controllers.work_items import ItemSeries, choose_next_item_name
-from statemachine.feature_levels import RETRY_AFTER_CHANGE, SUPPORTED_FEATURE_LEVEL
 from statemachine.settings.projects import ProjectVersion
 from tests.support.state_machine import (
     add_work,
@@ -23,18 +22,17 @@ from tests.support.state_machine import (
 
 @pytest.mark.parametrize("failed_item", ["t-0", "shuffle"])
 @pytest.mark.parametrize(
-    ("level", "change", "next_name"),
+    ("change", "next_name"),
     [
-        (SUPPORTED_FEATURE_LEVEL, define_project(ProjectVersion(digest_of("fix"))), "t-1"),
-        (SUPPORTED_FEATURE_LEVEL, define_template(project="othello", nice=1), "t-1"),
-        (SUPPORTED_FEATURE_LEVEL, define_game_config(), "t-1"),
-        (SUPPORTED_FEATURE_LEVEL, define_template("unrelated"), None),
-        (RETRY_AFTER_CHANGE - 1, define_game_config(), None),
+        (define_project(ProjectVersion(digest_of("fix"))), "t-1"),
+        (define_template(project="othello", nice=1), "t-1"),
+        (define_game_config(), "t-1"),
+        (define_template("unrelated"), None),
     ],
 )
-def test_a_change_that_may_fix_a_failure_skips_the_delay(failed_item, level, change, next_name):
+def test_a_change_that_may_fix_a_failure_skips_the_delay(failed_item, change, next_name):
     project = define_project(ProjectVersion(digest_of("bug")))
-    cluster = given(project, define_template(project="othello"), join_node("a"), level=level)
+    cluster = given(project, define_template(project="othello"), join_node("a"))
     cluster.apply_steps(add_work(failed_item, "report", max_attempts=1))
     if failed_item != "t-0":
         cluster.apply_steps(add_work("t-0", "training", depends_on=(failed_item,)))

@@ -9,18 +9,13 @@ import pytest
 from executors.agent.interactive.trial import OriginalJob, Trial
 from ringrift_cluster.diagnostics.reruns import build_rerun_spec
 from ringrift_cluster.protocol.problems import Problem
-from statemachine.commands.jobs import FailJob, SaveCheckpoint
-from statemachine.feature_levels import CHECKPOINT_FALLBACK
+from statemachine.commands.jobs import FailJob
 from tests.support.gangs import add_gang_work, assign_gang, join_gang_node, start_gang
 from tests.support.state_machine import (
     add_claimable_work,
     add_work,
-    assign_work,
     claim_work,
-    digest_of,
-    fail_job,
     given,
-    join_node,
 )
 
 
@@ -36,17 +31,6 @@ def test_the_member_that_failed_a_gang_is_rerun_as_a_single_node(tmp_path):
     trial = Trial(tmp_path, spec.template, {}, {}, original=OriginalJob(spec.job, spec.work, {}, None, False))
     written = json.loads((trial.folder.path / "spec.json").read_text())
     assert (written["nodes"], written["rank"], written["seed"]) == (1, 0, spec.seed)
-
-
-def test_without_a_record_a_job_resumed_from_the_newest_checkpoint_of_an_earlier_job():
-    cluster = given(join_node("a"), add_work("w"), level=CHECKPOINT_FALLBACK - 1)
-    for name in ("first", "second"):
-        cluster.apply_steps(assign_work("w", "a"))
-        job = cluster.job("w")
-        cluster.apply_steps(SaveCheckpoint(job.job, job.fence, digest_of(name), 1), fail_job("w", "preempted"))
-    assert build_rerun_spec(cluster.state, "w.1").checkpoint is None
-    spec = build_rerun_spec(cluster.state, "w.2")
-    assert (spec.checkpoint.digest, spec.latest_checkpoint.digest) == (digest_of("first"), digest_of("second"))
 
 
 def test_a_job_that_cannot_be_rerun_is_refused():

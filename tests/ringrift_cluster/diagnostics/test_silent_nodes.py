@@ -3,13 +3,11 @@
 from __future__ import annotations
 
 import pytest
-from msgspec.structs import asdict
 
 from ringrift_cluster.diagnostics.idle_nodes import explain_node
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
 from statemachine.commands.jobs import ReleaseJob
-from statemachine.commands.peers import JoinEphemeralPeer, RemovePeer
-from statemachine.feature_levels import OUTPUT_UPLOADS
+from statemachine.commands.peers import RemovePeer
 from statemachine.schema.peers import STOPPING
 from statemachine.settings import Timing
 from tests.support.gangs import add_gang_work, assign_gang, join_gang_node
@@ -22,7 +20,6 @@ from tests.support.state_machine import (
     define_template,
     given,
     join_node,
-    start_job,
 )
 
 TIMING = Timing(heartbeat_ms=2_000, suspect_after_ms=10_000, dead_after_ms=20_000, start_within_ms=60_000)
@@ -61,13 +58,3 @@ def test_only_a_report_of_stopping_points_to_the_check_for_clones(report: str) -
     assert [reason.code for reason in node_explanation.reasons] == ["not_ready"]
     for sentence in (node_explanation.sentence, explanation(cluster)):
         assert ("timing.suspect_after_ms" in sentence) == (report == STOPPING)
-
-
-def test_only_a_started_job_on_an_ephemeral_node_may_be_uploading() -> None:
-    level = OUTPUT_UPLOADS - 1
-    permanent = given(join_node("a"), add_work("w"), assign_work("w", "a"), level=level)
-    ephemeral = given(JoinEphemeralPeer(**asdict(join_node("a"))), add_work("w"), assign_work("w", "a"), level=level)
-    assert explanation(ephemeral) == explanation(permanent)
-    for cluster in (permanent, ephemeral):
-        cluster.apply_steps(start_job("w"))
-    assert explanation(ephemeral) != explanation(permanent)

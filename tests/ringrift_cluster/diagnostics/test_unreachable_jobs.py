@@ -18,7 +18,6 @@ from statemachine.commands.jobs import ReinstateJob, ReplaceJob
 from statemachine.commands.origins import Purpose
 from statemachine.commands.peers import DrainPeer
 from statemachine.commands.work import AddWork
-from statemachine.feature_levels import JOB_REPLACEMENT, SUPPORTED_FEATURE_LEVEL
 from tests.support.messages import mentions
 from tests.support.replacements import START_ON_A, TRAINING, add_pipeline_origin, create_cluster, silence_nodes
 from tests.support.state_machine import (
@@ -70,24 +69,23 @@ def test_a_reinstated_job_is_the_first_job_of_its_item(cluster: StateMachineClus
 
 
 @pytest.mark.parametrize(
-    ("item", "setting", "level", "alert_count"),
+    ("item", "setting", "alert_count"),
     [
-        (TRAINING, None, SUPPORTED_FEATURE_LEVEL, 1),
-        (TRAINING, None, JOB_REPLACEMENT - 1, 1),
-        (TRAINING, True, SUPPORTED_FEATURE_LEVEL, 0),
-        (add_work("w", "training"), None, SUPPORTED_FEATURE_LEVEL, 0),
-        (add_pipeline_origin(add_work("w"), Purpose.SELFPLAY), None, SUPPORTED_FEATURE_LEVEL, 0),
+        (TRAINING, None, 1),
+        (TRAINING, True, 0),
+        (add_work("w", "training"), None, 0),
+        (add_pipeline_origin(add_work("w"), Purpose.SELFPLAY), None, 0),
     ],
 )
 def test_only_a_pipeline_that_waits_for_a_lease_has_the_alert(
-    item: AddWork, setting: bool | None, level: int, alert_count: int
+    item: AddWork, setting: bool | None, alert_count: int
 ) -> None:
-    cluster = create_cluster(define_game_config(), item, *START_ON_A, level=level)
+    cluster = create_cluster(define_game_config(), item, *START_ON_A)
     cluster.apply_steps(change_setting(f"config/{CONFIG}", replace(cluster.state.config(CONFIG), replace_jobs=setting)))
     assert not list(find_lease_wait_alerts(cluster.state))
     silence_nodes(cluster, "a")
     names_setting = ["replace_jobs" in alert.sentence for alert in find_lease_wait_alerts(cluster.state)]
-    assert names_setting == [level >= JOB_REPLACEMENT] * alert_count
+    assert names_setting == [True] * alert_count
 
 
 def test_the_builtin_learner_is_also_replaced_for_a_python_game() -> None:

@@ -20,12 +20,12 @@ from ringrift_cluster.diagnostics.waits import explain_stalled_queue
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
 from ringrift_cluster.scheduler.placement import place_work
 from statemachine.commands.branches import BranchSpec, StartBranches
-from statemachine.commands.cluster import ChangeSetting, PauseCluster
+from statemachine.commands.cluster import ChangeSetting, PauseCluster, RaiseFeatureLevel
 from statemachine.commands.configs import PauseConfig, ResumeConfig
 from statemachine.commands.jobs import StopJob
 from statemachine.commands.peers import DrainGpu, DrainPeer, RecordHeartbeats
 from statemachine.commands.work import AddWork, CancelWork, PlaceWork
-from statemachine.feature_levels import STRICT_DEPENDENCIES
+from statemachine.feature_levels import STRICT_DEPENDENCIES, SUPPORTED_FEATURE_LEVEL
 from statemachine.query_results import Why
 from statemachine.settings import Controller
 from statemachine.state import State
@@ -180,6 +180,7 @@ def test_every_waiting_item_can_say_why() -> None:
     assert all(value in sentence for value in ("new racks", "ringrift-node resume"))
     assert reason(given(add_claimable_work("w1")))[1] == "unclaimed"
     without_dependency = given(add_work("w1", depends_on=("w0",)), level=STRICT_DEPENDENCIES - 1)
+    without_dependency.apply_steps(RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL))
     assert reason(without_dependency)[1] == "dependency_missing"
     assert reason(placed(add_work("w0"), depends_on=("w0",)))[1] == "dependency"
     training = given(

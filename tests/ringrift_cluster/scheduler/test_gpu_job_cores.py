@@ -8,7 +8,6 @@ from ringrift_cluster.extensions.autoscaler.offers import build_peer_facts
 from ringrift_cluster.scheduler.gpu_sharing import count_selfplay_jobs_fitting_node
 from ringrift_cluster.scheduler.placement import place_work
 from statemachine.commands.peers import JoinPeer
-from statemachine.feature_levels import GPU_JOB_CORES, SUPPORTED_FEATURE_LEVEL
 from statemachine.types import Gpu, Needs, PeerFacts
 from statemachine.work.eligibility import find_placement_obstacle
 from tests.support.state_machine import StateMachineCluster, add_work, assign_work, define_template, given
@@ -22,9 +21,9 @@ def build_facts(cores: int, gpus: int, slots: int | None = None) -> PeerFacts:
     return PeerFacts(cpu_cores=cores, cpu_slots=cores if slots is None else slots, gpus=cards)
 
 
-def build_cluster(facts: PeerFacts, *steps, level: int = SUPPORTED_FEATURE_LEVEL) -> StateMachineCluster:
+def build_cluster(facts: PeerFacts, *steps) -> StateMachineCluster:
     join = JoinPeer("a", 1, "boot", "follower", "http://a:8770", facts)
-    return given(define_template(), join, *steps, level=level)
+    return given(define_template(), join, *steps)
 
 
 def start_selfplay(name: str = "play", gpu: str = "gpu0") -> tuple:
@@ -56,12 +55,9 @@ def test_a_job_gets_at_most_the_cores_of_its_gpu(facts: PeerFacts, granted_slots
     assert count_selfplay_jobs_fitting_node(state, state.peers["a"], SELFPLAY, lambda _: 4) == jobs
 
 
-@pytest.mark.parametrize(
-    ("work_type", "level"), [("selfplay", GPU_JOB_CORES - 1), ("training", SUPPORTED_FEATURE_LEVEL)]
-)
-def test_other_gpu_jobs_keep_their_number_of_threads(work_type: str, level: int) -> None:
-    steps = add_work("job", work_type, needs=SELFPLAY), assign_work("job", "a", ("gpu0",))
-    assert build_cluster(build_facts(2, 1), *steps, level=level).state.jobs["job.1"].needs == SELFPLAY
+def test_a_training_job_keeps_its_number_of_threads() -> None:
+    steps = add_work("job", "training", needs=SELFPLAY), assign_work("job", "a", ("gpu0",))
+    assert build_cluster(build_facts(2, 1), *steps).state.jobs["job.1"].needs == SELFPLAY
 
 
 @pytest.mark.parametrize(

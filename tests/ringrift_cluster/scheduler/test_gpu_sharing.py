@@ -11,10 +11,9 @@ from ringrift_cluster.scheduler.gpu_sharing import (
     compute_selfplay_job_targets_by_node,
     fit_relative_gpu_speeds,
 )
-from statemachine.feature_levels import SPEED_MEASUREMENT, SUPPORTED_FEATURE_LEVEL
+from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from statemachine.schema.figures import Speed, speed_key
 from statemachine.types import Needs
-from statemachine.versioned_structs import convert_to_feature_level
 from tests.support.state_machine import StateMachineCluster, change_setting, given, join_node
 
 GIB = 1 << 30
@@ -57,10 +56,6 @@ def test_old_speeds_are_measured_again_and_short_jobs_are_ignored() -> None:
     assert build_max_jobs_per_gpu_function(measured(100, 90, work_type="evaluation").state)(CARD) == 1
 
 
-def test_below_feature_level_2_the_limits_alone_decide() -> None:
-    assert build_max_jobs_per_gpu_function(given(level=SPEED_MEASUREMENT - 1).state)(CARD) == 16
-
-
 def test_speeds_of_gpus_are_compared_although_each_config_ran_on_few_of_them() -> None:
     units = {"a": 1, "b": 10, "c": 100, "d": 7, "e": 3, "f": 30}
     rates = {("NVIDIA H100", 1): 50, ("NVIDIA H100", 2): 40, (CARD, 1): 9}
@@ -96,7 +91,7 @@ def test_a_second_job_is_tried_once_the_configs_that_exist_were_measured(
     cluster = given()
     config = settings_profiles.fleet_profile()["config/hex8_2p"]
     for number in range(configs):
-        cluster.apply_steps(change_setting(f"config/c{number}", convert_to_feature_level(config, 2)))
+        cluster.apply_steps(change_setting(f"config/c{number}", config))
     for number in range(played):
         row = Speed("selfplay", f"c{number}", CARD, 1, (100,) * jobs, cluster.now_ms)
         cluster.state.speeds[speed_key("selfplay", row.config, CARD, 1)] = row

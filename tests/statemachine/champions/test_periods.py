@@ -11,9 +11,8 @@ from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.gauntlets import ConcludeGauntlet, StartGauntlet
 from statemachine.commands.models import PromoteModel, RollbackModel
 from statemachine.commands.orphans import RegisterOrphan
-from statemachine.earlier_levels.regressions import check_ungated_champions_for_regression
 from statemachine.errors import Code
-from statemachine.feature_levels import CHAMPION_PERIODS, STRENGTH_TRENDS, SUPPORTED_FEATURE_LEVEL
+from statemachine.feature_levels import CHAMPION_PERIODS, SUPPORTED_FEATURE_LEVEL
 from statemachine.schema.champions import ChampionPeriod
 from statemachine.schema.models import ModelStatus
 from statemachine.settings import Limits
@@ -155,12 +154,10 @@ def test_a_rollback_records_the_spending_at_its_own_time():
 
 
 def test_the_line_of_champions_skips_undone_promotions():
-    cluster = start_cluster(level=STRENGTH_TRENDS - 1)
+    cluster = start_cluster()
     for name in "abc":
         promote(cluster, name, "ungated")
     roll_back(cluster, "b")
-    comparison, _ = check_ungated_champions_for_regression(cluster.state, CONFIG, cluster.state.config(CONFIG))
-    assert (NAMES[comparison.model.digest], NAMES[comparison.reference.digest]) == ("b", "a")
     promote(cluster, "d")
     assert [NAMES[digest] for digest in iter_line_of_champions(cluster.state, CONFIG)] == ["d", "b", "a"]
     roll_back(cluster, "c")

@@ -34,14 +34,13 @@ from statemachine.evaluation.elo import (
 )
 from statemachine.evaluation.pair_results import RatedGames, select_rated_games
 from statemachine.evaluation.strength_fit import SCALE
-from statemachine.feature_levels import HIGH_TARGETS, RECORDED_RATINGS, TARGET_ELO
+from statemachine.feature_levels import HIGH_TARGETS, TARGET_ELO
 from statemachine.query_results import Ranking
 from statemachine.schema.matches import PairStanding, pair_key
 from statemachine.settings.codec import required_feature_level
 from statemachine.tallies import add_match_to_standing
 from statemachine.types import Evidence, MatchResult, Tally
 from statemachine.versioned_structs import find_field_above_feature_level
-from tests.support.messages import integers_in
 from tests.support.state_machine import (
     CONFIG,
     StateMachineCluster,
@@ -417,30 +416,6 @@ def test_the_sums_of_a_config_are_read_again_only_after_one_of_them_was_written(
     assert [row.matches for row in get_config_match_results(cluster.state, CONFIG).standings] == [2]
 
 
-def test_before_ratings_are_recorded_the_target_is_compared_with_a_new_fit():
-    cluster = given(
-        define_template(),
-        define_game_config(),
-        *train_candidate("m"),
-        *train_candidate("n"),
-        level=RECORDED_RATINGS - 1,
-    )
-    assert describe_if_target_elo_reached(cluster.state, "hex8_4p") == ""
-    config = replace(cluster.state.configs()[CONFIG], target_elo=600)
-    cluster.apply_steps(change_setting(f"config/{CONFIG}", config))
-    assert describe_if_target_elo_reached(cluster.state, CONFIG) == "", "it has no champion"
-    cluster.apply_steps(PromoteModel(CONFIG, digest_of("m"), "", Evidence("initial")))
-    cluster.apply_steps(
-        RecordMatch("m1", CONFIG, build_pair_result(participant("m"), participant("n"), wins=90, losses=10))
-    )
-    assert describe_if_target_elo_reached(cluster.state, CONFIG) == "", "no games tie it to a baseline"
-    cluster.apply_steps(RecordMatch("m2", CONFIG, build_pair_result(participant("m"), "random", wins=90, losses=10)))
-    rating, target = integers_in(describe_if_target_elo_reached(cluster.state, CONFIG))
-    assert (rating // 100, target) == (7, 600)
-    cluster.apply_steps(RecordMatch("m3", CONFIG, build_pair_result(participant("m"), "random", wins=10, losses=90)))
-    assert describe_if_target_elo_reached(cluster.state, CONFIG) == ""
-
-
 def test_a_model_is_ranked_by_its_most_played_mode():
     def row(participant, games, status="champion"):
         return Ranking(participant, 0.0, 0.0, games, 0, 0, games, anchored=False, status=status)
@@ -463,6 +438,7 @@ def test_weights_of_a_heuristic_are_rated_and_are_no_model():
 def test_the_target_is_compared_with_the_recorded_rating():
     cluster = given(define_template(), define_game_config(), *train_candidate("m"), *train_candidate("n"))
     cluster.apply_steps(change_setting(f"config/{CONFIG}", replace(cluster.state.configs()[CONFIG], target_elo=600)))
+    assert not describe_if_target_elo_reached(cluster.state, CONFIG), "the config has no champion"
     cluster.apply_steps(PromoteModel(CONFIG, digest_of("m"), "", Evidence("initial")))
     cluster.apply_steps(RecordMatch("m1", CONFIG, build_pair_result(participant("m"), "random", wins=90, losses=10)))
     assert not describe_if_target_elo_reached(cluster.state, CONFIG)

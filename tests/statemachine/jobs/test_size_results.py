@@ -390,14 +390,11 @@ def test_a_limited_window_is_not_rounded_up_to_whole_files() -> None:
     assert [file.digest for file in files] == digests[2:4]
 
 
-def test_an_earlier_level_stores_nothing_and_limits_only_generations() -> None:
+def test_an_earlier_level_stores_nothing() -> None:
     cluster = SizedCluster(PROGRAM_LIMITS - 1)
-    window_games = cluster.count_window()
     cluster.succeed(1_000)
-    assert cluster.count_trainable() == math.inf
     cluster.succeed(2_000, capacity=1_600)
     cluster.fail(4_000)
-    assert (cluster.count_window(), cluster.count_trainable()) == (window_games, 1_600)
     assert not cluster.state.timings[CONFIG].limits
 
 

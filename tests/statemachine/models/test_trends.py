@@ -56,7 +56,8 @@ class TrendCluster(LineCluster):
     def change_gate(self, **fields: object) -> None:
         config = self.state.stored_configs[CONFIG]
         self.apply_steps(change_setting(f"config/{CONFIG}", replace(config, gate=replace(config.gate, **fields))))
-        self.run_controller()
+        if self.state.cluster.supports(STRENGTH_TRENDS):
+            self.run_controller()
 
     def run_controller(self):
         commands = advance_trend(self.state, CONFIG, self.state.config(CONFIG))

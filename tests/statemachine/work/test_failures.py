@@ -71,14 +71,13 @@ def add_champion(cluster: StateMachineCluster) -> None:
     cluster.apply_steps(*produce_models(add_work("first", "initial", template="other"), "m"), promotion)
 
 
-@pytest.mark.parametrize("level", [CLEARED_FAILURES - 1, SUPPORTED_FEATURE_LEVEL])
-def test_the_alert_names_the_config_the_stage_the_exception_and_the_next_commands(level):
-    cluster = build_cluster(level)
+def test_the_alert_names_the_config_the_stage_the_exception_and_the_next_commands():
+    cluster = build_cluster()
     fail(cluster, "w", "training")
     (alarm,) = find_state_alerts(cluster.state)
     assert (alarm.config, alarm.work_type, alarm.work) == (CONFIG, "training", "w")
     assert mentions(alarm.sentence, CONFIG, "training", "KeyError: 'lr' (net/train.py:41)", "logs w", "jobs rerun w")
-    assert ("jobs dismiss w" in alarm.sentence) == (level >= CLEARED_FAILURES)
+    assert "jobs dismiss w" in alarm.sentence
     assert "KeyError" not in alarm.headline, "the webhook must not receive a program's output"
 
 

@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-import pytest
 from msgspec.structs import replace
 
 from ringrift_cluster.controllers.evaluation.audits import queue_evaluation_spot_checks
 from ringrift_cluster.monitoring.alerts.deviations import compare_repeated_evaluations
 from statemachine.commands.artifacts import ForgetArtifact, RegisterArtifact
 from statemachine.commands.matches import RecordMatch
-from statemachine.feature_levels import MATCH_AUDITS, SUPPORTED_FEATURE_LEVEL, TEST_CONDITIONS
 from statemachine.types import Input
 from statemachine.work.chains import NEXT_ITEM, TRAINING_ITEM
 from tests.support.state_machine import (
@@ -27,16 +25,13 @@ from tests.support.state_machine import (
 )
 
 
-def evaluated(
-    permille: int = 1000, level: int = SUPPORTED_FEATURE_LEVEL, params: dict[str, str] | None = None
-) -> StateMachineCluster:
+def evaluated(permille: int = 1000, params: dict[str, str] | None = None) -> StateMachineCluster:
     """Build a cluster with two nodes and an evaluation that node `a` completed."""
-    cluster = given(join_node("a"), join_node("b"), define_game_config(), level=level)
-    if level >= MATCH_AUDITS:
-        config = cluster.state.configs()[CONFIG]
-        cluster.apply_steps(
-            change_setting(f"config/{CONFIG}", replace(config, gate=replace(config.gate, audit_permille=permille)))
-        )
+    cluster = given(join_node("a"), join_node("b"), define_game_config())
+    config = cluster.state.configs()[CONFIG]
+    cluster.apply_steps(
+        change_setting(f"config/{CONFIG}", replace(config, gate=replace(config.gate, audit_permille=permille)))
+    )
     result = build_pair_result("heuristic", "random", 3, 1)
     cluster.apply_steps(
         add_work("e", "evaluation", params=params or {"groups": "4"}),
@@ -46,15 +41,13 @@ def evaluated(
     return cluster
 
 
-@pytest.mark.parametrize("level", [TEST_CONDITIONS - 1, SUPPORTED_FEATURE_LEVEL])
-def test_another_node_repeats_an_evaluation_with_its_seed_and_once(level: int):
-    cluster = evaluated(level=level)
-    *pins, again = queue_evaluation_spot_checks(cluster.state)
-    assert len(pins) == (1 if level >= TEST_CONDITIONS else 0)
+def test_another_node_repeats_an_evaluation_with_its_seed_and_once():
+    cluster = evaluated()
+    pin, again = queue_evaluation_spot_checks(cluster.state)
     assert again.needs.peers == ("b",)
     assert again.params["groups"] == "4"
     assert again.params["seed"].isdecimal()
-    cluster.apply_steps(*pins, again)
+    cluster.apply_steps(pin, again)
     assert queue_evaluation_spot_checks(cluster.state) == []
     cluster.apply_steps(
         assign_work(again.work, "b"), complete_job(again.work, match=build_pair_result("heuristic", "random", 3, 1))
@@ -72,7 +65,6 @@ def test_the_parameters_of_a_user_do_not_make_an_audit_a_stage_of_training():
 
 def test_no_audit_when_disabled_or_uninformative():
     assert queue_evaluation_spot_checks(evaluated(permille=0).state) == []
-    assert queue_evaluation_spot_checks(evaluated(level=MATCH_AUDITS - 1).state) == []
     alone = evaluated()
     alone.advance_time(200_000, beating=("a",))
     assert queue_evaluation_spot_checks(alone.state) == [], "no other node is there"

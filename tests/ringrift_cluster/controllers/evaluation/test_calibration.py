@@ -12,7 +12,6 @@ from msgspec.structs import replace
 from ringrift_cluster.controllers.evaluation.calibration import MIN_GAMES
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.jobs import CompleteJob
-from statemachine.feature_levels import SEAT_COUNTS, SUPPORTED_FEATURE_LEVEL
 from statemachine.schema.gauntlets import GauntletStatus
 from statemachine.schema.jobs import Job
 from statemachine.settings import codec as settings_codec
@@ -27,8 +26,8 @@ class OneSided(Fleet):
     strength.
     """
 
-    def __init__(self, strength: float, seats_a: int | str | None = None, level: int = SUPPORTED_FEATURE_LEVEL) -> None:
-        super().__init__(peers=2, slots=2, level=level)
+    def __init__(self, strength: float, seats_a: int | str | None = None) -> None:
+        super().__init__(peers=2, slots=2)
         self.strength, self.rng = strength, Random(1)
         for name in self.state.configs():
             if name != CONFIG:
@@ -92,10 +91,8 @@ def test_a_missing_calibration_result_is_explained():
     assert all(count in note for count in ("wins", "losses", "games"))
 
 
-@pytest.mark.parametrize(
-    ("seats_a", "level"), [(1, SUPPORTED_FEATURE_LEVEL), ("both", SUPPORTED_FEATURE_LEVEL), (None, SEAT_COUNTS - 1)]
-)
-def test_no_calibration_with_known_seats_or_at_an_old_feature_level(seats_a, level):
-    fleet = OneSided(200, seats_a, level)
+@pytest.mark.parametrize("seats_a", [1, "both"])
+def test_no_calibration_with_known_seats(seats_a):
+    fleet = OneSided(200, seats_a)
     fleet.first_verdict()
     assert calibrations(fleet) == []

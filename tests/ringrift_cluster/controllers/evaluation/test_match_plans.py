@@ -15,7 +15,6 @@ from statemachine.commands.models import RefuseModel
 from statemachine.commands.plans import EndPlan, RecordPlanGames, StartPlan
 from statemachine.commands.work import AddWork, CancelWork
 from statemachine.evaluation.progress import compute_plan_state, get_plan_results
-from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL, TEST_CONDITIONS, UNPLAYABLE_TESTS
 from statemachine.types import Format, MatchResult, ReasonCode
 from tests.support.state_machine import (
     CONFIG,
@@ -44,9 +43,8 @@ def arena(
     form: Format = Format.ROUND_ROBIN,
     players: tuple[str, ...] = PLAYERS,
     games: int = 4,
-    level: int = SUPPORTED_FEATURE_LEVEL,
 ) -> StateMachineCluster:
-    cluster = given(define_template(), define_game_config(), join_node("a", slots=64), level=level)
+    cluster = given(define_template(), define_game_config(), join_node("a", slots=64))
     for name in MODELS:
         cluster.apply_steps(
             *train_candidate(name), DropHolder(digest_of(name), "trainer"), AddHolder(digest_of(name), "a")
@@ -107,16 +105,15 @@ def test_an_evaluation_has_the_files_of_both_players_and_names_its_match() -> No
 
 
 @pytest.mark.system
-@pytest.mark.parametrize("level", [TEST_CONDITIONS - 1, SUPPORTED_FEATURE_LEVEL])
-def test_a_long_match_is_split_and_pending_parts_are_limited(level: int) -> None:
-    cluster = arena(Format.FIXED, PLAYERS[:2], games=10_000, level=level)
+def test_a_long_match_is_split_and_pending_parts_are_limited() -> None:
+    cluster = arena(Format.FIXED, PLAYERS[:2], games=10_000)
     assert len(waiting(decided(cluster))) == 32
     assert play(cluster) >= 10_000 // 2 // 25
     assert (
         compute_plan_state(cluster.state.plans["cup"], get_plan_results(cluster.state, "cup")).meetings[0].games
         == 10_000
     )
-    assert len(waiting(decided(arena(Format.SEQUENTIAL, PLAYERS[:2], games=10_000, level=level)))) == 4
+    assert len(waiting(decided(arena(Format.SEQUENTIAL, PLAYERS[:2], games=10_000)))) == 4
 
 
 def test_a_finished_sprt_cancels_its_pending_evaluations() -> None:
@@ -218,9 +215,8 @@ def test_an_unrelated_item_with_the_id_of_an_evaluation_is_skipped() -> None:
     assert [spec.work for spec in waiting(decided(cluster))] == ["cup/1-1"]
 
 
-@pytest.mark.parametrize("level", [UNPLAYABLE_TESTS - 1, SUPPORTED_FEATURE_LEVEL])
-def test_a_plan_of_which_nothing_can_be_played_is_given_up(level: int) -> None:
-    cluster = decided(arena(level=level))
+def test_a_plan_of_which_nothing_can_be_played_is_given_up() -> None:
+    cluster = decided(arena())
     while found := waiting(decided(cluster)):
         for spec in found:
             cluster.apply_steps(CancelWork(spec.work, "broken template"))

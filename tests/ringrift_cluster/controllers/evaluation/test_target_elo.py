@@ -15,7 +15,6 @@ from ringrift_cluster.controllers.training.selfplay import queue_selfplay
 from statemachine.commands.matches import RecordMatch
 from statemachine.commands.models import PromoteModel
 from statemachine.evaluation import elo
-from statemachine.feature_levels import RECORDED_RATINGS, SUPPORTED_FEATURE_LEVEL
 from statemachine.types import Evidence
 from tests.bench.aged_state import aged_state
 from tests.support.extensions import ALL_POLICIES, collect_all_alerts
@@ -34,8 +33,8 @@ from tests.support.state_machine import (
 )
 
 
-def with_target(level=SUPPORTED_FEATURE_LEVEL, target=600):
-    cluster = given(define_template(), define_game_config(), *train_candidate("m"), level=level)
+def with_target(target=600):
+    cluster = given(define_template(), define_game_config(), *train_candidate("m"))
     cluster.apply_steps(change_setting(f"config/{CONFIG}", replace(cluster.state.configs()[CONFIG], target_elo=target)))
     cluster.apply_steps(PromoteModel(CONFIG, digest_of("m"), "", Evidence("initial")))
     return cluster
@@ -57,12 +56,8 @@ def test_the_recorded_rating_is_the_published_one_and_stops_and_restarts_selfpla
         assert record_target_ratings(cluster.state) == []
 
 
-def test_nothing_is_fitted_without_a_target_or_below_level_4():
-    assert (
-        collect_rating_inputs(with_target(target=0).state)
-        == collect_rating_inputs(with_target(level=RECORDED_RATINGS - 1).state)
-        == []
-    )
+def test_nothing_is_fitted_without_a_target():
+    assert collect_rating_inputs(with_target(target=0).state) == []
 
 
 def test_no_controller_or_alert_fits_all_ratings_on_the_consensus_thread(monkeypatch):

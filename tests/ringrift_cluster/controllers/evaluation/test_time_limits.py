@@ -8,6 +8,7 @@ from msgspec.structs import replace
 from ringrift_cluster.controllers.evaluation.audits import queue_evaluation_spot_checks
 from ringrift_cluster.controllers.evaluation.match_plans import advance_match_plans
 from ringrift_cluster.controllers.evaluation.pairings import Pairing, build_next_evaluation_items
+from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.jobs import CompleteJob, FailJob, ReportJob
 from statemachine.commands.plans import StartPlan
 from statemachine.commands.work import AddWork
@@ -31,6 +32,7 @@ TEST = replace(RATING, gauntlet="t", params={MEETING: "test"})
 
 
 def build_cluster(level: int = SUPPORTED_FEATURE_LEVEL, **stage_params: str) -> StateMachineCluster:
+    """Start two plans at a level, which decides whether they store their conditions, and raise the level."""
     nodes = [join_node(name, 4) for name in "ab"]
     cluster = given(define_template(), define_game_config(), *nodes, level=level)
     config = cluster.state.configs()[CONFIG]
@@ -39,6 +41,7 @@ def build_cluster(level: int = SUPPORTED_FEATURE_LEVEL, **stage_params: str) -> 
     cluster.apply_steps(change_setting(f"config/{CONFIG}", replace(config, gate=gate)))
     set_time_limit(cluster, LIMIT_S)
     cluster.apply_steps(*(StartPlan(name, CONFIG, Format.FIXED, ("new", "base"), 10_000) for name in "tu"))
+    cluster.apply_steps(RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL))
     return cluster
 
 

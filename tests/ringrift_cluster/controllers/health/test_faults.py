@@ -1,21 +1,17 @@
-"""Hung jobs are stopped with evidence. Below feature level 2, nodes are released when most are quarantined."""
+"""Hung jobs are stopped with evidence."""
 
 from __future__ import annotations
 
 from ringrift_cluster.controllers.health import faults
-from ringrift_cluster.controllers.health.faults import lift_quarantine_if_majority_affected, stop_hung_jobs
-from statemachine.commands.cluster import RaiseFeatureLevel
+from ringrift_cluster.controllers.health.faults import stop_hung_jobs
 from statemachine.commands.jobs import StopJob
-from statemachine.commands.peers import DrainPeer
-from statemachine.feature_levels import FAIR_QUARANTINE, SUPPORTED_FEATURE_LEVEL
-from statemachine.settings import Limits, Timing
+from statemachine.settings import Timing
 from tests.support.state_machine import (
     StateMachineCluster,
     add_work,
     assign_work,
     change_setting,
     complete_job,
-    fail_job,
     given,
     join_node,
     start_job,
@@ -57,62 +53,3 @@ def test_a_pass_stops_a_bounded_number(monkeypatch) -> None:
     monkeypatch.setattr(faults, "MAX_STOPPED", 2)
     cluster = silent_jobs(4).advance_time(60_000, beating=("a",))
     assert len(stop_hung_jobs(cluster.state)) == 2
-
-
-def fail_on(cluster: StateMachineCluster, *peers: str) -> None:
-    for peer in peers:
-        work = f"{peer}-{cluster.index}"
-        cluster.apply_steps(add_work(work, config=work), assign_work(work, peer), fail_job(work))
-
-
-def lifted(cluster: StateMachineCluster) -> list[str]:
-    return [
-        command.peer
-        for command in lift_quarantine_if_majority_affected(cluster.state)
-        if isinstance(command, DrainPeer)
-    ]
-
-
-def test_nodes_are_released_when_over_half_of_a_kind_are_quarantined() -> None:
-    nodes = (
-        join_node("v", slots=0),
-        join_node("a"),
-        join_node("b"),
-        join_node("c"),
-        join_node("d"),
-        join_node("g", gpus=1),
-    )
-    cluster = given(change_setting("limits", Limits(failures_before_hold=1)), *nodes, level=FAIR_QUARANTINE - 1)
-    fail_on(cluster, "a", "b")
-    assert lifted(cluster) == []
-    fail_on(cluster, "c")
-    assert lifted(cluster) == ["a", "b", "c"]
-    cluster.apply_steps(*lift_quarantine_if_majority_affected(cluster.state))
-    assert lifted(cluster) == []
-    assert not any(peer.held_until_ms or peer.draining for peer in cluster.state.peers.values())
-
-
-def test_the_only_node_with_gpus_is_not_held_back_for_long() -> None:
-    cluster = given(
-        change_setting("limits", Limits(failures_before_hold=1)),
-        join_node("a"),
-        join_node("g", gpus=1),
-        level=FAIR_QUARANTINE - 1,
-    )
-    fail_on(cluster, "g")
-    assert lifted(cluster) == ["g"]
-
-
-def test_a_node_that_an_operator_drains_stays_drained() -> None:
-    cluster = given(change_setting("limits", Limits(failures_before_hold=1)), join_node("a"), level=FAIR_QUARANTINE - 1)
-    fail_on(cluster, "a")
-    cluster.apply_steps(DrainPeer("a", True, "it goes"))
-    assert lifted(cluster) == []
-
-
-def test_after_an_upgrade_only_the_state_machine_limits_quarantine() -> None:
-    cluster = given(change_setting("limits", Limits(failures_before_hold=1)), join_node("a"), level=FAIR_QUARANTINE - 1)
-    fail_on(cluster, "a")
-    assert lifted(cluster) == ["a"]
-    cluster.apply_steps(RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL))
-    assert lifted(cluster) == []

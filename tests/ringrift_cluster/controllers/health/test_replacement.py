@@ -10,7 +10,6 @@ from ringrift_cluster.controllers.health.replacement import replace_jobs_of_unre
 from statemachine.commands.jobs import FailJob, RenewJobs
 from statemachine.commands.origins import Purpose
 from statemachine.commands.work import AddWork, CancelWork
-from statemachine.feature_levels import JOB_REPLACEMENT
 from statemachine.settings import Timing
 from statemachine.types import JobProgress
 from tests.support.replacements import START_ON_A, TRAINING, add_pipeline_origin, create_cluster, silence_nodes
@@ -80,12 +79,6 @@ def test_the_setting_also_applies_to_a_node_that_is_already_lost(
     cluster.apply_steps(change_setting(f"config/{CONFIG}", replace(cluster.state.config(CONFIG), replace_jobs=setting)))
     run_controller(cluster)
     assert cluster.status("w") == status
-
-
-def test_nothing_is_replaced_during_a_rolling_upgrade() -> None:
-    cluster = create_cluster(TRAINING, assign_work("w", "a"), level=JOB_REPLACEMENT - 1)
-    silence_nodes(cluster, "a")
-    assert not replace_jobs_of_unreliable_nodes(cluster.state)
 
 
 @pytest.mark.parametrize(

@@ -24,7 +24,7 @@ from ringrift_cluster.monitoring.alerts.summary import find_health_alerts
 from ringrift_cluster.monitoring.node_table import build_node_row
 from ringrift_cluster.scheduler.placement import place_work
 from statemachine.commands import encode_command
-from statemachine.feature_levels import DISCONNECTED_VOTERS, SUPPORTED_FEATURE_LEVEL
+from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from statemachine.queries import count_reliable_nodes
 from statemachine.replica import ReplicaStatus
 from statemachine.schema.peers import SSH
@@ -101,9 +101,8 @@ def test_an_ssh_host_follows_its_gateway_which_recovers_by_rejoining() -> None:
     assert not leader.poll(1)
 
 
-def test_nothing_is_reported_before_a_voter_joins_or_during_a_rolling_upgrade() -> None:
+def test_nothing_is_reported_before_a_voter_joins() -> None:
     assert not plan_connection_reports(create_cluster().state, ["new"])
-    assert not plan_connection_reports(create_cluster(level=DISCONNECTED_VOTERS - 1).state, ["c"])
 
 
 def test_placement_and_all_views_agree_on_a_disconnected_voter() -> None:

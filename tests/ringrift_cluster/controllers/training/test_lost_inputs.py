@@ -14,7 +14,6 @@ from statemachine.commands.artifacts import AddHolder, DropHolder
 from statemachine.commands.models import PromoteModel
 from statemachine.commands.origins import Purpose
 from statemachine.commands.peers import LeavePeer, ReportPeerConnection
-from statemachine.feature_levels import JOB_REPLACEMENT, SUPPORTED_FEATURE_LEVEL
 from statemachine.origins import add_item_origin, build_pipeline_origin
 from statemachine.schema.work import OPEN_WORK, Work
 from statemachine.settings.cluster import Timing
@@ -44,10 +43,10 @@ MODEL = digest_of("m")
 STAGES = (Step("convert", Stage(TEMPLATE)),)
 
 
-def build_cluster(players: str = "ab", level: int = SUPPORTED_FEATURE_LEVEL, **settings: object) -> StateMachineCluster:
+def build_cluster(players: str = "ab", **settings: object) -> StateMachineCluster:
     """Queue a training item. Node `a` has the champion, and each of `players` has one file of games."""
     config = define_game_config(steps_per_thousand_games=100)
-    cluster = given(define_template(), config, join_node("a"), replace(join_node("b"), role="voter"), level=level)
+    cluster = given(define_template(), config, join_node("a"), replace(join_node("b"), role="voter"))
     cluster.apply_steps(change_setting(f"config/{CONFIG}", replace(cluster.state.configs()[CONFIG], **settings)))
     cluster.apply_steps(*train_candidate("m"), DropHolder(MODEL, "trainer"), AddHolder(MODEL, "a"))
     cluster.apply_steps(PromoteModel(CONFIG, MODEL, "", Evidence("initial")))
@@ -173,10 +172,6 @@ def test_the_model_from_which_training_continues_is_awaited_during_a_restart(has
 
 def test_an_item_waits_if_no_other_games_exist() -> None:
     assert_cancelled_only_when_b_is_dead(build_cluster("bb"))
-
-
-def test_an_earlier_feature_level_waits_until_the_holder_is_dead() -> None:
-    assert_cancelled_only_when_b_is_dead(build_cluster(level=JOB_REPLACEMENT - 1))
 
 
 @pytest.mark.parametrize("replace_jobs", [False, True])

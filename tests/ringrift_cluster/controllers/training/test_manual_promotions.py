@@ -7,14 +7,12 @@ from collections.abc import Callable
 import pytest
 from msgspec.structs import replace
 
-from ringrift_cluster.controllers.obstacles import Wait
 from ringrift_cluster.controllers.training.manual_promotions import list_withheld_candidates
 from ringrift_cluster.diagnostics.pipeline import PipelineInspector
 from statemachine import queries
 from statemachine.commands.artifacts import DropHolder, RegisterArtifact
 from statemachine.commands.configs import ChangeConfig, LimitKind, NewLimit, ResumeConfig
 from statemachine.commands.models import PromoteModel
-from statemachine.feature_levels import MANUAL_PROMOTIONS
 from statemachine.models.rejections import was_skipped
 from statemachine.schema.models import Model, ModelStatus
 from statemachine.settings import Controller
@@ -118,13 +116,3 @@ def test_a_larger_network_does_not_replace_the_champion() -> None:
     for _ in range(5):
         fleet.run_round()
     assert ATTEMPT not in fleet.state.index.champions
-
-
-def test_below_its_level_the_controller_stops_and_waits_for_a_person() -> None:
-    fleet = build_fleet_with_one_config(CONFIG, level=MANUAL_PROMOTIONS - 1)
-    fleet.apply(MANUAL)
-    for _ in range(3):
-        fleet.run_round()
-    stage, obstacle = PipelineInspector(fleet.state).find_origin_of_wait(CONFIG)
-    assert (stage, obstacle.wait) == ("evaluation", Wait.PERSON)
-    assert not queries.champion_digest(fleet.state, CONFIG)

@@ -20,7 +20,6 @@ from statemachine.commands.models import PromoteModel, RollbackModel
 from statemachine.commands.peers import DrainPeer, JoinPeer, RecordHeartbeats, RemovePeer
 from statemachine.commands.work import AddWork, CancelWork, RetryWork
 from statemachine.errors import Done
-from statemachine.feature_levels import BASE_LEVEL, SUPPORTED_FEATURE_LEVEL
 from statemachine.schema.models import ModelStatus
 from statemachine.settings import codec as settings_codec
 from statemachine.types import Beat, Evidence, Needs, PeerFacts
@@ -41,11 +40,7 @@ class Mess:
 
     def __init__(self, seed: int) -> None:
         self.rng = random.Random(seed)
-        self.fleet = Fleet(
-            level=SUPPORTED_FEATURE_LEVEL if seed % 2 else BASE_LEVEL + seed // 2 % 2,
-            peers=len(NODES),
-            score=lambda work: self.rng.choice((1, 2, 3, 3)),
-        )
+        self.fleet = Fleet(peers=len(NODES), score=lambda work: self.rng.choice((1, 2, 3, 3)))
         self.incarnations = dict.fromkeys(NODES, 1)
         self.alive = set(NODES)
         kept = st.Retention(

@@ -23,8 +23,6 @@ from statemachine.commands.models import PromoteModel, RollbackModel
 from statemachine.commands.work import AddWork, CancelWork
 from statemachine.feature_levels import (
     EXACT_LLR,
-    REACHABLE_CHAMPIONS,
-    REPEATABLE_GATING,
     SUPPORTED_FEATURE_LEVEL,
     TEST_CONDITIONS,
     VOTER_SECRETS,
@@ -54,11 +52,9 @@ from tests.support.state_machine import (
 OLD, CHAMPION, CANDIDATE = digest_of("old"), digest_of("champion"), digest_of("candidate")
 
 
-def league(level: int = SUPPORTED_FEATURE_LEVEL) -> StateMachineCluster:
+def league() -> StateMachineCluster:
     """Build a cluster with a former champion on node `a`, the champion on `b`, and a candidate on `c`."""
-    cluster = given(
-        define_template(), define_game_config(), join_node("a"), join_node("b"), join_node("c"), level=level
-    )
+    cluster = given(define_template(), define_game_config(), join_node("a"), join_node("b"), join_node("c"))
     cluster.apply_steps(change_setting("controller/validation", st.Controller(enabled=False)))
     for name, holder in (("old", "a"), ("champion", "b"), ("candidate", "c")):
         cluster.apply_steps(
@@ -84,25 +80,8 @@ def verdicts(cluster: StateMachineCluster) -> list[str]:
     return [str(row.status) for row in cluster.state.gauntlets.values()]
 
 
-@pytest.mark.parametrize(
-    ("level", "status"),
-    [(REPEATABLE_GATING - 1, ModelStatus.REJECTED), (REACHABLE_CHAMPIONS - 1, ModelStatus.CANDIDATE)],
-)
-def test_a_lost_candidate_is_abandoned_and_does_not_block_others(level: int, status: ModelStatus) -> None:
-    cluster = decided(league(level))
-    assert len(waiting(cluster)) == 2
-    cluster.advance_time(st.Timing().dead_after_ms - 2_000, beating=("a", "b"))
-    assert run_gauntlets(cluster.state) == [], "its node may come back"
-    cluster.advance_time(2_000, beating=("a", "b"))
-    decided(cluster)
-    assert verdicts(cluster) == [GauntletStatus.ABANDONED]
-    assert cluster.state.models[CANDIDATE].status is status
-    assert waiting(cluster) == []
-
-
-@pytest.mark.parametrize("level", [REPEATABLE_GATING - 1, SUPPORTED_FEATURE_LEVEL])
-def test_the_test_of_a_champion_that_is_lost_waits_and_is_begun_anew_after_the_rollback(level: int) -> None:
-    cluster = decided(league(level)).advance_time(st.Timing().dead_after_ms, beating=("a", "c"))
+def test_the_test_of_a_champion_that_is_lost_waits_and_is_begun_anew_after_the_rollback() -> None:
+    cluster = decided(league()).advance_time(st.Timing().dead_after_ms, beating=("a", "c"))
     assert (run_gauntlets(cluster.state), queue_missing_rating_games(cluster.state)) == ([], [])
     cluster.apply_steps(RollbackModel(CONFIG, OLD, CHAMPION, "it is lost"))
     decided(cluster)
@@ -263,6 +242,7 @@ def test_a_candidate_whose_file_is_lost_is_not_tested_and_keeps_no_training_wait
 @pytest.mark.parametrize("level", [TEST_CONDITIONS - 1, SUPPORTED_FEATURE_LEVEL])
 def test_a_test_starts_anew_when_the_template_that_counts_its_games_changes(level: int) -> None:
     cluster = decided(league_of("candidate", level=level))
+    cluster.apply_steps(RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL))
     spec = waiting(cluster)[0]
     cluster.apply_steps(claim_work("c", work_types=("evaluation",)))
     cluster.apply_steps(
@@ -323,6 +303,7 @@ def test_each_mode_of_a_gauntlet_plays_its_own_number_of_games(mode: str, level:
     cluster.apply_steps(
         build_start_gauntlet_command(cluster.state, GauntletRun(config=CONFIG, mode=Thoroughness(mode)), "by-hand")
     )
+    cluster.apply_steps(RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL))
     while cluster.state.gauntlets["by-hand"].status == "running":
         cluster.apply_steps(*run_gauntlets(cluster.state))
         for spec in waiting(cluster):

@@ -16,7 +16,6 @@ from statemachine.commands.models import PromoteModel, RefuseModel, RollbackMode
 from statemachine.commands.work import AddWork, CancelWork, PlaceWork, RetryWork
 from statemachine.errors import Code, Refused
 from statemachine.evaluation.elo import describe_if_target_elo_reached
-from statemachine.feature_levels import CURRENT_CHAMPION_SELFPLAY, RECORDED_RATINGS, SUPPORTED_FEATURE_LEVEL
 from statemachine.schema.models import ModelStatus
 from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage, Training
 from statemachine.types import Evidence, Input
@@ -45,7 +44,7 @@ OLD, NEW = digest_of("old"), digest_of("new")
 BY_HAND = Evidence("operator", note="by hand")
 
 
-def promoted(level: int = SUPPORTED_FEATURE_LEVEL) -> StateMachineCluster:
+def promoted() -> StateMachineCluster:
     """Build a cluster with the champion `new` and the former champion `old`, stored separately on nodes `a` and `b`."""
     cluster = given(
         define_template(),
@@ -54,7 +53,6 @@ def promoted(level: int = SUPPORTED_FEATURE_LEVEL) -> StateMachineCluster:
         join_node("b"),
         *train_candidate("old"),
         *train_candidate("new"),
-        level=level,
     )
     for digest, holder in ((OLD, "a"), (NEW, "b")):
         cluster.apply_steps(DropHolder(digest, "trainer"), AddHolder(digest, holder))
@@ -63,9 +61,8 @@ def promoted(level: int = SUPPORTED_FEATURE_LEVEL) -> StateMachineCluster:
 
 
 @pytest.mark.parametrize(("target", "wins", "queued"), [(600, 9, False), (0, 9, True), (600, 5, True)])
-@pytest.mark.parametrize("level", [RECORDED_RATINGS - 1, SUPPORTED_FEATURE_LEVEL])
-def test_a_config_plays_until_its_champion_has_the_rating_that_is_asked_for(target, wins, queued, level: int):
-    cluster = promoted(level)
+def test_a_config_plays_until_its_champion_has_the_rating_that_is_asked_for(target, wins, queued):
+    cluster = promoted()
     config = cluster.state.configs()[CONFIG]
     cluster.apply_steps(change_setting(f"config/{CONFIG}", structs.replace(config, target_elo=target)))
     assert bool(queue_selfplay(cluster.state))
@@ -97,14 +94,12 @@ def test_after_a_rollback_from_a_champion_that_is_lost_selfplay_goes_on() -> Non
     assert len(place_work(cluster.state)) == 2
 
 
-def test_at_an_earlier_level_user_items_and_items_of_an_available_former_champion_stay() -> None:
-    cluster = promoted(level=CURRENT_CHAMPION_SELFPLAY - 1)
+def test_a_rollback_cancels_only_the_pipelines_items_of_the_former_champion() -> None:
+    cluster = promoted()
     assert models_of_the_stock(cluster) == [NEW, NEW]
     cluster.apply_steps(
         add_work("mine", inputs=(Input("model", NEW),)), RollbackModel(CONFIG, OLD, NEW, "it loses to random")
     )
-    assert queue_selfplay(cluster.state) == []
-    cluster.advance_time(200_000, beating=("a",))
     assert [command.work for command in queue_selfplay(cluster.state) if isinstance(command, CancelWork)] == [
         work for work in cluster.state.work if work.startswith(f"selfplay-{CONFIG}-")
     ]

@@ -13,11 +13,12 @@ from ringrift_cluster.diagnostics.pipeline import find_stage_obstacle
 from ringrift_cluster.monitoring.alerts.current import find_state_alerts
 from statemachine.commands import Command, encode_command, explain_invalid_command
 from statemachine.commands.artifacts import AddGames, AddHolder, DropHolder, RegisterArtifact
+from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.gauntlets import ConcludeGauntlet, StartGauntlet
 from statemachine.commands.models import PromoteModel, RefuseModel, RollbackModel
 from statemachine.commands.origins import Purpose
 from statemachine.commands.work import AddWork, AddWork2, CancelWork
-from statemachine.feature_levels import LARGE_TRAINING_WINDOWS, STRICT_DEPENDENCIES, SUPPORTED_FEATURE_LEVEL
+from statemachine.feature_levels import STRICT_DEPENDENCIES, SUPPORTED_FEATURE_LEVEL
 from statemachine.origins import add_item_origin, build_pipeline_origin
 from statemachine.schema.artifacts import STORE
 from statemachine.schema.figures import Totals
@@ -266,6 +267,8 @@ def test_a_training_whose_export_failed_for_good_is_cancelled_with_its_reason(le
         start_job(export.work),
         fail_job(export.work, error="no games"),
     )
+    # At the earlier level, the failure has left the dependents pending.
+    cluster.apply_steps(RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL))
     cluster.apply_steps(*queue_training(cluster.state))
     assert (cluster.status(training.work), cluster.status(pack.work)) == ("cancelled", "cancelled")
     reason = cluster.state.work[training.work].reason
@@ -340,11 +343,8 @@ def test_the_schedule_takes_the_place_of_the_stages_parameters() -> None:
 
 @pytest.mark.system
 @pytest.mark.parametrize("steps", [(), (Step("export", Stage("run")),)])
-@pytest.mark.parametrize(("level", "files"), [(LARGE_TRAINING_WINDOWS - 1, 1_000), (SUPPORTED_FEATURE_LEVEL, 5_000)])
-def test_a_training_reads_the_newest_files_and_from_level_4_its_whole_window(
-    level: int, files: int, steps: tuple[Step, ...]
-) -> None:
-    cluster = played(level=level)
+def test_a_training_reads_its_whole_window(steps: tuple[Step, ...]) -> None:
+    cluster = played()
     config = replace(cluster.state.configs()[CONFIG], steps=steps)
     cluster.apply_steps(change_setting(f"config/{CONFIG}", config))
     digests = [digest_of(f"g{n}") for n in range(5_200)]
@@ -353,7 +353,7 @@ def test_a_training_reads_the_newest_files_and_from_level_4_its_whole_window(
     assert not any(explain_invalid_command(encode_command(command)) for command in commands)
     cluster.apply_steps(*commands)
     reads = cluster.state.work[commands[0].work].reads
-    assert [digest for digest in reads if digest != digest_of("m")] == digests[-files:]
+    assert [digest for digest in reads if digest != digest_of("m")] == digests[-5_000:]
     assert queue_training(cluster.state) == []
-    cluster.apply_steps(DropHolder(digests[-files], "a"))
+    cluster.apply_steps(DropHolder(digests[-5_000], "a"))
     assert {isinstance(command, CancelWork) for command in queue_training(cluster.state)} == {True}

@@ -20,7 +20,6 @@ from ringrift_cluster.supervise import TaskReport
 from statemachine.commands import decode_command, explain_invalid_command, required_feature_level
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.peers import RecordHeartbeats
-from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from statemachine.replica import CommittedProposal, ReplicaError
 from statemachine.settings import Autoscaling
 from statemachine.types import Beat
@@ -92,8 +91,8 @@ class ValidatingReplica(MemoryReplica):
 class Site:
     """A one-node cluster with 20 pending items, a cloud and an autoscaler."""
 
-    def __init__(self, level: int = SUPPORTED_FEATURE_LEVEL, **policy: Any) -> None:
-        self.replica, self.cloud, self.report = ValidatingReplica(level=level), Cloud(), TaskReport("scaling")
+    def __init__(self, **policy: Any) -> None:
+        self.replica, self.cloud, self.report = ValidatingReplica(), Cloud(), TaskReport("scaling")
         wanted = Autoscaling(**{"enabled": True, "provider": ("x",), "budget_cents": 99, "min_nodes": 1, **policy})
         work = (add_work(f"w{n}", template="run") for n in range(20))
         self.replica.commit_commands(change_setting("autoscaling", wanted), define_template(), join_node("n"), *work)

@@ -16,7 +16,6 @@ from statemachine.commands.gangs import ReportMemberReady
 from statemachine.commands.jobs import CompleteJob, FailJob, ReleaseJob, ReportJob
 from statemachine.commands.peers import JoinPeer, RecordHeartbeats
 from statemachine.commands.work import CancelWork
-from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from statemachine.query_results import Alarm
 from statemachine.schema.jobs import LIVE_JOB, Actual, Desired, Job
 from statemachine.settings import Timing
@@ -64,10 +63,8 @@ class GpuCloud(Cloud):
 class RentedSite(Site):
     """`behavior_of` receives the number of the launch, starting at 0. The permanent node has no GPU."""
 
-    def __init__(
-        self, behavior_of: Callable[[int], Behavior] | Behavior, level: int = SUPPORTED_FEATURE_LEVEL, **policy: Any
-    ) -> None:
-        super().__init__(level, **{"budget_cents": 2_000, **policy})
+    def __init__(self, behavior_of: Callable[[int], Behavior] | Behavior, **policy: Any) -> None:
+        super().__init__(**{"budget_cents": 2_000, **policy})
         self.cloud = self.gpu_cloud = GpuCloud()
         self.behavior_of = behavior_of if callable(behavior_of) else lambda _: behavior_of
         self.behaviors: dict[str, Behavior] = {}

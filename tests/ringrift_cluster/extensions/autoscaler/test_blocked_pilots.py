@@ -10,7 +10,6 @@ from msgspec.structs import replace
 
 from ringrift_cluster.extensions.autoscaler.provider import Provider, ProviderFailed
 from statemachine.commands.peers import LeavePeer
-from statemachine.feature_levels import BLOCKED_PILOTS, SUPPORTED_FEATURE_LEVEL
 from tests.ringrift_cluster.extensions.autoscaler.cloud_site import MINUTE_MS, said
 from tests.ringrift_cluster.extensions.autoscaler.test_pilots import POLL_MS, PilotSite
 from tests.support.extensions import collect_all_alerts
@@ -101,9 +100,9 @@ async def test_a_reason_must_last_for_the_whole_grace_period(interruption):
     assert (site.machines[name].rented.ending, site.state.rentals.failures) == ("", {})
 
 
-@pytest.mark.parametrize("case", ["running", "alive", "running twin", "waiting twin", "dry run", "earlier level"])
+@pytest.mark.parametrize("case", ["running", "alive", "running twin", "waiting twin", "dry run"])
 async def test_a_pilot_that_is_not_known_to_have_failed_is_kept(case):
-    site = PilotSite(level=BLOCKED_PILOTS - 1 if case == "earlier level" else SUPPORTED_FEATURE_LEVEL)
+    site = PilotSite()
     name = await site.submit()
     block(site, name)
     await site.wait(2)

@@ -15,7 +15,6 @@ from statemachine.commands.cluster import PauseCluster
 from statemachine.commands.peers import JoinEphemeralPeer, LeavePeer
 from statemachine.commands.tokens import CreateToken, RedeemToken
 from statemachine.commands.work import CancelWork, PlaceWork
-from statemachine.feature_levels import PILOTS, SUPPORTED_FEATURE_LEVEL
 from statemachine.schema.work import WorkStatus
 from statemachine.settings import Rentals, Timing
 from statemachine.state import State
@@ -54,8 +53,8 @@ class Scheduler(Cloud):
 class PilotSite(Site):
     """A cluster whose 20 pending items justify one pilot. Its jobs have leases of an hour."""
 
-    def __init__(self, *offers: MachineOffer, level: int = SUPPORTED_FEATURE_LEVEL, **policy: Any) -> None:
-        super().__init__(level, **{"budget_cents": 9_999, **policy})
+    def __init__(self, *offers: MachineOffer, **policy: Any) -> None:
+        super().__init__(**{"budget_cents": 9_999, **policy})
         self.cloud = self.scheduler = Scheduler(*offers or (PILOT,))
         self.scaler = self.another(requires_join_token=True)
         self.replica.commit_commands(change_setting("timing", Timing(lease_ms={"default": 60 * MINUTE_MS})))
@@ -139,7 +138,6 @@ async def test_pilots_that_crash_at_once_suspend_their_type():
         (PILOT, {}, 4),
         (replace(PILOT, max_running=3), {}, 3),
         (PILOT, {"budget_cents": 130}, 2),
-        (PILOT, {"level": PILOTS - 1}, 0),
     ],
 )
 async def test_queued_pilots_count_against_the_limits(offer, policy, count):

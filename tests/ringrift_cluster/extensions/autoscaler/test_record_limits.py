@@ -17,13 +17,11 @@ from ringrift_cluster.extensions.autoscaler.runner import Autoscaler
 from ringrift_cluster.fleet.inventory import mark_for_termination
 from ringrift_cluster.supervise import PERSISTENT_FAILURE_COUNT, CommandRejected
 from statemachine.cluster import control
-from statemachine.commands import required_feature_level
 from statemachine.commands.artifacts import RegisterArtifact
-from statemachine.commands.cluster import get_max_setting_chars
+from statemachine.commands.cluster import MAX_SETTING_CHARS
 from statemachine.commands.jobs import CompleteJob
 from statemachine.commands.peers import DrainPeer
 from statemachine.commands.tokens import CreateToken
-from statemachine.feature_levels import LARGE_SETTINGS, SUPPORTED_FEATURE_LEVEL
 from statemachine.replica import Busy
 from statemachine.settings import Limits, Rental, Rentals, codec
 from statemachine.settings.autoscaling import MachineFailure, MachineSize, MachineTypeRecord
@@ -53,49 +51,36 @@ def test_only_the_oldest_records_of_departed_machines_are_dropped() -> None:
     existing, departed = build_records(50, "e"), build_records(2_000, gone=True)
     in_inventory = next(iter(departed))
     rentals = Rentals(existing | departed, MONTH_OF_COSTS)
-    kept = drop_excess_records(rentals, {in_inventory}, LARGE_SETTINGS - 1)
+    kept = drop_excess_records(rentals, {in_inventory})
     assert kept.machines.keys() == {*existing, in_inventory, *list(departed)[-MIN_DEPARTED_RECORDS:]}
     assert compute_rental_costs(kept, YEAR_MS + HOUR_MS) == compute_rental_costs(rentals, YEAR_MS + HOUR_MS)
-    assert len(drop_excess_records(rentals, (), LARGE_SETTINGS, max_nodes=150).machines) == 50 + 300
+    assert len(drop_excess_records(rentals, (), max_nodes=150).machines) == 50 + 300
 
 
 def test_records_of_departed_machines_and_then_of_old_types_make_room() -> None:
     types = {
         f"type{number}": MachineTypeRecord(MachineSize(), failures=(MachineFailure("m", number, "p", "x" * 900, 0),))
-        for number in range(100)
+        for number in range(300)
     }
     existing = build_records(50, "e")
-    kept = drop_excess_records(
-        Rentals(existing | build_records(50, gone=True), MONTH_OF_COSTS, {}, types), (), LARGE_SETTINGS - 1
-    )
+    kept = drop_excess_records(Rentals(existing | build_records(50, gone=True), MONTH_OF_COSTS, {}, types), ())
     assert kept.machines == existing
     assert list(kept.types) == list(types)[-len(kept.types) :]
-    assert (
-        get_max_setting_chars(LARGE_SETTINGS - 1) - 1_500
-        < count_chars(kept)
-        <= get_max_setting_chars(LARGE_SETTINGS - 1)
-    )
+    assert MAX_SETTING_CHARS - 1_500 < count_chars(kept) <= MAX_SETTING_CHARS
 
 
-def test_the_records_of_500_pilots_fit_from_level_8() -> None:
+def test_the_records_of_500_pilots_fit() -> None:
     pilots = build_records(500, ending_ms=YEAR_MS, queued_ms=YEAR_MS, started_ms=YEAR_MS)
     rentals = Rentals(pilots | build_records(MIN_DEPARTED_RECORDS, "d", gone=True), MONTH_OF_COSTS)
-    assert drop_excess_records(rentals, pilots, LARGE_SETTINGS) == rentals
-    assert pilots.items() <= drop_excess_records(rentals, pilots, LARGE_SETTINGS - 1).machines.items()
-    command = change_setting("rentals", rentals)
-    assert required_feature_level(command) == LARGE_SETTINGS
-    RentedSite(Behavior()).replica.commit_commands(command)
+    assert drop_excess_records(rentals, pilots) == rentals
+    RentedSite(Behavior()).replica.commit_commands(change_setting("rentals", rentals))
 
 
 class BilledSite(RentedSite):
     """Endless work for machines that the provider bills, and takes away after `lifetime_ms`."""
 
-    def __init__(
-        self, machine_count: int, *, level: int = SUPPORTED_FEATURE_LEVEL, lifetime_ms: int = YEAR_MS, **policy: Any
-    ) -> None:
-        super().__init__(
-            Behavior(jobs="running"), level, budget_cents=10_000, max_nodes=100, pending_per_node=1, **policy
-        )
+    def __init__(self, machine_count: int, *, lifetime_ms: int = YEAR_MS, **policy: Any) -> None:
+        super().__init__(Behavior(jobs="running"), budget_cents=10_000, max_nodes=100, pending_per_node=1, **policy)
         self.lifetime_ms = lifetime_ms
         self.cloud.offers = [replace(L4, cents=CENTS, max_running=machine_count)]
         self.scaler = Autoscaler(
@@ -215,9 +200,9 @@ async def test_games_that_cannot_be_copied_outlast_no_budget_while_records_canno
 
 
 async def test_a_cluster_whose_records_are_full_recovers() -> None:
-    site = BilledSite(3, level=LARGE_SETTINGS - 1)
-    departed = build_records(400, gone=True)
-    while count_chars(Rentals(departed)) > get_max_setting_chars(LARGE_SETTINGS - 1):
+    site = BilledSite(3)
+    departed = build_records(1_200, gone=True)
+    while count_chars(Rentals(departed)) > MAX_SETTING_CHARS:
         departed.popitem()
     site.replica.commit_commands(change_setting("rentals", Rentals(departed)))
     await site.run_minutes(10)

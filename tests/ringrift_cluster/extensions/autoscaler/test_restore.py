@@ -9,7 +9,6 @@ from msgspec.structs import replace
 
 from ringrift_cluster.extensions.autoscaler.instances import ProviderInstance
 from ringrift_cluster.fleet import inventory
-from statemachine.feature_levels import EARLIER_CLUSTER_IDS, SUPPORTED_FEATURE_LEVEL
 from statemachine.settings import Machine, Rentals, Rented
 from statemachine.types import VoterInfo
 from tests.ringrift_cluster.extensions.autoscaler.cloud_site import MINUTE_MS, Site
@@ -27,20 +26,17 @@ def set_cluster_id(site: Site, cluster_id: str) -> None:
     site.replica.reported_status = dataclasses.replace(site.replica.reported_status, cluster_id=cluster_id)
 
 
-def restore(site: Site) -> None:
-    site.replica.machine.begin_new_cluster("0123456789ab", VoterInfo("n", "127.0.0.1:1"), "restore", EARLIER_ID)
+def restore(site: Site, recorded_id: str = EARLIER_ID) -> None:
+    site.replica.machine.begin_new_cluster("0123456789ab", VoterInfo("n", "127.0.0.1:1"), "restore", recorded_id)
     set_cluster_id(site, "0123456789ab")
     site.scaler = site.another()
 
 
 @pytest.mark.system
-@pytest.mark.parametrize(
-    ("level", "in_backup"),
-    [(SUPPORTED_FEATURE_LEVEL, False), (SUPPORTED_FEATURE_LEVEL, True), (EARLIER_CLUSTER_IDS - 1, True)],
-)
+@pytest.mark.parametrize("in_backup", [False, True])
 @pytest.mark.parametrize("is_silent", [False, True])
-async def test_machines_of_an_earlier_id_are_reported_billed_and_kept(level, in_backup, is_silent):
-    site = RentedSite(Behavior(), level, failed_checks=0, idle_ms=5 * MINUTE_MS)
+async def test_machines_of_an_earlier_id_are_reported_billed_and_kept(in_backup, is_silent):
+    site = RentedSite(Behavior(), failed_checks=0, idle_ms=5 * MINUTE_MS)
     set_cluster_id(site, EARLIER_ID)
     site.add_items(int(in_backup))
     await site.wait(3)
@@ -62,15 +58,15 @@ async def test_machines_of_an_earlier_id_are_reported_billed_and_kept(level, in_
     assert (list(site.cloud.machines), site.machines, site.alerts()) == ([FOREIGN], {}, {})
 
 
-async def test_at_level_4_the_price_history_of_a_terminated_machine_reveals_the_earlier_id():
-    site = RentedSite(Behavior(), level=EARLIER_CLUSTER_IDS - 1, failed_checks=0, idle_ms=MINUTE_MS)
+async def test_the_price_history_of_a_terminated_machine_reveals_an_earlier_id_that_was_not_recorded():
+    site = RentedSite(Behavior(), failed_checks=0, idle_ms=MINUTE_MS)
     set_cluster_id(site, EARLIER_ID)
     site.add_items()
     await site.wait(20)
     assert site.machines == {}
     site.replica.commit_commands(change_setting("rentals", Rentals()))
     site.cloud.machines[LATER] = ProviderInstance(LATER)
-    restore(site)
+    restore(site, recorded_id="")
     await site.wait(1)
     assert inventory.build_fleet_view(site.state).unknown_machines == [LATER]
 

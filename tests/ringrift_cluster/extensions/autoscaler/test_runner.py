@@ -22,7 +22,6 @@ from ringrift_cluster.extensions.autoscaler.provider import (
 from ringrift_cluster.extensions.autoscaler.runner import Autoscaler
 from ringrift_cluster.fleet import inventory
 from statemachine.commands.work import CancelWork
-from statemachine.feature_levels import RENTAL_RECORDS, SUPPORTED_FEATURE_LEVEL
 from statemachine.settings import Autoscaling, Machine, Rented
 from tests.ringrift_cluster.extensions.autoscaler.cloud_site import MINUTE_MS, Site, said
 from tests.support.extensions import collect_all_alerts
@@ -216,15 +215,14 @@ async def test_a_machine_that_takes_longer_than_the_idle_time_is_waited_for():
 
 
 @pytest.mark.system
-@pytest.mark.parametrize("level", [RENTAL_RECORDS - 1, SUPPORTED_FEATURE_LEVEL])
-async def test_a_type_whose_machines_never_join_costs_two_machines(level):
-    site = Site(level, types=("small",))
+async def test_a_type_whose_machines_never_join_costs_two_machines():
+    site = Site(types=("small",))
     await site.poll(times=300, each_ms=MINUTE_MS)
     assert len(site.cloud.created) == 2
     assert (site.cloud.machines, site.machines) == ({}, {})
     assert "small" in site.report.does
     kinds = [alarm.kind for alarm in collect_all_alerts(site.replica.machine.state)]
-    assert ("machines_without_node" in kinds) == (level >= RENTAL_RECORDS)
+    assert "machines_without_node" in kinds
 
 
 @pytest.mark.system

@@ -14,7 +14,6 @@ from ringrift_cluster.extensions.autoscaler.runner import Autoscaler
 from ringrift_cluster.supervise import TaskReport
 from statemachine.commands.artifacts import RegisterArtifact
 from statemachine.commands.models import PromoteModel
-from statemachine.feature_levels import TERMINATION_CONSENT
 from statemachine.schema.peers import PeerStatus
 from statemachine.settings import Autoscaling, Machine, Rented
 from statemachine.types import Evidence
@@ -88,16 +87,4 @@ async def test_a_request_made_while_the_node_was_alive_is_no_consent(machine: Re
     assert await machine.survives_the_autoscaler()
 
     cli("fleet", "terminate", MACHINE)
-    assert not await machine.survives_the_autoscaler()
-
-
-@pytest.mark.parametrize("level", [TERMINATION_CONSENT - 1])
-async def test_below_the_feature_level_the_machine_is_kept_until_its_node_is_retired(
-    machine: RentedMachine, cli: Any
-) -> None:
-    machine.lose_node()
-    assert f"nodes retire {MACHINE}" in cli("fleet", "terminate", MACHINE)
-    assert await machine.survives_the_autoscaler()
-
-    cli("nodes", "retire", MACHINE)
     assert not await machine.survives_the_autoscaler()

@@ -12,7 +12,6 @@ from statemachine.commands.cluster import ConfigureVoters, PauseCluster
 from statemachine.commands.models import PromoteModel
 from statemachine.commands.peers import DrainGpu, DrainPeer
 from statemachine.commands.work import CancelWork
-from statemachine.feature_levels import MACHINE_TYPE_RECORDS
 from statemachine.nodes.rentals import reset_machine_type_record
 from statemachine.schema.peers import STOPPING
 from statemachine.schema.work import OPEN_WORK
@@ -243,17 +242,6 @@ async def test_a_suspended_type_is_launched_again(broken, remedy, monkeypatch):
     assert len(site.cloud.created) == 3
     assert completed_items(site)
     assert "unsuitable_machines" not in site.alerts()
-
-
-async def test_below_level_5_the_leader_remembers_the_judgement_until_the_setting_changes():
-    site = RentedSite(REAL_L4, level=MACHINE_TYPE_RECORDS - 1)
-    site.add_items(needs=LARGE)
-    await site.wait(40)
-    assert (len(site.cloud.created), site.cloud.machines, site.state.rentals.types) == (2, {}, {})
-    assert {24_576, 23_034} <= numbers_in(site.report.does)
-    site.replica.commit_commands(change_setting("autoscaling", replace(site.state.autoscaling, budget_cents=1_999)))
-    await site.wait(1)
-    assert len(site.cloud.created) == 3
 
 
 @pytest.mark.parametrize("behavior", [Behavior(jobs="running"), Behavior(jobs="running", preparation_min=55)])

@@ -9,7 +9,6 @@ from ringrift_cluster.extensions.autoscaler.provider import ProviderFailed
 from ringrift_cluster.extensions.autoscaler.reconcile import VANISHED_AFTER_MS
 from statemachine.commands.cluster import ConfigureVoters
 from statemachine.commands.tokens import CreateToken, RedeemToken
-from statemachine.feature_levels import EARLIER_CLUSTER_IDS, SUPPORTED_FEATURE_LEVEL
 from statemachine.settings import Machine, Retention
 from statemachine.types import Scope, VoterInfo
 from tests.ringrift_cluster.extensions.autoscaler.cloud_site import MINUTE_MS
@@ -20,8 +19,8 @@ NAME = "rented-memory-0badcafe"
 VANISHED_AFTER_MIN = VANISHED_AFTER_MS // MINUTE_MS
 
 
-def site_with_silent_node(name: str = NAME, level: int = SUPPORTED_FEATURE_LEVEL) -> RentedSite:
-    site = RentedSite(Behavior(), level)
+def site_with_silent_node(name: str = NAME) -> RentedSite:
+    site = RentedSite(Behavior())
     join_token = CreateToken("join", Scope.JOIN, digest_of("join"))
     site.replica.commit_commands(join_token, RedeemToken("join", name, digest_of("node")), join_node(name))
     return site
@@ -70,10 +69,9 @@ async def test_a_node_is_kept_unless_its_machine_is_known_to_be_gone(guard):
     assert is_member(site, name) == (True, True)
 
 
-@pytest.mark.parametrize("level", [EARLIER_CLUSTER_IDS - 1, SUPPORTED_FEATURE_LEVEL])
-async def test_a_name_that_an_operator_chose_is_not_mistaken_for_an_earlier_cluster_id(level):
+async def test_a_name_that_an_operator_chose_is_not_mistaken_for_an_earlier_cluster_id():
     name = "rented-vast-21480375"
-    site = site_with_silent_node(name, level)
+    site = site_with_silent_node(name)
     await site.wait(VANISHED_AFTER_MIN + 5)
     assert is_member(site, name) == (True, True)
 

@@ -28,7 +28,6 @@ from ringrift_cluster.protocol.searches import SearchStart, SearchState
 from statemachine.commands.jobs import CompleteJob, FailJob
 from statemachine.commands.searches import StartOptionSearch, StartSearch
 from statemachine.errors import Done
-from statemachine.feature_levels import OPTION_SEARCHES, SUPPORTED_FEATURE_LEVEL
 from statemachine.schema.jobs import Job
 from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage, Training
 from statemachine.settings.projects import ProjectVersion, ProjectVersions
@@ -58,8 +57,8 @@ def define_engine(selected: ProjectVersion, clock: str) -> tuple[Any, ...]:
 class EngineFleet(Fleet):
     """A fleet whose engine wins one of 20 games for each skill level."""
 
-    def __init__(self, level: int = SUPPORTED_FEATURE_LEVEL) -> None:
-        super().__init__(peers=2, slots=8, level=level, profile=None)
+    def __init__(self) -> None:
+        super().__init__(peers=2, slots=8, profile=None)
         self.matches: list[Job] = []
         self.extra_counts: dict[str, int] = {}
         self.error, self.lowest_failing_skill = "", 0
@@ -168,13 +167,11 @@ def test_an_invalid_request_is_refused(fields: dict[str, Any], words: list[str])
     assert mentions(str(refusal.value), " ".join(words))
 
 
-def test_a_referee_without_options_and_an_old_cluster_are_refused() -> None:
+def test_a_referee_without_options_is_refused() -> None:
     fleet = EngineFleet()
     fleet.apply(change_setting("template/referee", replace(REFEREE, argv=("referee", "{tc}"))))
     with pytest.raises(Problem, match="options_a"):
         fleet.build_command()
-    with pytest.raises(Problem, match=f"level {OPTION_SEARCHES}"):
-        EngineFleet(level=OPTION_SEARCHES - 1).build_command()
 
 
 def test_an_engine_can_have_128_options() -> None:

@@ -7,9 +7,7 @@ import pytest
 from msgspec.structs import replace
 
 from ringrift_cluster.config import settings_profiles
-from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.searches import BeginGeneration
-from statemachine.feature_levels import HEURISTIC_PLAYERS, SEARCH_CONFIRMATIONS, SUPPORTED_FEATURE_LEVEL
 from tests.ringrift_cluster.api.refusals import assert_refused
 from tests.support.memory_replica import MemoryReplica
 from tests.support.state_machine import change_setting
@@ -40,14 +38,10 @@ def evaluated(replica: MemoryReplica) -> None:
 
 
 @pytest.mark.usefixtures("evaluated")
-@pytest.mark.parametrize("level", [HEURISTIC_PLAYERS - 1])
 async def test_the_weights_of_a_heuristic_are_searched_by_the_name_of_a_board(
     client: httpx.AsyncClient, replica: MemoryReplica
 ):
     body = {"search_id": "h", "board_type": "hex8", "num_players": 2, "generations": 3, "population_size": 4}
-    early = await client.post("/cmaes/start", json=body)
-    assert_refused(early, 400, f"ringrift-node cluster feature-level {HEURISTIC_PLAYERS}")
-    replica.commit_commands(RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL))
     for _ in range(2):
         answer = await client.post("/cmaes/start", json=body)
         assert answer.status_code == 200, answer.text
@@ -135,10 +129,9 @@ async def test_a_bad_search_is_refused_with_what_is_wrong(client: httpx.AsyncCli
     assert words in answer.json()["detail"]
 
 
-@pytest.mark.parametrize(("level", "status"), [(SEARCH_CONFIRMATIONS - 1, 400), (SUPPORTED_FEATURE_LEVEL, 200)])
-async def test_a_parameter_name_with_a_space_needs_its_feature_level(client: httpx.AsyncClient, status: int):
+async def test_a_parameter_name_with_a_space_is_accepted(client: httpx.AsyncClient):
     response = await client.post("/cmaes/start", json={**SEARCH, "space": {"x y": {"low": 0, "high": 1}}})
-    assert response.status_code == status
+    assert response.status_code == 200
 
 
 async def test_parameters_are_written_only_where_a_setting_has_a_place_for_them(

@@ -7,16 +7,22 @@ from statistics import fmean
 
 import pytest
 
+from ringrift_cluster.extensions.searches import generations
 from ringrift_cluster.extensions.searches.generations import advance_parameter_searches
 from ringrift_cluster.extensions.searches.routes import DEFAULT_CONFIRMATIONS, build_search_view
 from ringrift_cluster.protocol.searches import SearchState
 from statemachine.commands.searches import BeginGeneration, StartSearch2
 from statemachine.commands.work import CancelWork
-from statemachine.feature_levels import SEARCH_OPTIMA
 from statemachine.types import Dimension
 from tests.support.state_machine import add_work, assign_work, complete_job, define_template, given, join_node
 
 CANDIDATES, GAMES = 30, 40
+
+
+@pytest.fixture(autouse=True)
+def keep_best_candidate(monkeypatch: pytest.MonkeyPatch) -> None:
+    """An estimate of the optimum would need a job of the optimizer for each of many searches."""
+    monkeypatch.setattr(generations, "_should_estimate_optimum", lambda state, search: False)
 
 
 def true_score(skill: str) -> float:
@@ -42,7 +48,6 @@ def run_search(seed: int, failed_confirmations: int = 0) -> SearchState:
         join_node("a"),
         start,
         BeginGeneration("s", 1, candidates, ""),
-        level=SEARCH_OPTIMA - 1,
     )
     while commands := advance_parameter_searches(cluster.state):
         cluster.apply_steps(*commands)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from random import Random
 from statistics import fmean
+from unittest.mock import patch
 
 import pytest
 from msgspec.structs import replace
@@ -12,15 +13,14 @@ from msgspec.structs import replace
 from executors.jobs.search_messages import CandidatesRequest, decode_message_chunks, encode_message_chunks
 from executors.workloads.cma_es import answer
 from ringrift_cluster.controllers.search_items import TEMPLATE
+from ringrift_cluster.extensions.searches import generations
 from ringrift_cluster.extensions.searches.generations import advance_parameter_searches
 from ringrift_cluster.extensions.searches.routes import build_search_view
 from ringrift_cluster.protocol.searches import SearchState
 from ringrift_cluster.scheduler.placement import place_work
-from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.jobs import CompleteJob
 from statemachine.commands.searches import EndSearch, StartSearch2
 from statemachine.commands.work import AddWork, CancelWork
-from statemachine.feature_levels import SEARCH_OPTIMA, SUPPORTED_FEATURE_LEVEL
 from statemachine.schema.jobs import Job
 from statemachine.types import Dimension
 from tests.support.fleet import Fleet
@@ -43,10 +43,9 @@ class MatchFleet(Fleet):
         seed: int = 0,
         generations: int = 2,
         report: str = "wins",
-        level: int = SUPPORTED_FEATURE_LEVEL,
         target: str = "",
     ) -> None:
-        super().__init__(peers=1, slots=16, level=level, profile=None)
+        super().__init__(peers=1, slots=16, profile=None)
         self.keep_policies("searches", "placement")
         self.rng, self.report = Random(seed), report
         #: The mean of each optimizer step, and a mean that replaces it.
@@ -111,9 +110,8 @@ def test_the_optimum_includes_the_last_generation_and_is_confirmed(report: str) 
     assert fleet.get_confirmed_params() == [search.optimum] * 4
 
 
-@pytest.mark.parametrize(("report", "level"), [("metric", SUPPORTED_FEATURE_LEVEL), ("wins", SEARCH_OPTIMA - 1)])
-def test_other_searches_and_earlier_levels_keep_the_best_candidate(report: str, level: int) -> None:
-    fleet = MatchFleet(report=report, level=level)
+def test_a_search_without_matches_keeps_the_best_candidate() -> None:
+    fleet = MatchFleet(report="metric")
     search = fleet.finish_search()
     assert (search.optimum, search.result_params, len(fleet.means)) == (None, search.best.params, 2)
     assert fleet.get_confirmed_params() == [search.best.params] * 4
@@ -125,10 +123,11 @@ def test_a_search_that_reaches_its_target_keeps_the_candidate_that_reached_it() 
     assert missed.optimum is not None
 
 
-def test_raising_the_level_does_not_replace_a_result_that_is_being_confirmed() -> None:
-    fleet = MatchFleet(level=SEARCH_OPTIMA - 1)
-    fleet.run_until_queued("search/s/confirm/0")
-    fleet.apply(RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL))
+def test_an_upgrade_does_not_replace_a_result_that_is_being_confirmed() -> None:
+    fleet = MatchFleet()
+    # The leader of an earlier release estimated no optimum.
+    with patch.object(generations, "_should_estimate_optimum", return_value=False):
+        fleet.run_until_queued("search/s/confirm/0")
     search = fleet.finish_search()
     assert fleet.get_confirmed_params() == [search.result_params] * 4
 

@@ -19,7 +19,6 @@ from ringrift_cluster.supervise import PERSISTENT_FAILURE_COUNT, TaskReport
 from statemachine.commands import Command, command_wire_name
 from statemachine.commands.cluster import ChangeSetting, PauseCluster
 from statemachine.commands.work import AddWork
-from statemachine.feature_levels import FAILING_TASKS
 from statemachine.replica import NoLeader
 from statemachine.state import State
 from tests.support.memory_replica import MemoryReplica
@@ -140,14 +139,3 @@ def test_a_healthy_run_or_the_loss_of_leadership_ends_a_persistent_error(has_los
     else:
         report.mark_healthy(report.failed_rounds)
     assert not report.persistent_error
-
-
-async def test_below_the_feature_level_only_the_node_itself_has_the_alert() -> None:
-    replica = MemoryReplica(level=FAILING_TASKS - 1)
-    replica.commit_commands(join_node("a"))
-    replica.proposed.clear()
-    errors = {"training": "KeyError"}
-    await NodeProblemReporter("a", replica, tuple, lambda: None, collect_failing_tasks=lambda: errors).report_changes()
-    assert not replica.proposed
-    alerts = find_health_alerts(replica.machine.state, replica.status(), errors)
-    assert [alert.kind for alert in alerts] == ["task_failing"]

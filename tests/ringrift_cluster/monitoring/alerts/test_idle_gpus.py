@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from ringrift_cluster.monitoring.alerts.gpus import find_idle_gpu_alerts
 from statemachine.commands.peers import RecordHeartbeats
-from statemachine.feature_levels import IDLE_GPU_REPORTS, SUPPORTED_FEATURE_LEVEL
 from statemachine.types import Beat, Needs
 from tests.support.state_machine import (
     StateMachineCluster,
@@ -23,8 +22,8 @@ def report(*gpus: str) -> RecordHeartbeats:
     return RecordHeartbeats((Beat("a", 1, idle_gpus=gpus),))
 
 
-def running(level: int = SUPPORTED_FEATURE_LEVEL) -> StateMachineCluster:
-    cluster = given(define_template(), join_node("a", gpus=2), level=level)
+def running() -> StateMachineCluster:
+    cluster = given(define_template(), join_node("a", gpus=2))
     return cluster.when(add_work("w", needs=Needs(gpus=1)), assign_work("w", "a", ("gpu0",)), start_job("w"))
 
 
@@ -44,7 +43,3 @@ def test_the_alert_names_an_assigned_idle_gpu_until_it_is_used_or_released() -> 
 def test_a_report_ends_when_its_node_restarts_or_is_silent() -> None:
     assert counts(running().when(report("gpu0"), join_node("a", gpus=2, incarnation=2))) == []
     assert counts(running().when(report("gpu0")).advance_time(60_000)) == []
-
-
-def test_nothing_is_stored_below_feature_level_4() -> None:
-    assert not running(level=IDLE_GPU_REPORTS - 1).when(report("gpu0")).state.peers["a"].idle_gpus
