@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from ringrift_cluster.api.authorizer import Authorizer, Caller
 from ringrift_cluster.protocol.problems import Problem
-from statemachine.commands import AttributedCommand, Command, required_feature_level, unwrap_command
+from statemachine.commands import AttributedCommand, Command, unwrap_command
 from statemachine.commands.artifacts import AddGames, AddModel, RegisterArtifact
 from statemachine.commands.gauntlets import StartGauntlet
 from statemachine.commands.models import ReproduceModel
@@ -12,8 +12,6 @@ from statemachine.commands.origins import Creator, Purpose, RowOrigin
 from statemachine.commands.plans import StartPlan
 from statemachine.commands.work import AddWork, RunCommand
 from statemachine.errors import Code
-from statemachine.feature_levels import ORIGINS
-from statemachine.state import State
 from statemachine.types import Scope
 
 #: The commands that create a row with an origin, including their later versions.
@@ -31,10 +29,8 @@ _BY_ADMIN = RowOrigin(Creator.ADMIN, Purpose.REQUEST)
 _BY_USER = RowOrigin(Creator.USER, Purpose.REQUEST)
 
 
-def admit_command(authorizer: Authorizer | None, caller: Caller, state: State | None, command: Command) -> Command:
+def admit_command(authorizer: Authorizer | None, caller: Caller, command: Command) -> Command:
     """Authorize a request's command, and return the form to propose. Raises Problem if the command is refused."""
-    supports_origins = state is not None and state.cluster.supports(ORIGINS)
-    has_origins = supports_origins or required_feature_level(command) >= ORIGINS
     if isinstance(command, AttributedCommand):
         # A follower has admitted the command already. The voter derives the creator again from the same token.
         if command.origin not in (_BY_ADMIN, _BY_USER):
@@ -42,6 +38,6 @@ def admit_command(authorizer: Authorizer | None, caller: Caller, state: State | 
         command = command.command
     if authorizer is not None:
         command = authorizer.authorize_command(caller, command)
-    if not has_origins or not isinstance(unwrap_command(command), _CREATING_COMMANDS):
+    if not isinstance(unwrap_command(command), _CREATING_COMMANDS):
         return command
     return AttributedCommand(_BY_ADMIN if caller.scope is Scope.ADMIN else _BY_USER, command)

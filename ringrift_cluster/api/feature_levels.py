@@ -10,7 +10,6 @@ from ringrift_cluster.protocol.base import View
 from ringrift_cluster.protocol.problems import format_feature_level_requirement
 from statemachine.commands import Command, Effect, command_wire_name, required_feature_level, unwrap_command
 from statemachine.commands.cluster import ChangeSetting
-from statemachine.commands.work import AddWork2
 from statemachine.feature_levels import BASE_LEVEL, SUPPORTED_FEATURE_LEVEL
 from statemachine.replica import Consistency
 from statemachine.settings import codec as settings_codec
@@ -29,15 +28,8 @@ def describe_feature_used_by_command(effect: Effect, required_level: int) -> str
     """Name the part of a command that requires the given level."""
     if field := find_field_above_feature_level(effect, max(required_level - 1, effect.required_level)):
         return f"the field {field}"
-    if isinstance(effect, AddWork2) and effect.takes:
-        first = effect.takes[0]
-        return f"using the output of work item {first.work!r} as the input {first.name!r}"
     if isinstance(effect, ChangeSetting):
-        return (
-            "re-enabling a machine type after launch failures"
-            if effect.name == "rentals"
-            else f"the setting {effect.name}"
-        )
+        return f"the setting {effect.name}"
     return effect.feature or f"the command {command_wire_name(effect)}"
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from functools import cache
 from typing import Any, get_args, get_type_hints
 
@@ -17,16 +17,11 @@ from ringrift_cluster.protocol.problems import Problem
 from ringrift_cluster.protocol.setting_fields import find_parent_object
 from ringrift_cluster.protocol.wire import FEATURE_LEVEL_HEADER, drop_unknown_fields
 from statemachine.errors import Code
-from statemachine.feature_levels import BASE_LEVEL, INDEPENDENT_STAGES, SUPPORTED_FEATURE_LEVEL, VERSIONED_CLIENTS
+from statemachine.feature_levels import BASE_LEVEL, SUPPORTED_FEATURE_LEVEL
 from statemachine.replica import Consistency
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.game_configs import GameConfig
-from statemachine.versioned_structs import (
-    minimum_feature_level,
-    read_field_default,
-    reset_later_fields,
-    struct_type_at_level,
-)
+from statemachine.versioned_structs import read_field_default, struct_type_at_level
 
 _HEADER = FEATURE_LEVEL_HEADER.encode()
 
@@ -35,7 +30,7 @@ def read_client_level(call: RequestContext) -> int:
     """Return the newest feature level that both the client and this node know. Raises Problem."""
     text = call.headers.get(_HEADER)
     if text is None:
-        return VERSIONED_CLIENTS - 1
+        return SUPPORTED_FEATURE_LEVEL
     if not text.isdigit() or len(text) > 9 or int(text) < BASE_LEVEL:
         raise Problem(
             Code.INVALID,
@@ -43,25 +38,6 @@ def read_client_level(call: RequestContext) -> int:
             f"send {SUPPORTED_FEATURE_LEVEL} to get all fields of this release",
         )
     return min(int(text), SUPPORTED_FEATURE_LEVEL)
-
-
-def _is_unversioned_command_line(call: RequestContext) -> bool:
-    """Only the command lines of 0.6.0 and earlier send neither a level nor a user agent."""
-    return _HEADER not in call.headers and b"user-agent" not in call.headers
-
-
-def choose_level_of_setting_list(call: RequestContext, values: Iterable[Struct]) -> int:
-    """Return the level whose fields the list of all settings has for this client.
-
-    The command line of 0.5.0 decodes every config of the list, and refuses the fields of level 6. Its requests equal
-    those of 0.6.0, which fills in omitted defaults.
-    """
-    level = read_client_level(call)
-    if _is_unversioned_command_line(call):
-        visible_values = [reset_later_fields(value, level) for value in values]
-        if minimum_feature_level(visible_values) < INDEPENDENT_STAGES:
-            return INDEPENDENT_STAGES - 1
-    return level
 
 
 def encode_response(result: object, level: int) -> bytes:

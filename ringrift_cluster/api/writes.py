@@ -49,7 +49,7 @@ def _authorize_and_encode_command(call: RequestContext, command: Command) -> Val
     Raises Problem if the token does not permit the command, or if a field is invalid.
     """
     services = call.services
-    admitted_command = admit_command(services.authorizer, call.caller, services.replica.live_state(), command)
+    admitted_command = admit_command(services.authorizer, call.caller, command)
     try:
         data = ValidatedCommandBytes(encode_command(admitted_command))
     except (msgspec.MsgspecError, UnicodeEncodeError, OverflowError) as error:

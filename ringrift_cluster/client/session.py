@@ -147,7 +147,7 @@ class Session:
         return _decode_reply(response, kind)
 
     def get_from_leader(self, path: str, kind: type[T]) -> Flow[T]:
-        """Send a read request that the leader serves. Other nodes relay it, unless they run an earlier release."""
+        """Send a read request that the leader serves. Other nodes relay it."""
         yield from self._find_leader()
         return _decode_reply((yield from self.send_request("GET", path, at_leader=True)), kind)
 

@@ -16,8 +16,7 @@ export const token = {
 };
 
 async function request(path, options = {}) {
-  // The dashboard comes from the node, so it asks for the fields of every feature level.
-  const headers = { accept: "application/json", "ringrift-feature-level": "1000", ...options.headers };
+  const headers = { accept: "application/json", ...options.headers };
   if (token.get()) headers.authorization = `Bearer ${token.get()}`;
   const response = await fetch(path, { ...options, headers, cache: "no-store", signal: options.signal ?? AbortSignal.timeout(15_000) });
   if (response.ok) return response;

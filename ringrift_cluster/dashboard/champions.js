@@ -18,7 +18,7 @@ export function describeRatedPeriod(period) {
 /** Explain the marks in a chart of these periods, or return an empty string if it has none. */
 export const explainPeriodMarks = (periods) => [
   periods.some(isRollback) && "A ring marks a rollback.",
-  periods.some((period) => period.is_inferred) && "Periods from before feature level 5 are inferred, and some may be missing.",
+  periods.some((period) => period.is_inferred) && "The oldest periods are inferred from other records, and some may be missing.",
 ].filter(Boolean).join(" ");
 
 /**

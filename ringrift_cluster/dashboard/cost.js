@@ -49,7 +49,6 @@ export function costPanel() {
     h("h2", null, isPriced ? `${formatCost(bill)} in ${describeCostPeriod(costs)}` : `${formatDuration(bill.machine_ms)} of machine time in ${describeCostPeriod(costs)}`, h("small", null, `as of ${formatTime(toLocalTime(costs.at_ms))}`)),
     table(columns.map(([title]) => title), rows.map((row) => columns.map(([, cell]) => cell(row))), [1, 2, 3, 4]),
     costs.rollbacks.length > 0 && h("p", { class: "dim" }, `This period includes ${pluralize(costs.rollbacks.length, "rollback")} of ${formatList([...new Set(costs.rollbacks.map((period) => period.config))])}.`),
-    isPriced && !costs.historical_prices && h("p", { class: "dim" }, "Below feature level 4, the current prices are applied to the whole period."),
     bill.unpriced_ms > 0 && h("p", { class: "dim" }, isPriced ? `The bill excludes ${formatDuration(bill.unpriced_ms)} on machines without a price. ` : "No machine has a price. ", withInlineCode(`To set one, run ${priceCommand("NAME")}`)),
   ];
 }

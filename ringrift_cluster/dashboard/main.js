@@ -34,8 +34,6 @@ import { formatTime, number, pluralize } from "./text.js";
  * `draw(name, data, params)` renders the view. `pollIntervalMs(data)` can shorten the polling interval.
  */
 const VIEWS = { strength, models, curves, branches, tests, games, queue, jobs, nodes, cluster, config, model, compare, node, play, job, items, abtest: testPage, gating: testPage };
-/** The view names that earlier releases used in URLs. */
-const FORMER_NAMES = { machines: "nodes" };
 const THEMES = [undefined, "light", "dark"];
 const THEME_STORAGE_KEY = "ringrift-theme";
 const byId = (id) => document.getElementById(id);
@@ -59,7 +57,6 @@ const nextTheme = () => {
  */
 function selectView() {
   const selected = parseAddress(location.hash || "#strength");
-  if (Object.hasOwn(FORMER_NAMES, selected.viewName)) selected.viewName = FORMER_NAMES[selected.viewName];
   if (!Object.hasOwn(VIEWS, selected.viewName) || view.address === selected.address) return false;
   view = selected;
   return true;

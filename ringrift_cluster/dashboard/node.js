@@ -134,7 +134,7 @@ async function readGpuMemory(name) {
   if (gpuMemory.name === name && Date.now() - gpuMemory.atMs < GPU_REFRESH_MS) return;
   const entry = { name, atMs: Date.now(), gpus: gpuMemory.name === name ? gpuMemory.gpus : {} };
   gpuMemory = entry;
-  // A node of an older release does not have this route.
+  // The page is complete without these readings if the node is unreachable.
   const { gpus } = await read(`${recordPath("peers", name)}/gpus`).catch(() => ({ gpus: [] }));
   entry.gpus = Object.fromEntries(gpus.map((usage) => [usage.gpu, usage]));
   dispatchEvent(new Event("draw"));

@@ -11,7 +11,7 @@ export function generateTestId() {
 
 const readPlayer = (values, name) => (values[name] === OTHER_PLAYER ? values[`${name}_other`].trim() : values[name]);
 
-/** Return the conditions that differ from the config's. Clusters below feature level 5 refuse even empty ones. */
+/** Return the conditions that differ from the config's. */
 function readConditions(values) {
   const params = Object.entries(values).filter(([name, value]) => name.startsWith(PARAM_PREFIX) && value !== "").map(([name, value]) => [name.slice(PARAM_PREFIX.length), value]);
   return { params: params.length ? Object.fromEntries(params) : undefined, referee: values.referee || undefined };

@@ -42,7 +42,7 @@ class NewAbTest(NewPlan, frozen=True, kw_only=True):
     #: The required confidence level of the result.
     confidence_threshold: Annotated[float, Meta(ge=0.501, le=0.999)] = 0.95
     #: The hypotheses of a one-sided SPRT. They replace `elo`, and `confidence_threshold` then applies only to the
-    #: reported confidence interval. Requires feature level 4.
+    #: reported confidence interval.
     sprt: SprtBounds | UnsetType = UNSET
 
 
@@ -96,7 +96,7 @@ class AbTest(Struct, frozen=True):
     #: Only the status of a single test has them, and they omit expired work items. `review` has the lasting totals of
     #: crashes.
     counts: dict[str, int] = {}
-    #: The conditions of all games. Null if the test started below feature level 5, and follows the current settings.
+    #: The conditions of all games. Null if the test recorded none, and follows the current settings.
     conditions: PlayingConditions | None = None
     #: The crashes, time losses, nodes and opening book behind the result.
     review: VerdictReview | None = None

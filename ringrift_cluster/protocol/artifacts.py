@@ -115,9 +115,9 @@ class SyncStatus(Struct, frozen=True):
     node_id: str
     #: This node's storage status, or None before its agent has started.
     node: StorageStatus | None
-    #: The numbers of all missing replicas and of all lost artifacts. Null from a node of release 0.5.0 or earlier.
-    missing_copies: int | None = None
-    lost_files: int | None = None
+    #: The numbers of all missing replicas and of all lost artifacts.
+    missing_copies: int = 0
+    lost_files: int = 0
     #: The storage nodes that cannot accept a missing replica, and why.
     obstacle: str = ""
     #: The headlines of the alerts about failing uploads, failing storage, and files that depend on one machine.
@@ -142,8 +142,8 @@ class ArtifactView(Struct, frozen=True):
     #: What needs the artifact, such as `champion of hex8_2p`. An artifact that nothing needs is kept for its lifetime.
     #: Null unless the request has `needs=true`.
     needed_as: tuple[str, ...] | None = None
-    #: The number of copies that the artifact needs in order to be durable. Null from release 0.5.0 or earlier.
-    missing_copies: int | None = None
+    #: The number of copies that the artifact needs in order to be durable.
+    missing_copies: int = 0
 
 
 class Stored(Struct, frozen=True):

@@ -40,7 +40,7 @@ class ChampionPeriodView(Struct, frozen=True, omit_defaults=True):
     replaced_generation: int | None = None
     #: Whether a rollback ended the period.
     is_rolled_back: bool = False
-    #: Whether the period was derived from records below feature level 5, so that periods around it may be missing.
+    #: Whether the period was inferred from other records in an upgrade, so that periods around it may be missing.
     is_inferred: bool = False
     #: False if the period started at an unknown time before `started_at_ms`.
     is_start_exact: bool = True

@@ -59,18 +59,18 @@ class CostTable(Struct, frozen=True):
     rows: list[CostRow]
     #: The rating of each config's champion minus the rating of its champion at the start of the period.
     elo: dict[str, float]
+    #: The cost of all machines while they were up.
+    bill: Cost
+    #: The part of `bill` that no job used, including the time of lost jobs.
+    idle: Cost
     #: The ISO 4217 code of the currency. Amounts are in hundredths of it.
     currency: str = "USD"
-    #: The cost of all machines while they were up. Null in the response of a release before 0.4.0.
-    bill: Cost | None = None
-    #: The part of `bill` that no job used, including the time of lost jobs.
-    idle: Cost | None = None
     #: The bill of each machine.
     nodes: list[NodeCost] = []
     #: The cost of each config's jobs.
     configs: list[ConfigCost] = []
-    #: False below feature level 4, where current prices are applied to the whole period.
-    historical_prices: bool = False
+    #: Always true: each part of the period is charged at the price that applied then.
+    historical_prices: bool = True
     #: The end of the period, on the cluster clock.
     at_ms: int = 0
     #: The periods as champion that a rollback started in this period, by config and then oldest first.

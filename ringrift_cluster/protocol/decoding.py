@@ -16,9 +16,7 @@ from executors.text.suggestions import known_names_hint
 from ringrift_cluster.compat.names import FIELDS
 from ringrift_cluster.protocol.setting_units import parse_setting_units
 from statemachine.errors import UNDECODABLE
-from statemachine.feature_levels import NEWEST
 from statemachine.settings import codec as settings_codec
-from statemachine.versioned_structs import struct_type_at_level
 
 T = TypeVar("T")
 
@@ -83,18 +81,18 @@ def drop_nulls_and_convert_whole_floats(value: Any) -> Any:
     return int(value) if isinstance(value, float) and value.is_integer() else value
 
 
-def decode_setting(name: str, value: str, level: int = NEWEST) -> Struct:
+def decode_setting(name: str, value: str) -> Struct:
     """Decode a setting's JSON text, in which durations and sizes may have units.
 
     Raises ValueError, listing the valid fields if one is unknown.
     """
     value = replace_units_in_setting_json(name, value)
     try:
-        return settings_codec.decode_setting_json(name, value, level)
+        return settings_codec.decode_setting_json(name, value)
     except ValueError as error:
         if not isinstance(error.__cause__, msgspec.MsgspecError):
             raise
-        kind = struct_type_at_level(settings_codec.GROUPS[name.partition("/")[0]], level)
+        kind = settings_codec.GROUPS[name.partition("/")[0]]
         raise ValueError(f"setting {name}: {describe_error(error.__cause__, kind)}") from error.__cause__
 
 

@@ -12,8 +12,7 @@ from ringrift_cluster.compat import names
 from ringrift_cluster.protocol.event_kinds import KINDS
 from statemachine.schema.cluster import Event
 
-#: A client sends this header to receive bookmarks. It is not a query parameter, because earlier releases reject unknown
-#: parameters but ignore unknown headers.
+#: A client sends this header to receive bookmarks.
 BOOKMARKS_HEADER = "ringrift-bookmarks"
 #: The kind of a stream entry that is not an event. Its `seq` is the last event that the node has examined.
 BOOKMARK_KIND = "Bookmark"
@@ -61,8 +60,6 @@ class EventFilter:
         self._query = query
         kind_names = filter(None, map(str.strip, query.kinds.split(",")))
         self._kinds = frozenset(pair for name in kind_names for pair in _find_matching_event_kinds(name).items())
-        #: Whether the filter depends on an event's work type or game config.
-        self.needs_subject = bool(query.type or query.config or any(work_type for _, work_type in self._kinds))
 
     def __call__(self, event: Event) -> bool:
         query, get_detail = self._query, event.detail.get

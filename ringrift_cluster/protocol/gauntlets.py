@@ -19,7 +19,7 @@ from statemachine.types import GauntletId, Id
 class Thoroughness(StrEnum):
     """The number of games in a manually started gauntlet. More games detect smaller Elo differences."""
 
-    #: 40 games (20 below feature level 4). This gives a rough Elo estimate, but rarely a decision.
+    #: 40 games. This gives a rough Elo estimate, but rarely a decision.
     QUICK = "quick"
     #: 50 games. With the default bounds, 4 of 10 models that are 140 Elo stronger are accepted.
     STANDARD = "standard"
@@ -90,7 +90,7 @@ class GauntletList(Struct, frozen=True):
     readings: dict[str, Statistic] = {}
     #: The short display name, such as `g12`, of each model in these gauntlets, by sha256.
     names: dict[str, str] = {}
-    #: The conditions of each gauntlet, by gauntlet ID. Null if the gauntlet started below feature level 5.
+    #: The conditions of each gauntlet, by gauntlet ID. Null if the gauntlet recorded none.
     conditions: dict[str, PlayingConditions | None] = {}
     #: The crashes, time losses, nodes and opening book of each gauntlet, by gauntlet ID.
     reviews: dict[str, VerdictReview] = {}

@@ -19,10 +19,10 @@ class NewPlan(GameConfigSelector, frozen=True, kw_only=True):
     priority: Priority | None = None
     description: Text = ""
     #: Parameters of the evaluation program for these games only, such as the time control or the book. A value that
-    #: selects code requires the admin scope. Requires feature level 5.
+    #: selects code requires the admin scope.
     params: Annotated[dict[Short, Scalar], Meta(max_length=64)] | UnsetType = UNSET
     #: The code version that provides the referee and the book, as a commit or digest prefix. Default: the selected
-    #: version. Any other version requires the admin scope. Requires feature level 5.
+    #: version. Any other version requires the admin scope.
     referee: Short | UnsetType = UNSET
 
 

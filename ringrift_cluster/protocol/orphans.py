@@ -37,9 +37,9 @@ class OrphanRegistration(Struct, frozen=True, forbid_unknown_fields=True, omit_d
     """A request to register files that another cluster left on this cluster's nodes or buckets."""
 
     files: Annotated[list[RegisterOrphan], Meta(min_length=1, max_length=PAGE_FILES)]
-    #: The origins of the files, by digest. Requires feature level 5.
+    #: The origins of the files, by digest.
     origins: Annotated[dict[str, Origin], Meta(max_length=PAGE_FILES)] = {}
-    #: Who created the files, by digest. Requires feature level 6.
+    #: Who created the files, by digest.
     row_origins: Annotated[dict[str, RowOrigin], Meta(max_length=PAGE_FILES)] = {}
 
     def __post_init__(self) -> None:
@@ -50,7 +50,7 @@ class OrphanRegistration(Struct, frozen=True, forbid_unknown_fields=True, omit_d
 
     @classmethod
     def from_commands(cls, commands: Sequence[RegisterOrphan]) -> OrphanRegistration:
-        """Send the origins separately, because a node of release 0.4.0 accepts only `RegisterOrphan` in `files`."""
+        """Separate the origins from the commands, because `files` takes only plain `RegisterOrphan` commands."""
         field_count = len(RegisterOrphan.__struct_fields__)
         files = [RegisterOrphan(*astuple(command)[:field_count]) for command in commands]
         origins = {command.digest: command.origin for command in commands if isinstance(command, RegisterOrphan2)}

@@ -119,7 +119,7 @@ class Bottleneck(Struct, frozen=True):
     summary: str
     #: What would raise the limit.
     advice: str
-    #: Null until the config has trained a model at feature level 6.
+    #: Null until the config has trained a model.
     machine_time: MachineTimeShares | None = None
     #: The number of machines that could play this config's games, but that no config needs. Several configs can count
     #: the same machine.

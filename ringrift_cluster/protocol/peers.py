@@ -33,14 +33,14 @@ class PeerList(Struct, frozen=True):
 
 
 class PeerView(Struct, frozen=True):
-    """A node, its jobs, and the reason that it receives no more jobs. Older releases do not report the reason."""
+    """A node, its jobs, and the reason that it receives no more jobs."""
 
     #: The node.
     peer: Peer
     jobs: list[Job]
     #: Why the node receives no more jobs.
     why: Why | None = None
-    #: Artifacts whose only replica is on this node. Null in responses from releases before 0.4.0.
+    #: Artifacts whose only replica is on this node.
     last_copies: LastCopySummary | None = None
     #: Null if the node is unreachable, or offers neither GPUs nor slots.
     machine_time: MachineTimeAccounts | None = None
@@ -131,8 +131,7 @@ class Undrain(DeduplicatedRequest, frozen=True, kw_only=True):
     reason: Short = ""
 
 
-# Defaults are omitted because releases before 0.4.0 reject the field `force`.
-class Removal(DeduplicatedRequest, frozen=True, kw_only=True, omit_defaults=True):
+class Removal(DeduplicatedRequest, frozen=True, kw_only=True):
     """A request to remove a node from the cluster."""
 
     node_id: Id

@@ -98,7 +98,7 @@ class PlayerTest(Struct, frozen=True, kw_only=True):
     sprt: SprtStatus | None
     started_at_ms: int
     finished_at_ms: int
-    #: The conditions of all games. Null if the test started below feature level 5.
+    #: The conditions of all games. Null if the test recorded none.
     conditions: PlayingConditions | None
     #: The crashes, time losses, nodes and opening book behind the result.
     review: VerdictReview | None
@@ -254,7 +254,6 @@ def convert_gauntlets(page: GauntletList) -> list[PlayerTest]:
 
 def _convert_gauntlet(gauntlet: Gauntlet, page: GauntletList) -> PlayerTest:
     spec = gauntlet.spec
-    # Nodes of earlier releases send neither reviews nor conditions.
     review = page.reviews.get(spec.gauntlet)
     recorded_note = gauntlet.evidence.note if gauntlet.evidence else ""
     note, _, _ = (review.reason if review else recorded_note).partition("\n")

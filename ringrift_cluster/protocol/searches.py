@@ -64,8 +64,8 @@ class SearchStart(GameConfigSelector, frozen=True, kw_only=True):
     #: The initial standard deviation, as a fraction of each range.
     sigma: Annotated[float, Meta(ge=0.001, le=1)] = 0.25
     seed: Annotated[int, Meta(ge=0, lt=2**31)] = 0
-    #: Number of new evaluations of the best parameters, from which `estimate` is computed. Default: 8 at feature level
-    #: 4 for a search with an `evaluation` or a base, otherwise 0.
+    #: Number of new evaluations of the best parameters, from which `estimate` is computed. Default: 8 for a search
+    #: with an `evaluation` or a base, otherwise 0.
     confirmations: Annotated[int, Meta(ge=0, le=MAX_CONFIRMATIONS)] | UnsetType = UNSET
     #: Accept parameters for which the job template has no placeholder, because the program reads spec.json.
     force: bool | UnsetType = UNSET
@@ -169,8 +169,7 @@ class SearchState(Struct, frozen=True):
     #: Null unless the search tunes the options of a player.
     tuning: OptionTuning | None = None
     #: The optimizer's estimate of the best parameters, which is the result of a search whose fitness is a match result.
-    #: Null for other searches, until the first generation has ended, and below feature level 6. The result is then in
-    #: `best`.
+    #: Null for other searches, and until a generation has stored an estimate. The result is then in `best`.
     optimum: dict[str, str] | None = None
 
     @property

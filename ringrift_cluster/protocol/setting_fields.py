@@ -198,7 +198,7 @@ def _is_valid_setting(name: str, value: object) -> bool:
 
 
 def _parse_number_with_multiplier(text: str) -> int | str:
-    """Parse `5k` or `8G` as a plain number, as release 0.4.0 does. Return text with a unit, such as `5m`, unchanged."""
+    """Parse `5k` or `8G` as a plain number. Return text with a unit, such as `5m`, unchanged."""
     if text.lower().endswith("b"):
         return text
     try:

@@ -30,7 +30,7 @@ class SprtStatus(Struct, frozen=True):
 
     #: `one-sided` or `two-sided`. A two-sided test runs one SPRT for each player, and `llr` is the larger ratio.
     method: str
-    #: Whether `llr` is exact. Tests that were started below feature level 4 use a normal approximation.
+    #: Whether `llr` is exact. Tests from before release 0.4.0 use a normal approximation.
     exact: bool
     #: The Elo advantage under H0.
     elo0: float

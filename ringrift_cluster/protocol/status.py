@@ -188,7 +188,7 @@ class Status(Struct, frozen=True):
     champion_names: dict[str, str] = {}
     #: The configs that only play matches, and therefore have no training pipeline.
     evaluation_only_configs: tuple[str, ...] = ()
-    #: False up to release 0.6.0, whose `alarms` omit the pause and the health of voters, nodes and background tasks.
+    #: Always true: `alarms` includes the pause and the health of voters, nodes and background tasks.
     lists_all_alerts: bool = False
     #: The periods in which the cluster clock stood still, oldest first. The real age of a time is its distance from
     #: `clock_ms` plus the gaps at or after that time.

@@ -41,7 +41,7 @@ class TournamentStarted(Struct, frozen=True):
     format: str
     players: list[str]
     index: int
-    #: The conditions of all games. Null if the tournament started below feature level 5.
+    #: The conditions of all games. Null if the tournament recorded none.
     conditions: PlayingConditions | None = None
     #: Advice about the request, such as a parameter that has no effect.
     warnings: list[str] = []
@@ -112,7 +112,7 @@ class Tournament(Struct, frozen=True):
     matches: list[MatchView]
     standings: list[Place]
     names: dict[str, str]
-    #: The conditions of all games. Null if the tournament started below feature level 5.
+    #: The conditions of all games. Null if the tournament recorded none.
     conditions: PlayingConditions | None = None
 
 
@@ -137,7 +137,7 @@ class TournamentLine(Struct, frozen=True):
     description: str = ""
     #: The short display name of the winner, such as `g12`.
     winner_name: str = ""
-    #: The conditions of all games. Null if the tournament started below feature level 5.
+    #: The conditions of all games. Null if the tournament recorded none.
     conditions: PlayingConditions | None = None
 
 

@@ -24,22 +24,19 @@ from ringrift_cluster.projects.setting_changes import AUTOMATIC_AUTHORS
 from ringrift_cluster.protocol import setting_fields
 from ringrift_cluster.protocol.configs import ChangedValue, ConfigChange, NewConfig
 from ringrift_cluster.protocol.decoding import decode_setting
-from ringrift_cluster.protocol.problems import Problem, format_feature_level_requirement
-from statemachine.commands.cluster import ChangeSetting
+from ringrift_cluster.protocol.problems import Problem
 from statemachine.commands.configs import ChangeConfig, NewLimit
 from statemachine.errors import Code
-from statemachine.feature_levels import CONFIG_CONTROLS
 from statemachine.schema.cluster import Setting
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.automatic_sizes import FIXED_SIZES, SIZE_NAMES, list_sizes_of_paths
 from statemachine.settings.branches import apply_config_overrides, build_branch_config
 from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
-from statemachine.versioned_structs import find_field_above_feature_level
 
 
 class PreparedChange(NamedTuple):
-    command: ChangeConfig | ChangeSetting
+    command: ChangeConfig
     values: list[ChangedValue]
     warnings: list[str]
 
@@ -97,9 +94,6 @@ def prepare_change(state: State, body: ConfigChange) -> PreparedChange:
         raise Problem(Code.INVALID, "no value is given; specify a name and its new value, such as epochs=5")
     limits, values = config_limits.split_limits_from_values(body.values)
     edit = _edit_config(state, key, decode_config(key, setting.value), values)
-    if body.clear_overrides and not state.cluster.supports(CONFIG_CONTROLS):
-        requirement = format_feature_level_requirement(CONFIG_CONTROLS, state.cluster.feature_level)
-        edit.warnings.append(f"no overrides are stored, because storing them {requirement}")
     version = setting.version if body.expected_version < 0 else body.expected_version
     overrides = None
     if body.clear_overrides:
@@ -151,14 +145,7 @@ def _build_command(
     overrides: dict[str, str] | None,
     by: str,
 ) -> PreparedChange:
-    name, level = f"config/{key}", state.cluster.feature_level
-    if (required_level := settings_codec.required_feature_level(name, edit.config)) > level:
-        field = find_field_above_feature_level(edit.config, level)
-        raise Problem(Code.INVALID, f"{field} {format_feature_level_requirement(required_level, level)}")
-    text = settings_codec.encode(edit.config)
-    command: ChangeConfig | ChangeSetting = ChangeSetting(name, text, version, by)
-    if limits or state.cluster.supports(CONFIG_CONTROLS):
-        command = ChangeConfig(key, text, version, overrides, limits, by)
+    command = ChangeConfig(key, settings_codec.encode(edit.config), version, overrides, limits, by)
     values = [*edit.values, *config_limits.describe_limit_changes(state, key, limits)]
     return PreparedChange(command, values, [*edit.warnings, *config_limits.check_limits(state, key, limits)])
 

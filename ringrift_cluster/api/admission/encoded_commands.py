@@ -28,7 +28,7 @@ def admit_encoded_command(
 
     An administrator may send any command, such as one that repairs the state.
     """
-    admitted_command = admit_command(authorizer, caller, state, command)
+    admitted_command = admit_command(authorizer, caller, command)
     if state is None or caller.scope is not Scope.SUBMIT:
         return admitted_command
     if error := _explain_why_route_would_refuse(state, unwrap_command(command)):

@@ -12,24 +12,13 @@ from ringrift_cluster.api.admission.players import CHAMPION, PlayerNameResolver
 from ringrift_cluster.config.settings_profiles import runs_builtin_program
 from ringrift_cluster.protocol.gauntlets import Thoroughness
 from ringrift_cluster.protocol.player_tests import CodeVersionChoice, GatingLength, PlayerTestChoices
-from statemachine.feature_levels import EXACT_LLR, REPEATABLE_GATING
-from statemachine.settings.game_configs import GameConfig, Gate
+from statemachine.settings.game_configs import GameConfig
 from statemachine.settings.projects import ProjectVersions
 from statemachine.state import State
 
-CAP_GAMES = {Thoroughness.QUICK: 20, Thoroughness.STANDARD: 50, Thoroughness.THOROUGH: 100}
-#: With the exact log-likelihood ratio and the default bounds, even winning every game decides only after 34 games.
-EXACT_CAP_GAMES = {**CAP_GAMES, Thoroughness.QUICK: 40}
-
-
-def choose_gating_games(state: State, gate: Gate, mode: Thoroughness, requested_games: int | None = None) -> int:
-    """Return the game limit of a gating test that a user starts."""
-    mode_games = EXACT_CAP_GAMES if state.cluster.supports(EXACT_LLR) else CAP_GAMES
-    games = requested_games or mode_games[mode]
-    if not state.cluster.supports(REPEATABLE_GATING):
-        # Below feature level 2, even a match shorter than the config's minimum would promote or reject the model.
-        return max(games, gate.floor_games)
-    return games
+#: The game limits of a gating test that a user starts. With the default bounds, even winning every game decides only
+#: after 34 games.
+CAP_GAMES = {Thoroughness.QUICK: 40, Thoroughness.STANDARD: 50, Thoroughness.THOROUGH: 100}
 
 
 def list_test_choices(state: State, key: str) -> PlayerTestChoices:
@@ -63,7 +52,7 @@ def _list_code_versions(state: State, config: GameConfig, project: ProjectVersio
 
 
 def _list_gating_lengths(state: State, config: GameConfig) -> list[GatingLength]:
-    limits = {str(mode): choose_gating_games(state, config.gate, mode) for mode in Thoroughness}
+    limits = {str(mode): games for mode, games in CAP_GAMES.items()}
     limits[""] = config.gate.cap_games
     lengths = []
     for mode, limit in limits.items():

@@ -27,10 +27,9 @@ from executors.text.suggestions import find_similar_names
 from ringrift_cluster.api.admission import player_inputs, versions
 from ringrift_cluster.api.reads import build_unknown_config_error
 from ringrift_cluster.config.settings_profiles import runs_builtin_program
-from ringrift_cluster.protocol.problems import Problem, format_feature_level_requirement
+from ringrift_cluster.protocol.problems import Problem
 from statemachine import queries
 from statemachine.errors import Code
-from statemachine.feature_levels import AUTOMATIC_PLACEHOLDERS, MODELS_WITH_CODE_VERSIONS
 from statemachine.models.registry import participant_model_digest
 from statemachine.schema.models import Derivation
 from statemachine.settings.game_configs import GameConfig
@@ -118,8 +117,7 @@ class PlayerNameResolver:
                 return ""  # A training project may implement baselines with such names.
             if name == CURRENT:
                 return name
-        # An older node would not build the version, and might play the template's default in its place.
-        version = self._resolve_code_version(name, name, AUTOMATIC_PLACEHOLDERS)
+        version = self._resolve_code_version(name, name)
         if version.model_build and not version.build:
             raise Problem(
                 Code.INVALID,
@@ -130,11 +128,11 @@ class PlayerNameResolver:
 
     def _resolve_model_with_code_version(self, digest: str, version_name: str, word: str) -> str:
         """Return the full name of a model that plays with a code version, as in `g12@git:patch`. Raises Problem."""
-        version = self._resolve_code_version(version_name, word, MODELS_WITH_CODE_VERSIONS)
+        version = self._resolve_code_version(version_name, word)
         player_inputs.require_model_is_received(self._state, self.require_config(), version, word)
         return f"{digest}@{version_players.format_code_version_player_name(version.digest)}"
 
-    def _resolve_code_version(self, version_name: str, word: str, required_level: int) -> ProjectVersion:
+    def _resolve_code_version(self, version_name: str, word: str) -> ProjectVersion:
         """Return the code version, such as `current` or `git:COMMIT`, that the player `word` names. Raises Problem."""
         config = self.require_config()
         player_inputs.require_template_placeholders(
@@ -144,10 +142,6 @@ class PlayerNameResolver:
         selected = self._find_selected_version()
         if template is None or selected is None:
             raise Problem(Code.INVALID, f"{self._key} has no code versions; register its project without --in-place")
-        if (level := self._state.cluster.feature_level) < required_level:
-            raise Problem(
-                Code.INVALID, f"the player {word!r} {format_feature_level_requirement(required_level, level)}"
-            )
         if version_name == CURRENT:
             return selected
         try:

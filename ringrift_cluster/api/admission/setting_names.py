@@ -11,6 +11,7 @@ from msgspec import Struct
 
 from executors.text.suggestions import find_similar_names
 from statemachine import settings as st
+from statemachine.feature_levels import NEWEST
 from statemachine.settings import codec as settings_codec
 from statemachine.state import State
 
@@ -18,7 +19,7 @@ WORK_TYPES = ("default", "selfplay", "training", "evaluation", "initial")
 FILE_KINDS = ("default", "model", "games", "records", "training-state", "checkpoint")
 
 
-def explain_misspelled_name(name: str, level: int, controllers: Collection[str]) -> str:
+def explain_misspelled_name(name: str, controllers: Collection[str]) -> str:
     """Return an error message with a suggestion if `name` is a misspelled setting name, or an empty string."""
     group, separator, key = name.partition("/")
     if group == "controller" and key and key not in controllers:
@@ -29,11 +30,10 @@ def explain_misspelled_name(name: str, level: int, controllers: Collection[str])
             )
         suggestion = _format_did_you_mean_hint(key, controllers, prefix="controller/")
         return f"unknown controller {key!r}{suggestion}; valid controllers: {', '.join(sorted(controllers))}"
-    groups = settings_codec.setting_groups_at_level(level)
     if group not in settings_codec.GROUPS and (
-        suggestion := _format_did_you_mean_hint(group, groups, suffix=separator + key)
+        suggestion := _format_did_you_mean_hint(group, settings_codec.GROUPS, suffix=separator + key)
     ):
-        return f"unknown setting {name!r}{suggestion}; valid settings: {settings_codec.describe_setting_names(level)}"
+        return f"unknown setting {name!r}{suggestion}; valid settings: {settings_codec.describe_setting_names(NEWEST)}"
     return ""
 
 

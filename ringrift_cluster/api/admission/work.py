@@ -18,7 +18,7 @@ from ringrift_cluster.compat.names import IGNORED_WORK_FIELD
 from ringrift_cluster.controllers import work_defaults
 from ringrift_cluster.controllers.work_items import add_upstream_inputs
 from ringrift_cluster.protocol.base import View, param_to_string
-from ringrift_cluster.protocol.problems import Problem, format_feature_level_requirement
+from ringrift_cluster.protocol.problems import Problem
 from ringrift_cluster.protocol.work import NewItems, NewWork, parse_units_in_work_items
 from statemachine.commands.work import AddWork
 from statemachine.errors import Code
@@ -201,7 +201,7 @@ def validate_item_against_template(state: State, command: AddWork) -> str:
     if template is None:
         return f"the setting template/{name} does not exist{known_names_hint(name, state.templates())}"
     parameter_names = ", ".join(sorted(templates.used_parameter_names(template)))
-    input_names, level = work_defaults.list_input_names(command), state.cluster.feature_level
+    input_names = work_defaults.list_input_names(command)
     missing = templates.find_placeholders_without_value(template, command, input_names)
     if missing == ["model"] and state.config(command.config) is not None:
         advice = "add the item again when `ringrift-node models` shows a model"
@@ -212,10 +212,6 @@ def validate_item_against_template(state: State, command: AddWork) -> str:
             f"template {name!r} requires {placeholders}, which the item does not provide; "
             f"template parameters: {parameter_names}"
         )
-    if later := templates.find_placeholders_old_nodes_cannot_fill(template, {*command.params, *input_names}, level):
-        subject = f"the automatic value of {{{later[0]}}} in template {name!r}"
-        required_level = templates.get_feature_level_of_placeholder(later[0])
-        return f"{subject} {format_feature_level_requirement(required_level, level)}"
     if error := describe_invalid_value(template.argv, command.params):
         return f"template {name!r}: {error}"
     return work_defaults.explain_unsupported_engine(state, name, command.params)
@@ -224,27 +220,21 @@ def validate_item_against_template(state: State, command: AddWork) -> str:
 class ItemWarningBuilder:
     """Builds warnings about the accepted items of one request. Results are cached, since most items share theirs."""
 
-    def __init__(self, state: State | None, commands: Sequence[AddWork]) -> None:
+    def __init__(self, state: State | None) -> None:
         self._state = state
-        self._added = {command.work for command in commands}
         self._note_cache: dict[tuple[str, str, str, Needs | None, tuple[str, ...]], str] = {}
 
     def get_item_warnings(self, command: AddWork) -> str:
         """Return the warnings for an item, such as parameters that its template does not use or an unknown config."""
         if self._state is None:
             return ""
-        missing = self._find_missing_dependencies(self._state, command) if command.depends_on else []
-        cache_key = command.work_type, command.template, command.config, command.needs, (*command.params, *missing)
+        cache_key = command.work_type, command.template, command.config, command.needs, tuple(command.params)
         if cache_key not in self._note_cache:
-            self._note_cache[cache_key] = self._build_warning_text(self._state, command, missing)
+            self._note_cache[cache_key] = self._build_warning_text(self._state, command)
         return self._note_cache[cache_key]
 
-    def _find_missing_dependencies(self, state: State, command: AddWork) -> list[str]:
-        return [name for name in command.depends_on if name not in state.work and name not in self._added]
-
-    def _build_warning_text(self, state: State, command: AddWork, missing: Sequence[str]) -> str:
-        # At feature level 3, an item with a missing dependency would have been rejected.
-        notes = [f"the item depends on {name!r}, which does not exist" for name in missing[:1]]
+    def _build_warning_text(self, state: State, command: AddWork) -> str:
+        notes = []
         if not command.template:
             notes.append(work_defaults.explain_wait_for_external_worker(state, command))
         needs = state.resource_needs(command)

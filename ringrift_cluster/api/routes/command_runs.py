@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from functools import partial
-
 from fastapi import APIRouter
 from msgspec.structs import replace
 
@@ -21,12 +19,10 @@ from ringrift_cluster.protocol.command_runs import CommandStatus, NewCommand, Qu
 from ringrift_cluster.protocol.problems import Problem
 from statemachine.commands.work import RunCommand
 from statemachine.errors import Code
-from statemachine.feature_levels import COMMAND_BATCHES
 from statemachine.replica import Consistency
 from statemachine.schema.jobs import LIVE_JOB, Job
 from statemachine.schema.work import OPEN_WORK, Work, WorkStatus
 from statemachine.state import State
-from statemachine.work.command_runs import choose_command_priority
 from statemachine.work.project_versions import describe_build_job_waits_for
 
 router = APIRouter(tags=["work"], route_class=ApiRoute)
@@ -59,11 +55,6 @@ async def run_command(call: CurrentCall, body: Body[NewCommand]) -> QueuedComman
         priority=body.priority,
         at_ms=call.services.wall_ms(),
     )
-    state = call.services.replica.live_state()
-    if state is not None and not state.cluster.supports(COMMAND_BATCHES):
-        # The state machine does not choose the priority yet. Here, simultaneous requests do not see each other.
-        priority = await read_state(call, partial(choose_command_priority, cmd=command))
-        command = replace(command, priority=priority)
     outcome = await commit_command(call, command)
     return QueuedCommand(command.work, bool(outcome.result.get("repeat")))
 

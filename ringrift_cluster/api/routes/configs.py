@@ -41,11 +41,10 @@ from ringrift_cluster.protocol.configs import (
     ConfigView,
     NewConfig,
 )
-from ringrift_cluster.protocol.problems import Problem, format_feature_level_requirement
+from ringrift_cluster.protocol.problems import Problem
 from statemachine import queries
 from statemachine.commands.configs import PauseConfig, ResumeConfig
 from statemachine.errors import Code
-from statemachine.feature_levels import CONFIG_CONTROLS
 from statemachine.origins import is_pipeline_item
 from statemachine.replica import Consistency
 from statemachine.schema.configs import ConfigControl
@@ -228,17 +227,9 @@ async def pause_config(call: CurrentCall, body: Body[ConfigPause]) -> ConfigChan
 
     Running jobs finish, and the pipeline's queued items wait. Tests, tournaments and the items of users still run.
     """
-    await read_state(call, partial(_check_pause, key=body.config), _LATEST)
+    await read_state(call, partial(_require_training_pipeline, key=body.config), _LATEST)
     outcome = await commit_deduplicated(call, PauseConfig(body.config, body.reason, body.by), body.request_id)
     return await _build_response(call, body.config, [], [], changed=outcome.result["changed"])
-
-
-def _check_pause(state: State, key: str) -> None:
-    _require_training_pipeline(state, key)
-    if not state.cluster.supports(CONFIG_CONTROLS):
-        requirement = format_feature_level_requirement(CONFIG_CONTROLS, state.cluster.feature_level)
-        alternative = f"until then, `ringrift-node configs set {key} enabled=false` stops queueing its work"
-        raise Problem(Code.INVALID, f"pausing a config {requirement}; {alternative}")
 
 
 def _require_training_pipeline(state: State, key: str) -> None:
@@ -258,18 +249,16 @@ async def resume_config(call: CurrentCall, body: Body[ConfigResumption]) -> Conf
     if other_values:
         raise Problem(Code.INVALID, f"unknown limit {min(other_values)!r}; expected {', '.join(LIMIT_NAMES.values())}")
 
-    def prepare(state: State) -> tuple[ConfigView, list[ChangedValue], list[str], bool]:
+    def prepare(state: State) -> tuple[ConfigView, list[ChangedValue], list[str]]:
         _require_training_pipeline(state, key)
         warnings = config_limits.check_limits(state, key, limits)
         if state.cluster.paused:
             warnings.append("no job starts while the whole cluster is paused; run `ringrift-node resume`")
         values = config_limits.describe_limit_changes(state, key, limits, is_resuming=True)
-        view = _build_config_view(state, key, call)
-        return view, values, warnings, state.cluster.supports(CONFIG_CONTROLS)
+        return _build_config_view(state, key, call), values, warnings
 
-    view, values, warnings, has_controls = await read_state(call, prepare, _LATEST)
-    if has_controls or limits:
-        await commit_deduplicated(call, ResumeConfig(key, limits, body.by), body.request_id)
+    view, values, warnings = await read_state(call, prepare, _LATEST)
+    await commit_deduplicated(call, ResumeConfig(key, limits, body.by), body.request_id)
     if not view.enabled:
         request = ConfigChange(config=key, values={"enabled": True}, by=body.by)
         change = await read_state(call, partial(config_changes.prepare_change, body=request), _LATEST)

@@ -22,7 +22,6 @@ from ringrift_cluster.monitoring.bill import (
 from ringrift_cluster.protocol.champions import ChampionPeriodView
 from ringrift_cluster.protocol.costs import ConfigCost, CostQuery, CostRow, CostTable, NodeCost
 from statemachine.accounting import costs
-from statemachine.feature_levels import PRICE_HISTORY
 from statemachine.schema.job_times import JobTime
 from statemachine.schema.jobs import Job
 from statemachine.schema.models import Cost
@@ -56,8 +55,8 @@ async def get_cost_report(call: CurrentCall, query: Query[CostQuery]) -> CostTab
 
 
 async def _build_cost_report(call: RequestContext, query: CostQuery) -> CostTable:
-    history_ms, currency, level = await read_state(
-        call, lambda state: (compute_job_history_ms(state), state.billing.currency, state.cluster.feature_level), query
+    history_ms, currency = await read_state(
+        call, lambda state: (compute_job_history_ms(state), state.billing.currency), query
     )
     period_ms = min(round(query.hours * 3_600_000), history_ms)
     # Use one end time for all reads, so that jobs and idle time add up to the bill.
@@ -110,7 +109,6 @@ async def _build_cost_report(call: RequestContext, query: CostQuery) -> CostTabl
         idle=costs.sum_costs(node.idle for node in nodes),
         nodes=nodes,
         configs=_sum_costs_by_config(rows),
-        historical_prices=level >= PRICE_HISTORY,
         at_ms=end_ms,
         rollbacks=rollbacks,
     )

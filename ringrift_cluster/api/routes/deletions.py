@@ -16,12 +16,11 @@ from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.api.writes import commit_command, commit_deduplicated
 from ringrift_cluster.protocol.base import View
 from ringrift_cluster.protocol.deletions import ConfigDeletionRequest, Deletion, DeletionRequest
-from ringrift_cluster.protocol.problems import Problem, format_feature_level_requirement
+from ringrift_cluster.protocol.problems import Problem
 from statemachine.commands.deletions import DeleteResource, PurgeConfig
 from statemachine.deletion.plans import DeletedContents
 from statemachine.deletion.resources import plan_deletion
 from statemachine.errors import Code, Refused
-from statemachine.feature_levels import RESOURCE_DELETION
 from statemachine.replica import Consistency, ReplicaError
 from statemachine.state import State
 
@@ -79,9 +78,6 @@ async def _plan_or_delete(call: RequestContext, kind: str, body: DeletionRequest
 
 
 def _build_dry_run(state: State, kind: str, name: str, *, stop: bool) -> Deletion:
-    if not state.cluster.supports(RESOURCE_DELETION):
-        requirement = format_feature_level_requirement(RESOURCE_DELETION, state.cluster.feature_level)
-        raise Problem(Code.INVALID, f"deleting a {kind} {requirement}")
     try:
         plan = plan_deletion(state, f"{kind}/{name}", stop=stop)
     except Refused as refused:

@@ -26,11 +26,10 @@ from ringrift_cluster.api.openapi import declare_response_media
 from ringrift_cluster.api.reads import resolve_config_filter
 from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.protocol.events import BOOKMARK_KIND, BOOKMARKS_HEADER, SENTENCES_HEADER, EventFilter, EventQuery
-from ringrift_cluster.protocol.problems import Problem, StreamInterrupted, format_feature_level_requirement
+from ringrift_cluster.protocol.problems import Problem, StreamInterrupted
 from statemachine import queries
 from statemachine.clock import ClusterClock
 from statemachine.errors import Code
-from statemachine.feature_levels import EVENT_DETAILS
 from statemachine.replica import ReadResult, ReplicaError, ReplicaStatus
 from statemachine.schema import TABLES, Row
 from statemachine.schema.cluster import Event
@@ -166,14 +165,7 @@ def read_event_page(state: State, since: int, *, from_first: bool = False) -> Ev
 def read_first_event_page(
     state: State, query: EventQuery, choice: EventFilter, since: int, clock: ClusterClock
 ) -> EventPage:
-    """Return the first page of an event stream.
-
-    Raises Problem if the config does not exist, or if events at the current feature level lack the fields that the
-    query filters on.
-    """
-    if choice.needs_subject and not state.cluster.supports(EVENT_DETAILS):
-        requirement = format_feature_level_requirement(EVENT_DETAILS, state.cluster.feature_level)
-        raise Problem(Code.INVALID, f"filtering events by work type or config {requirement}")
+    """Return the first page of an event stream. Raises Problem if the config does not exist."""
     resolve_config_filter(state, query.config)
     if since:
         return read_event_page(state, since)

@@ -22,7 +22,7 @@ async def get_selfplay_statistics(call: CurrentCall, query: Query[SelfplayStatis
     """Get the game length, the draws and the score of each seat in self-play.
 
     A config has at most 100 spans, which cover its whole run. It has none if its self-play program reports no
-    statistics, or below feature level 6.
+    statistics.
     """
     rows = await read_state_per_key(call, lambda state: resolve_config_filter(state, query.config), _read_row, query)
     return SelfplayStatistics({row.config: list(map(_build_span_view, _merge_short_tail(row.spans))) for row in rows})

@@ -8,7 +8,6 @@ from heapq import merge
 from itertools import dropwhile, islice
 from urllib.parse import urlencode
 
-import msgspec
 from fastapi import APIRouter, Response
 from msgspec.structs import replace
 
@@ -22,9 +21,7 @@ from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.api.dependencies import READ, SUBMIT, Body, CurrentCall, CurrentState, Query
 from ringrift_cluster.api.forward import (
     ForwardedRequest,
-    NodeResponse,
     forward_request,
-    read_bounded_body,
     to_streaming_response,
 )
 from ringrift_cluster.api.openapi import declare_error_codes
@@ -36,7 +33,7 @@ from ringrift_cluster.protocol.problems import Problem
 from ringrift_cluster.protocol.wire import encode_request
 from ringrift_cluster.relay.asgi_request import RELAYED_CALLER
 from statemachine.cluster.reliability import is_node_reliable
-from statemachine.errors import UNDECODABLE, Code
+from statemachine.errors import Code
 from statemachine.schema.artifacts import RECORDS
 from statemachine.schema.models import Model
 from statemachine.schema.peers import Peer
@@ -48,8 +45,6 @@ router = APIRouter(tags=["games"], route_class=ApiRoute)
 WAIT_S = 6.0
 #: Maximum number of nodes to try for one request.
 MAX_NODES_TRIED = 3
-#: A node's encoding of a game can be longer than the output of the program.
-MAX_FORWARDED_GAME_BYTES = 2 * positions.MAX_BYTES
 
 
 @router.get("/games", dependencies=[READ])
@@ -104,16 +99,12 @@ async def get_game_positions(call: CurrentCall, digest: str, query: Query[GameQu
         call, lambda state: _rank_nodes_to_read_game_file(state, validate_digest(digest), own_node_id), query
     )
     if RELAYED_CALLER not in call.scope:
-        request = ForwardedRequest("GET", f"/games/{digest}", urlencode({"number": query.number}))
+        request = ForwardedRequest("GET", f"/games/{digest}", urlencode({"number": query.number, "last": query.last}))
         for node in nodes:
             if node == own_node_id:
                 break
             try:
-                response = await forward_request(call, node, request)
-                if not query.last:
-                    return to_streaming_response(response)
-                # The game is shortened here, because a node of release 0.4.0 refuses the parameter.
-                return _shorten_game(await _read_forwarded_game(node, response), query.last)
+                return to_streaming_response(await forward_request(call, node, request))
             except Problem as problem:
                 if problem.code != "unreachable":
                     raise
@@ -133,7 +124,7 @@ async def get_game_positions(call: CurrentCall, digest: str, query: Query[GameQu
         names = await read_state(call, lambda state: _name_players(state, digest, first.players))
         game_positions = (replace(first, players=names), *game_positions[1:])
     game = ShownGame(digest, query.number, positions.describe_game_result(game_positions[-1]), game_positions)
-    return _shorten_game(game, query.last) if query.last else game
+    return replace(game, positions=positions.keep_last_positions(game_positions, query.last)) if query.last else game
 
 
 def _name_players(state: State, digest: str, players: tuple[str, ...]) -> tuple[str, ...]:
@@ -144,22 +135,6 @@ def _name_players(state: State, digest: str, players: tuple[str, ...]) -> tuple[
     known_players = [name for name in players if extract_code_version_prefix(name) or name[:64] in state.models]
     names = PlayerNameResolver(state, artifact.config).build_display_names(known_players)
     return tuple(names.get(name, name)[: positions.MAX_PLAYER_NAME_LENGTH] for name in players)
-
-
-def _shorten_game(game: ShownGame, count: int) -> ShownGame:
-    return replace(game, positions=positions.keep_last_positions(game.positions, count))
-
-
-async def _read_forwarded_game(node: str, response: NodeResponse) -> ShownGame:
-    """Read and decode another node's response. Raises Problem."""
-    body = await read_bounded_body(response, MAX_FORWARDED_GAME_BYTES, WAIT_S)
-    try:
-        game = msgspec.json.decode(body, type=ShownGame)
-    except UNDECODABLE:
-        game = None
-    if game is None or not game.positions:
-        raise Problem("unreachable", f"node {node} did not send a complete game; retry shortly")
-    return game
 
 
 @router.post(

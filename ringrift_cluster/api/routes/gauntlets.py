@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from executors.text.suggestions import similar_ids_hint
 from ringrift_cluster.api.admission.conditions import build_conditions_view
 from ringrift_cluster.api.admission.match_plans import paginate_gauntlets_or_plans
-from ringrift_cluster.api.admission.new_tests import choose_gating_games
+from ringrift_cluster.api.admission.new_tests import CAP_GAMES
 from ringrift_cluster.api.admission.players import PlayerNameResolver, build_model_display_names
 from ringrift_cluster.api.dependencies import ADMIN, READ, SUBMIT, Body, CurrentCall, CurrentState, Query
 from ringrift_cluster.api.reads import read_state, validate_status_filter
@@ -36,7 +36,7 @@ from ringrift_cluster.protocol.gauntlets import (
     Statistic,
 )
 from ringrift_cluster.protocol.player_tests import CANCELLED_NOTE
-from ringrift_cluster.protocol.problems import Problem, format_feature_level_requirement
+from ringrift_cluster.protocol.problems import Problem
 from ringrift_cluster.protocol.sprt import SprtHistory
 from statemachine import queries
 from statemachine.commands import Effect
@@ -45,7 +45,6 @@ from statemachine.errors import Code
 from statemachine.evaluation import sprt
 from statemachine.evaluation.abtests import estimate_elo_difference
 from statemachine.evaluation.samples import ScoreSample
-from statemachine.feature_levels import REPEATABLE_GATING
 from statemachine.reasons import add_reason_code
 from statemachine.schema.gauntlets import Gauntlet, GauntletStatus
 from statemachine.schema.matches import Match
@@ -94,7 +93,7 @@ def build_start_gauntlet_command(state: State, body: GauntletRun, name: str) -> 
         opponent = f"{champion}@{gate.harness}"
     else:
         raise Problem(Code.CONFLICT, f"config {body.config} has no champion; specify an opponent")
-    max_games = choose_gating_games(state, gate, body.mode, body.cap_games)
+    max_games = body.cap_games or CAP_GAMES[body.mode]
     test = build_gating_match_command(gate, name, body.config, model, opponent, max_games)
     return replace(test, baselines=gate.baselines, baseline_games=min(gate.baseline_games, max_games))
 
@@ -103,15 +102,13 @@ def build_start_gauntlet_command(state: State, body: GauntletRun, name: str) -> 
 async def start_gauntlet(call: CurrentCall, body: Body[GauntletRun]) -> Outcome:
     """Start a gating test for a candidate model.
 
-    Mode `quick` plays 40 games (20 below feature level 4), `standard` 50, and `thorough` 100, plus the remaining games
-    of the last opening.
+    Mode `quick` plays 40 games, `standard` 50, and `thorough` 100, plus the remaining games of the last opening.
 
     The test is `inconclusive` if its SPRT has not reached a bound by then. Mode `quick` detects only large Elo
     differences.
 
     A test with fewer games than `gate.floor_games`, or against an opponent other than the champion, neither promotes
-    nor rejects the candidate, which still plays its regular gating test. Below feature level 2, every mode plays at
-    least `gate.floor_games` games.
+    nor rejects the candidate, which still plays its regular gating test.
     """
     name = choose_resource_id(call, body.gauntlet_id, "gauntlet")
     outcome = await commit_command(
@@ -187,12 +184,7 @@ async def cancel_gauntlet(call: CurrentCall, body: Body[GauntletCancel]) -> Outc
     """
 
     def build_command(state: State) -> Effect:
-        gauntlet, level = _find_gauntlet(state, body.gauntlet_id), state.cluster.feature_level
-        if level < REPEATABLE_GATING:
-            # Below feature level 2, an abandoned match rejects its candidate.
-            raise Problem(
-                Code.INVALID, f"cancelling a gauntlet {format_feature_level_requirement(REPEATABLE_GATING, level)}"
-            )
+        gauntlet = _find_gauntlet(state, body.gauntlet_id)
         note = f"{CANCELLED_NOTE}: {body.reason}" if body.reason else CANCELLED_NOTE
         conclusion = conclude_without_verdict(gauntlet, GauntletStatus.ABANDONED, note)
         return add_reason_code(state.cluster, conclusion, ReasonCode.CANCELLED)

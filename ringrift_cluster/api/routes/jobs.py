@@ -140,7 +140,6 @@ async def _fetch_remote_log(call: RequestContext, job_id: str, query: JobLogQuer
     if RELAYED_CALLER in call.scope or node == call.services.replica.status().node_id:
         raise Problem(Code.NOT_FOUND, f"node {node!r} has no log for job {job_id!r}; the log may have expired")
     params = {"stream": query.stream, "tail": str(query.tail), "follow": "true" if query.follow else "false"}
-    # Send these parameters only if they are set, because nodes of earlier releases reject them.
     if query.search:
         params["search"] = query.search
     elif query.whole:

@@ -185,8 +185,8 @@ def describe_reproduction_differences(state: State, model: Model) -> list[str]:
 async def promote_model(call: CurrentCall, body: Body[Promotion]) -> Outcome:
     """Manually promote a model to champion.
 
-    A manual promotion overrides any gating decision. From feature level 2, even a rejected model can be promoted. The
-    `reason` is stored as the evidence for the promotion and appears in the event.
+    A manual promotion overrides any gating decision, so even a rejected model can be promoted. The `reason` is stored
+    as the evidence for the promotion and appears in the event.
     """
     evidence = Evidence(kind="operator", note=body.reason)
     model, champion = await _read_model_and_champion(call, body)

@@ -12,7 +12,6 @@ from executors.agent.artifacts.orphans import OrphanedFileStore
 from executors.storage.errors import BlobError
 from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.api.dependencies import ADMIN, READ, Body, CurrentCall, Query
-from ringrift_cluster.api.feature_levels import find_feature_level_errors, omit_unsupported_fields
 from ringrift_cluster.api.openapi import declare_error_codes
 from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.api.writes import commit_commands, record_audit_event
@@ -56,11 +55,7 @@ async def register_orphaned_files(call: CurrentCall, body: Body[OrphanRegistrati
     Each result is false if the file was already registered. Within seconds, the nodes that have the files restore them
     to their artifact stores.
     """
-    # The files may come from a cluster with a higher level.
-    commands = await omit_unsupported_fields(call, body.to_commands())
-    for reason in (await find_feature_level_errors(call, commands)).values():
-        raise Problem(Code.INVALID, reason)
-    return await commit_commands(call, commands)
+    return await commit_commands(call, body.to_commands())
 
 
 @router.post("/sync/orphans/purge", dependencies=[ADMIN], responses=declare_error_codes("unreachable"))

@@ -33,7 +33,7 @@ from ringrift_cluster.protocol.wire import drop_unknown_fields
 from statemachine import settings as st
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.errors import Code
-from statemachine.feature_levels import BASE_LEVEL
+from statemachine.feature_levels import NEWEST
 from statemachine.schema.cluster import Setting
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.game_configs import GameConfig
@@ -61,7 +61,7 @@ def build_default_setting_view(name: str, level: int, controllers: Collection[st
     group, _, key = name.partition("/")
     if group == "controller" and key in controllers:
         return SettingView(name, Raw(msgspec.json.encode(convert_to_feature_level(st.Controller(), level))), 0, "", 0)
-    if name in settings_codec.KEYED or name not in settings_codec.setting_groups_at_level(level):
+    if name in settings_codec.KEYED or name not in settings_codec.GROUPS:
         return None
     default = convert_to_feature_level(settings_codec.GROUPS[name](), level)
     return SettingView(name, Raw(msgspec.json.encode(default)), 0, "", 0)
@@ -75,8 +75,7 @@ async def list_settings(call: CurrentCall, query: Query[Page]) -> SettingList:
         return [setting for _, setting in sorted(state.settings.items())], state.cluster.feature_level
 
     stored_settings, cluster_level = await read_state(call, read_settings_and_level, query)
-    values = (settings_codec.decode_setting_json(setting.name, setting.value) for setting in stored_settings)
-    level = min(cluster_level, older_clients.choose_level_of_setting_list(call, values))
+    level = min(cluster_level, older_clients.read_client_level(call))
     stored_names = {setting.name for setting in stored_settings}
     defaults = [
         default
@@ -95,17 +94,12 @@ async def get_setting(call: CurrentCall, name: str, query: Query[View]) -> Setti
 
 
 def _require_setting_view(state: State, name: str, controllers: Collection[str], client_level: int) -> SettingView:
-    setting, level = state.settings.get(name), state.cluster.feature_level
-    # A client that asks for a setting by name knows at least the level of the setting's group.
-    group_level = settings_codec.GROUP_LEVELS.get(name.partition("/")[0], BASE_LEVEL)
-    view_level = min(level, max(client_level, group_level))
+    setting, level = state.settings.get(name), min(state.cluster.feature_level, client_level)
     if setting is not None:
-        return build_setting_view(setting, view_level)
-    view = build_default_setting_view(name, view_level, controllers)
+        return build_setting_view(setting, level)
+    view = build_default_setting_view(name, level, controllers)
     if view is None:
         group = name.partition("/")[0]
-        if group_level > level:
-            raise Problem(Code.NOT_FOUND, f"the setting {name} {format_feature_level_requirement(group_level, level)}")
         if group == "config" and (branch := state.branches.get(name.removeprefix("config/"))) is not None:
             parent = branch.spec.parent
             raise Problem(
@@ -113,10 +107,7 @@ def _require_setting_view(state: State, name: str, controllers: Collection[str],
                 f"{branch.branch} is an experiment branch and inherits the settings of config/{parent}; "
                 f"run `ringrift-node branch show {parent} {branch.spec.group}` to see its overrides",
             )
-        valid_names, groups = (
-            settings_codec.describe_setting_names(level),
-            settings_codec.setting_groups_at_level(level),
-        )
+        valid_names, groups = settings_codec.describe_setting_names(NEWEST), settings_codec.GROUPS
         suggestion = (
             ""
             if name in groups
@@ -130,14 +121,15 @@ def _require_setting_view(state: State, name: str, controllers: Collection[str],
 async def change_setting(call: CurrentCall, name: str, body: Body[Change]) -> SettingChanged:
     """Change a cluster setting.
 
-    The value is validated before it is committed. An invalid value is rejected and changes nothing.
+    The value is validated before it is committed. An invalid value is rejected and changes nothing. The value replaces
+    the stored one, so an omitted field returns to its default.
 
     In a config with independent pacing, each size that differs from the stored value becomes fixed, unless the request
     also changes `training.fixed_sizes`. The authors `adopt` and `bootstrap` are reserved for the registration of
     projects and for initial settings, which fix no sizes in this way.
     """
-    level, stored = await read_state(call, lambda state: (state.cluster.feature_level, name in state.settings))
-    if reason := setting_names.explain_misspelled_name(name, level, call.services.extensions.all_policies):
+    if reason := setting_names.explain_misspelled_name(name, call.services.extensions.all_policies):
+        stored = await read_state(call, lambda state: name in state.settings)
         cleanup = f"; `ringrift-node settings remove {name}` removes the stored setting" if stored else ""
         raise Problem(Code.INVALID, reason + cleanup)
     try:
@@ -221,14 +213,9 @@ async def remove_setting(call: CurrentCall, body: Body[SettingRemoval]) -> Outco
             f"cannot remove {name!r}: only controller/NAME settings can be removed; change it or set enabled=false"
         )
         raise Problem(Code.INVALID, f"{message}; to remove a machine, use `ringrift-node fleet remove`")
-    level, stored = await read_state(call, lambda state: (state.cluster.feature_level, name in state.settings))
-    if not settings_codec.is_removable(name, level):
-        required_level = settings_codec.REMOVAL_LEVELS["controller"]
-        raise Problem(
-            Code.INVALID, f"removing the setting {name} {format_feature_level_requirement(required_level, level)}"
-        )
+    stored = await read_state(call, lambda state: name in state.settings)
     controllers = call.services.extensions.all_policies
-    if not stored and (reason := setting_names.explain_misspelled_name(name, level, controllers)):
+    if not stored and (reason := setting_names.explain_misspelled_name(name, controllers)):
         raise Problem(Code.NOT_FOUND, reason)
     return await commit_deduplicated(call, ChangeSetting(name=name, value="", by=body.by), body.request_id)
 

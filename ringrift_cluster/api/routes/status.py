@@ -11,7 +11,6 @@ from ringrift_cluster.api.reads import read_state
 from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.compat.loops import CONTROLLERS, OLD_LOOPS
 from ringrift_cluster.connections.probe import is_node_reachable
-from ringrift_cluster.monitoring.alerts import orphans
 from ringrift_cluster.monitoring.alerts.responding_node import find_responding_node_alerts
 from ringrift_cluster.monitoring.alerts.summary import AlertSummary
 from ringrift_cluster.protocol.base import View, build_struct_from_attributes
@@ -36,7 +35,6 @@ from ringrift_cluster.protocol.status import (
 )
 from statemachine import queries
 from statemachine.errors import Code
-from statemachine.feature_levels import ORPHAN_REGISTRATION
 from statemachine.queries import ClusterOverview
 from statemachine.query_results import Alarm, Why
 from statemachine.replica import ReplicaStatus
@@ -182,9 +180,6 @@ def build_cluster_status_response(
         # The agent task never exits, so report its latest reconciliation pass as the last run.
         loops["agent"] = structs.replace(loops["agent"], last_run=agent.last_pass_at_ms / 1000)
     storage = services.files.storage()
-    if storage is not None and storage.orphans and not overview.cluster.supports(ORPHAN_REGISTRATION):
-        # The cluster state has no orphan counts, so a node can report only its own orphans.
-        alerts = (*alerts, orphans.build_orphan_alert(storage.orphans))
     scheduler_healthy = SELFPLAY_CONTROLLER not in loops or _is_background_loop_healthy(loops[SELFPLAY_CONTROLLER])
     response = build_struct_from_attributes(
         Status,

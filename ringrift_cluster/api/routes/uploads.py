@@ -19,7 +19,6 @@ from ringrift_cluster.api.authorizer import ANONYMOUS, check_intended_receiver, 
 from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.api.context import Services
 from ringrift_cluster.api.dependencies import NODE, CurrentCall, Query
-from ringrift_cluster.api.feature_levels import find_feature_level_errors
 from ringrift_cluster.api.openapi import declare_binary_body, declare_error_codes
 from ringrift_cluster.api.reads import read_state
 from ringrift_cluster.api.routes.artifacts import validate_digest
@@ -30,7 +29,6 @@ from ringrift_cluster.protocol.artifacts import (
     Stored,
 )
 from ringrift_cluster.protocol.problems import ClientDisconnected, Problem
-from statemachine.commands import Command
 from statemachine.commands.artifacts import (
     AddGames,
     AddHolder,
@@ -40,7 +38,6 @@ from statemachine.commands.artifacts import (
     RegisterArtifact,
 )
 from statemachine.errors import Code
-from statemachine.feature_levels import IMPORT_QUEUES
 from statemachine.replica import caller_authorization
 from statemachine.state import State
 from statemachine.types import MAX_COUNT, Scope
@@ -147,7 +144,6 @@ async def upload_artifact(call: CurrentCall, digest: str, query: Query[UploadQue
         call.status = 202
         return Received(size, True)
     node = services.replica.status().node_id
-    named_model = AddModel(digest, size, query.config, node, query.name)
     if _is_registered_artifact(services, digest) and not query.kind:
         command: AddHolder | RegisterArtifact | AddGames | AddModel = AddHolder(digest, node)
     elif query.games:
@@ -155,8 +151,8 @@ async def upload_artifact(call: CurrentCall, digest: str, query: Query[UploadQue
         command = (QueueGames if is_queued else AddGames)(digest, size, query.config, node, query.games, query.name)
     elif query.initial:
         command = AddInitialModel(digest, size, query.config, node, query.name)
-    elif query.kind == "model" and query.name and not await find_feature_level_errors(call, [named_model]):
-        command = named_model
+    elif query.kind == "model" and query.name:
+        command = AddModel(digest, size, query.config, node, query.name)
     else:
         kind = query.kind or "file"
         command = RegisterArtifact(digest=digest, size_bytes=size, artifact_kind=kind, config=query.config, peer=node)
@@ -181,32 +177,24 @@ async def _validate_upload_query(call: RequestContext, digest: str, query: Uploa
         raise Problem(
             Code.INVALID, "a staged upload is described by its job's result; omit `kind`, `config` and `games`"
         )
-    commands: list[Command] = []
-    if query.games:
-        if query.kind != "games" or not query.config:
-            raise Problem(Code.INVALID, "the `games` parameter requires `kind=games` and a `config`")
-        commands.append(AddGames(digest, 0, query.config, "node", query.games))
+    if query.games and (query.kind != "games" or not query.config):
+        raise Problem(Code.INVALID, "the `games` parameter requires `kind=games` and a `config`")
     if query.initial:
         if query.kind != "model" or not query.config:
             raise Problem(Code.INVALID, "the `initial` parameter requires `kind=model` and a `config`")
         call.authorize(Scope.ADMIN)
-        commands.append(AddInitialModel(digest, 0, query.config, "node", query.name))
-    if commands and (level_errors := await find_feature_level_errors(call, commands)):
-        raise Problem(Code.INVALID, level_errors[0])
     is_named_model = query.kind == "model" and query.name
     if is_named_model and call.caller.scope is not Scope.ADMIN and call.services.replica.status().role == "follower":
-        named_model = AddModel(digest, 0, query.config, "node", query.name)
-        if not await find_feature_level_errors(call, [named_model]):
-            raise Problem(
-                "forbidden",
-                f"token {call.caller.name!r} has scope {call.caller.scope}, but a follower adds a model with a `name` "
-                "only for scope admin; omit `name`, or upload the model to a voter",
-            )
+        raise Problem(
+            "forbidden",
+            f"token {call.caller.name!r} has scope {call.caller.scope}, but a follower adds a model with a `name` "
+            "only for scope admin; omit `name`, or upload the model to a voter",
+        )
 
 
 def _queues_imported_games(state: State, key: str) -> bool:
     config = state.stored_configs.get(key)
-    if config is None or key in state.branches or not state.cluster.supports(IMPORT_QUEUES):
+    if config is None or key in state.branches:
         return False
     return uses_builtin_trainer(config, state.template(config.training.stage.template))
 

@@ -98,7 +98,7 @@ async def add_work_items(
     ]
     order, errors = sort_by_dependencies(commands, await find_template_errors(call, commands))
     proposed = await propose(call, [commands[n] for n in order])
-    notes = ItemWarningBuilder(state, commands)
+    notes = ItemWarningBuilder(state)
     results_by_position = dict(zip(order, proposed, strict=True)) | {
         n: Rejected(Code.INVALID, reason) for n, reason in errors.items()
     }
@@ -201,7 +201,7 @@ async def dismiss_failed_work(call: CurrentCall, body: Body[Dismiss]) -> Outcome
     """Dismiss the alerts of failed work items.
 
     The items stay failed, and a new failure raises the alert again. The result is the number of items that were
-    dismissed. This route requires feature level 5.
+    dismissed.
     """
     has_filter = body.config is not None or body.work_type is not None
     if (body.work_id is not None) + has_filter + body.all != 1:

@@ -61,13 +61,9 @@ def _format_cost_report(value: CostTable, status: Status) -> Iterable[Printable]
             f"no price is set for {', '.join(unpriced[:MAX_LISTED_UNPRICED])}{more}; "
             f"run `ringrift-node settings change machine/{unpriced[0]} price_per_hour=PRICE`"
         )
-    if not value.historical_prices and format_cost(value.total):
-        yield "current prices are applied to the whole period; the price history requires feature level 4"
 
 
 def _summarize_bill(value: CostTable) -> str:
-    if value.bill is None or value.idle is None:
-        return f"jobs used {format_duration(value.total.machine_ms)}; this node's release does not report idle time"
     if not format_cost(value.bill):
         return f"jobs {format_duration(value.total.machine_ms)}, idle {format_duration(value.idle.machine_ms)}"
     bill, jobs, idle = (format_money(amount.cent_ms) for amount in (value.bill, value.total, value.idle))

@@ -223,7 +223,10 @@ def remove_deletion_protection(call: CliContext, model: ModelArgument) -> None:
 
 def _set_model_retention(call: CliContext, words: list[str], *, keep: bool) -> None:
     config, name = _split_model_argument(words)
-    call.client.keep_model(name, config, keep=keep)
+    if keep:
+        call.client.pin_model(name, config)
+    else:
+        call.client.unpin_model(name, config)
     view = call.client.model(name, ModelQuery(config=config))
     call.emit(view, _format_deletion_protection_status)
 

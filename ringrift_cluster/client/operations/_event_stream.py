@@ -11,7 +11,6 @@ from statemachine.schema.cluster import Event
 
 
 def stream_events(session: Session, query: EventQuery, *, sentences: bool = False) -> StreamFlow[Event]:
-    """A node of an earlier release ignores `sentences`."""
     seq = query.since
     params: Mapping[str, str] = {
         "kinds": query.kinds,

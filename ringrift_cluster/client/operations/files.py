@@ -82,7 +82,7 @@ class FileOperations(OperationGroup):
     def upload(self, path: Path, *, kind: str = "file", config: str = "", initial: bool = False) -> Flow[str]:
         """Upload a file in chunks through one node and return its digest. A `model` file becomes a candidate model.
 
-        `initial` marks an untrained model, which is `g0` if its config has no model. It needs feature level 5.
+        `initial` marks an untrained model, which is `g0` if its config has no model.
         """
         file_name = path.name[-256:] if kind == "model" else ""
         query = {"kind": kind, "config": config, "name": file_name, "initial": "true" if initial else ""}

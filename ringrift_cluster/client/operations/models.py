@@ -75,11 +75,6 @@ class ModelOperations(OperationGroup):
         return names
 
     @operation
-    def keep_model(self, model: str, config: str = "", *, keep: bool = True) -> Flow[Outcome]:
-        """The earlier name of `pin_model`, or of `unpin_model` with `keep=False`."""
-        return self.session.send_command("/models/keep", Keeping(model=model, config=config, keep=keep))
-
-    @operation
     def reproduce(self, body: Remaking) -> Flow[Remade]:
         """Reproduce a model by repeating its training."""
         return self.session.send_write("/models/reproduce", Remade, body)

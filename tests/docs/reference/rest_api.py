@@ -98,8 +98,9 @@ def page() -> Iterator[str]:
         "accepts gzip."
     )
     yield paragraph(
-        f"Send the header `Ringrift-Feature-Level: {SUPPORTED_FEATURE_LEVEL}` to get all fields of settings and job "
-        "templates. Without the header, a response [omits their newer fields](compatibility.md#newer-fields)."
+        f"A program that sends the header `Ringrift-Feature-Level: {SUPPORTED_FEATURE_LEVEL}` does not receive the "
+        "fields that later releases add to settings and job templates, and its writes keep those fields. A request "
+        "without the header receives all fields, and its write resets every field that it omits."
     )
     yield "## Types"
     yield paragraph(

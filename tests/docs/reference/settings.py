@@ -17,7 +17,6 @@ from ringrift_cluster.projects.sizing import ProgramSpeed, choose_pipeline_sizes
 from ringrift_cluster.protocol.source_comments import read_field_comments
 from statemachine.settings import codec
 from statemachine.settings.game_configs import GameConfig
-from statemachine.versioned_structs import SinceLevel
 from tests.docs.reference.markdown import Row, code, docstring, paragraph, table
 from tests.docs.reference.schemas import Schema, literal, type_name, unit
 from tests.support.extensions import ALL_POLICIES
@@ -103,7 +102,7 @@ def _summarize(values: list[Any]) -> str:
 
 
 def _struct_table(kind: type[Struct], schema: Schema, presets: PresetValues) -> str:
-    comments, hints = read_field_comments(kind), get_type_hints(kind, include_extras=True)
+    comments = read_field_comments(kind)
     rows = []
     for field in msgspec.structs.fields(kind):
         default = field.default if field.default_factory is msgspec.NODEFAULT else field.default_factory()
@@ -114,8 +113,6 @@ def _struct_table(kind: type[Struct], schema: Schema, presets: PresetValues) -> 
             for source, values in presets[kind.__name__, field.name].items()
             if values and (values != [plain] or source == PROJECTS_ADD)
         ]
-        markers = getattr(hints[field.name], "__metadata__", ())
-        level = next((str(marker.level) for marker in markers if isinstance(marker, SinceLevel)), "")
         rows.append(
             (
                 code(field.name),
@@ -123,11 +120,10 @@ def _struct_table(kind: type[Struct], schema: Schema, presets: PresetValues) -> 
                 unit(field.name),
                 literal(plain) if is_set else "required" if field.required else "unset",
                 "; ".join(overrides),
-                level,
                 comments.get(field.name, ""),
             )
         )
-    return table(("Field", "Type", "Unit", "Default", "Presets", "Level", "Description"), rows)
+    return table(("Field", "Type", "Unit", "Default", "Presets", "Description"), rows)
 
 
 def cluster_page() -> Iterator[str]:
@@ -151,10 +147,6 @@ def cluster_page() -> Iterator[str]:
         "that this command derives from the measured speed of your programs. The value shown is for "
         f"{EXAMPLE_JOBS} concurrent jobs of programs that start in {EXAMPLE_SPEED.start_s:g} s and take "
         f"{EXAMPLE_SPEED.game_s:g} s per game. `projects add` does not change `timing` or other cluster-wide groups."
-    )
-    yield paragraph(
-        "The Level column shows the [feature level](compatibility.md#feature-levels) that a field requires. It matters "
-        "only in an upgraded cluster, because a new cluster has the highest level."
     )
     for name, kind in codec.GROUPS.items():
         yield f"## {name}{'/NAME' if name in codec.KEYED else ''}"

@@ -18,7 +18,7 @@ from ringrift_cluster.protocol.problems import MEDIA_TYPE
 from ringrift_cluster.security.tls import NodeTlsContexts, TlsError, TlsFiles
 from statemachine.commands.artifacts import RegisterArtifact
 from statemachine.commands.cluster import PauseCluster
-from statemachine.feature_levels import BASE_LEVEL
+from statemachine.feature_levels import MINIMUM_FEATURE_LEVEL, SUPPORTED_FEATURE_LEVEL
 from statemachine.replica import NEVER_MS
 from tests.ringrift_cluster.api.conftest import (  # noqa: F401 - fixtures
     CHAMPION,
@@ -119,16 +119,14 @@ async def test_refusals(topic: str, client: httpx.AsyncClient, snapshot: Snapsho
     assert await transcript(client, REFUSALS[topic]) == snapshot
 
 
-@pytest.mark.parametrize("level", [BASE_LEVEL])
+@pytest.mark.parametrize("level", [MINIMUM_FEATURE_LEVEL])
 async def test_feature_level_refusals(
     client: httpx.AsyncClient, replica: MemoryReplica, snapshot: SnapshotAssertion
 ) -> None:
     replica.commit_commands(JOIN_OUTDATED_WORKER)
     requests = [
-        ("POST /admin/feature-level", {"level": 3}),
-        ("POST /admin/feature-level", {"level": 2}),
-        ("POST /branches/start", {**BRANCH, "changes": {"weight": 5}}),
-        ("GET /events?type=training", None),
+        ("POST /admin/feature-level", {"level": SUPPORTED_FEATURE_LEVEL + 1}),
+        ("POST /admin/feature-level", {"level": SUPPORTED_FEATURE_LEVEL}),
     ]
     assert await transcript(client, requests) == snapshot
 

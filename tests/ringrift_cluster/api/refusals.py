@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import httpx
 
-#: the command that a refusal at feature level 1 recommends
-RAISE_LEVEL = "feature-level 2"
+from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
+
+#: Part of the refusal of a request that needs the newest feature level.
+RAISE_LEVEL = f"feature level {SUPPORTED_FEATURE_LEVEL}"
 #: only the response to an unknown path refers to this
 UNKNOWN_PATH = "/openapi.json"
 

@@ -12,7 +12,6 @@ from statemachine.commands.artifacts import AddGames
 from statemachine.commands.branches import BranchSpec, EndBranch, StartBranches
 from statemachine.commands.deletions import DeleteResource
 from statemachine.commands.work import CancelWork
-from statemachine.feature_levels import RESOURCE_DELETION
 from tests.ringrift_cluster.api.conftest import CONFIG
 from tests.ringrift_cluster.api.guarded import bearer, propose_with_token
 from tests.support.deletions import confirm_deletion, list_rows_that_mention
@@ -77,14 +76,6 @@ async def test_a_dry_run_lists_the_obstacles_and_has_no_confirmation(client):
     plan = (await client.post("/templates/delete", json={"name": "selfplay", "dry_run": True})).json()
     assert [(one["kind"], one["name"]) for one in plan["obstacles"]] == [("config", CONFIG), ("item", "sp-9")]
     assert plan["confirmation"] == ""
-
-
-@pytest.mark.parametrize("fields", [{"dry_run": True}, {"confirmation": "1-a"}])
-@pytest.mark.parametrize("level", [RESOURCE_DELETION - 1])
-async def test_deletion_is_refused_below_its_feature_level(client, replica, fields):
-    response = await client.post("/configs/delete", json=REQUEST | fields)
-    assert response.status_code == 400
-    assert f"level {RESOURCE_DELETION}" in response.json()["detail"]
 
 
 @pytest.mark.parametrize("scope", ["read", "submit", "node"])

@@ -1,4 +1,7 @@
-"""A client receives no field that its release would refuse, and its writes keep the fields that it cannot see."""
+"""A client receives no field that its release would refuse, and its writes keep the fields that it cannot see.
+
+A level need not add such a field, so the examples are fields of earlier levels.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +18,6 @@ from statemachine.feature_levels import (
     BASE_LEVEL,
     GANGS,
     IDLE_GPU_REPORTS,
-    INDEPENDENT_STAGES,
     MACHINE_DETAILS,
     NEWEST,
     STDIO_FILES,
@@ -72,20 +74,23 @@ async def test_a_client_of_any_level_decodes_settings_and_writes_them_back_uncha
     assert await list_settings(client, NEWEST) == before
 
 
-async def test_a_client_without_a_level_keeps_a_newer_field_unless_it_names_the_field(client):
+async def test_an_older_client_keeps_a_newer_field_unless_it_names_the_field(client):
     await write_setting(client, "template/toy", TEMPLATE_WITH_FILES)
-    assert "stdio" not in await read_setting(client, "template/toy", None)
-    await write_setting(client, "template/toy", {"argv": ["false"]}, None)
+    assert "stdio" not in await read_setting(client, "template/toy", STDIO_FILES - 1)
+    await write_setting(client, "template/toy", {"argv": ["false"]}, STDIO_FILES - 1)
     stored = await read_setting(client, "template/toy")
     assert (stored["argv"], stored["stdio"]) == (["false"], "files")
-    await write_setting(client, "template/toy", {"argv": ["false"], "stdio": "pipes"}, None)
+    await write_setting(client, "template/toy", {"argv": ["false"], "stdio": "pipes"}, STDIO_FILES - 1)
     assert (await read_setting(client, "template/toy"))["stdio"] == "pipes"
 
 
-async def test_a_client_that_knows_a_field_resets_it_by_omitting_it(client):
+@pytest.mark.parametrize("known", [STDIO_FILES, NEWEST, None])
+async def test_a_client_that_knows_a_field_or_states_no_level_reads_it_and_resets_it_by_omitting_it(client, known):
     default = await read_setting(client, "template/toy")
     await write_setting(client, "template/toy", TEMPLATE_WITH_FILES)
-    await write_setting(client, "template/toy", {"argv": ["true"]}, STDIO_FILES)
+    assert (await read_setting(client, "template/toy", known))["stdio"] == "files"
+    assert (await list_settings(client, known))["template/toy"]["stdio"] == "files"
+    await write_setting(client, "template/toy", {"argv": ["true"]}, known)
     assert await read_setting(client, "template/toy") == default
 
 
@@ -130,19 +135,6 @@ async def test_a_value_inside_a_row_is_hidden(client):
     for known, needs in ((GANGS, item["needs"]), (GANGS - 1, {"gpus": 1})):
         response = await client.get("/work/gang", headers=build_headers(known))
         assert response.json()["work"]["spec"]["needs"] == needs
-
-
-async def test_only_an_unversioned_command_line_gets_the_list_without_unused_pacing(client):
-    await write_setting(client, "template/toy", TEMPLATE_WITH_FILES)
-    assert "pacing" in (await list_settings(client, None))["config/toy"]["training"]
-    del client.headers["user-agent"]
-    assert "pacing" in (await list_settings(client, NEWEST))["config/toy"]["training"]
-    assert "pacing" in (await read_setting(client, "config/toy", None))["training"]
-    for name, value in (await list_settings(client, None)).items():
-        settings_codec.decode_setting_json(name, msgspec.json.encode(value).decode(), INDEPENDENT_STAGES - 1)
-
-    await write_setting(client, "config/other", CONFIG | {"training": {"stage": STAGE, "pacing": "independent"}})
-    assert "pacing" in (await list_settings(client, None))["config/toy"]["training"]
 
 
 @pytest.mark.parametrize("header", ["", "0", "-1", "0.7.0", "seven", "9" * 5000])

@@ -97,7 +97,7 @@ def test_an_item_with_the_template_of_a_stage_has_its_needs_and_its_own_come_fir
 def test_an_item_that_lacks_what_its_stage_reads_waits_for_a_worker_and_says_so(fleet, work_type):
     item, problem = queued(fleet, work_type)
     assert (item.template, problem) == ("", "")
-    said = ItemWarningBuilder(fleet.state, [item]).get_item_warnings(item)
+    said = ItemWarningBuilder(fleet.state).get_item_warnings(item)
     assert explain_wait_for_external_worker(fleet.state, item) in said
     stage = fleet.state.config(CONFIG).stages.get(work_type)
     if stage is not None:
@@ -110,7 +110,7 @@ def test_an_item_that_lacks_what_its_stage_reads_waits_for_a_worker_and_says_so(
 def test_an_item_without_a_config_says_what_lets_the_cluster_run_it(fleet):
     def said(work_type):
         item, _ = queued(fleet, work_type, config="")
-        return ItemWarningBuilder(fleet.state, [item]).get_item_warnings(item)
+        return ItemWarningBuilder(fleet.state).get_item_warnings(item)
 
     first = next(iter(fleet.state.configs()))
     assert first in said("selfplay")

@@ -194,7 +194,7 @@ def test_user_input_is_not_rendered_as_html(page: Page, url: str, replica: Memor
         DrainPeer(peer="gpu-1", drain=True, reason=MARKUP),
         AddWork(work="sp-m", work_type="selfplay", config=MARKUP[:64], params={MARKUP: MARKUP}, priority=90),
     )
-    page.open(f"{url}/#machines")
+    page.open(f"{url}/#nodes")
     page.wait_for_text("onerror", "#nodes")
     page.open(f"{url}/#queue")
     page.wait_for_text("<img", "#work-items")
@@ -205,7 +205,7 @@ def test_user_input_is_not_rendered_as_html(page: Page, url: str, replica: Memor
 
 
 def test_node_view_shows_idle_reason_and_can_drain_and_undrain(page: Page, url: str, replica: MemoryReplica) -> None:
-    page.open(f"{url}/#machines")
+    page.open(f"{url}/#nodes")
     page.wait_for_text("gpu-1", "#nodes")
     page.follow_link("#node/gpu-1")
     page.wait_for_text("gpu-1", "#node .lead")

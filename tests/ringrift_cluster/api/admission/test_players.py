@@ -10,8 +10,6 @@ from ringrift_cluster.api.admission.versions import find_versions_to_keep
 from ringrift_cluster.controllers.evaluation.match_plans import advance_match_plans
 from ringrift_cluster.protocol.problems import Problem
 from statemachine.commands.plans import StartPlan
-from statemachine.feature_levels import CODE_VERSIONS, MODEL_BUILDS, MODELS_WITH_CODE_VERSIONS, SUPPORTED_FEATURE_LEVEL
-from statemachine.settings import codec as settings_codec
 from statemachine.settings.projects import ProjectVersion, ProjectVersions
 from statemachine.settings.templates import Template
 from statemachine.types import Format
@@ -35,9 +33,7 @@ MODELS, TREES = ("{a}", "{b}"), ("{tree_a}", "{tree_b}")
 LABELS, OPTIONS = ("{participant_a}", "{participant_b}"), ("{options_a}", "{options_b}")
 
 
-def build_cluster(
-    *argv: str, selected: ProjectVersion = MASTER, level: int = SUPPORTED_FEATURE_LEVEL
-) -> StateMachineCluster:
+def build_cluster(*argv: str, selected: ProjectVersion = MASTER) -> StateMachineCluster:
     versions = tuple(dict.fromkeys((MASTER, PATCH, selected)))
     return given(
         define_template(),
@@ -45,7 +41,6 @@ def build_cluster(
         *train_candidate("new"),
         change_setting("project/engine", ProjectVersions(versions, selected.digest)),
         change_setting(f"template/{TEMPLATE}", Template(("referee", *argv), project="engine")),
-        level=level,
     )
 
 
@@ -114,18 +109,6 @@ def test_a_model_is_refused_after_a_rollback_to_a_version_that_does_not_embed_it
     cluster = build_cluster(*TREES, selected=EMBEDDING)
     cluster.apply_steps(change_setting("project/engine", ProjectVersions((MASTER, EMBEDDING), MASTER.digest)))
     assert resolve_display_name(cluster, "g1") is None
-
-
-def test_nodes_of_level_4_receive_neither_such_a_player_nor_such_a_build() -> None:
-    cluster = build_cluster(*MODELS, *TREES, *LABELS, level=MODELS_WITH_CODE_VERSIONS - 1)
-    assert resolve_display_name(cluster, "g1@git:2222") is None
-    assert resolve_display_name(cluster, "git:2222") == "git:2222222222"
-    old, new = (ProjectVersions((version,), version.digest) for version in (MASTER, EMBEDDING))
-    assert [settings_codec.required_feature_level("project/engine", value) for value in (old, new)] == [
-        CODE_VERSIONS,
-        MODEL_BUILDS,
-    ]
-    assert "model_build" not in settings_codec.encode_all_fields(old)
 
 
 @pytest.mark.parametrize("word", ["git:2222", "current", "g1@git:2222", "g1@nodes:3,Hash=1"])

@@ -8,9 +8,8 @@ from typing import Any
 import httpx
 import pytest
 
-from statemachine.commands.cluster import ChangeSetting, RaiseFeatureLevel
+from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.work import AddWork
-from statemachine.feature_levels import CONTROLLER_SETTING_REMOVAL, SUPPORTED_FEATURE_LEVEL
 from tests.support.extensions import ALL_POLICIES
 from tests.support.memory_replica import MemoryReplica
 
@@ -61,7 +60,6 @@ async def test_work_types_of_users_are_accepted(client: httpx.AsyncClient, repli
     assert (await put(client, "timing", {"timeout_ms": dict.fromkeys(types, 5)})).is_success
 
 
-@pytest.mark.parametrize("level", [CONTROLLER_SETTING_REMOVAL - 1])
 async def test_a_misspelled_setting_of_an_earlier_release_can_be_read_and_removed(
     client: httpx.AsyncClient, replica: MemoryReplica
 ) -> None:
@@ -71,8 +69,6 @@ async def test_a_misspelled_setting_of_an_earlier_release_can_be_read_and_remove
     name = "controller/validaton"
     replica.commit_commands(ChangeSetting(name, '{"enabled": false}'))
     assert (await client.get(f"/settings/{name}")).json()["value"] == OFF
-    assert await remove(name) == 400, "the feature level is too low"
-    replica.commit_commands(RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL))
     assert await remove(name) == 200
     assert name not in replica.machine.state.settings
     assert [await remove(other) for other in (name, "controller/watch", "template/selfplay")] == [404, 200, 400]

@@ -19,25 +19,21 @@ from ringrift_cluster.api.context import Services, ShutdownRequest
 from ringrift_cluster.api.examples import GPU
 from ringrift_cluster.api.limits import ApiLimits
 from ringrift_cluster.compat.paths import REMOVED_PATHS
-from ringrift_cluster.protocol.wire import FEATURE_LEVEL_HEADER
 from statemachine import settings as st
 from statemachine.commands import encode_command
 from statemachine.commands.cluster import ChangeSetting, PauseCluster, RaiseFeatureLevel
-from statemachine.commands.gauntlets import ConcludeGauntlet
+from statemachine.commands.models import RefuseModel
 from statemachine.commands.tokens import CreateToken
 from statemachine.commands.work import AddWork
 from statemachine.errors import Done, Rejected, Result
 from statemachine.feature_levels import (
     BASE_LEVEL,
-    EXACT_LLR,
     MINIMUM_FEATURE_LEVEL,
-    PROMOTION_OF_REJECTED_MODELS,
-    REPEATABLE_GATING,
     SUPPORTED_FEATURE_LEVEL,
 )
 from statemachine.replica import CommittedProposal
 from statemachine.settings import codec as settings_codec
-from statemachine.types import Evidence, Gpu, Scope
+from statemachine.types import Gpu, Scope
 from statemachine.versioned_structs import SinceLevel
 from tests.ringrift_cluster.api.conftest import CHAMPION, CONFIG, DIGEST, JOIN_WORKER
 from tests.ringrift_cluster.api.refusals import RAISE_LEVEL, assert_refused
@@ -199,14 +195,14 @@ async def test_settings_are_read_checked_and_changed_by_version(client: httpx.As
 
 class Part(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     size: int = 0
-    colour: Annotated[str, SinceLevel(2)] = ""
+    colour: Annotated[str, SinceLevel(SUPPORTED_FEATURE_LEVEL)] = ""
 
 
 class Later(st.Controller, frozen=True):
     """A group of settings with fields of a later feature level."""
 
-    mark: Annotated[int, SinceLevel(2)] = 0
-    note: Annotated[str, SinceLevel(2)] = ""
+    mark: Annotated[int, SinceLevel(SUPPORTED_FEATURE_LEVEL)] = 0
+    note: Annotated[str, SinceLevel(SUPPORTED_FEATURE_LEVEL)] = ""
     part: Part = Part()
 
 
@@ -221,7 +217,7 @@ async def test_a_config_with_an_engine_that_its_program_does_not_play_is_refused
     assert (await client.put("/settings/config/hex8_2p", json={"value": config})).is_success
 
 
-@pytest.mark.parametrize("level", [BASE_LEVEL])
+@pytest.mark.parametrize("level", [SUPPORTED_FEATURE_LEVEL - 1])
 async def test_setting_needs_feature_level_only_when_new_fields_are_used(
     client: httpx.AsyncClient, replica: MemoryReplica, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -230,7 +226,7 @@ async def test_setting_needs_feature_level_only_when_new_fields_are_used(
 
     monkeypatch.setitem(settings_codec.GROUPS, "controller", Later)
     assert (await put({"enabled": False, "note": ""})).is_success
-    # The returned value must be writable on a node of an earlier release, which rejects unknown fields.
+    # The returned value must be writable on a node of the previous release, which rejects unknown fields.
     assert (await client.get("/settings/controller/placement")).json()["value"] == {
         "enabled": False,
         "part": {"size": 0},
@@ -239,35 +235,30 @@ async def test_setting_needs_feature_level_only_when_new_fields_are_used(
     assert (told.status_code, told.json()["code"]) == (400, "invalid")
     assert_refused(told, 400, "note", "controller/placement", RAISE_LEVEL)
     assert_refused(await put({"part": {"colour": "red"}}), 400, "part.colour", RAISE_LEVEL)
-    replica.commit_commands(RaiseFeatureLevel(BASE_LEVEL + 1))
+    replica.commit_commands(RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL))
     assert (await put({"note": "new"})).is_success
     assert (await client.get("/settings/controller/placement")).json()["value"]["note"] == "new"
 
 
 @pytest.mark.system
-@pytest.mark.parametrize("level", [BASE_LEVEL])
-async def test_settings_that_came_later_are_not_shown_before(client: httpx.AsyncClient, replica: MemoryReplica) -> None:
-    client.headers[FEATURE_LEVEL_HEADER] = str(SUPPORTED_FEATURE_LEVEL)
-
+@pytest.mark.parametrize("level", [SUPPORTED_FEATURE_LEVEL - 1])
+async def test_settings_show_the_fields_of_the_cluster_level(client: httpx.AsyncClient, replica: MemoryReplica) -> None:
     async def shown() -> dict[str, Any]:
         return {row["name"]: row["value"] for row in (await client.get("/settings")).json()["settings"]}
 
-    for level in range(BASE_LEVEL, SUPPORTED_FEATURE_LEVEL + 1):
+    for level in (SUPPORTED_FEATURE_LEVEL - 1, SUPPORTED_FEATURE_LEVEL):
         replica.commit_commands(RaiseFeatureLevel(level))
         known = build_shapes(level)["settings"]
         for name, value in (await shown()).items():
             fields = {path for path in known[name.partition("/")[0]] if path and not set(path) & set(".[{")}
             assert set(value) == fields, name
             assert (await client.put(f"/settings/{name}", json={"value": value})).is_success
-        missing = settings_codec.GROUPS.keys() - known.keys()
-        assert {(await client.get(f"/settings/{name}")).status_code for name in missing} <= {404}
 
 
-@pytest.mark.parametrize(("level", "quick_games"), [(EXACT_LLR - 1, 20), (SUPPORTED_FEATURE_LEVEL, 40)])
 async def test_a_gauntlet_takes_what_is_left_out_from_the_config(
-    client: httpx.AsyncClient, replica: MemoryReplica, quick_games: int
+    client: httpx.AsyncClient, replica: MemoryReplica
 ) -> None:
-    for mode, games in (("quick", quick_games), ("standard", 50), ("thorough", 100)):
+    for mode, games in (("quick", 40), ("standard", 50), ("thorough", 100)):
         answer = await client.post("/gauntlet/run", json={"config": CONFIG, "gauntlet_id": mode, "mode": mode})
         assert answer.json()["result"] == {"gauntlet": mode, "status": "running"}
         spec = replica.machine.state.gauntlets[mode].spec
@@ -280,20 +271,6 @@ async def test_a_gauntlet_takes_what_is_left_out_from_the_config(
     assert_refused(ghost, 404, CONFIG, "00000")
     missing = await client.post("/gauntlet/run", json={"config": "none_2p"})
     assert (missing.status_code, missing.json()["code"]) == (404, "not_found")
-
-
-@pytest.mark.parametrize(("mode", "floor", "cap"), [("quick", 30, 30), ("quick", 10, 20), ("thorough", 30, 100)])
-@pytest.mark.parametrize("level", [REPEATABLE_GATING - 1])
-async def test_below_level_2_a_quick_gauntlet_plays_the_games_that_the_config_asks_for(
-    mode: str, floor: int, cap: int, client: httpx.AsyncClient, replica: MemoryReplica
-) -> None:
-    game = replica.machine.state.config(CONFIG)
-    assert game is not None
-    lower = msgspec.structs.replace(game, gate=msgspec.structs.replace(game.gate, floor_games=floor))
-    replica.commit_commands(ChangeSetting(f"config/{CONFIG}", settings_codec.encode(lower)))
-    await client.post("/gauntlet/run", json={"config": CONFIG, "gauntlet_id": "g-1", "mode": mode})
-    spec = replica.machine.state.gauntlets["g-1"].spec
-    assert (spec.floor_games, spec.cap_games) == (floor, cap)
 
 
 async def test_a_match_that_must_not_count_is_taken_out_over_http(
@@ -355,16 +332,10 @@ async def test_an_operator_promotes_a_candidate_and_says_why(client: httpx.Async
     assert back.json()["result"] == {"model": CHAMPION, "previous": DIGEST}
 
 
-@pytest.mark.parametrize("level", [PROMOTION_OF_REJECTED_MODELS - 1])
-@pytest.mark.parametrize("raised_level", [PROMOTION_OF_REJECTED_MODELS, SUPPORTED_FEATURE_LEVEL])
-async def test_an_operator_promotes_a_rejected_model_from_level_2_on(
-    client: httpx.AsyncClient, replica: MemoryReplica, raised_level: int
-) -> None:
-    replica.commit_commands(ConcludeGauntlet("g-0", "abandoned", Evidence("gauntlet")))
+async def test_an_operator_promotes_a_rejected_model(client: httpx.AsyncClient, replica: MemoryReplica) -> None:
+    replica.commit_commands(RefuseModel(CONFIG, DIGEST, "it cannot play"))
+    assert replica.machine.state.models[DIGEST].status == "rejected"
     body = {"config": CONFIG, "model": DIGEST, "reason": "its test was broken"}
-    refused = await client.post("/models/promote", json=body)
-    assert (refused.status_code, "feature-level 2" in refused.json()["detail"]) == (409, True)
-    replica.commit_commands(RaiseFeatureLevel(raised_level))
     assert (await client.post("/models/promote", json=body)).json()["result"]["model"] == DIGEST
 
 

@@ -23,10 +23,9 @@ from ringrift_cluster.api.context import Services
 from ringrift_cluster.api.forward import ForwardBody
 from ringrift_cluster.api.limits import ApiLimits
 from ringrift_cluster.relay.protocol import KEEPALIVE_FRAME, ResponseHead, encode_frame, encode_message
-from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.peers import JoinPeer
 from statemachine.commands.work import AddWork, ClaimWork
-from statemachine.feature_levels import INITIAL_MODEL_UPLOADS, SUPPORTED_FEATURE_LEVEL
+from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from statemachine.types import PeerFacts
 from tests.support.memory_replica import MemoryReplica
 
@@ -52,15 +51,12 @@ async def test_an_upload_is_verified_registered_and_served(
     assert again.json()["new"] is False
 
 
-@pytest.mark.parametrize("level", [INITIAL_MODEL_UPLOADS - 1])
-async def test_an_initial_model_is_generation_0_and_needs_a_config_and_level_5(
+async def test_an_initial_model_is_generation_0_and_needs_a_config(
     client: httpx.AsyncClient, services: Services, replica: MemoryReplica
 ) -> None:
     async def upload(query: str) -> int:
         return (await client.put(f"/artifacts/{DIGEST}?initial=true&{query}", content=BODY)).status_code
 
-    assert await upload("kind=model&config=hex8_2p") == 400
-    replica.commit_commands(RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL))
     assert [await upload("kind=model"), await upload("kind=file&config=hex8_2p")] == [400, 400]
     assert services.files.blobs.path(DIGEST) is None
     assert await upload("kind=model&config=untrained") == 201

@@ -9,7 +9,6 @@ import msgspec
 import pytest
 
 from statemachine.commands.branches import BranchSpec
-from statemachine.feature_levels import EXPERIMENT_BRANCHES
 from statemachine.settings.projects import ProjectVersion, ProjectVersions
 from statemachine.settings.templates import Template
 from tests.ringrift_cluster.api.conftest import CHAMPION, CONFIG
@@ -92,13 +91,6 @@ async def test_a_branch_runs_a_version_that_is_named_by_its_first_digits(
         change_setting("project/hex", ProjectVersions((ProjectVersion("c" * 64),), selected="c" * 64))
     )
     assert_refused(await start(client, name="y", version="cccc"), 404, "cccc")
-
-
-@pytest.mark.parametrize("level", [EXPERIMENT_BRANCHES - 1])
-async def test_a_cluster_of_an_earlier_level_says_which_one_has_branches(client: httpx.AsyncClient) -> None:
-    answer = await start(client, changes={"weight": 5})
-    assert (answer.status_code, answer.json()["code"]) == (400, "invalid")
-    assert_refused(answer, 400, f"feature-level {EXPERIMENT_BRANCHES}")
 
 
 @pytest.mark.parametrize(

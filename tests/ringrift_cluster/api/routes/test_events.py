@@ -23,7 +23,6 @@ from statemachine import settings as st
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.jobs import FailJob, ReportJob
 from statemachine.commands.work import AddWork, CancelWork, ClaimWork
-from statemachine.feature_levels import EVENT_DETAILS
 from statemachine.replica import Halted, ReadResult
 from statemachine.settings import codec as settings_codec
 from tests.ringrift_cluster.api.conftest import CHAMPION, CONFIG
@@ -135,14 +134,6 @@ async def test_filter_that_cannot_match_is_rejected(client: httpx.AsyncClient, a
     answer = await client.get(f"/events?follow=true&{asked}")
     assert answer.is_client_error
     assert words in answer.json()["detail"]
-
-
-@pytest.mark.parametrize("level", [EVENT_DETAILS - 1])
-@pytest.mark.parametrize("query", ["type=training", "kinds=TRAINING_FAILED"])
-async def test_a_filter_by_work_type_needs_event_details(client: httpx.AsyncClient, query: str) -> None:
-    response = await client.get(f"/events?follow=true&{query}")
-    assert response.is_client_error
-    assert f"feature-level {EVENT_DETAILS}" in response.json()["detail"]
 
 
 def test_the_kinds_of_events_are_those_that_the_state_machine_emits() -> None:

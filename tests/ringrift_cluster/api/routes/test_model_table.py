@@ -11,7 +11,6 @@ from msgspec.structs import replace
 from statemachine.commands.artifacts import AddModel, RemoveArtifacts
 from statemachine.commands.matches import RecordMatch
 from statemachine.commands.models import KeepModel, RefuseModel
-from statemachine.feature_levels import REPEATABLE_GATING, SUPPORTED_FEATURE_LEVEL
 from statemachine.settings.game_configs import Stage
 from statemachine.settings.projects import ProjectVersion, ProjectVersions
 from statemachine.settings.templates import Template
@@ -82,7 +81,6 @@ async def test_results_and_tests_are_filtered_by_model(client: httpx.AsyncClient
         assert [test["test_id"] for test in (await client.get(f"/tests?models={models}")).json()["tests"]] == expected
 
 
-@pytest.mark.parametrize("level", [REPEATABLE_GATING - 1, SUPPORTED_FEATURE_LEVEL])
 async def test_a_gating_length_is_the_length_of_the_test_that_it_starts(client: httpx.AsyncClient) -> None:
     *modes, full_length = (await client.get(f"/players/choices?config={CONFIG}")).json()["gating_lengths"]
     for length in modes:

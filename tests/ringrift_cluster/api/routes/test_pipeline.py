@@ -14,7 +14,6 @@ from statemachine.commands.artifacts import AddHolder, RegisterArtifact
 from statemachine.commands.cluster import PauseCluster
 from statemachine.commands.models import PromoteModel
 from statemachine.commands.work import CancelWork
-from statemachine.feature_levels import EXACT_LLR, SUPPORTED_FEATURE_LEVEL
 from statemachine.settings.game_configs import GameConfig, Step
 from statemachine.types import Evidence
 from tests.ringrift_cluster.api.refusals import assert_mentions
@@ -102,8 +101,8 @@ def test_a_stage_whose_item_ended_says_why_it_waits() -> None:
     assert "power" in states(cluster)["training"]
 
 
-def evaluation_state(players: int, level: int = SUPPORTED_FEATURE_LEVEL, **gate: object) -> str:
-    cluster = given(define_template(), define_game_config(), level=level)
+def evaluation_state(players: int, **gate: object) -> str:
+    cluster = given(define_template(), define_game_config())
     config = cluster.state.configs()[CONFIG]
     config = replace(config, players=players, gate=replace(config.gate, floor_games=2, **gate))
     cluster.apply_steps(change_setting(f"config/{CONFIG}", config))
@@ -115,4 +114,3 @@ def test_a_gate_whose_limit_cannot_accept_a_candidate_is_reported(players: int, 
     assert_mentions(evaluation_state(players, cap_games=too_few), "gate.cap_games", str(too_few), str(needed))
     assert "cap_games" not in evaluation_state(players, cap_games=too_few + 1)
     assert "cap_games" not in evaluation_state(players, cap_games=too_few, promote="always")
-    assert "cap_games" not in evaluation_state(players, level=EXACT_LLR - 1, cap_games=too_few)

@@ -19,7 +19,6 @@ from statemachine.commands.peers import RecordHeartbeats
 from statemachine.commands.plans import EndPlan, StartPlan
 from statemachine.commands.tokens import CreateToken
 from statemachine.commands.work import AddWork, ClaimWork
-from statemachine.feature_levels import CODE_VERSIONS
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.projects import MAX_VERSIONS
 from statemachine.settings.templates import Template
@@ -156,13 +155,6 @@ async def test_a_version_is_a_file_that_was_uploaded_as_one(client: httpx.AsyncC
             await client.put("/settings/project/othello", json={"value": value}),
         ):
             assert_refused(answer, 400, digest[:12], "ringrift-node projects update")
-
-
-@pytest.mark.parametrize("level", [CODE_VERSIONS - 1])
-async def test_an_older_cluster_says_that_it_cannot_have_versions_yet(client: httpx.AsyncClient) -> None:
-    body = {"project": "othello", "version": {"digest": "0" * 64}}
-    answer = await client.post("/projects/add", json=body)
-    assert_refused(answer, 400, f"feature-level {CODE_VERSIONS}")
 
 
 async def test_only_administrators_choose_what_runs_and_only_nodes_get_it(

@@ -352,7 +352,7 @@ async def test_the_command_line_reaches_a_node_by_its_name(pair: Pair) -> None:
         assert done.exit_code == 0, done.output
         return done.output
 
-    said = await asyncio.to_thread(run, "channels")
+    said = await asyncio.to_thread(run, "cluster", "channels")
     assert "f1" in said
     said = await asyncio.to_thread(run, "workload", "try", "true", "--node", "f1")
     assert "tried" in said

@@ -17,7 +17,6 @@ from statemachine.commands import decode_command, unwrap_command
 from statemachine.commands.jobs import CompleteJob, RestartJob
 from statemachine.commands.models import PromoteModel
 from statemachine.commands.work import AddWork
-from statemachine.feature_levels import STRICT_DEPENDENCIES
 from statemachine.replica import Busy, CommittedProposal, NoLeader, ReplicaError
 from statemachine.schema.work import WorkStatus
 from statemachine.settings.templates import Template
@@ -146,14 +145,6 @@ async def test_items_that_would_wait_for_ever_are_refused_and_say_why(client: ht
     assert "'fre'" in told["typo"]
     alone = await client.post("/work/add", json=waits("typo", "fre"))
     assert (alone.status_code, alone.json()["code"]) == (400, "invalid")
-
-
-@pytest.mark.parametrize("level", [STRICT_DEPENDENCIES - 1])
-async def test_before_the_feature_level_is_raised_a_missing_item_is_noted(client: httpx.AsyncClient) -> None:
-    answer = (await client.post("/work/add", json=[waits("b", "a"), waits("a"), waits("typo", "fre")])).json()
-    notes = {r["work_id"]: r["note"] for r in answer["results"]}
-    assert "'fre'" in notes["typo"]
-    assert "'a'" not in notes["a"] + notes["b"]
 
 
 async def test_a_call_takes_at_least_one_and_at_most_a_thousand_items(client: httpx.AsyncClient) -> None:
