@@ -20,7 +20,16 @@ from statemachine.schema import KEYS, TABLES, Row
 from statemachine.schema.artifacts import Artifact
 from statemachine.schema.branches import Branch, BranchStatus
 from statemachine.schema.champions import ChampionPeriod
-from statemachine.schema.cluster import CLUSTER_KEY, VOTERS_KEY, Cluster, Event, Request, Setting, Voters
+from statemachine.schema.cluster import (
+    CLUSTER_KEY,
+    VOTERS_KEY,
+    Cluster,
+    Event,
+    OldClusterUpgrade,
+    Request,
+    Setting,
+    Voters,
+)
 from statemachine.schema.conditions import PinnedTemplate
 from statemachine.schema.configs import ConfigControl, ConfigSizes
 from statemachine.schema.deletions import Tombstone
@@ -86,6 +95,7 @@ class State:
         self.speeds = cast(dict[str, Speed], self.tables["speeds"])
         self.usage = cast(dict[str, Usage], self.tables["usage"])
         self.job_times = cast(dict[str, JobTime], self.tables["job_times"])
+        self.upgrades = cast(dict[str, OldClusterUpgrade], self.tables["upgrades"])
         self.derivations = cast(dict[str, Derivation], self.tables["derivations"])
         self.branches = cast(dict[str, Branch], self.tables["branches"])
         self.populations = cast(dict[str, Population], self.tables["populations"])
@@ -149,6 +159,10 @@ class State:
     def needs_upgrade(self) -> bool:
         """Whether the cluster's level is too low to operate. Such a state is replicated, but nothing may act on it."""
         return self.cluster.feature_level < MINIMUM_FEATURE_LEVEL and self.is_created
+
+    def find_upgrade_to(self, rule: int) -> OldClusterUpgrade | None:
+        """Return the upgrade of an old cluster that introduced a rule up to the minimum level, if there was one."""
+        return next((upgrade for upgrade in self.upgrades.values() if upgrade.from_level < rule), None)
 
     @property
     def is_paused(self) -> bool:

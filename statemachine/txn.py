@@ -19,7 +19,7 @@ from statemachine.indexes import deadlines
 from statemachine.schema.artifacts import Artifact
 from statemachine.schema.branches import Branch
 from statemachine.schema.champions import ChampionPeriod
-from statemachine.schema.cluster import CLUSTER_KEY, Cluster, Event, Request, Setting, Voters
+from statemachine.schema.cluster import CLUSTER_KEY, Cluster, Event, OldClusterUpgrade, Request, Setting, Voters
 from statemachine.schema.conditions import PinnedTemplate
 from statemachine.schema.configs import ConfigControl, ConfigSizes
 from statemachine.schema.deletions import Tombstone
@@ -135,6 +135,7 @@ class Txn:
         self.speeds: TransactionTable[Speed] = TransactionTable(self, "speeds", "speed")
         self.usage: TransactionTable[Usage] = TransactionTable(self, "usage", "usage")
         self.job_times: TransactionTable[JobTime] = TransactionTable(self, "job_times", "job time")
+        self.upgrades: TransactionTable[OldClusterUpgrade] = TransactionTable(self, "upgrades", "upgrade")
         self.derivations: TransactionTable[Derivation] = TransactionTable(self, "derivations", "derivation")
         self.branches: TransactionTable[Branch] = TransactionTable(self, "branches", "branch")
         self.branches.update_indexes = self._refresh_branch_settings

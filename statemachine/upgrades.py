@@ -68,7 +68,7 @@ def upgrade_old_cluster(txn: Txn, cmd: UpgradeOldCluster) -> int:
             f"the cluster is at feature level {cluster.feature_level} and needs no upgrade to reach level {cmd.level};"
             " use `ringrift-node cluster feature-level`",
         )
-    txn.cluster = replace(cluster, upgrade=OldClusterUpgrade(cluster.feature_level, txn.seq, txn.now_ms))
+    txn.upgrades.put(str(cluster.feature_level), OldClusterUpgrade(cluster.feature_level, txn.seq, txn.now_ms))
     _enter_level(txn, cmd.level)
     for name, node in sorted(txn.state.peers.items()):
         if node.status is PeerStatus.ALIVE:

@@ -98,7 +98,7 @@ def _find_artifacts_past_lifetime(state: State, needs: FileNeeds) -> Iterator[Ex
 
 def _omit_permanent_outputs(state: State, expiries: Iterator[Expiry]) -> Iterator[Expiry]:
     """Omit the outputs from a time when outputs did not expire, because an upgrade must not delete them."""
-    upgrade = state.cluster.find_upgrade_to(OUTPUT_EXPIRY)
+    upgrade = state.find_upgrade_to(OUTPUT_EXPIRY)
     return (expiry for expiry in expiries if upgrade is None or state.artifacts[expiry[0]].seq > upgrade.seq)
 
 

@@ -35,6 +35,7 @@
     sizes       config                   ConfigSizes         the sizing controller
     game_statistics  config              GameStatistics      completed self-play jobs of the pipeline
     job_times   hour needs config node   JobTime             the early deletion of finished jobs
+    upgrades    previous feature level   OldClusterUpgrade   the upgrade of a cluster below the minimum level
 
 Rows contain only strings, integers and tuples, are never modified in place, and have no reference cycles (hence
 `gc=False`). Times are in milliseconds on the replicated cluster clock, unless the field name contains `wall`.
@@ -57,6 +58,7 @@ from statemachine.feature_levels import (
     JOB_TIME_SUMS,
     MATCH_PLANS,
     MODEL_LINEAGE,
+    OLD_CLUSTER_UPGRADES,
     OPTION_SEARCHES,
     PARAMETER_SEARCHES,
     POPULATION_TRAINING,
@@ -70,7 +72,16 @@ from statemachine.feature_levels import (
 from statemachine.schema.artifacts import Artifact
 from statemachine.schema.branches import Branch
 from statemachine.schema.champions import ChampionPeriod, champion_period_key
-from statemachine.schema.cluster import CLUSTER_KEY, VOTERS_KEY, Cluster, Event, Request, Setting, Voters
+from statemachine.schema.cluster import (
+    CLUSTER_KEY,
+    VOTERS_KEY,
+    Cluster,
+    Event,
+    OldClusterUpgrade,
+    Request,
+    Setting,
+    Voters,
+)
 from statemachine.schema.conditions import PinnedTemplate
 from statemachine.schema.configs import ConfigControl, ConfigSizes
 from statemachine.schema.deletions import Tombstone
@@ -130,6 +141,7 @@ TABLES: dict[str, type[Struct]] = {
     "sizes": ConfigSizes,
     "game_statistics": GameStatistics,
     "job_times": JobTime,
+    "upgrades": OldClusterUpgrade,
 }
 
 #: The feature level of each table that was added after level 1.
@@ -152,6 +164,7 @@ TABLE_LEVELS: dict[str, int] = {
     "sizes": INDEPENDENT_STAGES,
     "game_statistics": GAME_STATISTICS,
     "job_times": JOB_TIME_SUMS,
+    "upgrades": OLD_CLUSTER_UPGRADES,
 }
 
 #: Table name to the function that computes a row's key. Keys are derived from rows, so they are not stored twice.
@@ -190,4 +203,5 @@ KEYS: dict[str, Callable[[Any], str]] = {
     "sizes": attrgetter("config"),
     "game_statistics": attrgetter("config"),
     "job_times": attrgetter("key"),
+    "upgrades": lambda row: str(row.from_level),
 }

@@ -12,7 +12,6 @@ from statemachine.feature_levels import (
     CLOCK_GAPS,
     EARLIER_CLUSTER_IDS,
     INITIAL_LEVELS,
-    OLD_CLUSTER_UPGRADES,
     ORPHAN_ORIGINS,
     PROGRESS_TIMES,
 )
@@ -32,7 +31,7 @@ class WallClock(Struct, frozen=True, gc=False):
 
 
 class OldClusterUpgrade(Struct, frozen=True, gc=False):
-    """The point at which a cluster was upgraded from a level below the minimum."""
+    """The point at which a cluster was upgraded from a level below the minimum. Later rules spare the older rows."""
 
     from_level: int
     #: The last sequence number that was assigned before the upgrade.
@@ -41,7 +40,10 @@ class OldClusterUpgrade(Struct, frozen=True, gc=False):
 
 
 class Cluster(Struct, frozen=True, gc=False):
-    """The cluster-wide clock, counters and flags."""
+    """The cluster-wide clock, counters and flags.
+
+    Do not add a field: msgpack encodes a map of 16 entries with another header, which would change every digest.
+    """
 
     clock_ms: int = 0
     clock_term: int = 0
@@ -68,8 +70,6 @@ class Cluster(Struct, frozen=True, gc=False):
     initial_level: Annotated[int | UnsetType, SinceLevel(INITIAL_LEVELS)] = UNSET
     #: Unset until a leader has reported its wall clock.
     wall_clock: Annotated[WallClock | UnsetType, SinceLevel(CLOCK_GAPS)] = UNSET
-    #: Set if the cluster was upgraded from a level below the minimum. Later rules spare the rows from before that step.
-    upgrade: Annotated[OldClusterUpgrade | UnsetType, SinceLevel(OLD_CLUSTER_UPGRADES)] = UNSET
 
     def supports(self, rule: int) -> bool:
         """Return whether a rule of `statemachine.feature_levels` applies at the cluster's feature level."""
@@ -78,10 +78,6 @@ class Cluster(Struct, frozen=True, gc=False):
     def was_created_with(self, rule: int) -> bool:
         """Return whether a rule from feature level 7 or later has applied since the cluster was created."""
         return (self.initial_level or 0) >= rule
-
-    def find_upgrade_to(self, rule: int) -> OldClusterUpgrade | None:
-        """Return the upgrade that introduced a rule, or None if the rule already applied or there was no upgrade."""
-        return self.upgrade if self.upgrade and self.upgrade.from_level < rule else None
 
 
 class Setting(Struct, frozen=True, gc=False):

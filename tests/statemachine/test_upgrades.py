@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import pytest
-from msgspec import UNSET
 
 from statemachine.commands.cluster import ConfigureVoters, RaiseFeatureLevel, UpgradeOldCluster
 from statemachine.errors import Code
@@ -51,10 +50,10 @@ def test_an_old_cluster_is_upgraded_although_its_nodes_are_listed_with_old_relea
     assert explain_pending_upgrade(cluster.state)
     cluster.assert_refused(RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL), Code.CONFLICT)
     cluster.apply_steps(UPGRADE)
-    row = cluster.copy_via_snapshot().state.cluster
-    assert (row.feature_level, row.initial_level) == (SUPPORTED_FEATURE_LEVEL, initial_level)
+    state = cluster.copy_via_snapshot().state
+    assert (state.cluster.feature_level, state.cluster.initial_level) == (SUPPORTED_FEATURE_LEVEL, initial_level)
     assert explain_pending_upgrade(cluster.state) is None
-    assert row.find_upgrade_to(OUTPUT_EXPIRY) == (row.upgrade if level < OUTPUT_EXPIRY else None)
+    assert state.find_upgrade_to(OUTPUT_EXPIRY) == (state.upgrades[str(level)] if level < OUTPUT_EXPIRY else None)
 
 
 def test_a_cluster_that_is_being_created_needs_no_upgrade():
@@ -65,7 +64,6 @@ def test_a_cluster_that_is_being_created_needs_no_upgrade():
 def test_the_upgrade_does_not_bypass_the_check_of_the_nodes_of_an_operating_cluster(level):
     cluster = build_old_cluster(level)
     cluster.assert_refused(UPGRADE, Code.ILLEGAL_TRANSITION, level)
-    assert cluster.state.cluster.upgrade is UNSET
 
 
 @pytest.mark.parametrize("level", OLD_LEVELS)
@@ -75,7 +73,7 @@ def test_one_step_stores_the_same_rows_as_single_steps(level):
     raised = upgraded.copy_via_snapshot()
     upgraded.apply_steps(UPGRADE)
     raised.apply_steps(*map(RaiseFeatureLevel, range(level + 1, SUPPORTED_FEATURE_LEVEL + 1)))
-    for table in upgraded.state.tables.keys() - {"cluster", "events", "peers", "settings"}:
+    for table in upgraded.state.tables.keys() - {"cluster", "events", "peers", "settings", "upgrades"}:
         assert upgraded.state.tables[table] == raised.state.tables[table], table
     reference = upgraded.state.template("secret").env["KEY"]
     assert reference != "value" == resolve_secret(upgraded.state, reference)
