@@ -15,7 +15,7 @@ import pytest
 from statemachine.commands import AttributedCommand, IdempotentCommand, SignedCommand, unwrap_command
 from statemachine.entries import decode_entry
 from statemachine.errors import Done
-from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
+from statemachine.feature_levels import BASE_LEVEL, SUPPORTED_FEATURE_LEVEL
 from statemachine.machine import HANDLERS, StateMachine
 from statemachine.schema import TABLES
 from statemachine.schema.jobs import Actual
@@ -23,10 +23,12 @@ from statemachine.schema.models import ModelStatus
 from statemachine.schema.work import WorkStatus
 from tests.statemachine.invariants import check_indexes, check_rows
 from tests.support import histories, log_digests, pipelines
+from tests.support.champions import league
 from tests.support.expiring_details import record_log_with_expiry
 from tests.support.histories import generate_history
 from tests.support.log_digests import compute_digests, load_log, replay_log
 from tests.support.shapes import build_shapes, read_recorded_shapes
+from tests.support.upgrades import upgrade_cluster
 
 ROOT = Path(__file__).parents[2]
 GOLDEN = sorted((ROOT / "tests" / "compat" / "golden").glob("feature-level-*"))
@@ -80,6 +82,12 @@ def checked_run(log: histories.Log) -> Run:
     return Run(log, compute_digests(machine), reached)
 
 
+def record_log_with_upgrade() -> histories.Log:
+    cluster = league("m1", "m2", level=BASE_LEVEL)
+    upgrade_cluster(cluster)
+    return cluster.advance_time(20_000).log
+
+
 def unreached(runs: list[Run]) -> frozenset[str]:
     return GOALS.difference(*(run.reached for run in runs))
 
@@ -88,11 +96,11 @@ def unreached(runs: list[Run]) -> frozenset[str]:
 def runs() -> list[Run]:
     """Take one seed after another until all goals are reached, because a new command changes every seed's history."""
     runs: list[Run] = []
-    # A random history is too short for anything to expire.
-    expiry = checked_run(record_log_with_expiry())
-    while unreached([*runs, expiry]) and len(runs) < MAX_HISTORIES:
+    # A random history is too short for anything to expire, and starts at the newest level.
+    fixed_runs = [checked_run(record_log_with_expiry()), checked_run(record_log_with_upgrade())]
+    while unreached([*runs, *fixed_runs]) and len(runs) < MAX_HISTORIES:
         runs.append(checked_run(generate_history(seed=len(runs), entries=ENTRIES)))
-    return [*runs, expiry]
+    return [*runs, *fixed_runs]
 
 
 @pytest.mark.system

@@ -28,6 +28,7 @@ from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from statemachine.machine import StateMachine
 from statemachine.origins import add_item_origin, build_pipeline_origin
 from statemachine.schema import KEYS
+from statemachine.schema.cluster import OldClusterUpgrade
 from statemachine.snapshot_format import MAGIC, SnapshotDamaged, SnapshotHeader
 from statemachine.types import Dimension, Evidence, Format, Scope, Sizes, VoterInfo
 from tests.support.expiring_details import build_cluster_with_expired_details
@@ -130,6 +131,7 @@ def test_every_table_comes_back_with_its_rows_in_their_order():
     cluster.apply_steps(selfplay, assign_work("s", "a"), start_job("s"))
     cluster.apply_steps(complete_job("s", counts={"games": 10, "moves": 90}))
     cluster.state.load({"job_times": build_cluster_with_expired_details().state.job_times.values()})
+    cluster.state.load({"upgrades": [OldClusterUpgrade(from_level=1, seq=2, at_ms=3)]})
     assert all(cluster.state.tables.values()), "the sample leaves a table empty"
     head, machine = snapshot_format.read_snapshot_stream(io.BytesIO(file_of(cluster.machine)))
     assert {name: list(rows.items()) for name, rows in machine.state.tables.items()} == {

@@ -35,7 +35,6 @@ from statemachine.commands.cluster import (
     RaiseFeatureLevel,
     RecordAuditEvent,
     RecordWallTime,
-    UpgradeOldCluster,
 )
 from statemachine.commands.configs import (
     ChangeConfig,
@@ -150,7 +149,6 @@ from statemachine.feature_levels import (
     NODE_KEYS,
     NODE_PROBLEMS,
     NODE_REVIEWS,
-    OLD_CLUSTER_UPGRADES,
     OPTION_SEARCHES,
     ORIGINS,
     OUTPUT_UPLOADS,
@@ -291,7 +289,6 @@ def _operate(state: State, rng: random.Random) -> Iterator[Command]:
             VouchForPeer(name, row.incarnation if row else 1, rng.choice(PEERS)),
             PauseCluster(rng.random() < 0.2),
             RaiseFeatureLevel(rng.randint(1, state.cluster.feature_level)),
-            *([UpgradeOldCluster(state.cluster.feature_level)] if state.cluster.supports(OLD_CLUSTER_UPGRADES) else []),
             change_setting("controller/place", st.Controller(enabled=rng.random() < 0.5)),
             *([ChangeSetting("controller/place", "")] if state.cluster.feature_level >= 4 else []),
         )

@@ -10,9 +10,8 @@ from msgspec.structs import replace
 from ringrift_cluster.controllers.garbage_collection import expire_artifacts
 from ringrift_cluster.raft.recovery import read_state_offline
 from statemachine.cluster import control
-from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.peers import RecordHeartbeats
-from statemachine.feature_levels import BASE_LEVEL, PROGRAM_LIMITS, SUPPORTED_FEATURE_LEVEL
+from statemachine.feature_levels import BASE_LEVEL, MINIMUM_FEATURE_LEVEL, PROGRAM_LIMITS, SUPPORTED_FEATURE_LEVEL
 from statemachine.schema.peers import PeerStatus
 from statemachine.types import Beat
 from statemachine.work import window_size
@@ -29,6 +28,7 @@ from tests.support.state_machine import (
     games_file,
     join_node,
 )
+from tests.support.upgrades import build_upgrade_command
 from tests.support.waiting import wait_until
 
 #: Shorter than `retention.dead_peer_ms`, so that a heartbeat after each step keeps a node.
@@ -84,7 +84,8 @@ def voter(data):
 def test_a_voter_continues_from_released_data(release, data, voter):
     wait_until(lambda: voter.get("/status")["is_leader"] and voter.get("/ready"), "the voter to lead", 60)
     (cluster,) = json.loads((release / "rows.json").read_text())["cluster"].values()
-    assert voter.get("/status")["feature_level"] == cluster["feature_level"]
+    is_old = cluster["feature_level"] < MINIMUM_FEATURE_LEVEL
+    assert voter.get("/status")["feature_level"] == (SUPPORTED_FEATURE_LEVEL if is_old else cluster["feature_level"])
     item = {"work_id": "later", "work_type": "games", "template": "games", "params": {"games": "3"}}
     voter.post("/work/add", item).raise_for_status()
     assert voter.get("/work/real")["work"]["counts"] == {"games": 3, "positions": 21}
@@ -116,7 +117,7 @@ def collect_surviving_rows(directory, *, raises_level):
             if peer.status is not PeerStatus.DEAD
         )
     )
-    cluster.apply_steps(beats, *([RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL)] if raises_level else []))
+    cluster.apply_steps(beats, *([build_upgrade_command(state)] if raises_level else []))
     surviving_rows = set()
     for step in range(40):
         cluster.elapsed_ms += STEP_MS
@@ -141,10 +142,23 @@ def test_raising_the_feature_level_expires_no_additional_file_or_row(data, monke
 
 def test_a_backup_of_a_release_becomes_a_cluster(data):
     result = run_cli(
-        "cluster", "restore", str(data / "backup"), "--data-dir", str(data / "anew"), "--cluster", "v1=127.0.0.1:8770"
+        "cluster",
+        "restore",
+        str(data / "backup"),
+        "--data-dir",
+        str(data / "anew"),
+        "--cluster",
+        "v1=127.0.0.1:8770",
+        "--json",
     )
     assert result.returncode == 0, result.stderr
-    assert rows(data / "anew")["work"]["real"]["status"] == "completed"
+    restored_rows = rows(data / "anew")
+    assert restored_rows["work"]["real"]["status"] == "completed"
+    # Below level 5, a restore would record neither the rented machines' cluster nor the nodes with newer states.
+    (cluster,) = restored_rows["cluster"].values()
+    assert cluster["feature_level"] >= MINIMUM_FEATURE_LEVEL
+    assert cluster["earlier_ids"] == [json.loads(result.stdout)["old_cluster_id"]]
+    assert "orphaned_states" in cluster
 
 
 def test_a_backup_in_format_4_is_restored_with_its_wrapped_rows(tmp_path):
