@@ -8,6 +8,7 @@ from enum import Enum, auto
 from ringrift_cluster.compat.cli_names import setting_display_name
 from statemachine.accounting.pause_limits import has_trained_last_generation
 from statemachine.commands import Command
+from statemachine.feature_levels import MANUAL_PROMOTIONS
 from statemachine.settings import branches as branch_settings
 from statemachine.state import State
 
@@ -101,11 +102,18 @@ def are_promotions_manual(state: State) -> bool:
 
 
 def find_disabled_controller(state: State, name: str) -> StageObstacle | None:
-    if state.controller(name).enabled or (name == "promotion" and are_promotions_manual(state)):
+    if state.controller(name).enabled:
         return None
     setting = setting_display_name(f"controller/{name}")
     remedy = f"run `ringrift-node settings change {setting} enabled=true`"
-    return StageObstacle(Wait.PERSON, f"{setting} is disabled", remedy)
+    if name != "promotion":
+        return StageObstacle(Wait.PERSON, f"{setting} is disabled", remedy)
+    upgrade = state.find_upgrade_to(MANUAL_PROMOTIONS)
+    if upgrade is None or state.settings["controller/promotion"].at_ms > upgrade.at_ms:
+        return None  # The controller withholds only the replacement of a champion.
+    # Gating tests would reject the waiting candidates, whose training states and exports would then expire.
+    remedy += "; to test candidates without promoting them, enable and disable it while the cluster is paused"
+    return StageObstacle(Wait.PERSON, f"{setting} was disabled before the upgrade, so no gating test runs", remedy)
 
 
 def find_generation_limit(state: State, key: str) -> StageObstacle | None:

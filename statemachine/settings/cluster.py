@@ -182,8 +182,8 @@ class Schedule(Struct, frozen=True, forbid_unknown_fields=True):
 class Controller(Struct, frozen=True, forbid_unknown_fields=True):
     """Whether one of the leader's control loops runs."""
 
-    #: If false, the leader does not run the controller. From feature level 7, `promotion` keeps running, and
-    #: withholds only the replacement of a champion.
+    #: If false, the leader does not run the controller. `promotion` keeps running, and withholds only the
+    #: replacement of a champion.
     enabled: bool = True
 
 

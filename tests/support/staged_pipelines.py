@@ -13,6 +13,7 @@ from ringrift_cluster.monitoring.alerts.current import find_state_alerts
 from statemachine.commands.artifacts import AddHolder, DropHolder
 from statemachine.commands.jobs import CompleteJob
 from statemachine.commands.peers import JoinPeer, LeavePeer
+from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from statemachine.schema.artifacts import TRAINING_STATE
 from statemachine.schema.jobs import Job
 from statemachine.schema.models import Model
@@ -34,8 +35,8 @@ OUTPUT_KINDS = {"shuffle": ("rows", "rows", "rows"), "training": ("log", "weight
 class Pipeline(Fleet):
     """A fleet with one config, whose candidates win `score` quarters of their games against other models."""
 
-    def __init__(self, score: int, promote: str = "test") -> None:
-        super().__init__(score=lambda work: 4 if "random" in work or "validation" in work else score)
+    def __init__(self, score: int, promote: str = "test", level: int = SUPPORTED_FEATURE_LEVEL) -> None:
+        super().__init__(score=lambda work: 4 if "random" in work or "validation" in work else score, level=level)
         (self.key, config), *others = self.state.configs().items()
         self.apply(*(change_setting(f"config/{key}", replace(other, enabled=False)) for key, other in others))
         config = replace(

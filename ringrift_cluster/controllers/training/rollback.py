@@ -26,6 +26,7 @@ from statemachine.commands.models import RollbackModel
 from statemachine.commands.origins import Purpose
 from statemachine.evaluation.gauntlets import get_regression_check_name_and_opponent
 from statemachine.evaluation.reviews import get_review
+from statemachine.feature_levels import REGRESSION_CHECKS
 from statemachine.models.registry import participant_model_digest
 from statemachine.origins import add_test_origin, build_pipeline_origin
 from statemachine.schema.gauntlets import Gauntlet, GauntletStatus
@@ -58,7 +59,7 @@ def check_champion_for_regression(state: State, key: str, config: GameConfig) ->
     predecessor_digest = participant_model_digest(predecessor)
     test = state.gauntlets.get(name)
     if test is None:
-        if not config.gate.watch_games:
+        if not config.gate.watch_games or _was_promoted_before_checks_existed(state, champion):
             return []
         history = queries.champion_history(state, key, limit=2)
         if len(history) < 2 or history[1] != predecessor_digest:
@@ -74,6 +75,12 @@ def check_champion_for_regression(state: State, key: str, config: GameConfig) ->
     if test.status is GauntletStatus.REJECTED and champion.promoted_at_ms < test.finished_at_ms:
         return _roll_back_champion(state, champion, test, predecessor_digest)
     return []
+
+
+def _was_promoted_before_checks_existed(state: State, champion: Model) -> bool:
+    """An upgrade must not replace a champion, which may have been in use for a long time."""
+    upgrade = state.find_upgrade_to(REGRESSION_CHECKS)
+    return upgrade is not None and champion.promoted_at_ms <= upgrade.at_ms
 
 
 def _start_regression_check(
