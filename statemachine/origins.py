@@ -11,15 +11,10 @@ from collections.abc import Container, Mapping
 from msgspec import UNSET, UnsetType
 from msgspec.structs import asdict
 
-from statemachine.commands import AttributedCommand, Command
-from statemachine.commands.gauntlets import StartGauntlet
 from statemachine.commands.origins import LOOP_PURPOSES, STAGE_PURPOSES, Creator, Purpose, RowOrigin
-from statemachine.commands.plans import StartPlan
 from statemachine.commands.work import AddWork, AddWork4
 from statemachine.earlier_levels import origins as earlier_origins
-from statemachine.feature_levels import ORIGINS
 from statemachine.schema.artifacts import Artifact
-from statemachine.schema.cluster import Cluster
 from statemachine.schema.gauntlets import Gauntlet
 from statemachine.schema.matches import Match
 from statemachine.schema.models import Model
@@ -33,14 +28,9 @@ def build_pipeline_origin(
     return RowOrigin(Creator.PIPELINE, purpose, group, number, generation, stage)
 
 
-def add_item_origin(cluster: Cluster, item: AddWork, origin: RowOrigin) -> AddWork:
-    """Return the version of a controller's work item that stores an origin, if the cluster supports it."""
-    return AddWork4(**asdict(item), origin=origin) if cluster.supports(ORIGINS) else item
-
-
-def add_test_origin(cluster: Cluster, test: StartGauntlet | StartPlan, origin: RowOrigin) -> Command:
-    """Return a command that starts a controller's test with an origin, if the cluster supports it."""
-    return AttributedCommand(origin, test) if cluster.supports(ORIGINS) else test
+def add_item_origin(item: AddWork, origin: RowOrigin) -> AddWork4:
+    """Return the version of a controller's work item that stores an origin."""
+    return AddWork4(**asdict(item), origin=origin)
 
 
 def get_item_origin(item: Work) -> RowOrigin:

@@ -19,10 +19,8 @@ from statemachine.types import NotReadyCode, ReasonCode
 _CommandWithReason = CancelWork | ConcludeGauntlet | EndPlan
 
 
-def add_reason_code(cluster: Cluster, command: _CommandWithReason, code: ReasonCode) -> _CommandWithReason:
-    """Return the version of a command that stores a reason code, if the cluster supports it."""
-    if not cluster.supports(REASON_CODES):
-        return command
+def add_reason_code(command: _CommandWithReason, code: ReasonCode) -> _CommandWithReason:
+    """Return the version of a command that stores a reason code."""
     if isinstance(command, CancelWork):
         return CancelWork2(**asdict(command), code=code)
     if isinstance(command, ConcludeGauntlet):

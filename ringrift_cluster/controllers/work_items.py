@@ -108,8 +108,8 @@ def describe_failed_dependency(state: State, item: Work) -> str:
     return ""
 
 
-def cancel_item_with_lost_input(state: State, item: Work) -> Command:
-    return add_reason_code(state.cluster, CancelWork(item.work, LOST_INPUT_REASON), ReasonCode.LOST_INPUT)
+def cancel_item_with_lost_input(item: Work) -> Command:
+    return add_reason_code(CancelWork(item.work, LOST_INPUT_REASON), ReasonCode.LOST_INPUT)
 
 
 def was_chain_cancelled_for_lost_input(state: State, item: Work) -> bool:

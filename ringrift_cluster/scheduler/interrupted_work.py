@@ -14,7 +14,7 @@ from statemachine.work.eligibility import WHOLE_GPU_TYPES
 MAX_EXAMINED = 64
 
 
-def is_interrupted(state: State, item: Work) -> bool:
+def is_interrupted(item: Work) -> bool:
     """Return whether a pending item of the pipeline has lost its node, or repeats the training of a generation."""
     if was_created_by_request(item):
         return False
@@ -32,5 +32,5 @@ def list_interrupted_items(state: State) -> list[Work]:
         if work_type == "selfplay" or not config:
             continue
         first_items = (state.work[name] for _, _, name in islice(group.queue, MAX_EXAMINED))
-        items += [item for item in first_items if is_interrupted(state, item)]
+        items += [item for item in first_items if is_interrupted(item)]
     return sorted(items, key=lambda item: (item.spec.work_type not in WHOLE_GPU_TYPES, item.seq))

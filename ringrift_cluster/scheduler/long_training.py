@@ -98,7 +98,7 @@ def _iter_waiting_training(state: State) -> Iterator[Work]:
         if len(group.queue):
             _, _, name = next(iter(group.queue))
             item = state.work[name]
-            if has_purpose(item, Purpose.TRAINING) and not is_interrupted(state, item):
+            if has_purpose(item, Purpose.TRAINING) and not is_interrupted(item):
                 yield item
 
 

@@ -29,7 +29,7 @@ def preempt_selfplay(state: State) -> list[Command]:
         # A gang that also waits for other jobs could not start, so stopping self-play would only waste its work.
         if not all(map(is_preemptible, allocation.jobs)):
             continue
-        cause = "continues interrupted work" if is_interrupted(state, item) else "has waited too long"
+        cause = "continues interrupted work" if is_interrupted(item) else "has waited too long"
         reason = f"preempted by {item.work}, which {cause}"[:256]
         commands += [
             StopJob(job=job.job, fence=job.fence, reason=reason)

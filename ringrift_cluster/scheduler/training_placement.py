@@ -111,7 +111,7 @@ def reserve_resources_for_training_queues(
                 continue
             # If preemption is disabled, a training job does not wait for a stronger GPU.
             waited_ms = state.now_ms - max(item.created_at_ms, item.ready_at_ms)
-            waits = waited_ms < state.timing.yield_after_ms and not is_interrupted(state, item)
+            waits = waited_ms < state.timing.yield_after_ms and not is_interrupted(item)
             demand = ReservationRequirements(work_type, needs, waits, missing_programs)
             allocation = find_best_reservation(state, offers, demand, item)
             if allocation is None:
@@ -266,7 +266,7 @@ def is_overdue(state: State, item: Work) -> bool:
     max_wait_ms = state.timing.yield_after_ms
     if not max_wait_ms:
         return False
-    if is_interrupted(state, item):
+    if is_interrupted(item):
         return True
     if item.spec.work_type not in WHOLE_GPU_TYPES:
         return False

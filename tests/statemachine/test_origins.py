@@ -92,7 +92,8 @@ def test_a_controller_states_the_origin_of_its_test(level):
     origin = origins.build_pipeline_origin(Purpose.POPULATION_ROUND, group=population)
     name = generated_ids.build_population_round_id(population, 1)
     plan = StartPlan(name, CONFIG, Format.ROUND_ROBIN, ("random", "heuristic"), 10)
-    cluster.apply_steps(origins.add_test_origin(cluster.state.cluster, plan, origin), replace(plan, plan="mine"))
+    cluster.request(plan, origin)
+    cluster.apply_steps(replace(plan, plan="mine"))
     assert origins.get_test_origin(cluster.state.plans[name]).group == population
     assert origins.get_test_origin(cluster.state.plans["mine"]).purpose is Purpose.REQUEST
 
@@ -125,7 +126,7 @@ def test_the_pipeline_neither_adopts_nor_reads_the_item_of_a_user():
     cluster.request(add_work("taken", "shuffle"))
     origin = origins.build_pipeline_origin(Purpose.TRAINING)
     for item in (add_work("taken", "shuffle"), add_work("next", "training", depends_on=("taken",))):
-        cluster.assert_refused(origins.add_item_origin(cluster.state.cluster, item, origin), Code.CONFLICT, "taken")
+        cluster.assert_refused(origins.add_item_origin(item, origin), Code.CONFLICT, "taken")
     cluster.request(add_work("taken_1"))
     assert generated_ids.skip_taken_id("taken", cluster.state.work) == "taken_2"
 
@@ -159,7 +160,9 @@ def test_the_text_of_a_cancellation_matters_only_below_the_level_that_stores_cod
     cluster = LineCluster(level=level)
     cluster.apply_steps(add_work("typed"), add_work("coded"), CancelWork("typed", "its test is over"))
     cancellation = CancelWork("coded", "its test is over")
-    cluster.apply_steps(reasons.add_reason_code(cluster.state.cluster, cancellation, ReasonCode.TEST_ENDED))
+    cluster.apply_steps(
+        reasons.add_reason_code(cancellation, ReasonCode.TEST_ENDED) if level >= REASON_CODES else cancellation
+    )
     typed_code = ReasonCode.OTHER if level >= REASON_CODES else ReasonCode.TEST_ENDED
     codes = [reasons.get_item_reason_code(cluster.state.work[name]) for name in ("typed", "coded")]
     assert codes == [typed_code, ReasonCode.TEST_ENDED]
@@ -185,7 +188,7 @@ def test_a_finished_test_has_a_code_until_it_is_resumed(text, code, level):
         ConcludeGauntlet("gate", "inconclusive", Evidence("gauntlet", note=text)),
         EndPlan("plan", "abandoned", text),
     )
-    cluster.apply_steps(*(reasons.add_reason_code(cluster.state.cluster, end, code) for end in ends))
+    cluster.apply_steps(*(reasons.add_reason_code(end, code) if level >= REASON_CODES else end for end in ends))
     for test in (cluster.state.gauntlets["gate"], cluster.state.plans["plan"]):
         assert (reasons.get_test_reason(test), reasons.get_test_reason_code(test)) == (text, code)
     cluster.apply_steps(ResumeGauntlet("gate", 2_000))

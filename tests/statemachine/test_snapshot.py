@@ -124,9 +124,7 @@ def test_every_table_comes_back_with_its_rows_in_their_order():
     cluster.apply_steps(StartOptionSearch("o", (Dimension("x", "0", "1"),), add_work("w"), "score"))
     cluster.apply_steps(PauseConfig("square8_2p"), define_template("unused"))
     cluster.apply_steps(DeleteResource("template/unused", plan_deletion(cluster.state, "template/unused").confirmation))
-    selfplay = add_item_origin(
-        cluster.state.cluster, add_work("s", config="new"), build_pipeline_origin(Purpose.SELFPLAY)
-    )
+    selfplay = add_item_origin(add_work("s", config="new"), build_pipeline_origin(Purpose.SELFPLAY))
     cluster.apply_steps(define_game_config("new", pacing="independent"), ResizeConfig("new", Sizes(job_ms=9)))
     cluster.apply_steps(selfplay, assign_work("s", "a"), start_job("s"))
     cluster.apply_steps(complete_job("s", counts={"games": 10, "moves": 90}))

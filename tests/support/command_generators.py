@@ -765,9 +765,9 @@ def _row_origins(state: State, rng: random.Random) -> Iterator[Command]:
     config, number = rng.choice(_configs(state)), rng.randrange(300)
     if head := find_head(state, config):
         training = AddWork(f"item{number}", "training", config, template="run", inputs=(Input("init", head.model),))
-        yield add_item_origin(state.cluster, training, build_pipeline_origin(Purpose.TRAINING))
+        yield add_item_origin(training, build_pipeline_origin(Purpose.TRAINING))
     selfplay = AddWork(f"games{number}", "selfplay", config, template="run")
-    yield add_item_origin(state.cluster, selfplay, build_pipeline_origin(Purpose.SELFPLAY))
+    yield add_item_origin(selfplay, build_pipeline_origin(Purpose.SELFPLAY))
     requested = RowOrigin(rng.choice((Creator.ADMIN, Creator.USER)), Purpose.REQUEST)
     yield AttributedCommand(requested, AddWork(f"selfplay-{config}-{number}", "selfplay", config, ttl_ms=30_000))
     endings = (
@@ -775,7 +775,7 @@ def _row_origins(state: State, rng: random.Random) -> Iterator[Command]:
         ConcludeGauntlet(rng.choice([*state.gauntlets, "unknown"]), "abandoned", Evidence("gauntlet")),
         EndPlan(rng.choice([*state.plans, "unknown"]), "abandoned"),
     )
-    yield add_reason_code(state.cluster, rng.choice(endings), rng.choice(tuple(ReasonCode)))
+    yield add_reason_code(rng.choice(endings), rng.choice(tuple(ReasonCode)))
     digest, origin = (
         digest_of(f"recovered state {number}"),
         rng.choice((requested, build_pipeline_origin(Purpose.TRAINING))),

@@ -113,7 +113,7 @@ class MemoryCluster(MemoryReplica):
         return self.state.jobs[self.state.work[work].job]
 
     def add_pipeline_work(self, item: AddWork) -> None:
-        self.apply_commands(add_item_origin(self.state.cluster, item, build_pipeline_origin(Purpose.TRAINING)))
+        self.apply_commands(add_item_origin(item, build_pipeline_origin(Purpose.TRAINING)))
 
     def replace_job(self, job: Job) -> None:
         """Mark the node of a pipeline job as disconnected, and replace the job. The node's agent keeps running."""

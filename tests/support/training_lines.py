@@ -69,7 +69,8 @@ class LineCluster(StateMachineCluster):
         self.apply_steps(AttributedCommand(origin, command) if self.state.cluster.supports(ORIGINS) else command)
 
     def queue_for_pipeline(self, item: AddWork, purpose: Purpose = Purpose.TRAINING) -> str:
-        self.apply_steps(add_item_origin(self.state.cluster, item, build_pipeline_origin(purpose)))
+        has_origins = self.state.cluster.supports(ORIGINS)
+        self.apply_steps(add_item_origin(item, build_pipeline_origin(purpose)) if has_origins else item)
         return item.work
 
     def queue_training(self, config: str = CONFIG, **fields: object) -> str:

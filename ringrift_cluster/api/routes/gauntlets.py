@@ -187,6 +187,6 @@ async def cancel_gauntlet(call: CurrentCall, body: Body[GauntletCancel]) -> Outc
         gauntlet = _find_gauntlet(state, body.gauntlet_id)
         note = f"{CANCELLED_NOTE}: {body.reason}" if body.reason else CANCELLED_NOTE
         conclusion = conclude_without_verdict(gauntlet, GauntletStatus.ABANDONED, note)
-        return add_reason_code(state.cluster, conclusion, ReasonCode.CANCELLED)
+        return add_reason_code(conclusion, ReasonCode.CANCELLED)
 
     return await commit_with_audit_event(call, await read_state(call, build_command))

@@ -139,4 +139,4 @@ def _build_rerun_of_match_on_other_node(state: State, match: Match, job: Job) ->
         timeout_ms=max(job.timeout_ms, state.timing.job_timeout_ms("audit")),
         ttl_ms=TTL_MS,
     )
-    return add_item_origin(state.cluster, item, build_pipeline_origin(Purpose.AUDIT))
+    return add_item_origin(item, build_pipeline_origin(Purpose.AUDIT))

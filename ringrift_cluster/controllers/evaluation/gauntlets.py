@@ -101,7 +101,7 @@ def _conclude_or_continue(
         if len(errors) > MAX_FAILED_EVALUATIONS:
             note = f"the opponent failed to play against itself: {errors[-1][:MAX_REASON]}"
             conclusion = conclude_without_verdict(test, GauntletStatus.ABANDONED, note)
-            return [add_reason_code(state.cluster, conclusion, ReasonCode.CALIBRATION_FAILED)]
+            return [add_reason_code(conclusion, ReasonCode.CALIBRATION_FAILED)]
         return [*calibration.build_calibration_evaluations(state, test, seat_calibration)]
     name = test.spec.gauntlet
     evidence = sprt_result.to_verdict_evidence(name)
@@ -113,14 +113,14 @@ def _conclude_or_continue(
     needs_confirmation = is_rejected and loss is LossSize.UNCERTAIN and can_play_on
     if sprt_result.verdict and check.may_conclude and not needs_confirmation:
         code = ReasonCode.CLEAR_LOSS if is_rejected and loss is LossSize.LARGE else ReasonCode.OTHER
-        return [_add_findings(state, ConcludeGauntlet(name, sprt_result.verdict, evidence), code, loss)]
+        return [_add_findings(ConcludeGauntlet(name, sprt_result.verdict, evidence), code, loss)]
     if check.unresolved_doubt:
         conclusion = ConcludeGauntlet(name, GauntletStatus.INCONCLUSIVE, replace(evidence, note=check.unresolved_doubt))
-        return [_add_findings(state, conclusion, ReasonCode.OTHER, loss)]
+        return [_add_findings(conclusion, ReasonCode.OTHER, loss)]
     if is_book_exhausted:
         note = openings.describe_exhausted_book(state, name, sprt_result.games)
         conclusion = ConcludeGauntlet(name, GauntletStatus.INCONCLUSIVE, replace(evidence, note=note))
-        return [_add_findings(state, conclusion, ReasonCode.BOOK_EXHAUSTED, loss)]
+        return [_add_findings(conclusion, ReasonCode.BOOK_EXHAUSTED, loss)]
     if not check.may_queue:
         return []
     cancellations = openings.cancel_items_beyond_end_of_book(state, name)
@@ -132,11 +132,11 @@ def _can_reveal_collapse(state: State, config: GameConfig, test: Gauntlet) -> bo
     return is_check_of_line and uses_untested_models(config) and not _describe_player_whose_file_is_lost(state, test)
 
 
-def _add_findings(state: State, conclusion: ConcludeGauntlet, code: ReasonCode, loss: LossSize) -> Command:
+def _add_findings(conclusion: ConcludeGauntlet, code: ReasonCode, loss: LossSize) -> Command:
     """Return the version of a conclusion that has the reason code, and says whether the candidate is sound."""
     if loss is not LossSize.SMALL:
         return ConcludeGauntlet3(**asdict(conclusion), code=code, is_sound=False)
-    return conclusion if code is ReasonCode.OTHER else add_reason_code(state.cluster, conclusion, code)
+    return conclusion if code is ReasonCode.OTHER else add_reason_code(conclusion, code)
 
 
 def is_book_of_gauntlet_exhausted(state: State, config: GameConfig, test: Gauntlet) -> bool:

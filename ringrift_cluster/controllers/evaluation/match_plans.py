@@ -91,7 +91,7 @@ def advance_match_plans(state: State) -> list[Command]:
             commands += advance(state, config, match_plan)
     for item, ended_plan in iter_leftover_items_of_ended_matches(state, state.plans):
         cancellation = CancelWork(item.work, f"the match plan has ended: {ended_plan.status}")
-        commands.append(add_reason_code(state.cluster, cancellation, ReasonCode.TEST_ENDED))
+        commands.append(add_reason_code(cancellation, ReasonCode.TEST_ENDED))
     return commands
 
 
@@ -141,7 +141,7 @@ def _advance_ab_test(state: State, config: GameConfig, plan: Plan) -> list[Comma
     if openings.is_book_exhausted(state, name, stem, config.gate.stage, games_per_group(config)):
         reason = openings.describe_exhausted_book(state, name, meeting.games)
         completion = EndPlan(name, PlanStatus.COMPLETED, reason, games=meeting.games)
-        return [add_reason_code(state.cluster, completion, ReasonCode.BOOK_EXHAUSTED)]
+        return [add_reason_code(completion, ReasonCode.BOOK_EXHAUSTED)]
     items = list_evaluations_of_match(state, stem)
     if error := _explain_if_ab_test_cannot_be_played(state, config, plan, meeting, items):
         return [AbandonPlan(name, error)]

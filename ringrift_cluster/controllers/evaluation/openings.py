@@ -97,7 +97,7 @@ def cancel_items_beyond_end_of_book(state: State, test: str) -> list[Command]:
         positions = read_opening_range(state.work[name].spec)
         if positions and positions.start >= book.book_size:
             cancellation = CancelWork(name, "its openings lie beyond the end of the book")
-            commands.append(add_reason_code(state.cluster, cancellation, ReasonCode.BOOK_EXHAUSTED))
+            commands.append(add_reason_code(cancellation, ReasonCode.BOOK_EXHAUSTED))
     return commands
 
 

@@ -101,7 +101,7 @@ def build_check_items(
 ) -> list[AddWork]:
     """Return the next evaluations of a pairing that belongs to no test, such as rating games."""
     items = build_next_evaluation_items(state, pairing, names, existing_items)
-    return [add_item_origin(state.cluster, item, build_pipeline_origin(purpose)) for item in items]
+    return [add_item_origin(item, build_pipeline_origin(purpose)) for item in items]
 
 
 def build_test_items(
@@ -113,7 +113,7 @@ def build_test_items(
     numbers_by_name = {generated_ids.build_numbered_id(stem, n): n for n in islice(numbers, max(max_items, 0))}
     origin = replace(_build_origin_of_test_items(state, pairing.gauntlet), group=stem)
     return [
-        add_item_origin(state.cluster, item, replace(origin, number=numbers_by_name[item.work]))
+        add_item_origin(item, replace(origin, number=numbers_by_name[item.work]))
         for item in build_next_evaluation_items(state, pairing, numbers_by_name, existing_items, stem)
     ]
 

@@ -102,7 +102,7 @@ def _cancel_rating_games_with_lost_inputs(state: State, key: str) -> list[Comman
     if not filter_models_read_by_unfinished_work(state, key, lambda state, digest: not is_available(state, digest)):
         return []
     return [
-        cancel_item_with_lost_input(state, item)
+        cancel_item_with_lost_input(item)
         for item in iter_pending_evaluations(state, key)
         if has_purpose(item, Purpose.RATING) and has_lost_input(state, item)
     ]

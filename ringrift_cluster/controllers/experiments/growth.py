@@ -35,7 +35,7 @@ from ringrift_cluster.controllers.training.train import (
 )
 from ringrift_cluster.controllers.work_items import build_wait_for_item, is_available
 from statemachine import generated_ids, queries
-from statemachine.commands import Command
+from statemachine.commands import AttributedCommand, Command
 from statemachine.commands.branches import EndBranch
 from statemachine.commands.gauntlets import ConcludeGauntlet
 from statemachine.commands.growth import SwitchNetwork
@@ -46,7 +46,7 @@ from statemachine.evaluation.reviews import get_review
 from statemachine.models.networks import list_growth_attempts
 from statemachine.models.registry import UNGATED, may_skip_gating_match, participant_model_digest
 from statemachine.models.training_line import find_head
-from statemachine.origins import add_test_origin, build_pipeline_origin, get_test_origin
+from statemachine.origins import build_pipeline_origin, get_test_origin
 from statemachine.schema.branches import Branch, BranchStatus
 from statemachine.schema.gauntlets import Gauntlet, GauntletStatus
 from statemachine.schema.models import Model
@@ -165,7 +165,7 @@ def _test_or_train_again(state: State, attempt: Branch, config: GameConfig, mode
     start = build_gating_match_command(config.gate, name, attempt.branch, model.digest, opponent, config.gate.cap_games)
     stage = HEAD_TEST if won_test is not None else ""
     origin = build_pipeline_origin(Purpose.EQUAL_TIME, generation=model.generation, stage=stage)
-    return [add_test_origin(state.cluster, start, origin)]
+    return [AttributedCommand(origin, start)]
 
 
 def _is_head_test(test: Gauntlet) -> bool:

@@ -26,7 +26,7 @@ from ringrift_cluster.controllers.experiments.population_rules import (
 from ringrift_cluster.controllers.work_items import is_available
 from statemachine import generated_ids, queries
 from statemachine.accounting import spending
-from statemachine.commands import Command
+from statemachine.commands import AttributedCommand, Command
 from statemachine.commands.branches import EndBranch
 from statemachine.commands.origins import Purpose
 from statemachine.commands.plans import StartPlan
@@ -34,7 +34,7 @@ from statemachine.commands.populations import ROUNDS, EndRound, Round
 from statemachine.evaluation.elo import compute_rankings
 from statemachine.evaluation.progress import get_plan_results
 from statemachine.models.registry import participant_model_digest
-from statemachine.origins import add_test_origin, build_pipeline_origin
+from statemachine.origins import build_pipeline_origin
 from statemachine.schema.branches import Branch, BranchStatus
 from statemachine.schema.plans import Plan, PlanStatus
 from statemachine.schema.populations import Population
@@ -137,7 +137,7 @@ def _start_round(state: State, population: Population, number: int, members: lis
     name = choose_round_plan_name(state, population, number)
     start = StartPlan(name, parent, Format.ROUND_ROBIN, players, games, priority=priority, note=note)
     origin = build_pipeline_origin(Purpose.POPULATION_ROUND, group=population.spec.population, number=number)
-    return add_test_origin(state.cluster, start, origin)
+    return AttributedCommand(origin, start)
 
 
 class _RatedMember(NamedTuple):

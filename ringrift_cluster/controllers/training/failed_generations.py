@@ -85,7 +85,7 @@ def cancel_oversized_training(state: State, training: Work) -> list[Command]:
         if _has_caused_limit(state, item) and not item.grants_before and not item.checkpoints:
             reason = f"a smaller item replaces {item.work}, which has failed: {item.reason}"[:256]
             cancellations = (CancelWork(link.work, reason) for link in pending_items)
-            return [add_reason_code(state.cluster, command, ReasonCode.OUTDATED_INPUT) for command in cancellations]
+            return [add_reason_code(command, ReasonCode.OUTDATED_INPUT) for command in cancellations]
     return []
 
 

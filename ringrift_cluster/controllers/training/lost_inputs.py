@@ -46,7 +46,7 @@ def cancel_chain_with_lost_inputs(state: State, chain: list[Work]) -> list[Comma
     missing_files = _sample_unreadable_files(state, digests)
     if not missing_files or _is_worth_waiting(state, chain, missing_files):
         return []
-    return [cancel_item_with_lost_input(state, item) for item in chain if item.status in OPEN_WORK]
+    return [cancel_item_with_lost_input(item) for item in chain if item.status in OPEN_WORK]
 
 
 def _list_awaited_inputs(state: State, item: Work) -> Iterable[str]:

@@ -45,7 +45,7 @@ from ringrift_cluster.controllers.work_items import is_promotable_file
 from ringrift_cluster.scheduler.match_budget import may_start_gating_match, may_start_routine_match
 from statemachine import generated_ids, queries
 from statemachine.accounting.pause_limits import has_trained_last_generation
-from statemachine.commands import Command
+from statemachine.commands import AttributedCommand, Command
 from statemachine.commands.gauntlets import ConcludeGauntlet, ResumeGauntlet
 from statemachine.commands.models import PromoteModel
 from statemachine.commands.origins import Purpose
@@ -61,7 +61,7 @@ from statemachine.models.registry import (
     may_skip_gating_match,
     participant_model_digest,
 )
-from statemachine.origins import add_test_origin, build_pipeline_origin, get_item_origin, is_pipeline_test
+from statemachine.origins import build_pipeline_origin, get_item_origin, is_pipeline_test
 from statemachine.reasons import add_reason_code
 from statemachine.schema.gauntlets import Gauntlet, GauntletStatus
 from statemachine.schema.models import ModelStatus
@@ -101,7 +101,7 @@ def run_gauntlets(state: State) -> list[Command]:
         # Do not cancel work items that users added to the gating match.
         if get_item_origin(item).group == test.spec.gauntlet:
             cancellation = CancelWork(item.work, f"its test is over: {test.status}")
-            commands.append(add_reason_code(state.cluster, cancellation, ReasonCode.TEST_ENDED))
+            commands.append(add_reason_code(cancellation, ReasonCode.TEST_ENDED))
     return commands
 
 
@@ -269,7 +269,7 @@ def _build_gating_match(state: State, key: str, config: GameConfig, candidate: s
     gate = adapt_gate_to_age(state, key, config.gate)
     test = build_gating_match_command(gate, name, key, candidate, opponent, gate.cap_games)
     origin = build_pipeline_origin(Purpose.GATING, generation=state.models[candidate].generation)
-    return add_test_origin(state.cluster, test, origin)
+    return AttributedCommand(origin, test)
 
 
 def _advance_gating_match(state: State, config: GameConfig, test: Gauntlet) -> list[Command]:

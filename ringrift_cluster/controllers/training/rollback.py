@@ -28,7 +28,7 @@ from statemachine.evaluation.gauntlets import get_regression_check_name_and_oppo
 from statemachine.evaluation.reviews import get_review
 from statemachine.feature_levels import REGRESSION_CHECKS
 from statemachine.models.registry import participant_model_digest
-from statemachine.origins import add_test_origin, build_pipeline_origin
+from statemachine.origins import build_pipeline_origin
 from statemachine.schema.gauntlets import Gauntlet, GauntletStatus
 from statemachine.schema.models import Model, ModelStatus
 from statemachine.settings.game_configs import GameConfig
@@ -93,7 +93,7 @@ def _start_regression_check(
     # H0: the new champion is weaker. H1: it is as strong as its predecessor.
     test = replace(test, elo0=gate.elo0 - gate.elo1, elo1=0)
     origin = build_pipeline_origin(Purpose.REGRESSION_CHECK, generation=champion.generation)
-    return [add_test_origin(state.cluster, test, origin)]
+    return [AttributedCommand(origin, test)]
 
 
 def _advance_regression_check(state: State, config: GameConfig, test: Gauntlet, predecessor: str) -> list[Command]:

@@ -188,7 +188,7 @@ def queue_initial_model_creation(state: State, key: str, config: GameConfig) -> 
     unique = generated_ids.build_unique_name(generated_ids.INITIAL, key)
     item = build_stage_item(name, "initial", key, config.initial, params=params, unique=unique)
     origin = build_pipeline_origin(Purpose.INITIAL, number=count_items_of_series(state, series))
-    return [add_item_origin(state.cluster, item, origin)]
+    return [add_item_origin(item, origin)]
 
 
 def _cancel_jobs_of_collapsed_models(state: State, key: str) -> list[Command]:
@@ -199,27 +199,27 @@ def _cancel_jobs_of_collapsed_models(state: State, key: str) -> list[Command]:
     jobs = (state.jobs[name] for names in state.index.live_jobs.values() for name in names)
     items = (state.work[job.work] for job in jobs if job.config == key and not job.rank)
     return [
-        _cancel_outdated_item(state, item.work, "the item's model has collapsed")
+        _cancel_outdated_item(item.work, "the item's model has collapsed")
         for item in items
         if item.status in LIVE_WORK and has_purpose(item, Purpose.SELFPLAY) and has_collapsed(state, item.spec.model)
     ]
 
 
-def _cancel_outdated_item(state: State, name: str, reason: str) -> Command:
-    return add_reason_code(state.cluster, CancelWork(name, reason), ReasonCode.OUTDATED_INPUT)
+def _cancel_outdated_item(name: str, reason: str) -> Command:
+    return add_reason_code(CancelWork(name, reason), ReasonCode.OUTDATED_INPUT)
 
 
 def _cancel_outdated_items(state: State, key: str, config: GameConfig, model: str) -> list[Command]:
     lost_items = _list_items_with_lost_inputs(state, key, model)
     reason = "the item's model or heuristic weights have been superseded and are no longer available on any node"
-    commands: list[Command] = [_cancel_outdated_item(state, name, reason) for name in lost_items]
+    commands: list[Command] = [_cancel_outdated_item(name, reason) for name in lost_items]
     outdated_items = sorted(set(_list_items_of_earlier_models(state, key, model)) - set(lost_items))
     role = "the champion" if config.selfplay.played_by == "champion" else "the model that plays"
     outdated_reason = f"the item's model is no longer {role}"
-    commands += [_cancel_outdated_item(state, name, outdated_reason) for name in outdated_items]
+    commands += [_cancel_outdated_item(name, outdated_reason) for name in outdated_items]
     deep_items = sorted(_find_items_beyond_depth_limit(state, key).difference(lost_items, outdated_items))
     depth_reason = "self-play has failed with the item's search depth"
-    commands += [_cancel_outdated_item(state, name, depth_reason) for name in deep_items]
+    commands += [_cancel_outdated_item(name, depth_reason) for name in deep_items]
     return commands
 
 
@@ -264,7 +264,7 @@ def _refill_queue(
         name = generated_ids.skip_taken_id(generated_ids.build_numbered_id(stem, number), state.work)
         item = build_stage_item(name, "selfplay", key, stage, params=params, inputs=inputs)
         origin = build_pipeline_origin(Purpose.SELFPLAY, number=number)
-        commands.append(add_item_origin(state.cluster, add_default_inputs(state, item), origin))
+        commands.append(add_item_origin(add_default_inputs(state, item), origin))
     return commands
 
 

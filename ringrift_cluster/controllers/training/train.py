@@ -57,7 +57,7 @@ from statemachine.accounting.program_limits import STEPS, WINDOW_GAMES, find_siz
 from statemachine.artifacts.removals import list_training_and_preprocessing_items
 from statemachine.commands import Command
 from statemachine.commands.origins import Purpose, RowOrigin
-from statemachine.commands.work import AddWork, AddWork3, AddWork4, CancelWork
+from statemachine.commands.work import AddWork, AddWork4, CancelWork
 from statemachine.models.training_line import find_head, starts_from_head
 from statemachine.models.training_states import (
     explain_if_newer_states_may_exist,
@@ -202,13 +202,13 @@ def build_training_items(state: State, key: str, config: GameConfig, totals: Tot
     }
     number, generation = count_items_of_series(state, series), get_next_generation(state, key)
     origin = build_pipeline_origin(Purpose.TRAINING, group=name, number=number, generation=generation)
-    items: list[AddWork] = []
+    items: list[AddWork4] = []
     for step in config.steps:
         takes = _select_upstream_outputs(state, items[-1], step.stage) if items else []
         params = _select_params_used_by_stage(state, step.stage, progress_params)
         step_id = _choose_earlier_stage_id(state, name, step.name)
         item = build_stage_item(step_id, step.name, key, step.stage, params=params, takes=takes)
-        items.append(add_item_origin(state.cluster, item, structs.replace(origin, stage=step.name)))
+        items.append(add_item_origin(item, structs.replace(origin, stage=step.name)))
 
     params = {"games_seen": progress_params["games_seen"]}
     params |= _select_params_used_by_stage(state, settings.stage, progress_params)
@@ -232,7 +232,7 @@ def build_training_items(state: State, key: str, config: GameConfig, totals: Tot
         unique=generated_ids.build_unique_name(generated_ids.TRAINING, key),
         takes=_select_upstream_outputs(state, items[-1], settings.stage) if items else [],
     )
-    items.append(add_item_origin(state.cluster, training, origin))
+    items.append(add_item_origin(training, origin))
     items += _build_items_after_training(state, config, training, origin)
 
     for item in items:
@@ -291,7 +291,7 @@ def _choose_later_stage_id(state: State, training: str, stage: str) -> str:
 
 def _build_items_after_training(
     state: State, config: GameConfig, training: AddWork, origin: RowOrigin
-) -> list[AddWork]:
+) -> list[AddWork4]:
     """Build the work items of the stages that turn a training item's outputs into the model."""
     names = [_choose_later_stage_id(state, training.work, step.name) for step in config.after_training]
     items = []
@@ -305,7 +305,7 @@ def _build_items_after_training(
             unique = generated_ids.build_unique_name(generated_ids.AFTER_TRAINING, training.config)
         takes = _select_upstream_outputs(state, previous_item, step.stage)
         item = build_stage_item(name, step.name, training.config, step.stage, params=params, unique=unique, takes=takes)
-        items.append(add_item_origin(state.cluster, item, structs.replace(origin, stage=step.name)))
+        items.append(add_item_origin(item, structs.replace(origin, stage=step.name)))
         previous_item = item
     return items
 
@@ -327,7 +327,7 @@ def _select_params_used_by_stage(state: State, stage: Stage, offered: dict[str, 
     return {name: value for name, value in offered.items() if name in used_names}
 
 
-def _attach_training_window(state: State, item: AddWork, games: int) -> AddWork | None:
+def _attach_training_window(state: State, item: AddWork4, games: int) -> AddWork | None:
     """Return the work item with the training window as its inputs, or None if no node can serve any game files."""
     files = select_training_window(state, item.config, games, only_available=True)
     if not files:
@@ -340,9 +340,7 @@ def _attach_training_window(state: State, item: AddWork, games: int) -> AddWork 
             # A window that is given by its size would include the oversized file that this selection omits.
             return _attach_game_files(state, item, files)
     if len(files) > imported_games.MAX_FILES:
-        if isinstance(item, AddWork4):
-            return structs.replace(item, window_games=games)
-        return AddWork3(**structs.asdict(item), window_games=games)
+        return structs.replace(item, window_games=games)
     return _attach_game_files(state, item, imported_games.add_fading_imports(state, item.config, files, games))
 
 
@@ -401,7 +399,7 @@ def _cancel_training_if_outdated(state: State, training: Work) -> list[Command]:
         return []
     unfinished = (item for item in list_training_and_preprocessing_items(state, training) if item.status in OPEN_WORK)
     cancellations = (CancelWork(work=item.work, reason=reason) for item in unfinished)
-    return [add_reason_code(state.cluster, command, ReasonCode.OUTDATED_INPUT) for command in cancellations]
+    return [add_reason_code(command, ReasonCode.OUTDATED_INPUT) for command in cancellations]
 
 
 def compute_scheduled_training_params(

@@ -101,7 +101,7 @@ def advance_baseline_checks_of_config(state: State, key: str, config: GameConfig
         models.append(champion)
     for digest in models:
         items, next_name = list_validation_items_and_next_name(state, key, digest)
-        commands += [cancel_item_with_lost_input(state, item) for item in items if has_lost_input(state, item)]
+        commands += [cancel_item_with_lost_input(item) for item in items if has_lost_input(state, item)]
         commands += [CancelWork(item.work, REQUEUED_REASON) for item in items[:-1] if item.status in OPEN_WORK]
         if digest in next_matches and is_available(state, digest):
             pairing = Pairing(

@@ -113,7 +113,7 @@ def _finish_search(state: State, search: Search, status: SearchStatus, reason: s
         weights = map_parameter_names_to_values(search, get_result_candidate(search.best))
         params = {heuristic_weights.FILE: heuristic_weights.encode_weights(weights)}
         export = AddWork(name, "search", evaluation.config, OPTIMIZER_PRIORITY, TEMPLATE, params)
-        return [_add_search_origin(state, search, export)]
+        return [_add_search_origin(search, export)]
     if item.status in OPEN_WORK:
         return []
     if item.status is not WorkStatus.COMPLETED:
@@ -145,15 +145,15 @@ def _build_evaluation(state: State, search: Search, name: str, candidate: tuple[
     if isinstance(search.spec, StartOptionSearch):
         match_number = option_searches.count_matches_before_generation(search, search.generation) + number
         match = option_searches.build_candidate_match(state, search.spec, name, values, match_number)
-        return _add_search_origin(state, search, match)
+        return _add_search_origin(search, match)
     evaluation = search.spec.evaluation
     assert evaluation is not None
     params = build_candidate_evaluation_params(evaluation, values)
-    return _add_search_origin(state, search, apply_work_defaults(state, replace(evaluation, work=name, params=params)))
+    return _add_search_origin(search, apply_work_defaults(state, replace(evaluation, work=name, params=params)))
 
 
-def _add_search_origin(state: State, search: Search, item: AddWork) -> AddWork:
-    return add_item_origin(state.cluster, item, build_pipeline_origin(Purpose.SEARCH, group=search.spec.search))
+def _add_search_origin(search: Search, item: AddWork) -> AddWork:
+    return add_item_origin(item, build_pipeline_origin(Purpose.SEARCH, group=search.spec.search))
 
 
 def choose_weights_export_item_id(state: State, search: str) -> str:
@@ -296,7 +296,7 @@ def _queue_optimizer_step(state: State, search: Search) -> list[Command]:
         priority=OPTIMIZER_PRIORITY,
         params=encode_message_chunks(request),
     )
-    item = _add_search_origin(state, search, item)
+    item = _add_search_origin(search, item)
     if state.template(TEMPLATE):
         return [item]
     return [_build_optimizer_template_command(), item]

@@ -9,11 +9,11 @@ from ringrift_cluster.controllers.evaluation.pairings import Pairing, build_next
 from ringrift_cluster.controllers.search_items import WEIGHTS
 from ringrift_cluster.controllers.work_items import is_available
 from statemachine.artifacts import heuristics
-from statemachine.commands import Command
+from statemachine.commands import AttributedCommand, Command
 from statemachine.commands.origins import Purpose
 from statemachine.commands.plans import StartPlan
 from statemachine.commands.work import AddWork
-from statemachine.origins import add_test_origin, build_pipeline_origin
+from statemachine.origins import build_pipeline_origin
 from statemachine.schema.artifacts import HEURISTIC
 from statemachine.schema.plans import PlanStatus
 from statemachine.settings.game_configs import GameConfig
@@ -66,4 +66,4 @@ def _start_ab_test_of_newest_weights(state: State, key: str, config: GameConfig)
         elo=max(gate.elo1, 1),
         note="decides whether self-play should use the new heuristic weights",
     )
-    return [add_test_origin(state.cluster, start, build_pipeline_origin(Purpose.WEIGHTS_TEST))]
+    return [AttributedCommand(build_pipeline_origin(Purpose.WEIGHTS_TEST), start)]

@@ -30,7 +30,7 @@ from statemachine.commands.searches import (
 )
 from statemachine.commands.work import AddWork, AddWork2, AddWork4, CancelWork, DismissFailures, RetryWork
 from statemachine.models.training_line import find_head
-from statemachine.origins import add_test_origin, build_pipeline_origin
+from statemachine.origins import build_pipeline_origin
 from statemachine.schema.artifacts import TRAINING_STATE
 from statemachine.schema.jobs import Job
 from statemachine.settings.templates import Template
@@ -193,7 +193,7 @@ async def test_propose_refuses_what_the_routes_refuse(
     replica: MemoryReplica,
 ):
     round_origin = build_pipeline_origin(Purpose.POPULATION_ROUND)
-    population_round = add_test_origin(replica.machine.state.cluster, replace(PLAN, plan="round"), round_origin)
+    population_round = AttributedCommand(round_origin, replace(PLAN, plan="round"))
     template = change_setting("template/needs-games", Template(("play", "{games}")))
     replica.commit_commands(PLAN, population_round, template)
     index = replica.machine.index

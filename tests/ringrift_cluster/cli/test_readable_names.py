@@ -38,7 +38,7 @@ def queue_training(voter: FakeVoter, config: str, needs: Needs = Needs()) -> str
     add_config(voter, config)
     item = replace(build_stage_item(f"training-{config}-g4-0", "training", config, Stage("run")), needs=needs)
     origin = build_pipeline_origin(Purpose.TRAINING, generation=4)
-    voter.commit_commands(add_item_origin(voter.machine.state.cluster, item, origin), PlaceWork(item.work, "gpu-1", 1))
+    voter.commit_commands(add_item_origin(item, origin), PlaceWork(item.work, "gpu-1", 1))
     return item.work
 
 

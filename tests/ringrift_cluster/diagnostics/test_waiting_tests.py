@@ -6,11 +6,12 @@ import pytest
 
 from ringrift_cluster.diagnostics.waiting_tests import describe_test_pause, describe_test_progress
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
+from statemachine.commands import AttributedCommand
 from statemachine.commands.cluster import PauseCluster
 from statemachine.commands.configs import PauseConfig, ResumeConfig
 from statemachine.commands.gauntlets import StartGauntlet
 from statemachine.commands.origins import Purpose
-from statemachine.origins import add_test_origin, build_pipeline_origin
+from statemachine.origins import build_pipeline_origin
 from tests.statemachine.two_player_tests import (
     AB_TEST,
     GATE,
@@ -47,7 +48,7 @@ def test_a_pause_of_a_config_holds_only_the_tests_of_its_pipeline() -> None:
     conclude_test(cluster, GATE, "abandoned")
     gating_test = StartGauntlet("routine", CONFIG, digest_of("new"), OLD, floor_games=4)
     origin = build_pipeline_origin(Purpose.GATING)
-    cluster.apply_steps(define_game_config(), add_test_origin(cluster.state.cluster, gating_test, origin))
+    cluster.apply_steps(define_game_config(), AttributedCommand(origin, gating_test))
 
     def list_paused_tests() -> list[str]:
         names = (GATE, "routine", AB_TEST)

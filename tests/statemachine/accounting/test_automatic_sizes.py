@@ -230,7 +230,7 @@ def test_the_time_of_the_steps_gives_the_start_up_only_without_other_stages(has_
     earlier_stages = ("shuffle",) * has_preprocessing
     for stage in earlier_stages:
         origin = build_pipeline_origin(Purpose.TRAINING, group="train")
-        cluster.apply_steps(add_item_origin(cluster.state.cluster, add_work(stage, stage), origin))
+        cluster.apply_steps(add_item_origin(add_work(stage, stage), origin))
         cluster.apply_steps(assign_work(stage, "a"), start_job(stage), complete_job(stage))
     inputs = (Input("init", digest_of("g0")),)
     item = add_work("train", "training", inputs=inputs, params={"steps": "32"}, depends_on=earlier_stages)

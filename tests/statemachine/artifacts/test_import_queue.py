@@ -26,7 +26,7 @@ def test_only_the_queued_files_that_the_config_has_read_leave_the_queue() -> Non
     inputs = tuple(Input(name, digest_of(name)) for name in ("read", "foreign", "plain"))
     item = add_work("train", "training", inputs=inputs)
     cluster.apply_steps(
-        add_item_origin(cluster.state.cluster, item, build_pipeline_origin(Purpose.TRAINING)),
+        add_item_origin(item, build_pipeline_origin(Purpose.TRAINING)),
         assign_work("train", "a"),
         complete_job("train", counts={}, outputs=(model_file("m"),)),
     )

@@ -48,7 +48,7 @@ def train_on_the_voter(*more_steps, level: int = SUPPORTED_FEATURE_LEVEL) -> Sta
         item = steps.add_work(f"training-{name}", "training", inputs=inputs)
         training_state = Output("state", digest_of(f"state {name}"), 1_000, TRAINING_STATE)
         cluster.apply_steps(
-            add_item_origin(cluster.state.cluster, item, build_pipeline_origin(Purpose.TRAINING)),
+            add_item_origin(item, build_pipeline_origin(Purpose.TRAINING)),
             steps.assign_work(item.work, "a"),
             steps.complete_job(item.work, counts={}, outputs=(steps.model_file(name), training_state)),
         )

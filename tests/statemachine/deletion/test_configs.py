@@ -288,7 +288,7 @@ def test_a_file_that_is_referenced_elsewhere_is_kept(cluster, steps):
 
 def test_a_kept_output_of_the_pipeline_becomes_an_upload(cluster):
     origin = build_pipeline_origin(Purpose.TRAINING, group=f"training-{CONFIG}-g9-0")
-    training = add_item_origin(cluster.state.cluster, add_work(origin.group, "training"), origin)
+    training = add_item_origin(add_work(origin.group, "training"), origin)
     cluster.apply_steps(*produce_models(training, "kept"))
     cluster.apply_steps(add_work("reader", "report", "", inputs=(Input("model", digest_of("kept")),)), DELETE)
     assert cluster.state.artifacts[digest_of("kept")].origin == RowOrigin(Creator.PIPELINE, Purpose.IMPORT)

@@ -77,7 +77,7 @@ def run_for_pipeline(item: AddWork, *outputs: Output) -> tuple[Step, ...]:
     def queue(cluster: StateMachineCluster) -> AddWork:
         first_inputs = [Input("init", find_head(cluster.state, item.config).model)] * (item.work_type == "training")
         complete_item = replace(item, inputs=(*first_inputs, *item.inputs))
-        return add_item_origin(cluster.state.cluster, complete_item, build_pipeline_origin(Purpose.TRAINING))
+        return add_item_origin(complete_item, build_pipeline_origin(Purpose.TRAINING))
 
     return queue, assign_work(item.work, "a"), complete_job(item.work, counts={}, outputs=outputs)
 

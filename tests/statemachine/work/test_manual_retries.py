@@ -169,7 +169,7 @@ def test_other_infrastructure_failures_requeue_the_item(assignment: tuple[Step, 
 def test_self_play_is_not_retried_after_the_pipeline_has_replaced_it(code: ReasonCode) -> None:
     cluster = given()
     origin = build_pipeline_origin(Purpose.SELFPLAY)
-    cluster.apply_steps(add_item_origin(cluster.state.cluster, add_work("games"), origin))
-    cluster.apply_steps(add_reason_code(cluster.state.cluster, CancelWork("games", "cancelled"), code))
+    cluster.apply_steps(add_item_origin(add_work("games"), origin))
+    cluster.apply_steps(add_reason_code(CancelWork("games", "cancelled"), code))
     is_obsolete = bool(explain_why_item_is_obsolete(cluster.state, cluster.state.work["games"]))
     assert is_obsolete == (code is ReasonCode.OUTDATED_INPUT)

@@ -149,7 +149,7 @@ def train_with_state(voter: FakeVoter, store: BlobStore) -> dict[str, str]:
         digests |= {name: store.add(name.encode()) for name in kinds}
         item = replace(add_claimable_work(run, "training"), inputs=inputs)
         origin = build_pipeline_origin(Purpose.TRAINING)
-        voter.commit_commands(add_item_origin(voter.machine.state.cluster, item, origin), claim_work(run, "a"))
+        voter.commit_commands(add_item_origin(item, origin), claim_work(run, "a"))
         job = voter.machine.state.jobs[f"{run}.1"]
         outputs = tuple(Output(kind, digests[name], len(name), kind) for name, kind in kinds.items())
         voter.commit_commands(CompleteJob(job.job, job.fence, outputs=outputs))

@@ -178,7 +178,7 @@ def test_an_item_waits_if_no_other_games_exist() -> None:
 def test_an_interrupted_match_gets_either_another_job_or_another_item(replace_jobs: bool) -> None:
     cluster = build_cluster("", replace_jobs=replace_jobs)
     origin = build_pipeline_origin(Purpose.GATING)
-    cluster.apply_steps(add_item_origin(cluster.state.cluster, add_work("match", "evaluation"), origin))
+    cluster.apply_steps(add_item_origin(add_work("match", "evaluation"), origin))
     run_first_item_on_b(cluster)
     cluster.advance_time(SUSPECT_MS, beating=("a",))
     assert bool(replace_jobs_of_unreliable_nodes(cluster.state)) == replace_jobs

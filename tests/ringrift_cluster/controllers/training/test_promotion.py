@@ -22,7 +22,6 @@ from statemachine.commands.gauntlets import ConcludeGauntlet
 from statemachine.commands.models import PromoteModel, RollbackModel
 from statemachine.commands.work import AddWork, CancelWork
 from statemachine.feature_levels import (
-    EXACT_LLR,
     SUPPORTED_FEATURE_LEVEL,
     TEST_CONDITIONS,
     VOTER_SECRETS,
@@ -289,21 +288,12 @@ def test_an_operators_test_against_a_model_that_is_lost_ends() -> None:
     assert cluster.state.models[CANDIDATE].failed_tests is UNSET
 
 
-@pytest.mark.parametrize(
-    ("mode", "level", "games"),
-    [
-        ("quick", EXACT_LLR - 1, 20),
-        ("quick", SUPPORTED_FEATURE_LEVEL, 40),
-        ("standard", SUPPORTED_FEATURE_LEVEL, 50),
-        ("thorough", SUPPORTED_FEATURE_LEVEL, 100),
-    ],
-)
-def test_each_mode_of_a_gauntlet_plays_its_own_number_of_games(mode: str, level: int, games: int) -> None:
-    cluster = league_of("candidate", level=level)
+@pytest.mark.parametrize(("mode", "games"), [("quick", 40), ("standard", 50), ("thorough", 100)])
+def test_each_mode_of_a_gauntlet_plays_its_own_number_of_games(mode: str, games: int) -> None:
+    cluster = league_of("candidate")
     cluster.apply_steps(
         build_start_gauntlet_command(cluster.state, GauntletRun(config=CONFIG, mode=Thoroughness(mode)), "by-hand")
     )
-    cluster.apply_steps(RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL))
     while cluster.state.gauntlets["by-hand"].status == "running":
         cluster.apply_steps(*run_gauntlets(cluster.state))
         for spec in waiting(cluster):

@@ -76,7 +76,7 @@ def train_for_pipeline(cluster: StateMachineCluster, name: str, node: str = "a")
     item = add_work(f"train-{name}", "training", inputs=(Input("init", digest_of("m")),))
     cluster.apply_steps(
         change_setting(f"config/{CONFIG}", replace(config, training=training)),
-        add_item_origin(cluster.state.cluster, item, build_pipeline_origin(Purpose.TRAINING)),
+        add_item_origin(item, build_pipeline_origin(Purpose.TRAINING)),
         assign_work(item.work, node),
         complete_job(item.work, counts={}, outputs=(model_file(name),)),
         AddGames(digest_of(f"games after {name}"), 9, CONFIG, "a", 2 * GAMES),
