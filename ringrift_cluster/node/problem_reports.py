@@ -11,7 +11,6 @@ from executors.types import StorageStatus
 from statemachine.commands import encode_command
 from statemachine.commands.peers import MAX_NODE_PROBLEMS, ReportNodeProblems
 from statemachine.errors import Rejected
-from statemachine.feature_levels import FAILING_TASKS, NODE_PROBLEMS
 from statemachine.replica import Replica, ReplicaError
 from statemachine.schema.artifacts import STORE
 from statemachine.schema.peers import Peer
@@ -60,9 +59,9 @@ class NodeProblemReporter:
         found = [*self._collect_problems(), *self._collect_storage_problems()][:MAX_NODE_PROBLEMS]
         problems = tuple(NodeProblem(problem.code, _make_storable(problem.text)) for problem in found)
         state = self._replica.live_state()
-        if state is None or not state.cluster.supports(NODE_PROBLEMS) or not self._replica.status().ready:
+        if state is None or not self._replica.status().ready:
             return
-        errors = sorted(self._collect_failing_tasks().items()) if state.cluster.supports(FAILING_TASKS) else []
+        errors = sorted(self._collect_failing_tasks().items())
         failing_tasks = tuple((task, _make_storable(error)) for task, error in errors[:MAX_NODE_PROBLEMS])
         report = ReportNodeProblems(self._node_id, problems, failing_tasks)
         node = state.peers.get(self._node_id)

@@ -193,9 +193,11 @@ def build_services(replica: FakeVoter, urls: dict[str, str], *, token: str | Non
 class FakeVoterGroup:
     """Three voters that share one log on an in-memory network. Voter `a` is the leader."""
 
-    def __init__(self, directory: Path, *, keep: int = 1000, token: str | None = None) -> None:
+    def __init__(
+        self, directory: Path, *, keep: int = 1000, token: str | None = None, level: int = SUPPORTED_FEATURE_LEVEL
+    ) -> None:
         self.net = FakeNetwork()
-        self.voters = {name: FakeVoter(name, directory, keep=keep) for name in ("a", "b", "c")}
+        self.voters = {name: FakeVoter(name, directory, keep=keep, level=level) for name in ("a", "b", "c")}
         self.leader = self.voters["a"]
         self.leader.followers = [self.voters["b"], self.voters["c"]]
         self.urls = {name: f"http://{name}:8770" for name in self.voters}

@@ -15,7 +15,6 @@ from executors.storage.upload_failures import FAILING_AFTER_S, FORGET_AFTER_S
 from executors.types import StorageStatus
 from ringrift_cluster.node.problem_reports import STORAGE_ERROR_GRACE_S, TEXT_UPDATE_INTERVAL_S, NodeProblemReporter
 from statemachine.artifacts.replication import PlannedCopy
-from statemachine.feature_levels import NODE_PROBLEMS, SUPPORTED_FEATURE_LEVEL
 from statemachine.replica import NoLeader
 from statemachine.types import NodeProblem, NodeProblemCode
 from tests.support.extensions import collect_all_alerts
@@ -28,8 +27,8 @@ EXPIRY = NodeProblem(NodeProblemCode.CERTIFICATE_EXPIRING, "renew it")
 class ReportingNode:
     """A node whose problems, storage status and time the test controls."""
 
-    def __init__(self, level: int = SUPPORTED_FEATURE_LEVEL) -> None:
-        self.replica = MemoryReplica(level=level)
+    def __init__(self) -> None:
+        self.replica = MemoryReplica()
         self.replica.commit_commands(join_node("a"))
         self.replica.proposed.clear()
         self.problems: list[NodeProblem] = []
@@ -74,13 +73,6 @@ async def test_a_failed_report_is_repeated() -> None:
     assert await node.report_after() == {}
     node.replica.proposal_error = None
     assert list(await node.report_after()) == ["certificate_expiring"]
-
-
-async def test_nothing_is_proposed_below_the_feature_level() -> None:
-    node = ReportingNode(NODE_PROBLEMS - 1)
-    node.problems = [EXPIRY]
-    await node.report_after()
-    assert not node.replica.proposed
 
 
 async def test_many_long_or_undecodable_texts_are_still_reported() -> None:

@@ -11,14 +11,14 @@ from ringrift_cluster.raft.entry_buffer import AppliedEntry
 from ringrift_cluster.replication import applier
 from ringrift_cluster.replication.follower_replica import FollowerReplica
 from statemachine.commands import encode_command
-from statemachine.commands.cluster import RaiseFeatureLevel
+from statemachine.commands.cluster import ConfigureVoters, RaiseFeatureLevel, UpgradeOldCluster
 from statemachine.entries import encode_entry
 from statemachine.errors import Done
-from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
+from statemachine.feature_levels import MINIMUM_FEATURE_LEVEL, SUPPORTED_FEATURE_LEVEL
 from statemachine.machine import StateMachine
 from statemachine.replica import Consistency, Halted, ReadOnly, Stale
 from statemachine.snapshot_format import build_header, freeze_state, read_header, write
-from statemachine.types import Beat
+from statemachine.types import Beat, VoterInfo
 from tests.support.fake_voters import FakeVoterGroup
 from tests.support.follower_replica import (
     DEADLINE_S,
@@ -214,6 +214,21 @@ async def test_a_cluster_whose_level_was_raised_is_followed_by_a_release_that_su
         assert isinstance(result, Done)
         await wait_until_caught_up(replica, cluster)
         assert mentions(replica.status().read_only, SUPPORTED_FEATURE_LEVEL + 1, SUPPORTED_FEATURE_LEVEL)
+
+
+async def test_the_state_of_an_old_cluster_is_served_only_after_its_upgrade(tmp_path: Path) -> None:
+    cluster = FakeVoterGroup(tmp_path, level=MINIMUM_FEATURE_LEVEL - 1)
+    cluster.leader.commit([encode_command(ConfigureVoters((VoterInfo("a", "a:8771", cluster.urls["a"]),)))])
+    async with run_follower(cluster, tmp_path / "f") as replica:
+        await wait_within_deadline(lambda: replica.applier.has_caught_up)
+        assert not replica.status().ready
+        with pytest.raises(Stale, match=build_mention_pattern(MINIMUM_FEATURE_LEVEL)):
+            await replica.read(lambda state: state.now_ms)
+        with pytest.raises(ReadOnly):
+            await replica.propose([encode_add_work("w1")])
+        cluster.leader.commit([encode_command(UpgradeOldCluster(SUPPORTED_FEATURE_LEVEL))])
+        await wait_until_caught_up(replica, cluster)
+        assert (await replica.read(lambda state: state.cluster.feature_level)).value == SUPPORTED_FEATURE_LEVEL
 
 
 async def test_fresh_read_is_refused_when_the_last_contact_is_too_old(tmp_path: Path) -> None:
