@@ -8,6 +8,7 @@ import msgspec
 from msgspec import Meta, Struct
 
 from statemachine.errors import Result
+from statemachine.feature_levels import BASE_LEVEL
 
 Natural = Annotated[int, Meta(ge=0, le=2**62)]
 Name = Annotated[str, Meta(max_length=128)]
@@ -140,7 +141,7 @@ class Hello(Message, frozen=True, tag="hello"):
 
     `log_id` identifies the sender's Raft log, and `admitted` is whether the sender may vote. `voters` is the sender's
     current configuration, and `configured` is the log index of that configuration (0 for the initial voter list).
-    `feature_level` is the highest level that the sender supports, or 0 for releases up to 0.8.0.
+    `feature_level` is the highest level that the sender supports. Releases up to 0.8.0 do not send it.
     """
 
     protocol: Natural
@@ -151,7 +152,7 @@ class Hello(Message, frozen=True, tag="hello"):
     voters: Annotated[list[Name], Meta(max_length=64)]
     nonce: Annotated[bytes, Meta(max_length=64)]
     configured: Natural = 0
-    feature_level: Natural = 0
+    feature_level: Natural = BASE_LEVEL
 
 
 class HandshakeProof(Message, frozen=True, tag="proof"):
