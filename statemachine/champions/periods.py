@@ -68,7 +68,5 @@ def iter_line_of_champions(state: State, config: str) -> Iterator[str]:
 
 
 def list_champion_periods(state: State, configs: Collection[str]) -> dict[str, list[ChampionPeriod]]:
-    """Return the periods of each config, oldest first. Below feature level 5, this scans the retained events."""
-    if not state.cluster.supports(CHAMPION_PERIODS):
-        return infer_champion_periods(state, configs)
+    """Return the periods of each config, oldest first."""
     return {config: list(state.index.champion_periods.get(config, ())) for config in configs}

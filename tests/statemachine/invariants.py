@@ -10,7 +10,9 @@ from msgspec import UnsetType
 from msgspec.structs import replace
 
 from statemachine.champions.periods import list_champion_periods
+from statemachine.earlier_levels.champions import infer_champion_periods
 from statemachine.evaluation.elo import copy_result_rows, get_config_match_results
+from statemachine.feature_levels import CHAMPION_PERIODS
 from statemachine.indexes import Indexes, deadlines
 from statemachine.indexes.sorted_tuples import SortedTuples
 from statemachine.schema import Row
@@ -200,7 +202,8 @@ def _check_models(state: State) -> None:
 
 def _check_champion_periods(state: State) -> None:
     """Check that each config's history, stored or inferred, is in order and ends with its champion."""
-    for config, periods in list_champion_periods(state, {*state.index.models, *state.index.champions}).items():
+    list_periods = list_champion_periods if state.cluster.supports(CHAMPION_PERIODS) else infer_champion_periods
+    for config, periods in list_periods(state, {*state.index.models, *state.index.champions}).items():
         assert (periods[-1].model if periods else "") == state.index.champions.get(config, ""), "a period is missing"
         for earlier, later in pairwise(periods):
             assert earlier.started_at_ms <= later.started_at_ms

@@ -11,6 +11,7 @@ from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.gauntlets import ConcludeGauntlet, StartGauntlet
 from statemachine.commands.models import PromoteModel, RollbackModel
 from statemachine.commands.orphans import RegisterOrphan
+from statemachine.earlier_levels.champions import infer_champion_periods
 from statemachine.errors import Code
 from statemachine.feature_levels import CHAMPION_PERIODS, SUPPORTED_FEATURE_LEVEL
 from statemachine.schema.champions import ChampionPeriod
@@ -95,7 +96,8 @@ def delete_events(cluster: StateMachineCluster) -> None:
 
 
 def read_periods(cluster: StateMachineCluster, key: str = CONFIG) -> list[ChampionPeriod]:
-    return list_champion_periods(cluster.state, [key])[key]
+    list_periods = list_champion_periods if cluster.state.cluster.supports(CHAMPION_PERIODS) else infer_champion_periods
+    return list_periods(cluster.state, [key])[key]
 
 
 def describe(cluster: StateMachineCluster, key: str = CONFIG) -> str:

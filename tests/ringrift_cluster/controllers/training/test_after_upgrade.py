@@ -8,7 +8,12 @@ from ringrift_cluster.controllers.obstacles import Wait
 from ringrift_cluster.diagnostics.pipeline import PipelineInspector
 from statemachine import queries
 from statemachine.commands.cluster import UpgradeOldCluster
-from statemachine.feature_levels import MANUAL_PROMOTIONS, REGRESSION_CHECKS, SUPPORTED_FEATURE_LEVEL
+from statemachine.feature_levels import (
+    MANUAL_PROMOTIONS,
+    MINIMUM_FEATURE_LEVEL,
+    REGRESSION_CHECKS,
+    SUPPORTED_FEATURE_LEVEL,
+)
 from statemachine.settings import Controller
 from tests.support.fleet import Fleet
 from tests.support.staged_pipelines import Pipeline
@@ -24,7 +29,7 @@ def run_rounds(fleet: Fleet, count: int) -> None:
         fleet.run_round()
 
 
-@pytest.mark.parametrize(("level", "stays_off"), [(MANUAL_PROMOTIONS - 1, True), (MANUAL_PROMOTIONS, False)])
+@pytest.mark.parametrize(("level", "stays_off"), [(MANUAL_PROMOTIONS - 1, True), (MINIMUM_FEATURE_LEVEL - 1, False)])
 def test_a_disabled_promotion_controller_keeps_its_meaning_until_it_changes(level: int, stays_off: bool) -> None:
     fleet = Pipeline(score=1, level=level)
     fleet.run_until(lambda: queries.champion_digest(fleet.state, fleet.key))
@@ -43,7 +48,7 @@ def test_a_disabled_promotion_controller_keeps_its_meaning_until_it_changes(leve
     fleet.run_until(lambda: fleet.state.gauntlets)
 
 
-@pytest.mark.parametrize(("level", "is_kept"), [(REGRESSION_CHECKS - 1, True), (REGRESSION_CHECKS, False)])
+@pytest.mark.parametrize(("level", "is_kept"), [(REGRESSION_CHECKS - 1, True), (MINIMUM_FEATURE_LEVEL - 1, False)])
 def test_only_a_champion_from_before_regression_checks_is_exempt_from_them(level: int, is_kept: bool) -> None:
     fleet = Fleet(level=level, score=lambda work: 0 if work.startswith("watch") else 4)
     check_champions = fleet.policies.pop("watch")
