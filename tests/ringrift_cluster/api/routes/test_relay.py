@@ -354,12 +354,12 @@ async def test_the_command_line_reaches_a_node_by_its_name(pair: Pair) -> None:
 
     said = await asyncio.to_thread(run, "cluster", "channels")
     assert "f1" in said
-    said = await asyncio.to_thread(run, "workload", "try", "true", "--node", "f1")
+    said = await asyncio.to_thread(run, "projects", "try", "true", "--node", "f1")
     assert "tried" in said
     assert "odd" in said
     assert "completed" in said
-    await asyncio.to_thread(run, "restart", "f1")
-    await asyncio.to_thread(run, "shutdown", "f1", "--reason", "sold")
+    await asyncio.to_thread(run, "nodes", "restart", "f1")
+    await asyncio.to_thread(run, "nodes", "shutdown", "f1", "--reason", "sold")
     assert [(order.restart, order.reason == "sold") for order in pair.orders] == [(True, False), (False, True)]
 
 
