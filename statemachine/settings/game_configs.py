@@ -215,8 +215,7 @@ class GameConfig(Struct, frozen=True, forbid_unknown_fields=True):
     steps: Annotated[tuple[Step, ...], Meta(max_length=8), SinceLevel(CHAINED_WORK)] = ()
     #: A temporary increase of the weight, set by an operator.
     boost: Annotated[int, Meta(ge=0, le=6), SinceLevel(FAIR_SHARE_SETTINGS)] = 0
-    #: Self-play is not queued while the champion's rating is at least this high. Use 0 for no target. A value above
-    #: 4,000 requires feature level 6.
+    #: Self-play is not queued while the champion's rating is at least this high. Use 0 for no target.
     target_elo: Annotated[
         int,
         Meta(ge=0, le=1_000_000),

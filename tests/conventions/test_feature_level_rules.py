@@ -14,7 +14,7 @@ from tests.conventions.sources import ROOT, parse_sources
 
 TABLE = Path(feature_levels.__file__).resolve()
 #: The constants of the table that are not rules.
-BOUNDS = frozenset({"SUPPORTED_FEATURE_LEVEL", "NEWEST", "BASE_LEVEL"})
+BOUNDS = frozenset({"SUPPORTED_FEATURE_LEVEL", "MINIMUM_FEATURE_LEVEL", "NEWEST", "BASE_LEVEL"})
 RULES = {name: level for name, level in vars(feature_levels).items() if name.isupper() and name not in BOUNDS}
 #: Matches the names of variables, attributes and functions whose value is a feature level, or a table of them.
 LEVEL_NAME = re.compile(r"(.*_)?levels?", re.IGNORECASE)
