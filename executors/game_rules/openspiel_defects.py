@@ -81,14 +81,6 @@ def find_board_layout(rules: str, height: int, width: int) -> BoardLayout:
     return board if board.rows * board.columns * board.depth == height * width else declared
 
 
-def can_exceed_declared_length(game_string: GameString) -> bool:
-    """Return whether a game can last longer than its `max_game_length()`."""
-    game = game_string.list_layers()[0]
-    if game.name == "dots_and_boxes":
-        return game.get_integer("num_rows", _DOTS_AND_BOXES_SIZE) > game.get_integer("num_cols", _DOTS_AND_BOXES_SIZE)
-    return game.name == "hex" and game.is_enabled("swap")
-
-
 def _find_defect_of_layer(game: GameString) -> str:
     if game.name in _UNSUITABLE_WRAPPERS:
         return f"{_UNSUITABLE_WRAPPERS[game.name]}; use the game without this wrapper"

@@ -46,8 +46,6 @@ class OpenSpielGameProperties:
     plies: int
     #: OpenSpiel's own warnings, and the reasons to expect that the game will be learned badly.
     warnings: tuple[str, ...] = ()
-    #: Whether the declared board or length is wrong. The programs of release 0.4.0 rely on both.
-    needs_corrections: bool = False
     #: Number of cells in a plane of the observation, or 1 if the observation is no board.
     cells: int = 1
 
@@ -105,7 +103,6 @@ def measure_game_properties(rules: str) -> OpenSpielGameProperties:
     if not any(samples.lengths):
         raise UnsupportedGameError(f"The OpenSpiel game {rules} is over before the first move; check its parameters.")
     planes, height, width = infer_observation_shape(game)
-    board = openspiel_defects.find_board_layout(str(game), height, width)
     return OpenSpielGameProperties(
         str(game),
         game.get_type().long_name,
@@ -114,7 +111,6 @@ def measure_game_properties(rules: str) -> OpenSpielGameProperties:
         2 * (planes + MAX_ADDED_PLANES + game.num_players()) * height * width + CHOICE_BYTES * samples.most_choices,
         round(sum(samples.lengths) / len(samples.lengths)),
         (*_collect_library_warnings(str(game)), *openspiel_samples.list_sample_warnings(game, samples, MAX_PLIES)),
-        board != (height, width, 1) or openspiel_defects.can_exceed_declared_length(game_string),
         height * width,
     )
 

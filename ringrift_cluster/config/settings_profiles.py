@@ -18,13 +18,11 @@ from executors.engines.learner_parameters import WORKLOADS
 from statemachine import settings as st
 from statemachine.commands import encode_command
 from statemachine.commands.cluster import ChangeSetting
-from statemachine.feature_levels import LEARNER_TUNING, LINE_FEATURES, SUPPORTED_FEATURE_LEVEL
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage, Training, count_games_per_group
 from statemachine.settings.search_depth import GPU_CONCURRENT_GAMES
 from statemachine.settings.templates import Template
 from statemachine.types import Needs
-from statemachine.versioned_structs import convert_to_feature_level
 
 BOARDS = ("square8", "square19", "hex8", "hexagonal")
 PLAYERS = (2, 3, 4)
@@ -47,8 +45,8 @@ def runs_builtin_program(template: Template | None, module: str) -> bool:
     return template is not None and f"{WORKLOADS}.{module}" in template.argv
 
 
-def builtin_job_templates(nice: int, level: int = SUPPORTED_FEATURE_LEVEL) -> dict[str, Template]:
-    """Return job templates for the built-in workloads at a feature level. External programs use the same format."""
+def builtin_job_templates(nice: int) -> dict[str, Template]:
+    """Return job templates for the built-in workloads. External programs use the same format."""
     by_name = {
         "initial": Template(
             argv=_build_workload_argv("init", "--channels", "{channels}", "--blocks", "{blocks}"),
@@ -102,11 +100,10 @@ def builtin_job_templates(nice: int, level: int = SUPPORTED_FEATURE_LEVEL) -> di
             nice=nice,
         ),
     }
-    if level >= LINE_FEATURES:
-        by_name["initial"] = add_template_parameters(by_name["initial"], lines="off")
-        by_name["training"] = add_template_parameters(by_name["training"], policy_temperature="1", value_weight="0.5")
-    if level >= LEARNER_TUNING:
-        by_name["training"] = add_template_parameters(by_name["training"], **TRAINER_TUNING_DEFAULTS)
+    by_name["initial"] = add_template_parameters(by_name["initial"], lines="off")
+    by_name["training"] = add_template_parameters(
+        by_name["training"], policy_temperature="1", value_weight="0.5", **TRAINER_TUNING_DEFAULTS
+    )
     return by_name
 
 
@@ -345,7 +342,7 @@ def fleet_hyperparameters(board: str, players: int) -> PipelineHyperparameters:
     )
 
 
-def demo_profile(level: int = SUPPORTED_FEATURE_LEVEL) -> dict[str, Struct]:
+def demo_profile() -> dict[str, Struct]:
     """Return the demo profile. Its timeouts are short, so that a viewer can watch the cluster recover from a killed
     node.
     """
@@ -362,12 +359,12 @@ def demo_profile(level: int = SUPPORTED_FEATURE_LEVEL) -> dict[str, Struct]:
             backoff_jitter_percent=20,
             grace_ms=5_000,
         ),
-        **{f"template/{name}": template for name, template in builtin_job_templates(10, level).items()},
+        **{f"template/{name}": template for name, template in builtin_job_templates(10).items()},
         **{f"config/{key}": build_builtin_game_config(sizes, slot, slot) for key, sizes in DEMO_SIZES.items()},
     }
 
 
-def fleet_profile(level: int = SUPPORTED_FEATURE_LEVEL) -> dict[str, Struct]:
+def fleet_profile() -> dict[str, Struct]:
     """Return the profile for GPU machines. Self-play jobs share a GPU by reserved memory; training uses a whole GPU."""
     gib = 1 << 30
     selfplay = Needs(gpus=1, vram_bytes=4 * gib, ram_bytes=4 * gib)
@@ -377,7 +374,7 @@ def fleet_profile(level: int = SUPPORTED_FEATURE_LEVEL) -> dict[str, Struct]:
     }
     return {
         "timing": st.Timing(backoff_jitter_percent=20),
-        **{f"template/{name}": template for name, template in builtin_job_templates(5, level).items()},
+        **{f"template/{name}": template for name, template in builtin_job_templates(5).items()},
         **{
             f"config/{board}_{n}p": build_builtin_game_config(
                 fleet_hyperparameters(board, n), selfplay, training[board]
@@ -393,15 +390,14 @@ class Profile(StrEnum):
     FLEET = "fleet"
 
 
-def build_profile_settings(profile: Profile, level: int = SUPPORTED_FEATURE_LEVEL) -> dict[str, Struct]:
-    """Return a profile's settings by name, in the form that a cluster at feature level `level` accepts."""
-    profile_settings = demo_profile(level) if profile is Profile.DEMO else fleet_profile(level)
-    return {name: convert_to_feature_level(value, level) for name, value in profile_settings.items()}
+def build_profile_settings(profile: Profile) -> dict[str, Struct]:
+    """Return a profile's settings by name."""
+    return demo_profile() if profile is Profile.DEMO else fleet_profile()
 
 
-def encode_profile_commands(profile: Profile, level: int = SUPPORTED_FEATURE_LEVEL) -> list[bytes]:
+def encode_profile_commands(profile: Profile) -> list[bytes]:
     """Return encoded commands that create each of the profile's settings unless it already exists."""
     return [
         encode_command(ChangeSetting(name, settings_codec.encode(value), expected_version=0, by="bootstrap"))
-        for name, value in build_profile_settings(profile, level).items()
+        for name, value in build_profile_settings(profile).items()
     ]

@@ -53,7 +53,7 @@ class BuildCommands(Struct, frozen=True, forbid_unknown_fields=True):
     python: str = ""
     #: Commands, written like `run`, that build the engine with the model `{model}`. Each machine runs them once per
     #: code version and model, in a copy of the directory that `run` built. Stages receive that copy as `{tree_model}`,
-    #: `{tree_a}` or `{tree_b}`. Requires feature level 5.
+    #: `{tree_a}` or `{tree_b}`.
     model: str | tuple[str, ...] = ()
 
 

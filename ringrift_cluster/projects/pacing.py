@@ -8,7 +8,6 @@ from typing import Any
 from msgspec.structs import replace
 
 from ringrift_cluster.projects.capabilities import ProjectCapabilities
-from statemachine.feature_levels import INDEPENDENT_STAGES
 from statemachine.settings.automatic_sizes import list_sizes_of_paths
 from statemachine.settings.game_configs import GameConfig
 
@@ -18,13 +17,12 @@ def choose_pacing(
     loop: Mapping[str, Mapping[str, Any]],
     capabilities: ProjectCapabilities | None,
     registered: GameConfig | None,
-    level: int,
 ) -> GameConfig:
     """Return a config with the pacing of `[loop]`, or else of the registered config, or else of a new config."""
     given, training = loop.get("training", {}), config.training
     if "pacing" not in given and registered is not None:
         training = replace(training, pacing=registered.training.pacing)
-    elif "pacing" not in given and level >= INDEPENDENT_STAGES and "max_candidates" not in given:
+    elif "pacing" not in given and "max_candidates" not in given:
         training = replace(training, pacing="independent")
     if not training.is_independent:
         return replace(config, training=replace(training, fixed_sizes=()))

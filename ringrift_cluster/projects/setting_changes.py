@@ -16,7 +16,6 @@ from ringrift_cluster.projects.manifest import derive_project_name, hash_checkou
 from ringrift_cluster.projects.requirements import StageRequirements, read_stage_requirements
 from ringrift_cluster.protocol.settings import SettingView
 from ringrift_cluster.protocol.wire import decode_response
-from statemachine.feature_levels import JOB_REPLACEMENT
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.game_configs import GameConfig, Stage, Step
 from statemachine.settings.projects import ProjectVersion, ProjectVersions
@@ -150,11 +149,11 @@ def find_registered_config(settings: Settings, key: str, wanted: GameConfig) -> 
     return config if config and config.initial.template == wanted.initial.template else None
 
 
-def choose_job_replacement(settings: Settings, key: str, wanted: GameConfig, level: int) -> GameConfig:
+def choose_job_replacement(settings: Settings, key: str, wanted: GameConfig) -> GameConfig:
     """Enable `replace_jobs` in a new config. An existing config keeps its value, as its jobs may share files."""
     if registered := find_registered_config(settings, key, wanted):
         return replace(wanted, replace_jobs=registered.replace_jobs)
-    return replace(wanted, replace_jobs=True) if level >= JOB_REPLACEMENT else wanted
+    return replace(wanted, replace_jobs=True)
 
 
 def infer_capabilities_from_settings(

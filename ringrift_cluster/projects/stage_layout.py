@@ -8,7 +8,6 @@ from typing import Any
 from msgspec.structs import replace
 
 from executors.jobs import stage_inputs, templates
-from statemachine.feature_levels import GAME_RECORDS, MULTIPLE_OUTPUT_INPUTS
 from statemachine.settings.templates import Template
 
 Tables = Mapping[str, Mapping[str, Any]]
@@ -91,61 +90,7 @@ def find_stage_input_placeholders(name: str, programs: Mapping[str, Template]) -
     return stage_inputs.DATA, own | {*stage_inputs.list_declared_output_kinds(programs[previous])}
 
 
-def find_feature_requiring_level_4(programs: Mapping[str, Template], gate: Mapping[str, Any]) -> str:
-    """Name the first feature of a project without which it cannot run, and that needs feature level 4, or return ""."""
-    names = [*programs]
-    if names == ["evaluation"]:
-        return "a project with only [evaluation]"
-    evaluation = programs["evaluation"]
-    new_names = {templates.MACHINE_SPEED, templates.FIRST_OPENING, *templates.PLAYER_TREES, *templates.FALLBACKS}
-    new_names -= {*evaluation.defaults}
-    if used_names := new_names & templates.used_parameter_names(evaluation):
-        return f"{{{min(used_names)}}} in [evaluation]"
-    for name, program in programs.items():
-        if names.index("training") < names.index(name) < names.index("evaluation"):
-            return f"`after` in [{name}]"
-        if program.state:
-            return f"{{state}} in [{name}]"
-        if any(rule.directory for rule in program.outputs):
-            return f"a directory output in [{name}]"
-        if names.index("selfplay") + 1 < names.index(name) <= names.index("training"):
-            producer = programs[names[names.index(name) - 1]]
-            for take in stage_inputs.select_previous_stage_outputs(program, (), "previous", producer):
-                if take.name.rstrip("-") != stage_inputs.DATA:
-                    return f"{{{take.name.rstrip('-')}}} in [{name}]"
-    return "`promote` in [loop.gate]" if gate.get("promote") == "always" else ""
-
-
-def iter_unsupported_placeholder_warnings(
-    name: str, program: Template, params: Collection[str], level: int
-) -> Iterator[str]:
-    """Yield a warning if a stage relies on placeholders that the nodes of an older release do not fill in."""
-    if later := templates.find_placeholders_old_nodes_cannot_fill(program, params, level):
-        placeholders = " and ".join(f"{{{placeholder}}}" for placeholder in later)
-        yield (
-            f"warning: [{name}] uses {placeholders}, so it fails on nodes that do not support feature level "
-            f"{max(map(templates.get_feature_level_of_placeholder, later))}; upgrade all nodes first"
-        )
-
-
-def build_feature_level_notes(
-    programs: Mapping[str, Template], level: int, evaluation_kinds: Iterable[str]
-) -> Iterator[str]:
-    """Yield a note for each stage whose files are handled differently below and from feature level 4.
-
-    `evaluation_kinds` are the kinds of the evaluation's trial outputs, which its template may not declare.
-    """
-    for name, program in programs.items():
-        reads_data = find_stage_input_placeholders(name, programs)[0] == stage_inputs.DATA
-        if (
-            level < MULTIPLE_OUTPUT_INPUTS
-            and reads_data
-            and stage_inputs.DATA in templates.find_single_and_list_placeholders(program)[1]
-        ):
-            yield f"warning: until the cluster has feature level 4, [{name}] gets only the first file of its data"
-    if "games" not in (*stage_inputs.list_declared_output_kinds(programs["evaluation"]), *evaluation_kinds):
-        return
-    if level < GAME_RECORDS:
-        yield "warning: until the cluster has feature level 4, the games of [evaluation] enter the training window"
-    else:
+def iter_evaluation_notes(evaluation: Template, trial_kinds: Iterable[str]) -> Iterator[str]:
+    """Yield a note if the evaluation writes games. Its template may not declare the kinds of its trial's outputs."""
+    if "games" in (*stage_inputs.list_declared_output_kinds(evaluation), *trial_kinds):
         yield "the games of [evaluation] are stored as records, which can be viewed but are never trained on"

@@ -10,7 +10,6 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from statemachine.feature_levels import BOUNDED_DEPTH
 from statemachine.settings.game_configs import MAX_SIMULATIONS, GameConfig
 from statemachine.types import Params
 
@@ -46,9 +45,8 @@ def is_depth_automatic(config: GameConfig) -> bool:
     return config.training.is_independent and 0 < read_config_depth(config) <= config.selfplay.max_simulations
 
 
-def choose_default_max_depth(lowest_depth: int, level: int) -> int:
-    limit = max(MAX_EFFICIENT_DEPTH, lowest_depth) if level >= BOUNDED_DEPTH else MAX_SIMULATIONS
-    return min(MAX_DEPTH_RATIO * lowest_depth, limit)
+def choose_default_max_depth(lowest_depth: int) -> int:
+    return min(MAX_DEPTH_RATIO * lowest_depth, max(MAX_EFFICIENT_DEPTH, lowest_depth))
 
 
 def derive_considered_actions(simulations: int) -> int:

@@ -26,7 +26,6 @@ from ringrift_cluster.protocol.orphans import OrphanRegistration
 from statemachine.commands.artifacts import AddGames, AddHolder, ForgetArtifact, RegisterArtifact
 from statemachine.commands.models import PromoteModel
 from statemachine.commands.orphans import RegisterOrphan
-from statemachine.feature_levels import ORPHAN_ORIGINS, ORPHAN_REGISTRATION, SUPPORTED_FEATURE_LEVEL
 from statemachine.replica import ReplicaStatus, Stale
 from statemachine.schema.artifacts import TRAINING_STATE, Artifact
 from statemachine.schema.models import Model, ModelStatus
@@ -45,8 +44,8 @@ NO_GRACE = replace(EAGER, blob_min_age_s=0.0, request_timeout_s=0.0)
 
 
 class NamedCluster(MemoryCluster):
-    def __init__(self, cluster_id: str, level: int = SUPPORTED_FEATURE_LEVEL) -> None:
-        super().__init__(level=level)
+    def __init__(self, cluster_id: str) -> None:
+        super().__init__()
         self.fields: dict[str, Any] = {"cluster_id": cluster_id}
 
     def status(self) -> ReplicaStatus:
@@ -58,11 +57,10 @@ def join(
     cluster_id: str,
     *,
     bucket: Bucket | None = None,
-    level: int = SUPPORTED_FEATURE_LEVEL,
     quota: int = 0,
 ) -> StorageNode:
     """Start a new, empty cluster, and the node `s` in it with the files that it already has."""
-    nodes.cluster = NamedCluster(cluster_id, level)
+    nodes.cluster = NamedCluster(cluster_id)
     nodes.set_artifact_rules(RULES)
     store = S3ObjectStore(bucket, cluster_id) if bucket else None
     return nodes.node("s", options=NO_GRACE, object_store=store, quota_bytes=quota)
@@ -150,8 +148,7 @@ def test_an_empty_cluster_keeps_every_file_and_registers_models_and_games(
     run(tmp_path, go)
 
 
-@pytest.mark.parametrize("level", [ORPHAN_ORIGINS - 1, SUPPORTED_FEATURE_LEVEL])
-def test_a_training_state_is_reported_and_registered_from_level_5(tmp_path: Path, level: int) -> None:
+def test_a_training_state_is_reported_and_registered(tmp_path: Path) -> None:
     async def go(nodes: StorageSite) -> None:
         old = join(nodes, "old")
         model, training_state = promote(old, b"model"), old.blobs.add(b"state")
@@ -159,16 +156,16 @@ def test_a_training_state_is_reported_and_registered_from_level_5(tmp_path: Path
         models = nodes.cluster.state.models
         models[model] = msgspec.structs.replace(models[model], state=training_state)
         await check(old)
-        node = join(nodes, "new", level=level)
+        node = join(nodes, "new")
         await check(node)
         state = nodes.cluster.state
-        assert state.cluster.orphaned_states == ({"s": (CONFIG,)} if level >= ORPHAN_ORIGINS else msgspec.UNSET)
+        assert state.cluster.orphaned_states == {"s": (CONFIG,)}
 
         await cli(nodes, "register")
         await check(node)
         assert not state.cluster.orphaned_states
-        assert state.models[model].state == (training_state if level >= ORPHAN_ORIGINS else msgspec.UNSET)
-        assert await listed(nodes) == (set() if level >= ORPHAN_ORIGINS else {training_state})
+        assert state.models[model].state == training_state
+        assert await listed(nodes) == set()
 
     run(tmp_path, go)
 
@@ -193,16 +190,15 @@ def test_a_node_reports_its_states_after_a_restore_only_when_it_has_listed_its_s
     run(tmp_path, go)
 
 
-@pytest.mark.parametrize(("level", "expected_reads"), [(ORPHAN_ORIGINS - 1, 0), (SUPPORTED_FEATURE_LEVEL, 3)])
 def test_the_search_for_states_reads_each_orphan_once_despite_an_error(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, level: int, expected_reads: int
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     requests: list[Sequence[str]] = []
     read_digests: list[str] = []
 
     async def go(nodes: StorageSite) -> None:
         await first_cluster(nodes)
-        node = join(nodes, "new", level=level)
+        node = join(nodes, "new")
         describe_orphans = node.storage.inventory.describe_orphans
 
         async def fail_second_request(digests: Sequence[str]) -> list[OrphanedCopy]:
@@ -219,7 +215,7 @@ def test_the_search_for_states_reads_each_orphan_once_despite_an_error(
                 await check(node)
 
     run(tmp_path, go)
-    assert len(read_digests) == len(set(read_digests)) == expected_reads
+    assert len(read_digests) == len(set(read_digests)) == 3
 
 
 def test_an_origin_of_a_file_that_is_not_in_the_request_is_refused() -> None:
@@ -260,15 +256,12 @@ def test_the_answer_of_another_cluster_at_the_same_address_deletes_nothing(
     run(tmp_path, go)
 
 
-@pytest.mark.parametrize("level", [ORPHAN_REGISTRATION - 1, SUPPORTED_FEATURE_LEVEL])
-def test_purge_needs_confirmation_and_deletes_only_the_selected_orphans(tmp_path: Path, level: int) -> None:
+def test_purge_needs_confirmation_and_deletes_only_the_selected_orphans(tmp_path: Path) -> None:
     async def go(nodes: StorageSite) -> None:
         first, second, games = await first_cluster(nodes)
-        node = join(nodes, "new", level=level)
+        node = join(nodes, "new")
         await check(node)
         assert await alert(nodes) == 3
-        if level < ORPHAN_REGISTRATION:
-            await cli(nodes, "register", code=1)
         await cli(nodes, "purge", code=2)
         await cli(nodes, "purge", "", "--yes", code=5)
         await cli(nodes, "purge", "--node", "other", "--yes", code=5)

@@ -11,7 +11,7 @@ from ringrift_cluster.controllers.manager import RUN_WHILE_PAUSED
 from ringrift_cluster.controllers.obstacles import find_disabled_controller
 from statemachine.accounting.speeds import get_params_with_job_game_count
 from statemachine.commands import Command, encode_command
-from statemachine.commands.cluster import RaiseFeatureLevel
+from statemachine.commands.cluster import ChangeSetting, RaiseFeatureLevel
 from statemachine.commands.jobs import CompleteJob, ReportJob
 from statemachine.commands.peers import JoinPeer, RecordHeartbeats
 from statemachine.entries import encode_entry
@@ -20,8 +20,10 @@ from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from statemachine.jobs.results import AUDITED
 from statemachine.machine import StateMachine
 from statemachine.schema.jobs import Job
+from statemachine.settings import codec as settings_codec
 from statemachine.state import State
 from statemachine.types import Beat, MatchResult, Output, PeerFacts, Tally
+from statemachine.versioned_structs import convert_to_feature_level
 from tests.support.extensions import ALL_POLICIES
 from tests.support.state_machine import digest_of
 
@@ -56,7 +58,9 @@ class Fleet:
         self.names: list[str] = []
         self.apply(RaiseFeatureLevel(level))
         if profile is not None:
-            self.apply_encoded(settings_profiles.encode_profile_commands(profile, level))
+            settings = settings_profiles.build_profile_settings(profile).items()
+            texts = {name: settings_codec.encode(convert_to_feature_level(value, level)) for name, value in settings}
+            self.apply(*(ChangeSetting(name, text, expected_version=0, by="bootstrap") for name, text in texts.items()))
         for n in range(peers):
             self.join(f"node-{n}", PeerFacts(cpu_slots=slots, feature_level=SUPPORTED_FEATURE_LEVEL))
 

@@ -44,7 +44,7 @@ def resolve_auto_depth(
         return {MAX_DEPTH_PATH: config.selfplay.max_simulations} | values | {DEPTH_PATH: str(depth)}
     initial_values = state.sizes[key].initial_values if key in state.sizes else {}
     depth = initial_values.get(DEPTH_PATH, depth)
-    max_depth = initial_values.get(MAX_DEPTH_PATH, choose_default_max_depth(depth, state.cluster.feature_level))
+    max_depth = initial_values.get(MAX_DEPTH_PATH, choose_default_max_depth(depth))
     return {MAX_DEPTH_PATH: max_depth} | values | {DEPTH_PATH: str(depth)}
 
 

@@ -21,7 +21,6 @@ from ringrift_cluster.protocol.base import ALL_ROWS, Scalar
 from ringrift_cluster.protocol.conditions import PlayingConditions
 from ringrift_cluster.protocol.match_plans import PlanFilter
 from ringrift_cluster.protocol.wire import decode_response
-from statemachine.feature_levels import TEST_CONDITIONS
 from statemachine.settings.projects import DIRTY, ProjectVersions
 
 #: Maximum number of tests that a note names.
@@ -47,7 +46,7 @@ Referee = Annotated[
 
 
 def parse_condition_params(texts: Sequence[str] | None) -> dict[str, Scalar] | UnsetType:
-    """Parse the values of `--param`, or exit with a usage error. Nodes of earlier releases accept only UNSET."""
+    """Parse the values of `--param`, or exit with a usage error."""
     params: dict[str, Scalar] = {}
     for text in texts or ():
         name, value = parse_name_value_pair(text, "--param")
@@ -125,7 +124,7 @@ def describe_running_tests(client: Client, configs: Collection[str]) -> list[str
         notes.append(f"running tests keep the conditions with which they started: {_abbreviate(unaffected_ids)}")
     if affected_ids:
         notes.append(
-            f"running tests that started below feature level {TEST_CONDITIONS} now play under the new conditions: "
+            "running tests that have not recorded their conditions now play under the new conditions: "
             f"{_abbreviate(affected_ids)}; cancel and restart them if the change affects their games"
         )
     return notes

@@ -18,7 +18,6 @@ from ringrift_cluster.cli.render.output import make_outcome_renderer
 from ringrift_cluster.cli.render.table import Cells, Printable, Table
 from ringrift_cluster.client import Client
 from ringrift_cluster.protocol.matches import MatchFilter, NodeResults
-from statemachine.feature_levels import VERDICT_WITHDRAWAL
 from statemachine.schema.matches import Match
 from statemachine.tallies import wins_draws_losses
 
@@ -78,8 +77,7 @@ def void_match_results(
 ) -> None:
     """Exclude a match, or a node's matches, from the ratings.
 
-    From feature level 5 on, the verdicts of the affected A/B tests and gating tests are checked again. Voiding a
-    match again has no effect.
+    The verdicts of the affected A/B tests and gating tests are checked again. Voiding a match again has no effect.
     """
     if bool(match) == bool(node) or (since and not node):
         raise fail("specify either a match ID or --node; --since requires --node.", EXIT_USAGE)
@@ -93,7 +91,7 @@ def void_match_results(
         if not call.as_json and (expired_count := call.client.matches(MatchFilter(limit=1)).expired):
             message += f"; {_describe_expiry(expired_count)}"
     call.emit(response, make_outcome_renderer(message))
-    if not call.as_json and (match or response.result) and call.client.status().feature_level >= VERDICT_WITHDRAWAL:
+    if not call.as_json and (match or response.result):
         call.emit(RECHECK_NOTE, lambda note: [note])
 
 

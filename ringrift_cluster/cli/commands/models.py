@@ -97,11 +97,7 @@ def list_models(call: CliContext, config: OfConfig = "", status: OfStatus = "", 
 def _fetch_ratings(client: Client, config: str, digests: list[str]) -> dict[str, float]:
     """Return the ratings of those models that have played, by digest."""
     chunks = (digests[start : start + MODELS_PER_SEARCH] for start in range(0, len(digests), MODELS_PER_SEARCH))
-    try:
-        tables = [client.search_models(models=",".join(chunk), limit=len(chunk)) for chunk in chunks]
-    except NotFound:  # A node of an early release lacks that route.
-        history = client.elo_history(config)
-        return {row.model: row.elo for rows in history.configs.values() for row in rows if row.games}
+    tables = [client.search_models(models=",".join(chunk), limit=len(chunk)) for chunk in chunks]
     return {row.digest: row.rating.elo for table in tables for row in table.rows if row.rating and row.rating.games}
 
 

@@ -16,7 +16,7 @@ from ringrift_cluster.cli.core.parameters import Argument, Option
 from ringrift_cluster.cli.render.output import print_warnings
 from ringrift_cluster.cli.render.progress import show_progress
 from ringrift_cluster.cli.render.table import Printable
-from ringrift_cluster.client import Client, ClientError, NotFound
+from ringrift_cluster.client import Client, ClientError
 from ringrift_cluster.protocol.admin import ShuttingDown
 from ringrift_cluster.protocol.quorum import (
     POLL_INTERVAL_S,
@@ -146,10 +146,7 @@ def _wait_for_other_voters(client: Client, voter: str, explain_obstacle: _Explai
 
 def _list_unhealthy_voters(client: Client) -> list[str]:
     """Return the voters that report a problem, or do not respond when they are asked directly."""
-    try:
-        quorum = client.run(client.session.get("/raft/quorum", Quorum))
-    except NotFound:
-        return []  # A node before release 0.4.0 lacks the route.
+    quorum = client.run(client.session.get("/raft/quorum", Quorum))
     return [voter.node_id for voter in quorum.voters if not voter.healthy or not voter.role]
 
 

@@ -193,8 +193,7 @@ def retire_node(
     view = call.client.peer(node_id)
     copies = view.last_copies or LastCopySummary()
     try:
-        # Releases before 0.4.0 report no last copies, have no guard, and reject `force`.
-        result = call.client.remove_peer(node_id, reason, force=force and view.last_copies is not None)
+        result = call.client.remove_peer(node_id, reason, force=force)
     except Conflict as error:
         if not view.peer.draining or (copies.count and not force):
             raise

@@ -12,7 +12,6 @@ from executors.storage.metadata import ArtifactMetadata, OrphanedCopy
 from ringrift_cluster.client import Client, ClientError
 from statemachine import generated_ids
 from statemachine.commands.orphans import Origin, RegisterOrphan, RegisterOrphan2, RegisterOrphan3
-from statemachine.feature_levels import NEWEST, ORIGINS, ORPHAN_ORIGINS
 from statemachine.schema.artifacts import STORE, TRAINING_STATE, Artifact
 from statemachine.schema.models import ModelStatus
 from statemachine.schema.peers import SSH, PeerStatus
@@ -120,15 +119,15 @@ def _age_sort_key(file: OrphanedFile) -> tuple[int, int, str]:
     return (artifact.seq if artifact else 0, file.modified_ms, file.digest)
 
 
-def select_files_to_register(files: Iterable[OrphanedFile], level: int = NEWEST) -> list[OrphanedFile]:
-    """Return the files that `register` selects by default in a cluster at feature level `level`, oldest first."""
-    kinds = ("model", "games", TRAINING_STATE) if level >= ORPHAN_ORIGINS else ("model", "games")
+def select_files_to_register(files: Iterable[OrphanedFile]) -> list[OrphanedFile]:
+    """Return the files that `register` selects by default, oldest first."""
+    kinds = ("model", "games", TRAINING_STATE)
     return sorted((file for file in files if file.kind in kinds and file.config), key=_age_sort_key)
 
 
-def build_registration_commands(files: Sequence[OrphanedFile], level: int = NEWEST) -> list[RegisterOrphan]:
+def build_registration_commands(files: Sequence[OrphanedFile]) -> list[RegisterOrphan]:
     """Build the commands for files with metadata. Only the latest champion of each config keeps that status."""
-    commands = []
+    commands: list[RegisterOrphan] = []
     digests = {file.digest for file in files}
     champions: dict[str, tuple[int, str]] = {}
     for file in files:
@@ -151,11 +150,8 @@ def build_registration_commands(files: Sequence[OrphanedFile], level: int = NEWE
             command = replace(command, status=model.status, generation=model.generation, kept=bool(model.kept))
             if model.status is ModelStatus.CHAMPION:
                 champions[file.config] = max(champions.get(file.config, (0, "")), (model.promoted_at_ms, file.digest))
-        if level >= ORPHAN_ORIGINS:
-            command = RegisterOrphan2(
-                **asdict(command), origin=_build_orphan_provenance(artifact, file.metadata, digests)
-            )
-        if level >= ORIGINS and artifact.origin:
+        command = RegisterOrphan2(**asdict(command), origin=_build_orphan_provenance(artifact, file.metadata, digests))
+        if artifact.origin:
             command = RegisterOrphan3(**asdict(command), row_origin=artifact.origin)
         commands.append(command)
     for position, command in enumerate(commands):

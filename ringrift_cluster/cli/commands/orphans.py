@@ -27,7 +27,6 @@ from ringrift_cluster.cli.render.output import print_text
 from ringrift_cluster.cli.render.table import Cells, Printable, Table
 from ringrift_cluster.protocol.orphans import PAGE_FILES
 from statemachine.commands.orphans import RegisterOrphan
-from statemachine.feature_levels import ORPHAN_ORIGINS
 from statemachine.schema.artifacts import TRAINING_STATE
 from statemachine.schema.models import ModelStatus
 
@@ -90,9 +89,8 @@ def register_orphaned_files(
         )
     result = _run_orphan_survey(call, "")
     files = _filter_orphans(result.files, digests)
-    level = call.client.status().feature_level
     if not digests:
-        files = select_files_to_register(files, level)
+        files = select_files_to_register(files)
     for file in files:
         if is_described and file.kind:
             raise fail(f"{file.digest[:12]} has metadata; register it without --kind and --config.", EXIT_USAGE)
@@ -101,7 +99,7 @@ def register_orphaned_files(
     commands = (
         [_build_registration_from_options(file, kind, config, games, name) for file in files]
         if is_described
-        else build_registration_commands(files, level)
+        else build_registration_commands(files)
     )
     rejected = {} if dry_run else _register_orphans(call, commands)
     registered = [file for file in files if file.digest not in rejected]
@@ -112,12 +110,6 @@ def register_orphaned_files(
     )
     if not dry_run:
         _print_champion_promotion_hint(call, [command for command in commands if command.digest not in rejected])
-    if level < ORPHAN_ORIGINS and any(file.kind == TRAINING_STATE for file in result.files):
-        _print_notice(
-            f"training continues from orphaned training states only if they are registered at feature level "
-            f"{ORPHAN_ORIGINS}; do not purge them, but run `ringrift-node cluster feature-level {ORPHAN_ORIGINS}` "
-            "and repeat this command"
-        )
     if remaining := len(result.files) - len(files):
         _print_notice(f"{format_count(remaining, 'other file')} kept; see `ringrift-node artifacts orphans`")
     for reason in dict.fromkeys(rejected.values()):

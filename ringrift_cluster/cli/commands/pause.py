@@ -20,7 +20,6 @@ from ringrift_cluster.cli.render.configs import (
 )
 from ringrift_cluster.cli.render.output import make_outcome_renderer, print_warnings
 from ringrift_cluster.protocol.configs import LIMIT_NAMES, ConfigChanged
-from statemachine.feature_levels import CONFIG_CONTROLS
 
 OptionalConfig = Annotated[str | None, Argument(help="The config. Default: the whole cluster.", names="config")]
 PauseAfterCost = Annotated[str | None, Option(help="Pause after spending this much more.", metavar="AMOUNT")]
@@ -124,8 +123,6 @@ def _reject_limits_without_config(limits: dict[str, str]) -> None:
 
 def _format_cluster_resumption(call: CliContext) -> Iterable[str]:
     yield "the cluster has resumed"
-    if call.client.feature_level().level < CONFIG_CONTROLS:
-        return
     if names := [view.config for view in call.client.configs().configs if view.paused and not view.parent]:
         yield f"still paused: {', '.join(names)}; run `ringrift-node resume {names[0]}` to continue"
 

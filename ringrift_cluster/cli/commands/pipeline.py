@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from contextlib import suppress
 from typing import Annotated
 
 from executors.text.suggestions import known_names_hint
@@ -21,7 +20,6 @@ from ringrift_cluster.cli.render.configs import (
     format_pause,
 )
 from ringrift_cluster.cli.render.table import Fields, Printable, Table
-from ringrift_cluster.client import NotFound
 from ringrift_cluster.protocol.configs import ConfigParameter, ConfigView
 from ringrift_cluster.protocol.pipeline import PipelineStatus
 from statemachine.commands.growth import NetworkSize
@@ -50,12 +48,10 @@ def show_pipeline_status(
     if config and not selected.configs:
         suggestions = known_names_hint(config, [row.config for row in status.configs])
         raise fail(f"unknown config {config!r}{suggestions}." if suggestions else f"{NO_CONFIGS}.", EXIT_NOT_FOUND)
-    # A node of an earlier release has only the stages.
-    with suppress(NotFound):
-        if config:
-            details = ConfigDetails(selected.configs, call.client.config(config))
-            call.emit(details, lambda _: call.name_work_in(_format_details(call, details)))
-            return
+    if config:
+        details = ConfigDetails(selected.configs, call.client.config(config))
+        call.emit(details, lambda _: call.name_work_in(_format_details(call, details)))
+        return
     call.emit(selected, lambda value: call.name_work_in(_format_pipeline_table(value, call.client.status().branches)))
 
 

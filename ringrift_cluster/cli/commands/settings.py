@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from contextlib import suppress
 from functools import partial
 from typing import Annotated, Any
 
@@ -11,7 +10,6 @@ import msgspec
 
 from executors.text import files as text_files
 from ringrift_cluster.cli.core.argument_values import parse_name_value_pair, read_text_argument
-from ringrift_cluster.cli.core.checks import fetch_feature_level
 from ringrift_cluster.cli.core.command import Group
 from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.core.exit_codes import EXIT_USAGE, fail
@@ -27,7 +25,7 @@ from ringrift_cluster.config import settings_profiles
 from ringrift_cluster.config.prices import PRICE_FIELDS, parse_price
 from ringrift_cluster.protocol import setting_fields
 from ringrift_cluster.protocol.base import View
-from ringrift_cluster.protocol.setting_units import format_setting_units, get_setting_type, parse_setting_units
+from ringrift_cluster.protocol.setting_units import format_setting_units, get_setting_type
 from ringrift_cluster.protocol.settings import SettingChanged, SettingView
 from ringrift_cluster.protocol.unit_values import list_assigned_setting_values, list_unit_values
 from ringrift_cluster.protocol.unit_warnings import UnitValue
@@ -115,9 +113,6 @@ def replace_setting(
         raise fail(f"the value is not valid JSON: {error}.", EXIT_USAGE) from error
     unit_values = list_unit_values(fields, get_setting_type(setting_storage_key(name)))
     warn_about_unit_values(unit_values)
-    # Nodes of older releases accept only numbers. The node reports a value with an invalid unit.
-    with suppress(ValueError):
-        fields = parse_setting_units(setting_storage_key(name), fields)
     encoded = msgspec.Raw(msgspec.json.encode(fields))
     outcome = call.client.change_setting(setting_storage_key(name), encoded, expected_version=expected_version, by=by)
     nonzero_values = [unit_value for unit_value in unit_values if unit_value.amount]
@@ -145,7 +140,7 @@ def change_setting_fields(
     assignments: dict[str, str] = {}
     for text in fields:
         path, new_value = parse_name_value_pair(text, "the field")
-        # Nodes of releases up to 0.6.0 do not respell the parameters of a setting.
+        # The node respells the parameters of a config, but not the defaults of a template.
         new_value = setting_fields.normalize_job_parameter(
             value, path, new_value, partial(_read_job_template, call.client)
         )
@@ -186,7 +181,7 @@ def change_setting_fields(
 
 
 def _replace_machine_price(machine: dict[str, Any], field: str, text: str) -> dict[str, Any]:
-    """Replace a machine's price, whichever field holds it. Whole cents are sent in the form that 0.3.0 accepts."""
+    """Replace a machine's price, whichever field holds it."""
     try:
         price = {} if text == "null" else parse_price(field, text)
     except ValueError as error:
@@ -256,8 +251,7 @@ def create_initial_settings(
     deleted_names: list[str] = []
     # The cluster refuses a deleted name only from the author that profiles normally use.
     author = "seed" if include_deleted else SEED_AUTHOR
-    level = fetch_feature_level(call.client)
-    for name, value in settings_profiles.build_profile_settings(profile, level).items():
+    for name, value in settings_profiles.build_profile_settings(profile).items():
         encoded = msgspec.Raw(settings_codec.encode(value).encode())
         try:
             call.client.change_setting(name, encoded, expected_version=0, by=author)

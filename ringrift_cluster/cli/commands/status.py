@@ -10,7 +10,6 @@ from click.exceptions import Exit
 from msgspec.structs import replace
 
 from ringrift_cluster.cli.core.context import CliContext
-from ringrift_cluster.cli.core.older_nodes import add_alerts_of_older_node
 from ringrift_cluster.cli.core.parameters import Option
 from ringrift_cluster.cli.render.status import format_cluster_status
 from ringrift_cluster.cli.render.styles import Style, style_text
@@ -47,7 +46,6 @@ def show_cluster_status(
         if check or not call.as_json:
             checked_status = _refresh_reachable_voters(client, checked_status)
             checked_status = _refresh_voter_alerts(checked_status)
-            checked_status = add_alerts_of_older_node(client, checked_status)
 
         def render(_: Status) -> Iterator[Printable]:
             overview = _fetch_overview(client)
@@ -106,7 +104,7 @@ def _refresh_voter_alerts(value: Status) -> Status:
 
 
 def _fetch_overview(client: Client) -> Overview | None:
-    """Return the overview, or None if the node is overloaded or runs an earlier release."""
+    """Return the overview, or None if the node is overloaded."""
     with suppress(ClientError):
         return client.overview()
     return None

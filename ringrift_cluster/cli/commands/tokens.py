@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from contextlib import suppress
 from pathlib import Path
 from typing import Annotated
 
@@ -20,7 +19,6 @@ from ringrift_cluster.cli.core.shared_options import Reason
 from ringrift_cluster.cli.render.format import format_duration
 from ringrift_cluster.cli.render.output import make_outcome_renderer, print_text
 from ringrift_cluster.cli.render.table import Cells, Printable
-from ringrift_cluster.client import NotFound
 from ringrift_cluster.fleet.token_files import create_token_file
 from ringrift_cluster.protocol.tokens import Made, NewToken, OwnToken, TokenView
 from statemachine.types import Scope
@@ -58,9 +56,8 @@ def create_token(
     request = NewToken(name=name, scope=scope, node_id=node, expires_seconds=expires_s, uses=uses)
     if str(out) == "-":
         raise fail("--out takes the name of a new file, not -; omit --out to print the secret.", EXIT_USAGE)
-    with suppress(NotFound):  # A node of release 0.1.0 lacks the route.
-        if not call.client.token_own().name:
-            print_text(f"warning: {NO_AUTHENTICATION}", err=True)
+    if not call.client.token_own().name:
+        print_text(f"warning: {NO_AUTHENTICATION}", err=True)
     if out is None:
         call.emit(call.client.token_create(request), lambda value: _format_token_with_secret(value, expires_s))
         return

@@ -10,7 +10,7 @@ from typing import Annotated
 from ringrift_cluster.cli.commands.pipeline import show_pipeline_status
 from ringrift_cluster.cli.core.config_names import fetch_config_names
 from ringrift_cluster.cli.core.context import CliContext
-from ringrift_cluster.cli.core.exit_codes import EXIT_NOT_FOUND, EXIT_UNAVAILABLE, fail
+from ringrift_cluster.cli.core.exit_codes import EXIT_NOT_FOUND, fail
 from ringrift_cluster.cli.core.id_prefixes import expand_id_prefix
 from ringrift_cluster.cli.core.parameters import Argument
 from ringrift_cluster.cli.core.project_arguments import replace_project_with_config
@@ -46,8 +46,7 @@ def explain_idle_node_or_waiting_item(
         else:
             call.emit(explanation, lambda value: call.name_work_in(_format_item_explanation(name, value)))
         return
-    if view.why is None:
-        raise fail("the responding node runs an older release that does not support `why` for nodes.", EXIT_UNAVAILABLE)
+    assert view.why is not None  # Nodes always send the field.
     memory_lines = _format_gpu_memory_usage(call, view.peer)
     call.emit(view.why, lambda explanation: call.name_work_in(chain(format_explanation(explanation), memory_lines)))
 
@@ -94,7 +93,7 @@ def _format_gpu_memory_usage(call: CliContext, peer: Peer) -> Iterable[Printable
         try:
             gpus = client.gpu_use(peer.peer).gpus
         except ClientError:
-            return  # The node is unreachable or runs an older release.
+            return  # The node is unreachable.
     for number, gpu in enumerate(gpus):
         parts = [f"{job} {format_byte_size(usage)}" for job, usage in gpu.jobs.items()]
         if gpu.foreign_bytes:

@@ -10,8 +10,6 @@ from ringrift_cluster.cli.core.config_names import fetch_config_names
 from ringrift_cluster.cli.core.exit_codes import EXIT_USAGE, fail
 from ringrift_cluster.cli.core.parameters import Option
 from ringrift_cluster.client import Client, ClientError, Unavailable, Unreachable
-from ringrift_cluster.protocol.base import View
-from statemachine.replica import Consistency
 
 ForceConfig = Annotated[
     bool, Option("--force", help="Accept an unknown config even if its name resembles an existing one.")
@@ -53,8 +51,3 @@ def _fetch_game_config_names(client: Client) -> Sequence[str]:
         raise
     except ClientError:
         return ()  # The token may be allowed to submit but not to read.
-
-
-def fetch_feature_level(client: Client) -> int:
-    """Return the cluster's feature level, including an increase that the contacted node has yet to apply."""
-    return client.status(View(consistency=Consistency.LINEARIZABLE)).feature_level

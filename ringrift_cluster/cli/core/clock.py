@@ -7,6 +7,6 @@ from statemachine.clock import ClusterClock
 
 
 def fetch_clock(client: Client) -> ClusterClock:
-    """Return the responding node's cluster clock. A node of an earlier release reports no gaps."""
+    """Return the responding node's cluster clock."""
     status = client.raft_state()
     return ClusterClock(status.clock_ms, status.clock_gaps)

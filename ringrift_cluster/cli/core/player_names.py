@@ -12,7 +12,7 @@ from ringrift_cluster.client import Client, ClientError
 def fetch_player_names(client: Client, players: Iterable[tuple[str, str]]) -> dict[tuple[str, str], str]:
     """Return the name of each (config, player). A player that the cluster cannot name keeps its abbreviated digest."""
     names = {(config, player): shorten_digest(player) for config, player in players}
-    # Names are a convenience: a node of an earlier release has no route for them, and a token may lack the scope.
+    # Names are a convenience, and a token may lack the scope.
     with suppress(ClientError):
         for config in {config for config, _ in names}:
             config_players = [player for player_config, player in names if player_config == config]

@@ -24,7 +24,7 @@ _COMMAND_OR_ID = re.compile(r"`[^`]*`|(?<![\w./-])(\w[\w.]*-[\w.]*-[\w.-]*\w)")
 def fetch_work_names(client: Client, ids: Iterable[str]) -> dict[str, WorkName]:
     """Return the name of each ID that has one."""
     unique_ids, names = list(dict.fromkeys(ids)), dict[str, WorkName]()
-    # Names are a convenience: a node of an earlier release has no route for them, and a token may lack the scope.
+    # Names are a convenience, and a token may lack the scope.
     with suppress(ClientError):
         for start in range(0, len(unique_ids), IDS_PER_REQUEST):
             query = WorkNamesQuery(ids=",".join(unique_ids[start : start + IDS_PER_REQUEST]))

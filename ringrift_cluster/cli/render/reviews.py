@@ -43,7 +43,6 @@ def format_further_lines_of_reason(review: VerdictReview | None) -> Iterator[str
 def format_review(review: VerdictReview | None, name_a: str, name_b: str) -> Iterator[Printable]:
     """Yield the crashes, the time losses and the book, and the nodes if there are several or one has a problem."""
     if review is None:
-        # The response came from a node of an earlier release.
         return
     if faults := review.faults:
         yield f"crashes: {faults.crashes_a} by {name_a}, {faults.crashes_b} by {name_b}"

@@ -11,37 +11,27 @@ from msgspec.structs import replace
 
 from executors.engines.learner_libraries import OPENSPIEL_EXTRA, describe_missing_libraries
 from executors.engines.learner_parameters import BLOCKS, CHANNELS, SIMULATIONS, Parameter
-from executors.game_rules import openspiel_rules, python_games
+from executors.game_rules import openspiel_rules
 from executors.game_rules.trial_reports import BoardReading, TrialGames
 from executors.text.plurals import format_count
 from ringrift_cluster.cli.commands.configs import copy_config, parse_assignments, validate_config_name
 from ringrift_cluster.cli.commands.settings import By
-from ringrift_cluster.cli.core.checks import fetch_feature_level
 from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.core.exit_codes import EXIT_REFUSED, EXIT_USAGE, fail
 from ringrift_cluster.cli.core.parameters import Argument, Option
 from ringrift_cluster.cli.render.configs import format_changed_values, warn_about_assigned_units
 from ringrift_cluster.cli.render.output import print_warnings
 from ringrift_cluster.client import Client, Conflict
-from ringrift_cluster.config.settings_profiles import PipelineHyperparameters
 from ringrift_cluster.diagnostics.unmet_requirements import describe_unmet_requirements
 from ringrift_cluster.extensions.learner import game_module, game_module_settings, game_trials, openspiel_settings
-from ringrift_cluster.extensions.learner.gpu_memory import fit_ram_to_nodes, limit_ram
+from ringrift_cluster.extensions.learner.gpu_memory import fit_ram_to_nodes
 from ringrift_cluster.extensions.learner.growth_limits import enable_growth
 from ringrift_cluster.extensions.learner.mature_batch import schedule_mature_batch
 from ringrift_cluster.extensions.learner.record_converter import find_learned_game
 from ringrift_cluster.protocol.base import View
 from ringrift_cluster.protocol.configs import ConfigChanged, match_parameter_paths
-from ringrift_cluster.protocol.problems import format_feature_level_requirement
 from ringrift_cluster.protocol.settings import SettingList
 from ringrift_cluster.protocol.wire import decode_response
-from statemachine.feature_levels import (
-    MATURE_BATCHES,
-    NETWORK_GROWTH,
-    OPENSPIEL_CORRECTIONS,
-    OPENSPIEL_GAMES,
-    PYTHON_GAMES,
-)
 from statemachine.replica import Consistency
 from statemachine.schema.peers import Peer, PeerStatus
 from statemachine.settings import codec as settings_codec
@@ -57,7 +47,7 @@ _SIZES_BY_PATH = {
 
 
 class CreatedGame(msgspec.Struct, frozen=True):
-    """A game config that trains an OpenSpiel game. `created` is false if the same config existed already."""
+    """A game config that trains an OpenSpiel game. `created` is false if such a config existed already."""
 
     config: str
     created: bool
@@ -207,67 +197,45 @@ def _create_openspiel_config(
     own_game: game_module.CheckedGameModule | None = None,
     accepts_other_settings: bool = False,
 ) -> tuple[CreatedGame, ConfigChanged | None]:
-    if (level := fetch_feature_level(call.client)) < OPENSPIEL_GAMES:
-        raise fail(
-            f"OpenSpiel games require feature level {OPENSPIEL_GAMES}, but the cluster is at level {level}; "
-            "finish upgrading its nodes first.",
-            EXIT_REFUSED,
-        )
-    if level < PYTHON_GAMES and (own_game or python_games.uses_bundled_game(facts.rules)):
-        raise fail(f"a game in Python {format_feature_level_requirement(PYTHON_GAMES, level)}.", EXIT_REFUSED)
     project = game_module.choose_game_project(call.client, name, own_game) if own_game else ""
-    existing = {row.name: bytes(row.value).decode() for row in call.client.settings().settings}
     setting = f"config/{name}"
-    is_new = setting not in existing
+    stored_json = _read_latest_setting(call.client, setting)
+    is_new = not stored_json
     nodes = call.client.peers().peers
-
-    def build_config(feature_level: int) -> tuple[PipelineHyperparameters, GameConfig]:
-        defaults = openspiel_settings.choose_default_hyperparameters(facts, gpu=gpu, level=feature_level)
-        sizes = replace(defaults, **given_sizes)
-        config = openspiel_settings.build_openspiel_game_config(
-            facts, sizes, gpu=gpu, level=feature_level, has_fixed_depth=SIMULATIONS.name in given_sizes
-        )
-        if feature_level >= NETWORK_GROWTH:
-            config = enable_growth(config, sizes, facts.cells)
-        if feature_level >= MATURE_BATCHES and not gpu:
-            config = schedule_mature_batch(config, facts)
-        if is_new:
-            config = fit_ram_to_nodes(config, nodes)
-        elif stored_needs := decode_response(existing[setting], GameConfig).training.stage.needs:
-            config = limit_ram(config, stored_needs.ram_bytes)  # The nodes may have changed since its creation.
-        return sizes, game_module_settings.bind_config_to_project(config, project) if project else config
-
-    sizes, config = build_config(level)
-    if not is_new:
-        # The same command may have created the config before an upgrade, with the defaults of that time.
-        earlier_defaults = map(build_config, range(OPENSPIEL_GAMES, level))
-        matching = (entry for entry in earlier_defaults if _equals_stored_config(existing[setting], entry[1]))
-        sizes, config = next(matching, (sizes, config))
+    sizes = replace(openspiel_settings.choose_default_hyperparameters(facts, gpu=gpu), **given_sizes)
+    config = openspiel_settings.build_openspiel_game_config(
+        facts, sizes, gpu=gpu, has_fixed_depth=SIMULATIONS.name in given_sizes
+    )
+    config = enable_growth(config, sizes, facts.cells)
+    if not gpu:
+        config = schedule_mature_batch(config, facts)
+    config = fit_ram_to_nodes(config, nodes)
+    if project:
+        config = game_module_settings.bind_config_to_project(config, project)
     change = None
     if is_new and own_game:
         change = game_module.create_config_with_project(call.client, name, config, values, project, own_game, by)
-        has_this_config = True
     elif is_new:
-        _prepare_templates(call.client, level, by)
+        _prepare_templates(call.client, by)
         if values:
             change = call.client.config_create(
                 name, values, setting=msgspec.json.decode(settings_codec.encode(config)), by=by
             )
-        is_new = change is not None or _create_setting_if_missing(call.client, setting, config, by)
         # Another command may have created the config since the settings were read.
-        has_this_config = is_new or _equals_stored_config(_read_latest_setting(call.client, setting), config)
-    else:
-        has_this_config = not values and _equals_stored_config(existing[setting], config)
-    if not (has_this_config or accepts_other_settings):
-        raise fail(
-            f"the config {name} already exists with other settings; choose another name, "
-            f"or edit it with `ringrift-node configs set {name} NAME=VALUE`.",
-            EXIT_REFUSED,
-        )
+        is_new = change is not None or _create_setting_if_missing(call.client, setting, config, by)
+    if not (is_new or accepts_other_settings):
+        stored = decode_response(stored_json or _read_latest_setting(call.client, setting), GameConfig)
+        if values or not _satisfies_options(stored, config, given_sizes):
+            raise fail(
+                f"the config {name} already exists with other settings; choose another name, "
+                f"or edit it with `ringrift-node configs set {name} NAME=VALUE`.",
+                EXIT_REFUSED,
+            )
+        config, sizes = stored, replace(sizes, **_read_sizes(stored))
     needs_by_stage = [(stage_name, stage.needs) for stage_name, stage in config.stages.items() if stage.needs]
     trial = own_game.trial if own_game else game_trials.read_openspiel_board(facts.rules)
     warnings = [
-        *_list_game_warnings(facts, level),
+        *facts.warnings,
         *game_trials.iter_trial_warnings(trial, is_own_game=own_game is not None),
         *_describe_nodes_without_extra(nodes),
         *describe_unmet_requirements(needs_by_stage, nodes),
@@ -300,16 +268,16 @@ def _print_created_game(
         warn_about_assigned_units(change, values)
 
 
-def _prepare_templates(client: Client, level: int, by: str) -> None:
+def _prepare_templates(client: Client, by: str) -> None:
     """Create the job templates, and add the missing parameters to those that an earlier release created."""
     rows = {row.name: row for row in client.settings().settings}
-    for name, template in openspiel_settings.build_openspiel_job_templates(level).items():
+    for name, template in openspiel_settings.build_openspiel_job_templates().items():
         row = rows.get(f"template/{name}")
         if row is None:
             _create_setting_if_missing(client, f"template/{name}", template, by)
             continue
         stored = decode_response(row.value, Template)
-        extended = openspiel_settings.add_missing_parameters(name, stored, level)
+        extended = openspiel_settings.add_missing_parameters(name, stored)
         if extended != stored:
             value = msgspec.Raw(settings_codec.encode(extended).encode())
             try:
@@ -319,16 +287,6 @@ def _prepare_templates(client: Client, level: int, by: str) -> None:
                 latest_json = _read_latest_setting(client, row.name)
                 if not latest_json or decode_response(latest_json, Template) != extended:
                     raise
-
-
-def _list_game_warnings(facts: openspiel_rules.OpenSpielGameProperties, level: int) -> list[str]:
-    warnings = list(facts.warnings)
-    if facts.needs_corrections and level < OPENSPIEL_CORRECTIONS:
-        warnings.append(
-            f"OpenSpiel declares a wrong board or length for {facts.rules}, which is fully corrected only in a config "
-            f"that is created at feature level {OPENSPIEL_CORRECTIONS}; the cluster is at level {level}"
-        )
-    return warnings
 
 
 def _describe_nodes_without_extra(nodes: Iterable[Peer]) -> list[str]:
@@ -360,8 +318,26 @@ def _read_latest_setting(client: Client, name: str) -> str:
     return next((bytes(row.value).decode() for row in rows if row.name == name), "")
 
 
-def _equals_stored_config(stored: str, config: msgspec.Struct) -> bool:
-    return decode_response(stored, type(config)) == config
+def _satisfies_options(stored: GameConfig, wanted: GameConfig, given_sizes: dict[str, int]) -> bool:
+    """Return whether a config has the game, the kind of device and the sizes that the command asks for.
+
+    The other settings are not compared, because their defaults differ between releases.
+    """
+
+    def identify_game(config: GameConfig) -> tuple[object, ...]:
+        rules = config.initial.params.get(openspiel_settings.OPENSPIEL)
+        needs = config.training.stage.needs
+        return config.initial.template, rules, bool(needs and needs.gpus)
+
+    if SIMULATIONS.name in given_sizes and stored.selfplay.max_simulations:
+        return False  # The option asks for a fixed depth.
+    return identify_game(stored) == identify_game(wanted) and given_sizes.items() <= _read_sizes(stored).items()
+
+
+def _read_sizes(config: GameConfig) -> dict[str, int]:
+    params = {**config.selfplay.stage.params, **config.initial.params}
+    texts = {parameter.name: params.get(parameter.name, "") for parameter in _SIZES_BY_PATH.values()}
+    return {name: int(text) for name, text in texts.items() if text.isdecimal()}
 
 
 def _format_created_game(game: CreatedGame, change: ConfigChanged | None) -> Iterable[str]:

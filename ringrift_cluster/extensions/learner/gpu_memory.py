@@ -18,10 +18,8 @@ _SMALLEST_TRAINER = replace(GPU_NEEDS, ram_bytes=4 * GIB)
 
 def fit_ram_to_nodes(config: GameConfig, nodes: Iterable[Peer]) -> GameConfig:
     """Return a config whose jobs fit on the largest node with a GPU. Without such a node, nothing changes."""
-    return limit_ram(config, fit_training_ram_bytes(nodes, _SMALLEST_TRAINER, TRAINING_RAM_BYTES))
+    max_bytes = fit_training_ram_bytes(nodes, _SMALLEST_TRAINER, TRAINING_RAM_BYTES)
 
-
-def limit_ram(config: GameConfig, max_bytes: int) -> GameConfig:
     def limit_stage(stage: Stage) -> Stage:
         if stage.needs is None or not stage.needs.gpus:
             return stage

@@ -191,7 +191,6 @@ def test_a_game_outlasts_its_declared_length(wrapper: str, rules: str, opening: 
     end = finish_randomly(game, play_actions(game, *opening).take(np.zeros(30, np.int64)))
     assert end.ply.max() > declared
     assert (game.scores(end).max(1) == 1).all()
-    assert measure_game_properties(game.openspiel).needs_corrections
     # Stored models were trained with this scale of the move number.
     assert game.observe(play_actions(game, 1))[0, -3, 0, 0] == np.float16(1 / declared)
 

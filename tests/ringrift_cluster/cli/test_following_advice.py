@@ -36,7 +36,7 @@ from statemachine.commands.artifacts import AddHolder, DropHolder
 from statemachine.commands.jobs import ReleaseJob, ReportJob
 from statemachine.commands.peers import LeavePeer
 from statemachine.commands.work import AddWork, CancelWork
-from statemachine.feature_levels import BASE_LEVEL, INDEPENDENT_STAGES, MANUAL_PROMOTIONS, SUPPORTED_FEATURE_LEVEL
+from statemachine.feature_levels import BASE_LEVEL
 from statemachine.replica import CommittedProposal
 from statemachine.schema.peers import PeerStatus
 from statemachine.schema.work import OPEN_WORK, WorkStatus
@@ -216,10 +216,9 @@ def test_a_disabled_controller(operator: Operator, controller: str) -> None:
     operator.train_next_model()
 
 
-@pytest.mark.parametrize("controller", ["population", "promotion"])
-def test_a_disabled_controller_before_the_first_champion(connect: Connect, controller: str) -> None:
-    operator = connect(build_fleet_with_one_config(KEY, level=MANUAL_PROMOTIONS - 1))
-    operator.disable_controller(controller)
+def test_a_disabled_controller_before_the_first_champion(connect: Connect) -> None:
+    operator = connect(build_fleet_with_one_config(KEY))
+    operator.disable_controller("population")
     operator.run_rounds()
     advice = operator.read_overview().required_action
     assert re.findall(r"controller/\w+", advice)[0] in operator.run("settings list").split()
@@ -584,9 +583,8 @@ def test_a_restored_backup(staged: Operator, choice: str, monkeypatch: pytest.Mo
 # --- Bottlenecks ------------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("fleet_level", [INDEPENDENT_STAGES - 1, SUPPORTED_FEATURE_LEVEL])
-def test_lockstep_with_idle_machines(connect: Connect, fleet_level: int) -> None:
-    operator = connect(build_fleet_with_one_config(KEY, slots=16, level=fleet_level))
+def test_lockstep_with_idle_machines(connect: Connect) -> None:
+    operator = connect(build_fleet_with_one_config(KEY, slots=16))
     operator.train_next_model()
     bottleneck = operator.read_overview().bottleneck
     assert bottleneck.kind == "lockstep"

@@ -16,10 +16,9 @@ from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.work import AddWork
 from statemachine.entries import encode_entry
 from statemachine.errors import Done, Rejected
-from statemachine.feature_levels import BASE_LEVEL, LINE_FEATURES, SUPPORTED_FEATURE_LEVEL
+from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from statemachine.machine import StateMachine
 from statemachine.schema.jobs import Actual, Desired, Job
-from statemachine.settings import codec
 from statemachine.settings.game_configs import GameConfig
 from statemachine.settings.templates import Template
 from statemachine.types import Needs
@@ -33,15 +32,9 @@ PROGRAMS = {
 PROFILES = list(settings_profiles.Profile)
 
 
-def stages(
-    profile: settings_profiles.Profile, level: int = SUPPORTED_FEATURE_LEVEL
-) -> list[tuple[str, AddWork, Template]]:
+def stages(profile: settings_profiles.Profile) -> list[tuple[str, AddWork, Template]]:
     """Return one work item and its template for each stage of each config, as the policies would create them."""
-    # Decode the settings as a cluster does, because those of an earlier level have types without the later fields.
-    made = {
-        name: codec.decode_setting_json(name, codec.encode(value), level)
-        for name, value in settings_profiles.build_profile_settings(profile, level).items()
-    }
+    made = settings_profiles.build_profile_settings(profile)
     found = []
     for name, config in made.items():
         if not isinstance(config, GameConfig):
@@ -109,17 +102,6 @@ def test_every_program_understands_the_arguments_of_its_stage(
         read = vars(PROGRAMS[module]().parse_args(words[3:]))
         assert read["config"] == key
         assert str(read["seed"]) == work.params["seed"]
-
-
-@pytest.mark.parametrize("profile", PROFILES)
-@pytest.mark.parametrize("level", range(BASE_LEVEL, SUPPORTED_FEATURE_LEVEL + 1))
-def test_programs_get_no_option_that_nodes_of_the_cluster_may_not_know(
-    profile: settings_profiles.Profile, level: int, tmp_path: Path
-) -> None:
-    words = {word for _, work, template in stages(profile, level) for word in argv(work, template, tmp_path)}
-    new = {"--lines", "--policy-temperature"}
-    assert "--config" in words
-    assert words & new == (new if level >= LINE_FEATURES else set())
 
 
 def test_demo_trains_three_games_and_evaluates_with_at_least_100_games() -> None:

@@ -8,7 +8,6 @@ from msgspec.structs import replace
 from ringrift_cluster.projects.capabilities import ProjectCapabilities
 from ringrift_cluster.projects.pacing import choose_pacing
 from ringrift_cluster.projects.sizing import ProgramSpeed
-from statemachine.feature_levels import INDEPENDENT_STAGES, SUPPORTED_FEATURE_LEVEL
 from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage, Training
 
 STAGE = Stage("run")
@@ -17,9 +16,9 @@ WITH_FIXED_JOBS = replace(LOCKSTEP, training=Training(STAGE, pacing="independent
 MEASURED = ProjectCapabilities(speeds={"selfplay": ProgramSpeed(1, 1)})
 
 
-def choose(loop, capabilities=MEASURED, registered=None, level=SUPPORTED_FEATURE_LEVEL):
+def choose(loop, capabilities=MEASURED, registered=None):
     config = replace(LOCKSTEP, training=Training(STAGE, **loop.get("training", {})))
-    training = choose_pacing(config, loop, capabilities, registered, level).training
+    training = choose_pacing(config, loop, capabilities, registered).training
     return training.pacing, training.fixed_sizes
 
 
@@ -40,9 +39,9 @@ def test_the_project_file_decides_for_a_new_config(loop, expected):
     assert choose(loop) == expected
 
 
-def test_an_existing_config_and_an_older_cluster_stay_in_lockstep():
+def test_an_existing_config_stays_in_lockstep():
     loop = {"training": {"games_between": 9}}
-    assert choose(loop, registered=LOCKSTEP) == choose(loop, level=INDEPENDENT_STAGES - 1) == ("lockstep", ())
+    assert choose(loop, registered=LOCKSTEP) == ("lockstep", ())
     assert choose({"training": {"pacing": "independent"}}, registered=LOCKSTEP) == ("independent", ())
 
 

@@ -20,7 +20,6 @@ from ringrift_cluster.projects import manifest, setting_changes, wizard
 from ringrift_cluster.projects.manifest import BadProject
 from ringrift_cluster.projects.stage_trials import check_options_against_help, run_stage_trials
 from ringrift_cluster.protocol.settings import SettingView
-from statemachine.feature_levels import CODE_VERSIONS, SUPPORTED_FEATURE_LEVEL
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage, Step, Training
 from statemachine.settings.templates import Template
@@ -270,8 +269,8 @@ def test_every_shipped_template_can_be_placed() -> None:
 
 
 @pytest.fixture
-def voter(tmp_path: Path, level: int) -> Iterator[tuple[FakeVoter, str]]:
-    made = FakeVoter("a", tmp_path / "voter", level=level)
+def voter(tmp_path: Path) -> Iterator[tuple[FakeVoter, str]]:
+    made = FakeVoter("a", tmp_path / "voter")
     with serve_app(create_app(build_services(made, {"a": "http://127.0.0.1:1"}))) as url:
         yield made, url
 
@@ -321,15 +320,15 @@ def test_a_program_that_plays_no_baseline_gets_no_validation(checkout: Path, vot
     assert replica.machine.state.configs()["hex8_2p"].gate.baselines == ()
 
 
-@pytest.mark.parametrize("level", [CODE_VERSIONS - 1, SUPPORTED_FEATURE_LEVEL])
+@pytest.mark.parametrize("in_place", [True, False])
 def test_another_checkout_of_the_same_name_gets_templates_of_its_own(
-    checkout: Path, tmp_path: Path, voter: tuple[FakeVoter, str], level: int
+    checkout: Path, tmp_path: Path, voter: tuple[FakeVoter, str], in_place: bool
 ) -> None:
     replica, url = voter
     other = tmp_path / "other" / checkout.name
     shutil.copytree(checkout, other)
     (other / "init.py").write_text("import sys; open(sys.argv[1], 'w').write('another net')")
-    words = ("--python", sys.executable, "--no-gpus", "--no-try")
+    words = ("--python", sys.executable, "--no-gpus", "--no-try", *["--in-place"] * in_place)
     adopted(url, str(checkout), *words)
     for _ in range(2):
         adopted(url, str(other), *words, "--config", "square8_2p")
@@ -337,7 +336,7 @@ def test_another_checkout_of_the_same_name_gets_templates_of_its_own(
     state = replica.machine.state
     for key, where in (("hex8_2p", checkout), ("square8_2p", other)):
         template = state.template(state.configs()[key].selfplay.stage.template)
-        directory = state.project(template.project).checkout if level >= CODE_VERSIONS else template.tree
+        directory = template.tree if in_place else state.project(template.project).checkout
         assert directory == str(where)
     assert len([name for name in state.settings if name.startswith("template/")]) == 10
 
@@ -416,13 +415,12 @@ def test_a_new_step_leaves_the_others_as_somebody_has_set_them() -> None:
     assert msgspec.json.decode(grown.value, type=GameConfig).steps == (export, again, own)
 
 
-@pytest.mark.parametrize("level", [CODE_VERSIONS - 1])
 def test_the_templates_of_stages_that_work_are_set_when_another_one_fails(
     checkout: Path, voter: tuple[FakeVoter, str]
 ) -> None:
     replica, url = voter
     (checkout / "play.py").write_text("raise SystemExit('no board')")
-    said = adopted(url, str(checkout), "--python", sys.executable, code=1)
+    said = adopted(url, str(checkout), "--python", sys.executable, "--in-place", code=1)
     assert mentions(said, "checkout-selfplay")
     assert "no board" in said
     state = replica.machine.state

@@ -17,8 +17,6 @@ from ringrift_cluster.projects.passed_trials import PREFIX, TrialResultCache
 from ringrift_cluster.projects.sizing import ProgramSpeed
 from ringrift_cluster.projects.stage_trials import StageResult, run_stage_trials
 from ringrift_cluster.projects.trial_files import TrialOutputFile, build_output_warnings
-from statemachine.feature_levels import GAME_RECORDS, MULTIPLE_OUTPUT_INPUTS, SUPPORTED_FEATURE_LEVEL
-from statemachine.settings.templates import OutputRule, Template
 from tests.support.messages import mentions, raises_with
 
 SCRIPTS = {
@@ -78,7 +76,6 @@ def test_the_stages_are_ordered_and_the_last_one_must_produce_the_model(tmp_path
     programs = {stage.name: stage.program for stage in project.stages}
     assert [name for name, program in programs.items() if "model" in program.require_outputs] == ["initial", "quantize"]
     assert [name for name, program in programs.items() if program.state] == ["training"]
-    assert stage_layout.find_feature_requiring_level_4(programs, {})
     jsonschema_rs.validator_for(build_project_file_schema()).validate(tomllib.loads(FILE))
 
 
@@ -167,29 +164,16 @@ def test_chosen_sizes_neither_disable_nor_contradict_those_of_the_file(tmp_path:
     assert manifest.build_game_config(project, "go_2p").selfplay.job_ms == job_ms
 
 
-@pytest.mark.parametrize(
-    ("data", "kind", "stages"),
-    [("{data}", "records", []), ("{each:data}", "records", ["training"]), ("{data}", "games", ["evaluation"])],
-)
-def test_stages_that_differ_below_level_4_cause_a_warning(data: str, kind: str, stages: list[str]) -> None:
-    programs = dict.fromkeys(("initial", "selfplay", "shuffle"), Template(("program",)))
-    programs["training"] = Template(("train", data))
-    programs["evaluation"] = Template(("match",), outputs=(OutputRule("*", kind),))
-    warnings = "".join(stage_layout.build_feature_level_notes(programs, MULTIPLE_OUTPUT_INPUTS - 1, ()))
-    assert [name for name in programs if f"[{name}]" in warnings] == stages
-
-
-@pytest.mark.parametrize("level", [GAME_RECORDS - 1, SUPPORTED_FEATURE_LEVEL])
-def test_evaluation_games_get_one_note_that_fits_the_feature_level(tmp_path: Path, level: int) -> None:
+def test_evaluation_games_get_one_note(tmp_path: Path) -> None:
     project = load(tmp_path, FILE)
     programs = {stage.name: stage.program for stage in project.stages}
     outputs = {name: [TrialOutputFile("/games.pgn", "games")] if name == "evaluation" else [] for name in programs}
     notes = [
         *build_output_warnings(project, outputs),
-        *stage_layout.build_feature_level_notes(programs, level, ["games"]),
+        *stage_layout.iter_evaluation_notes(programs["evaluation"], ["games"]),
     ]
     (note,) = [note for note in notes if "[evaluation]" in note]
-    assert note.startswith("warning") == (level < GAME_RECORDS)
+    assert not note.startswith("warning")
 
 
 def test_trials_share_a_cache_and_a_trial_that_fills_it_is_timed_again(tmp_path: Path) -> None:

@@ -19,7 +19,6 @@ from ringrift_cluster.projects.manifest_tables import convert_toml_table_to_stru
 from ringrift_cluster.protocol.decoding import decode_setting
 from ringrift_cluster.protocol.setting_fields import change_field
 from ringrift_cluster.protocol.setting_units import format_setting_units
-from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from statemachine.settings import Timing
 from statemachine.settings.codec import encode_all_fields
 from statemachine.settings.templates import Template
@@ -62,7 +61,7 @@ def test_settings_and_project_files_convert_fields_but_not_parameters():
 
 
 def test_displayed_settings_parse_back_to_the_same_values():
-    settings = {"timing": Timing(grace_ms=60_001), **build_profile_settings(Profile.FLEET, SUPPORTED_FEATURE_LEVEL)}
+    settings = {"timing": Timing(grace_ms=60_001), **build_profile_settings(Profile.FLEET)}
     for name, value in settings.items():
         displayed = format_setting_units(name, json.loads(encode_all_fields(value)))
         assert decode_setting(name, json.dumps(displayed)) == value

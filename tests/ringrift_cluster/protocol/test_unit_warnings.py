@@ -15,7 +15,6 @@ from ringrift_cluster.config.unit_values import list_node_unit_values
 from ringrift_cluster.protocol.setting_fields import change_field
 from ringrift_cluster.protocol.unit_values import list_assigned_setting_values, list_unit_values
 from ringrift_cluster.protocol.unit_warnings import Dimension, UnitValue, find_doubt
-from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from statemachine.settings import Machine
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.cluster import Timing
@@ -122,7 +121,7 @@ def test_an_echo_parses_back_to_the_stored_amount():
 def test_no_default_gets_a_warning():
     settings = [kind() for name, kind in settings_codec.GROUPS.items() if name not in settings_codec.KEYED]
     for profile in settings_profiles.Profile:
-        settings += settings_profiles.build_profile_settings(profile, SUPPORTED_FEATURE_LEVEL).values()
+        settings += settings_profiles.build_profile_settings(profile).values()
     values = [value for entry in settings for value in list_unit_values(convert_to_plain_data(entry), type(entry))]
     node_defaults = {name: field.default for name, field in Settings.model_fields.items()}
     values += list_node_unit_values(node_defaults, load_node_settings({}))

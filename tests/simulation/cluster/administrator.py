@@ -151,9 +151,8 @@ class Administrator:
             if machine.is_reachable and name in world.state.peers and world.state.peers[name].orphans:
                 for digest, metadata in machine.disk.orphans.items():
                     copies[digest][name] = OrphanedCopy(digest, world.get_file_size(digest), 0, metadata)
-        level = world.state.cluster.feature_level
-        files = orphan_survey.select_files_to_register(map(orphan_survey.merge_orphan_copies, copies.values()), level)
-        commands = orphan_survey.build_registration_commands(files, level)
+        files = orphan_survey.select_files_to_register(map(orphan_survey.merge_orphan_copies, copies.values()))
+        commands = orphan_survey.build_registration_commands(files)
         for command in commands:
             world.cluster.apply(command)
         for command in commands:

@@ -22,12 +22,12 @@ from statemachine.commands.jobs import FailJob
 from statemachine.commands.origins import Purpose
 from statemachine.commands.work import AddWork
 from statemachine.errors import Code
-from statemachine.feature_levels import AUTOMATIC_DEPTH, BOUNDED_DEPTH
+from statemachine.feature_levels import AUTOMATIC_DEPTH
 from statemachine.jobs.hung_jobs import explain_if_hung
 from statemachine.schema.figures import speed_key
 from statemachine.schema.work import WorkStatus
 from statemachine.settings import Timing
-from statemachine.settings.game_configs import GameConfig, SizeName, Stage
+from statemachine.settings.game_configs import MAX_SIMULATIONS, GameConfig, SizeName, Stage
 from statemachine.settings.search_depth import (
     DEPTH_PATH,
     apply_depth,
@@ -104,8 +104,8 @@ def test_a_schedule_or_lockstep_keeps_the_depth() -> None:
 
 
 def test_the_default_range_is_one_that_the_program_accepts() -> None:
-    assert choose_default_max_depth(1_000, BOUNDED_DEPTH - 1) == learner_parameters.SIMULATIONS.maximum
-    assert [choose_default_max_depth(depth, BOUNDED_DEPTH) for depth in (4, 8, 64, 1_000)] == [128, 256, 256, 1_000]
+    assert learner_parameters.SIMULATIONS.maximum == MAX_SIMULATIONS
+    assert [choose_default_max_depth(depth) for depth in (4, 8, 64, 1_000)] == [128, 256, 256, 1_000]
 
 
 def test_only_an_automatic_depth_needs_its_feature_level() -> None:

@@ -19,7 +19,6 @@ from ringrift_cluster.cli.commands.projects.registration_trials import (
 )
 from ringrift_cluster.cli.commands.projects.trial_output import start_trial_progress_printer
 from ringrift_cluster.cli.commands.projects.versions import publish_code_version
-from ringrift_cluster.cli.core.checks import fetch_feature_level
 from ringrift_cluster.cli.render.output import print_text, print_warnings
 from ringrift_cluster.cli.render.unit_values import format_unit_value, warn_about_unit_values
 from ringrift_cluster.client import Client
@@ -43,23 +42,11 @@ from ringrift_cluster.projects.manifest import BadProject, Project
 from ringrift_cluster.projects.pacing import choose_pacing
 from ringrift_cluster.projects.stage_trials import StageResult
 from ringrift_cluster.protocol.models import ModelFilter
-from ringrift_cluster.protocol.problems import format_feature_level_requirement
 from ringrift_cluster.protocol.settings import SettingView
 from ringrift_cluster.protocol.unit_warnings import Dimension
 from ringrift_cluster.protocol.wire import decode_response
-from statemachine.feature_levels import (
-    ALL_PROJECT_SETTINGS,
-    CHAINED_WORK,
-    CODE_VERSIONS,
-    CONFIG_CONTROLS,
-    EXTENDED_PROJECTS,
-    MODEL_BUILDS,
-    STDIO_FILES,
-    STOP_TARGETS,
-)
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.game_configs import GameConfig
-from statemachine.versioned_structs import convert_to_feature_level
 
 
 class ProjectRegistration:
@@ -79,33 +66,12 @@ class ProjectRegistration:
         """Read the project and the cluster settings. Raises BadProject."""
         self._client = client
         self._given_python = python
-        self._level = fetch_feature_level(client)
-        if self._level < ALL_PROJECT_SETTINGS:
-            not_uploaded = ", and the project's files are not uploaded" if self._level < CODE_VERSIONS else ""
-            print_text(
-                f"ringrift-node: the cluster is at feature level {self._level}, so settings that need a higher level"
-                f" are omitted{not_uploaded}. Run `ringrift-node cluster feature-level {self._level + 1}`"
-                " and run this command again to apply them.",
-                err=True,
-            )
         self._current_settings = {row.name: row for row in client.settings().settings if row.version}
         self._cluster_gpus = client.gpus()
         project = manifest.load_project(checkout, python, gpus is not False)
         self._name = name or setting_changes.choose_project_name(self._current_settings, project.checkout)
         if gpus is None and not self._should_use_gpus(project):
             project = manifest.load_project(checkout, python, gpus=False)
-        programs = {stage.name: stage.program for stage in project.stages}
-        if self._level < EXTENDED_PROJECTS:
-            feature = stage_layout.find_feature_requiring_level_4(programs, project.loop.get("gate", {}))
-            if feature:
-                advice = "raise the level with `ringrift-node cluster feature-level`"
-                raise BadProject(f"{feature} requires feature level {EXTENDED_PROJECTS}; {advice}")
-        if project.build.model and self._level < MODEL_BUILDS:
-            raise BadProject(f"`model` in [build] {format_feature_level_requirement(MODEL_BUILDS, self._level)}")
-        if self._level < STOP_TARGETS and any(program.stop_target == "main" for program in programs.values()):
-            raise BadProject(f'`stop_target = "main"` {format_feature_level_requirement(STOP_TARGETS, self._level)}')
-        if self._level < STDIO_FILES and any(program.stdio != "auto" for program in programs.values()):
-            raise BadProject(f"`stdio` {format_feature_level_requirement(STDIO_FILES, self._level)}")
         self.keys = tuple(configs or project.configs)
         self._check_owners(project.checkout, may_take_over=may_take_over)
         identity = str(project.checkout), self._name
@@ -117,7 +83,7 @@ class ProjectRegistration:
         )
         project = manifest.make_template_names_unique(project, self._foreign_templates, first_checkout)
         project = self._keep_template_names(project)
-        self.project = stop_targets.apply_stop_targets(project, self._current_settings, self._level)
+        self.project = stop_targets.apply_stop_targets(project, self._current_settings)
         self.configs = {key: self._build_config(self.project, key) for key in self.keys}
         for key, value in self.configs.items():
             _reject_config_with_incompatible_models(client, self._current_settings.get(f"config/{key}"), key, value)
@@ -164,9 +130,7 @@ class ProjectRegistration:
             print_text(warning, err=True)
 
     def pack_project_files(self, place: Path, *, quiet: bool, dry_run: bool) -> Project:
-        """Pack the project if the cluster supports code distribution, and return it as the nodes will unpack it."""
-        if self._level < CODE_VERSIONS:
-            return self.project
+        """Pack the project, and return it as the nodes will unpack it."""
         self.project = replace(self.project, cluster_project_name=self._name)
         with start_trial_progress_printer(quiet=quiet or dry_run) as observer:
             observer.on_extra_trial_started("project", "the packed files and their build")
@@ -221,17 +185,13 @@ class ProjectRegistration:
             self.configs[key] = self._build_config(fitted_project, key)
         for key, config in self.configs.items():
             loop, previous = self.project.loop, previous_configs[key]
-            self.configs[key] = choose_pacing(config, loop, capabilities.get(key), previous, self._level)
+            self.configs[key] = choose_pacing(config, loop, capabilities.get(key), previous)
         notes = list(dict.fromkeys(note for entry in capabilities.values() for note in entry.notes))
         programs = {stage.name: stage.program for stage in self.project.stages}
         evaluations = (stage for trial_group in trials for stage in trial_group.stages if stage.stage == "evaluation")
         evaluation_kinds = {file.kind for stage in evaluations for file in stage.outputs}
-        notes += stage_layout.build_feature_level_notes(programs, self._level, evaluation_kinds)
-        notes += stop_targets.iter_stop_target_notes(self.project, self._level)
-        for stage in self.project.stages:
-            notes += stage_layout.iter_unsupported_placeholder_warnings(
-                stage.name, stage.program, stage.params, self._level
-            )
+        notes += stage_layout.iter_evaluation_notes(programs["evaluation"], evaluation_kinds)
+        notes += stop_targets.iter_stop_target_notes(self.project)
         return notes + [f"{key}: {sizing.summarize_pipeline_sizes(entry)}" for key, entry in self.configs.items()]
 
     def _apply_listed_baselines(self, capabilities: ProjectCapabilities) -> ProjectCapabilities:
@@ -262,10 +222,8 @@ class ProjectRegistration:
         latest_configs = {row.name: row for row in self._client.settings().settings if row.name.startswith("config/")}
         current_settings = self._current_settings | latest_configs
         for key, config in self.configs.items():
-            self.configs[key] = setting_changes.choose_job_replacement(current_settings, key, config, self._level)
-        new_settings = _build_project_settings(
-            self.project, self._given_python, self.configs, current_settings, self._level
-        )
+            self.configs[key] = setting_changes.choose_job_replacement(current_settings, key, config)
+        new_settings = _build_project_settings(self.project, self._given_python, self.configs, current_settings)
         new_settings = {
             name: value
             for name, value in new_settings.items()
@@ -300,7 +258,7 @@ class ProjectRegistration:
         if packed and succeeded:
             publish_code_version(self._client, self.project, packed, current_settings)
             notes = notes + code_versions.build_version_notes(self.project, packed)
-        initial_models = upload_initial_models(self._client, self.project, trials, self._level) if succeeded else {}
+        initial_models = upload_initial_models(self._client, self.project, trials) if succeeded else {}
         for name in written:
             outcome = self._client.change_setting(
                 name,
@@ -338,8 +296,6 @@ class ProjectRegistration:
 
         Writing a setting is not enough, because an override applies again whenever it equals the stored value.
         """
-        if self._level < CONFIG_CONTROLS:
-            return
         for key in self.keys:
             if f"config/{key}" in stored_configs:
                 self._client.config_set(key, {}, clear_overrides=True, by="adopt")
@@ -348,8 +304,6 @@ class ProjectRegistration:
         self, new_settings: dict[str, msgspec.Raw], stored_configs: setting_changes.Settings
     ) -> dict[str, MergedConfig]:
         """Return the project's existing configs with the values from `configs set`, by setting name."""
-        if self._level < CONFIG_CONTROLS:
-            return {}
         merged_configs = {}
         for view in self._client.configs().configs:
             name = f"config/{view.config}"
@@ -396,30 +350,22 @@ def _build_project_settings(
     python: str,
     configs: dict[str, GameConfig],
     current_settings: setting_changes.Settings,
-    level: int,
 ) -> dict[str, msgspec.Raw]:
-    """Return the settings for a project: stage templates, the other templates of a known project, and game configs.
-
-    Below feature level 3, fields that were added in level 3 are omitted. Level 2 fields are required and always
-    included, so a cluster at level 1 asks the user to raise the level.
-    """
+    """Return the settings for a project: stage templates, the other templates of a known project, and game configs."""
     templates = {stage.template: stage.program for stage in project.stages}
     if not (project.checkout / manifest.FILE).is_file():
         shipped_names = sorted(path.stem for path in manifest.TEMPLATES.glob("*.json"))
         templates = {
             name: replace(
                 manifest.bind_template_to_checkout(manifest.load_builtin_template(name), project.checkout, python),
-                stop_target=stop_targets.choose_stop_target(name, name, current_settings, level),
+                stop_target=stop_targets.choose_stop_target(name, name, current_settings),
             )
             for name in shipped_names
         } | templates
     values = {f"template/{name}": value for name, value in templates.items()}
     values = {name: code_versions.bind_template_to_code_version(value, project) for name, value in values.items()}
     settings = {**values, **{f"config/{key}": value for key, value in configs.items()}}
-    supported_settings = {
-        name: convert_to_feature_level(value, max(level, CHAINED_WORK)) for name, value in settings.items()
-    }
-    return {name: msgspec.Raw(settings_codec.encode(value).encode()) for name, value in supported_settings.items()}
+    return {name: msgspec.Raw(settings_codec.encode(value).encode()) for name, value in settings.items()}
 
 
 def _reject_config_with_incompatible_models(

@@ -110,7 +110,7 @@ def _is_first_job_expected(client: Client, key: str) -> bool:
         return False
     try:
         configs = client.overview().configs
-    except ClientError:  # The node is overloaded or runs an earlier release.
+    except ClientError:  # The node is overloaded.
         return True
     return not any(row.config == key and (row.state is ConfigState.PAUSED or row.games) for row in configs)
 

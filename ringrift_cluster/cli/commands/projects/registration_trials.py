@@ -27,7 +27,6 @@ from ringrift_cluster.projects.capabilities import ProjectCapabilities, ProjectC
 from ringrift_cluster.projects.manifest import BadProject, Project
 from ringrift_cluster.projects.stage_trials import StageResult
 from ringrift_cluster.protocol.models import ModelFilter
-from statemachine.feature_levels import INITIAL_MODEL_UPLOADS
 from statemachine.settings.game_configs import GameConfig
 
 
@@ -116,9 +115,7 @@ def _run_trials_with_shared_cache(
             return
 
 
-def upload_initial_models(
-    client: Client, project: Project, trials: list[TrialResultsForPlayerCount], feature_level: int
-) -> dict[str, str]:
+def upload_initial_models(client: Client, project: Project, trials: list[TrialResultsForPlayerCount]) -> dict[str, str]:
     """Upload each trial's initial model for configs that have no champion, so that no job has to create another."""
     model_files = {
         trial_group.keys[0]: stage
@@ -126,14 +123,13 @@ def upload_initial_models(
         for stage in trial_group.stages
         if stage.stage == "initial" and stage.file
     }
-    is_initial = feature_level >= INITIAL_MODEL_UPLOADS
     digests = {}
     for key, stage in model_files.items():
         if not _should_trial_model_become_champion(client, project, key):
             continue
         model_file = _pack_model_if_directory(stage)
         try:
-            digests[key] = client.upload(model_file, kind="model", config=key, initial=is_initial)
+            digests[key] = client.upload(model_file, kind="model", config=key, initial=True)
         except Conflict:
             # A new file conflicts only with a deleted config, which accepts no file until it exists again. A job then
             # creates its first model.

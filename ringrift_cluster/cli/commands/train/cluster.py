@@ -36,7 +36,6 @@ from ringrift_cluster.node.local_node import (
     find_local_voter,
 )
 from ringrift_cluster.raft.data_dir import DataDir, is_node_running
-from statemachine.feature_levels import BASE_LEVEL
 
 LOG_FILE, START_LOCK_FILE = "node.log", "start.lock"
 DEFAULT_NODE = parse_member(DEFAULT_API.removeprefix("http://"))
@@ -243,15 +242,14 @@ class LocalNode:
         raise fail(f"the local node {ending}: {cause}its log is {self.plan.log_path}.", EXIT_UNAVAILABLE)
 
     def wait_until_ready(self) -> None:
-        """Wait until the cluster has its feature level, and the node has reported its resources."""
+        """Wait until the cluster is ready, and the node has reported its resources."""
         deadline_s = time.monotonic() + START_TIMEOUT_S
         with show_progress("starting a local node"), Client(self.plan.url, retry_s=0) as client:
             while time.monotonic() < deadline_s:
                 self.exit_if_stopped()
                 with suppress(ClientError):
                     status = client.status()
-                    is_raised = status.feature_level > BASE_LEVEL or not self.plan.is_new
-                    if status.ready and status.leader_id and status.alive_peers and is_raised:
+                    if status.ready and status.leader_id and status.alive_peers:
                         return
                 time.sleep(POLL_INTERVAL_S)  # A starting node cannot notify this process.
         raise fail(

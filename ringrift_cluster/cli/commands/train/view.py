@@ -8,7 +8,6 @@ from collections.abc import Callable, Iterator, Sequence
 
 from executors.text.plurals import format_count
 from ringrift_cluster.cli.commands.events import format_event_line
-from ringrift_cluster.cli.core.older_nodes import add_alerts_of_older_node
 from ringrift_cluster.cli.core.work_names import replace_ids_with_names
 from ringrift_cluster.cli.render.format import escape_to_one_line
 from ringrift_cluster.cli.render.live_area import can_redraw
@@ -76,7 +75,7 @@ class TrainingView:
                 print_timed_line(sentence, EVENT_STYLES.get(event.kind, Style.PLAIN))
 
     def _print_new_alerts(self) -> None:
-        status = add_alerts_of_older_node(self._client, self._client.status())
+        status = self._client.status()
         # One alert covers many occurrences, and its sentence changes with their numbers and ages.
         alerts = (alert for alert in status.alarms if not self._is_about_other_config(alert))
         # A node that `train` has just started is degraded until its agent has joined.

@@ -81,9 +81,9 @@ def test_auto_restores_the_range(cluster: Cluster) -> None:
 
 def test_an_existing_config_keeps_its_depth_until_it_is_set_to_auto(cluster: Cluster) -> None:
     config = cluster.get_config()
-    facts, level = measure_game_properties(HEX[1]), AUTOMATIC_DEPTH - 1
-    sizes = openspiel_settings.choose_default_hyperparameters(facts, level=level)
-    old_config = openspiel_settings.build_openspiel_game_config(facts, sizes, level=level)
+    facts = measure_game_properties(HEX[1])
+    sizes = openspiel_settings.choose_default_hyperparameters(facts)
+    old_config = openspiel_settings.build_openspiel_game_config(facts, sizes, has_fixed_depth=True)
     cluster.voter.commit_commands(change_setting("config/old", replace(old_config, network=config.network)))
     for key, depth in (("old", 8), ("hex", 64)):
         assert read_search(cluster, key)[0] == depth

@@ -9,19 +9,18 @@ from typing import Any
 
 import pytest
 
-from executors.game_rules.openspiel_rules import measure_game_properties
 from executors.game_rules.trial_reports import TrialReport
 from ringrift_cluster.api.app import create_app
 from ringrift_cluster.cli.app import app
 from ringrift_cluster.cli.core.exit_codes import EXIT_REFUSED, EXIT_USAGE
-from ringrift_cluster.extensions.learner import game_trials, openspiel_settings
+from ringrift_cluster.extensions.learner import game_trials
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.peers import JoinPeer, RecordHeartbeats
-from statemachine.feature_levels import LEARNER_TUNING, SUPPORTED_FEATURE_LEVEL
-from statemachine.settings import codec as settings_codec
+from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from statemachine.settings.game_configs import GameConfig
 from statemachine.types import Beat, PeerFacts
 from tests.ringrift_cluster.cli.calls import runner
+from tests.ringrift_cluster.extensions.learner.stored_settings import STORE_OLD_CONFIG
 from tests.support.fake_voters import FakeVoter, build_services
 from tests.support.http_server import serve_app
 
@@ -189,11 +188,7 @@ def test_the_gate_plays_with_the_engine_that_its_harness_names(cluster: Cluster,
 
 
 def test_only_a_new_config_gets_the_current_recipe(cluster: Cluster) -> None:
-    facts = measure_game_properties("hex(board_size=3)")
-    earlier_level = LEARNER_TUNING - 1
-    sizes = openspiel_settings.choose_default_hyperparameters(facts, level=earlier_level)
-    earlier_config = openspiel_settings.build_openspiel_game_config(facts, sizes, level=earlier_level)
-    cluster.voter.commit_commands(ChangeSetting("config/old", settings_codec.encode(earlier_config)))
+    cluster.voter.commit_commands(STORE_OLD_CONFIG)
     names = ("score_span", "policy_temperature", "window_growth_percent", "learning_rate")
     entries = {key: [cluster.run("configs", "get", key, name) for name in names] for key in ("old", "hex")}
     recipes = {key: [entry["scheduled_text"] or entry["text"] for entry in entries[key]] for key in entries}

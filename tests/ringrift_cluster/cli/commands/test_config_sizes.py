@@ -11,7 +11,6 @@ from ringrift_cluster.controllers.sizing.bounds import Bound
 from statemachine.commands.artifacts import RegisterArtifact
 from statemachine.commands.configs import ResizeConfig
 from statemachine.commands.models import PromoteModel
-from statemachine.feature_levels import INDEPENDENT_STAGES, SUPPORTED_FEATURE_LEVEL
 from statemachine.settings import codec
 from statemachine.settings.branches import build_branch_config
 from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage, Training
@@ -112,17 +111,14 @@ def test_a_limit_on_candidates_warns_that_it_has_no_effect(cli):
     assert json.loads(cli("configs", "set", "othello", SWITCH, "max_candidates=3", "--json"))["warnings"]
 
 
-@pytest.mark.parametrize("level", [INDEPENDENT_STAGES - 1, SUPPORTED_FEATURE_LEVEL])
-def test_status_names_the_command_for_a_config_that_leaves_machines_idle(cli, voter, state, level):
+def test_status_names_the_command_for_a_config_that_leaves_machines_idle(cli, voter, state):
     model = digest_of("first")
     voter.commit_commands(join_node("big", slots=16), RegisterArtifact(model, 9, "model", "othello", "big"))
     voter.commit_commands(PromoteModel("othello", model, "", Evidence("initial")))
     for output in (cli("status"), cli("configs", "show", "othello")):
         assert SWITCH in output
-        assert ("feature-level" in output) is (level < INDEPENDENT_STAGES)
-    if level >= INDEPENDENT_STAGES:
-        set_values(cli, SWITCH)
-        assert SWITCH not in cli("status")
+    set_values(cli, SWITCH)
+    assert SWITCH not in cli("status")
 
 
 def test_each_automatic_size_is_shown_with_its_reason(cli, state):

@@ -13,7 +13,6 @@ from ringrift_cluster.client import Client, Conflict
 from ringrift_cluster.diagnostics.gate_limits import build_low_gating_game_limit_warning
 from statemachine.commands.branches import BranchSpec, StartBranches
 from statemachine.commands.configs import LimitKind, PauseConfigAtLimit
-from statemachine.feature_levels import CONFIG_CONTROLS
 from statemachine.settings import Machine
 from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage, Training
 from statemachine.settings.templates import Template
@@ -265,27 +264,6 @@ def test_a_copy_plays_the_same_game_and_never_replaces_a_config(cli, state):
     params = state.config("long").training.stage.params
     assert (params["epochs"], params["config"]) == ("9", "othello")
     assert state.config_controls["long"].limits[0].amount == 8 * 3_600_000
-
-
-@pytest.mark.parametrize("level", [CONFIG_CONTROLS - 1])
-def test_an_older_cluster_sets_values_but_refuses_pauses_and_limits(cli, voter):
-    voter.commit_commands(change_setting("config/othello", CONFIG))
-    set_values(cli, "epochs=5", "enabled=false")
-    for words in (["pause", "othello"], ["configs", "set", "othello", "epochs=6", "pause_after=1h"]):
-        assert mentions(cli(*words, code=1), CONFIG_CONTROLS, CONFIG_CONTROLS - 1)
-    cli("resume", "othello")
-    config = voter.machine.state.config("othello")
-    assert (config.enabled, config.training.stage.params["epochs"]) == (True, "5")
-    assert not voter.machine.state.config_controls
-
-
-@pytest.mark.parametrize("level", [CONFIG_CONTROLS - 1])
-def test_an_older_cluster_warns_that_it_has_no_overrides_to_clear(voter, url):
-    voter.commit_commands(change_setting("config/othello", CONFIG))
-    with Client(url) as client:
-        result = client.config_set("othello", {"epochs": 5}, clear_overrides=True)
-    assert any(mentions(warning, CONFIG_CONTROLS, CONFIG_CONTROLS - 1) for warning in result.warnings)
-    assert voter.machine.state.configs()["othello"].training.stage.params["epochs"] == "5"
 
 
 def test_a_project_update_warns_of_an_edit_that_a_set_value_overrides(cli, tmp_path):

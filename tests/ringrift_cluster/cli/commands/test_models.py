@@ -8,15 +8,12 @@ import re
 from pathlib import Path
 from typing import Any
 
-import pytest
-
 from ringrift_cluster.cli.render.lineage import build_code_version_labels
 from statemachine.commands.artifacts import DropHolder, ForgetArtifact
-from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.jobs import CompleteJob
 from statemachine.commands.peers import JoinPeer
 from statemachine.commands.work import AddWork, CancelWork, ClaimWork
-from statemachine.feature_levels import GAME_IMPORTS, SUPPORTED_FEATURE_LEVEL
+from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from statemachine.types import Input, Output, PeerFacts
 from tests.support.fake_voters import FakeVoter
 from tests.support.messages import mentions
@@ -88,7 +85,6 @@ def seed_configs_with_own_trainer(cli: Any) -> None:
     cli("settings", "change", "template/training", 'argv=["train", "{init}"]')
 
 
-@pytest.mark.parametrize("level", [GAME_IMPORTS - 1])
 def test_games_that_a_team_has_count_for_the_training_of_their_config(
     cli: Any, voter: FakeVoter, tmp_path: Path
 ) -> None:
@@ -98,8 +94,7 @@ def test_games_that_a_team_has_count_for_the_training_of_their_config(
     words = ("games", "add", "hex8_2p", str(old), str(odd), str(tmp_path / "none"))
     assert "hex8_2p" in cli(*words, code=5)
     seed_configs_with_own_trainer(cli)
-    assert mentions(cli(*words, code=1), GAME_IMPORTS, GAME_IMPORTS - 1)
-    voter.commit_commands(STORING_VOTER, RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL))
+    voter.commit_commands(STORING_VOTER)
     said = cli(*words)
     assert re.search(r"old.jsonl +2 .*\b1\b", said)
     assert re.search(r"odd +0 .*--games", said)

@@ -16,7 +16,6 @@ from ringrift_cluster.cli.core.exit_codes import EXIT_REFUSED
 from ringrift_cluster.client import Client, Unavailable
 from ringrift_cluster.protocol.problems import Problem
 from ringrift_cluster.protocol.voters import VoterList, VoterRow
-from statemachine.errors import Code
 from statemachine.replica import ReplicaStatus
 from tests.ringrift_cluster.cli.calls import runner
 from tests.support.node_processes import free_ports
@@ -144,21 +143,6 @@ def test_a_voter_that_still_replicates_does_not_count_once_it_is_stopping(
     del statuses["b"]
     cli("nodes", command, "a", code=EXIT_REFUSED)
     assert not requests
-
-
-def test_the_list_of_voters_decides_if_the_node_has_no_quorum_route(
-    cli: Any, requests: list[Any], monkeypatch: pytest.MonkeyPatch
-) -> None:
-    async def report_missing_route(call: Any) -> None:
-        raise Problem(Code.NOT_FOUND, "no such route")
-
-    monkeypatch.setattr(quorum, "query_voter_statuses", report_missing_route)
-    monkeypatch.setattr(node_shutdown, "QUORUM_WAIT_S", 0.0)
-    monkeypatch.setattr(Client, "voters", lambda client: build_voter_list([UP, DOWN]))
-    cli("nodes", "restart", "a", code=EXIT_REFUSED)
-    monkeypatch.setattr(Client, "voters", lambda client: build_voter_list([UP, UP]))
-    cli("nodes", "restart", "a")
-    assert len(requests) == 1
 
 
 def test_a_node_reports_that_it_is_stopping(server: tuple[Services, str], monkeypatch: pytest.MonkeyPatch) -> None:

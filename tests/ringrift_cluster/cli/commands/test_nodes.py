@@ -7,7 +7,6 @@ from collections.abc import Iterable
 from typing import Any, cast
 
 import click
-import msgspec
 import pytest
 from msgspec.structs import replace
 
@@ -15,7 +14,7 @@ from ringrift_cluster.api import examples
 from ringrift_cluster.cli.core.durations import parse_duration_seconds
 from ringrift_cluster.client import Client, Problem, Unavailable
 from ringrift_cluster.fleet.drain import OVERDUE_S, STALLED_S, DrainProgress, watch_drain
-from ringrift_cluster.protocol.peers import PeerView, Removal
+from ringrift_cluster.protocol.peers import PeerView
 from statemachine.artifacts.last_copies import LastCopySummary
 from statemachine.commands.artifacts import AddHolder, RegisterArtifact
 from statemachine.commands.peers import JoinPeer, LeavePeer
@@ -164,7 +163,3 @@ def test_a_node_is_retired_once_its_files_are_copied(cli: Any, stopped: FakeVote
     )
     cli("nodes", "retire", "gpu-1")
     assert stopped.machine.state.artifacts[MODEL].holders == ("b",)
-
-
-def test_an_ordinary_removal_has_no_field_that_older_nodes_reject() -> None:
-    assert "force" not in msgspec.to_builtins(Removal(node_id="a", reason="old"))

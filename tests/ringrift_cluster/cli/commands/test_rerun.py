@@ -20,7 +20,7 @@ from statemachine.commands.checkpoints import CheckpointContents, ReportResume
 from statemachine.commands.jobs import FailJob, SaveCheckpoint
 from statemachine.commands.peers import JoinPeer
 from statemachine.commands.work import AddWork, PlaceWork
-from statemachine.feature_levels import CLEARED_FAILURES, SUPPORTED_FEATURE_LEVEL
+from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from statemachine.settings.projects import ProjectVersions
 from statemachine.settings.templates import Template
 from statemachine.types import Gpu, Input, Needs, PeerFacts
@@ -212,10 +212,8 @@ def test_a_pause_with_pending_work_is_one_alert(cli, voter):
     assert mentions(cli("status", "--check", code=1), "1 alert")
 
 
-@pytest.mark.parametrize("level", [CLEARED_FAILURES - 1])
-def test_a_dismissal_needs_one_known_target_and_feature_level_5(cli, url):
+def test_a_dismissal_needs_one_known_target(cli, url):
     for selection in ((), ("t", "--all"), ("--all", "--type", "training")):
         cli("jobs", "dismiss", *selection, code=2)
-    assert str(CLEARED_FAILURES) in cli("jobs", "dismiss", "--all", code=1)
     with Client(url) as client, pytest.raises(Invalid, match="work_id"):
         client.work_dismiss()

@@ -22,7 +22,6 @@ from ringrift_cluster.client import Client, Invalid, NewCommand, NotFound, Probl
 from statemachine.commands import Command
 from statemachine.commands.jobs import CompleteJob, FailJob, ReportJob
 from statemachine.commands.work import AddWork, PlaceWork, RetryWork, RunCommand
-from statemachine.feature_levels import COMMAND_BATCHES, COMMAND_RUNS, SUPPORTED_FEATURE_LEVEL
 from statemachine.types import Needs, Scope
 from tests.ringrift_cluster.cli.calls import runner
 from tests.support.fake_voters import FakeVoter
@@ -113,7 +112,6 @@ def test_detach_prints_the_id_and_stores_the_options(voter: FakeVoter, url: str)
     assert httpx.get(f"{url}/work/r").json()["work"]["command"]["env"] == {"A": "b=c"}
 
 
-@pytest.mark.parametrize("level", [COMMAND_BATCHES - 1, SUPPORTED_FEATURE_LEVEL])
 def test_only_the_first_command_of_a_batch_is_urgent_in_every_client(voter: FakeVoter, url: str):
     for options in ("--id first", "--id second", "--id explicit --priority 1000", "--id first", "--id second"):
         assert invoke(url, "--detach", *options.split(), "prog").exit_code == 0
@@ -133,14 +131,6 @@ def test_bad_requests_queue_nothing(voter: FakeVoter, url: str):
         for argv, env in ((("",), {}), (("a\0",), {}), (("a",), {"A=": ""}), (("a",), {"CUDA_VISIBLE_DEVICES": "0"})):
             with pytest.raises(Invalid):
                 client.run_command(NewCommand(argv, env=env))
-    assert not voter.machine.state.work
-
-
-@pytest.mark.parametrize("level", [COMMAND_RUNS - 1])
-def test_a_lower_feature_level_refuses(voter: FakeVoter, url: str):
-    result = invoke(url, "prog")
-    assert result.exit_code == 125
-    assert mentions(result.output, f"{COMMAND_RUNS}")
     assert not voter.machine.state.work
 
 

@@ -10,12 +10,11 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from ringrift_cluster.client import Client
 from ringrift_cluster.extensions.autoscaler.runner import DISABLED_MESSAGE
-from statemachine.commands.cluster import ChangeSetting, RaiseFeatureLevel
+from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.peers import JoinPeer
 from statemachine.commands.work import AddWork, PlaceWork
-from statemachine.feature_levels import BASE_LEVEL, PRICE_HISTORY, SUPPORTED_FEATURE_LEVEL
+from statemachine.feature_levels import BASE_LEVEL, SUPPORTED_FEATURE_LEVEL
 from statemachine.types import Gpu, Needs, PeerFacts
 from tests.support.fake_voters import FakeVoter
 from tests.support.messages import mentions
@@ -120,33 +119,17 @@ def test_a_setting_can_be_set_to_what_get_printed(cli: Any, voter: FakeVoter, tm
     assert voter.machine.state.template("probe") == replace(before, argv=("other",))
 
 
-@pytest.mark.parametrize("level", [PRICE_HISTORY - 1])
-def test_a_price_can_be_set_for_a_node_that_is_not_in_the_inventory(cli: Any, voter: FakeVoter) -> None:
+def test_a_price_can_be_set_for_a_node_that_is_not_in_the_inventory(cli: Any) -> None:
     def price_after(field: str) -> float | None:
         cli("settings", "change", "machine/gpu-1", field)
         machine = json.loads(cli("settings", "show", "machine/gpu-1", "--json"))["value"]
         return float(machine["price_per_hour"]) * 100 if "price_per_hour" in machine else machine["cents"]
 
     assert price_after("cents=200") == 200
-    assert str(PRICE_HISTORY) in cli("settings", "change", "machine/gpu-1", "cents=38.5", code=1)
-    voter.commit_commands(RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL))
+    cli("settings", "change", "machine/gpu-1", "cents=cheap", code=2)
     fields = ("cents=38.5", "cents=7", "price_per_hour=0.005", "price_per_hour=2", "cents=null")
     assert [price_after(field) for field in fields] == [38.5, 7, 0.5, 200, None]
     cli("settings", "change", "machine/gpu-2", "cents=1", code=5)
-
-
-@pytest.mark.parametrize("level", [PRICE_HISTORY - 1])
-def test_whole_cents_are_sent_in_the_form_of_feature_level_3(cli: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    sent, change_setting = [], Client.change_setting
-
-    def record(client: Client, name: str, value: Any, **options: Any) -> Any:
-        sent.append(value)
-        return change_setting(client, name, value, **options)
-
-    monkeypatch.setattr(Client, "change_setting", record)
-    cli("settings", "change", "machine/gpu-1", "price_per_hour=0.38")
-    cli("settings", "change", "machine/gpu-1", "cents=cheap", code=2)
-    assert [(value["cents"], "price_per_hour" in value) for value in sent] == [(38, False)]
 
 
 def test_the_cost_of_a_work_item_has_the_currency_of_the_bill(cli: Any, voter: FakeVoter) -> None:

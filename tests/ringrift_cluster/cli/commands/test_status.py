@@ -18,12 +18,12 @@ from ringrift_cluster.client import Client, Problem, Unavailable
 from ringrift_cluster.monitoring.alerts.champions import UNSERVED_CHAMPION
 from ringrift_cluster.protocol.event_kinds import KINDS
 from ringrift_cluster.protocol.overview import ConfigOverview, ConfigState, Overview
-from ringrift_cluster.protocol.status import JobsHealth, LoopStatus, Status, SyncHealth
+from ringrift_cluster.protocol.status import Status
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.jobs import FailJob
 from statemachine.commands.peers import JoinPeer, LeavePeer
 from statemachine.commands.work import AddWork, PlaceWork
-from statemachine.feature_levels import NODE_PROBLEMS, SUPPORTED_FEATURE_LEVEL
+from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from statemachine.schema.cluster import Event
 from statemachine.types import Gpu, Needs, PeerFacts
 from tests.ringrift_cluster.cli.calls import runner
@@ -181,7 +181,6 @@ def test_leader_and_voters_exit_with_3_without_a_leader(cli: Any, url: str, monk
     cli("cluster", "voters", "list", "--json", code=3)
 
 
-@pytest.mark.parametrize("is_older_node", [False, True])
 @pytest.mark.parametrize(
     ("change", "word"),
     [
@@ -193,40 +192,15 @@ def test_leader_and_voters_exit_with_3_without_a_leader(cli: Any, url: str, monk
     ],
 )
 def test_a_problem_of_the_responding_node_is_one_alert(
-    cli: Any,
-    url: str,
-    voter: FakeVoter,
-    monkeypatch: pytest.MonkeyPatch,
-    change: dict[str, Any],
-    word: str,
-    is_older_node: bool,
+    cli: Any, url: str, voter: FakeVoter, change: dict[str, Any], word: str
 ) -> None:
     voter.override_status(**change)
     with Client(url) as client:
         status = client.status()
     assert len(status.alarms) == 1
-    if is_older_node:
-        monkeypatch.setattr(Client, "status", lambda _: replace(status, alarms=(), lists_all_alerts=False))
     output = cli("status", "--check", code=1)
     assert "1 alert" in output
     assert word in output
-
-
-def test_the_alerts_of_an_older_node_are_completed(
-    cli: Any, url: str, voter: FakeVoter, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    cli("pause", "--reason", "cables")
-    voter.pass_time(360)
-    with Client(url) as client:
-        status = replace(client.status(), alarms=(), lists_all_alerts=False, feature_level=NODE_PROBLEMS - 1)
-    managers = replace(
-        status.managers,
-        job_manager=JobsHealth(False, 0, 0.0, "agent trouble"),
-        sync_planner=SyncHealth(False, 0, 0.0, "disk trouble"),
-    )
-    loops = {"placement": LoopStatus(True, True, last_error="KeyError: 'w1'")}
-    monkeypatch.setattr(Client, "status", lambda _: replace(status, managers=managers, loops=loops))
-    assert mentions(cli("status", "--check", code=1), "5 alerts cables gpu-1 agent disk placement KeyError")
 
 
 def test_a_check_passes_while_an_item_waits_for_its_retry(cli: Any, url: str, voter: FakeVoter) -> None:

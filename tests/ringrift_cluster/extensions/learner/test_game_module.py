@@ -21,10 +21,9 @@ from ringrift_cluster.cli.core.exit_codes import EXIT_REFUSED, EXIT_USAGE
 from ringrift_cluster.extensions.learner import game_module_check
 from ringrift_cluster.projects import game_modules
 from ringrift_cluster.projects.manifest import BadProject
-from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.peers import JoinPeer
 from statemachine.commands.tokens import CreateToken
-from statemachine.feature_levels import PYTHON_GAMES, SUPPORTED_FEATURE_LEVEL
+from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from statemachine.types import PeerFacts, Scope
 from tests.ringrift_cluster.api.guarded import hash_secret
 from tests.ringrift_cluster.cli.calls import runner
@@ -60,15 +59,14 @@ class Cluster:
 
 
 @pytest.fixture
-def cluster(tmp_path: Path, level: int) -> Iterator[Cluster]:
-    voter = FakeVoter("a", tmp_path / "voter", level=level)
+def cluster(tmp_path: Path) -> Iterator[Cluster]:
+    voter = FakeVoter("a", tmp_path / "voter")
     node = JoinPeer("a", 1, "boot", "voter", "http://127.0.0.1:1", PeerFacts(feature_level=SUPPORTED_FEATURE_LEVEL))
     voter.commit_commands(node, CreateToken("s", Scope.SUBMIT, hash_secret("submit")))
     with serve_app(create_app(build_services(voter, {"a": "http://127.0.0.1:1"}, token="admin"))) as url:
         yield Cluster(voter, url)
 
 
-@pytest.mark.parametrize("level", [PYTHON_GAMES - 1])
 def test_only_an_administrator_adds_a_game_and_failures_change_nothing(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -81,8 +79,6 @@ def test_only_an_administrator_adds_a_game_and_failures_change_nothing(
 
     monkeypatch.setattr(game_module_check, "check_game", check_game_once)
     before = cluster.read_settings()
-    cluster.create("dom", EXAMPLE, code=EXIT_REFUSED)
-    cluster.voter.commit_commands(RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL))
     cluster.voter.commit_commands(CreateToken("n", Scope.NODE, hash_secret("node"), "a"))
     assert "admin" in cluster.create("dom", EXAMPLE, token="submit", code=EXIT_REFUSED)
     assert "scope" in cluster.create("dom", EXAMPLE, token="node", code=EXIT_REFUSED)

@@ -15,7 +15,6 @@ from ringrift_cluster.api.routes import removals
 from ringrift_cluster.cli.core.exit_codes import EXIT_REFUSED, EXIT_USAGE
 from ringrift_cluster.client import Client
 from ringrift_cluster.extensions.learner import game_trials, import_games, record_converter
-from statemachine.feature_levels import IMPORT_QUEUES
 from statemachine.schema.artifacts import Artifact
 from tests.ringrift_cluster.extensions.learner.test_game_module import Cluster
 from tests.ringrift_cluster.extensions.learner.test_game_module import cluster as cluster
@@ -92,7 +91,6 @@ def test_linked_directories_are_read_once_and_pipes_are_refused_unread(cluster: 
     assert Path(club["examples"][import_games._OTHER_DIRECTORIES]).name == "up"
 
 
-@pytest.mark.parametrize("level", [IMPORT_QUEUES - 1])
 def test_an_interrupted_import_is_completed_by_repeating_it(
     cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -110,7 +108,6 @@ def test_an_interrupted_import_is_completed_by_repeating_it(
     (tmp_path / "first.sgf").write_text(format_game("cc"))
     assert cluster.run("games", "add", "game", tmp_path / "first.sgf", tmp_path / "club.sgf")["games"] == 1
     assert cluster.voter.machine.state.totals["game"].games == 3
-    assert not any(file.awaits_training for file in list_game_files(cluster))
 
 
 def test_nothing_is_stored_that_the_trainer_could_not_read(cluster: Cluster, tmp_path: Path) -> None:

@@ -104,9 +104,7 @@ def test_only_a_deleted_config_may_refuse_the_first_model(cli, url, project, tmp
     with Client(url) as client:
 
         def upload_model(key):
-            return upload_initial_models(
-                client, local_project, [TrialResultsForPlayerCount([key], tmp_path, [stage])], 5
-            )
+            return upload_initial_models(client, local_project, [TrialResultsForPlayerCount([key], tmp_path, [stage])])
 
         assert upload_model("g") == {}
         assert upload_model("first").keys() == {"first"}

@@ -6,11 +6,11 @@ import tomllib
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 
 from ringrift_cluster.projects import manifest
-from statemachine.commands.cluster import RaiseFeatureLevel
-from statemachine.feature_levels import STDIO_FILES, STOP_TARGETS, SUPPORTED_FEATURE_LEVEL
 from tests.support.fake_voters import FakeVoter
+from tests.support.state_machine import change_setting
 
 STAGES = """
 configs = ["g"]
@@ -27,8 +27,8 @@ run = "true {inputs:games}"
 
 
 @pytest.fixture
-def voter(tmp_path, server, monkeypatch, level):
-    voter = FakeVoter("a", tmp_path / "voter", level=level)
+def voter(tmp_path, server, monkeypatch):
+    voter = FakeVoter("a", tmp_path / "voter")
     server[0].replica = voter
     monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
     return voter
@@ -56,11 +56,12 @@ def test_a_new_project_gets_main_unless_a_stage_declares_group(cli, voter, tmp_p
 
 
 @pytest.mark.system
-@pytest.mark.parametrize("level", [STOP_TARGETS - 1])
 def test_an_older_project_keeps_group_until_it_declares_main(cli, voter, tmp_path):
-    assert register(cli, "add", write_project(tmp_path))
-    assert not list_main_templates(voter)
-    voter.commit_commands(RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL))
+    register(cli, "add", write_project(tmp_path))
+    for name, template in list(voter.machine.state.templates().items()):
+        voter.commit_commands(
+            replace(change_setting(f"template/{name}", replace(template, stop_target="group")), by="adopt")
+        )
     assert register(cli, "update", write_project(tmp_path, "nice = 3"))
     assert not list_main_templates(voter)
     assert not register(cli, "update", write_project(tmp_path, 'stop_target = "main"'))
@@ -69,9 +70,8 @@ def test_an_older_project_keeps_group_until_it_declares_main(cli, voter, tmp_pat
     assert list_main_templates(voter) == {"p-training"}
 
 
-@pytest.mark.parametrize(("level", "value"), [(STOP_TARGETS - 1, "main"), (SUPPORTED_FEATURE_LEVEL, "leader")])
-def test_a_value_that_the_cluster_does_not_support_is_refused(cli, voter, tmp_path, value):
-    project = write_project(tmp_path, f'stop_target = "{value}"')
+def test_an_unknown_value_is_refused(cli, voter, tmp_path):
+    project = write_project(tmp_path, 'stop_target = "leader"')
     assert "stop_target" in cli("projects", "add", project, "--no-try", code=2)
     assert not voter.machine.state.templates()
 
@@ -87,11 +87,6 @@ def test_only_the_trainers_of_a_ringrift_checkout_get_main(cli, voter, tmp_path)
     assert main_names == {"template/train", "template/train-distributed"}
 
 
-@pytest.mark.parametrize("level", [STDIO_FILES - 1])
-def test_stdio_is_refused_until_the_cluster_can_store_it(cli, voter, tmp_path):
-    project = write_project(tmp_path, 'stdio = "files"')
-    assert "`stdio`" in cli("projects", "add", project, "--no-try", code=2)
-    assert not voter.machine.state.templates()
-    voter.commit_commands(RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL))
-    register(cli, "add", project)
+def test_the_stdio_of_a_stage_is_stored(cli, voter, tmp_path):
+    register(cli, "add", write_project(tmp_path, 'stdio = "files"'))
     assert voter.machine.state.templates()["p-training"].stdio == "files"
