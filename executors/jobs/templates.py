@@ -28,7 +28,6 @@ from executors.jobs.input_files import STATE_DIR
 from executors.process import job_cache
 from executors.process.shim_client import ShimJobSpec
 from statemachine.commands.work import AddWork
-from statemachine.feature_levels import AUTOMATIC_PLACEHOLDERS, JOB_CACHES, OPENING_SEEDS
 from statemachine.schema.jobs import Job
 from statemachine.settings.branches import CONFIG
 from statemachine.settings.templates import BRACES, OutputRule, Template
@@ -51,8 +50,8 @@ MODEL_TREE = "tree_model"
 FALLBACKS = {"options_a": "{}", "options_b": "{}", OPENING_SEED: "0"}
 #: The directory that the jobs of a project share on a node. Any other value of that name overrides it.
 CACHE = "cache"
-#: The placeholders that only later releases fill in by themselves. See `get_feature_level_of_placeholder`.
-LATER = frozenset({*LAUNCHER, *PLAYER_TREES, *FALLBACKS, FIRST_OPENING, MACHINE_SPEED, CACHE})
+#: The placeholders outside `BUILT_IN` that a node fills in by itself.
+AUTOMATIC = frozenset({*LAUNCHER, *PLAYER_TREES, *FALLBACKS, FIRST_OPENING, MACHINE_SPEED, CACHE})
 #: Name of the input that holds heuristic weights. Known programs receive it even if `argv` does not reference it.
 WEIGHTS = "weights"
 #: Directory of the adapters that connect a known project's scripts to the training pipeline. They run with that
@@ -165,7 +164,7 @@ def select_inputs_by_prefix(inputs: Collection[str], prefix: str) -> list[str]:
 
 def find_placeholders_without_value(template: Template, work: AddWork, inputs: Collection[str]) -> list[str]:
     """Return the template's placeholders that have no value for a work item with the given inputs."""
-    available = {*BUILT_IN, *LATER}
+    available = {*BUILT_IN, *AUTOMATIC}
     if not (template.tree or template.project):
         available -= {"tree", *PLAYER_TREES}
     if not template.private:
@@ -186,17 +185,6 @@ def find_placeholders_without_value(template: Template, work: AddWork, inputs: C
     ]
     required = dict.fromkeys(_strip_placeholder_modifiers(name) for name in _extract_placeholder_names(tuple(texts)))
     return [name for name in required if name not in available]
-
-
-def find_placeholders_old_nodes_cannot_fill(template: Template, provided: Collection[str], level: int) -> list[str]:
-    """Return the placeholders that an older node at this feature level could not fill in, except those `provided`."""
-    automatic = (find_single_and_list_placeholders(template)[0] & LATER).difference(provided, template.defaults)
-    return sorted(name for name in automatic if level < get_feature_level_of_placeholder(name))
-
-
-def get_feature_level_of_placeholder(name: str) -> int:
-    """Return the feature level from which every node fills in a placeholder of `LATER`."""
-    return {OPENING_SEED: OPENING_SEEDS, CACHE: JOB_CACHES}.get(name, AUTOMATIC_PLACEHOLDERS)
 
 
 def _list_template_placeholders(template: Template) -> tuple[str, ...]:

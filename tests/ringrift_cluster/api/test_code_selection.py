@@ -49,7 +49,7 @@ PLAIN_VALUES = {
 }
 #: The parameters of the shipped templates that choose code, other than the built-in placeholders.
 SHIPPED_CODE_PARAMETERS = {"sides", "program", "options"}
-BUILT_IN_NAMES = sorted({*templates.BUILT_IN, *templates.LATER})
+BUILT_IN_NAMES = sorted({*templates.BUILT_IN, *templates.AUTOMATIC})
 OWN_PYTHON = "/node/python"
 SELECTED, OTHER = "5e" * 32, "07" * 32
 
