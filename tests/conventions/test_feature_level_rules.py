@@ -16,10 +16,13 @@ TABLE = Path(feature_levels.__file__).resolve()
 #: The constants of the table that are not rules.
 BOUNDS = frozenset({"SUPPORTED_FEATURE_LEVEL", "MINIMUM_FEATURE_LEVEL", "NEWEST", "BASE_LEVEL"})
 RULES = {name: level for name, level in vars(feature_levels).items() if name.isupper() and name not in BOUNDS}
+OLD_RULES = {name for name, level in RULES.items() if level <= feature_levels.MINIMUM_FEATURE_LEVEL}
 #: Matches the names of variables, attributes and functions whose value is a feature level, or a table of them.
 LEVEL_NAME = re.compile(r"(.*_)?levels?", re.IGNORECASE)
 #: The functions that take a feature level.
 LEVEL_FUNCTIONS = frozenset({"supports", "SinceLevel", "format_feature_level_requirement"})
+#: These functions ask which stored data predates a rule, and not whether the rule applies now.
+HISTORY_FUNCTIONS = frozenset({"was_created_with", "find_upgrade_to"})
 #: Names that match `LEVEL_NAME` but have another meaning.
 OTHER_LEVELS = re.compile(r"(.*_)?(compression|gzip|log|significance)_level", re.IGNORECASE)
 
@@ -117,6 +120,45 @@ def test_a_named_rule_is_accepted(code):
 def test_every_rule_is_used():
     used_names = {name_of(node) for _, tree in parse_users_of_levels() for node in ast.walk(tree)}
     assert RULES.keys() - used_names == set()
+
+
+def find_uses_of_old_rules(tree: ast.AST) -> Iterator[str]:
+    """Yield the uses of rules that every running cluster has, except as arguments of `HISTORY_FUNCTIONS`."""
+    nodes = list(ast.walk(tree))
+    imports = (node for node in nodes if isinstance(node, ast.ImportFrom) and node.module == feature_levels.__name__)
+    local_names = {alias.asname or alias.name for node in imports for alias in node.names if alias.name in OLD_RULES}
+    calls = (node for node in nodes if isinstance(node, ast.Call) and name_of(node) in HISTORY_FUNCTIONS)
+    permitted_nodes = {argument for call in calls for argument in call.args}
+    for node in nodes:
+        is_imported_rule = isinstance(node, ast.Name) and node.id in local_names
+        is_qualified_rule = (
+            isinstance(node, ast.Attribute) and name_of(node.value) == "feature_levels" and node.attr in OLD_RULES
+        )
+        if (is_imported_rule or is_qualified_rule) and node not in permitted_nodes:
+            yield f"{node.lineno}: {name_of(node)}"
+
+
+def test_only_the_state_machine_uses_the_rules_that_every_running_cluster_has():
+    sources = parse_sources(containing="feature_levels", packages=("executors", "ringrift_cluster"))
+    findings = [f"{path}:{finding}" for path, tree in sources for finding in find_uses_of_old_rules(tree)]
+    assert findings == [], "no cluster operates below MINIMUM_FEATURE_LEVEL; delete the check and its dead branch"
+
+
+@pytest.mark.parametrize(
+    ("code", "is_found"),
+    [
+        ("from statemachine.feature_levels import GANGS; cluster.supports(GANGS)", True),
+        ("from statemachine.feature_levels import LATE_JOBS as RULE; level < RULE", True),
+        ("from statemachine import feature_levels; build(feature_levels.GANGS)", True),
+        ("from statemachine.feature_levels import GANGS; cluster.was_created_with(GANGS)", False),
+        ("from statemachine.feature_levels import GANGS; state.find_upgrade_to(GANGS)", False),
+        ("from statemachine.feature_levels import MINIMUM_FEATURE_LEVEL; level < MINIMUM_FEATURE_LEVEL", False),
+        ("from statemachine.feature_levels import NODE_KEYS; cluster.supports(NODE_KEYS)", False),
+        ("PILOTS = 3; print(PILOTS)", False),
+    ],
+)
+def test_a_use_of_an_old_rule_is_found(code, is_found):
+    assert bool(list(find_uses_of_old_rules(ast.parse(code)))) is is_found
 
 
 def test_every_rule_has_a_comment_and_is_listed_under_its_level():
