@@ -91,8 +91,6 @@ HEURISTIC_PLAYERS = 3
 TARGET_ELO = 3
 #: A config can name the stages that show a game and that play against a user.
 SHOW_AND_PLAY_STAGES = 3
-#: The built-in workloads of all nodes support line features and softened policy targets.
-LINE_FEATURES = 3
 #: Experiment branches exist.
 EXPERIMENT_BRANCHES = 3
 #: Population-based training exists.
@@ -146,14 +144,6 @@ PLAN_OPTIONS = 4
 SEARCH_CONFIRMATIONS = 4
 #: The leader fits the rating for `target_elo` in a worker thread, and records it in the state.
 RECORDED_RATINGS = 4
-#: All nodes fill in the placeholders of launchers and engine tests, and build the code versions of players.
-AUTOMATIC_PLACEHOLDERS = 4
-#: The built-in workloads of all nodes accept `--openspiel`.
-OPENSPIEL_GAMES = 4
-#: `projects add` accepts projects that cannot run without one of the rules of this level, such as training states.
-EXTENDED_PROJECTS = 4
-#: The cluster can store every setting that a project declares. Move this rule up when projects gain a setting.
-ALL_PROJECT_SETTINGS = 4
 #: The take-over of a branch checks that its files still exist, and take-overs can be undone in sequence.
 CHECKED_TAKEOVERS = 4
 #: A branch whose changes are nested too deeply to decode is refused as invalid, not with an internal error.
@@ -213,8 +203,6 @@ LATE_TAKEOVER_UNDO = 5
 MACHINE_TYPE_RECORDS = 5
 #: A match records its crashes, time losses and openings, and games that repeat earlier games are not counted.
 MATCH_DETAILS = 5
-#: Nodes fill in the placeholder {opening_seed}.
-OPENING_SEEDS = 5
 #: A gating match or A/B test tracks its failing nodes, excludes deviating nodes, and can postpone its verdict.
 NODE_REVIEWS = 5
 #: Voiding games withdraws a verdict that they supported.
@@ -227,22 +215,16 @@ TEST_CONDITIONS = 5
 OPTION_SEARCHES = 5
 #: Every period in which a model is champion is stored. Raising the level stores the periods that are still known.
 CHAMPION_PERIODS = 5
-#: A player can be a model together with a code version, whose directory the evaluation command receives.
-MODELS_WITH_CODE_VERSIONS = 5
 #: A code version can have commands that build its engine with a model.
 MODEL_BUILDS = 5
 #: Running out of shared memory consumes no attempt. The item moves to another node, or fails if there is none.
 SHARED_MEMORY_FAILURES = 5
-#: The archive of a checkpoint includes directories, with their modification times, and a file named `.saved`.
-EXACT_CHECKPOINTS = 5
 #: An item falls back to its previous checkpoint if a job fails without saving, and retains checkpoints for that.
 CHECKPOINT_FALLBACK = 5
 #: The checkpoint that a job saves after its item was cancelled is registered, so that a retry resumes from it.
 CHECKPOINTS_AFTER_CANCELLATION = 5
 #: A success of its stage or a dismissal clears the alert of a failed item. A replaced training item is not retried.
 CLEARED_FAILURES = 5
-#: The pipeline replaces a failed item without a delay if its config, template or code has changed since.
-RETRY_AFTER_CHANGE = 5
 #: A template can have SIGTERM sent only to the job's main processes.
 STOP_TARGETS = 5
 #: Nodes report the desktop memory and compute mode of their GPUs, and other use of a GPU can be tolerated.
@@ -263,14 +245,6 @@ RESOURCE_DELETION = 5
 INITIAL_MODEL_UPLOADS = 5
 #: When a config's promotions stall, a branch trains a larger network, which replaces the champion if it wins.
 NETWORK_GROWTH = 5
-#: The built-in workloads of all nodes correct the boards and lengths that OpenSpiel declares wrongly.
-OPENSPIEL_CORRECTIONS = 5
-#: The built-in workloads of all nodes read OpenSpiel models of architecture 2.
-OPENSPIEL_ARCHITECTURES = 5
-#: The built-in workloads of all nodes load OpenSpiel games that are written in Python.
-PYTHON_GAMES = 5
-#: Pending self-play items are replaced when the champion changes.
-CURRENT_CHAMPION_SELFPLAY = 5
 #: The autoscaler records why a queued pilot cannot start, and replaces a pilot whose launch has failed.
 BLOCKED_PILOTS = 5
 
@@ -288,8 +262,6 @@ DISTINCT_TEST_IDS = 6
 INDEPENDENT_STAGES = 6
 #: Nodes report their own problems, such as an expiring certificate, which become alerts of the cluster.
 NODE_PROBLEMS = 6
-#: Nodes fill in the placeholder {cache}.
-JOB_CACHES = 6
 #: A search whose values are match results stores the optimizer's estimate of the optimum, which is then its result.
 SEARCH_OPTIMA = 6
 #: A `target_elo` can exceed 4,000.
@@ -312,8 +284,6 @@ GAME_STATISTICS = 6
 
 # Level 7
 
-#: Clients state the newest level that they know. A client that states none gets the fields of the levels below.
-VERSIONED_CLIENTS = 7
 #: A template chooses whether its program's stdout and stderr are pipes or regular files.
 STDIO_FILES = 7
 #: Of a batch of commands that ask for the next free slot, only the first gets that precedence.
@@ -357,8 +327,6 @@ SOUND_MODELS = 7
 STRENGTH_TRENDS = 7
 #: The search depth of self-play can be an automatic size.
 AUTOMATIC_DEPTH = 7
-#: New OpenSpiel configs on CPUs train with a larger batch once they are mature.
-MATURE_BATCHES = 7
 #: A config's totals count its imported games separately.
 IMPORTED_GAME_COUNTS = 7
 #: The leader reports its wall clock, and the state records the periods in which the cluster clock stood still.
@@ -373,8 +341,6 @@ GANG_EXCUSES = 7
 # Level 8
 #: A voter that has a file uploads it to the bucket, in preference to a worker. All nodes must choose the same uploader.
 VOTER_BUCKET_UPLOADS = 8
-#: Every node checks the intended receiver of a chunk, so a small output is uploaded without a preceding request.
-SINGLE_REQUEST_UPLOADS = 8
 #: A setting can be three times as long, so that `rentals` holds the records of about 700 existing machines.
 LARGE_SETTINGS = 8
 #: A full token table drops the ended tokens of any machine, and not only those of ephemeral nodes.
@@ -393,8 +359,6 @@ LOSS_CURVE_FILES = 8
 JOB_TIME_SUMS = 8
 #: The pipeline's single matches and its lists of deleted games can expire, and do in new clusters.
 EXPIRING_DETAILS = 8
-#: An automatic search depth ends at 256 simulations by default.
-BOUNDED_DEPTH = 8
 #: The gating tests of a mature config can accept smaller gains, and do in new OpenSpiel configs on CPUs.
 MATURE_GATES = 8
 

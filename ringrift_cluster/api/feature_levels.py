@@ -1,4 +1,4 @@
-"""Rejects commands that require a higher feature level than the cluster has, naming the feature in user terms."""
+"""Rejects commands that require a higher feature level than the cluster has."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def describe_feature_used_by_command(effect: Effect, required_level: int) -> str
         return f"the field {field}"
     if isinstance(effect, ChangeSetting):
         return f"the setting {effect.name}"
-    return effect.feature or f"the command {command_wire_name(effect)}"
+    return f"the command {command_wire_name(effect)}"
 
 
 async def read_feature_level(call: RequestContext, required_level: int) -> int:

@@ -23,7 +23,6 @@ class AddHolder(BaseCommand, frozen=True, tag="artifact.hold"):
 
     required_level = BASE_LEVEL
     required_scope = Scope.NODE
-    feature = None
 
     digest: Digest
     peer: Id
@@ -34,7 +33,6 @@ class DropHolder(BaseCommand, frozen=True, tag="artifact.drop"):
 
     required_level = BASE_LEVEL
     required_scope = Scope.NODE
-    feature = None
 
     digest: Digest
     peer: Id
@@ -45,7 +43,6 @@ class ReleaseHolder(BaseCommand, frozen=True, tag="artifact.release"):
 
     required_level = BASE_LEVEL
     required_scope = Scope.NODE
-    feature = None
 
     digest: Digest
     peer: Id
@@ -56,7 +53,6 @@ class ReportCorruptCopy(BaseCommand, frozen=True, tag="artifact.doubt"):
 
     required_level = BASE_LEVEL
     required_scope = Scope.NODE
-    feature = None
 
     digest: Digest
     holder: Id
@@ -68,7 +64,6 @@ class RequestSync(BaseCommand, frozen=True, tag="artifact.sync"):
 
     required_level = BASE_LEVEL
     required_scope = Scope.ADMIN
-    feature = None
 
     reason: Short = ""
 
@@ -78,7 +73,6 @@ class RegisterArtifact(BaseCommand, frozen=True, tag="artifact.register"):
 
     required_level = BASE_LEVEL
     required_scope = Scope.NODE
-    feature = None
 
     digest: Digest
     size_bytes: Natural
@@ -93,7 +87,6 @@ class AddGames(BaseCommand, frozen=True, tag="games.add"):
 
     required_level = GAME_IMPORTS
     required_scope = Scope.NODE
-    feature = "adding games"
 
     digest: Digest
     size_bytes: Natural
@@ -109,7 +102,6 @@ class QueueGames(AddGames, frozen=True, tag="games.queue"):
 
     required_level = IMPORT_QUEUES
     required_scope = Scope.NODE
-    feature = "queueing imported games"
 
 
 class AddModel(BaseCommand, frozen=True, tag="model.add"):
@@ -117,7 +109,6 @@ class AddModel(BaseCommand, frozen=True, tag="model.add"):
 
     required_level = MODEL_FILE_NAMES
     required_scope = Scope.ADMIN
-    feature = "storing the file name of an imported model"
 
     digest: Digest
     size_bytes: Natural
@@ -131,7 +122,6 @@ class AddInitialModel(AddModel, frozen=True, tag="model.add_initial"):
 
     required_level = INITIAL_MODEL_UPLOADS
     required_scope = Scope.ADMIN
-    feature = "uploading an initial model"
 
 
 class ForgetArtifact(BaseCommand, frozen=True, tag="artifact.forget"):
@@ -139,7 +129,6 @@ class ForgetArtifact(BaseCommand, frozen=True, tag="artifact.forget"):
 
     required_level = BASE_LEVEL
     required_scope = Scope.ADMIN
-    feature = None
 
     digest: Digest
     reason: Short = ""
@@ -153,7 +142,6 @@ class RemoveArtifacts(BaseCommand, frozen=True, tag="artifact.remove"):
 
     required_level = ARTIFACT_REMOVAL
     required_scope = Scope.ADMIN
-    feature = "removing files"
 
     reason: Short
     digests: Annotated[tuple[Digest, ...], Meta(min_length=1, max_length=MAX_REMOVED_FILES)]

@@ -20,7 +20,7 @@ class CommandStruct(Struct, frozen=True, forbid_unknown_fields=True, omit_defaul
 class BaseCommand(CommandStruct, frozen=True):
     """The base class of all commands except the wrappers.
 
-    Every subclass assigns all three class variables. They are not inherited, because a new version of a command would
+    Every subclass assigns both class variables. They are not inherited, because a new version of a command would
     otherwise get the feature level and the permissions of the old version unnoticed.
     """
 
@@ -29,9 +29,6 @@ class BaseCommand(CommandStruct, frozen=True):
     required_level: ClassVar[int]
     #: The scope that a token needs to propose the command.
     required_scope: ClassVar[Scope]
-    #: The feature in the user's terms, for the error "FEATURE requires feature level N". Use None if users cannot get
-    #: that error, because the command belongs to `BASE_LEVEL` or only nodes propose it.
-    feature: ClassVar[str | None]
 
     def __init_subclass__(cls) -> None:
         super().__init_subclass__()

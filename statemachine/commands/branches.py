@@ -39,7 +39,6 @@ class StartBranches(BaseCommand, frozen=True, tag="branch.start"):
 
     required_level = EXPERIMENT_BRANCHES
     required_scope = Scope.ADMIN
-    feature = "a branch"
 
     branches: Annotated[tuple[BranchSpec, ...], Meta(min_length=1, max_length=64)]
 
@@ -49,7 +48,6 @@ class EndBranch(BaseCommand, frozen=True, tag="branch.end"):
 
     required_level = EXPERIMENT_BRANCHES
     required_scope = Scope.ADMIN
-    feature = "a branch"
 
     branch: Ref
     status: Short
@@ -61,7 +59,6 @@ class TakeOverBranch(BaseCommand, frozen=True, tag="branch.take-over"):
 
     required_level = EXPERIMENT_BRANCHES
     required_scope = Scope.ADMIN
-    feature = "a branch"
 
     branch: Ref
     reason: Annotated[str, Meta(min_length=1, max_length=256)]
@@ -73,7 +70,6 @@ class TakeBackBranch(BaseCommand, frozen=True, tag="branch.take-back"):
 
     required_level = EXPERIMENT_BRANCHES
     required_scope = Scope.ADMIN
-    feature = "a branch"
 
     branch: Ref
     reason: Annotated[str, Meta(min_length=1, max_length=256)]

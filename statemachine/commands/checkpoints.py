@@ -27,7 +27,6 @@ class SaveCheckpoint2(BaseCommand, frozen=True, tag="job.checkpoint.2"):
 
     required_level = CHECKPOINT_FALLBACK
     required_scope = Scope.NODE
-    feature = None
 
     job: Ref
     fence: Natural
@@ -43,7 +42,6 @@ class ReportResume(BaseCommand, frozen=True, tag="job.resume"):
 
     required_level = CHECKPOINT_FALLBACK
     required_scope = Scope.NODE
-    feature = None
 
     job: Ref
     fence: Natural

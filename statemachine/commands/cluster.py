@@ -27,7 +27,6 @@ class ChangeSetting(BaseCommand, frozen=True, tag="setting.change"):
 
     required_level = BASE_LEVEL
     required_scope = Scope.ADMIN
-    feature = None
 
     name: Id
     value: Annotated[
@@ -45,7 +44,6 @@ class PauseCluster(BaseCommand, frozen=True, tag="cluster.pause"):
 
     required_level = BASE_LEVEL
     required_scope = Scope.ADMIN
-    feature = None
 
     paused: bool
     reason: Short = ""
@@ -56,7 +54,6 @@ class ConfigureVoters(BaseCommand, frozen=True, tag="cluster.voters"):
 
     required_level = BASE_LEVEL
     required_scope = Scope.ADMIN
-    feature = None
 
     voters: Annotated[tuple[VoterInfo, ...], Meta(min_length=1, max_length=64)]
     #: The ID of the request for this change, or empty if the Raft layer only recorded details that it discovered.
@@ -68,7 +65,6 @@ class RaiseFeatureLevel(BaseCommand, frozen=True, tag="cluster.feature"):
 
     required_level = BASE_LEVEL
     required_scope = Scope.ADMIN
-    feature = None
 
     level: Annotated[int, Meta(ge=1, le=1000)]
 
@@ -81,7 +77,6 @@ class UpgradeOldCluster(BaseCommand, frozen=True, tag="cluster.upgrade"):
 
     required_level = OLD_CLUSTER_UPGRADES
     required_scope = Scope.ADMIN
-    feature = None
 
     level: Annotated[int, Meta(ge=OLD_CLUSTER_UPGRADES, le=1000)]
 
@@ -91,7 +86,6 @@ class RecordAuditEvent(BaseCommand, frozen=True, tag="audit.record"):
 
     required_level = BASE_LEVEL
     required_scope = Scope.ADMIN
-    feature = None
 
     by: Short
     act: Short
@@ -103,7 +97,6 @@ class RecordWallTime(BaseCommand, frozen=True, tag="cluster.wall_time"):
 
     required_level = CLOCK_GAPS
     required_scope = Scope.ADMIN
-    feature = None
 
     #: Unix milliseconds.
     wall_ms: Natural

@@ -40,7 +40,6 @@ class PauseConfig(BaseCommand, frozen=True, tag="config.pause"):
 
     required_level = CONFIG_CONTROLS
     required_scope = Scope.ADMIN
-    feature = "pausing a config"
 
     config: Id
     reason: Short = ""
@@ -52,7 +51,6 @@ class ResumeConfig(BaseCommand, frozen=True, tag="config.resume"):
 
     required_level = CONFIG_CONTROLS
     required_scope = Scope.ADMIN
-    feature = "resuming a config"
 
     config: Id
     limits: NewLimits = ()
@@ -64,7 +62,6 @@ class PauseConfigAtLimit(BaseCommand, frozen=True, tag="config.pause_at_limit"):
 
     required_level = CONFIG_CONTROLS
     required_scope = Scope.ADMIN
-    feature = None
 
     config: Id
     limit: LimitKind
@@ -75,7 +72,6 @@ class ChangeConfig(BaseCommand, frozen=True, tag="config.change"):
 
     required_level = CONFIG_CONTROLS
     required_scope = Scope.ADMIN
-    feature = "a limit that pauses a config"
 
     config: Id
     #: The JSON text of the setting, or empty to leave the setting unchanged.
@@ -93,7 +89,6 @@ class ResizeConfig(BaseCommand, frozen=True, tag="config.resize"):
 
     required_level = INDEPENDENT_STAGES
     required_scope = Scope.ADMIN
-    feature = None
 
     config: Id
     sizes: Sizes

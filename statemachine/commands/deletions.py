@@ -12,7 +12,6 @@ class DeleteResource(BaseCommand, frozen=True, tag="resource.delete"):
 
     required_level = RESOURCE_DELETION
     required_scope = Scope.ADMIN
-    feature = "deleting a config, project or template"
 
     #: `config/NAME`, `project/NAME` or `template/NAME`.
     resource: Short
@@ -27,6 +26,5 @@ class PurgeConfig(BaseCommand, frozen=True, tag="config.purge"):
 
     required_level = RESOURCE_DELETION
     required_scope = Scope.ADMIN
-    feature = None
 
     config: Short

@@ -24,7 +24,6 @@ class PlaceGang(BaseCommand, frozen=True, tag="gang.place"):
 
     required_level = GANGS
     required_scope = Scope.ADMIN
-    feature = None
 
     work: Ref
     #: The members, in the order of their ranks.
@@ -37,7 +36,6 @@ class ReportMemberReady(BaseCommand, frozen=True, tag="gang.ready"):
 
     required_level = GANGS
     required_scope = Scope.NODE
-    feature = None
 
     job: Ref
     fence: Natural

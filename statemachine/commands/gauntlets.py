@@ -16,7 +16,6 @@ class StartGauntlet(BaseCommand, frozen=True, tag="gauntlet.start"):
 
     required_level = BASE_LEVEL
     required_scope = Scope.SUBMIT
-    feature = None
 
     #: The ID of the gauntlet.
     gauntlet: GauntletId
@@ -48,7 +47,6 @@ class ConcludeGauntlet(BaseCommand, frozen=True, tag="gauntlet.conclude"):
 
     required_level = BASE_LEVEL
     required_scope = Scope.ADMIN
-    feature = None
 
     gauntlet: Id
     verdict: Short
@@ -60,7 +58,6 @@ class ConcludeGauntlet2(ConcludeGauntlet, frozen=True, tag="gauntlet.conclude.2"
 
     required_level = REASON_CODES
     required_scope = Scope.ADMIN
-    feature = None
 
     code: ReasonCode = ReasonCode.OTHER
 
@@ -70,7 +67,6 @@ class ConcludeGauntlet3(ConcludeGauntlet2, frozen=True, tag="gauntlet.conclude.3
 
     required_level = SOUND_MODELS
     required_scope = Scope.ADMIN
-    feature = None
 
     is_sound: bool = True
 
@@ -80,7 +76,6 @@ class ResumeGauntlet(BaseCommand, frozen=True, tag="gauntlet.resume"):
 
     required_level = REPEATABLE_GATING
     required_scope = Scope.ADMIN
-    feature = None
 
     gauntlet: Id
     cap_games: Annotated[int, Meta(ge=2, le=10**6)]

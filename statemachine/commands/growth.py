@@ -33,7 +33,6 @@ class StartGrowth(BaseCommand, frozen=True, tag="growth.start"):
 
     required_level = NETWORK_GROWTH
     required_scope = Scope.ADMIN
-    feature = None
 
     branch: NamePart
     parent: NamePart
@@ -49,7 +48,6 @@ class SwitchNetwork(BaseCommand, frozen=True, tag="growth.switch"):
 
     required_level = NETWORK_GROWTH
     required_scope = Scope.ADMIN
-    feature = None
 
     #: The equal-time test that accepted the network.
     gauntlet: Id

@@ -42,7 +42,6 @@ class ReportJob(BaseCommand, frozen=True, tag="job.report"):
 
     required_level = BASE_LEVEL
     required_scope = Scope.NODE
-    feature = None
 
     job: Ref
     fence: Natural
@@ -55,7 +54,6 @@ class ReportInputTransfer(BaseCommand, frozen=True, tag="job.input_transfer"):
 
     required_level = INPUT_WAITS
     required_scope = Scope.NODE
-    feature = None
 
     #: The reporting node, which must hold the file or run the jobs.
     by: Ref
@@ -73,7 +71,6 @@ class StartOutputUpload(BaseCommand, frozen=True, tag="job.output_upload.start")
 
     required_level = OUTPUT_UPLOADS
     required_scope = Scope.NODE
-    feature = None
 
     job: Ref
     fence: Natural
@@ -90,7 +87,6 @@ class ReportOutputUpload(BaseCommand, frozen=True, tag="job.output_upload.report
 
     required_level = OUTPUT_UPLOADS
     required_scope = Scope.NODE
-    feature = None
 
     #: The reporting node, which must run the job or be the target.
     by: Ref
@@ -109,7 +105,6 @@ class RenewJobs(BaseCommand, frozen=True, tag="job.renew"):
 
     required_level = BASE_LEVEL
     required_scope = Scope.NODE
-    feature = None
 
     jobs: Annotated[tuple[JobProgress, ...], Meta(min_length=1, max_length=256)]
 
@@ -126,7 +121,6 @@ class CompleteJob(BaseCommand, frozen=True, tag="job.complete"):
 
     required_level = BASE_LEVEL
     required_scope = Scope.NODE
-    feature = None
 
     job: Ref
     fence: Natural
@@ -153,7 +147,6 @@ class FailJob(BaseCommand, frozen=True, tag="job.fail"):
 
     required_level = BASE_LEVEL
     required_scope = Scope.NODE
-    feature = None
 
     job: Ref
     fence: Natural
@@ -176,7 +169,6 @@ class RestartJob(BaseCommand, frozen=True, tag="job.restart"):
 
     required_level = BASE_LEVEL
     required_scope = Scope.NODE
-    feature = None
 
     job: Ref
     fence: Natural
@@ -193,7 +185,6 @@ class SaveCheckpoint(BaseCommand, frozen=True, tag="job.checkpoint"):
 
     required_level = BASE_LEVEL
     required_scope = Scope.NODE
-    feature = None
 
     job: Ref
     fence: Natural
@@ -206,7 +197,6 @@ class ReportCheckpointProblem(BaseCommand, frozen=True, tag="job.checkpoint_prob
 
     required_level = CHECKPOINT_REPLICATION
     required_scope = Scope.NODE
-    feature = None
 
     job: Ref
     fence: Natural
@@ -220,7 +210,6 @@ class ReleaseJob(BaseCommand, frozen=True, tag="job.release"):
 
     required_level = BASE_LEVEL
     required_scope = Scope.NODE
-    feature = None
 
     job: Ref
     fence: Natural
@@ -232,7 +221,6 @@ class RevokeJob(BaseCommand, frozen=True, tag="job.revoke"):
 
     required_level = JOB_REPLACEMENT
     required_scope = Scope.ADMIN
-    feature = None
 
     job: Ref
     fence: Natural
@@ -243,7 +231,6 @@ class ReplaceJob(BaseCommand, frozen=True, tag="job.replace"):
 
     required_level = JOB_REPLACEMENT
     required_scope = Scope.ADMIN
-    feature = None
 
     job: Ref
     fence: Natural
@@ -254,7 +241,6 @@ class ReplaceLateJob(BaseCommand, frozen=True, tag="job.replace_late"):
 
     required_level = LATE_JOBS
     required_scope = Scope.ADMIN
-    feature = None
 
     job: Ref
     fence: Natural
@@ -266,7 +252,6 @@ class ReinstateJob(BaseCommand, frozen=True, tag="job.reinstate"):
 
     required_level = JOB_REPLACEMENT
     required_scope = Scope.ADMIN
-    feature = None
 
     job: Ref
     fence: Natural
@@ -277,7 +262,6 @@ class StopJob(BaseCommand, frozen=True, tag="job.stop"):
 
     required_level = BASE_LEVEL
     required_scope = Scope.SUBMIT
-    feature = None
 
     job: Ref
     fence: Natural

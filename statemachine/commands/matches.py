@@ -16,7 +16,6 @@ class RecordMatch(BaseCommand, frozen=True, tag="match.record"):
 
     required_level = BASE_LEVEL
     required_scope = Scope.SUBMIT
-    feature = None
 
     #: The ID of the match.
     match: Id
@@ -31,7 +30,6 @@ class VoidMatch(BaseCommand, frozen=True, tag="match.void"):
 
     required_level = BASE_LEVEL
     required_scope = Scope.ADMIN
-    feature = None
 
     match: Id
     reason: Short
@@ -42,7 +40,6 @@ class VoidNodeMatches(BaseCommand, frozen=True, tag="match.void.node"):
 
     required_level = MATCH_CORRECTIONS
     required_scope = Scope.ADMIN
-    feature = "voiding all matches of a node"
 
     peer: Ref
     reason: Annotated[str, Meta(min_length=1, max_length=256)]

@@ -22,7 +22,6 @@ class RefuseModel(BaseCommand, frozen=True, tag="model.refuse"):
 
     required_level = BASELINE_CHECKS
     required_scope = Scope.ADMIN
-    feature = None
 
     config: Id
     model: Digest
@@ -34,7 +33,6 @@ class SkipCandidate(BaseCommand, frozen=True, tag="model.skip"):
 
     required_level = INDEPENDENT_STAGES
     required_scope = Scope.ADMIN
-    feature = None
 
     config: Id
     model: Digest
@@ -45,7 +43,6 @@ class PromoteModel(BaseCommand, frozen=True, tag="model.promote"):
 
     required_level = BASE_LEVEL
     required_scope = Scope.ADMIN
-    feature = None
 
     config: Id
     model: Digest
@@ -58,7 +55,6 @@ class RollbackModel(BaseCommand, frozen=True, tag="model.rollback"):
 
     required_level = BASE_LEVEL
     required_scope = Scope.ADMIN
-    feature = None
 
     config: Id
     model: Digest
@@ -71,7 +67,6 @@ class RecordRating(BaseCommand, frozen=True, tag="model.rating"):
 
     required_level = RECORDED_RATINGS
     required_scope = Scope.ADMIN
-    feature = None
 
     config: Id
     model: Digest
@@ -83,7 +78,6 @@ class KeepModel(BaseCommand, frozen=True, tag="model.keep"):
 
     required_level = MODEL_REPRODUCTION
     required_scope = Scope.ADMIN
-    feature = "pinning a model and its games"
 
     model: Digest
     keep: bool
@@ -95,7 +89,6 @@ class ReproduceModel(BaseCommand, frozen=True, tag="model.reproduce"):
 
     required_level = MODEL_REPRODUCTION
     required_scope = Scope.SUBMIT
-    feature = "reproducing a model"
 
     model: Digest
     work: WorkId

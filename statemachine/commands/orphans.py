@@ -20,7 +20,6 @@ class ReportOrphans(BaseCommand, frozen=True, tag="orphans.report"):
 
     required_level = ORPHAN_REGISTRATION
     required_scope = Scope.NODE
-    feature = None
 
     peer: Id
     files: Annotated[dict[Id, Natural], Meta(max_length=2)]
@@ -31,7 +30,6 @@ class RegisterOrphan(BaseCommand, frozen=True, tag="orphans.register"):
 
     required_level = ORPHAN_REGISTRATION
     required_scope = Scope.ADMIN
-    feature = "registering files of another cluster"
 
     digest: Digest
     size_bytes: Natural
@@ -71,7 +69,6 @@ class RegisterOrphan2(RegisterOrphan, frozen=True, tag="orphans.register.2"):
 
     required_level = ORPHAN_ORIGINS
     required_scope = Scope.ADMIN
-    feature = "registering files of another cluster with their origins"
 
     origin: Origin = Origin()
 
@@ -81,7 +78,6 @@ class RegisterOrphan3(RegisterOrphan2, frozen=True, tag="orphans.register.3"):
 
     required_level = ORIGINS
     required_scope = Scope.ADMIN
-    feature = "registering files of another cluster with their creators"
 
     row_origin: RowOrigin | None = None
 
@@ -91,7 +87,6 @@ class ReportOrphanedStates(BaseCommand, frozen=True, tag="orphans.report.states"
 
     required_level = ORPHAN_ORIGINS
     required_scope = Scope.NODE
-    feature = None
 
     peer: Id
     configs: Annotated[tuple[Id, ...], Meta(max_length=MAX_REPORTED_CONFIGS)] = ()

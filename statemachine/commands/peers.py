@@ -26,7 +26,6 @@ class JoinPeer(BaseCommand, frozen=True, tag="peer.join"):
 
     required_level = BASE_LEVEL
     required_scope = Scope.NODE
-    feature = None
 
     peer: Id
     incarnation: Natural
@@ -42,7 +41,6 @@ class JoinEphemeralPeer(JoinPeer, frozen=True, tag="peer.join.ephemeral"):
 
     required_level = EPHEMERAL_NODES
     required_scope = Scope.NODE
-    feature = None
 
 
 class RecordHeartbeats(BaseCommand, frozen=True, tag="peer.heartbeats"):
@@ -50,7 +48,6 @@ class RecordHeartbeats(BaseCommand, frozen=True, tag="peer.heartbeats"):
 
     required_level = BASE_LEVEL
     required_scope = Scope.NODE
-    feature = None
 
     beats: Annotated[tuple[Beat, ...], Meta(max_length=4096)]
 
@@ -60,7 +57,6 @@ class ReportNodeProblems(BaseCommand, frozen=True, tag="peer.problems"):
 
     required_level = NODE_PROBLEMS
     required_scope = Scope.NODE
-    feature = None
 
     peer: Id
     problems: Annotated[tuple[NodeProblem, ...], Meta(max_length=MAX_NODE_PROBLEMS)]
@@ -75,7 +71,6 @@ class VouchForPeer(BaseCommand, frozen=True, tag="peer.vouch"):
 
     required_level = BASE_LEVEL
     required_scope = Scope.NODE
-    feature = None
 
     peer: Id
     incarnation: Natural
@@ -87,7 +82,6 @@ class ReportPeerConnection(BaseCommand, frozen=True, tag="peer.connection"):
 
     required_level = DISCONNECTED_VOTERS
     required_scope = Scope.ADMIN
-    feature = None
 
     peer: Id
     incarnation: Natural
@@ -99,7 +93,6 @@ class LeavePeer(BaseCommand, frozen=True, tag="peer.leave"):
 
     required_level = BASE_LEVEL
     required_scope = Scope.NODE
-    feature = None
 
     peer: Id
     incarnation: Natural
@@ -111,7 +104,6 @@ class DrainPeer(BaseCommand, frozen=True, tag="peer.drain"):
 
     required_level = BASE_LEVEL
     required_scope = Scope.ADMIN
-    feature = None
 
     peer: Id
     drain: bool
@@ -124,7 +116,6 @@ class DrainGpu(BaseCommand, frozen=True, tag="gpu.drain"):
 
     required_level = BASE_LEVEL
     required_scope = Scope.NODE
-    feature = None
 
     peer: Id
     gpu: Id
@@ -140,7 +131,6 @@ class RemovePeer(BaseCommand, frozen=True, tag="peer.remove"):
 
     required_level = BASE_LEVEL
     required_scope = Scope.ADMIN
-    feature = None
 
     peer: Id
     reason: Short = ""

@@ -43,7 +43,6 @@ class StartPlan(BaseCommand, frozen=True, tag="plan.start"):
 
     required_level = MATCH_PLANS
     required_scope = Scope.SUBMIT
-    feature = "a tournament or A/B test"
 
     plan: GauntletId
     config: Id
@@ -66,7 +65,6 @@ class StartPlan2(StartPlan, frozen=True, tag="plan.start.2"):
 
     required_level = PLAN_OPTIONS
     required_scope = Scope.SUBMIT
-    feature = "a one-sided SPRT or a player with options"
 
     #: The hypotheses of a one-sided test, which replace `elo`.
     sprt: OneSidedSprt | None = None
@@ -88,7 +86,6 @@ class StartPlan3(StartPlan2, frozen=True, tag="plan.start.3"):
 
     required_level = TEST_CONDITIONS
     required_scope = Scope.SUBMIT
-    feature = "a test with its own parameters or referee"
 
     overrides: ConditionOverrides = ConditionOverrides()
 
@@ -98,7 +95,6 @@ class PinTemplate(BaseCommand, frozen=True, tag="template.pin"):
 
     required_level = TEST_CONDITIONS
     required_scope = Scope.ADMIN
-    feature = None
 
     template: Id
     config: Id
@@ -111,7 +107,6 @@ class RecordPlanGames(BaseCommand, frozen=True, tag="plan.match"):
 
     required_level = MATCH_PLANS
     required_scope = Scope.SUBMIT
-    feature = "a tournament or A/B test"
 
     match: Id
     plan: Id
@@ -129,7 +124,6 @@ class ForfeitMatch(BaseCommand, frozen=True, tag="plan.forfeit"):
 
     required_level = MATCH_PLANS
     required_scope = Scope.SUBMIT
-    feature = None
 
     plan: Id
     meeting: Id
@@ -142,7 +136,6 @@ class AbandonPlan(BaseCommand, frozen=True, tag="plan.abandon"):
 
     required_level = UNPLAYABLE_TESTS
     required_scope = Scope.ADMIN
-    feature = None
 
     plan: Id
     reason: Text
@@ -153,7 +146,6 @@ class EndPlan(BaseCommand, frozen=True, tag="plan.end"):
 
     required_level = MATCH_PLANS
     required_scope = Scope.SUBMIT
-    feature = "a tournament or A/B test"
 
     plan: Id
     status: Short
@@ -168,6 +160,5 @@ class EndPlan2(EndPlan, frozen=True, tag="plan.end.2"):
 
     required_level = REASON_CODES
     required_scope = Scope.ADMIN
-    feature = "a reason code"
 
     code: ReasonCode = ReasonCode.OTHER

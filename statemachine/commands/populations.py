@@ -33,7 +33,6 @@ class StartPopulation(BaseCommand, frozen=True, tag="population.start"):
 
     required_level = POPULATION_TRAINING
     required_scope = Scope.ADMIN
-    feature = "population-based training"
 
     members: Annotated[tuple[BranchSpec, ...], Meta(min_length=2, max_length=16)]
     #: The path of each varied config field, mapped to its range as the user wrote it.
@@ -63,7 +62,6 @@ class EndRound(BaseCommand, frozen=True, tag="population.end-round"):
 
     required_level = POPULATION_TRAINING
     required_scope = Scope.ADMIN
-    feature = None
 
     population: Ref
     round: Round

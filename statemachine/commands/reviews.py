@@ -19,7 +19,6 @@ class ExcludeNode(BaseCommand, frozen=True, tag="test.exclude"):
 
     required_level = NODE_REVIEWS
     required_scope = Scope.ADMIN
-    feature = None
 
     test: Ref
     peer: Ref
@@ -31,7 +30,6 @@ class HoldVerdict(BaseCommand, frozen=True, tag="test.hold"):
 
     required_level = NODE_REVIEWS
     required_scope = Scope.ADMIN
-    feature = None
 
     test: Ref
     hold: HoldKind | None = None
@@ -44,7 +42,6 @@ class RecheckVerdict(BaseCommand, frozen=True, tag="test.recheck"):
 
     required_level = VERDICT_WITHDRAWAL
     required_scope = Scope.ADMIN
-    feature = None
 
     test: Ref
     #: Number of games that still counted when the verdict was checked.

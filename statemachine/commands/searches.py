@@ -25,7 +25,6 @@ class StartSearch(BaseCommand, frozen=True, tag="search.start"):
 
     required_level = PARAMETER_SEARCHES
     required_scope = Scope.SUBMIT
-    feature = "a parameter search"
 
     search: SearchId
     space: Annotated[tuple[Dimension, ...], Meta(min_length=1, max_length=MAX_DIMENSIONS)]
@@ -53,7 +52,6 @@ class StartSearch2(StartSearch, frozen=True, tag="search.start.2"):
 
     required_level = SEARCH_CONFIRMATIONS
     required_scope = Scope.SUBMIT
-    feature = "a search with confirmations, or with spaces or more than 32 characters in a parameter name"
 
     #: The parameter names, in the order of `space`. If set, they replace the names in `space`.
     names: Annotated[tuple[ParameterName, ...], Meta(max_length=MAX_DIMENSIONS)] = ()
@@ -69,7 +67,6 @@ class StartOptionSearch(StartSearch2, frozen=True, tag="search.start.options"):
 
     required_level = OPTION_SEARCHES
     required_scope = Scope.SUBMIT
-    feature = "tuning the options of a player"
 
     space: Annotated[tuple[Dimension, ...], Meta(min_length=1, max_length=MAX_OPTION_DIMENSIONS)]
     #: The names of the options, in the order of `space`.
@@ -87,7 +84,6 @@ class ConfirmSearch(BaseCommand, frozen=True, tag="search.confirm"):
 
     required_level = SEARCH_CONFIRMATIONS
     required_scope = Scope.ADMIN
-    feature = None
 
     search: Ref
     values: Annotated[tuple[Number, ...], Meta(max_length=MAX_CONFIRMATIONS)]
@@ -98,7 +94,6 @@ class RecordSearchOptimum(BaseCommand, frozen=True, tag="search.optimum"):
 
     required_level = SEARCH_OPTIMA
     required_scope = Scope.ADMIN
-    feature = None
 
     search: Ref
     #: The parameter values, in the order of the search's `space`.
@@ -110,7 +105,6 @@ class BeginGeneration(BaseCommand, frozen=True, tag="search.generation"):
 
     required_level = PARAMETER_SEARCHES
     required_scope = Scope.ADMIN
-    feature = None
 
     search: Ref
     generation: Annotated[int, Meta(ge=1, le=10**6)]
@@ -124,7 +118,6 @@ class TellCandidate(BaseCommand, frozen=True, tag="search.tell"):
 
     required_level = PARAMETER_SEARCHES
     required_scope = Scope.SUBMIT
-    feature = "a parameter search"
 
     search: Ref
     generation: Natural
@@ -140,7 +133,6 @@ class EndSearch(BaseCommand, frozen=True, tag="search.end"):
 
     required_level = PARAMETER_SEARCHES
     required_scope = Scope.SUBMIT
-    feature = "a parameter search"
 
     search: Ref
     status: Short

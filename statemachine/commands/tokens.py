@@ -16,7 +16,6 @@ class CreateToken(BaseCommand, frozen=True, tag="token.create"):
 
     required_level = BASE_LEVEL
     required_scope = Scope.ADMIN
-    feature = None
 
     name: TokenName
     scope: Scope
@@ -35,7 +34,6 @@ class RevokeToken(BaseCommand, frozen=True, tag="token.revoke"):
 
     required_level = BASE_LEVEL
     required_scope = Scope.ADMIN
-    feature = None
 
     name: TokenName
     reason: Short = ""
@@ -46,7 +44,6 @@ class RedeemToken(BaseCommand, frozen=True, tag="token.redeem"):
 
     required_level = BASE_LEVEL
     required_scope = Scope.JOIN
-    feature = None
 
     join: TokenName
     peer: Id
@@ -58,7 +55,6 @@ class CreateEphemeralJoinToken(BaseCommand, frozen=True, tag="token.create.ephem
 
     required_level = EPHEMERAL_NODES
     required_scope = Scope.ADMIN
-    feature = "a join value"
 
     name: TokenName
     sha256: Digest
@@ -71,7 +67,6 @@ class RevokeJoinToken(BaseCommand, frozen=True, tag="token.revoke.nodes"):
 
     required_level = JOIN_TOKEN_REVOCATION
     required_scope = Scope.ADMIN
-    feature = "revoking the nodes of a join token"
 
     name: TokenName
     reason: Short = ""
@@ -82,7 +77,6 @@ class SetNodeKey(BaseCommand, frozen=True, tag="token.key"):
 
     required_level = NODE_KEYS
     required_scope = Scope.NODE
-    feature = None
 
     peer: Id
     #: An Ed25519 public key, in hexadecimal.

@@ -73,7 +73,6 @@ class RecordTrend(BaseCommand, frozen=True, tag="trend.record"):
 
     required_level = STRENGTH_TRENDS
     required_scope = Scope.ADMIN
-    feature = None
 
     config: Id
     trend: Trend

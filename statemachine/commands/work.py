@@ -39,7 +39,6 @@ class AddWork(BaseCommand, frozen=True, tag="work.add"):
 
     required_level = BASE_LEVEL
     required_scope = Scope.SUBMIT
-    feature = None
 
     work: WorkId
     work_type: Ref
@@ -82,7 +81,6 @@ class AddWork2(AddWork, frozen=True, tag="work.add.2"):
 
     required_level = CHAINED_WORK
     required_scope = Scope.SUBMIT
-    feature = None
 
     takes: Annotated[tuple[Take, ...], Meta(max_length=32)] = ()
 
@@ -92,7 +90,6 @@ class AddWork3(AddWork, frozen=True, tag="work.add.3"):
 
     required_level = LARGE_TRAINING_WINDOWS
     required_scope = Scope.ADMIN
-    feature = None
 
     #: The item reads the config's newest available files that together contain this many games.
     window_games: Annotated[int, Meta(ge=1)] = 1
@@ -106,7 +103,6 @@ class AddWork4(AddWork2, frozen=True, tag="work.add.4"):
 
     required_level = ORIGINS
     required_scope = Scope.SUBMIT
-    feature = None
 
     #: The size of the training window, as in `AddWork3`. If 0, the item reads no window. Requires the scope `admin`.
     window_games: Natural = 0
@@ -124,7 +120,6 @@ class RunCommand(BaseCommand, frozen=True, tag="work.run"):
 
     required_level = COMMAND_RUNS
     required_scope = Scope.ADMIN
-    feature = "running a command"
 
     work: CommandId
     #: The program and its arguments. They contain no placeholders and are not interpreted by a shell.
@@ -146,7 +141,6 @@ class ClaimWork(BaseCommand, frozen=True, tag="work.claim"):
 
     required_level = BASE_LEVEL
     required_scope = Scope.NODE
-    feature = None
 
     claim: Id
     peer: Id
@@ -160,7 +154,6 @@ class PlaceWork(BaseCommand, frozen=True, tag="work.place"):
 
     required_level = BASE_LEVEL
     required_scope = Scope.ADMIN
-    feature = None
 
     work: Ref
     peer: Ref
@@ -174,7 +167,6 @@ class CancelWork(BaseCommand, frozen=True, tag="work.cancel"):
 
     required_level = BASE_LEVEL
     required_scope = Scope.SUBMIT
-    feature = None
 
     work: Ref
     reason: Short = ""
@@ -185,7 +177,6 @@ class CancelWork2(CancelWork, frozen=True, tag="work.cancel.2"):
 
     required_level = REASON_CODES
     required_scope = Scope.ADMIN
-    feature = None
 
     code: ReasonCode = ReasonCode.OTHER
 
@@ -195,7 +186,6 @@ class DismissFailures(BaseCommand, frozen=True, tag="work.dismiss"):
 
     required_level = CLEARED_FAILURES
     required_scope = Scope.SUBMIT
-    feature = "dismissing alerts"
 
     work: Annotated[str, Meta(max_length=128)] = ""
     #: None selects every config, and an empty string selects the items without a config.
@@ -210,7 +200,6 @@ class RetryWork(BaseCommand, frozen=True, tag="work.retry"):
 
     required_level = BASE_LEVEL
     required_scope = Scope.SUBMIT
-    feature = None
 
     work: Ref
     reason: Short = ""

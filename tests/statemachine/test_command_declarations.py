@@ -20,7 +20,7 @@ from statemachine.machine import HANDLERS
 from statemachine.transitions import check_transitions_match_commands, handles
 from statemachine.types import Scope
 
-DECLARATIONS = {"required_level": 2, "required_scope": Scope.ADMIN, "feature": None}
+DECLARATIONS = {"required_level": 2, "required_scope": Scope.ADMIN}
 
 #: Source of a command in a module that `statemachine.commands` imports, as if it had been added to that module.
 NEW_COMMAND = """
@@ -34,7 +34,6 @@ def exec_module(loader, module):
         class AddWork99(module.AddWork2, frozen=True, tag="work.add.99"):
             required_level = 99
             required_scope = module.Scope.NODE
-            feature = "testing"
         module.AddWork99 = AddWork99
 
 importlib.machinery.SourceFileLoader.exec_module = exec_module

@@ -74,7 +74,6 @@ class Colourful(types.Needs, frozen=True):
 class Tinted(CancelWork, frozen=True, tag="work.cancel"):
     required_level = CancelWork.required_level
     required_scope = CancelWork.required_scope
-    feature = CancelWork.feature
 
     colour: str = ""
 

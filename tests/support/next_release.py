@@ -24,7 +24,6 @@ class Salute(BaseCommand, frozen=True, tag="test.salute"):
 
     required_level = LEVEL
     required_scope = Scope.ADMIN
-    feature = None
 
     text: Short
 

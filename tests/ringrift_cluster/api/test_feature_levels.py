@@ -1,10 +1,11 @@
-"""Until the feature level is raised, a request that needs the newest level is refused with the feature's name."""
+"""Until the feature level is raised, a request that needs the newest level is refused with the command's name."""
 
 from __future__ import annotations
 
 import httpx
 import pytest
 
+from statemachine.commands import command_wire_name
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.matches import VoidNodeMatches
 from statemachine.commands.work import AddWork2
@@ -24,8 +25,13 @@ def _move_commands_to_newest_level(monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setattr(kind, "required_level", SUPPORTED_FEATURE_LEVEL)
 
 
-async def test_a_refusal_names_the_level_and_the_feature(client: httpx.AsyncClient, replica: MemoryReplica) -> None:
-    assert_refused(await client.post("/matches/void", json=VOIDING), 400, VoidNodeMatches.feature, RAISE_LEVEL)
+async def test_a_refusal_names_the_level_and_the_command(client: httpx.AsyncClient, replica: MemoryReplica) -> None:
+    assert_refused(
+        await client.post("/matches/void", json=VOIDING),
+        400,
+        command_wire_name(VoidNodeMatches("gpu-1", "broken")),
+        RAISE_LEVEL,
+    )
     replica.commit_commands(RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL))
     assert RAISE_LEVEL not in (await client.post("/matches/void", json=VOIDING)).text
 
