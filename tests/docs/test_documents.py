@@ -200,9 +200,15 @@ def wrong_in(words: list[str]) -> str:
     return f"{', '.join(sorted(needed))} is left out" if needed and not helped else ""
 
 
+def read_without_removed_names(document: Path) -> str:
+    """Return a document without the first column of the changelog's tables of removed names."""
+    text = document.read_text(encoding="utf-8")
+    return re.sub(r"(?m)^\| Removed .*\n(?:\|.*\n)+", lambda table: re.sub(r"(?m)^\|[^|]*", "", table[0]), text)
+
+
 @pytest.mark.parametrize("document", [*DOCS, RULES], ids=lambda path: path.name)
 def test_every_command_line_is_one_that_the_application_takes(document: Path) -> None:
-    lines = list(command_lines(document.read_text(encoding="utf-8")))
+    lines = list(command_lines(read_without_removed_names(document)))
     if document == COMMAND_LINE:
         lines = [rewrite_command_line(APPLICATION, words) for words in lines]
     assert {" ".join(words): wrong for words in lines if (wrong := wrong_in(words))} == {}
@@ -238,7 +244,7 @@ FOREIGN_OPTIONS = {
 
 @each_document
 def test_every_documented_option_exists(document: Path) -> None:
-    code_spans = inline_code(document.read_text(encoding="utf-8"))
+    code_spans = inline_code(read_without_removed_names(document))
     named = {code.split()[0].removesuffix(",") for code in code_spans if code.startswith("--")}
     assert named - options_of(APPLICATION) - FOREIGN_OPTIONS - {"--help", "--"} == set()
 
