@@ -96,8 +96,7 @@ test-races: $(STAMP) ## repeat the agent tests beside busy processes, and stop a
 test-fleet-lifecycle: $(STAMP) ## start, restore, renew, replace and uninstall the nodes of a cluster over SSH
 	$(LONG_TESTS)
 
-test-upgrade: $(STAMP) ## upgrade and downgrade a loaded cluster of the previous release (FROM=9335fff ARGS="-k manual" for a release without fleet)
-	@$(PIP) -c constraints.txt 'typer>=0.27,<1' # needed only by the CLI of earlier releases
+test-upgrade: $(STAMP) ## upgrade clusters of the previous and of an older release over SSH, and go back (FROM=81eda71)
 	RINGRIFT_TEST_UPGRADE_FROM=$(FROM) $(LONG_TESTS)
 
 ##@ Longer versions of the test suite

@@ -101,6 +101,11 @@ class SavedClusterDirectory:
         return self.folder / "restore.json"
 
     @property
+    def upgrade_progress_path(self) -> Path:
+        """The file that exists while `fleet update` has paused or stopped a cluster to upgrade it."""
+        return self.folder / "upgrade.json"
+
+    @property
     def uninstall_progress_path(self) -> Path:
         """The file with the installations that `fleet uninstall --all` has begun to delete."""
         return self.folder / "uninstall.json"

@@ -13,6 +13,7 @@ import sysconfig
 import tarfile
 import tempfile
 import zipfile
+import zlib
 from base64 import urlsafe_b64encode
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -24,10 +25,12 @@ import statemachine
 from executors.storage.tar_extraction import ExtractionRules, extract_members, is_safe_relative_path
 from ringrift_cluster.fleet.libraries import PINS_FILE
 from ringrift_cluster.projects.secret_files import detect_secret
+from statemachine.feature_levels import BASE_LEVEL
 
 PROJECT = "ringrift-cluster"
 _NAME = re.compile(r"ringrift_cluster-([^-]+)-py3-none-any\.whl")
 _VERSION = re.compile(r'^__version__ = "([^"]+)"$', re.MULTILINE)
+_LEVEL_LIMIT = re.compile(rb"^(MINIMUM|SUPPORTED)_FEATURE_LEVEL = (\d+)", re.MULTILINE)
 
 
 class WheelUnavailable(Exception):  # noqa: N818 - named after the outcome
@@ -51,6 +54,17 @@ class Wheel:
     def release(self) -> str:
         """The release ID. It includes a content hash, so different wheels of one version have different IDs."""
         return f"{self.version}-{hashlib.sha256(self.data).hexdigest()[:8]}"
+
+    def read_feature_levels(self) -> range:
+        """Return the feature levels at which the release operates. Raises WheelUnavailable."""
+        try:
+            with zipfile.ZipFile(io.BytesIO(self.data)) as archive:
+                # The constants are in different modules in different releases.
+                names = [name for name in archive.namelist() if re.fullmatch(r"statemachine/.*\.py", name)]
+                limits = dict(_LEVEL_LIMIT.findall(b"\n".join(map(archive.read, names))))
+            return range(int(limits.get(b"MINIMUM", BASE_LEVEL)), int(limits[b"SUPPORTED"]) + 1)
+        except (zipfile.BadZipFile, zlib.error, KeyError) as error:
+            raise WheelUnavailable(f"{self.filename} is damaged or incomplete; build or download it again") from error
 
 
 def find_or_build_wheel(source: str) -> Wheel:

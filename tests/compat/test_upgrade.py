@@ -1,13 +1,10 @@
-"""A loaded cluster of the previous release is upgraded, downgraded, upgraded again, and raised to the newest level.
-
-The previous release comes from the Git history. `RINGRIFT_TEST_UPGRADE_FROM` selects another commit.
-"""
+"""`fleet update` upgrades real clusters of earlier releases, which come from the Git history."""
 
 from __future__ import annotations
 
 import hashlib
 import os
-import runpy
+import signal
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -16,28 +13,25 @@ from pathlib import Path
 
 import pytest
 
-import ringrift_cluster
-from ringrift_cluster.client import Client
-from ringrift_cluster.security.tls import client_context
-from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
-from statemachine.settings import Timing
-from tests.compat.upgrade import IN_FLIGHT, ROOT, UpgradeLoad, unpack
-from tests.support.node_processes import NodeProcess, TestCluster
+from ringrift_cluster import __version__
+from ringrift_cluster.client import Client, NewWork
+from ringrift_cluster.fleet.node_service import NodeService
+from ringrift_cluster.fleet.wheel import build_wheel_from_commit
+from statemachine.feature_levels import MINIMUM_FEATURE_LEVEL, SUPPORTED_FEATURE_LEVEL
+from statemachine.settings.templates import Template
+from statemachine.types import Needs
+from tests.compat.upgrade import IN_FLIGHT, LONG_JOB_SCRIPT, ROOT, UpgradeLoad, unpack
+from tests.support.file_jobs import FileJobs
 from tests.support.waiting import TIMEOUT_SCALE, wait_until
 from tests.system.cluster.test_fleet import WITHOUT_SYSTEMD, Operator
 
-pytestmark = [pytest.mark.cluster, pytest.mark.long("test-upgrade")]
+pytestmark = [pytest.mark.cluster, pytest.mark.long("test-upgrade"), WITHOUT_SYSTEMD]
 
-PREVIOUS_COMMIT = os.environ.get("RINGRIFT_TEST_UPGRADE_FROM") or "282da93"
-#: Leases are long enough to survive a node restart on a busy machine.
-TIMING = Timing(
-    heartbeat_ms=1_000, suspect_after_ms=5_000, dead_after_ms=60_000, lease_ms={"default": 60_000}, grace_ms=5_000
-)
-
-
-@pytest.fixture(scope="module")
-def previous_tree(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    return unpack(PREVIOUS_COMMIT, tmp_path_factory.mktemp("previous") / "release")
+#: Release 0.8.0.
+PREVIOUS_COMMIT = "282da93"
+#: A release below the minimum level. The default is 0.3.0, which lacks the present names of commands and options.
+OLD_COMMIT = os.environ.get("RINGRIFT_TEST_UPGRADE_FROM") or "8facab5"
+UPDATE = ("fleet", "update", "--restart")
 
 
 @pytest.fixture
@@ -47,165 +41,144 @@ def operator(tmp_path: Path) -> Iterator[Operator]:
     operator.stop()
 
 
-@pytest.fixture
-def cluster(tmp_path: Path) -> Iterator[TestCluster]:
-    cluster = TestCluster(tmp_path, voters=3, followers=2, cpu_slots=3)
-    cluster.configure_nodes()
-    yield cluster
-    cluster.stop()
+def create_cluster_of_commit(operator: Operator, commit: str) -> tuple[str, str]:
+    """Create three voters and a follower with an earlier command line. Return that release's wheel file and version."""
+    tree = unpack(commit, operator.folder / "release")
+    for arguments in ([*operator.create(), "--set", "cpu_slots=1"], operator.build_follower_command()):
+        # Python looks for modules in its working directory first.
+        command = [sys.executable, "-m", "ringrift_cluster", *arguments]
+        subprocess.run(command, cwd=tree, env=operator.environment("operator"), check=True, timeout=600 * TIMEOUT_SCALE)
+    wheel = build_wheel_from_commit(commit, ROOT)
+    (operator.folder / wheel.filename).write_bytes(wheel.data)
+    return str(operator.folder / wheel.filename), wheel.version
 
 
-class InstalledNode(NodeProcess):
-    """A node that a `fleet` command has started. The test only sends requests to the node."""
+def wait_until_all_nodes_run(client: Client, version: str) -> None:
+    def list_machine_states() -> set[tuple[str, str]]:
+        return {(machine.state, machine.release) for machine in client.fleet().machines}
 
-    alive = True
-
-
-def connect_to_installed_nodes(operator: Operator) -> TestCluster:
-    token = operator.own.operator_token_path.read_text().strip()
-    trust = client_context(operator.own.ca_cert_path)
-    connect = partial(InstalledNode, cluster="", cpu_slots=0, token=token)
-    cluster = TestCluster(operator.folder)
-    for name, machine in operator.machines.items():
-        folder = operator.node(name) / "data"
-        cluster.nodes[name] = connect(
-            name, folder=folder, role="voter", host=machine.address, port=operator.port, trust=trust
-        )
-    folder = operator.node("a").with_name("gpu-1") / "data"
-    cluster.nodes["gpu-1"] = connect("gpu-1", folder=folder, role="follower", port=operator.follower_port)
-    return cluster
+    wait_until(lambda: list_machine_states() == {("up", version)}, f"all nodes to run {version}", 60.0)
 
 
-def run_cli_of_tree(operator: Operator, tree: Path, *arguments: str) -> None:
-    """Run the `ringrift-node` of a source tree. Python looks for modules in its working directory first."""
-    result = subprocess.run(
-        [sys.executable, "-m", "ringrift_cluster", *arguments],
-        cwd=tree,
-        env=operator.environment("operator"),
-        capture_output=True,
-        text=True,
-        timeout=600 * TIMEOUT_SCALE,
-    )
-    assert result.returncode == 0, result.stdout + result.stderr
+def assert_listed_copies_are_intact(operator: Operator, client: Client) -> None:
+    for artifact in client.artifacts().artifacts:
+        assert artifact.holders, artifact
+        for holder in artifact.holders:
+            (path,) = operator.folder.glob(f"*/.ringrift-node/{holder}/data/artifacts/**/{artifact.digest}")
+            assert hashlib.sha256(path.read_bytes()).hexdigest() == artifact.digest
 
 
-@WITHOUT_SYSTEMD
-def test_fleet_update_upgrades_and_downgrades_a_loaded_cluster(operator: Operator, previous_tree: Path) -> None:
-    run_previous_cli = partial(run_cli_of_tree, operator, previous_tree)
-    run_current_cli = partial(run_cli_of_tree, operator, ROOT)
-    previous_version = runpy.run_path(str(previous_tree / "ringrift_cluster/__init__.py"))["__version__"]
-    rev_parse = ["git", "rev-parse", "--short=7", f"{PREVIOUS_COMMIT}^{{commit}}"]
-    short_hash = subprocess.check_output(rev_parse, cwd=ROOT, text=True).strip()
-    run_previous_cli(*operator.create(), "--set", "cpu_slots=1")
-    run_previous_cli(*operator.build_follower_command())
-    cluster = connect_to_installed_nodes(operator)
+def assert_files_travel_between(jobs: FileJobs, voter: str, follower: str) -> None:
+    """The voter cannot connect to the follower, so one file is uploaded and the other is fetched."""
+    producers = {follower: jobs.start_producer(voter, 1_000), voter: jobs.start_producer(follower, 9 << 20)}
+    readers = [jobs.start_reader(node, jobs.wait_for_output(work_id)) for node, work_id in producers.items()]
+    for work_id in readers:
+        jobs.wait_for_success(work_id)
 
-    with operator.client() as client:
-        load = UpgradeLoad(client, operator.folder)
+
+def test_a_loaded_cluster_is_upgraded_downgraded_and_upgraded_again(operator: Operator) -> None:
+    previous_wheel, previous_version = create_cluster_of_commit(operator, PREVIOUS_COMMIT)
+    downgrade = (*UPDATE, "--to", previous_wheel)
+    with operator.client(retry_s=120.0) as client:
+        load, file_jobs = UpgradeLoad(client, operator.folder), FileJobs(client)
+        file_jobs.register_templates()
         with load.run(partial(operator.client, retry_s=120.0)):
-            previous_level = client.status().feature_level
+            # The long job must not occupy the only slot of the voter that transfers files.
+            voter = min({"a", "b"} - {client.job("long.1").job.peer})
+            operator.run(*UPDATE, "--only", "gpu-1")
+            assert_files_travel_between(file_jobs, voter, "gpu-1")
+            assert "controller/upgrade enabled=false" in operator.run(*UPDATE)
+            wait_until_all_nodes_run(client, __version__)
+            operator.run("settings", "change", "controller/upgrade", "enabled=false")
+            load.wait_for_progress()
 
-            def assert_all_nodes_work_with(version: str) -> None:
-                cluster.wait_for_same_digest()
-                releases = {machine.name: machine.release for machine in client.fleet().machines}
-                assert releases == dict.fromkeys(cluster.nodes, version)
-                assert client.status().feature_level == previous_level
-                load.wait_for_progress()
+            operator.run(*downgrade, "--only", "gpu-1")
+            assert_files_travel_between(file_jobs, voter, "gpu-1")
+            operator.run(*downgrade)
+            wait_until_all_nodes_run(client, previous_version)
+            load.wait_for_progress()
 
-            run_previous_cli("backup", str(operator.folder / "before.backup"))
-            run_current_cli("fleet", "update", "--dry-run")
-            assert_all_nodes_work_with(previous_version)
-
-            run_current_cli("fleet", "update", "--restart")
-            assert_all_nodes_work_with(ringrift_cluster.__version__)
-
-            run_current_cli("fleet", "update", "--restart", "--to", short_hash)
-            assert_all_nodes_work_with(f"{previous_version}+g{short_hash}")
-
-            run_current_cli("fleet", "update", "--restart")
-            assert_all_nodes_work_with(ringrift_cluster.__version__)
-
-            for level in range(previous_level + 1, SUPPORTED_FEATURE_LEVEL + 1):
-                run_current_cli("cluster", "feature-level", str(level))
-            run_current_cli("cluster", "backup", str(operator.folder / "after.backup"))
+            assert "controller/upgrade enabled=true" in operator.run(*UPDATE)
+            wait_until_all_nodes_run(client, __version__)
+            assert client.feature_level().level == MINIMUM_FEATURE_LEVEL
+            operator.run("cluster", "feature-level", str(SUPPORTED_FEATURE_LEVEL))
+            assert_files_travel_between(file_jobs, voter, "gpu-1")
+            processes = operator.processes()
+            operator.run(*downgrade, code=1)
+            assert operator.processes() == processes
             load.wait_for_progress(IN_FLIGHT)
-        assert_upgrade_is_complete(cluster, load)
+        load.assert_every_item_ran_once()
+        file_jobs.assert_no_node_is_penalized()
+        assert_listed_copies_are_intact(operator, client)
+        assert client.feature_level().level == SUPPORTED_FEATURE_LEVEL
+        wait_until_all_nodes_run(client, __version__)
 
 
-def assert_upgrade_is_complete(cluster: TestCluster, load: UpgradeLoad) -> None:
-    load.assert_every_item_ran_once()
-    cluster.wait_for_same_digest()
-    assert_listed_copies_are_intact(cluster)
-    assert {node.get("/status")["feature_level"] for node in cluster.nodes.values()} == {SUPPORTED_FEATURE_LEVEL}
+def kill_update_at_message(operator: Operator, message: str) -> None:
+    with operator.start(*UPDATE) as process:
+        assert process.stdout
+        output = ""
+        while message not in output:
+            line = process.stdout.readline()
+            assert line, output
+            output += line
+        process.send_signal(signal.SIGKILL)
 
 
-def assert_listed_copies_are_intact(cluster: TestCluster) -> None:
-    artifacts = cluster.leader().get("/state/dump?table=artifacts")["tables"]["artifacts"]
-    paths = {
-        (node.name, path.name): path for node in cluster.nodes.values() for path in node.folder.glob("artifacts/**/*")
-    }
-    for digest, artifact in artifacts.items():
-        assert artifact["holders"], artifact
-        for holder in artifact["holders"]:
-            assert hashlib.sha256(paths[holder, digest].read_bytes()).hexdigest() == digest
+def test_an_older_cluster_is_upgraded_offline_and_goes_back_with_the_saved_backup(
+    operator: Operator, tmp_path: Path
+) -> None:
+    old_wheel, old_version = create_cluster_of_commit(operator, OLD_COMMIT)
+    starts, keep_running = tmp_path / "starts", tmp_path / "keep-running"
+    token_path = operator.node("a").with_name("gpu-1") / "data/node-token"
+    token = token_path.read_bytes()
 
+    def wait_for_start(count: int) -> None:
+        wait_until(lambda: starts.read_text().count("\n") == count, f"start {count} of the long job", 90.0)
 
-def start_from_tree(node: NodeProcess, tree: Path) -> None:
-    node.launcher = ("env", f"--chdir={tree}")
-    node.environment = {"PYTHONPATH": os.pathsep.join(filter(None, [str(tree), os.environ.get("PYTHONPATH")]))}
-    node.start()
+    starts.touch()
+    keep_running.touch()
+    try:
+        with operator.client(retry_s=120.0) as client:
+            old_level, file_jobs = client.feature_level().level, FileJobs(client)
+            file_jobs.register_templates()
+            digest = file_jobs.produce_file("gpu-1", 1_000)
+            client.change_setting(
+                "template/long", Template(("sh", "-c", LONG_JOB_SCRIPT, str(starts), str(keep_running)))
+            )
+            needs = Needs(peers=("gpu-1",))
+            client.work_add(NewWork(work_id="long", work_type="export", template="long", needs=needs, max_attempts=1))
+            wait_for_start(1)
 
+            assert operator.run_json("fleet", "update", "--dry-run")[-1]["is_offline"]
+            kill_update_at_message(operator, "stopping the nodes")
+            kill_update_at_message(operator, "starting the voters")
+            assert operator.run_json(*UPDATE)[-1]["counts"].keys() <= {"updated", "started", "unchanged"}
 
-def wait_until_ready(node: NodeProcess) -> None:
-    wait_until(lambda: node.get("/status")["ready"], f"{node.name} to be ready", 90.0)
+        with operator.client(retry_s=120.0) as client:
+            wait_until_all_nodes_run(client, __version__)
+            wait_for_start(2)
+            assert client.feature_level().level == SUPPORTED_FEATURE_LEVEL
+            assert not {event.kind for event in client.events()} & {"PeerLeft", "JobLost"}
+            assert token_path.read_bytes() == token
+            file_jobs = FileJobs(client)
+            assert "gpu-1" in file_jobs.list_holders(digest)
+            file_jobs.assert_job_reads_file("b", digest)
+            file_jobs.assert_no_node_is_penalized()
+            assert not operator.own.upgrade_progress_path.exists()
 
-
-def switch_all_nodes(cluster: TestCluster, load: UpgradeLoad, tree: Path) -> None:
-    """Restart each node from a source tree, followers first. The leader is killed while the voters' releases differ."""
-
-    def switch_node(name: str, *, kill: bool = False) -> None:
-        node = cluster.nodes[name]
-        if kill:
-            node.kill()
-        else:
-            node.terminate(60.0)
-        start_from_tree(node, tree)
-        wait_until_ready(node)
-        cluster.wait_for_same_digest()
-        load.wait_for_progress()
-
-    switch_node("f1")
-    switch_node("f2")
-    voters = {"v1", "v2", "v3"}
-    first_voter = min(voters - {cluster.leader().name})
-    switch_node(first_voter)
-    leader = cluster.leader().name
-    switch_node(leader, kill=True)
-    for name in sorted(voters - {first_voter, leader}):
-        switch_node(name)
-
-
-def test_manual_upgrade_and_downgrade_survive_killed_leaders(cluster: TestCluster, previous_tree: Path) -> None:
-    for node in cluster.nodes.values():
-        start_from_tree(node, previous_tree)
-    for node in cluster.nodes.values():
-        wait_until_ready(node)
-    # A new cluster has level 1 at first. A job that starts at that level fails unless it writes a result.
-    wait_until(lambda: cluster.leader().get("/status")["feature_level"] > 1, "the previous release's feature level")
-    connect = partial(Client, [node.url for node in cluster.nodes.values()], retry_s=120.0)
-
-    def raise_level(level: int) -> bool:
-        return cluster.leader().post("/admin/feature-level", {"level": level}).is_success
-
-    with connect() as client:
-        client.change_setting("timing", TIMING)
-        load = UpgradeLoad(client, cluster.folder)
-        with load.run(connect):
-            for tree in (ROOT, previous_tree, ROOT):
-                switch_all_nodes(cluster, load, tree)
-            for level in range(client.status().feature_level + 1, SUPPORTED_FEATURE_LEVEL + 1):
-                # A node reports its supported feature level in its next heartbeat.
-                wait_until(partial(raise_level, level), f"feature level {level}")
-                cluster.wait_for_same_digest()
-            load.wait_for_progress(IN_FLIGHT)
-        assert_upgrade_is_complete(cluster, load)
+        backup = operator.node("a") / f"data/feature-level-{old_level}.backup"
+        operator.run("nodes", "shutdown", "gpu-1", "--stop-jobs")
+        follower = NodeService(token_path.parents[1], "gpu-1")
+        wait_until(lambda: not follower.get_node_pid(), "the follower to stop its job and exit", 90.0)
+        operator.run("fleet", "stop", "--all")
+        operator.run("fleet", "restore", str(backup), "--to", old_wheel, "--replace-logs")
+        operator.run("resume")
+        with operator.client(retry_s=120.0) as client:
+            wait_until_all_nodes_run(client, old_version)
+            wait_for_start(3)
+            assert client.feature_level().level == old_level
+            client.download(digest, tmp_path / "file")
+            FileJobs(client).produce_file("c", 1_000)
+    finally:
+        keep_running.unlink(missing_ok=True)

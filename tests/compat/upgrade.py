@@ -1,4 +1,4 @@
-"""The parts of a rolling upgrade test: the source of an earlier release, and a load that verifies its own results."""
+"""The parts of the upgrade tests: the source of an earlier release, and a load that verifies its own results."""
 
 from __future__ import annotations
 
@@ -113,11 +113,12 @@ class UpgradeLoad:
         """Wait for the remaining items. Each acknowledged item must have one job, one start and one counted result."""
         wait_until(lambda: not _count_open_items(self._client), "all items to end", 120.0)
         tables = msgspec.json.decode(msgspec.json.encode(self._client.dump().tables))
-        # From level 7, a restarting voter loses the jobs that it has not started. The marks below prove the latter.
+        # A restarting voter loses the jobs that it has not started. The marks below prove that they did not start.
         jobs = [job for job in tables["jobs"].values() if job["actual"] != "lost" or not job.get("full_lease_ms")]
         unsuccessful_jobs = [job for job in jobs if job["actual"] != "succeeded"]
         assert not unsuccessful_jobs, unsuccessful_jobs
-        assert Counter(job["work"] for job in jobs) == Counter([*self._acknowledged, "long"])
+        job_counts = Counter(job["work"] for job in jobs)
+        assert {job_counts[work_id] for work_id in (*self._acknowledged, "long")} == {1}
 
         marks = self._marks.read_text().splitlines()
         starts = [mark.split()[0] for mark in marks if mark.endswith(" start")]

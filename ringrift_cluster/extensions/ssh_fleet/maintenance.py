@@ -144,6 +144,15 @@ class NodeMaintenanceHandler(NodeInstallation):
         """Return the node's root token under the key `token`. The value is empty if the node has no root token."""
         return {"token": read_optional_text(path) if (path := self._get_path_from_setting("auth_token_file")) else ""}
 
+    def verify_release(self, files: Mapping[str, bytes], release: str) -> dict[str, Any]:
+        """Raise ServiceFailed unless an installed release runs on this machine."""
+        self._run_release_command(release, "serve", "--help")
+        return {}
+
+    def _run_release_command(self, release: str, *arguments: str) -> None:
+        python = self.folder / "releases" / release / "bin" / "python"
+        run_command(str(python), "-P", "-X", "utf8", "-m", "ringrift_cluster", *arguments)
+
     def start_node(self, files: Mapping[str, bytes]) -> dict[str, Any]:
         """Start the node with its installed release and settings, unless it is running."""
         self._require_installed()
@@ -221,14 +230,13 @@ class NodeMaintenanceHandler(NodeInstallation):
     ) -> dict[str, Any]:
         """Restore the uploaded backup as the cluster of `voter`. If that fails, the old Raft log stays in place."""
         backup, data_dir = self.folder / UPLOADED_BACKUP, self._get_data_dir()
-        python = self.folder / "releases" / release / "bin" / "python"
         # The way back from an upgrade can use a release before 0.5.0, which has no command group `cluster`.
         command = ["restore"] if re.match(r"0\.[1-4]\.", release) else ["cluster", "restore"]
         with lock_installation(self.folder):
             archive = self.stop_node({}, archive_log=True)["archive"]
             try:
                 options = ("--data-dir", str(data_dir), "--cluster", voter, "--tls")
-                run_command(str(python), "-P", "-X", "utf8", "-m", "ringrift_cluster", *command, str(backup), *options)
+                self._run_release_command(release, *command, str(backup), *options)
             except (ServiceFailed, OSError):
                 if archive and not (data_dir / "raft").exists():
                     publish_directory(Path(archive), rename_to=data_dir / "raft")
@@ -289,6 +297,7 @@ class NodeMaintenanceHandler(NodeInstallation):
 REQUEST_HANDLERS: dict[str, Callable[..., dict[str, Any]]] = {
     "look": NodeMaintenanceHandler.collect_machine_info,
     "prepare": NodeMaintenanceHandler.install_release,
+    "verify": NodeMaintenanceHandler.verify_release,
     "switch": NodeMaintenanceHandler.switch_release,
     "ready": NodeMaintenanceHandler.poll_readiness,
     "log": NodeMaintenanceHandler.read_recent_log,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import StrEnum
 from functools import partial
@@ -77,6 +77,13 @@ class ClusterStatusReader(Protocol):
         ...
 
 
+async def prepare_release(shell: MachineConnection, wheel: Wheel, setting_files: Mapping[str, bytes]) -> None:
+    """Install a release next to the current one, or complete an interrupted installation. Raises MachineFailed."""
+    settings: dict[str, Any] = {"settings": {}} if setting_files else {}
+    files = {wheel.filename: wheel.data, **setting_files}
+    await shell.send_request("prepare", files, wheel=wheel.filename, release=wheel.release, **settings)
+
+
 @dataclass(frozen=True)
 class RollingUpdater:
     """Performs one rolling update of a set of machines."""
@@ -89,6 +96,8 @@ class RollingUpdater:
     connect: Callable[[str], Awaitable[MachineConnection]]
     #: Contents of the files that the node settings refer to, by machine and then by setting name.
     files: Mapping[str, Mapping[str, bytes]] = field(default_factory=dict)
+    #: The nodes whose previous release does not support the cluster's feature level, so that they cannot roll back.
+    outdated_nodes: Collection[str] = ()
     restart: bool = True
     max_parallel: int = 10
     ready_s: float = READY_TIMEOUT_S
@@ -139,10 +148,7 @@ class RollingUpdater:
         Return the final result, or None if the node still has to be restarted.
         """
         wheel = self.wheel
-        # `prepare` is idempotent, so it also completes an interrupted update.
-        files = {wheel.filename: wheel.data, **self.files.get(name, {})}
-        settings: dict[str, Any] = {"settings": {}} if len(files) > 1 else {}
-        await shell.send_request("prepare", files, wheel=wheel.filename, release=wheel.release, **settings)
+        await prepare_release(shell, wheel, self.files.get(name, {}))
         status = await shell.send_request("ready")
         if status["release"] != wheel.release and not self.restart:
             await shell.send_request("switch", release=wheel.release, restart=False)
@@ -214,7 +220,7 @@ class RollingUpdater:
     async def _roll_back(
         self, name: str, shell: MachineConnection, previous_release: str, error: MachineFailed
     ) -> MachineUpdateResult:
-        if previous_release in ("", self.wheel.release):
+        if previous_release in ("", self.wheel.release) or self.nodes[name] in self.outdated_nodes:
             detail = f"{error}; there is no previous release to roll back to"
             return self._report_result(name, UpdateOutcome.DOWN, detail)
         try:

@@ -17,6 +17,8 @@ class RolloutOrder:
     voters: tuple[str, ...]
     #: Machines that are skipped, with the reason for each.
     skipped: Mapping[str, str] = field(default_factory=dict)
+    #: Whether all nodes stop together instead; see `workflows.offline_upgrade`.
+    is_offline: bool = False
 
 
 def plan_rolling_update(

@@ -114,12 +114,19 @@ def deploy_release(
     only: Names = None,
     skip: Names = None,
     file: SettingFiles = None,
-    ready_s: Annotated[float, Option(help="Seconds to wait for each node to become ready.", min=1)] = 120.0,
+    ready_s: Annotated[
+        float, Option(help="Seconds to wait for each node to become ready, and for jobs to stop.", min=1)
+    ] = 120.0,
 ) -> None:
     """Deploy a release to all nodes. Followers are updated in parallel, then voters one at a time. Jobs keep running.
 
-    If the release fails on a node, that node rolls back to its previous release. The exit code is 0 if every machine
-    that was not skipped has the release, and 1 otherwise.
+    If the release fails on a node, that node rolls back to its previous release.
+
+    A cluster below feature level 8 is upgraded offline instead: the command installs the release, stops all jobs and
+    nodes, and starts the nodes again, without a rollback. This needs --restart.
+
+    After an interruption, run the command again. The exit code is 0 if every machine that was not skipped has the
+    release, and 1 otherwise.
     """
     from ringrift_cluster.extensions.ssh_fleet.commands.update import run_update_command
 

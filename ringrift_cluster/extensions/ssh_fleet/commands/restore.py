@@ -17,7 +17,9 @@ from ringrift_cluster.extensions.ssh_fleet.runner import MachineRunner
 from ringrift_cluster.extensions.ssh_fleet.workflows.port_check import check_voter_ports
 from ringrift_cluster.extensions.ssh_fleet.workflows.restore import RestoredClusterSummary, begin_restore
 from ringrift_cluster.extensions.ssh_fleet.workflows.restore_plan import plan_restore
+from ringrift_cluster.fleet.errors import InvalidFleetInputError
 from ringrift_cluster.fleet.unfinished_creation import get_unfinished_marker_path
+from ringrift_cluster.fleet.wheel import Wheel
 
 
 def run_restore_command(
@@ -33,6 +35,8 @@ def run_restore_command(
 ) -> None:
     """Restore a backup and reconnect the nodes. Exit with code 1 if the restore is refused or a node fails."""
     cluster_files = SavedClusterDirectory.for_current_user()
+    if not spec.keeps_release:
+        _require_support_for_backup(spec.wheel, backup)
     _warn_about_missing_artifacts(backup)
     plan = plan_restore(
         runner,
@@ -66,6 +70,15 @@ def run_restore_command(
     if not is_finished:
         raise Exit(EXIT_REFUSED)
     get_unfinished_marker_path(cluster_files).unlink(missing_ok=True)
+
+
+def _require_support_for_backup(wheel: Wheel, backup: VerifiedBackup) -> None:
+    level, supported_level = backup.contents.header.feature_level, wheel.read_feature_levels()[-1]
+    if level > supported_level:
+        raise InvalidFleetInputError(
+            f"the backup {backup.name} has feature level {level}, but {wheel.version} supports levels up to "
+            f"{supported_level}; choose a backup from before the upgrade, or a newer release."
+        )
 
 
 def _warn_about_missing_artifacts(backup: VerifiedBackup) -> None:

@@ -25,11 +25,14 @@ from statemachine.versioned_structs import reset_later_fields
 
 
 def get_wheel_or_raise(source: str) -> Wheel:
-    """Return the wheel for a --to value. Raises InvalidFleetInputError if none is available."""
+    """Return the wheel for a --to value. Raises InvalidFleetInputError if it is missing or damaged."""
     try:
-        return find_or_build_wheel(source)
+        wheel = find_or_build_wheel(source)
+        if source:
+            wheel.read_feature_levels()
     except WheelUnavailable as error:
         raise InvalidFleetInputError(f"{error}.") from error
+    return wheel
 
 
 def install_nodes(

@@ -103,6 +103,7 @@ class ClusterRestoreInProgress:
         renew_browser_certificate(runner.reporter, cluster_files, installer.authority)
         failed_names = [target.name for target in machines if target.name not in ready_names]
         if not failed_names:
+            cluster_files.upgrade_progress_path.unlink(missing_ok=True)
             cluster_files.restore_progress_path.unlink(missing_ok=True)
         return RestoredClusterSummary(
             cluster_id, voter_names, plan.absent, plan.progress.unchecked_voters, failed_names

@@ -292,7 +292,7 @@ def _forget_saved_cluster(runner: MachineRunner, cluster_files: SavedClusterDire
     # A repeated command needs the addresses and the files after them, and `fleet create` refuses the files before.
     paths = (
         *(cluster_files.voter_list_path, cluster_files.restore_progress_path, folder / RECORD_FILE),
-        get_unfinished_marker_path(cluster_files),
+        *(get_unfinished_marker_path(cluster_files), cluster_files.upgrade_progress_path),
         cluster_files.api_addresses_path,
         *(cluster_files.inventory_path, cluster_files.uninstall_progress_path, cluster_files.last_api_address_path),
         *(cluster_files.operator_token_path, cluster_files.root_token_path, cluster_files.accepted_host_keys_path),

@@ -156,6 +156,12 @@ def test_a_release_that_fails_on_a_follower_never_reaches_a_voter(fault, outcome
     assert site.running["f1"] == site.running["v1"] == "0.2.0-x"
 
 
+def test_a_node_does_not_roll_back_to_a_release_that_the_cluster_rejects():
+    site = Site(f1="bad")
+    assert updated(site, outdated_nodes={"f1"})["f1"] is UpdateOutcome.DOWN
+    assert site.running["f1"] == NEW.release
+
+
 def test_rollout_stops_at_the_first_failed_voter():
     site = Site(v2="bad")
     found = updated(site)

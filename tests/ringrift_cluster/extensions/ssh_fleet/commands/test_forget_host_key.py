@@ -19,16 +19,17 @@ from ringrift_cluster.extensions.ssh_fleet.ssh import MachineFailed, SshAccessOp
 from ringrift_cluster.fleet.certificate_files import create_ca_files
 from ringrift_cluster.fleet.cluster_access import ClusterAccess
 from ringrift_cluster.fleet.saved_inventory import fetch_inventory_or_saved_copy
-from ringrift_cluster.fleet.wheel import Wheel
 from ringrift_cluster.protocol.fleet import Fleet
 from statemachine.commands.cluster import ConfigureVoters
+from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from statemachine.settings import Machine
 from statemachine.types import VoterInfo
+from tests.ringrift_cluster.extensions.ssh_fleet.wheels import build_stand_in_wheel
 from tests.support import state_machine as steps
 from tests.support.fake_voters import FakeVoter, build_services
 from tests.support.http_server import serve_app
 
-WHEEL = Wheel("ringrift_cluster-9.0-py3-none-any.whl", b"")
+WHEEL = build_stand_in_wheel(SUPPORTED_FEATURE_LEVEL)
 OLD_KEY = asyncssh.generate_private_key("ssh-ed25519").export_public_key().decode()
 NEW_KEY = asyncssh.generate_private_key("ssh-ed25519").export_public_key().decode()
 

@@ -50,9 +50,11 @@ from statemachine.commands.artifacts import RegisterArtifact
 from statemachine.commands.cluster import ConfigureVoters
 from statemachine.commands.peers import LeavePeer
 from statemachine.commands.tokens import CreateToken, RedeemToken, RevokeToken
+from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from statemachine.replica import VoterState
 from statemachine.settings import Machine, Rented
 from statemachine.types import Scope, VoterInfo
+from tests.ringrift_cluster.extensions.ssh_fleet.wheels import build_stand_in_wheel
 from tests.support import state_machine as steps
 from tests.support.fake_voters import FakeVoter, build_services
 from tests.support.http_server import serve_app
@@ -201,6 +203,15 @@ def site(
         lambda *options: InstallSpec(Wheel("", b""), (), keeps_release=True),
     )
     return site
+
+
+def test_restore_refuses_a_release_that_does_not_support_the_backup(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    spec = InstallSpec(build_stand_in_wheel(SUPPORTED_FEATURE_LEVEL - 1), ())
+    function = "ringrift_cluster.extensions.ssh_fleet.commands.node_options.build_voter_install_spec"
+    monkeypatch.setattr(function, lambda *options: spec)
+    assert spec.wheel.version in site.refuses("restore", site.back_up(), "--replace-logs", code=2)
 
 
 def test_start_uses_the_saved_inventory_and_starts_all_voters_before_it_waits(site: Site) -> None:
