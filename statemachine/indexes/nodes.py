@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from typing import TypeVar
 
 from statemachine.schema.artifacts import STORE
 from statemachine.schema.peers import SSH, Peer, PeerStatus
+
+K = TypeVar("K")
 
 
 class PeerIndexes:
@@ -22,6 +25,8 @@ class PeerIndexes:
         self.with_faulty_gpus: set[str] = set()
         #: The nodes that have each label, regardless of their status.
         self.labelled: dict[str, set[str]] = {}
+        #: The nodes whose release supports at most each feature level, regardless of their status.
+        self.peers_by_level: dict[int, set[str]] = {}
         #: Nodes that joined as voters.
         self.voter_peers: set[str] = set()
         #: Nodes that are neither ephemeral nor SSH hosts.
@@ -47,6 +52,8 @@ class PeerIndexes:
     def _index_peer(self, key: str, old: Peer | None, new: Peer | None) -> bool:
         if old is None or new is None or old.facts is not new.facts:
             self._update_labels(key, old, new)
+            old_levels, new_levels = ([node.facts.feature_level] if node else [] for node in (old, new))
+            _move_node_between_index_keys(self.peers_by_level, key, old_levels, new_levels)
             if new is not None and new.facts.not_ready:
                 self.not_ready.add(key)
             else:
@@ -107,7 +114,7 @@ def _work_types_with_start_failures(node: Peer | None) -> list[str]:
 
 
 def _move_node_between_index_keys(
-    index: dict[str, set[str]], node: str, old_groups: Iterable[str], new_groups: Iterable[str]
+    index: dict[K, set[str]], node: str, old_groups: Iterable[K], new_groups: Iterable[K]
 ) -> None:
     """Remove a node from some groups of an index and add it to others."""
     for name in old_groups:

@@ -23,7 +23,9 @@ _UPGRADE_ADVICE = "upgrade the node, for example with `ringrift-node fleet updat
 
 def find_upgrade_alerts(state: State) -> Iterator[Alarm]:
     level = state.cluster.feature_level
-    if nodes := [node for node in state.peers.values() if node.is_outdated(level) and not node.may_be_absent]:
+    older_groups = (names for highest_level, names in state.index.peers_by_level.items() if highest_level < level)
+    older_nodes = (state.peers[name] for names in older_groups for name in names)
+    if nodes := [node for node in older_nodes if node.is_outdated(level) and not node.may_be_absent]:
         headline = _describe_nodes(nodes, f"cannot join the cluster at feature level {level}")
         advice = f"; {_UPGRADE_ADVICE}; the cluster forgets the files of a dead node after `retention.dead_peer_ms`"
         yield NODE_OUTDATED.build_alert(len(nodes), headline, advice)

@@ -34,7 +34,7 @@ from ringrift_cluster.raft.pysyncobj_adapter import SyncObjStateAccessor, build_
 from ringrift_cluster.raft.snapshots import SnapshotDir
 from ringrift_cluster.raft.voter import Voter
 from statemachine.entries import encode_entry
-from statemachine.feature_levels import BASE_LEVEL
+from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from tests.simulation.raft.disk import Disk
 
 M = TypeVar("M", bound=Message)
@@ -106,7 +106,13 @@ class SingleVoter:
         return self.node.raft
 
     def exchange_handshake(
-        self, peer: str, *, log_id: str = "", cluster_id: str = "", configured: int = 0, feature_level: int = BASE_LEVEL
+        self,
+        peer: str,
+        *,
+        log_id: str = "",
+        cluster_id: str = "",
+        configured: int = 0,
+        feature_level: int = SUPPORTED_FEATURE_LEVEL,
     ) -> None:
         voters = list(self.node.membership.voters)
         hello = Hello(1, peer, cluster_id, log_id or f"log-of-{peer}", True, voters, b"", configured, feature_level)

@@ -37,14 +37,16 @@ def receive_command(voter: SingleVoter, command: Command, *, is_committed: bool 
 
 def start_voter(directory: Path, level: int) -> SingleVoter:
     """Return a voter that follows a cluster at this level. The other voters run an earlier release."""
-    voter = SingleVoter(directory)
+    voter = SingleVoter(directory, join=False)
+    for peer in "bc":
+        voter.exchange_handshake(peer, feature_level=OLD_LEVEL)
     receive_command(voter, RaiseFeatureLevel(level))
     receive_command(voter, ConfigureVoters(tuple(VoterInfo(name, "x:1") for name in VOTERS)))
     return voter
 
 
 def lead_with_upgraded_peer(voter: SingleVoter) -> None:
-    voter.exchange_handshake("c", feature_level=SUPPORTED_FEATURE_LEVEL)
+    voter.exchange_handshake("c")
     voter.win_election()
 
 

@@ -21,6 +21,7 @@ from ringrift_cluster.protocol.models import ModelView
 from statemachine.clock import ClockGap, ClusterClock
 from statemachine.commands.branches import StartBranches
 from statemachine.commands.matches import RecordMatch
+from statemachine.feature_levels import CHAMPION_PERIODS, SUPPORTED_FEATURE_LEVEL
 from statemachine.query_results import Ranking
 from statemachine.schema.champions import ChampionPeriod, PeriodCause
 from tests.statemachine.champions.test_periods import NAMES, promote, roll_back, start_cluster
@@ -28,6 +29,7 @@ from tests.statemachine.experiments.test_branches import SLOW, spec
 from tests.support.memory_replica import MemoryReplica
 from tests.support.messages import numbers_in
 from tests.support.state_machine import CONFIG, build_pair_result, digest_of, participant
+from tests.support.upgrades import upgrade_cluster
 
 NOW_MIN = 30_000_000
 SERIES = f"elo/{CONFIG}"
@@ -38,7 +40,7 @@ def store(tmp_path: Path) -> HistoryStore:
     return HistoryStore(tmp_path / "history.sqlite")
 
 
-@pytest.fixture(params=[4, 5])
+@pytest.fixture(params=[CHAMPION_PERIODS - 1, SUPPORTED_FEATURE_LEVEL])
 async def api(
     request: pytest.FixtureRequest, services: Services, replica: MemoryReplica, store: HistoryStore
 ) -> AsyncIterator[httpx.AsyncClient]:
@@ -50,6 +52,7 @@ async def api(
     promote(cluster, "b")
     promote(cluster, "c")
     roll_back(cluster, "a")
+    upgrade_cluster(cluster)
     for name, wins in {"a": 50, "b": 70, "c": 90, "x": 70}.items():
         result = build_pair_result(participant(name), "random", wins, 100 - wins)
         cluster.apply_steps(RecordMatch(f"rating-{name}", CONFIG, result))
