@@ -13,7 +13,7 @@ from statemachine.commands.cluster import ChangeSetting
 from statemachine.feature_levels import BASE_LEVEL, SUPPORTED_FEATURE_LEVEL
 from statemachine.replica import Consistency
 from statemachine.settings import codec as settings_codec
-from statemachine.versioned_structs import S, find_field_above_feature_level, minimum_feature_level, reset_later_fields
+from statemachine.versioned_structs import find_field_above_feature_level
 
 
 def get_feature_level_required_by_command(command: Command) -> int:
@@ -42,13 +42,6 @@ async def read_feature_level(call: RequestContext, required_level: int) -> int:
     # Use a linearizable read, because this node may not have applied a recent increase of the level yet.
     view = View(consistency=Consistency.LINEARIZABLE)
     return await read_state(call, lambda state: state.cluster.feature_level, view)
-
-
-async def omit_unsupported_fields(call: RequestContext, reports: list[S]) -> list[S]:
-    """Return reports without the details that the cluster's level cannot store, instead of refusing them."""
-    required_level = minimum_feature_level(reports)
-    level = await read_feature_level(call, required_level)
-    return reports if required_level <= level else [reset_later_fields(report, level) for report in reports]
 
 
 async def find_feature_level_errors(call: RequestContext, commands: Iterable[Command]) -> dict[int, str]:

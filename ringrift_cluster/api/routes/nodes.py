@@ -5,7 +5,6 @@ from __future__ import annotations
 from fastapi import APIRouter, Response
 
 from ringrift_cluster.api.dependencies import ADMIN, NODE, READ, Body, CurrentCall, CurrentState, Query
-from ringrift_cluster.api.feature_levels import omit_unsupported_fields
 from ringrift_cluster.api.forward import ForwardedRequest, forward_request, is_other_node, to_streaming_response
 from ringrift_cluster.api.openapi import declare_error_codes
 from ringrift_cluster.api.reads import paginate, read_state, validate_status_filter
@@ -150,7 +149,5 @@ async def record_heartbeat(call: CurrentCall, body: Body[Beat]) -> Taken:
     """
     if (authorizer := call.services.authorizer) is not None:
         authorizer.authorize_command(call.caller, RecordHeartbeats((body,)))
-    # One unsupported field would make the leader refuse the batch, with the heartbeats of the other nodes.
-    (beat,) = await omit_unsupported_fields(call, [body])
-    call.index = await call.services.heartbeats.record(beat)
+    call.index = await call.services.heartbeats.record(body)
     return Taken(body.peer, call.index)

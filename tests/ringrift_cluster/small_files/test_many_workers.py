@@ -20,15 +20,9 @@ from statemachine.replica import ReplicaStatus
 from statemachine.settings import Artifacts
 from tests.support.storage_nodes import InProcessNetwork, StorageNode, StorageSite
 
-#: Workers of release 0.7.0 and earlier send this header, even if they can reach no other holder.
-RELEASED_HEADERS = {"ringrift-spread": "1"}
-
 
 @pytest.mark.system
-@pytest.mark.parametrize("headers", [{}, RELEASED_HEADERS])
-async def test_a_holder_serves_fifty_workers_while_others_are_stalled(
-    site: StorageSite, headers: dict[str, str]
-) -> None:
+async def test_a_holder_serves_fifty_workers_while_others_are_stalled(site: StorageSite) -> None:
     site.set_artifact_rules('{"uploads_per_holder": 1, "copies_per_holder": 1}')
     voter = site.node("voter", role="voter")
     site.node("hidden", reachable=False)
@@ -38,8 +32,8 @@ async def test_a_holder_serves_fifty_workers_while_others_are_stalled(
     with contextlib.ExitStack() as stalled_uploads:
         for _ in range(50):
             stalled_uploads.enter_context(voter.services.files.gate.track_upload())
-        responses = await asyncio.gather(*(site.http.get(f"{url}/{digest}", headers=headers) for _ in range(50)))
-        batch = await site.http.post(f"{url}/batch", json={"digests": [digest]}, headers=headers)
+        responses = await asyncio.gather(*(site.http.get(f"{url}/{digest}") for _ in range(50)))
+        batch = await site.http.post(f"{url}/batch", json={"digests": [digest]})
     assert {response.content for response in responses} == {b"weights"}
     assert decode_batch(batch.content) == {digest: b"weights"}
 
@@ -78,14 +72,11 @@ async def test_stalled_downloads_cannot_block_another(
     assert response.content == contents
 
 
-async def test_a_worker_retries_at_a_released_holder_and_does_not_invite_a_refusal(
-    site: StorageSite, network: InProcessNetwork
-) -> None:
+async def test_a_worker_retries_at_a_busy_holder(site: StorageSite, network: InProcessNetwork) -> None:
     voter, worker = site.node("voter", role="voter"), site.node("worker", reachable=False)
     digest = voter.create_artifact(b"weights", "model")
 
     async def refuse_first_request(request: httpx.Request) -> httpx.Response | None:
-        assert RELEASED_HEADERS.keys().isdisjoint(request.headers)
         return httpx.Response(503, headers={"retry-after": "0"}) if len(network.requests) == 1 else None
 
     network.intercept = refuse_first_request
