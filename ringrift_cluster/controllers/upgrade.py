@@ -8,6 +8,7 @@ from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from statemachine.schema.peers import Peer
 from statemachine.state import State
+from statemachine.types import NodeProblemCode
 
 #: The name of the controller. Disabling it holds the level, and so keeps a downgrade possible.
 UPGRADE_CONTROLLER = "upgrade"
@@ -24,13 +25,19 @@ def raise_level_when_due(state: State) -> list[Command]:
 
 
 def list_delaying_nodes(state: State) -> list[Peer]:
-    """Return the nodes whose upgrade may be recent or in progress, so that it could still be rolled back."""
-    level, cutoff_ms = state.cluster.feature_level + 1, state.now_ms - RAISE_DELAY_MS
+    return [node for node in state.peers.values() if explain_delay(state, node)]
 
-    def is_delaying(node: Peer) -> bool:
-        if node.facts.feature_level < level:
-            return node.heard_at_ms > cutoff_ms
-        # Ephemeral nodes can arrive all the time, and are replaced instead of upgraded.
-        return node.joined_at_ms > cutoff_ms and not node.ephemeral
 
-    return [node for node in state.peers.values() if is_delaying(node)]
+def explain_delay(state: State, node: Peer) -> str:
+    """Say why the raise waits for a node, or return an empty string if it does not."""
+    cutoff_ms, minutes = state.now_ms - RAISE_DELAY_MS, RAISE_DELAY_MS // 60_000
+    if node.facts.feature_level <= state.cluster.feature_level:
+        # The node may be stopped for its upgrade, which could still be rolled back.
+        return f"was running within the last {minutes} minutes" if node.heard_at_ms > cutoff_ms else ""
+    # Ephemeral and rented nodes can arrive all the time, and are replaced instead of upgraded.
+    is_permanent = not node.ephemeral and node.peer not in state.rentals.machines
+    if is_permanent and node.joined_at_ms > cutoff_ms:
+        return f"has started within the last {minutes} minutes"
+    if any(problem.code is NodeProblemCode.RAFT_DISK for problem in node.problems or ()):
+        return "lacks the disk space to save the state"
+    return ""

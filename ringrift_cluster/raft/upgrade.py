@@ -7,6 +7,7 @@ rest of the old log, and then appends `UpgradeOldCluster`.
 from __future__ import annotations
 
 import logging
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
 import msgspec
@@ -63,6 +64,8 @@ def save_state_if_entry_raises_level(voter: Voter, data: bytes) -> None:
         write_snapshot(draft, frozen, build_header(frozen, voter.membership.cluster_id, voter.membership.voters))
         rename_snapshot(draft, path)
     except OSError as error:
+        with suppress(OSError):
+            draft.unlink(missing_ok=True)
         disk_error = diagnose_error(path, error)
         raise DiskFailed(f"saving the state to {path} before the upgrade failed: {disk_error}") from disk_error
     finally:

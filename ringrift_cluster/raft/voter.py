@@ -429,6 +429,8 @@ class Voter:
         if previous_level < VOTER_SECRETS <= state.cluster.feature_level and state.is_created:
             # Earlier entries and snapshots contain secret values, so every follower starts over from a new snapshot.
             self.buffer.reset_to_snapshot(index)
+            # A restart must not replay this entry, which would bring back a backup that the operator has deleted.
+            self.compaction.snapshot_requests.append((index, lambda file: None))
         else:
             public_entry = replace_commands(data, self.machine.concealed_commands)
             self.buffer.append(AppliedEntry(index, term, public_entry, self.machine.chain))

@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import pytest
+from msgspec.structs import replace
 
 from ringrift_cluster.controllers.upgrade import RAISE_DELAY_MS, UPGRADE_CONTROLLER, raise_level_when_due
 from ringrift_cluster.monitoring.alerts.current import find_state_alerts
-from statemachine.commands.cluster import ConfigureVoters, RaiseFeatureLevel
-from statemachine.commands.peers import JoinEphemeralPeer, LeavePeer
+from statemachine.commands.cluster import ConfigureVoters, RaiseFeatureLevel, UpgradeOldCluster
+from statemachine.commands.peers import JoinEphemeralPeer, LeavePeer, ReportNodeProblems
 from statemachine.feature_levels import MINIMUM_FEATURE_LEVEL, SUPPORTED_FEATURE_LEVEL
-from statemachine.settings import Controller
-from statemachine.types import VoterInfo
+from statemachine.schema.peers import SSH
+from statemachine.settings import Controller, Rental, Rentals
+from statemachine.types import NodeProblem, NodeProblemCode, VoterInfo
 from tests.support.messages import mentions
 from tests.support.state_machine import StateMachineCluster, build_peer_facts, change_setting, given, join_node
 
@@ -65,17 +67,41 @@ def test_a_stopped_worker_delays_the_raise_and_is_then_reported_as_outdated(clus
     assert list_alerts(cluster) == []
 
 
-def test_a_worker_that_keeps_restarting_is_named(cluster):
+@pytest.mark.parametrize("name", NAMES)
+def test_a_node_that_keeps_restarting_is_named(cluster, name):
+    cluster.apply_steps(replace(join_node("steady"), role="voter"))
     restart_with_new_release(cluster, *NAMES)
+    for _ in range(5):
+        restart_with_new_release(cluster, name)
+        cluster.advance_time(RAISE_DELAY_MS // 2, beating=[*NAMES, "steady"])
+    assert (raise_level_when_due(cluster.state), list_alerts(cluster)) == ([], [("upgrade_blocked", [name])])
+
+
+def test_the_raise_waits_for_a_voter_that_could_not_save_the_state(cluster):
+    restart_with_new_release(cluster, *NAMES)
+    cluster.apply_steps(ReportNodeProblems("voter", (NodeProblem(NodeProblemCode.RAFT_DISK, "the disk is full"),)))
     cluster.advance_time(RAISE_DELAY_MS, beating=NAMES)
-    restart_with_new_release(cluster, "worker")
-    assert (raise_level_when_due(cluster.state), list_alerts(cluster)) == ([], [("upgrade_blocked", ["worker"])])
+    assert raise_level_when_due(cluster.state) == []
+    cluster.apply_steps(ReportNodeProblems("voter", ()))
+    assert raise_level_when_due(cluster.state) == RAISE
 
 
-def test_arriving_ephemeral_nodes_do_not_delay_the_raise(cluster):
+def test_nodes_have_time_to_return_after_the_upgrade_of_an_old_cluster():
+    level = MINIMUM_FEATURE_LEVEL - 1
+    joins = [join_node(name, release="0.7.0", feature_level=level) for name in NAMES]
+    cluster = given(joins[0], replace(joins[1], role=SSH), UpgradeOldCluster(SUPPORTED_FEATURE_LEVEL), level=level)
+    assert list_alerts(cluster) == []
+    cluster.advance_time(cluster.state.timing.dead_after_ms + 1)
+    assert list_alerts(cluster) == [("node_outdated", ["voter"])]
+
+
+def test_arriving_ephemeral_and_rented_nodes_do_not_delay_the_raise(cluster):
     restart_with_new_release(cluster, *NAMES)
     cluster.advance_time(RAISE_DELAY_MS, beating=NAMES)
     cluster.apply_steps(JoinEphemeralPeer("pod", 1, "boot", "follower", "http://pod:8770", build_peer_facts()))
+    cluster.apply_steps(
+        change_setting("rentals", Rentals(machines={"rented": Rental("gpu", 100, 0)})), join_node("rented")
+    )
     assert raise_level_when_due(cluster.state) == RAISE
 
 

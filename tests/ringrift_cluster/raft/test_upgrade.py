@@ -127,4 +127,16 @@ def test_the_level_does_not_rise_on_a_voter_that_cannot_save_the_state(tmp_path,
     monkeypatch.setattr(upgrade, "write_snapshot", fail_to_write)
     with pytest.raises(DiskFailed):
         receive_command(voter, UPGRADE)
-    assert get_level(voter) == OLD_LEVEL
+    assert (get_level(voter), list(tmp_path.glob("feature-level-*"))) == (OLD_LEVEL, [])
+
+
+def test_a_restart_does_not_bring_back_a_deleted_backup(tmp_path):
+    voter = start_voter(tmp_path, OLD_LEVEL)
+    receive_command(voter, UPGRADE)
+    while task := voter.node.pop_background_task():
+        task.run()
+        task.finish()
+    (path,) = tmp_path.glob("*.backup")
+    path.unlink()
+    voter = SingleVoter(tmp_path, disk=voter.disk, join=False)
+    assert (get_level(voter), path.exists()) == (SUPPORTED_FEATURE_LEVEL, False)
