@@ -39,6 +39,7 @@ def main() -> int:
     parser.add_argument("--voters", type=int, default=0, help="3 or 5; left out, the seed chooses")
     parser.add_argument("--held-up", type=float, default=0.0, help="turns pause for up to so long, in seconds")
     parser.add_argument("--gangs", action="store_true", help="also run work items that need two nodes")
+    parser.add_argument("--old-log", action="store_true", help="start from the log of a cluster that needs an upgrade")
     parser.add_argument("--disable", type=parse_names, default=(), help=f"switch corrections off: {','.join(SWITCHES)}")
     parser.add_argument("--whole", action="store_true", help="do not look for a shorter run that fails too")
     parser.add_argument(
@@ -54,7 +55,9 @@ def main() -> int:
     if args.once_broken:
         started = time.perf_counter()
         return print_summary(list(map(rerun_failed_seed, FAILED_SEEDS)), time.perf_counter() - started)
-    options = Options(args.seconds, args.faults, args.only, args.disable, args.voters, args.held_up, args.gangs)
+    options = Options(
+        args.seconds, args.faults, args.only, args.disable, args.voters, args.held_up, args.gangs, args.old_log
+    )
     seeds = range(args.first_seed, args.first_seed + args.seeds) if args.seed is None else [args.seed]
     run = partial(simulate, options=options, trace=args.trace)
     started = time.perf_counter()

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 
+from ringrift_cluster.raft.log import NO_OP
 from ringrift_cluster.raft.pysyncobj_adapter import LEADER
 from ringrift_cluster.raft.status import seconds_since_leader_contact
 from statemachine.machine import StateMachine
@@ -59,6 +60,8 @@ class InvariantChecks:
         node = voter.node
         assert node is not None
         machine, inside = node.machine, node.raft
+        if machine.state.upgrades and not self.job_checks.machine.state.upgrades:
+            self._record_first_upgrade(voter)
         if machine.index != voter.seen:
             self._compare_applied_entries(voter)
         if inside.applied < voter.furthest:
@@ -67,6 +70,17 @@ class InvariantChecks:
         if inside.commit > node.journal.last_index or inside.applied > inside.commit:
             raise InvariantError(f"{voter.name}: applied {inside.applied}, commit {inside.commit}")
         self._watch_role(voter)
+
+    def _record_first_upgrade(self, voter: VoterMachine) -> None:
+        """Read the new entries from the journal, because the upgrade empties the voter's buffer of applied entries."""
+        node = voter.node
+        assert node is not None
+        if not any(voter.directory.glob("*.backup")):
+            raise InvariantError(f"{voter.name} applied the upgrade without saving the old state")
+        for index in range(self.job_checks.machine.index + 1, node.machine.index + 1):
+            data, _, term = node.journal.entry_at(index)
+            if data[0] != NO_OP:
+                self.log[index] = (term, data[1:], self.job_checks.apply(index, term, data[1:]))
 
     def _compare_applied_entries(self, voter: VoterMachine) -> None:
         node = voter.node

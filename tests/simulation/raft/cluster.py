@@ -67,6 +67,8 @@ class SimulatedRaftCluster:
         ]
         servers |= {f.name: f.serve for f in self.followers}
         self.clients = [Client(i, world, self.voters, checks) for i in range(5)]
+        #: Whether the period with faults has ended.
+        self.is_calm = False
         self.operator = Operator(world, self.voters, job_checks)
         self.progress = ReplicationProgressCheck(world, self.network, self.voters, self.leader)
 
@@ -187,6 +189,7 @@ class SimulatedRaftCluster:
     def end_all_faults(self) -> None:
         """Stop injecting faults and reconnect all machines."""
         self.world.log("calm")
+        self.is_calm = True
         self.heal()
         self.record_disturbance()
         self.operator.resume_work()

@@ -7,12 +7,11 @@ from random import Random
 from ringrift_cluster.raft.proposals import Outcome
 from statemachine import settings as st
 from statemachine.commands import Command, IdempotentCommand, encode_command
-from statemachine.commands.cluster import ChangeSetting, PauseCluster, RaiseFeatureLevel
+from statemachine.commands.cluster import ChangeSetting, PauseCluster
 from statemachine.commands.jobs import StopJob
 from statemachine.commands.peers import DrainPeer
 from statemachine.commands.work import AddWork, CancelWork
 from statemachine.errors import Done
-from statemachine.feature_levels import GANGS, SUPPORTED_FEATURE_LEVEL
 from statemachine.replica import CommittedProposal
 from statemachine.schema.work import OPEN_WORK
 from statemachine.settings import codec as settings_codec
@@ -59,8 +58,6 @@ class Operator:
         self._orders = 0
 
     def start(self) -> None:
-        for level in range(2, SUPPORTED_FEATURE_LEVEL + 1):
-            self._order(RaiseFeatureLevel(level), rounds=1_000)
         for name, value in SETTINGS.items():
             self._order(ChangeSetting(name, settings_codec.encode(value)), rounds=1_000)
         if self._world.gangs:
@@ -70,7 +67,7 @@ class Operator:
         """Keep a few gangs queued, which compete with the pipeline for the nodes."""
         state = self._job_checks.machine.state
         group = state.index.group("gang", "")
-        if state.cluster.supports(GANGS) and (group is None or len(group.queue) < 2):
+        if group is None or len(group.queue) < 2:
             name = f"gang-{self._orders}"
             self._order(AddWork(name, "gang", priority=90, template="program", needs=Needs(nodes=2)))
         self._world.schedule_after(0.7, self._add_gang)

@@ -24,6 +24,7 @@ from statemachine import table_copies
 from tests.simulation.raft.cluster import SimulatedRaftCluster
 from tests.simulation.raft.fault_plan import PlannedFault, draw_fault_plan
 from tests.simulation.raft.faults import Faults
+from tests.simulation.raft.old_log import OldLogUpgrade
 from tests.simulation.raft.switches import disable_corrections
 from tests.simulation.raft.world import START_TIME_S, InvariantError, World
 
@@ -52,6 +53,8 @@ class Options:
     held_up_s: float = 0.0
     #: Whether work also runs on several nodes at once. This changes every seed's run, so it is optional.
     gangs: bool = False
+    #: Whether the voters start with the log of a cluster that needs the upgrade in one step.
+    old_log: bool = False
 
     def plan(self, seed: int) -> list[PlannedFault]:
         drawn = draw_fault_plan(seed, self.virtual_s - QUIET_S, self.kinds)
@@ -64,6 +67,7 @@ class Options:
         arguments += f" --voters {self.size}" if self.size else ""
         arguments += f" --held-up {self.held_up_s:g}" if self.held_up_s else ""
         arguments += " --gangs" if self.gangs else ""
+        arguments += " --old-log" if self.old_log else ""
         arguments += f" --disable {','.join(self.disabled)}" if self.disabled else ""
         if self.only is not None:
             arguments += f" --only {','.join(map(str, self.only)) or 'none'}"
@@ -176,6 +180,9 @@ def _scale_down_constants() -> Iterator[None]:
 
 def _run_phases(cluster: SimulatedRaftCluster, options: Options, plan: Sequence[PlannedFault]) -> None:
     world = cluster.world
+    upgrade = OldLogUpgrade(cluster)
+    if options.old_log:
+        upgrade.start()
     cluster.start()
     faults = Faults(cluster, plan)
     faults.start()
@@ -201,3 +208,5 @@ def _run_phases(cluster: SimulatedRaftCluster, options: Options, plan: Sequence[
         raise InvariantError("a client waits for an answer for ever")
     names = cluster.membership.names()
     cluster.checks.finish([v for v in cluster.voters if v.name in names])
+    if options.old_log:
+        upgrade.check_result()

@@ -53,6 +53,12 @@ def test_no_fault_breaks_a_gang():
     assert re.search(r"[1-9][\d,]* gangs completed", ran.stdout)
 
 
+@pytest.mark.parametrize("seeds", [1, pytest.param(8, marks=LONG)])
+def test_no_fault_breaks_the_upgrade_of_an_old_cluster(seeds):
+    ran = simulate("--seeds", str(seeds), "--old-log")
+    assert ran.returncode == 0, ran.stdout + ran.stderr
+
+
 @LONG
 def test_regression_seeds_pass():
     ran = simulate("--once-broken")
