@@ -235,10 +235,7 @@ def _write_new_cluster_files(
     staging.create()
     cluster_id = secrets.token_hex(12)
     voter = msgspec.structs.replace(voter, log_id=secrets.token_hex(16))
-    if machine.state.needs_upgrade:
-        # An old level would not record the previous cluster's ID, nor which training states may be newer than its own.
-        _apply_commands(machine, [UpgradeOldCluster(SUPPORTED_FEATURE_LEVEL)])
-    machine.begin_new_cluster(cluster_id, voter, reason, old_cluster_id)
+    upgrade_and_begin_new_cluster(machine, cluster_id, voter, reason, old_cluster_id)
     if first_commands:
         _apply_commands(machine, first_commands)
     frozen = freeze_state(machine)
@@ -259,6 +256,16 @@ def _write_new_cluster_files(
         store.close()
     rows = sum(len(rows) for rows in frozen.tables.values())
     return RecoveredClusterInfo(cluster_id, old_cluster_id, voter.node, machine.index, machine.term, rows)
+
+
+def upgrade_and_begin_new_cluster(
+    machine: StateMachine, cluster_id: str, voter: VoterInfo, reason: str, old_cluster_id: str
+) -> None:
+    """Convert a restored or recovered state into that of a new cluster, after the upgrade that an old state needs."""
+    if machine.state.needs_upgrade:
+        # An old level would not record the previous cluster's ID, nor which training states may be newer than its own.
+        _apply_commands(machine, [UpgradeOldCluster(SUPPORTED_FEATURE_LEVEL)])
+    machine.begin_new_cluster(cluster_id, voter, reason, old_cluster_id)
 
 
 def _apply_commands(machine: StateMachine, commands: Sequence[Command]) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable, Sequence
+from functools import partial
 
 from msgspec.structs import replace
 
@@ -14,10 +15,8 @@ from statemachine import queries
 from statemachine.commands import Command
 from statemachine.commands.artifacts import RegisterArtifact, RemoveArtifacts
 from statemachine.commands.branches import EndBranch
-from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.models import PromoteModel, RollbackModel
 from statemachine.commands.peers import DrainPeer, RemovePeer
-from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from statemachine.machine import StateMachine
 from statemachine.nodes.rentals import untracked_machines
 from statemachine.query_results import Alarm
@@ -33,6 +32,7 @@ from tests.simulation.cluster.scenario import CONFIGS, PROJECT
 from tests.simulation.cluster.storage import Storage
 from tests.simulation.cluster.strengths import Weights
 from tests.simulation.cluster.units import MINUTE_MS
+from tests.simulation.cluster.upgrades import set_upgrade_hold
 from tests.simulation.cluster.world import World
 from tests.support.state_machine import change_setting, digest_of
 
@@ -62,6 +62,7 @@ class Administrator:
             "no_program": self._upload_lost_code,
             "unknown_machines": self._terminate_unknown_machines,
             "idle_machines": self._terminate_idle_machines,
+            "upgrade_held": partial(set_upgrade_hold, world, is_held=False),
         }
 
     def _send(self, command: Command) -> bool:
@@ -72,9 +73,6 @@ class Administrator:
         self._send(RegisterArtifact(digest, 1_000, kind, config, "voter"))
 
     # --- Routine work -------------------------------------------------------------------------------
-
-    def raise_feature_level(self) -> None:
-        self._send(RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL))
 
     def upload_new_code(self) -> None:
         state = self._world.state

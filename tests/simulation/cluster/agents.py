@@ -20,7 +20,7 @@ from statemachine.commands.jobs import CompleteJob, FailJob, LossFile, ReleaseJo
 from statemachine.commands.peers import JoinEphemeralPeer, JoinPeer, LeavePeer, RecordHeartbeats
 from statemachine.commands.tokens import RedeemToken, SetNodeKey
 from statemachine.errors import Done
-from statemachine.feature_levels import GPU_SHARING_REPORTS, KILLED_SHIMS, LOSS_CURVE_FILES, NODE_KEYS
+from statemachine.feature_levels import NODE_KEYS
 from statemachine.schema.artifacts import Artifact
 from statemachine.schema.jobs import LIVE_JOB, Actual, Desired, Job
 from statemachine.schema.work import Work
@@ -123,6 +123,9 @@ class Agents:
 
     def _connect(self, machine: Machine) -> bool:
         """Obtain a token and register the node if necessary. Return whether the node is a member of the cluster."""
+        if machine.facts.feature_level < self._world.state.cluster.feature_level:
+            machine.power_off()  # The node exits at the first log entry that its release cannot apply.
+            return False
         if not self._has_valid_token(machine) and not self._redeem_join_token(machine):
             machine.processes.clear()
             machine.uploads.clear()
@@ -168,13 +171,12 @@ class Agents:
         peer = self._world.state.peers[machine.name]
         facts, gpu_sharing = machine.gpu_environment.build_reports(machine.facts)
         facts = self._storage.disks.add_space_to_facts(machine, facts)
-        reports_sharing = self._world.state.cluster.supports(GPU_SHARING_REPORTS) and gpu_sharing != peer.gpu_sharing
         return Beat(
             machine.name,
             machine.incarnation,
             facts=facts if facts != peer.facts else None,
             programs=lacking if lacking != (peer.programs or {}) else None,
-            gpu_sharing=gpu_sharing if reports_sharing else None,
+            gpu_sharing=gpu_sharing if gpu_sharing != peer.gpu_sharing else None,
         )
 
     def _drain_suspect_gpus(self, machine: Machine) -> None:
@@ -224,11 +226,8 @@ class Agents:
 
     def _report_killed_job(self, machine: Machine, job: Job) -> None:
         evidence, item = machine.kill_evidence.pop(job.job), self._world.state.work[job.work]
-        if self._world.state.cluster.supports(KILLED_SHIMS):
-            failure = classify_killed_shim(job.job, evidence)
-            self.fail_job(machine, job, failure.error_class, failure.error, failure.exit_code)
-        else:
-            self.fail_job(machine, job, "infrastructure", "the shim was killed")
+        failure = classify_killed_shim(job.job, evidence)
+        self.fail_job(machine, job, failure.error_class, failure.error, failure.exit_code)
         for observe in self.kill_observers:
             observe(job, item, job.job == machine.hungry_job)
 
@@ -398,7 +397,7 @@ class Agents:
         self._cluster.apply(FailJob(job.job, job.fence, error_class, error, exit_code, loss_file=loss_file))
 
     def _store_loss_file(self, machine: Machine, job: Job) -> LossFile | None:
-        if job.work_type != "training" or job.rank or not self._world.state.cluster.supports(LOSS_CURVE_FILES):
+        if job.work_type != "training" or job.rank:
             return None
         digest = digest_of(f"{job.job} {job.fence} losses")
         self._world.file_sizes[digest] = LOSS_FILE_BYTES

@@ -7,8 +7,6 @@ from typing import NamedTuple
 from executors.agent.runner.steps.checkpoints import is_checkpoint_stranded
 from statemachine.artifacts import checkpoint_needs
 from statemachine.commands.checkpoints import CheckpointContents, ReportResume, SaveCheckpoint2
-from statemachine.commands.jobs import SaveCheckpoint
-from statemachine.feature_levels import CHECKPOINT_FALLBACK
 from statemachine.schema.jobs import Job
 from statemachine.work import checkpoints
 from tests.simulation.cluster.inputs import Fetch, Inputs
@@ -60,11 +58,7 @@ class Checkpoints:
         state = self._world.state
         if digest:
             self._directories[job.fence] = self.saves[digest]
-        if (
-            not job.rank
-            and state.cluster.supports(CHECKPOINT_FALLBACK)
-            and (digest or state.work[job.work].checkpoints)
-        ):
+        if not job.rank and (digest or state.work[job.work].checkpoints):
             contents = self.saves[digest].contents if digest else CheckpointContents()
             self._world.cluster.apply(ReportResume(job.job, job.fence, digest, contents))
 
@@ -83,9 +77,7 @@ class Checkpoints:
         self.saves[digest] = save
         world.file_sizes[digest] = CHECKPOINT_BYTES
         self._storage.store(machine, [digest])
-        command: SaveCheckpoint | SaveCheckpoint2 = SaveCheckpoint(job.job, job.fence, digest, CHECKPOINT_BYTES)
-        if world.state.cluster.supports(CHECKPOINT_FALLBACK):
-            command = SaveCheckpoint2(job.job, job.fence, digest, CHECKPOINT_BYTES, save.contents, final)
+        command = SaveCheckpoint2(job.job, job.fence, digest, CHECKPOINT_BYTES, save.contents, final)
         if world.cluster.accepts(command):
             self._storage.upload(
                 machine, digest, checkpoint_needs.list_nodes_to_replicate_checkpoint_to(world.state, digest)

@@ -104,7 +104,7 @@ class Provider:
             is_behind_nat=self.is_behind_nat,
             stops_before_joining=world.rng.random() < self.failure_chance,
         )
-        world.machines[machine.name] = machine
+        world.add_machines(machine)
         self.invoices[machine.name] = Invoice(machine, cluster_id, world.now_ms)
         world.schedule(BOOT_MINUTES, machine.power_on)
         world.record_event("launch", machine.name)

@@ -8,6 +8,7 @@ from collections.abc import Callable
 
 from ringrift_cluster.controllers.manager import STALE_STATE_CODES
 from ringrift_cluster.controllers.wall_time import WallTimeReporter
+from ringrift_cluster.raft.recovery import upgrade_and_begin_new_cluster
 from statemachine.commands import Command, encode_command, explain_invalid_command, unwrap_command
 from statemachine.commands.cluster import ConfigureVoters
 from statemachine.entries import decode_entry, encode_entry, replace_commands
@@ -194,7 +195,7 @@ class SimulatedCluster(Fleet):
         """Continue from a backup under a new cluster ID, as `ringrift-node cluster restore` does."""
         previous_id, self.cluster_id = self.cluster_id, self._new_id()
         self.earlier_ids.append(previous_id)
-        backup.begin_new_cluster(self.cluster_id, VOTER, "restored", previous_id)
+        upgrade_and_begin_new_cluster(backup, self.cluster_id, VOTER, "restored", previous_id)
         self.machine = restore_from_snapshot(backup)
         self._follower = None
         self._elect_leader()

@@ -96,7 +96,7 @@ class Faults:
         facts = build_facts(name, gpus=1, gpu_model=gpu_model, labels=(GANG_NETWORK,) if gpu_model == "L4" else ())
         pod = Machine(name, facts, is_ephemeral=True, join_token=POD_JOIN_TOKEN)
         pod.stops_before_joining = self._rng.random() < 0.1
-        self._world.machines[name] = pod
+        self._world.add_machines(pod)
         self._world.record_event("pod", name)
         self._world.schedule(self._rng.uniform(2, 60), partial(self._end_pod, pod))
 

@@ -70,6 +70,8 @@ class Rule(StrEnum):
     SIZES = "sizes"
     #: Self-play neither leaves machines idle nor runs far ahead, and a collapsed model neither plays nor is trained on.
     PACING = "pacing"
+    #: The feature level rises when it is due and not before, and an upgrade deletes no output that was permanent.
+    UPGRADES = "upgrades"
     #: The state is consistent, and no transition or controller fails.
     CONSISTENCY = "consistency"
 

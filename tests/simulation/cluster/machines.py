@@ -6,6 +6,8 @@ from collections.abc import Coroutine
 from dataclasses import dataclass, field
 from enum import StrEnum
 
+from msgspec.structs import replace
+
 from executors.machine.gpu.health import SuspectGpuTracker
 from executors.results.killed_shims import KillEvidence
 from executors.storage.metadata import ArtifactMetadata
@@ -165,6 +167,16 @@ class Machine:
         self.failed_builds.clear()
         self.gpu_suspects = SuspectGpuTracker()
         self.kill_evidence.clear()
+
+    def restart_node(self) -> None:
+        """Start the node again, without a reboot. Its programs keep running."""
+        self.is_on = True
+        self.incarnation += 1
+        self.restarts_without_reboot += 1
+
+    def install_release(self, level: int) -> None:
+        """Install the release that supports feature levels up to `level`."""
+        self.facts = replace(self.facts, release=f"0.{level}.0", feature_level=level)
 
 
 def build_facts(

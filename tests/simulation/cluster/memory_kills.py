@@ -33,8 +33,5 @@ def kill_node_with_jobs(machine: Machine, hungry_job: str = "") -> None:
 
 
 def restart_killed_node(machine: Machine) -> None:
-    """Start the node again, without a reboot."""
     if not machine.is_on:
-        machine.is_on = True
-        machine.incarnation += 1
-        machine.restarts_without_reboot += 1
+        machine.restart_node()

@@ -9,14 +9,17 @@ from collections import Counter
 from collections.abc import Callable
 from contextlib import closing
 from dataclasses import dataclass
+from functools import partial
 
 from msgspec.structs import replace
 
+from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from tests.simulation.cluster.cloud import OFFERED_GIB, Provider
 from tests.simulation.cluster.faults import Faults
 from tests.simulation.cluster.findings import Finding, Rule
 from tests.simulation.cluster.growth import GrowthUser, has_growing_config
 from tests.simulation.cluster.machines import Defect
+from tests.simulation.cluster.old_clusters import restore_old_backup, upgrade_old_cluster, write_old_history
 from tests.simulation.cluster.pauses import PausingUser
 from tests.simulation.cluster.promotions import PromotingUser
 from tests.simulation.cluster.scenario import (
@@ -32,12 +35,13 @@ from tests.simulation.cluster.submitter import Submitter
 from tests.simulation.cluster.trainers import Workload
 from tests.simulation.cluster.trials import TrialUser
 from tests.simulation.cluster.units import HOUR_MS
+from tests.simulation.cluster.upgrades import start_rolling_upgrade
 from tests.simulation.cluster.users import Users
 from tests.simulation.cluster.world import World
 from tests.support.state_machine import change_setting
 
-#: The time after which a cluster that starts at an earlier feature level is upgraded. Faults begin then.
-UPGRADE_HOURS = 0.5
+#: The time after which the operator changes the configs, and faults begin.
+WARM_UP_HOURS = 0.5
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,19 +73,26 @@ class RandomRun(Simulation):
 
     def start_cluster(self) -> None:
         world, scenario = self.world, self.scenario
-        world.cluster.configure_first_voter()
-        world.machines.update((machine.name, machine) for machine in scenario.build_machines(world.rng))
+        world.create_cluster()
+        world.add_machines(*scenario.build_machines(world.rng))
         self.provider.is_behind_nat = scenario.has_nat
         if scenario.defect is Defect.LACKS_OFFER:
             delivered = world.rng.choice(((1, OFFERED_GIB - 1.5), (0, 0)))
             self.provider.delivered_gpus, self.provider.delivered_gib = delivered
         self.administrator.upload_new_code()
-        for command in scenario.build_settings(world.rng):
+        settings = scenario.build_settings(world.rng)
+        if world.state.needs_upgrade:
+            settings = [command for command in settings if not world.cluster.accepts(command)]
+            self._upgrade_old_cluster()
+        for command in settings:
             assert world.cluster.accepts(command), command
         for key in CONFIGS:
             self.progress.expect_models(key)
-        self._run_until(UPGRADE_HOURS, lambda: False)
-        self.administrator.raise_feature_level()
+        self._run_until(WARM_UP_HOURS, lambda: False)
+        if world.release_level < SUPPORTED_FEATURE_LEVEL:
+            world.schedule(
+                world.rng.uniform(10, 110), partial(start_rolling_upgrade, world, holds_level=world.rng.random() < 0.5)
+            )
         self.programs.curve = scenario.draw_learning_curve(world.rng)
         for key, replace_jobs, workload in zip(CONFIGS, scenario.replace_jobs, scenario.workloads, strict=True):
             config = replace(world.state.stored_configs[key], replace_jobs=replace_jobs)
@@ -98,6 +109,13 @@ class RandomRun(Simulation):
                     config = make_depth_automatic(config, lowest_depth=2, max_depth=32)
                 assert world.request(change_setting(f"config/{key}", config))
         self.pilots.restart_deadlines()
+
+    def _upgrade_old_cluster(self) -> None:
+        write_old_history(self)
+        if self.world.rng.random() < 0.3:
+            restore_old_backup(self)
+        else:
+            upgrade_old_cluster(self)
 
     def run_with_faults(self, hours: float) -> None:
         world = self.world
@@ -137,7 +155,7 @@ class RandomRun(Simulation):
         self._faults.heal()
         self.administrator.undrain_nodes()
         # With enough GPUs, the time until the next model does not depend on the competition among the configs.
-        self.world.machines.update((machine.name, machine) for machine in build_additional_machines())
+        self.world.add_machines(*build_additional_machines())
         self.require_new_models()
 
     def step(self) -> None:
@@ -156,7 +174,7 @@ def simulate(seed: int, hours: float, trace: Callable[[str], None] | None = None
         try:
             run.start_cluster()
             run.run_with_faults(hours)
-            for phase in (run.recover, run.shut_down):
+            for phase in (run.recover, run.require_newest_level, run.shut_down):
                 if not world.findings.by_rule:
                     world.record_event(phase.__name__)
                     phase()

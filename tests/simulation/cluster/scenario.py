@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from statemachine import settings as st
 from statemachine.commands import Command
 from statemachine.commands.tokens import CreateEphemeralJoinToken, CreateToken
-from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
+from statemachine.feature_levels import GANGS, MINIMUM_FEATURE_LEVEL, OUTPUT_EXPIRY, SUPPORTED_FEATURE_LEVEL
 from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, SizeName, Stage, Step, Training
 from statemachine.settings.templates import Template
 from statemachine.types import Needs, Scope
@@ -38,10 +38,20 @@ WINDOW_GAMES = 600
 GPU_ENVIRONMENTS = (GpuEnvironment(), GpuEnvironment(desktop_bytes=1_400 << 20), GpuEnvironment(single_process=True))
 #: No quota, room for one training state and its model, and room for a few generations.
 QUOTA_BYTES = (0, 300 * MIB, GIB)
-#: The first feature level with gangs and training states. The upgrade from it converts tokens and champion histories.
-OLDEST_LEVEL = 4
-#: The feature levels at which a run starts, with equal chances.
-FIRST_LEVELS = (*range(OLDEST_LEVEL, SUPPORTED_FEATURE_LEVEL), SUPPORTED_FEATURE_LEVEL, SUPPORTED_FEATURE_LEVEL)
+#: The last feature level at which outputs did not expire. The upgrade from it runs every conversion of old rows.
+OLDEST_LEVEL = OUTPUT_EXPIRY - 1
+#: The feature levels at which consecutive seeds start. The length is a prime, so that the level is independent of the
+#: other choices that follow the seed. The first seeds, which CI runs, include each kind of upgrade.
+FIRST_LEVELS = (
+    SUPPORTED_FEATURE_LEVEL,
+    MINIMUM_FEATURE_LEVEL,
+    OLDEST_LEVEL,
+    7,
+    *(SUPPORTED_FEATURE_LEVEL, MINIMUM_FEATURE_LEVEL) * 2,
+    4,
+    5,
+    6,
+)
 RETENTION = st.Retention(
     work_ms=3 * HOUR_MS, dead_peer_ms=2 * HOUR_MS, token_ms=HOUR_MS, former_models=3, rejected_models=2
 )
@@ -64,15 +74,15 @@ class Scenario:
     failure_chance: float
     #: The number of backups that are restored in 12 hours, on average.
     restores: int
-    #: The feature level at the start. The operator soon raises it to the newest one.
+    #: The feature level at which the cluster is created.
     first_level: int
-    #: Whether the operator lets the stages of all configs run independently, once the cluster has the newest level.
+    #: Whether the operator lets the stages of all configs run independently, after the warm-up.
     has_independent_stages: bool
-    #: The `retention.pipeline_items` that the operator sets with `expire_details` at the newest level, or 0.
+    #: The `retention.pipeline_items` that the operator sets with `expire_details` after the warm-up, or 0.
     pipeline_items: int
     #: Whether the second GPU node and the rented machines accept no connections.
     has_nat: bool
-    #: The `replace_jobs` that the operator gives each config, once the cluster has the newest level.
+    #: The `replace_jobs` that the operator gives each config after the warm-up.
     replace_jobs: tuple[bool | None, ...]
     #: The training program of each config.
     workloads: tuple[Workload, ...]
@@ -89,7 +99,7 @@ class Scenario:
             keeps_live_machines=rng.random() < 0.3,
             failure_chance=rng.choice((0, 0.002, 0.008)),
             restores=rng.choice((0, 1, 2)),
-            first_level=rng.choices(FIRST_LEVELS)[0],
+            first_level=FIRST_LEVELS[seed % len(FIRST_LEVELS)],
             has_independent_stages=seed % 4 != 0,
             pipeline_items=20 if seed % 3 == 0 else 0,
             has_nat=rng.random() < 0.5,
@@ -157,7 +167,12 @@ class Scenario:
         gate = replace(gate, cap_games=max(gate.cap_games, gate.floor_games), leave_one_out=leave_one_out)
         gate = replace(gate, mature_games=WINDOW_GAMES)
         varied_config = replace(config, selfplay=selfplay, training=training, gate=gate)
-        return convert_struct_to_type(convert_to_feature_level(varied_config, self.first_level), GameConfig)
+        # A cluster without gangs refuses these configs, and gets them after its upgrade.
+        return omit_later_fields(varied_config, max(self.first_level, GANGS))
+
+
+def omit_later_fields(config: GameConfig, level: int) -> GameConfig:
+    return convert_struct_to_type(convert_to_feature_level(config, level), GameConfig)
 
 
 def draw_trainer(rng: random.Random, config: GameConfig, workload: Workload) -> tuple[GameConfig, Trainer]:

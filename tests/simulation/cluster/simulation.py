@@ -11,6 +11,7 @@ from contextlib import ExitStack, contextmanager
 from types import SimpleNamespace
 from unittest.mock import patch
 
+from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from statemachine.query_results import Alarm
 from tests.simulation.cluster.administrator import Administrator
 from tests.simulation.cluster.agents import Agents
@@ -53,6 +54,7 @@ from tests.simulation.cluster.oracle.surplus import SurplusOracle
 from tests.simulation.cluster.oracle.training import TrainingOracle
 from tests.simulation.cluster.oracle.transfers import TransferOracle
 from tests.simulation.cluster.oracle.unread_games import UnreadGamesOracle
+from tests.simulation.cluster.oracle.upgrades import UpgradeOracle
 from tests.simulation.cluster.oracle.verdicts import VerdictOracle
 from tests.simulation.cluster.outputs import wait_for_next_step
 from tests.simulation.cluster.programs import Programs
@@ -78,6 +80,8 @@ THRESHOLDS = {
 }
 #: The time after the shutdown in which every token, machine and test must end.
 SHUTDOWN_HOURS = 5
+#: The time in which the nodes are upgraded, a hold is released, and the last pod of the previous release ends.
+UPGRADE_HOURS = 3
 
 
 class Simulation:
@@ -122,6 +126,7 @@ class Simulation:
         self._copies = CopiesOracle(world, storage.disks)
         self._second_copies = SecondCopyOracle(world, training)
         self._results = ResultOracle(world, storage.disks, storage.network)
+        self._upgrades = UpgradeOracle(world)
         self.administrator = Administrator(world, storage, programs, self._spending)
         self._alert_kinds: set[str] = set()
         self.agents.start_observers.append(training.observe_start)
@@ -160,6 +165,7 @@ class Simulation:
             self._results.observe_restore,
             self._recovery.observe_restore,
             self._replacements.observe_restore,
+            self._upgrades.observe_restore,
             self.pilots.restart_deadlines,
         ]
 
@@ -171,6 +177,13 @@ class Simulation:
         started_at_ms = self.world.now_ms
         while not self.progress.check_new_models(started_at_ms) and not self.world.findings.by_rule:
             self.step()
+
+    def require_newest_level(self) -> None:
+        """Run until the upgrade has finished. No alert excuses a cluster that stays at the previous level."""
+        cluster = self.world.cluster
+        self._run_until(UPGRADE_HOURS, lambda: cluster.state.cluster.feature_level == SUPPORTED_FEATURE_LEVEL)
+        if cluster.state.cluster.feature_level < SUPPORTED_FEATURE_LEVEL and not self.world.findings.by_rule:
+            self.world.findings.report(Rule.UPGRADES, f"the feature level has not risen within {UPGRADE_HOURS} hours")
 
     def shut_down(self) -> None:
         self.administrator.shut_down()
@@ -194,10 +207,12 @@ class Simulation:
 
     def step(self) -> None:
         world = self.world
+        assert not world.state.needs_upgrade, "no agent or controller may run before the upgrade of an old cluster"
         world.advance_clock()
         self._transfers.check_deadlines()
         self._results.check_waiting_jobs()
         self.agents.step()
+        self._upgrades.check_step()
         world.cluster.run_controllers(world.now_ms)
         self._scaling.step()
         self._files.check_step()

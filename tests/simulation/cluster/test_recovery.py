@@ -19,7 +19,7 @@ pytestmark = pytest.mark.system
         lost_machines.lose_node_before_job_of_user_starts,
         lost_machines.lose_node_with_all_selfplay,
         lost_machines.lose_games_of_queued_training,
-        lost_machines.raise_level_while_trainer_is_lost,
+        lost_machines.enable_replacement_while_trainer_is_lost,
     ],
 )
 def test_work_continues_within_minutes_of_a_loss(scenario):

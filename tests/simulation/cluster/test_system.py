@@ -11,14 +11,14 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from statemachine.commands.cluster import RaiseFeatureLevel
-from statemachine.feature_levels import INITIAL_LEVELS, SUPPORTED_FEATURE_LEVEL
+from statemachine.feature_levels import INITIAL_LEVELS, MINIMUM_FEATURE_LEVEL
 from tests.simulation.cluster.__main__ import main
 from tests.simulation.cluster.cloud import OFFER
-from tests.simulation.cluster.directed import nodes, sizes
+from tests.simulation.cluster.directed import nodes, sizes, upgrades
 from tests.simulation.cluster.directed.copies import lose_trainer_during_upload
 from tests.simulation.cluster.directed.runner import DirectedRun, run_scenario
 from tests.simulation.cluster.directed.transfers import rent_machine_with_last_copy
+from tests.simulation.cluster.old_clusters import restore_old_backup, upgrade_old_cluster, write_old_history
 from tests.simulation.cluster.run import simulate
 from tests.simulation.cluster.scenario import OLDEST_LEVEL, SOLO_CONFIG
 from tests.support.state_machine import change_setting
@@ -46,6 +46,7 @@ COVERAGE = {
     *("StartGrowth", "SwitchNetwork", "prefetch"),
     *("stalled config", "withheld promotion", "manual promotion", "mature gate"),
     *("VoidNodeMatches", "withdrawal", "ExcludeNode", "HoldVerdict", "alert nodes_failing_tests"),
+    *("UpgradeOldCluster", "node upgrade", "automatic raise", "alert upgrade_held", "alert upgrade_blocked"),
 }
 
 
@@ -56,19 +57,24 @@ def test_a_short_run_violates_no_assertion():
     assert outcome.counts["PlaceGang"] > 0
 
 
-@pytest.mark.parametrize("level", range(OLDEST_LEVEL, SUPPORTED_FEATURE_LEVEL))
-def test_training_continues_across_an_upgrade(level):
-    def upgrade_between_generations(run: DirectedRun) -> None:
+@pytest.mark.parametrize("upgrade", [upgrade_old_cluster, restore_old_backup])
+@pytest.mark.parametrize("level", range(OLDEST_LEVEL, MINIMUM_FEATURE_LEVEL))
+def test_an_old_cluster_trains_after_its_upgrade(level, upgrade):
+    def upgrade_and_train(run: DirectedRun) -> None:
         run.start_cluster(level=level)
-        run.add_config(promote="test", has_stages=True)
-        first_champion = run.wait_for_champion()
-        run.wait_until(lambda: run.state.index.champions[SOLO_CONFIG] != first_champion)
-        run.send(RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL))
+        write_old_history(run)
+        upgrade(run)
+        run.progress.expect_models(SOLO_CONFIG)
         run.require_new_models()
         assert (run.state.cluster.initial_level or 0) == (level if level >= INITIAL_LEVELS else 0)
         run.shut_down()
 
-    assert run_scenario(upgrade_between_generations) == []
+    assert run_scenario(upgrade_and_train) == []
+
+
+@pytest.mark.parametrize("scenario", [upgrades.upgrade_during_training, upgrades.restore_backup_from_before_raise])
+def test_training_continues_across_a_rolling_upgrade(scenario):
+    assert run_scenario(scenario) == []
 
 
 def test_training_continues_after_the_loss_of_a_trainer_that_uploads():

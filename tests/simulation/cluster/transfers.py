@@ -36,10 +36,6 @@ class NodeReplica:
     def __init__(self, world: World) -> None:
         self._cluster = world.cluster
 
-    @property
-    def feature_level(self) -> int:
-        return self._cluster.state.cluster.feature_level
-
     def status(self) -> SimpleNamespace:
         return SimpleNamespace(ready=True)
 

@@ -11,7 +11,6 @@ from statemachine.commands import Command, unwrap_command
 from statemachine.commands.deletions import DeleteResource
 from statemachine.commands.models import KeepModel
 from statemachine.commands.work import AddWork
-from statemachine.feature_levels import RESOURCE_DELETION
 from statemachine.types import Input
 from tests.simulation.cluster.scenario import TRIAL_CONFIG, build_game_config
 from tests.simulation.cluster.units import HOUR_MS
@@ -30,8 +29,6 @@ class TrialUser:
 
     def act_at_random(self) -> None:
         world = self._world
-        if not world.state.cluster.supports(RESOURCE_DELETION):
-            return
         if RESOURCE not in world.state.settings:
             if world.is_due_at_random(mean_minutes=150):
                 self._send(CREATION)

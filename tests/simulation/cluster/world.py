@@ -13,6 +13,7 @@ from ringrift_cluster.api.admission.encoded_commands import admit_encoded_comman
 from ringrift_cluster.api.authorizer import Authorizer, Caller
 from ringrift_cluster.protocol.problems import Problem
 from statemachine.commands import Command
+from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from statemachine.state import State
 from statemachine.types import Scope
 from tests.simulation.cluster.cluster import SimulatedCluster
@@ -35,6 +36,8 @@ class World:
         self.cluster = SimulatedCluster(rng, self.findings, level)
         #: The machines that exist, including those that are switched off. Their disks are intact.
         self.machines: dict[str, Machine] = {}
+        #: The newest feature level of the release that new machines get.
+        self.release_level = SUPPORTED_FEATURE_LEVEL
         #: The sizes of the files that jobs have written, by digest.
         self.file_sizes: dict[str, int] = {}
         #: How often each fault and operator action happened.
@@ -49,6 +52,16 @@ class World:
     def state(self) -> State:
         return self.cluster.state
 
+    def create_cluster(self) -> None:
+        """Create the cluster with the release that introduced its feature level."""
+        self.cluster.configure_first_voter()
+        self.release_level = self.cluster.first_level
+
+    def add_machines(self, *machines: Machine) -> None:
+        for machine in machines:
+            machine.install_release(self.release_level)
+            self.machines[machine.name] = machine
+
     def next_serial(self) -> int:
         self._serial += 1
         return self._serial
@@ -61,7 +74,7 @@ class World:
     def request(self, command: Command, scope: Scope = Scope.ADMIN) -> bool:
         """Send a command through `POST /propose` with a token of this scope. Return whether it took effect."""
         try:
-            admitted_command = admit_encoded_command(self._authorizer, Caller(scope, scope), self.state, command)
+            admitted_command = self._admit_command(command, scope)
         except Problem:
             outcome = "denied "
         else:
@@ -70,6 +83,11 @@ class World:
             self.is_serving_user = False
         self.record_event(f"{outcome}{type(command).__name__}", command)
         return not outcome
+
+    def _admit_command(self, command: Command, scope: Scope) -> Command:
+        if self.state.needs_upgrade:
+            return command  # An old release has admitted the command. Today's API never sees such a state.
+        return admit_encoded_command(self._authorizer, Caller(scope, scope), self.state, command)
 
     def is_due_at_random(self, mean_minutes: float) -> bool:
         """Return whether an event that occurs every `mean_minutes` on average occurs in this step."""

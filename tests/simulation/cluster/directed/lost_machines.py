@@ -5,7 +5,6 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from statemachine.commands.work import AddWork
-from statemachine.feature_levels import JOB_REPLACEMENT, SUPPORTED_FEATURE_LEVEL
 from statemachine.schema.jobs import Job
 from statemachine.types import Needs
 from tests.simulation.cluster.directed.runner import DirectedRun
@@ -16,15 +15,10 @@ from tests.support.state_machine import change_setting
 
 
 def start_pipeline(
-    run: DirectedRun,
-    *,
-    gpu_nodes: int = 2,
-    gang_size: int = 1,
-    replace_jobs: bool | None = True,
-    level: int = SUPPORTED_FEATURE_LEVEL,
+    run: DirectedRun, *, gpu_nodes: int = 2, gang_size: int = 1, replace_jobs: bool | None = True
 ) -> None:
     """Start a config that trains after one self-play job, and plays nothing else meanwhile."""
-    run.start_cluster(gpu_nodes=0, level=level)
+    run.start_cluster(gpu_nodes=0)
     for number in range(1, gpu_nodes + 1):
         name = f"gpu-{number}"
         run.add_node(Machine(name, build_facts(name, gpus=1, labels=(GANG_NETWORK,))))
@@ -130,13 +124,12 @@ def lose_games_of_queued_training(run: DirectedRun) -> None:
     assert job.started_at_ms - item.created_at_ms <= 3 * MINUTE_MS
 
 
-def raise_level_while_trainer_is_lost(run: DirectedRun) -> None:
-    start_pipeline(run, replace_jobs=None, level=JOB_REPLACEMENT - 1)
+def enable_replacement_while_trainer_is_lost(run: DirectedRun) -> None:
+    start_pipeline(run, replace_jobs=None)
     job = wait_for_job_with_copied_inputs(run)
     run.world.machines[job.peer].is_cut_off = True
     run.run_for(minutes=4)
     assert run.state.work[job.work].job == job.job
-    run.administrator.raise_feature_level()
     config = replace(run.state.stored_configs[SOLO_CONFIG], replace_jobs=True)
     run.send(change_setting(f"config/{SOLO_CONFIG}", config))
     _lose_node_of_job(run, job, max_minutes=2)

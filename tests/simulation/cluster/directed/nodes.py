@@ -7,6 +7,7 @@ from itertools import repeat
 from msgspec.structs import replace
 
 from ringrift_cluster.diagnostics.machine_time import get_fleet_time
+from statemachine.commands.tokens import RedeemToken
 from statemachine.commands.work import AddWork, CancelWork
 from statemachine.feature_levels import REGISTRATION_DEADLINES
 from statemachine.settings import Autoscaling
@@ -15,12 +16,13 @@ from statemachine.types import Needs
 from tests.simulation.cluster.cloud import OFFER, OFFERED_GIB
 from tests.simulation.cluster.directed.runner import DirectedRun
 from tests.simulation.cluster.machines import Defect, Machine, build_facts
+from tests.simulation.cluster.old_clusters import upgrade_old_cluster
 from tests.simulation.cluster.scenario import (
     POD_JOIN_TOKEN,
 )
 from tests.simulation.cluster.units import GIB, MINUTE_MS
 from tests.simulation.cluster.users import REASON
-from tests.support.state_machine import change_setting
+from tests.support.state_machine import change_setting, digest_of
 
 #: The Xid error after which a GPU stays drained.
 FALLEN_OFF_THE_BUS = 79
@@ -119,17 +121,15 @@ def demand_machines_while_fleet_waits_for_files(run: DirectedRun) -> None:
 def lose_pods_before_they_register(run: DirectedRun) -> None:
     """One pod obtains its token before the upgrade that introduces the deadline, and one pod after it."""
     run.start_cluster(gpu_nodes=0, level=REGISTRATION_DEADLINES - 1)
-    _lose_unregistered_pod(run, "pod-1")
-    run.administrator.raise_feature_level()
-    _lose_unregistered_pod(run, "pod-2")
-    run.shut_down()
-
-
-def _lose_unregistered_pod(run: DirectedRun, name: str) -> None:
-    pod = Machine(name, build_facts(name), is_ephemeral=True, join_token=POD_JOIN_TOKEN, stops_before_joining=True)
-    run.world.machines[name] = pod
+    run.send(RedeemToken(POD_JOIN_TOKEN, "pod-1", digest_of("token of pod-1")))
+    upgrade_old_cluster(run)
+    pod = Machine(
+        "pod-2", build_facts("pod-2"), is_ephemeral=True, join_token=POD_JOIN_TOKEN, stops_before_joining=True
+    )
+    run.world.add_machines(pod)
     run.wait_until(lambda: pod.token_digest)
-    del run.world.machines[name]
+    del run.world.machines[pod.name]
+    run.shut_down()
 
 
 def train_beside_hanging_node(run: DirectedRun) -> None:

@@ -58,12 +58,13 @@ class DirectedRun(Simulation):
     def start_cluster(self, gpu_nodes: int = 2, level: int = SUPPORTED_FEATURE_LEVEL) -> None:
         """Start the voter, which stores the files, and the nodes `gpu-1`, `gpu-2` and so on."""
         self.send(RaiseFeatureLevel(level))
-        self.world.cluster.configure_first_voter()
+        self.world.create_cluster()
         self.programs.curve.elo_gains = (CLEAR_ELO_GAIN,)
-        self.world.machines["voter"] = Machine("voter", build_facts("voter", slots=2), role="voter")
+        self.world.add_machines(Machine("voter", build_facts("voter", slots=2), role="voter"))
         self.administrator.upload_new_code()
         for command in build_tokens_and_templates():
-            self.send(command)
+            # The oldest level has neither pods nor training states.
+            assert self.world.request(command) or level == OLDEST_LEVEL, command
         self.send(change_setting("retention", RETENTION))
         self.pilots.restart_deadlines()
         for number in range(1, gpu_nodes + 1):
@@ -138,8 +139,9 @@ class DirectedRun(Simulation):
 
     def add_node(self, machine: Machine) -> Machine:
         machine.join_token = POD_JOIN_TOKEN if machine.is_ephemeral else NODE_JOIN_TOKEN
-        self.world.machines[machine.name] = machine
-        self.wait_until(lambda: machine.name in self.state.peers)
+        self.world.add_machines(machine)
+        if not self.state.needs_upgrade:  # `write_old_history` registers the nodes of an old cluster.
+            self.wait_until(lambda: machine.name in self.state.peers)
         return machine
 
     def add_bad_node(self, defect: Defect) -> None:

@@ -6,14 +6,14 @@ from msgspec.structs import replace
 
 from ringrift_cluster.controllers.sizing.choices import GENERATION_START_SHARE
 from ringrift_cluster.controllers.sizing.trainer import measure_trainer
-from statemachine.commands.cluster import RaiseFeatureLevel
-from statemachine.feature_levels import PROGRAM_LIMITS, SUPPORTED_FEATURE_LEVEL
+from statemachine.feature_levels import PROGRAM_LIMITS
 from statemachine.settings import Autoscaling
 from statemachine.work.window_size import compute_window_size_in_games
 from tests.simulation.cluster.cloud import OFFER
 from tests.simulation.cluster.directed.runner import DirectedRun
 from tests.simulation.cluster.findings import Rule
 from tests.simulation.cluster.machines import Machine, build_facts
+from tests.simulation.cluster.old_clusters import upgrade_old_cluster, write_old_history
 from tests.simulation.cluster.programs import DURATION_MINUTES, PACK, SHUFFLE, USUAL_SIZES
 from tests.simulation.cluster.scenario import SOLO_CONFIG, build_game_config
 from tests.simulation.cluster.trainers import USUAL_BATCH_SIZE, Trainer, Workload
@@ -87,9 +87,9 @@ def upgrade_with_trainer_that_omits_positions(run: DirectedRun) -> None:
     run.start_cluster(level=PROGRAM_LIMITS - 1)
     run.programs.trainers[SOLO_CONFIG] = Trainer(Workload.SCHEDULED, MEMORY_GAMES)
     _add_config(run, window_games=200, window_growth_percent=100, steps_per_thousand_games=1_000)
-    run.wait_for_models(1)
-    run.send(RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL))
-    run.wait_for_models(13)
+    write_old_history(run)
+    upgrade_old_cluster(run)
+    run.wait_for_models(14)
     stored_games = sum(run.state.artifacts[digest].counts["games"] for digest in run.list_files("games"))
     totals = run.state.totals[SOLO_CONFIG]
     window_games = compute_window_size_in_games(run.state.configs()[SOLO_CONFIG].training, totals.champion_game_count)

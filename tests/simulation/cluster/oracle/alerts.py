@@ -10,7 +10,6 @@ from statemachine.commands import Command
 from statemachine.commands.jobs import CompleteJob, FailJob
 from statemachine.commands.peers import DrainGpu
 from statemachine.commands.work import DismissFailures
-from statemachine.feature_levels import CLEARED_FAILURES
 from statemachine.query_results import Alarm
 from statemachine.schema.work import Work
 from tests.simulation.cluster.findings import Rule
@@ -50,7 +49,7 @@ class AlertsOracle:
             stages = (stage for stage in self._list_reported_stages() if command.work_type in ("", stage[1]))
             if any(config and command.config in (None, config) for config, _ in stages):
                 self._world.findings.report(Rule.ALERTS, f"an alert remains after {command}")
-        elif isinstance(command, CompleteJob | FailJob) and state.cluster.supports(CLEARED_FAILURES):
+        elif isinstance(command, CompleteJob | FailJob):
             job = state.jobs[command.job]
             item = state.work[job.work]
             if item.spec.config in CONFIGS and item.finished_at_ms == state.now_ms and not job.rank:

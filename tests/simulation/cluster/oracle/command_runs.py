@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from statemachine.commands import Command
 from statemachine.commands.work import RetryWork, RunCommand
-from statemachine.feature_levels import COMMAND_BATCHES
 from statemachine.schema.jobs import Job
 from statemachine.schema.work import OPEN_WORK, URGENT_COMMAND_PRIORITY
 from tests.simulation.cluster.findings import Rule
@@ -21,7 +20,7 @@ class CommandOracle:
     def _observe_command(self, command: Command) -> None:
         if isinstance(command, RetryWork):
             self._first_jobs.pop(command.work, None)
-        if isinstance(command, RunCommand) and self._world.state.cluster.supports(COMMAND_BATCHES):
+        if isinstance(command, RunCommand):
             self._check_priority(command)
 
     def _check_priority(self, command: RunCommand) -> None:

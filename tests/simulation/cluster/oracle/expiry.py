@@ -7,7 +7,7 @@ from collections.abc import Iterable
 
 from statemachine.commands import Command
 from statemachine.commands.matches import VoidMatch, VoidNodeMatches
-from statemachine.feature_levels import EXPIRING_DETAILS, JOB_TIME_SUMS
+from statemachine.feature_levels import EXPIRING_DETAILS
 from statemachine.schema.job_times import JobTime
 from statemachine.schema.jobs import Job
 from statemachine.schema.matches import Match, pair_key
@@ -88,10 +88,9 @@ class ExpiryOracle:
             self._world.findings.report(Rule.LEFTOVERS, "a sum of job times has not expired")
         self._summed_ms = summed_ms
         self._job_times = [*state.job_times.values()]
-        if state.cluster.supports(JOB_TIME_SUMS):
-            # A job can outlast its item by the time that it takes to stop, and is deleted with the item.
-            jobs = (job for job in state.jobs.values() if job.config in CONFIGS)
-            self._jobs = [job for job in jobs if 0 < job.finished_at_ms <= state.work[job.work].finished_at_ms]
+        # A job can outlast its item by the time that it takes to stop, and is deleted with the item.
+        jobs = (job for job in state.jobs.values() if job.config in CONFIGS)
+        self._jobs = [job for job in jobs if 0 < job.finished_at_ms <= state.work[job.work].finished_at_ms]
 
     def _check_inputs(self) -> None:
         state = self._world.state

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections import Counter
 
-from statemachine.feature_levels import KILLED_SHIMS
 from statemachine.schema.jobs import Job
 from statemachine.schema.work import Work
 from tests.simulation.cluster.findings import Rule
@@ -22,8 +21,6 @@ class MemoryKillOracle:
     def observe_report(self, job: Job, item_before: Work, is_guilty: bool) -> None:
         """Call this after a restarted node has reported a job that was killed with it."""
         item = self._world.state.work[job.work]
-        if not self._world.state.cluster.supports(KILLED_SHIMS):
-            return
         if is_guilty:
             self._kills[_identify_item(item)] += 1
             return

@@ -20,7 +20,7 @@ class PilotOracle:
     def __init__(self, world: World, queue: BatchQueue) -> None:
         self._world = world
         self._queue = queue
-        #: When faults began or the cluster was last restored. Before the faults, the feature level may be too low.
+        #: When faults began or the cluster was last restored.
         self._since_ms: int | None = None
 
     def restart_deadlines(self) -> None:

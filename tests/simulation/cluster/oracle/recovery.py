@@ -11,7 +11,6 @@ from statemachine.commands.jobs import CompleteJob, FailJob, ReportInputTransfer
 from statemachine.commands.orphans import RegisterOrphan
 from statemachine.commands.work import CancelWork
 from statemachine.evaluation import reviews
-from statemachine.feature_levels import JOB_REPLACEMENT
 from statemachine.origins import is_pipeline_item, is_stage_item
 from statemachine.schema.artifacts import TRAINING_STATE
 from statemachine.schema.jobs import Job
@@ -95,8 +94,6 @@ class RecoveryOracle:
 
     def check_step(self) -> None:
         world = self._world
-        if not world.state.cluster.supports(JOB_REPLACEMENT):
-            return
         self._waiting_since_ms = {wait: self._waiting_since_ms.get(wait, world.now_ms) for wait in self._iter_waits()}
         for wait, since_ms in self._waiting_since_ms.items():
             waited_ms = world.now_ms - since_ms

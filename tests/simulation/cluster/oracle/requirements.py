@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from statemachine.commands import Command
 from statemachine.commands.work import PlaceWork
-from statemachine.feature_levels import GPU_SHARING_REPORTS
 from statemachine.schema.jobs import Job
 from statemachine.schema.work import WorkStatus
 from statemachine.work.eligibility import needs_whole_gpu
@@ -22,7 +21,7 @@ class RequirementsOracle:
 
     def _observe_command(self, command: Command) -> None:
         state = self._world.state
-        if not isinstance(command, PlaceWork) or not state.cluster.supports(GPU_SHARING_REPORTS):
+        if not isinstance(command, PlaceWork):
             return
         machine = self._world.machines.get(command.peer)
         has_reported = state.now_ms - state.peers[command.peer].heard_at_ms < STEP_MS

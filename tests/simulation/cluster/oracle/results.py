@@ -9,7 +9,6 @@ from statemachine.commands.branches import TakeBackBranch, TakeOverBranch
 from statemachine.commands.growth import SwitchNetwork
 from statemachine.commands.jobs import CompleteJob, FailJob
 from statemachine.commands.models import PromoteModel, RollbackModel
-from statemachine.feature_levels import OUTPUT_UPLOADS, REACHABLE_CHAMPIONS
 from statemachine.schema.artifacts import TRAINING_STATE
 from statemachine.schema.jobs import LIVE_JOB, Job
 from statemachine.types import Output
@@ -56,7 +55,7 @@ class ResultOracle:
         self._champions = dict(self._world.state.index.champions)
 
     def observe_finish(self, machine: Machine, result: CompleteJob) -> None:
-        if result.outputs and self._world.state.cluster.supports(OUTPUT_UPLOADS):
+        if result.outputs:
             others = self._list_other_permanent_machines(machine)
             disks = [other.disk for other in others]
             finished = FinishedJob(machine, result.outputs, self._world.now_ms, others, disks)
@@ -140,7 +139,7 @@ class ResultOracle:
     def _check_new_champion(self, key: str) -> None:
         state = self._world.state
         model = state.index.champions[key]
-        if model == self._champions.get(key) or not state.cluster.supports(REACHABLE_CHAMPIONS):
+        if model == self._champions.get(key):
             return
         if any(machine.is_reachable and model in machine.disk for machine in self._world.machines.values()):
             return

@@ -5,7 +5,6 @@ from __future__ import annotations
 from statemachine.commands import Command
 from statemachine.commands.jobs import FailJob
 from statemachine.commands.work import AddWork
-from statemachine.feature_levels import SHARED_MEMORY_FAILURES
 from statemachine.schema.jobs import Job
 from statemachine.work.shared_memory import SHARED_MEMORY
 from tests.simulation.cluster.findings import Rule
@@ -32,7 +31,7 @@ class RetriesOracle:
             return
         job = state.jobs[command.job]
         # Another failure can be the cause of a gang's end, and then decides about the retry.
-        if job.gang or not state.cluster.supports(SHARED_MEMORY_FAILURES):
+        if job.gang:
             return
         self._exhausted_placements.add(self._identify_placement(job))
         item = state.work[job.work]

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 
 from statemachine.artifacts import shortfall
-from statemachine.feature_levels import SECOND_COPIES_ON_FOLLOWERS, SPARE_GAMES
+from statemachine.feature_levels import SPARE_GAMES
 from statemachine.query_results import Alarm
 from tests.simulation.cluster.findings import Rule
 from tests.simulation.cluster.machines import STORAGE, Machine
@@ -42,8 +42,6 @@ class SecondCopyOracle:
     def _collect_essential_files(self) -> dict[str, str]:
         """Return the purpose of each listed file from which training continues, by digest."""
         state = self._world.state
-        if not state.cluster.supports(SECOND_COPIES_ON_FOLLOWERS):
-            return {}
         purposes = {project.selected: "the selected code" for project in state.projects().values()}
         for key in state.configs():
             purposes[self._training.find_newest_state(key)] = f"the newest training state of {key}"

@@ -8,7 +8,6 @@ from ringrift_cluster.diagnostics.node_survey import SchedulingForecast
 from statemachine.commands import Command
 from statemachine.commands.artifacts import AddGames, QueueGames
 from statemachine.commands.jobs import CompleteJob, ReportInputTransfer, ReportOutputUpload
-from statemachine.feature_levels import PROGRESS_TIMES
 from statemachine.jobs.hung_jobs import find_progress_history
 from statemachine.query_results import Alarm
 from statemachine.schema.jobs import LIVE_JOB, Job
@@ -81,7 +80,7 @@ class StallOracle:
         self._excused_at_ms = {
             key: world.now_ms if key in active_keys else self._excused_at_ms.get(key, world.now_ms)
             for key, config in state.configs().items()
-            if config.enabled and state.cluster.supports(PROGRESS_TIMES)
+            if config.enabled
         }
         idle_nodes = (name for name in state.peers if is_node_idle(world, name))
         self._idle_since_ms = {name: self._idle_since_ms.get(name, world.now_ms) for name in idle_nodes}

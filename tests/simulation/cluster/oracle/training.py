@@ -19,6 +19,7 @@ from statemachine.commands.origins import Purpose
 from statemachine.commands.orphans import RegisterOrphan
 from statemachine.commands.populations import EndRound, StartPopulation
 from statemachine.commands.work import AddWork
+from statemachine.feature_levels import TRAINING_LINES
 from statemachine.models.training_line import get_training_lines, has_model
 from statemachine.origins import get_test_origin, is_pipeline_test
 from statemachine.schema.artifacts import TRAINING_STATE
@@ -53,7 +54,8 @@ class TrainingOracle:
         self._changed_at_index: dict[str, int] = {}
         #: The log index of the earliest backup that has been restored.
         self._earliest_backup_index: int | None = None
-        #: The configs for which a restore has undone such a change, and that have not trained since.
+        #: The configs for which a restore has undone such a change, or whose old level did not store the change, and
+        #: that have not trained since.
         self._undecided: set[str] = set()
         #: The pipeline's states that the oracle cannot place in a line. Training may, but need not, continue from them.
         self._unplaced_states: set[str] = set()
@@ -134,6 +136,8 @@ class TrainingOracle:
                 wins, _, losses = wins_draws_losses(state.gauntlets[name].tally)
                 if wins > (wins + losses) * compute_expected_score(-LARGE_LOSS_ELO):
                     self._sound_models.add(state.gauntlets[name].spec.candidate)
+            case PromoteModel(config=key) if not state.cluster.supports(TRAINING_LINES):
+                self._undecided.add(key)
             case PromoteModel() | RollbackModel():
                 self._observe_champion(command)
             case _:
@@ -386,9 +390,13 @@ class TrainingOracle:
             self._record_progress(key, models)
             return
         start = self._starts.get(state.jobs[training.job].fence, Start(None, ""))
+        input_state, line = find_input(training, "state"), self._lines[key].current
+        if input_state and start.line is not line and input_state == self.find_newest_state(key):
+            # A branch whose only job was stopped has its parent's state, and the state identifies the head.
+            start = Start(line, "")
         self._lines_at_start |= dict.fromkeys(models, start.line)
         if training is item and self.exists(start.skipped_state):
-            counts, input_state = self._programs.training_counts, find_input(item, "state")
+            counts = self._programs.training_counts
             self._report(
                 f"{job.job} continued from the state {input_state[:12]} with {counts[input_state]} training jobs, "
                 f"although {start.skipped_state[:12]} with {counts[start.skipped_state]} is on an intact disk"

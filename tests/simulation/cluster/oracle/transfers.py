@@ -6,7 +6,6 @@ from dataclasses import dataclass, field
 
 from statemachine.commands import Command
 from statemachine.commands.jobs import FailJob, ReleaseJob
-from statemachine.feature_levels import INPUT_WAITS
 from statemachine.schema.jobs import LIVE_JOB, Desired, Job
 from statemachine.schema.peers import Peer
 from statemachine.work.gang_members import list_gang_members
@@ -63,8 +62,6 @@ class TransferOracle:
 
     def _observe_wait(self, job: Job, digest: str) -> None:
         state = self._world.state
-        if not state.cluster.supports(INPUT_WAITS):
-            return
         if job.job not in self._waits:
             self._waits[job.job] = Wait(job, state.peers[job.peer], state.work[job.work].attempts)
         self._waits[job.job].waited_at_ms[digest] = self._world.now_ms

@@ -20,7 +20,6 @@ from statemachine.evaluation.abtests import build_sprt_for_plan
 from statemachine.evaluation.reviews import TwoPlayerTest, find_two_player_test, get_review, get_test_name
 from statemachine.evaluation.sprt import build_gauntlet_sprt
 from statemachine.evaluation.verdicts import compute_ab_test_verdict, compute_gauntlet_verdict
-from statemachine.feature_levels import NODE_REVIEWS
 from statemachine.origins import get_test_origin
 from statemachine.schema.gauntlets import Gauntlet, GauntletStatus
 from statemachine.schema.matches import Match
@@ -69,8 +68,6 @@ class VerdictOracle:
 
     def _observe_command(self, command: Command) -> None:
         state = self._world.state
-        if not state.cluster.supports(NODE_REVIEWS):
-            return
         match command:
             case StartGauntlet(gauntlet=name) | AttributedCommand(command=StartGauntlet(gauntlet=name)) if (
                 name in state.gauntlets

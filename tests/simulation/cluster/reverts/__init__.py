@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from unittest.mock import patch
 
-from tests.simulation.cluster.reverts import configs, files, long_runs, machines, matches, recovery, training
+from tests.simulation.cluster.reverts import configs, files, long_runs, machines, matches, recovery, training, upgrades
 
 REVERTS = (
     configs.REVERTS
@@ -16,6 +16,7 @@ REVERTS = (
     | matches.REVERTS
     | recovery.REVERTS
     | training.REVERTS
+    | upgrades.REVERTS
 )
 
 

@@ -32,7 +32,7 @@ from tests.simulation.cluster.reverts.revert import NEVER, Revert
 
 _build_orphan_provenance = orphan_survey._build_orphan_provenance
 _iter_states_to_retain = training_needs._iter_states_to_retain
-_WITHOUT_PROGRESS_REPORTS = {"executors.agent.artifacts.awaited_files.INPUT_WAITS": NEVER}
+_WITHOUT_PROGRESS_REPORTS = {"executors.agent.artifacts.awaited_files._build_reports": lambda *_: ()}
 
 
 def _iter_reachable_states(state: State, durability: Durability, line: Line, newest_count: int) -> Iterator[str]:

@@ -63,7 +63,7 @@ REVERTS = {
         Rule.LEARNING, learning.improve_slowly, {f"{_ALERTS}._find_stall_reasons": _report_rejections_as_plateau}
     ),
     "slow-decline-is-not-reported": Revert(
-        Rule.LEARNING, learning.decline_without_gate, {f"{CONTROLLERS}.training.trend_games.STRENGTH_TRENDS": NEVER}
+        Rule.LEARNING, learning.decline_without_gate, {f"{CONTROLLERS}.training.rollback.advance_trend": lambda *_: []}
     ),
     "best-model-expires": Revert(
         Rule.FILES, learning.decline_without_gate, {"statemachine.artifacts.needs.get_trend": lambda state, key: None}

@@ -5,9 +5,11 @@ from __future__ import annotations
 from executors.results.killed_shims import MemorySample
 from ringrift_cluster.controllers.evaluation import match_plans
 from ringrift_cluster.controllers.manager import Policy
+from statemachine.cluster.tokens import set_expiry_on_unused_ephemeral_tokens
 from statemachine.commands import Command
 from statemachine.commands.plans import EndPlan
 from statemachine.state import State
+from statemachine.upgrades import _CONVERSIONS
 from tests.simulation.cluster.directed import (
     jobs,
     matches,
@@ -60,7 +62,7 @@ REVERTS = {
     "failed-pilot-stays": Revert(
         Rule.SPENDING,
         nodes.submit_pilot_that_fails,
-        {"ringrift_cluster.extensions.autoscaler.costs.BLOCKED_PILOTS": NEVER},
+        {"ringrift_cluster.extensions.autoscaler.costs._record_pilot_block": lambda name, old, state, report: old},
     ),
     "restore-forgets-machines": Revert(
         Rule.SPENDING,
@@ -77,7 +79,11 @@ REVERTS = {
         nodes.lose_pods_before_they_register,
         {
             "statemachine.cluster.tokens.REGISTRATION_DEADLINES": NEVER,
-            "statemachine.upgrades.REGISTRATION_DEADLINES": NEVER,
+            "statemachine.upgrades._CONVERSIONS": tuple(
+                (rule, convert)
+                for rule, convert in _CONVERSIONS
+                if convert is not set_expiry_on_unused_ephemeral_tokens
+            ),
         },
     ),
     "reclaimed-token-stays": Revert(

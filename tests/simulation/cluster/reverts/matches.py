@@ -7,6 +7,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from ringrift_cluster.controllers import work_items
+from ringrift_cluster.controllers.evaluation.verdict_checks import VerdictCheck
 from ringrift_cluster.controllers.training.manual_promotions import list_withheld_candidates
 from statemachine.champions.periods import record_champion
 from statemachine.commands import Command
@@ -39,7 +40,10 @@ REVERTS = {
     "bad-node-decides-test": Revert(
         Rule.VERDICTS,
         matches.play_beside_biased_node,
-        {f"{CONTROLLERS}.evaluation.verdict_checks.NODE_REVIEWS": NEVER},
+        {
+            f"{CONTROLLERS}.evaluation.{module}.check_nodes_of_test": lambda *_: VerdictCheck()
+            for module in ("gauntlets", "match_plans")
+        },
     ),
     "bad-node-fails-test": Revert(
         Rule.VERDICTS,

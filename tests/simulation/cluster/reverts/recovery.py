@@ -8,7 +8,7 @@ from statemachine.schema.work import WorkStatus
 from statemachine.txn import Txn
 from tests.simulation.cluster.directed import late_jobs, lost_machines, restores, returns
 from tests.simulation.cluster.findings import Rule
-from tests.simulation.cluster.reverts.revert import CONTROLLERS, NEVER, Revert
+from tests.simulation.cluster.reverts.revert import CONTROLLERS, Revert
 
 _CONTROLLER = f"{CONTROLLERS}.health.replacement"
 _ELIGIBILITY = "statemachine.work.eligibility"
@@ -49,7 +49,10 @@ REVERTS = {
     "replacement-waits-for-selfplay": Revert(
         Rule.RECOVERY,
         lost_machines.lose_trainer_beside_long_selfplay,
-        {"ringrift_cluster.scheduler.interrupted_work.JOB_REPLACEMENT": NEVER},
+        {
+            f"ringrift_cluster.scheduler.{module}.is_interrupted": lambda item: False
+            for module in ("interrupted_work", "long_training", "preemption", "training_placement")
+        },
     ),
     "training-waits-for-lost-games": Revert(
         Rule.RECOVERY,

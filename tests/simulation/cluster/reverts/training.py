@@ -6,7 +6,8 @@ from ringrift_cluster.controllers import work_items
 from statemachine.commands.orphans import Origin
 from statemachine.jobs.checkpoint_fallback import Judgement
 from statemachine.models.line_results import _add_steps
-from statemachine.models.training_line import get_training_lines
+from statemachine.models.training_line import get_training_lines, starts_from_head
+from statemachine.models.training_states import uses_training_state
 from statemachine.state import State
 from statemachine.txn import Txn
 from tests.simulation.cluster.directed import (
@@ -24,11 +25,16 @@ _LINE = "statemachine.models.training_line"
 _RESULTS = "statemachine.models.line_results"
 _CHANGES = "statemachine.models.line_changes"
 _RECOVERY = "statemachine.models.line_recovery"
+#: Only an item that trains with state is cancelled if it does not start from the head.
+_WITHOUT_CANCELLATION_OF_STATELESS_ITEMS = {
+    f"{CONTROLLERS}.training.train.starts_from_head": (
+        lambda state, item: not uses_training_state(state, item.spec.config) or starts_from_head(state, item)
+    )
+}
 #: The rules of feature level 5, which infer the line of training from sequence numbers.
 _INFERRED_LINES = {
     **{f"{module}.TRAINING_LINES": NEVER for module in (_LINE, _RESULTS, _CHANGES, _RECOVERY)},
-    f"{CONTROLLERS}.training.train.TRAINING_LINES": NEVER,
-    f"{CONTROLLERS}.training.validation.TRAINING_LINES": NEVER,
+    **_WITHOUT_CANCELLATION_OF_STATELESS_ITEMS,
 }
 
 
@@ -105,7 +111,7 @@ REVERTS = {
         {
             f"{_RESULTS}.reject_candidate": lambda *_: None,
             f"{_CHANGES}.reject_candidate": lambda *_: None,
-            f"{CONTROLLERS}.training.train.TRAINING_LINES": NEVER,
+            **_WITHOUT_CANCELLATION_OF_STATELESS_ITEMS,
         },
         other_rules=(Rule.TRAINING,),
     ),
