@@ -247,7 +247,8 @@ def explain_pending_upgrade(state: State) -> str | None:
         return None
     return (
         f"the cluster is at feature level {state.cluster.feature_level}, but this release needs level"
-        f" {MINIMUM_FEATURE_LEVEL} or higher; start all voters with this release, and they upgrade the cluster"
+        f" {MINIMUM_FEATURE_LEVEL} or higher; stop all nodes with their jobs, and start all voters with this release,"
+        " which then upgrade the cluster"
     )
 
 

@@ -33,7 +33,7 @@ def explain_delay(state: State, node: Peer) -> str:
     cutoff_ms, minutes = state.now_ms - RAISE_DELAY_MS, RAISE_DELAY_MS // 60_000
     if node.facts.feature_level <= state.cluster.feature_level:
         # The node may be stopped for its upgrade, which could still be rolled back.
-        return f"was running within the last {minutes} minutes" if node.heard_at_ms > cutoff_ms else ""
+        return f"was heard with its old release within {minutes} minutes" if node.heard_at_ms > cutoff_ms else ""
     # Ephemeral and rented nodes can arrive all the time, and are replaced instead of upgraded.
     is_permanent = not node.ephemeral and node.peer not in state.rentals.machines
     if is_permanent and node.joined_at_ms > cutoff_ms:

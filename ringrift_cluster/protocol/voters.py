@@ -142,6 +142,8 @@ class FeatureLevel(Struct, frozen=True):
     not_ready: list[NotReady]
     #: Whether `controller/upgrade` is disabled, so that the level does not rise by itself.
     is_held: bool = False
+    #: The nodes for which the automatic raise still waits, each with the reason.
+    delays: dict[str, str] = {}
 
 
 class Raise(Struct, frozen=True, forbid_unknown_fields=True):

@@ -35,7 +35,16 @@ from statemachine.commands.peers import JoinPeer
 from statemachine.entries import ENTRY_FORMAT, MAX_ENTRY_BYTES, Entry, encode_entry
 from statemachine.errors import Result
 from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
-from statemachine.replica import Busy, CommittedProposal, Halted, NoLeader, OutcomeUnknown, ReplicaError, TooLarge
+from statemachine.replica import (
+    Busy,
+    CommittedProposal,
+    Halted,
+    NoLeader,
+    OutcomeUnknown,
+    ReadOnly,
+    ReplicaError,
+    TooLarge,
+)
 
 Outcome = CommittedProposal | ReplicaError
 #: Bytes reserved in each entry for its header fields and length prefixes.
@@ -205,9 +214,8 @@ class ProposalQueue:
             except msgspec.MsgspecError as error:
                 proposal.complete(ReplicaError(f"the command cannot be decoded: {error}"))
                 continue
-            problem = _validate_commands(decoded, level)
-            if problem is not None:
-                proposal.complete(ReplicaError(problem))
+            if (refusal := _validate_commands(decoded, level)) is not None:
+                proposal.complete(refusal)
                 continue
             commands.extend(decoded)
             group.append(proposal)
@@ -417,25 +425,26 @@ class ProposalQueue:
         return bool(self._queue)
 
 
-#: The error codes that the leader sends to a forwarding voter. Released versions understand only these codes.
+#: The error codes that the leader sends to a forwarding voter. That voter reports an unknown code as ReplicaError.
 _REFUSALS: dict[type[ReplicaError], str] = {
     NoLeader: "no_leader",
     Halted: "no_leader",
     Busy: "busy",
     TooLarge: "too_large",
+    ReadOnly: "read_only",
     OutcomeUnknown: "unknown",
 }
 _ERRORS = {word: error for error, word in _REFUSALS.items()}
 
 
-def _validate_commands(commands: Sequence[Command], level: int) -> str | None:
+def _validate_commands(commands: Sequence[Command], level: int) -> ReplicaError | None:
     """Return why these commands may not be appended to the log at this feature level, or None if they may."""
     for command in commands:
         # At the newest level, every command that this release has decoded is allowed.
         if level < SUPPORTED_FEATURE_LEVEL and (required_level := required_feature_level(command)) > level:
             # A node that runs an older release could not read the entry.
             name = command_wire_name(command)
-            return (
+            return ReplicaError(
                 f"the command {name} requires feature level {required_level}, but the cluster is at level {level}; "
                 "raise the feature level first"
             )
@@ -443,10 +452,12 @@ def _validate_commands(commands: Sequence[Command], level: int) -> str | None:
         if isinstance(effect, JoinPeer) and effect.facts.release and effect.facts.feature_level < level:
             # The node could not read the Raft log, so it would never start the jobs assigned to it.
             release_limit = f"release {effect.facts.release} supports only level {effect.facts.feature_level}"
-            return (
+            return ReadOnly(
                 f"the cluster is at feature level {level}, but {release_limit}; "
                 f"install a newer release on {effect.peer}"
             )
         if isinstance(effect, ConfigureVoters):
-            return "the voters cannot be changed by an ordinary command; use `ringrift-node cluster voters`"
+            return ReplicaError(
+                "the voters cannot be changed by an ordinary command; use `ringrift-node cluster voters`"
+            )
     return None

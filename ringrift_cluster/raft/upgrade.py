@@ -70,7 +70,7 @@ def save_state_if_entry_raises_level(voter: Voter, data: bytes) -> None:
         raise DiskFailed(f"saving the state to {path} before the upgrade failed: {disk_error}") from disk_error
     finally:
         frozen.release()
-    log.info("event=state_saved file=%s level=%d", path, level)
+    log.info("event=state_saved file=%s feature_level=%d", path, level)
 
 
 def _leaves_level(data: bytes, level: int) -> bool:

@@ -16,7 +16,7 @@ from ringrift_cluster.api.reads import read_state
 from ringrift_cluster.api.routes import status as probes
 from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.api.writes import commit_command, commit_deduplicated, record_audit_event
-from ringrift_cluster.controllers.upgrade import UPGRADE_CONTROLLER
+from ringrift_cluster.controllers.upgrade import UPGRADE_CONTROLLER, explain_delay, list_delaying_nodes
 from ringrift_cluster.protocol.admin import (
     AdminHealth,
     Pause,
@@ -184,7 +184,9 @@ def get_feature_level(state: CurrentState, query: Query[View]) -> FeatureLevel:
         for peer in nodes_below_feature_level(state, level + 1)
     ]
     is_held = not state.controller(UPGRADE_CONTROLLER).enabled
-    return FeatureLevel(level, SUPPORTED_FEATURE_LEVEL, outdated_nodes, is_held)
+    delaying_nodes = list_delaying_nodes(state) if level < SUPPORTED_FEATURE_LEVEL else []
+    delays = {node.peer: explain_delay(state, node) for node in delaying_nodes}
+    return FeatureLevel(level, SUPPORTED_FEATURE_LEVEL, outdated_nodes, is_held, delays)
 
 
 @router.post("/admin/feature-level", dependencies=[ADMIN])

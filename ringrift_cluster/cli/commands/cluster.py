@@ -92,7 +92,10 @@ def _format_feature_level_status(value: FeatureLevel) -> Iterable[Printable]:
     if value.supported < next_level:
         yield f"the queried node's release supports feature levels up to {value.supported}"
     elif not value.not_ready:
-        yield f"every node is ready; to raise the level now: ringrift-node cluster feature-level {next_level}"
+        if not value.is_held:
+            yield f"the level rises to {next_level} by itself{', but waits for these nodes:' if value.delays else ''}"
+            yield from (f"  {name} {reason}" for name, reason in sorted(value.delays.items()))
+        yield f"to raise the level now: ringrift-node cluster feature-level {next_level}"
     else:
         yield f"these nodes do not support level {next_level}; upgrade or retire them first:"
         yield Table.from_objects(

@@ -136,6 +136,7 @@ class Gateway:
                             await self._replica.wait_for(read_result.index + 1, POLL_INTERVAL_S)
                         except ReplicaError as error:
                             log.info("event=hosts_wait error=%s", error)
+                            await asyncio.sleep(POLL_INTERVAL_S)
                     await asyncio.sleep(MIN_POLL_INTERVAL_S)
             finally:
                 await self._stop_host_tasks(list(self.hosts))

@@ -25,7 +25,7 @@ from statemachine.commands.work import AddWork
 from statemachine.errors import Done
 from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from statemachine.machine import HANDLERS, StateMachine
-from statemachine.replica import Consistency, Halted, NoLeader, ReplicaError, Stale
+from statemachine.replica import Consistency, Halted, NoLeader, ReadOnly, Stale
 from statemachine.types import PeerFacts
 from tests.ringrift_cluster.raft.loopback import Loopback, encode_add_work, free_ports
 from tests.support.messages import build_mention_pattern, mentions
@@ -64,7 +64,7 @@ async def test_a_node_whose_release_cannot_read_the_log_is_not_let_in(tmp_path):
     async with Loopback(tmp_path, "a") as cluster:
         await cluster.start()
         voter = cluster.running["a"]
-        with pytest.raises(ReplicaError, match=build_mention_pattern("0.1.0", SUPPORTED_FEATURE_LEVEL, "f1")):
+        with pytest.raises(ReadOnly, match=build_mention_pattern("0.1.0", SUPPORTED_FEATURE_LEVEL, "f1")):
             await voter.propose([joining(1)])
         await voter.propose([joining(SUPPORTED_FEATURE_LEVEL)])
         assert (await voter.read(lambda s: list(s.peers))).value == ["f1"]

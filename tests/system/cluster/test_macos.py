@@ -47,7 +47,7 @@ def test_a_voter_flushes_the_drive_and_keeps_its_state_across_a_kill(tmp_path: P
         voter.token = wait_until(lambda: token_file.exists() and token_file.read_text().strip(), "the local token")
         cluster.leader()
         command("pause")
-        command("backup", str(tmp_path / "backup"))
+        command("cluster", "backup", str(tmp_path / "backup"))
         command("--install-completion")
         voter.kill()
         voter.start()
