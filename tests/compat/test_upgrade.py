@@ -173,8 +173,8 @@ def test_an_older_cluster_is_upgraded_offline_and_goes_back_with_the_saved_backu
         wait_until(lambda: not follower.get_node_pid(), "the follower to stop its job and exit", 90.0)
         operator.run("fleet", "stop", "--all")
         operator.run("fleet", "restore", str(backup), "--to", old_wheel, "--replace-logs")
-        operator.run("resume")
         with operator.client(retry_s=120.0) as client:
+            client.pause(False)
             wait_until_all_nodes_run(client, old_version)
             wait_for_start(3)
             assert client.feature_level().level == old_level
