@@ -285,7 +285,13 @@ SWITCHES: dict[str, Switch] = {
         ("return_late",),
         size=3,
     ),
-    "G9-late": Switch("the library goes by a later time", [(VoterSyncObj, "tick", _tick_whenever)], held_up_s=0.05),
+    "G9-late": Switch(
+        "the library goes by a later time",
+        [(VoterSyncObj, "tick", _tick_whenever)],
+        ("return_late",),
+        size=3,
+        held_up_s=0.05,
+    ),
     "G13": Switch(
         "callbacks may never come",
         [
