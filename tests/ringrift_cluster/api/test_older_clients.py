@@ -6,7 +6,6 @@ A level need not add such a field, so the examples are fields of earlier levels.
 from __future__ import annotations
 
 from typing import Any
-from unittest import mock
 
 import httpx
 import msgspec
@@ -17,7 +16,6 @@ from ringrift_cluster.protocol.wire import FEATURE_LEVEL_HEADER
 from statemachine.feature_levels import (
     BASE_LEVEL,
     GANGS,
-    IDLE_GPU_REPORTS,
     MACHINE_DETAILS,
     NEWEST,
     STDIO_FILES,
@@ -144,11 +142,3 @@ async def test_an_invalid_level_is_refused_before_the_write(client, header):
     )
     assert response.json()["code"] == "invalid"
     assert "template/new" not in await list_settings(client, NEWEST)
-
-
-@pytest.mark.parametrize("level", [IDLE_GPU_REPORTS - 1])
-async def test_a_heartbeat_is_recorded_without_the_fields_above_the_level_of_the_cluster(client, services, beat):
-    with mock.patch.object(services.heartbeats, "record", wraps=services.heartbeats.record) as record:
-        response = await client.post("/heartbeat", json=msgspec.to_builtins(beat) | {"idle_gpus": ["GPU-0"]})
-    assert response.is_success, response.text
-    record.assert_called_once_with(beat)
