@@ -19,6 +19,7 @@ from statemachine.feature_levels import (
     PROGRAM_STATUS,
     REASON_CODES,
 )
+from statemachine.quantities import SIZE
 from statemachine.versioned_structs import SinceLevel
 
 #: The lookahead is needed because `$` also matches before a trailing newline.
@@ -287,11 +288,11 @@ class Needs(Value, frozen=True):
     #: Number of GPUs.
     gpus: Annotated[int, Meta(ge=0, le=16)] = 0
     #: GPU memory to reserve on each GPU. Jobs can share a GPU while their reservations fit.
-    vram_bytes: Natural = 0
+    vram_bytes: Annotated[Natural, SIZE] = 0
     #: Main memory to reserve.
-    ram_bytes: Natural = 0
+    ram_bytes: Annotated[Natural, SIZE] = 0
     #: Free disk space that the job needs.
-    disk_bytes: Natural = 0
+    disk_bytes: Annotated[Natural, SIZE] = 0
     #: Labels that the node must have.
     labels: Annotated[tuple[Short, ...], Meta(max_length=8)] = ()
     #: The nodes that may run the job. If empty, any node may run it.

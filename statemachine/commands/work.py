@@ -17,6 +17,7 @@ from statemachine.feature_levels import (
     ORIGINS,
     REASON_CODES,
 )
+from statemachine.quantities import SHORT_DURATION
 from statemachine.types import (
     NAME,
     Id,
@@ -55,9 +56,9 @@ class AddWork(BaseCommand, frozen=True, tag="work.add"):
     #: Number of failed attempts after which the item fails permanently.
     max_attempts: Annotated[int, Meta(ge=1, le=100)] = 3
     #: Maximum run time of a job. If 0, the timeout configured for the work type applies.
-    timeout_ms: Natural = 0
+    timeout_ms: Annotated[Natural, SHORT_DURATION] = 0
     #: Maximum time that the item may wait before it expires. If 0, it never expires.
-    ttl_ms: Natural = 0
+    ttl_ms: Annotated[Natural, SHORT_DURATION] = 0
     #: A deduplication key. At most one unfinished item can have this key at a time.
     unique: Annotated[str, Meta(max_length=128)] = ""
     #: The gauntlet for which the item plays games, if any.

@@ -26,6 +26,8 @@ A cluster below that level rejects values that contain the field, just as an old
 and defaults of a released field never change, so a wider range or an additional enum value also needs a new field. The
 initial settings of new clusters may change; see `ringrift_cluster.config.settings_profiles`.
 
+A duration or a size is annotated with its unit and range; see `statemachine.quantities`.
+
 The names that this package exports are part of the client API.
 """
 

@@ -14,6 +14,7 @@ from statemachine.feature_levels import (
     PILOTS,
     RENTAL_RECORDS,
 )
+from statemachine.quantities import ANY_SIZE, DURATION, LONG_DURATION
 from statemachine.settings.cluster import Span
 from statemachine.types import Count, Natural, Short, Text
 from statemachine.versioned_structs import SinceLevel
@@ -50,16 +51,16 @@ class Autoscaling(Struct, frozen=True, forbid_unknown_fields=True):
     #: Maximum number of machines launched in one step.
     up_at_once: Annotated[int, Meta(ge=1, le=100)] = 3
     #: Minimum time between two launch steps.
-    up_pause_ms: Span = 60_000
+    up_pause_ms: Annotated[Span, DURATION] = 60_000
     #: A machine is terminated once it has been idle this long and has also missed `failed_checks` heartbeats in a row.
-    idle_ms: Span = 3_600_000
+    idle_ms: Annotated[Span, LONG_DURATION] = 3_600_000
     #: Number of consecutive heartbeats that a silent machine must miss before it is terminated.
     failed_checks: Count = 5
     #: Minimum time between two terminations. A queued pilot is cancelled after it has been unneeded for this long.
-    down_pause_ms: Span = 300_000
+    down_pause_ms: Annotated[Span, DURATION] = 300_000
     #: A machine is considered gone after being absent from the provider's listings for this long. The value must exceed
     #: the maximum staleness of those listings.
-    late_ms: Annotated[Span, SinceLevel(RENTAL_RECORDS)] = 300_000
+    late_ms: Annotated[Span, DURATION, SinceLevel(RENTAL_RECORDS)] = 300_000
 
 
 class Rental(Struct, frozen=True, forbid_unknown_fields=True):
@@ -98,13 +99,13 @@ class MachineSize(Struct, frozen=True, forbid_unknown_fields=True):
     #: Number of CPU slots.
     cpu_slots: Natural = 0
     #: Size of the main memory.
-    ram_bytes: Natural = 0
+    ram_bytes: Annotated[Natural, ANY_SIZE] = 0
     #: Free disk space. Providers do not state it, so it is practically unlimited in an offer.
-    disk_bytes: Natural = 0
+    disk_bytes: Annotated[Natural, ANY_SIZE] = 0
     #: Number of GPUs that have no fault.
     gpus: Natural = 0
     #: Memory of the largest of those GPUs.
-    gpu_memory_bytes: Natural = 0
+    gpu_memory_bytes: Annotated[Natural, ANY_SIZE] = 0
     #: The node's labels.
     labels: tuple[Short, ...] = ()
 

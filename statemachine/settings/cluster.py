@@ -14,6 +14,7 @@ from statemachine.feature_levels import (
     IDLE_GPU_REPORTS,
     PIPELINE_ITEM_LIMIT,
 )
+from statemachine.quantities import ANY_DURATION, DURATION, LONG_DURATION, SHORT_DURATION, SIZE
 from statemachine.types import Natural, Short
 from statemachine.versioned_structs import SinceLevel
 
@@ -24,18 +25,20 @@ class Timing(Struct, frozen=True, forbid_unknown_fields=True):
     """Timeouts and intervals, in milliseconds on the cluster clock."""
 
     #: Interval at which each node sends a heartbeat. A heartbeat renews the leases of the node's jobs.
-    heartbeat_ms: Span = 15_000
+    heartbeat_ms: Annotated[Span, SHORT_DURATION] = 15_000
     #: A node without a heartbeat for this long is suspect and gets no new jobs.
-    suspect_after_ms: Span = 45_000
+    suspect_after_ms: Annotated[Span, DURATION] = 45_000
     #: A node without a heartbeat for this long is declared dead.
-    dead_after_ms: Span = 180_000
+    dead_after_ms: Annotated[Span, DURATION] = 180_000
     #: Lease duration by work type. `default` applies to unlisted types.
-    lease_ms: dict[Short, Span] = field(default_factory=lambda: {"default": 300_000, "training": 900_000})
+    lease_ms: dict[Short, Annotated[Span, DURATION]] = field(
+        default_factory=lambda: {"default": 300_000, "training": 900_000}
+    )
     #: A work item is requeued if its job has not started within this time, or within three heartbeats if that is
     #: longer. A job that is still receiving files or belongs to an external worker has until the end of its lease.
-    start_within_ms: Span = 300_000
+    start_within_ms: Annotated[Span, DURATION] = 300_000
     #: Time limit of a job, by work type. A job that runs longer is stopped and fails with `timeout`.
-    timeout_ms: dict[Short, Span] = field(
+    timeout_ms: dict[Short, Annotated[Span, LONG_DURATION]] = field(
         default_factory=lambda: {
             "default": 5_400_000,
             "training": 14_400_000,
@@ -44,29 +47,29 @@ class Timing(Struct, frozen=True, forbid_unknown_fields=True):
         }
     )
     #: The first retry delay. It doubles with each attempt, up to `backoff_cap_ms`.
-    backoff_ms: Span = 10_000
+    backoff_ms: Annotated[Span, ANY_DURATION] = 10_000
     #: Maximum retry delay.
-    backoff_cap_ms: Span = 600_000
+    backoff_cap_ms: Annotated[Span, ANY_DURATION] = 600_000
     #: Maximum extra retry delay in percent, so that items that failed together are not retried together.
     backoff_jitter_percent: Annotated[int, Meta(ge=0, le=100)] = 0
     #: Time between SIGTERM and SIGKILL.
-    grace_ms: Span = 60_000
+    grace_ms: Annotated[Span, DURATION] = 60_000
     #: Time after which a node's counts of failed jobs and of recoveries from missed heartbeats are halved.
-    failure_half_life_ms: Span = 1_800_000
+    failure_half_life_ms: Annotated[Span, DURATION] = 1_800_000
     #: The longest time for which a GPU gets no new jobs after its node reports that the GPU may be faulty.
-    gpu_suspect_ms: Span = 3_600_000
+    gpu_suspect_ms: Annotated[Span, DURATION] = 3_600_000
     #: Self-play is preempted for a training item that has waited this long for a GPU. Use 0 to disable preemption.
-    yield_after_ms: Natural = 600_000
+    yield_after_ms: Annotated[Natural, DURATION] = 600_000
     #: Minimum time without progress before a job is considered hung, regardless of how similar jobs behave.
-    hung_floor_ms: Span = 900_000
+    hung_floor_ms: Annotated[Span, LONG_DURATION] = 900_000
     #: An alert is raised if items wait this long while no item of their type is running.
-    alarm_after_ms: Span = 300_000
+    alarm_after_ms: Annotated[Span, DURATION] = 300_000
     #: Interval at which a running job's checkpoint is copied to another node. Use 0 to disable copying.
-    checkpoint_ms: Annotated[Natural, SinceLevel(CHECKPOINT_REPLICATION)] = 300_000
+    checkpoint_ms: Annotated[Natural, DURATION, SinceLevel(CHECKPOINT_REPLICATION)] = 300_000
     #: An alert is raised if running jobs leave a GPU idle for this long. Use 0 to disable the alert.
-    gpu_idle_ms: Annotated[Natural, SinceLevel(IDLE_GPU_REPORTS)] = 900_000
+    gpu_idle_ms: Annotated[Natural, DURATION, SinceLevel(IDLE_GPU_REPORTS)] = 900_000
     #: Maximum lease of a job that runs on several nodes. If three times `heartbeat_ms` is longer, that value applies.
-    gang_lease_ms: Annotated[Span, SinceLevel(GANGS)] = 120_000
+    gang_lease_ms: Annotated[Span, DURATION, SinceLevel(GANGS)] = 120_000
 
     def lease_duration_ms(self, work_type: str) -> int:
         return self.lease_ms.get(work_type) or self.lease_ms.get("default", 300_000)
@@ -101,7 +104,7 @@ class Limits(Struct, frozen=True, forbid_unknown_fields=True):
     poisoned_after_peers: Span = 3
     #: GPU memory that programs outside the cluster may use on a GPU that a job gets exclusively. A desktop's memory is
     #: tolerated in addition.
-    tolerated_gpu_bytes: Annotated[Natural, SinceLevel(GPU_SHARING_REPORTS)] = 0
+    tolerated_gpu_bytes: Annotated[Natural, SIZE, SinceLevel(GPU_SHARING_REPORTS)] = 0
 
 
 class Retention(Struct, frozen=True, forbid_unknown_fields=True):
@@ -109,13 +112,13 @@ class Retention(Struct, frozen=True, forbid_unknown_fields=True):
 
     #: How long finished work items and their jobs are retained. A repeated request for an item is recognized as a
     #: duplicate during this time.
-    work_ms: Span = 7 * 86_400_000
+    work_ms: Annotated[Span, LONG_DURATION] = 7 * 86_400_000
     #: How long a dead node remains in the list of nodes. A node with the last copy of a model or a training state
     #: remains until it is retired.
-    dead_peer_ms: Span = 86_400_000
+    dead_peer_ms: Annotated[Span, LONG_DURATION] = 86_400_000
     #: How long revoked and expired tokens are retained. During this time, the error for such a token says why it is no
     #: longer valid.
-    token_ms: Span = 7 * 86_400_000
+    token_ms: Annotated[Span, LONG_DURATION] = 7 * 86_400_000
     #: The amount of self-play data that is retained, as a multiple of the training window.
     window_multiple: Annotated[int, Meta(ge=1, le=1000)] = 3
     #: Number of most recent former champions per config whose files are retained, and so are available for a rollback.
@@ -144,21 +147,21 @@ class Artifacts(Struct, frozen=True, forbid_unknown_fields=True):
     files_per_job: Annotated[int, Meta(ge=1, le=10_000)] = 50
     #: Interval at which a node checks all files for missing copies and retries failed copies. It checks new files 12
     #: times as often, but at most every 5 seconds.
-    collect_ms: Span = 60_000
+    collect_ms: Annotated[Span, SHORT_DURATION] = 60_000
     #: Maximum age of a node's cached listing of its artifact directory.
-    manifest_age_ms: Span = 300_000
+    manifest_age_ms: Annotated[Span, DURATION] = 300_000
     #: If a target has not fetched a file within this time, a holder pushes the file to it, unless the target is about
     #: to fetch it.
-    push_after_ms: Natural = 30_000
+    push_after_ms: Annotated[Natural, ANY_DURATION] = 30_000
     #: Has no effect. Accepted for compatibility with stored settings and scripts.
     copies_per_holder: Annotated[int, Meta(ge=1, le=10_000)] = 3
     #: Maximum number of batches of small files that a holder sends concurrently, each of which takes up to 2 MiB of
     #: memory. Single files have no such limit; to limit the rate, set the node's `transfer_bytes_per_s`.
     uploads_per_holder: Annotated[int, Meta(ge=1, le=10_000)] = 16
     #: Interval at which every stored file is verified against its digest.
-    scrub_ms: Span = 7 * 86_400_000
+    scrub_ms: Annotated[Span, LONG_DURATION] = 7 * 86_400_000
     #: Interval at which the contents of an object store are compared with the cluster state.
-    store_audit_ms: Span = 86_400_000
+    store_audit_ms: Annotated[Span, LONG_DURATION] = 86_400_000
 
     def wanted(self, kind: str) -> int:
         """Return the number of storage nodes that should hold a file of this kind."""

@@ -27,6 +27,7 @@ from statemachine.feature_levels import (
     TARGET_ELO,
     UNGATED_PROMOTION,
 )
+from statemachine.quantities import DURATION, LONG_DURATION
 from statemachine.types import Count, Elo, Id, NamePart, Natural, Needs, Params, PlayerCount, Priority
 from statemachine.versioned_structs import NarrowerBelowLevel, SinceLevel
 
@@ -45,7 +46,7 @@ class Stage(Struct, frozen=True, forbid_unknown_fields=True):
     #: Number of failed attempts after which a work item fails permanently.
     max_attempts: Annotated[int, Meta(ge=1, le=100)] = 3
     #: Time limit of a job. If 0, `timing.timeout_ms` applies.
-    timeout_ms: Natural = 0
+    timeout_ms: Annotated[Natural, LONG_DURATION] = 0
 
 
 #: The deepest search that the built-in programs accept.
@@ -74,7 +75,7 @@ class Selfplay(Struct, frozen=True, forbid_unknown_fields=True):
     #: Self-play is not queued while this many games are waiting to be used for training. Use 0 for no limit.
     ahead_games: Count = 0
     #: The target duration of a job on any machine. If 0, every job plays `games_per_job` games.
-    job_ms: Annotated[Natural, SinceLevel(SPEED_MEASUREMENT)] = 0
+    job_ms: Annotated[Natural, DURATION, SinceLevel(SPEED_MEASUREMENT)] = 0
     #: Parameters that override those of the stage once the given number of games has been played.
     params_by_games: Annotated[ParamsByGames, SinceLevel(ADAPTIVE_TRAINING)] = {}
     #: The model that plays the games: the `champion`, or the `newest` model that has passed its baseline check. New

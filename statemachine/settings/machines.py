@@ -7,6 +7,7 @@ from typing import Annotated, Literal
 from msgspec import UNSET, Meta, Struct, UnsetType
 
 from statemachine.feature_levels import MACHINE_DETAILS, PRICE_HISTORY, TERMINATION_CONSENT
+from statemachine.quantities import SIZE_IN_GB
 from statemachine.types import Count, Id, Natural, Short, Text
 from statemachine.versioned_structs import SinceLevel
 
@@ -92,11 +93,11 @@ class Machine(Struct, frozen=True, forbid_unknown_fields=True):
     #: Number of CPU cores.
     cpus: Natural = 0
     #: Size of the main memory.
-    memory_gb: Natural = 0
+    memory_gb: Annotated[Natural, SIZE_IN_GB] = 0
     #: The GPU model.
     gpu: Short = ""
     #: Size of the GPU memory.
-    gpu_memory_gb: Natural = 0
+    gpu_memory_gb: Annotated[Natural, SIZE_IN_GB] = 0
     #: The cloud provider.
     provider: Short = ""
     #: The machine's ID at its provider.

@@ -17,6 +17,7 @@ from statemachine.feature_levels import (
     TRAINING_STATES,
     TREE_EXCLUSIONS,
 )
+from statemachine.quantities import ANY_DURATION, DURATION
 from statemachine.types import Id, Natural, Needs, Params, Short, Text
 from statemachine.versioned_structs import SinceLevel
 
@@ -65,9 +66,9 @@ class Restart(Struct, frozen=True, forbid_unknown_fields=True):
         "cuda",
     )
     #: The delay before the first restart. It doubles with each restart, up to `cap_ms`.
-    delay_ms: Annotated[int, Meta(ge=0, le=600_000)] = 10_000
+    delay_ms: Annotated[int, Meta(ge=0, le=600_000), ANY_DURATION] = 10_000
     #: Maximum delay before a restart.
-    cap_ms: Annotated[int, Meta(ge=0, le=600_000)] = 120_000
+    cap_ms: Annotated[int, Meta(ge=0, le=600_000), ANY_DURATION] = 120_000
     #: Maximum extra delay, in percent.
     jitter_percent: Annotated[int, Meta(ge=0, le=100)] = 25
 
@@ -128,7 +129,7 @@ class Template(Struct, frozen=True, forbid_unknown_fields=True):
     #: Resource requirements for items that do not specify their own.
     needs: Needs | None = None
     #: Time between SIGTERM and SIGKILL. If 0, `timing.grace_ms` applies.
-    grace_ms: Natural = 0
+    grace_ms: Annotated[Natural, DURATION] = 0
     #: The niceness of the program. A higher value gives it a lower CPU priority.
     nice: Annotated[int, Meta(ge=0, le=19)] = 0
     #: The policy for restarting a failed program on the same node. If unset, every failure is reported to the cluster,
