@@ -73,6 +73,7 @@ class JobOutput:
         reserve_file(self._spare_path, SPARE_BYTES)
         self._bytes_at_stop: dict[str, int] = {}
         self._result_at_stop = (0, 0)
+        self._was_killed = False
 
     def _open_file(self, stream: str) -> int:
         log = direct_log.DirectLog(self._job_dir, stream, self._order["max_log_bytes"], self._keywords)
@@ -167,8 +168,9 @@ class JobOutput:
         self._logs[stream].write(data)
         return len(data)
 
-    def mark_stop(self) -> None:
-        """Call this before signaling the job. Only the first call has an effect."""
+    def mark_stop(self, *, is_kill: bool = False) -> None:
+        """Call this before signaling the job. The first call marks the time of the stop."""
+        self._was_killed |= is_kill
         if not self._bytes_at_stop:
             self._copy_buffered_output()
             self._bytes_at_stop = {stream: self._count_bytes(stream) for stream in self.write_ends}
@@ -180,7 +182,7 @@ class JobOutput:
             return None
         log_bytes = {stream: max(self._count_bytes(stream) - size, 0) for stream, size in self._bytes_at_stop.items()}
         wrote_result = self._read_result_size_and_mtime() != self._result_at_stop
-        return {"log_bytes": log_bytes, "wrote_result": wrote_result}
+        return {"log_bytes": log_bytes, "wrote_result": wrote_result, "was_killed": self._was_killed}
 
     def _count_bytes(self, stream: str) -> int:
         return (self._direct_logs.get(stream) or self._logs[stream]).total_bytes

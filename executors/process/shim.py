@@ -121,7 +121,7 @@ def supervise_job_process(
             graceful_stop.begin()
         if now >= kill_at:
             is_killed = True
-            output.mark_stop()
+            output.mark_stop(is_kill=True)
             job_processes.signal_process_group(pid, signal.SIGKILL)
             kill_at = now + 0.05
         next_s = min(kill_at, graceful_stop.advance(now), ends_at - margin_s - (grace_s if cause == "exited" else 0.0))
@@ -143,7 +143,8 @@ def supervise_job_process(
             if not (
                 is_stopping and os.WTERMSIG(status) == signal.SIGTERM and job_processes.signal_process_group(pid, 0)
             ):
-                return status, cause
+                # A program that was signaled together with the shim can exit with 0 before it has finished.
+                return status, "stop" if is_stopping and cause == "exited" else cause
         if signal.SIGUSR1 in signals:
             cause, kill_at = "kill", boot_clock.seconds_since_boot()
         elif signal.SIGTERM in signals and cause == "exited":

@@ -91,6 +91,8 @@ class OutputAfterStop(Struct, frozen=True):
     log_bytes: dict[str, int] = {}
     #: Whether result.json was created or changed.
     wrote_result: bool = False
+    #: Whether the shim had to send SIGKILL. The exit status does not show this if a wrapper had ended earlier.
+    was_killed: bool = False
 
 
 class ExitRecord(Struct, frozen=True):

@@ -3,7 +3,7 @@
 condition                                                    outcome
 exit code 0 (or one mapped to `verdict`), valid result       Success
 exit code 0, and the item needs no result                    Success (see `finished_jobs`)
-stopped on request, valid result                             Success(stopped=True)
+stopped, with a valid result that `stopped_jobs` accepts     Success(stopped=True)
 anything else                                                Failure(error_class, text)
 
 A match that is stopped, also by its time limit, follows the rules of `stopped_matches`. If a launcher started
@@ -20,7 +20,7 @@ preempted        a signal terminated the program while the provider was preempti
 timeout          the job exceeded its time limit
 no_output        the exit code indicates success, but there is no valid result
 lost             the job had started, but none of its processes exists on this node any more
-stopped          the job was asked to stop and produced no valid result
+stopped          the job was asked to stop, and none of its work counts
 """
 
 from __future__ import annotations
@@ -28,7 +28,6 @@ from __future__ import annotations
 import errno
 import re
 import signal
-from dataclasses import replace
 
 from msgspec import structs
 
@@ -38,7 +37,6 @@ from executors.process.shim_client import ExitRecord
 from executors.results import output_errors
 from executors.results.exit_status import (
     CRASH_SIGNALS,
-    TERMINATED,
     describe_exit,
     get_exit_code,
     get_terminating_signal,
@@ -77,7 +75,7 @@ def classify_job_outcome(
     stdout: str = "",
     notice: bool = False,
 ) -> Success | Failure:
-    """Determine the outcome of a finished job.
+    """Determine the outcome of a finished job. The result of an interrupted program is ignored; see `stopped_jobs`.
 
     `ended` is None if the shim wrote no exit record. `stop_cause` is why the agent stopped the job: `asked`, `timeout`,
     or empty if it did not. `stderr` and `stdout` hold the last lines of output, and `stdout` is examined only if
@@ -96,23 +94,15 @@ def classify_job_outcome(
                 "stopped", "the job was asked to stop and has no exit code; its program had not started, or was killed"
             )
         return Failure("infrastructure", NO_EXIT_RECORD_ERROR)
-    succeeded = has_exited_successfully(ended, template)
-    failure = classify_failed_exit(ended, template, stderr, stdout, notice)
-    stopped = was_program_stopped(ended, stop_cause)
-    if succeeded or (result is not None and (stopped or code == TERMINATED)):
-        checked = parse_and_validate_result_file(result, work, template, code, absent, whole=succeeded and not stopped)
-        if isinstance(checked, Success):
-            # A program that was stopped has only a partial result.
-            return checked if succeeded else replace(checked, stopped=True)
-        if not stopped:
-            return checked if succeeded else failure
-    if stopped:
+    if was_program_stopped(ended, stop_cause):
         if ended.cause == "lease" and not stop_cause:
             return Failure("infrastructure", "the job's lease expired while the cluster was unreachable", code)
         return Failure(
             "stopped", summarize_process_failure(f"the job was asked to stop; {describe_exit(ended)}", stderr), code
         )
-    return failure
+    if has_exited_successfully(ended, template):
+        return parse_and_validate_result_file(result, work, template, code, absent, whole=True)
+    return classify_failed_exit(ended, template, stderr, stdout, notice)
 
 
 def classify_failed_exit(ended: ExitRecord, template: Template, stderr: str, stdout: str, notice: bool) -> Failure:

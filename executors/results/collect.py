@@ -23,14 +23,13 @@ import regex
 from executors.jobs import output_lines, output_patterns
 from executors.jobs.job_dir import MAX_RESULT_BYTES
 from executors.process import control as process_control
-from executors.process.shim_client import ExitRecord
-from executors.results import exit_status, result_format, summary
+from executors.results import result_format, summary
 from executors.results.output_files import add_files_to_result
 from executors.results.result_format import NoUsableResult, ResultFile
 from executors.results.summary import SummaryCountsAndMetrics
 from executors.text import decoder_errors
 from statemachine.errors import UNDECODABLE
-from statemachine.settings.templates import Template
+from statemachine.settings.templates import OutputRule, Template
 
 #: Timeout for a template's result command.
 RESULT_COMMAND_TIMEOUT_S = 60.0
@@ -53,42 +52,44 @@ def has_result_collection_rules(template: Template) -> bool:
 
 
 def collect_result(
-    folder: Path,
-    template: Template,
-    ended: ExitRecord,
-    stop_cause: str,
-    run_command: Callable[[], bytes],
-    needed: Collection[str] = (),
-) -> bytes | None:
-    """Build the contents of a result.json from the program's files and output. Blocks. Raises NoUsableResult.
+    folder: Path, template: Template, run_command: Callable[[], bytes], needed: Collection[str] = ()
+) -> bytes:
+    """Build the result.json of a program that has succeeded, from its files and output. Blocks. Raises NoUsableResult.
 
-    Return None if the way the program exited rules out a result. `needed` lists the counts that the work item requires.
+    `needed` lists the counts that the work item requires.
     """
-    if not exit_status.does_exit_allow_result(ended, template, stop_cause):
-        return None
-    stopped = exit_status.was_program_stopped(ended, stop_cause)
-    completed = exit_status.has_exited_successfully(ended, template) and not stopped
     try:
         result = ResultFile()
-        if completed and template.result:
+        if template.result:
             result = _parse_result_command_output(template.result[0], run_command())
         summary_values, line, timeout = _parse_last_summary_line(folder, template)
-        result = add_files_to_result(folder, template.outputs, merge_summary_values(result, summary_values), completed)
+        result = merge_summary_values(result, summary_values)
+        result = add_files_to_result(folder, template.outputs, result, completed=True)
     except OSError as error:
         raise NoUsableResult(f"cannot read the job's output: {error}") from error
-    if completed and (problem := _describe_invalid_summary(summary_values, result, needed)):
+    if problem := _describe_invalid_summary(summary_values, result, needed):
         remedy = "change the template's `summary` pattern or the program's output"
         raise NoUsableResult(f"{problem}, in the line {line[:MAX_QUOTED_CHARS]!r}; {remedy}")
-    # A count of zero is a valid measurement from a completed program, but means no result from a stopped program.
-    measured = completed and (result.counts or result.metrics)
-    is_empty = not (result.outputs or any(result.counts.values()) or measured)
-    lacks_counts = completed and needed and not (result.counts or result.tally)
+    is_empty = not (result.outputs or result.counts or result.metrics)
+    lacks_counts = needed and not (result.counts or result.tally)
     if timeout and (is_empty or lacks_counts):
         remedy = "print the summary line last, or simplify the template's `summary` pattern"
         raise NoUsableResult(f"cannot find the summary line, because {timeout}; {remedy}") from timeout
     if is_empty:
         raise NoUsableResult(_describe_missing_result(folder, template))
-    return msgspec.json.encode(msgspec.structs.replace(result, stopped=stopped))
+    return msgspec.json.encode(msgspec.structs.replace(result, stopped=False))
+
+
+def collect_partial_result(folder: Path, template: Template, rules: tuple[OutputRule, ...]) -> bytes:
+    """Build the result.json of a stopped program from the files of `rules`. Blocks. Raises NoUsableResult."""
+    try:
+        result = merge_summary_values(ResultFile(stopped=True), _parse_last_summary_line(folder, template).values)
+        result = add_files_to_result(folder, rules, result, completed=False)
+    except OSError as error:
+        raise NoUsableResult(f"cannot read the job's output: {error}") from error
+    if not result.outputs:
+        raise NoUsableResult("the program left no usable output")
+    return msgspec.json.encode(result)
 
 
 def _describe_missing_result(folder: Path, template: Template) -> str:

@@ -42,13 +42,15 @@ def was_program_stopped(ended: ExitRecord, stop_cause: str) -> bool:
     return bool(stop_cause) or ended.cause in ("stop", "kill", "lease")
 
 
-def does_exit_allow_result(ended: ExitRecord, template: Template, stop_cause: str) -> bool:
-    """Return whether the way the program exited allows its result to be accepted."""
-    return (
-        has_exited_successfully(ended, template)
-        or was_program_stopped(ended, stop_cause)
-        or get_exit_code(ended) == TERMINATED
-    )
+def has_finished_before_stop(ended: ExitRecord, template: Template) -> bool:
+    """Return whether the program had exited successfully before the shim received any request to stop it."""
+    return ended.cause == "exited" and has_exited_successfully(ended, template)
+
+
+def was_program_interrupted(ended: ExitRecord, template: Template, stop_cause: str) -> bool:
+    """Return whether the program was stopped, or ended because of a SIGTERM from outside the cluster."""
+    was_terminated = get_exit_code(ended) == TERMINATED and not has_exited_successfully(ended, template)
+    return was_terminated or was_program_stopped(ended, stop_cause)
 
 
 def describe_exit(ended: ExitRecord) -> str:

@@ -14,19 +14,29 @@ from executors.jobs import error_summary, logs
 from executors.jobs.job_dir import JobDir
 from executors.process import shim_client
 from executors.process.shim_client import ExitRecord
-from executors.results import classification, exit_status, launchers, outcome, result_format, stopped_matches, summary
+from executors.results import (
+    classification,
+    exit_status,
+    launchers,
+    outcome,
+    result_format,
+    stopped_jobs,
+    stopped_matches,
+    summary,
+)
 from executors.results.collect import (
     SUMMARY_SEARCH_TIMEOUT_S,
+    collect_partial_result,
     collect_result,
     has_result_collection_rules,
     merge_summary_values,
 )
-from executors.results.exit_status import TERMINATED
 from executors.results.incomplete_outputs import build_output_paths, describe_damaged_file, describe_killed_writer
 from executors.results.outcome import Failure, Success
 from executors.results.output_files import add_files_to_result, describe_linked_output
 from executors.results.pipe_errors import add_pipe_advice, add_pipe_hint_to_command
 from executors.results.result_format import NoUsableResult, ResultFile
+from executors.results.validation import parse_and_validate_result_file
 from statemachine.schema.work import Work
 from statemachine.settings.templates import Template
 from statemachine.work.shared_memory import SHARED_MEMORY
@@ -57,9 +67,9 @@ def determine_job_outcome(
     successfully by itself need not write a result.json. `taken_outputs` is the field of `Assignment`.
     """
     exit_record = shim_client.read_exit_record(folder.path)
-    if is_result_optional and exit_record is not None and exit_record.cause == "exited":
-        has_succeeded = exit_status.has_exited_successfully(exit_record, template)
-        if has_succeeded and folder.read_result_file() is None:
+    if exit_record is not None and exit_status.has_finished_before_stop(exit_record, template):
+        stop_cause = ""
+        if is_result_optional and folder.read_result_file() is None:
             return outcome.build_success_without_result(exit_record.code)
     verdict = _determine_outcome_of_process(
         folder, work, template, exit_record, stop_cause, run_command, notice, timeout_ms
@@ -184,15 +194,14 @@ def _determine_outcome_of_process(
 ) -> Success | Failure:
     """Determine a job's outcome from the exit status of the process that the shim started."""
     is_match = stopped_matches.is_match(work.spec)
-    if is_match and exit_record is not None:
-        if exit_record.cause == "exited" and exit_status.has_exited_successfully(exit_record, template):
-            stop_cause = ""  # The program finished before the stop request reached it.
-        elif (
-            exit_status.was_program_stopped(exit_record, stop_cause)
-            or exit_status.get_exit_code(exit_record) == TERMINATED
-        ):
-            return _determine_stopped_match_outcome(folder, work, template, exit_record, stop_cause, notice, timeout_ms)
-    verdict = _determine_outcome_from_all_output(folder, work, template, exit_record, stop_cause, run_command, notice)
+    if exit_record is None or not exit_status.was_program_interrupted(exit_record, template, stop_cause):
+        verdict = _determine_outcome_from_all_output(
+            folder, work, template, exit_record, stop_cause, run_command, notice
+        )
+    elif is_match:
+        return _determine_stopped_match_outcome(folder, work, template, exit_record, stop_cause, notice, timeout_ms)
+    else:
+        verdict = _determine_stopped_job_outcome(folder, work, template, exit_record, stop_cause, notice)
     if isinstance(verdict, Failure) or not verdict.stopped:
         return verdict
     if stopped_matches.belongs_to_search(work):
@@ -202,14 +211,46 @@ def _determine_outcome_of_process(
     return verdict
 
 
+def _determine_stopped_job_outcome(
+    folder: JobDir, work: Work, template: Template, ended: ExitRecord, stop_cause: str, notice: bool
+) -> Success | Failure:
+    """Return the partial result of an interrupted program, or the failure with which its item is requeued."""
+    result, problem = folder.read_result_file(), ""
+    if result is not None and (problem := stopped_jobs.explain_unusable_result_file(result, ended, template)):
+        result = None
+    if stop_cause == "timeout" and template.state:
+        # Later jobs would reach the limit too, and all would start from the same state.
+        result, problem = None, "the training state would not advance"
+    elif result is None and any(rule.partial for rule in template.outputs):
+        try:
+            rules = stopped_jobs.select_partial_rules(work, template, ended)
+            result = collect_partial_result(folder.path, template, rules)
+        except NoUsableResult as error:
+            problem = str(error)
+    code = exit_status.get_exit_code(ended)
+    verdict = parse_and_validate_result_file(result, work, template, code, problem, whole=False)
+    if isinstance(verdict, Success):
+        return _add_stop_cause_metric(verdict, stop_cause)
+    last_output = logs.read_last_output_lines(folder.path, LAST_LINES)
+    stdout_tail = logs.read_last_visible_lines(folder.path, "stdout", LAST_LINES)
+    failure = classification.classify_job_outcome(
+        ended, None, work, template, stop_cause, last_output, stdout=stdout_tail, notice=notice
+    )
+    assert isinstance(failure, Failure)  # Every success has a result.
+    return replace(failure, error=stopped_jobs.add_refusal_to_error(failure.error, verdict.error))
+
+
 def _determine_stopped_match_outcome(
     folder: JobDir, work: Work, template: Template, ended: ExitRecord, stop_cause: str, notice: bool, timeout_ms: int
 ) -> Success | Failure:
     """Return the last sound result of a match that a signal stopped, or a failure if there is none."""
     if not stopped_matches.belongs_to_search(work):
+        code = exit_status.get_exit_code(ended)
         for result in _iter_results_of_stopped_match(folder, template, ended):
-            verdict = classification.classify_job_outcome(ended, result, work, template, "asked")
+            verdict = parse_and_validate_result_file(result, work, template, code, "", whole=False)
             if isinstance(verdict, Success) and stopped_matches.has_only_whole_groups(verdict, work.spec, template):
+                if not exit_status.has_exited_successfully(ended, template):
+                    verdict = replace(verdict, stopped=True)
                 return _add_stop_cause_metric(verdict, stop_cause)
     if ended.after_stop is None and not exit_status.was_program_stopped(ended, stop_cause):
         last_output = logs.read_last_output_lines(folder.path, LAST_LINES)  # The program may have signaled itself.
@@ -228,8 +269,10 @@ def _iter_results_of_stopped_match(folder: JobDir, template: Template, ended: Ex
     outputs = None
     for values in stopped_matches.iter_summaries_before_stop(folder.path, template, ended, SUMMARY_SEARCH_TIMEOUT_S):
         if outputs is None:
+            # The result of a match is its score, which counts without any file.
+            rules = tuple(msgspec.structs.replace(rule, optional=True) for rule in template.outputs if rule.partial)
             try:
-                outputs = add_files_to_result(folder.path, template.outputs, ResultFile(), completed=False).outputs
+                outputs = add_files_to_result(folder.path, rules, ResultFile(), completed=False).outputs
             except (NoUsableResult, OSError):
                 return
         # The counts of the files are ignored, because the files may contain later games than the summary line.
@@ -262,10 +305,11 @@ def _determine_outcome_from_all_output(
             "infrastructure", error_summary.summarize_process_failure("the job's shim process failed", trace)
         )
     result, no_result_error = folder.read_result_file(), classification.NO_RESULT
-    if result is None and exit_record is not None and has_result_collection_rules(template):
+    has_succeeded = exit_record is not None and exit_status.has_exited_successfully(exit_record, template)
+    if result is None and has_succeeded and has_result_collection_rules(template):
         try:
             required_counts = summary.get_strictly_validated_count_names(work.spec, template)
-            result = collect_result(folder.path, template, exit_record, stop_cause, run_command, required_counts)
+            result = collect_result(folder.path, template, run_command, required_counts)
         except NoUsableResult as error:
             no_result_error = str(error)
     last_output = logs.read_last_output_lines(folder.path, LAST_LINES)

@@ -77,17 +77,15 @@ def add_files_to_result(folder: Path, rules: tuple[OutputRule, ...], result: Res
     record_counts: Counter[str] = Counter()
     outputs = list(result.outputs)
     seen_games: set[bytes] = set()
-    if not completed:
-        rules = tuple(rule for rule in rules if rule.partial)
     for rule, files in match_files_to_output_rules(folder, rules):
         rule_outputs = _collect_files_as_outputs(folder, rule, files, completed, seen_games)
         rule_counts = record_counts if rule.kind == RECORDS else counts
         total = sum(output.counts.get(rule.unit, 0) for output in rule_outputs)
         for output in rule_outputs:
             rule_counts.update({name: n for name, n in output.counts.items() if name != rule.unit})
-        if completed and not rule.optional and not rule_outputs:
+        if not rule.optional and not rule_outputs:
             raise NoUsableResult(_describe_missing_output(folder, rule))
-        if completed and not rule.optional and rule.unit and not total:
+        if not rule.optional and rule.unit and not total:
             raise NoUsableResult(
                 f"the output files matching {rule.glob!r} contain no {rule.unit} (files: {len(rule_outputs)})"
             )

@@ -8,6 +8,7 @@ from typing import Annotated
 from msgspec import Meta, Struct
 
 from executors.text import lenient_json
+from statemachine.errors import UNDECODABLE
 from statemachine.types import Count, Counts, Id, Short, Tally
 
 MAX_METRICS = 128
@@ -39,6 +40,14 @@ decode_result = lenient_json.create_lenient_decoder(ResultFile)
 
 class NoUsableResult(Exception):  # noqa: N818
     """A job produced no usable result. The message gives the reason."""
+
+
+def declares_stop(result: bytes) -> bool:
+    """Return whether a result.json is readable and has `"stopped": true`."""
+    try:
+        return decode_result(result).stopped
+    except UNDECODABLE:
+        return False
 
 
 def is_inside_out_dir(path: str) -> bool:

@@ -30,7 +30,6 @@ from executors.results.summary import SummaryCountsAndMetrics
 from executors.text import terminal
 from statemachine.commands.origins import Purpose
 from statemachine.commands.work import AddWork
-from statemachine.errors import UNDECODABLE
 from statemachine.origins import has_purpose
 from statemachine.queries import Assignment
 from statemachine.schema.work import Work
@@ -70,12 +69,8 @@ def count_games_per_group(spec: AddWork) -> int:
 
 def is_result_file_unaffected_by_stop(result: bytes, ended: ExitRecord) -> bool:
     """Return whether a result.json was written before the stop signal, or by a program that handled the signal."""
-    if ended.after_stop is not None and not ended.after_stop.wrote_result:
-        return True
-    try:
-        return result_format.decode_result(result).stopped
-    except UNDECODABLE:
-        return False
+    precedes_signal = ended.after_stop is not None and not ended.after_stop.wrote_result
+    return precedes_signal or result_format.declares_stop(result)
 
 
 def read_output_before_stop(folder: Path, stream: logs.Stream, ended: ExitRecord, keywords: Sequence[str] = ()) -> str:

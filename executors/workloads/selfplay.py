@@ -291,7 +291,8 @@ def main(arguments: Sequence[str], stop: StopSignal) -> int:
     manifest = {"config": game.key, "engine": name, "seed": args.seed, "counts": counts, "shards": outputs}
     write_atomically(job.out / "manifest.json", json.dumps(manifest, indent=1).encode())
     job.progress(counts, metrics, force=True)
-    stopped = {"stopped": True} if counts["games"] < args.games else {}
+    # After a stop signal, even a complete result counts only with this field.
+    stopped = {"stopped": True} if stop.requested or counts["games"] < args.games else {}
     result_counts = counts | sum_outcome_reports(outcome_reports, game.players)
     job.finish({"counts": result_counts, "metrics": metrics, "outputs": outputs, **stopped})
     return EXIT_OK

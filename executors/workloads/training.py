@@ -379,7 +379,9 @@ def main(arguments: Sequence[str], stop: StopSignal) -> int:
     job.progress(trainer.counts, metrics, force=True)
     print(f"Wrote model.pt: {format_metrics(metrics)}", flush=True)
     output = {"path": "model.pt", "kind": "model", "counts": {"steps": previous_steps + steps}}
-    job.finish({"counts": trainer.counts, "metrics": metrics, "outputs": [output]})
+    # After a stop signal, even a complete result counts only with this field.
+    stopped = {"stopped": True} if stop.requested else {}
+    job.finish({"counts": trainer.counts, "metrics": metrics, "outputs": [output], **stopped})
     return EXIT_OK
 
 

@@ -73,6 +73,7 @@ from executors.jobs.job_dir import CheckpointDirectory, JobDir
 from executors.process.control import ProcessIdentity
 from executors.results.outcome import Failure
 from executors.results.output_errors import may_be_gpu_fault
+from executors.results.stopped_jobs import convert_refusal_to_stop
 from executors.storage.file_copies import remove_tree
 from executors.tracking.recorder import LossRecorder
 from statemachine.commands import Command
@@ -124,9 +125,9 @@ POST_RUN_STEPS: tuple[Callable[[JobContext, JobOutcome], Awaitable[None]], ...] 
     discard_cache_after_repeated_failures,
     schedule_local_restart,
     charge_recurring_machine_error,
-    save_checkpoint_after_failure,
     reject_duplicate_games,
     publish_job_result,
+    save_checkpoint_after_failure,
     upload_outputs_before_reporting,
     delay_report_of_peer_error,
 )
@@ -436,6 +437,9 @@ class JobRunner:
                 failure = Failure(
                     error_class, f"the cluster rejected the job's result: {result.detail}", command.exit_code
                 )
+                if command.stopped:
+                    failure = convert_refusal_to_stop(failure, self.stop_requests.stop_cause)
+                    await save_checkpoint(self)
                 await self.report_result_and_clean_up(self._build_failure_command(failure))
                 return
             published = _is_result_accepted(command, result)

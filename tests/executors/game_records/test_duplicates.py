@@ -10,13 +10,11 @@ import pytest
 from msgspec.structs import replace
 
 from executors.game_records.duplicates import MOVES, describe_duplicate_games_error, hash_games_in_file
-from executors.process.shim_client import ExitRecord
 from executors.results.collect import collect_result
 from executors.results.result_format import NoUsableResult, decode_result
 from statemachine.settings.templates import OutputRule, Template
 from tests.support.state_machine import CONFIG, add_claimable_work, claim_work, complete_job, given
 
-ENDED = ExitRecord(0, 0, "exited", 0.0, 0.0)
 RULE = OutputRule("*.jsonl", "games", "lines", "games", distinct="moves")
 
 
@@ -45,14 +43,13 @@ def test_copies_in_the_files_of_a_job_count_once(tmp_path: Path) -> None:
     (tmp_path / "out").mkdir()
     lines(tmp_path / "out/a.jsonl", 1, 2, 2)
     lines(tmp_path / "out/b.jsonl", 2, 3)
-    raw = collect_result(tmp_path, Template(argv=("p",), outputs=(RULE,)), ENDED, "", bytes)
-    assert raw is not None
+    raw = collect_result(tmp_path, Template(argv=("p",), outputs=(RULE,)), bytes)
     result = decode_result(raw)
     assert result.counts == {"games": 3}
     assert MOVES in result.metrics
     wrong = Template(argv=("p",), outputs=(replace(RULE, distinct="turns"),))
     with pytest.raises(NoUsableResult, match="turns"):
-        collect_result(tmp_path, wrong, ENDED, "", bytes)
+        collect_result(tmp_path, wrong, bytes)
 
 
 def test_item_with_duplicate_games_names_the_settings_without_effect() -> None:

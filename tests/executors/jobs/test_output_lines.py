@@ -14,7 +14,6 @@ import regex
 
 from executors.jobs import output_lines, output_patterns
 from executors.process import log_files
-from executors.process.shim_client import ExitRecord
 from executors.results.collect import collect_result
 from executors.results.progress import ProgressReader
 from executors.results.result_format import NoUsableResult
@@ -34,7 +33,7 @@ def test_lines_before_a_flood_of_output_are_found(tmp_path: Path, max_log_bytes:
     output = b"Played 1 games\n" + epochs + b"\x1b[1mPlayed\x1b[0m 12 games\n" + NOISE
     write_log(tmp_path, output, max_log_bytes, [*output_patterns.list_template_keywords(TEMPLATE), *LOSS_KEYWORDS])
 
-    result = collect_result(tmp_path, TEMPLATE, ExitRecord(0, 0, "exited"), "", bytes)
+    result = collect_result(tmp_path, TEMPLATE, bytes)
     assert json.loads(result)["counts"] == {"games": 12}
     assert ProgressReader(tmp_path, TEMPLATE).poll().counts == {"epochs": 3}
     LossRecorder(tmp_path, tmp_path / "losses/config/run", TEMPLATE).record_new_losses(0.0, ended=True)
@@ -73,7 +72,7 @@ def test_the_result_is_the_last_match_or_none(tmp_path: Path, monkeypatch: pytes
     output = b"".join([*results, b"Played some games\n" * similar_count, NOISE[:100_000]])
     is_stored = seed % 3 == 0
     write_log(tmp_path, output, 10**9 if is_stored else 40_000, output_patterns.list_template_keywords(TEMPLATE))
-    collect = partial(collect_result, tmp_path, TEMPLATE, ExitRecord(0, 0, "exited"), "", bytes)
+    collect = partial(collect_result, tmp_path, TEMPLATE, bytes)
     if is_stored or similar_count < log_files.UNSAMPLED_LINES:
         assert json.loads(collect())["counts"] == {"games": result_count}
     else:
@@ -100,7 +99,7 @@ def test_an_unfinished_search_is_reported_as_a_timeout(
 ) -> None:
     monkeypatch.setattr("executors.results.collect.SUMMARY_SEARCH_TIMEOUT_S", -1.0)
     write_log(tmp_path, later_line * 3, 100_000, [])
-    collect = partial(collect_result, tmp_path, TEMPLATE, ExitRecord(0, 0, "exited"), "", bytes)
+    collect = partial(collect_result, tmp_path, TEMPLATE, bytes)
     with pytest.raises(NoUsableResult) as failure:
         collect()
     assert isinstance(failure.value.__cause__, TimeoutError)

@@ -126,11 +126,6 @@ SUCCESSES = [
     ("exit 0", code(0), {}, "", False),
     ("a verdict code", code(3), {}, "", False),
     ("a part that the program itself calls one", code(0), {"stopped": True}, "", True),
-    ("a stop that came after the end", code(0, "stop"), {}, "asked", False),
-    ("a part kept at SIGTERM", code(143, "stop"), {}, "asked", True),
-    ("a part of a program that was killed after its grace", by_signal(9, "stop"), {}, "asked", True),
-    ("a part kept at somebody's SIGTERM", code(143), {}, "", True),
-    ("a part left at somebody's SIGTERM, which the program does not handle", by_signal(15), {}, "", True),
 ]
 
 

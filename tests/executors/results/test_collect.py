@@ -7,7 +7,6 @@ from pathlib import Path
 
 import pytest
 
-from executors.process.shim_client import ExitRecord
 from executors.results.collect import collect_result
 from statemachine.commands.jobs import StopJob
 from statemachine.schema.work import WorkStatus
@@ -101,5 +100,5 @@ def test_a_sample_of_records_does_not_replace_the_reported_count(tmp_path: Path,
     for name, text in {"out/rows.bin": "x", "out/sample.sgfs": "a\nb\n", "stdout.log": "100 games\n"}.items():
         (tmp_path / name).write_text(text)
     rules = OutputRule("*.bin", "games"), OutputRule("*.sgfs", "records", count="lines", unit="games")
-    result = collect_result(tmp_path, Template(("p",), outputs=rules, summary=summary), ExitRecord(0, 0, ""), "", bytes)
-    assert json.loads(result or "")["counts"] == {"games": games}
+    result = collect_result(tmp_path, Template(("p",), outputs=rules, summary=summary), bytes)
+    assert json.loads(result)["counts"] == {"games": games}

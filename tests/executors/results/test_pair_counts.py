@@ -23,7 +23,7 @@ def test_printed_pair_counts_become_the_histogram_of_the_match(tmp_path: Path, t
     (tmp_path / "stdout.log").write_text(f"Ptnml(0-2): {text}\n")
     spec = AddWork("e", "evaluation", "chess", params={"participant_a": "new", "participant_b": "base"})
     ended = ExitRecord(0, 0, "exited")
-    result = collect.collect_result(tmp_path, template, ended, "", bytes)
+    result = collect.collect_result(tmp_path, template, bytes)
     success = classification.classify_job_outcome(
         ended, result, Work(spec, WorkStatus.RUNNING, 1, 0, 0), template, "", ""
     )
@@ -39,7 +39,7 @@ def test_the_pattern_in_the_manual_reads_the_output_of_fastchess(tmp_path: Path,
     (tmp_path / "stdout.log").write_text(f"Ptnml(0-2): [0, 1, 2, 1, 0]\nPtnml(0-2): [3, 20, 41, 22, 14]{line_end}\n")
     spec = AddWork("e", "evaluation", "chess", params={"participant_a": "new", "participant_b": "base"})
     ended = ExitRecord(0, 0, "exited")
-    result = collect.collect_result(tmp_path, template, ended, "", bytes)
+    result = collect.collect_result(tmp_path, template, bytes)
     success = classification.classify_job_outcome(
         ended, result, Work(spec, WorkStatus.RUNNING, 1, 0, 0), template, "", ""
     )

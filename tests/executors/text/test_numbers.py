@@ -11,7 +11,6 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from executors.jobs import output_patterns
-from executors.process.shim_client import ExitRecord
 from executors.results import collect, result_format, summary
 from executors.text import numbers, terminal
 from statemachine.commands.work import AddWork
@@ -146,8 +145,6 @@ def test_a_figure_that_an_item_needs_is_refused_with_its_line(tmp_path, item, li
     given = (
         tmp_path,
         template,
-        ExitRecord(0, 0, "exited"),
-        "",
         bytes,
         summary.get_strictly_validated_count_names(item, template),
     )

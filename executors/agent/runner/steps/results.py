@@ -19,7 +19,7 @@ from executors.agent.runner.steps.stop_requests import JobPreparationCancelled
 from executors.game_records import duplicates, importer
 from executors.jobs.input_files import STATE_DIR
 from executors.jobs.job_dir import JobDir
-from executors.results import finished_jobs, output_files
+from executors.results import finished_jobs, output_files, stopped_jobs
 from executors.results.finished_jobs import determine_command_outcome
 from executors.results.linked_input_errors import add_linked_inputs_advice
 from executors.results.outcome import Failure, Success
@@ -125,6 +125,8 @@ async def publish_job_result(runner: JobContext, outcome: JobOutcome) -> None:
             _store_outputs, outcome.success, runner.job, runner.folder, resources.store.blobs, now_ms, has_state
         )
         if isinstance(report, Failure):
+            if outcome.success.stopped:
+                report = stopped_jobs.convert_refusal_to_stop(report, runner.stop_requests.stop_cause)
             outcome.record_failure(report)
         else:
             outcome.report = report
