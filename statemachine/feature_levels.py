@@ -368,6 +368,8 @@ MATURE_GATES = 8
 VOTER_SECRETS = 9
 #: A node's token has a public key, with which other nodes verify that node's requests.
 NODE_KEYS = 9
+#: A game file counts the games of later outputs that are identical to it.
+DUPLICATE_GAME_COUNTS = 9
 #: Refusals recommend `projects update` and `cluster voters remove`, because the former commands no longer exist.
 GROUPED_COMMANDS = 9
 #: A cluster below the minimum level is upgraded in one step, and records which of its rows are older than that step.

@@ -6,11 +6,9 @@ sent to SSH hosts, so it must run on Python 3.8 with only the standard library.
 
 from __future__ import annotations
 
-import errno
 import os
 import shutil
 import tarfile
-import tempfile
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -18,8 +16,12 @@ from typing import IO
 
 from executors.storage import packed_tree
 from executors.storage.paced_writes import copy_scratch_file_with_metadata
-from executors.storage.publishing import publish_directory
-from executors.storage.tar_extraction import create_extraction_directory, extract_members, set_modification_times
+from executors.storage.tar_extraction import (
+    TreeArchiveError,
+    create_extraction_directory,
+    extract_members,
+    set_modification_times,
+)
 
 _MARKER = "ringrift-directory-1"
 _TYPE_OFFSET = 156
@@ -32,6 +34,15 @@ def is_directory_archive(path: Path) -> bool:
     with path.open("rb") as file:
         header, records = file.read(tarfile.BLOCKSIZE), file.read(tarfile.BLOCKSIZE)
     return header[_TYPE_OFFSET : _TYPE_OFFSET + 1] == tarfile.XGLTYPE and f" comment={_MARKER}\n".encode() in records
+
+
+def list_top_level_names(archive: Path) -> set[str]:
+    """Return the names of the entries of a packed directory. Raises OSError and TreeArchiveError."""
+    try:
+        with tarfile.open(archive, "r:") as tar:
+            return {name.partition("/")[0] for name in tar.getnames()}
+    except tarfile.TarError as error:
+        raise TreeArchiveError(f"the packed directory is corrupt: {error}") from error
 
 
 def has_files(directory: Path) -> bool:
@@ -94,16 +105,6 @@ def unpack(archive: Path, directory: Path) -> None:
     set_modification_times(
         {directory / name: last_s - (last_number - number) * _TIME_STEP_S for name, number in numbers.items()}
     )
-
-
-def unpack_and_publish(archive: Path, directory: Path) -> None:
-    """Like `unpack`, for a directory that outlives its job or command: after a crash, it is complete or missing."""
-    if directory.exists():
-        raise FileExistsError(errno.EEXIST, os.strerror(errno.EEXIST), str(directory))
-    with tempfile.TemporaryDirectory(suffix=".part", dir=directory.parent) as scratch:
-        draft = Path(scratch, directory.name)
-        unpack(archive, draft)
-        publish_directory(draft, rename_to=directory)
 
 
 def copy_or_unpack_directory(source: Path, target: Path) -> bool:

@@ -18,6 +18,8 @@ _DESCRIPTORS = Path("/dev/fd")
 _STDOUT_AND_STDERR = (1, 2)
 #: The number of links that Linux follows before it reports a loop.
 _MAX_LINKS = 40
+#: An existing file with a draft's name is deleted, so the suffix must be one that no other program uses.
+DRAFT_SUFFIX = ".ringrift.part"
 
 
 def resolve_symlinks(path: Path) -> Path:
@@ -58,7 +60,7 @@ def open_stream(path: Path) -> BinaryIO:
 
 
 @contextmanager
-def write_via_draft_file(path: Path, suffix: str = ".part") -> Iterator[Path]:
+def write_via_draft_file(path: Path, suffix: str = DRAFT_SUFFIX) -> Iterator[Path]:
     """Yield an unused path for a draft, and deliver the draft to `path` when the block ends. Raises OSError.
 
     Nothing is delivered if the block raises an exception or leaves no draft. The draft of a file is in the file's
@@ -71,12 +73,19 @@ def write_via_draft_file(path: Path, suffix: str = ".part") -> Iterator[Path]:
     if path.is_dir():
         raise OSError(errno.EISDIR, os.strerror(errno.EISDIR), str(path))
     target = resolve_symlinks(path)
-    draft = target.with_name(target.name + suffix)
-    draft.unlink(missing_ok=True)
-    try:
+    with reserve_draft_path(target, suffix) as draft:
         yield draft
         if draft.exists():
             draft.replace(target)
+
+
+@contextmanager
+def reserve_draft_path(target: Path, suffix: str = DRAFT_SUFFIX) -> Iterator[Path]:
+    """Yield an unused path beside `target`, and delete the file at that path when the block ends. Raises OSError."""
+    draft = Path(f"{target}{suffix}")
+    draft.unlink(missing_ok=True)
+    try:
+        yield draft
     finally:
         draft.unlink(missing_ok=True)
 

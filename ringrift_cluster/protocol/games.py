@@ -37,6 +37,10 @@ class GamesFile(Struct, frozen=True):
     name: str = ""
     #: `games` for training data, or `records` for files that are never trained on.
     kind: str = "games"
+    #: The number of games in later outputs that were identical to this file, and are not stored again.
+    duplicate_games: int = 0
+    #: The part of `duplicate_games` that the config's total does not include.
+    deducted_games: int = 0
 
 
 class GamesFiles(Struct, frozen=True):
@@ -44,6 +48,10 @@ class GamesFiles(Struct, frozen=True):
 
     files: list[GamesFile]
     next: str
+    #: The number of games that the config has played or imported in files of the listed kinds, stored or not.
+    total_games: int = 0
+    #: The number of self-play games and imported games that only files of the other kind contain.
+    other_kind_games: int = 0
 
 
 class GameQuery(View, frozen=True, kw_only=True):

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Annotated
+from typing import Annotated, Literal
 
 from msgspec import Meta, Struct
 
@@ -40,15 +40,39 @@ class OutputList(Struct, frozen=True):
 
     outputs: list[OutputFile]
     next: str
+    #: For a test, the number of games that it has counted, including those of work items that have expired.
+    total_games: int = 0
+
+
+OmissionReason = Literal[
+    "expired", "unreachable", "unreadable", "other_format", "other_kind", "duplicate", "not_selected", "uncounted"
+]
+
+
+class Omission(Struct, frozen=True):
+    """The games and files that a download omitted for one reason."""
+
+    reason: OmissionReason
+    games: int
+    #: The names of the files, as far as the cluster still lists them.
+    files: list[str]
 
 
 class Downloaded(Struct, frozen=True):
-    """The result of downloading several files."""
+    """What a download delivered, and why it omitted the rest."""
 
-    #: The local files and directories that were written.
+    #: The local files and directories that hold the data, including those that were already identical.
     files: list[str]
     size_bytes: int
-    #: The number of games in the downloaded files, as far as they were counted.
+    #: The number of games in the delivered files, as far as they were counted.
     games: int
-    #: The names of the files that could not be downloaded, because they have expired or no live node stores them.
+    #: The names of the requested files that could not be delivered. Expired games do not count as missing.
     missing: list[str]
+    #: The number of games of the work item, config or test, including the omitted ones.
+    total_games: int
+    #: The number of stored files that were delivered, and that number plus the files in `omitted`.
+    delivered_files: int
+    total_files: int
+    #: The number of `files` that were already identical.
+    unchanged_files: int
+    omitted: list[Omission]

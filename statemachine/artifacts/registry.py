@@ -28,6 +28,7 @@ from statemachine.commands.origins import Purpose
 from statemachine.errors import Code, Refused
 from statemachine.feature_levels import (
     CODE_VERSIONS,
+    DUPLICATE_GAME_COUNTS,
     GAME_RECORDS,
     IMPORT_QUEUES,
     IMPORTED_GAME_COUNTS,
@@ -39,7 +40,16 @@ from statemachine.models import lineage
 from statemachine.models import registry as model_registry
 from statemachine.origins import has_purpose
 from statemachine.query_results import File, Manifest, Share
-from statemachine.schema.artifacts import HEURISTIC, RECORDS, STORE, TRAINING_STATE, UNTRAINED_GAMES, Artifact
+from statemachine.schema.artifacts import (
+    DEDUCTED_GAMES,
+    DUPLICATE_GAMES,
+    HEURISTIC,
+    RECORDS,
+    STORE,
+    TRAINING_STATE,
+    UNTRAINED_GAMES,
+    Artifact,
+)
 from statemachine.schema.jobs import Job
 from statemachine.schema.peers import PeerStatus
 from statemachine.schema.work import Work
@@ -64,6 +74,7 @@ def register_output(txn: Txn, output: Output, work: Work, job: Job) -> None:
         txn.artifacts.put(output.digest, existing)
     if existing is not None:
         _record_verified_copy(txn, existing, job.peer)
+        _add_duplicate_games_to_file(txn, output, work, job)
     else:
         version = project_versions.job_code_version(txn.state, job) if txn.cluster.supports(CODE_VERSIONS) else ""
         txn.artifacts.put(
@@ -87,6 +98,20 @@ def register_output(txn: Txn, output: Output, work: Work, job: Job) -> None:
         )
     if is_candidate:
         _register_model(txn, output.digest, work, job)
+
+
+def _add_duplicate_games_to_file(txn: Txn, output: Output, work: Work, job: Job) -> None:
+    """Count the games of an output that is identical to an earlier one, so that a download can account for them."""
+    file = txn.artifacts.require(output.digest)
+    games = output.counts.get("games", 0)
+    # An external worker uploads its files before reporting them, so those artifacts have no job ID.
+    is_duplicate = games > 0 and bool(file.job) and file.config == work.spec.config
+    if is_duplicate and txn.cluster.supports(DUPLICATE_GAME_COUNTS):
+        is_deducted = work.spec.work_type == "selfplay" and file.job != job.job
+        names = (DUPLICATE_GAMES, DEDUCTED_GAMES) if is_deducted else (DUPLICATE_GAMES,)
+        txn.artifacts.change(
+            file.digest, counts=file.counts | {name: file.counts.get(name, 0) + games for name in names}
+        )
 
 
 def _is_intermediate_output(txn: Txn, file: Artifact) -> bool:

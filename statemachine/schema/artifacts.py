@@ -31,6 +31,12 @@ STORE = "store:"
 #: The count of a file from `QueueGames` that becomes 0 when a training job of the pipeline has read the file.
 UNTRAINED_GAMES = "untrained_games"
 
+#: The count of the games in later outputs that were identical to a file.
+DUPLICATE_GAMES = "duplicate_games"
+
+#: The part of that count which other self-play jobs wrote, and which the config's total therefore does not include.
+DEDUCTED_GAMES = "deducted_games"
+
 
 class Artifact(Struct, frozen=True, gc=False):
     """A file that the cluster stores and replicates, identified by its digest."""

@@ -34,7 +34,7 @@ from ringrift_cluster.protocol.wire import encode_request
 from ringrift_cluster.relay.asgi_request import RELAYED_CALLER
 from statemachine.cluster.reliability import is_node_reliable
 from statemachine.errors import Code
-from statemachine.schema.artifacts import RECORDS
+from statemachine.schema.artifacts import DEDUCTED_GAMES, DUPLICATE_GAMES, RECORDS
 from statemachine.schema.models import Model
 from statemachine.schema.peers import Peer
 from statemachine.state import State
@@ -69,18 +69,45 @@ def list_game_files(state: CurrentState, query: Query[GamesFilter]) -> GamesFile
             names.get(artifact.parent, ""),
             artifact.name,
             artifact.kind,
+            artifact.counts.get(DUPLICATE_GAMES, 0),
+            artifact.counts.get(DEDUCTED_GAMES, 0),
         )
         for artifact in artifacts
     ]
-    return GamesFiles(files, artifacts[-1].digest if len(artifacts) == query.limit else "")
+    after = artifacts[-1].digest if len(artifacts) == query.limit else ""
+    return GamesFiles(files, after, *_count_games_by_kind(state, query.config, kinds))
 
 
 def _choose_game_artifact_kinds(state: State, key: str) -> tuple[str, ...]:
     """Return the artifact kinds that contain each of a config's games once."""
     config = state.config(key)
-    template = state.template(config.selfplay.stage.template) if config is not None else None
-    has_records = template is not None and any(rule.kind == RECORDS for rule in template.outputs)
+    has_records = config is not None and RECORDS in _list_output_kinds(state, config.selfplay.stage.template)
     return (RECORDS,) if has_records else ("games", RECORDS)
+
+
+def _list_output_kinds(state: State, template_name: str) -> set[str]:
+    template = state.template(template_name)
+    return {rule.kind for rule in template.outputs} if template is not None else set()
+
+
+def _count_games_by_kind(state: State, key: str, kinds: tuple[str, ...]) -> tuple[int, int]:
+    """Return how many of a config's games were stored as one of `kinds`, and how many only as training data."""
+    totals, config = state.totals.get(key), state.config(key)
+    if totals is None:
+        return 0, 0
+    if "games" in kinds:
+        games = totals.games
+    else:
+        games = 0 if "games" in _choose_game_artifact_kinds(state, key) else totals.played_game_count
+    other_kind_games = totals.games - games
+    # Both kinds of output are stored as records if an evaluation writes them.
+    if (
+        RECORDS in kinds
+        and config is not None
+        and {"games", RECORDS} & _list_output_kinds(state, config.gate.stage.template)
+    ):
+        games += totals.evaluation_games
+    return games, other_kind_games
 
 
 @router.get(

@@ -12,6 +12,7 @@ from ringrift_cluster.protocol.problems import Problem
 from statemachine.errors import Code
 from statemachine.schema.work import Work, WorkStatus
 from statemachine.state import State
+from statemachine.tallies import total_games
 
 router = APIRouter(tags=["artifacts"], route_class=ApiRoute)
 
@@ -38,7 +39,14 @@ def list_output_files(state: CurrentState, query: Query[OutputFilter]) -> Output
         raise Problem(Code.NOT_FOUND, f"no A/B test, tournament or gating test {query.test_id!r} is known")
     _check_config_matches_query(query, test.spec.config)
     items, after = paginate(state.work, query, lambda item: item.spec.gauntlet == query.test_id)
-    return OutputList([output for item in items for output in _list_item_outputs(state, item)], after)
+    outputs = [output for item in items for output in _list_item_outputs(state, item)]
+    return OutputList(outputs, after, _count_games_of_test(state, query.test_id))
+
+
+def _count_games_of_test(state: State, test_id: str) -> int:
+    if (gauntlet := state.gauntlets.get(test_id)) is not None:
+        return total_games(gauntlet.tally) + sum(gauntlet.baseline_games.values())
+    return sum(total_games(standing.tally) for standing in state.index.meetings.get(test_id, {}).values())
 
 
 def _check_config_matches_query(query: OutputFilter, config: str) -> None:

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Iterable, Iterator
-from contextlib import AbstractContextManager, contextmanager, nullcontext
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import AbstractContextManager, contextmanager, nullcontext, redirect_stdout
 from enum import StrEnum
 from pathlib import Path, PurePosixPath
-from typing import Annotated, BinaryIO, cast
+from typing import Annotated, BinaryIO, TypeVar, cast
+
+from msgspec.structs import replace
 
 from executors.text.plurals import format_count
 from ringrift_cluster.cli.core.command import get_extensions
@@ -18,14 +20,20 @@ from ringrift_cluster.cli.core.shared_options import Config, Item
 from ringrift_cluster.cli.core.unknown_names import exit_if_config_is_unknown
 from ringrift_cluster.cli.render.format import escape_to_one_line, format_byte_size
 from ringrift_cluster.client import destinations
-from ringrift_cluster.client.operations.outputs import GamesKind
+from ringrift_cluster.client.download_report import (
+    MAX_LISTED_FILES,
+    DownloadReport,
+    describe_omission,
+    format_name_list,
+)
+from ringrift_cluster.client.operations.game_listing import GamesKind
+from ringrift_cluster.client.operations.transfers import Destination, deliver_artifact
 from ringrift_cluster.protocol.outputs import Downloaded
 from ringrift_cluster.protocol.work import WorkView
 from statemachine.schema.work import WorkStatus
 
+T = TypeVar("T")
 STDOUT = "-"
-#: The maximum number of file names in a message.
-MAX_LISTED_FILES = 10
 
 
 class GameFileKind(StrEnum):
@@ -66,13 +74,16 @@ def _report_write_errors(target: object) -> Iterator[None]:
         yield
     except BrokenPipeError:
         raise
+    except FileExistsError as error:
+        advice = "move it away, or choose another destination with --out"
+        raise fail(f"cannot write {error.filename}: {error.strerror}; {advice}.", EXIT_USAGE) from error
     except OSError as error:
         raise fail(f"cannot write {target} ({error.strerror}); choose another destination.", EXIT_USAGE) from error
 
 
 @contextmanager
-def open_download_destination(call: CliContext, out: str, default_name: str) -> Iterator[Path]:
-    """Yield the path to which one download is written. `out` is a file, a directory, `-` for stdout, or empty."""
+def open_download_destination(call: CliContext, out: str, default_name: str) -> Iterator[Destination]:
+    """Yield the place to which one download is written. `out` is a file, a directory, `-` for stdout, or empty."""
     if out == STDOUT and call.as_json:
         raise fail("--json cannot be combined with --out -.", EXIT_USAGE)
     if is_stream(out):
@@ -81,26 +92,33 @@ def open_download_destination(call: CliContext, out: str, default_name: str) -> 
             open_stream(out) as stream,
             destinations.write_stream_via_draft_file(stream) as draft,
         ):
-            yield draft
+            yield Destination(draft, is_named=True)
             if draft.is_dir():
                 raise fail(f"{default_name} is a directory; specify a path for it with --out.", EXIT_USAGE)
         return
-    path = Path(out).expanduser() / (default_name if _is_directory(out) else "")
+    is_directory = _is_directory(out)
+    path = Path(out).expanduser() / (default_name if is_directory else "")
     with _report_write_errors(path):
         if out.endswith("/"):
             path.parent.mkdir(parents=True, exist_ok=True)
-        yield path
+        # Replacing the current directory would leave the user's shell in a deleted one.
+        is_parent_named = (
+            is_directory and not out.endswith("/") and not Path.cwd().is_relative_to(path.parent.resolve())
+        )
+        yield Destination(path, not is_directory, is_parent_named)
+
+
+def emit_download_result(call: CliContext, out: str, result: T, render: Callable[[T], Iterable[str]]) -> None:
+    """Print the result of a download. It goes to stderr if the data went to a stream, which may be stdout."""
+    with redirect_stdout(sys.stderr if is_stream(out) else sys.stdout):
+        call.emit(result, render)
 
 
 def format_work_item_outputs(view: WorkView) -> str:
     """List a completed item's outputs for `work show`, followed by the command that downloads them."""
     outputs = view.job.outputs if view.job is not None and view.work.status is WorkStatus.COMPLETED else ()
     names = [f"{escape_to_one_line(file.path)} ({file.kind}, {format_byte_size(file.size_bytes)})" for file in outputs]
-    return (
-        f"{_format_truncated_name_list(names)}; download with `ringrift-node work get {view.work.work}`"
-        if names
-        else ""
-    )
+    return f"{format_name_list(names)}; download with `ringrift-node work get {view.work.work}`" if names else ""
 
 
 def download_work_outputs(
@@ -115,7 +133,10 @@ def download_work_outputs(
         ),
     ] = "",
 ) -> None:
-    """Download the output files of a completed work item."""
+    """Download the output files of a completed work item.
+
+    Identical files are skipped. A different file is replaced only if --out names that file.
+    """
     if not name:
         if is_stream(out):
             raise fail(f"--out {out} takes one output; add a name that `work show {work_id}` lists.", EXIT_USAGE)
@@ -125,14 +146,14 @@ def download_work_outputs(
     else:
         outputs = {output.path: output for output in call.client.outputs(work_id).outputs}
         if (output := outputs.get(name)) is None or not output.stored:
-            problem = (
-                "is no longer stored"
-                if output
-                else f"does not exist (outputs: {_format_truncated_name_list([*outputs])})"
-            )
+            problem = "is no longer stored" if output else f"does not exist (outputs: {format_name_list([*outputs])})"
             raise fail(f"the output {name!r} of {work_id} {problem}.", EXIT_NOT_FOUND)
-        with open_download_destination(call, out, PurePosixPath(name).name) as path:
-            result = Downloaded([str(path)], call.client.download_output(output.digest, path), output.games, [])
+        with open_download_destination(call, out, PurePosixPath(name).name) as destination:
+            delivery = call.client.run(deliver_artifact(call.client.session, output.digest, destination))
+        report = DownloadReport()
+        report.add_path(delivery.path, delivery.size_bytes, is_unchanged=delivery.is_unchanged)
+        report.count_delivered_file(output.games)
+        result = report.build_result()
     _report_download_result(call, result, out)
 
 
@@ -147,7 +168,7 @@ def download_config_games(
     newest: Newest = 0,
     test: Annotated[str, Option(help="Only the games of this A/B test, tournament or gating test.")] = "",
 ) -> None:
-    """Download the stored games of a config.
+    """Download the stored games of a config, and say why any of its games are omitted.
 
     The games of the built-in learner are converted if --out ends in .sgf, .pgn or .txt.
     """
@@ -174,8 +195,8 @@ def save_games(call: CliContext, out: str, config: str, test_id: str, kind: Game
         return call.client.download_games(path, config=config, test_id=test_id, kind=kind, newest=newest, join=join)
 
     if is_stream(out) or (Path(out).suffix and not _is_directory(out)):
-        with open_download_destination(call, out, "games") as path:
-            result = download(path, join=True)
+        with open_download_destination(call, out, "games") as destination:
+            result = download(destination.path, join=True)
     else:
         directory = Path(out or f"{test_id or config}-games".replace("/", "-")).expanduser()
         with _report_write_errors(directory):
@@ -184,26 +205,25 @@ def save_games(call: CliContext, out: str, config: str, test_id: str, kind: Game
 
 
 def _report_download_result(call: CliContext, result: Downloaded, out: str) -> None:
-    """Print the result, unless the data went to a stream. Exit with an error if the download is incomplete."""
-    if not is_stream(out):
-        call.emit(result, _format_download_summary)
+    """Print the result. Exit with an error if the download is incomplete, or has delivered nothing."""
+    if result.files and is_stream(out):
+        result = replace(result, files=[out])
+    emit_download_result(call, out, result, _format_download_summary)
     if result.missing:
-        missing_names = _format_truncated_name_list(result.missing)
-        raise fail(
-            f"could not download {missing_names}: expired, removed, or stored only on nodes that are "
-            "down; see `ringrift-node artifacts status`.",
-            EXIT_NOT_FOUND,
-        )
-
-
-def _format_truncated_name_list(names: list[str]) -> str:
-    more = f" and {len(names) - MAX_LISTED_FILES} more" if len(names) > MAX_LISTED_FILES else ""
-    return ", ".join(names[:MAX_LISTED_FILES]) + more or "none"
+        raise fail(f"the download is incomplete: it lacks {format_name_list(result.missing)}.", EXIT_NOT_FOUND)
+    if not result.files:
+        raise fail("nothing was downloaded, because none of the selected games is stored.", EXIT_NOT_FOUND)
 
 
 def _format_download_summary(result: Downloaded) -> Iterable[str]:
     yield from result.files[:MAX_LISTED_FILES]
     if len(result.files) > MAX_LISTED_FILES:
         yield "..."
-    games = f", {format_count(result.games, 'game')}" if result.games else ""
-    yield f"downloaded {format_count(len(result.files), 'file')}, {format_byte_size(result.size_bytes)}{games}"
+    amounts = [f"{result.delivered_files} of {format_count(result.total_files, 'file')}"]
+    if result.games or (result.total_games and not result.delivered_files):
+        amounts.insert(0, f"{result.games} of {format_count(result.total_games, 'game')}")
+    unchanged = f"; {format_count(result.unchanged_files, 'file')} already up to date" if result.unchanged_files else ""
+    yield f"downloaded {', '.join(amounts)}, {format_byte_size(result.size_bytes)}{unchanged}"
+    for omission in result.omitted:
+        prefix = "" if omission.reason == "uncounted" else "omitted "
+        yield escape_to_one_line(prefix + describe_omission(omission))

@@ -22,7 +22,7 @@ from ringrift_cluster.cli.core.shared_options import Limit, OfConfig
 from ringrift_cluster.cli.core.unknown_names import exit_if_config_is_unknown
 from ringrift_cluster.cli.render.table import Cells
 from ringrift_cluster.client import Client
-from ringrift_cluster.client.operations.outputs import GamesKind
+from ringrift_cluster.client.operations.game_listing import GamesKind
 from ringrift_cluster.protocol.games import GamesFile, GamesFiles, ShownGame
 
 app = Group(help="List, replay and import games, or play against a model.")
@@ -67,7 +67,9 @@ def _fetch_newest_files_of_all_configs(client: Client, limit: int, kind: GamesKi
     pages = [client.games(config, limit=limit, kind=kind) for config in fetch_config_names(client)]
     files = sorted((file for page in pages for file in page.files), key=lambda file: -file.created_at_ms)
     has_more = len(files) > limit or any(page.next for page in pages)
-    return GamesFiles(files[:limit], ""), "more files are available; select a config with --config" if has_more else ""
+    total_games = sum(page.total_games for page in pages)
+    listing = GamesFiles(files[:limit], "", total_games, sum(page.other_kind_games for page in pages))
+    return listing, "more files are available; select a config with --config" if has_more else ""
 
 
 @app.command("show", watchable=False)

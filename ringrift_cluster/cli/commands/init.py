@@ -15,6 +15,7 @@ from ringrift_cluster.cli.core.parameters import Argument
 from ringrift_cluster.cli.core.shared_options import Json
 from ringrift_cluster.cli.render.output import emit, emit_bytes
 from ringrift_cluster.cli.render.table import Printable
+from ringrift_cluster.client.destinations import write_via_draft_file
 
 STARTER = Path(__file__).parents[2] / "deploy" / "starter"
 SCHEMA_FILE = "ringrift.schema.json"
@@ -41,14 +42,20 @@ def create_starter_project(
     contents = {path.name: path.read_bytes() for path in sorted(STARTER.iterdir()) if path.is_file()}
     contents[SCHEMA_FILE] = _encode_project_file_json_schema()
     try:
-        if taken := [name for name in contents if (directory / name).exists() or (directory / name).is_symlink()]:
+        new_contents = {name: data for name, data in contents.items() if not _has_contents(directory / name, data)}
+        if taken := [name for name in new_contents if (directory / name).exists() or (directory / name).is_symlink()]:
             raise fail(f"{directory} already contains {', '.join(taken)}; choose a new directory.", EXIT_USAGE)
         directory.mkdir(parents=True, exist_ok=True)
-        for name, content in contents.items():
-            (directory / name).write_bytes(content)
+        for name, content in new_contents.items():
+            with write_via_draft_file(directory / name) as draft:
+                draft.write_bytes(content)
     except OSError as error:
         raise fail(f"cannot create a project in {directory}: {error.strerror}.", EXIT_USAGE) from error
     emit(CreatedProject(str(directory), list(contents)), as_json, _format_created_project)
+
+
+def _has_contents(path: Path, content: bytes) -> bool:
+    return path.is_file() and path.read_bytes() == content
 
 
 def _format_created_project(project: CreatedProject) -> Iterable[Printable]:

@@ -2,30 +2,33 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 from itertools import groupby
 from pathlib import Path
 from typing import Annotated, NamedTuple
 
-import click
 import msgspec
 
 from executors.jobs.job_dir import id_to_file_name
 from executors.storage.durable_files import write_atomically
+from executors.text.plurals import format_count
 from executors.tracking import tensorboard as event_files
 from executors.tracking.recorder import derive_training_run_name, get_run_directory
 from executors.tracking.tensorboard import ScalarPoint
 from executors.types import Curve
+from ringrift_cluster.cli.commands.downloads import STDOUT, is_stream, open_download_destination
 from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.core.default_config import OptionalConfig, choose_config
-from ringrift_cluster.cli.core.exit_codes import EXIT_NOT_FOUND, EXIT_USAGE, fail
+from ringrift_cluster.cli.core.exit_codes import EXIT_NOT_FOUND, EXIT_USAGE, exit_code_for_error, fail
 from ringrift_cluster.cli.core.parameters import Option
 from ringrift_cluster.cli.core.unknown_names import exit_if_config_is_unknown
 from ringrift_cluster.cli.render.csv_table import format_csv
 from ringrift_cluster.cli.render.format import Quantity
 from ringrift_cluster.cli.render.output import print_text
 from ringrift_cluster.cli.render.table import Printable, Table, wrap_text
-from ringrift_cluster.client import Client, ClientError, Unreachable
+from ringrift_cluster.client import Client, ClientError, NotFound, Unreachable
+from ringrift_cluster.client.destinations import write_via_draft_file
+from ringrift_cluster.client.existing_files import discard_draft_if_identical
 from ringrift_cluster.protocol.jobs import JobFilter, JobLosses
 from statemachine.schema.artifacts import LOSS_CURVES
 from statemachine.schema.jobs import LIVE_JOB, Job
@@ -65,7 +68,7 @@ def show_training_losses(
         Path | None, Option(help="Export the losses to this directory, for `tensorboard --logdir DIRECTORY`.")
     ] = None,
     as_csv: Annotated[bool, Option("--csv", help="Print the loss curves as CSV, one row per point.")] = False,
-    out: Annotated[Path | None, Option(help="Write the CSV to this file.")] = None,
+    out: Annotated[str, Option(help="Write the CSV to this file, or to CONFIG-losses.csv in this directory.")] = "",
 ) -> None:
     """Show the first and last losses of each training run. Runs in progress are included."""
     if (as_csv or out) and (call.as_json or tensorboard):
@@ -77,13 +80,8 @@ def show_training_losses(
         raise fail(
             f"{config} has no training runs yet; run `ringrift-node configs show {config}` to see why.", EXIT_NOT_FOUND
         )
-    if out:
-        try:
-            out.expanduser().write_text(format_csv(_fetch_loss_rows(call.client, jobs)), encoding="utf-8")
-        except OSError as error:
-            raise fail(f"{out} cannot be written: {error.strerror}; choose another file.", EXIT_USAGE) from error
-    elif as_csv:
-        click.echo(format_csv(_fetch_loss_rows(call.client, jobs)), nl=False)
+    if as_csv or out:
+        _export_losses_as_csv(call, config, jobs, out or STDOUT)
     else:
         call.emit(
             [_fetch_training_losses(call.client, job, tensorboard) for job in jobs],
@@ -91,18 +89,35 @@ def show_training_losses(
         )
 
 
-def _fetch_loss_rows(client: Client, jobs: list[_TrainingJob]) -> Iterator[list[str | float]]:
-    """Yield a header and each point, oldest run first. A run that cannot be read is reported on stderr."""
-    yield ["run", "job", "loss", "step", "seconds", "value"]
+def _export_losses_as_csv(call: CliContext, config: str, jobs: list[_TrainingJob], out: str) -> None:
+    """Write each point, oldest run first. Exit with an error if curves that still exist cannot be read."""
+    rows: list[list[str | float]] = [["run", "job", "loss", "step", "seconds", "value"]]
+    errors: list[ClientError] = []
     for job in reversed(jobs):
         try:
-            report = _fetch_curves(client, job, EXPORT_POINTS)
+            report = _fetch_curves(call.client, job, EXPORT_POINTS)
         except ClientError as error:
             print_text(f"ringrift-node: the losses of {job.job} are omitted: {error}", err=True)
+            errors.append(error)
             continue
         for name, curve in report.losses.items():
             for step, seconds, value in zip(curve.steps, curve.seconds, curve.values, strict=True):
-                yield [report.run, job.job, name, step, seconds, "nan" if value is None else value]
+                rows.append([report.run, job.job, name, step, seconds, "nan" if value is None else value])
+    if len(errors) == len(jobs):
+        raise fail(f"no training job of {config} has losses that can be read.", exit_code_for_error(errors[-1]))
+    with (
+        open_download_destination(call, out, f"{config}-losses.csv") as destination,
+        write_via_draft_file(destination.path) as draft,
+    ):
+        draft.write_text(format_csv(rows), encoding="utf-8")
+        discard_draft_if_identical(draft, destination.path, replace=destination.is_named)
+    summary = f"wrote the losses of {len(jobs) - len(errors)} of {format_count(len(jobs), 'training job')}"
+    if not is_stream(out):
+        print_text(f"{destination.path}: {summary}")
+    elif errors:
+        print_text(summary, err=True)
+    if failure := next((error for error in errors if not isinstance(error, NotFound)), None):
+        raise fail("the export is incomplete; run the command again later.", exit_code_for_error(failure))
 
 
 def _fetch_latest_training_jobs(client: Client, config: str, last: int) -> list[_TrainingJob]:

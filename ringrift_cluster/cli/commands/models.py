@@ -12,7 +12,7 @@ import msgspec
 from executors.game_records import formats
 from executors.storage import directory_archive
 from executors.storage.tar_extraction import TreeArchiveError
-from ringrift_cluster.cli.commands.downloads import is_stream, open_download_destination
+from ringrift_cluster.cli.commands.downloads import emit_download_result, is_stream, open_download_destination
 from ringrift_cluster.cli.commands.train.local_run import LocalRunContext
 from ringrift_cluster.cli.core.checks import refuse_unknown_config
 from ringrift_cluster.cli.core.clock import fetch_clock
@@ -32,6 +32,7 @@ from ringrift_cluster.cli.render.lineage import format_provenance_lines
 from ringrift_cluster.cli.render.table import Cells
 from ringrift_cluster.client import Client, ClientError, NotFound
 from ringrift_cluster.client.operations.outputs import extract_full_file_extension
+from ringrift_cluster.client.operations.transfers import deliver_artifact
 from ringrift_cluster.protocol.base import ALL_ROWS, Outcome
 from ringrift_cluster.protocol.models import ModelFilter, ModelQuery, ModelView, Remade, Remaking
 from statemachine.clock import ClusterClock
@@ -51,6 +52,8 @@ class DownloadedModel(msgspec.Struct, frozen=True):
     digest: str
     generation: int
     size_bytes: int
+    #: Whether the file already was this model.
+    unchanged: bool
 
 
 OfStatus = Annotated[str, Option(help="Filter by status: candidate, champion, former or rejected.")]
@@ -274,12 +277,12 @@ def download_model(
     config, model = choose_config_and_model(call.client, config, model)
     row = call.client.model(model, ModelQuery(config=config)).model
     suffix = extract_full_file_extension(call.client.artifact(row.digest).artifact.name)
-    with open_download_destination(call, out, f"{config}-g{row.generation}{suffix}") as file:
-        size = call.client.download_output(row.digest, file)
-    if not is_stream(out):
-        call.emit(
-            DownloadedModel(str(file), row.digest, row.generation, size), lambda _: [f"{file}: g{row.generation}"]
-        )
+    with open_download_destination(call, out, f"{config}-g{row.generation}{suffix}") as destination:
+        delivery = call.client.run(deliver_artifact(call.client.session, row.digest, destination))
+    file = out if is_stream(out) else str(delivery.path)
+    result = DownloadedModel(file, row.digest, row.generation, delivery.size_bytes, delivery.is_unchanged)
+    note = ", already up to date" if delivery.is_unchanged else ""
+    emit_download_result(call, out, result, lambda _: [f"{file}: g{row.generation}{note}"])
 
 
 @app.command("add")

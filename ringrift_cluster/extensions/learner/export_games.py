@@ -5,13 +5,17 @@ from __future__ import annotations
 import shutil
 from pathlib import Path
 
+from msgspec.structs import replace
+
 from executors.game_records.conversion import ExportRequest, Progress, SourceReport
-from ringrift_cluster.cli.core.exit_codes import EXIT_NOT_FOUND, fail
 from ringrift_cluster.cli.render.output import print_text
 from ringrift_cluster.cli.render.progress import format_progress_bar, show_progress
 from ringrift_cluster.client import Client, NotFound
 from ringrift_cluster.client.destinations import write_via_draft_file
-from ringrift_cluster.client.operations.outputs import list_config_game_files
+from ringrift_cluster.client.download_report import DownloadReport
+from ringrift_cluster.client.existing_files import discard_draft_if_identical
+from ringrift_cluster.client.operations.game_listing import describe_as_output, list_config_game_files
+from ringrift_cluster.client.operations.transfers import report_absent_file
 from ringrift_cluster.extensions.learner.record_converter import LearnedGame, open_converter
 from ringrift_cluster.protocol.games import GamesFile
 from ringrift_cluster.protocol.outputs import Downloaded
@@ -19,8 +23,8 @@ from ringrift_cluster.protocol.outputs import Downloaded
 
 def export_learner_games(client: Client, learned: LearnedGame, config: str, path: Path, newest: int) -> Downloaded:
     """Write a config's games to `path`, oldest first, in the format of its extension. Raises OSError."""
-    files = client.run(list_config_game_files(client.session, config, "games", newest, lambda file: file.games))
-    missing_names, games = list[str](), 0
+    report = DownloadReport()
+    files = client.run(list_config_game_files(client.session, config, "games", newest, report))
     with open_converter(client, learned) as converter, write_via_draft_file(path) as draft:
         converted_path = converter.folder / "games"
 
@@ -37,22 +41,25 @@ def export_learner_games(client: Client, learned: LearnedGame, config: str, path
                     client.download(file.file, converter.folder / file.file)
                     downloads[converter.folder / file.file] = file
                 except NotFound:
-                    missing_names.append(file.name)
+                    client.run(report_absent_file(client.session, describe_as_output(file), report, may_expire=True))
             total_bytes = sum(download.stat().st_size for download in downloads)
             players = {str(download): file.model and f"{config} {file.model}" for download, file in downloads.items()}
-            reports: list[SourceReport] = []
+            conversions: list[SourceReport] = []
             for message in converter.send_request(build_request(players)):
                 if isinstance(message, Progress):
                     show_lines(f"{format_progress_bar(message.read_bytes, total_bytes)} converted")
                 elif isinstance(message, SourceReport):
-                    reports.append(message)
-        for file, report in zip(downloads.values(), reports, strict=True):
-            games += report.games
-            if report.error:
-                print_text(f"warning: games of file {file.file[:12]} are left out: {report.error}", err=True)
-        if not games and not missing_names:
-            raise fail(f"{config} has no stored games that can be read.", EXIT_NOT_FOUND)
-        if not games:
-            return Downloaded([], 0, 0, missing_names)
-        shutil.copyfile(converted_path, draft)
-        return Downloaded([str(path)], draft.stat().st_size, games, missing_names)
+                    conversions.append(message)
+        for file, conversion in zip(downloads.values(), conversions, strict=True):
+            if conversion.error:
+                print_text(f"warning: games of file {file.file[:12]} are left out: {conversion.error}", err=True)
+                unread_part = replace(describe_as_output(file), games=max(file.games - conversion.games, 0))
+                report.omit_file(unread_part, "unreadable", is_failure=True)
+                report.count_partly_read_games(conversion.games)
+            else:
+                report.count_delivered_file(conversion.games)
+        if any(conversion.games for conversion in conversions):
+            shutil.copyfile(converted_path, draft)
+            is_unchanged = discard_draft_if_identical(draft, path, replace=True)
+            report.add_path(path, converted_path.stat().st_size, is_unchanged=is_unchanged)
+    return report.build_result()

@@ -15,7 +15,7 @@ import msgspec
 
 from executors.engines.extras import advise_on_extra
 from executors.engines.names import MODULE_VARIABLE
-from ringrift_cluster.cli.commands.downloads import is_stream, open_download_destination
+from ringrift_cluster.cli.commands.downloads import emit_download_result, is_stream, open_download_destination
 from ringrift_cluster.cli.commands.train.local_run import LocalRunContext
 from ringrift_cluster.cli.core.default_config import choose_config_and_model
 from ringrift_cluster.cli.core.exit_codes import EXIT_REFUSED, EXIT_USAGE, fail
@@ -23,6 +23,7 @@ from ringrift_cluster.cli.core.parameters import Argument, Option
 from ringrift_cluster.cli.core.project_arguments import MODEL_FILE_SUFFIXES
 from ringrift_cluster.client import Client, Unauthorized
 from ringrift_cluster.client.destinations import write_via_draft_file
+from ringrift_cluster.client.existing_files import discard_draft_if_identical
 from ringrift_cluster.extensions.learner.record_converter import download_game_module, find_learned_game
 from ringrift_cluster.projects.missing_modules import find_missing_module
 from ringrift_cluster.protocol.models import ModelQuery
@@ -85,13 +86,15 @@ def export_model(
             variables = _fetch_game_variables(call.client, config, Path(folder))
         converted = Path(folder, "converted.onnx")
         description = _convert_model(source, name, converted, variables)
-        with open_download_destination(call, out, f"{stem}.onnx") as file:
+        with open_download_destination(call, out, f"{stem}.onnx") as destination:
+            file = destination.path
             if file.exists() and file.samefile(source):
                 raise fail(f"{file} is the model itself; choose another --out.", EXIT_USAGE)
             with write_via_draft_file(file) as draft:
                 size = draft.write_bytes(converted.read_bytes())
-    if not is_stream(out):
-        call.emit(ExportedModel(str(file), name, size, description), _format_exported_model)
+                discard_draft_if_identical(draft, file, replace=destination.is_named)
+    result = ExportedModel(out if is_stream(out) else str(file), name, size, description)
+    emit_download_result(call, out, result, _format_exported_model)
 
 
 def _is_path(word: str) -> bool:

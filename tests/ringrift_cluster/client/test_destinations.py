@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from ringrift_cluster.client.destinations import write_via_draft_file
+from ringrift_cluster.client.destinations import DRAFT_SUFFIX, write_via_draft_file
 from tests.support.pipes import named_pipe
 
 
@@ -49,7 +49,7 @@ def test_a_failure_leaves_the_destination_unchanged(tmp_path: Path) -> None:
 
 def test_a_leftover_draft_is_never_delivered_or_written_through(tmp_path: Path) -> None:
     write(other := tmp_path / "other", b"other")
-    (tmp_path / "file.part").symlink_to(other)
+    (tmp_path / f"file{DRAFT_SUFFIX}").symlink_to(other)
     with write_via_draft_file(tmp_path / "file"):
         pass
     assert [(path, path.read_bytes()) for path in tmp_path.iterdir()] == [(other, b"other")]

@@ -4,59 +4,21 @@ from __future__ import annotations
 
 import hashlib
 import json
-from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 from executors.storage import directory_archive
-from ringrift_cluster.client import Client, ClientError
+from ringrift_cluster.client import ClientError
 from statemachine.commands.artifacts import RemoveArtifacts
-from statemachine.commands.jobs import CompleteJob
-from statemachine.commands.work import AddWork, ClaimWork
-from statemachine.types import Output
+from statemachine.commands.work import AddWork
+from tests.ringrift_cluster.cli.commands.stored_outputs import CONFIG, Worker, contents
+from tests.ringrift_cluster.cli.commands.stored_outputs import here as here
+from tests.ringrift_cluster.cli.commands.stored_outputs import worker as worker
 from tests.support.checkouts import write
 from tests.support.fake_voters import FakeVoter
 from tests.support.pipes import named_pipe
-
-CONFIG = "hex8_2p"
-
-
-class Worker:
-    """Completes work items with real files, as an external worker does."""
-
-    def __init__(self, voter: FakeVoter, client: Client, folder: Path) -> None:
-        self.voter, self.client, self.folder = voter, client, folder
-
-    def complete(self, work: str, files: dict[str, bytes], kind: str = "records", test: str = "") -> None:
-        outputs = []
-        for name, content in files.items():
-            (self.folder / "upload").write_bytes(content)
-            self.client.upload(self.folder / "upload", kind=kind, config=CONFIG)
-            outputs.append(Output(name, hashlib.sha256(content).hexdigest(), len(content), kind, {"games": 1}))
-        self.voter.commit_commands(
-            AddWork(work, "other", CONFIG, gauntlet=test), ClaimWork(work, "gpu-1", work_types=("other",))
-        )
-        fence = self.voter.machine.state.jobs[f"{work}.1"].fence
-        self.voter.commit_commands(CompleteJob(f"{work}.1", fence, {}, {}, tuple(outputs)))
-
-
-@pytest.fixture
-def worker(voter: FakeVoter, url: str, tmp_path: Path) -> Iterator[Worker]:
-    with Client(url) as client:
-        yield Worker(voter, client, tmp_path)
-
-
-@pytest.fixture
-def here(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    (folder := tmp_path / "here").mkdir()
-    monkeypatch.chdir(folder)
-    return folder
-
-
-def contents(folder: Path) -> dict[str, bytes]:
-    return {str(path.relative_to(folder)): path.read_bytes() for path in folder.rglob("*") if path.is_file()}
 
 
 def test_outputs_of_an_item_are_downloaded_together_or_by_name(cli: Any, worker: Worker, here: Path) -> None:
@@ -72,7 +34,7 @@ def test_outputs_of_an_item_are_downloaded_together_or_by_name(cli: Any, worker:
     assert "plots/a.txt" in cli("work", "show", "item")
     assert cli("work", "get", "item", "plots/a.txt", "--out", "-") == "a"
     assert "plots/a.txt" in cli("work", "get", "item", "c.txt", code=5)
-    for words in (("--out", "-"), ("net", "--out", "-"), ("net", "--out", "item"), ("net", "--out", "none/x")):
+    for words in (("--out", "-"), ("net", "--out", "-"), ("net", "--out", "none/x")):
         cli("work", "get", "item", *words, code=2)
     assert contents(here) == expected
 

@@ -23,3 +23,12 @@ def test_init_changes_nothing_if_a_file_exists(tmp_path: Path) -> None:
     for directory in (tmp_path, tmp_path / "train.py"):
         assert runner.invoke(app, ["init", str(directory)]).exit_code == 2
     assert {path.name: path.read_text() for path in tmp_path.iterdir()} == {"train.py": "mine"}
+
+
+def test_a_repeated_init_adds_only_the_missing_files(tmp_path: Path) -> None:
+    runner.invoke(app, ["init", str(tmp_path)])
+    (tmp_path / "train.py").unlink()
+    inodes = {path: path.stat().st_ino for path in tmp_path.iterdir()}
+    assert runner.invoke(app, ["init", str(tmp_path)]).exit_code == 0
+    assert (tmp_path / "train.py").is_file()
+    assert inodes == {path: path.stat().st_ino for path in inodes}

@@ -55,7 +55,10 @@ def test_losses_are_told_and_written_for_tensorboard(tmp_path: Path) -> None:
         }
         losses(CONFIG, "--out", str(tmp_path / "losses.csv"))
         assert (tmp_path / "losses.csv").read_text() in table
+        assert "2 of 2" in losses(CONFIG, "--out", str(tmp_path))
+        (default_file := tmp_path / f"{CONFIG}-losses.csv").write_text("mine")
         losses(CONFIG, "--out", str(tmp_path), code=2)
+        assert default_file.read_text() == "mine"
         losses(CONFIG, "--csv", "--json", code=2)
         out = tmp_path / "board" / "losses"
         for _ in range(2):

@@ -31,6 +31,12 @@ def test_a_model_of_the_cluster_is_exported(cli: Any, voter: FakeVoter) -> None:
     assert (result["file"], result["size_bytes"]) == ("hex8_2p-g1.onnx", Path(result["file"]).stat().st_size)
     metadata = {entry.key: entry.value for entry in onnx.load(result["file"]).metadata_props}
     assert metadata["description"] == result["description"]
+    inode = Path(result["file"]).stat().st_ino
+    cli("models", "export", "hex8_2p", "g1")
+    assert Path(result["file"]).stat().st_ino == inode
+    Path(result["file"]).write_text("mine")
+    cli("models", "export", "hex8_2p", "g1", code=2)
+    assert Path(result["file"]).read_text() == "mine"
 
 
 def test_a_downloaded_file_is_exported_without_a_cluster_and_never_replaced(cli: Any, voter: FakeVoter) -> None:

@@ -1,0 +1,82 @@
+"""Decides what happens to a file or directory that already exists where a download is to be written.
+
+An identical one is left untouched. A different one is replaced only if the user named that very path.
+All functions raise OSError, and a refusal is a FileExistsError.
+"""
+
+from __future__ import annotations
+
+import errno
+import filecmp
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import IO, cast
+
+from ringrift_cluster.client.destinations import is_stream, resolve_symlinks
+
+
+def compute_digests(path: Path) -> Iterator[str]:
+    """Yield each digest that a file or directory can have as an artifact."""
+    import hashlib  # Imported lazily because it loads OpenSSL.
+
+    if path.is_dir():
+        yield from _hash_directory(path)
+    elif path.is_file():
+        with path.open("rb") as file:
+            digest = hashlib.file_digest(file, "sha256").hexdigest()
+        yield digest
+
+
+def _hash_directory(directory: Path) -> Iterator[str]:
+    import hashlib
+    from types import SimpleNamespace
+
+    from executors.storage import directory_archive  # Imported lazily because most commands do not need tarfile.
+    from executors.storage.tar_extraction import TreeArchiveError
+
+    # The archive of a training state also stores the order of its modification times.
+    for keep_order in (False, True):
+        hasher = hashlib.sha256()
+        sink = cast("IO[bytes]", SimpleNamespace(write=hasher.update))
+        try:
+            directory_archive.pack(directory, sink, keep_order=keep_order)
+        except TreeArchiveError:
+            return
+        yield hasher.hexdigest()
+
+
+def refuse_existing_paths(paths: Sequence[Path]) -> None:
+    """Raise an error if one of the paths exists, or cannot be created because its parent is a file."""
+    existing_paths = []
+    for path in paths:
+        with suppress(FileNotFoundError):
+            path.stat()
+            existing_paths.append(path)
+    if existing_paths:
+        others = f", like {len(existing_paths) - 1} more of the files" if len(existing_paths) > 1 else ""
+        raise FileExistsError(errno.EEXIST, f"it exists with different contents{others}", str(existing_paths[0]))
+
+
+def discard_draft_if_identical(draft: Path, path: Path, *, replace: bool) -> bool:
+    """Delete a complete draft of `write_via_draft_file` if `path` has the same contents, and return whether it has."""
+    if not is_stream(path) and path.is_file() and filecmp.cmp(draft, path, shallow=False):
+        draft.unlink()
+        return True
+    if not replace:
+        refuse_existing_paths([path])
+    return False
+
+
+def replace_directory(draft: Path, path: Path) -> None:
+    """Rename a directory to `path`. The old directory is moved beside the draft, where the caller deletes it."""
+    from executors.storage.publishing import publish_directory
+
+    target, replaced = resolve_symlinks(path), draft.with_name(f"{draft.name}.replaced")
+    publish_directory(draft)
+    try:
+        target.rename(replaced)
+        draft.rename(target)
+    finally:
+        if not target.exists():
+            replaced.rename(target)

@@ -1,0 +1,210 @@
+"""Writes stored files to the user's disk: as one named file, as separate files, or joined into one file."""
+
+from __future__ import annotations
+
+import errno
+from collections.abc import Sequence
+from pathlib import Path
+from typing import BinaryIO, NamedTuple
+
+from msgspec.structs import replace
+
+from ringrift_cluster.client import existing_files
+from ringrift_cluster.client.destinations import is_stream, reserve_draft_path, resolve_symlinks, write_via_draft_file
+from ringrift_cluster.client.download_report import DownloadReport
+from ringrift_cluster.client.errors import ClientError, Invalid, NotFound
+from ringrift_cluster.client.operations.files import stream_artifact
+from ringrift_cluster.client.paths import build_resource_path
+from ringrift_cluster.client.session import Flow, Session
+from ringrift_cluster.protocol.artifacts import ArtifactView
+from ringrift_cluster.protocol.outputs import OutputFile
+from ringrift_cluster.protocol.problems import ProblemDocument
+
+
+class Destination(NamedTuple):
+    """Where one file or directory is written."""
+
+    path: Path
+    #: Whether the user named this very path, which allows it to be replaced.
+    is_named: bool
+    #: Whether the user named the parent of `path`. If that directory has an entry of a downloaded directory, it is an
+    #: earlier download, and takes the place of `path`.
+    is_parent_named: bool = False
+
+
+class Delivery(NamedTuple):
+    """A file or directory that holds the contents of an artifact."""
+
+    path: Path
+    size_bytes: int
+    #: Whether it already had these contents.
+    is_unchanged: bool = False
+
+
+def deliver_artifact(session: Session, digest: str, destination: Destination) -> Flow[Delivery]:
+    """Download an artifact unless the destination is identical. A directory is unpacked. Raises OSError."""
+    from executors.storage import directory_archive  # Imported lazily because most commands do not need tarfile.
+
+    path, is_directory = destination.path, destination.path.is_dir()
+    if not is_stream(path) and (yield from _compare_existing_path(session, digest, destination)):
+        return _describe_unchanged_path(path)
+    with reserve_draft_path(path.resolve()) if is_directory else write_via_draft_file(path) as draft:
+        with draft.open("wb") as file:
+            size_bytes = yield from stream_artifact(session, digest, file)
+        if directory_archive.is_directory_archive(draft):
+            return (yield from _deliver_directory(session, draft, digest, destination))
+        if is_directory or not destination.is_named:
+            # The path can also have appeared during the transfer.
+            existing_files.refuse_existing_paths([path])
+    return Delivery(path, size_bytes)
+
+
+def _compare_existing_path(session: Session, digest: str, destination: Destination) -> Flow[bool]:
+    """Return whether a destination is identical to an artifact. Raise FileExistsError if it must not be replaced.
+
+    A directory may be replaced only if it is an unchanged earlier download, which the cluster knows by its digest.
+    """
+    path = destination.path
+    for local_digest in existing_files.compute_digests(path):
+        if local_digest == digest:
+            return True
+        if destination.is_named and (not path.is_dir() or (yield from _is_known_digest(session, local_digest))):
+            return False
+    if not destination.is_named:
+        existing_files.refuse_existing_paths([path])
+    elif path.is_dir():
+        reason = "the directory is not an unchanged download of a model or output of this cluster"
+        raise FileExistsError(errno.EEXIST, reason, str(path))
+    return False
+
+
+def _is_known_digest(session: Session, digest: str) -> Flow[bool]:
+    if (yield from _is_stored(session, digest)):
+        return True
+    try:
+        # The row of a model outlasts its file.
+        yield from session.send_request("GET", build_resource_path("models", digest))
+    except NotFound:
+        return False
+    return True
+
+
+def _is_stored(session: Session, digest: str) -> Flow[bool]:
+    try:
+        yield from session.get(f"{build_resource_path('artifacts', digest)}/info", ArtifactView)
+    except NotFound:
+        return False
+    return True
+
+
+def _describe_unchanged_path(path: Path) -> Delivery:
+    from executors.storage.directory_archive import measure_total_bytes
+
+    return Delivery(path, measure_total_bytes(path), is_unchanged=True)
+
+
+def _deliver_directory(session: Session, archive: Path, digest: str, destination: Destination) -> Flow[Delivery]:
+    """Unpack a downloaded archive at its destination, and delete the archive."""
+    from tempfile import TemporaryDirectory
+
+    from executors.storage import directory_archive
+    from executors.storage.publishing import publish_directory
+    from executors.storage.tar_extraction import TreeArchiveError
+
+    path = destination.path
+    if is_stream(path):
+        detail = f"the output is a directory, and {path} is a pipe or a device; specify a new directory"
+        raise Invalid(ProblemDocument("invalid", detail))
+    may_replace = destination.is_named and path.is_dir()
+    try:
+        names = directory_archive.list_top_level_names(archive) if destination.is_parent_named else ()
+        if any((path.parent / name).exists() for name in names):
+            path, may_replace = path.parent, True
+        with TemporaryDirectory(suffix=".part", dir=resolve_symlinks(path).parent) as scratch:
+            draft = Path(scratch, resolve_symlinks(path).name)
+            directory_archive.unpack(archive, draft)
+            archive.unlink()
+            if not may_replace:
+                existing_files.refuse_existing_paths([path])
+                publish_directory(draft, rename_to=resolve_symlinks(path))
+            elif (yield from _compare_existing_path(session, digest, Destination(path, is_named=True))):
+                return _describe_unchanged_path(path)
+            else:
+                existing_files.replace_directory(draft, path)
+    except TreeArchiveError as error:
+        raise Invalid(ProblemDocument("invalid", str(error))) from error
+    return Delivery(path, directory_archive.measure_total_bytes(path))
+
+
+def deliver_separate_files(
+    session: Session, files: Sequence[tuple[OutputFile, Path]], report: DownloadReport, *, may_expire: bool
+) -> Flow[None]:
+    """Download each file to its path, and replace nothing. A refusal precedes all transfers. Raises OSError.
+
+    With `may_expire`, the download is complete without the files that the cluster no longer lists.
+    """
+    identical = {(file.digest, path) for file, path in files if file.digest in existing_files.compute_digests(path)}
+    needed_paths = [path for file, path in files if file.stored and (file.digest, path) not in identical]
+    existing_files.refuse_existing_paths(needed_paths)
+    delivered: set[tuple[str, Path]] = set()
+    for file, path in files:
+        if (file.digest, path) in delivered:
+            report.omit_file(file, "duplicate")
+            continue
+        if (file.digest, path) in identical:
+            delivery = _describe_unchanged_path(path)
+        elif not file.stored:
+            report.omit_file(file, "expired", is_failure=not may_expire)
+            continue
+        else:
+            path.parent.mkdir(parents=True, exist_ok=True)
+            try:
+                delivery = yield from deliver_artifact(session, file.digest, Destination(path, is_named=False))
+            except NotFound:
+                yield from report_absent_file(session, file, report, may_expire=may_expire)
+                continue
+            except ClientError as error:
+                progress = f"{report.delivered_files} of {len(files)} files were delivered, and a retry keeps them"
+                raise type(error)(replace(error.problem, detail=f"{error}; {progress}")) from error
+        delivered.add((file.digest, path))
+        report.add_path(path, delivery.size_bytes, is_unchanged=delivery.is_unchanged)
+        report.count_delivered_file(file.games)
+
+
+def deliver_joined_games(
+    session: Session, files: Sequence[OutputFile], path: Path, separator: bytes, report: DownloadReport
+) -> Flow[None]:
+    """Download game files into the named file `path`, each followed by `separator`. Raises OSError."""
+    with write_via_draft_file(path) as draft:
+        with draft.open("w+b") as output:
+            for file in files:
+                start = output.tell()
+                try:
+                    yield from stream_artifact(session, file.digest, output)
+                except NotFound:
+                    output.truncate(output.seek(start))
+                    yield from report_absent_file(session, file, report, may_expire=True)
+                else:
+                    _append_missing_newlines(output, separator)
+                    report.count_delivered_file(file.games)
+            size_bytes = output.tell()
+        if report.delivered_files:
+            is_unchanged = existing_files.discard_draft_if_identical(draft, path, replace=True)
+            report.add_path(path, size_bytes, is_unchanged=is_unchanged)
+        else:
+            draft.unlink()
+
+
+def _append_missing_newlines(output: BinaryIO, separator: bytes) -> None:
+    """Append the newlines of `separator` that the file does not end with yet."""
+    output.seek(max(output.tell() - 4, 0))
+    tail = output.read().replace(b"\r", b"")
+    output.write(separator[len(tail) - len(tail.rstrip(b"\n")) :])
+
+
+def report_absent_file(session: Session, file: OutputFile, report: DownloadReport, *, may_expire: bool) -> Flow[None]:
+    """Record why the download of a file raised NotFound."""
+    if (yield from _is_stored(session, file.digest)):
+        report.omit_file(file, "unreachable", is_failure=True)
+    else:
+        report.omit_file(file, "expired", is_failure=not may_expire)
