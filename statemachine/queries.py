@@ -31,7 +31,7 @@ from statemachine.settings.projects import ProjectVersion
 from statemachine.settings.templates import Template
 from statemachine.state import State
 from statemachine.types import Input
-from statemachine.work import chains, checkpoints, project_versions
+from statemachine.work import checkpoints, project_versions
 from statemachine.work.availability import find_object_store_proxy_nodes, is_artifact_unavailable, reachable_holders
 from statemachine.work.window import all_item_inputs
 
@@ -68,8 +68,6 @@ class Assignment(Struct, frozen=True):
     packed: ResolvedInput | None = None
     #: Whether exit code 0 completes the job even if the program reports no result.
     is_result_optional: bool = False
-    #: The outputs that other work items read, in the notation of `Take.output`.
-    taken_outputs: tuple[str, ...] = ()
 
 
 def is_result_optional(state: State, item: Work) -> bool:
@@ -113,10 +111,7 @@ def node_job_assignments(state: State, peer: str) -> list[Assignment]:
         version = project_versions.find_project_version_of_job(state, template, job.version)
         archive = resolve_input(state, "project", version.digest) if version is not None else None
         optional = is_result_optional(state, work)
-        taken_outputs = chains.list_taken_outputs(state, work)
-        result.append(
-            Assignment(job, work, template, inputs, lease_end_ms, checkpoint, version, archive, optional, taken_outputs)
-        )
+        result.append(Assignment(job, work, template, inputs, lease_end_ms, checkpoint, version, archive, optional))
     return result
 
 

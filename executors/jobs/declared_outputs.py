@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from executors.jobs.input_files import STATE_DIR
-from executors.process.output_paths import STATE_KIND
 from executors.process.shim_client import OutputPattern
+from statemachine.schema.artifacts import TRAINING_STATE
 from statemachine.settings.templates import Template
 
 #: Subdirectories of the job directory, other than out/, in which an output rule may match files.
@@ -22,10 +22,9 @@ def list_output_patterns(template: Template) -> tuple[OutputPattern, ...]:
             rule.kind,
             is_required=not rule.optional,
             is_directory=rule.directory,
-            is_counted=bool(rule.count or rule.counts),
         )
         for rule in template.outputs
     ]
     if template.state:
-        patterns.append(OutputPattern(STATE_DIR, STATE_KIND, is_required=False, is_directory=True, is_rule=False))
+        patterns.append(OutputPattern(STATE_DIR, TRAINING_STATE, is_required=False, is_directory=True, is_rule=False))
     return tuple(patterns)

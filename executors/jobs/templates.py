@@ -392,7 +392,6 @@ def render_job_command(
         stop_target=template.stop_target,
         stdio=template.stdio,
         outputs=() if job.rank else list_output_patterns(template),
-        is_training=work.work_type == "training",
         verdict_codes=tuple(code for code, meaning in template.exit_codes.items() if meaning == "verdict"),
         short_tmpdir=short_tmpdir,
         cache=str(paths.cache or ""),

@@ -114,10 +114,6 @@ class JobOutput:
         for log in self._direct_logs.values():
             log.discard_excess_output()
 
-    def copy_for(self, duration_s: float) -> None:
-        for read_end in select.select(list(self._streams_by_read_end), [], [], duration_s)[0]:
-            self._copy_from_pipe(read_end)
-
     def append_note(self, line: str) -> None:
         """Add a short line to stderr. Call this after the job's processes have been killed."""
         self._copy_buffered_output()  # A write to a full pipe would block.

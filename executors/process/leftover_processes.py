@@ -1,208 +1,198 @@
-"""Lists the processes that a program has left behind, with their open files and pipes.
+"""Lets the processes that a program has left behind finish their work.
 
-The shim imports this module, so its rules apply here too. Without /proc, as on macOS, `lsof` lists the program's
-process group.
+They have until one deadline, the end of the grace period. They are killed earlier once they have been quiet for
+`QUIET_S`: no output was open for writing, changed or missing, and they did not compute. If the deadline comes first,
+each output that is open, has changed or is missing counts as unfinished, and fails the job.
+
+The shim imports this module, so its rules apply here too. Without /proc, no process is found.
 """
 
 # pathlib would double the shim's start-up time.
-# ruff: noqa: PTH115, PTH116, PTH123, PTH208
+# ruff: noqa: PTH115, PTH123, PTH208
 
 from __future__ import annotations
 
 import os
+import signal
 import stat
 
 TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any
+
 if TYPE_CHECKING or __package__:
-    from executors.process import job_processes, memory_samples
+    from executors.process import memory_samples, output_paths
 else:
-    import job_processes
     import memory_samples
+    import output_paths
 
-#: A runnable process that has used less CPU time than this may not have opened its files yet.
-START_UP_CPU_S = 0.25
-LSOF_TIMEOUT_S = 5.0
-#: From <linux/sched.h>: the process has not called exec since it was forked.
-PF_FORKNOEXEC = 0x40
-SHELLS = frozenset({"bash", "dash", "ksh", "sh", "zsh"})
-#: The kernel functions in which a thread waits for data from a pipe or for a TCP connection.
-INPUT_WAIT_CHANNELS = frozenset({b"pipe_read", b"anon_pipe_read", b"inet_csk_accept"})
+QUIET_S = 5.0
+#: Replaces `QUIET_S` if the job publishes nothing but logs, or is being stopped. It suffices for `tee`.
+FLUSH_S = 1.0
+#: A daemon that only wakes up for its timers needs less than this share of one core.
+QUIET_CPU_SHARE = 0.1
+POLL_S = 0.01
+#: The interval at which the outputs are examined, because they can have thousands of files.
+OUTPUT_POLL_S = 0.25
+#: These limits keep exit.json within the space that is reserved for it.
+MAX_REPORTED_FILES, MAX_REPORTED_CHARS = 8, 300
 
 
-class LeftoverProcess:
+class Process:
+    """A descendant of the shim. The constructor raises OSError if the process no longer exists."""
+
     def __init__(self, pid: int) -> None:
+        with open(f"/proc/{pid}/stat", "rb") as file:
+            head, _, tail = file.read().rpartition(b")")
+        fields = tail.split()
+        if not fields:
+            raise ProcessLookupError(pid)
         self.pid = pid
-        self.parent_pid = 0
-        self.name = ""
-        self.arguments: list[str] = []
-        #: Includes the children that have exited, except on macOS.
-        self.cpu_s = 0.0
-        #: Runnable or waiting for the disk. A process whose state is unknown counts as running.
-        self.is_running = True
-        self.is_starting = False
-        self.is_subshell = False
-        self.written_paths: set[str] = set()
-        #: Both ends of a pipe have the same identifier.
-        self.read_pipes: set[str] = set()
-        self.written_pipes: set[str] = set()
-        self.stdin_pipe = ""
+        self.name = head.partition(b"(")[2].decode(errors="replace")
+        self.is_alive = fields[0] not in (b"Z", b"X")
+        #: Includes the children that have exited.
+        self.cpu_s = sum(map(int, fields[11:15])) / os.sysconf("SC_CLK_TCK")
 
-    def add_pipe(self, descriptor: str, pipe: str, is_written: bool) -> None:
-        if is_written:
-            self.written_pipes.add(pipe)
-            return
-        self.read_pipes.add(pipe)
-        if descriptor == "0":
-            self.stdin_pipe = pipe
-
-
-class Descriptor:
-    """An open file of a process. The constructor raises `OSError` if the file has been closed."""
-
-    def __init__(self, pid: int, number: str) -> None:
-        self.number = number
-        self.link = f"/proc/{pid}/fd/{number}"
-        self.target = os.readlink(self.link)
-        self.is_written = bool(os.lstat(self.link).st_mode & stat.S_IWUSR)
-
-
-def list_descriptors(pid: int) -> list[Descriptor]:
-    try:
-        numbers = os.listdir(f"/proc/{pid}/fd")
-    except OSError:
-        return []  # The process has exited, or belongs to another user.
-    descriptors = []
-    for number in numbers:
+    def list_written_paths(self) -> list[str]:
         try:
-            descriptors.append(Descriptor(pid, number))
+            links = [f"/proc/{self.pid}/fd/{number}" for number in os.listdir(f"/proc/{self.pid}/fd")]
         except OSError:
-            continue  # The descriptor has been closed.
-    return descriptors
+            return []  # The process has exited, or belongs to another user.
+        paths = []
+        for link in links:
+            try:
+                if os.lstat(link).st_mode & stat.S_IWUSR:
+                    paths.append(os.readlink(link))
+            except OSError:
+                continue  # The descriptor has been closed.
+        return paths
+
+    def is_filter(self) -> bool:
+        """Return whether stdin is a pipe. Such a process writes its buffers when its input ends."""
+        try:
+            return os.readlink(f"/proc/{self.pid}/fd/0").startswith("pipe:")
+        except OSError:
+            return False  # The process has exited, or has no stdin.
 
 
-def list_leftover_processes(group: int, guard_pid: int) -> list[LeftoverProcess]:
-    if job_processes.read_proc_stat(os.getpid()) is None:
-        return _list_with_lsof(group)
+class LeftoverProcesses:
+    """Observes the remaining processes of one program, and its outputs."""
+
+    def __init__(self, job_dir: str, order: dict[str, Any], is_stopping: bool) -> None:
+        """`order` describes the outputs, and is empty if the program has failed."""
+        self._job_dir = os.path.realpath(job_dir)
+        self._order = order
+        self._is_stopping = is_stopping
+        self._processes: list[Process] = []
+        self._outputs: output_paths.OutputFiles | None = None
+        self._observed_at_s = self._active_at_s = float("-inf")
+        self._cpu_s_when_active = 0.0
+        self._changed_paths: set[str] = set()
+        #: The name of a process that has each output open for writing.
+        self._writer_names: dict[str, str] = {}
+        # A short grace period must leave time to see that the outputs no longer change.
+        self._quiet_s: float = min(QUIET_S, max(order.get("grace_s", 0.0) / 2, FLUSH_S))
+        self._killed_names: set[str] = set()
+
+    def find_live_processes(self, guard_pid: int) -> bool:
+        """List the processes again, and return whether any is alive."""
+        # A single scan misses a process that is forked or adopted during the scan.
+        for _ in range(2):
+            self._processes = _list_processes(guard_pid)
+            if any(process.is_alive for process in self._processes):
+                return True
+        return False
+
+    def are_quiet(self, now_s: float) -> bool:
+        if now_s < self._observed_at_s + OUTPUT_POLL_S:
+            return False
+        self._observed_at_s = now_s
+        earlier_outputs, outputs = self._outputs, self._observe_outputs()
+        cpu_s = sum(process.cpu_s for process in self._processes)
+        is_active = earlier_outputs is None or earlier_outputs.versions != outputs.versions or bool(self._writer_names)
+        # A stopped job must upload its checkpoint soon, so it waits only for the outputs that are being written.
+        if outputs.are_expected and not self._is_stopping:
+            has_computed = cpu_s - self._cpu_s_when_active > QUIET_CPU_SHARE * self._quiet_s
+            is_active = is_active or has_computed or bool(outputs.missing_patterns)
+        else:
+            self._quiet_s = FLUSH_S
+        if is_active:
+            self._active_at_s, self._cpu_s_when_active = now_s, cpu_s
+        return now_s >= self._active_at_s + self._quiet_s
+
+    def begin_kill(self, *, are_quiet: bool) -> None:
+        """Record the outputs that are in use. Call this before any process is killed."""
+        if are_quiet:
+            self._changed_paths.clear()  # Their writers have finished.
+        self._observe_outputs()
+        self._killed_names = {process.name for process in self._processes if process.is_alive}
+
+    def kill_all_but_filters(self) -> None:
+        pids = [process.pid for process in self._processes if not process.is_filter()]
+        # All are stopped first, because a shell would run its next command, and could print a result, when its child
+        # is killed. Children are then killed first, because the kernel wakes a stopped group that loses its parent.
+        _signal_processes(pids, signal.SIGSTOP)
+        _signal_processes(pids[::-1], signal.SIGKILL)
+
+    def describe_kill(self) -> str:
+        """Return a line for the job's log, or "" if no output can lack anything because of a kill."""
+        if not self._killed_names or self._outputs is None or not self._outputs.are_expected:
+            return ""
+        names = ", ".join(map(ascii, sorted(self._killed_names)))[:MAX_REPORTED_CHARS]
+        return f"ringrift: killed the processes that the program left running: {names}; stop them or wait for them"
+
+    def list_unfinished_outputs(self) -> list[dict[str, Any]]:
+        """Return the field `killed_writers` of exit.json. Call this after all processes have been killed."""
+        if not self._killed_names or self._outputs is None:
+            return []
+        writer_names, declared_paths = self._writer_names, self._outputs.declared_paths
+        # A filter that writes an output after the kill of its source has received only a part of its input.
+        outputs = self._observe_outputs()
+        missing_patterns = [] if self._is_stopping else outputs.missing_patterns
+        declared_paths = {*declared_paths, *outputs.declared_paths, *missing_patterns}
+        paths = sorted(
+            {*writer_names, *self._changed_paths, *missing_patterns},
+            key=lambda path: (path not in declared_paths, path not in writer_names, path),
+        )
+        return [
+            {
+                "path": path.encode(errors="replace").decode()[:MAX_REPORTED_CHARS],
+                "process": writer_names.get(path) or min(self._killed_names),
+                # The result command could list a file that is not reported.
+                "is_declared": path in declared_paths or len(paths) > MAX_REPORTED_FILES,
+            }
+            for path in paths[:MAX_REPORTED_FILES]
+        ]
+
+    def _observe_outputs(self) -> output_paths.OutputFiles:
+        outputs = output_paths.OutputFiles(self._job_dir, self._order)
+        earlier_versions = (self._outputs or outputs).versions
+        self._changed_paths.update(path for path, _ in outputs.versions.items() - earlier_versions.items())
+        open_files = (
+            (os.path.relpath(path, self._job_dir), process.name)
+            for process in self._processes
+            for path in process.list_written_paths()
+            if path.startswith(self._job_dir)
+        )
+        self._writer_names = {path: name for path, name in open_files if path in outputs.versions}
+        self._outputs = outputs
+        return outputs
+
+
+def _list_processes(guard_pid: int) -> list[Process]:
     processes = []
     for pid in memory_samples.list_descendants(os.getpid()):
         try:
             if pid != guard_pid:
-                processes.append(_read_process(pid))
+                processes.append(Process(pid))
+        except OSError:
+            continue  # The process has been reaped.
+    return processes
+
+
+def _signal_processes(pids: list[int], signal_number: int) -> None:
+    for pid in pids:
+        try:
+            os.kill(pid, signal_number)
         except OSError:
             continue  # The process has exited, or belongs to another user.
-    return processes
-
-
-def is_waiting_for_input(pid: int) -> bool:
-    """Return whether every thread of a process is known to wait for another process, and not for a timer."""
-    try:
-        for thread in os.listdir(f"/proc/{pid}/task"):
-            with open(f"/proc/{pid}/task/{thread}/wchan", "rb") as file:
-                if file.read() not in INPUT_WAIT_CHANNELS:
-                    return False
-    except OSError:
-        return False
-    return True
-
-
-def read_executable_name(pid: int) -> str:
-    return os.readlink(f"/proc/{pid}/exe").rpartition("/")[2]
-
-
-def _read_process(pid: int) -> LeftoverProcess:
-    with open(f"/proc/{pid}/stat", "rb") as file:
-        head, _, tail = file.read().rpartition(b")")
-    fields = tail.split()
-    if not fields or fields[0] in (b"Z", b"X"):
-        raise ProcessLookupError(pid)
-    process = LeftoverProcess(pid)
-    process.name = head.partition(b"(")[2].decode(errors="replace")
-    process.parent_pid = int(fields[1])
-    ticks_per_second = os.sysconf("SC_CLK_TCK")
-    own_cpu_s = (int(fields[11]) + int(fields[12])) / ticks_per_second
-    process.cpu_s = own_cpu_s + (int(fields[13]) + int(fields[14])) / ticks_per_second
-    process.is_running = fields[0] in (b"R", b"D")
-    process.is_starting = process.is_running and own_cpu_s < START_UP_CPU_S
-    process.is_subshell = read_executable_name(pid) in SHELLS and bool(int(fields[6]) & PF_FORKNOEXEC)
-    for descriptor in list_descriptors(pid):
-        try:
-            status = os.stat(descriptor.link)
-        except OSError:
-            continue  # The descriptor has been closed.
-        if stat.S_ISFIFO(status.st_mode):
-            process.add_pipe(descriptor.number, descriptor.target, descriptor.is_written)
-        elif descriptor.is_written and stat.S_ISREG(status.st_mode) and status.st_nlink:
-            process.written_paths.add(descriptor.target)
-    if process.stdin_pipe:
-        with open(f"/proc/{pid}/cmdline", "rb") as file:
-            process.arguments = os.fsdecode(file.read()).split("\0")
-    return process
-
-
-def _list_with_lsof(group: int) -> list[LeftoverProcess]:
-    if not job_processes.signal_process_group(group, 0):
-        return []
-    processes = parse_lsof_listing(_run_listing_command(["lsof", "-nPw", "-g", str(group), "-F", "pRcfatdin"]))
-    if processes:
-        pids = ",".join(str(process.pid) for process in processes)
-        add_ps_listing(processes, _run_listing_command(["ps", "-o", "pid,state,time", "-p", pids]))
-    return processes
-
-
-def _run_listing_command(argv: list[str]) -> str:
-    import subprocess  # Imported lazily, because few jobs leave processes behind.
-
-    # In other locales, lsof escapes the non-ASCII characters of a path.
-    env = {"PATH": "/usr/sbin:/usr/bin:/bin", "LC_ALL": "en_US.UTF-8"}
-    try:
-        listing = subprocess.run(argv, env=env, capture_output=True, timeout=LSOF_TIMEOUT_S, check=False).stdout
-    except (OSError, subprocess.TimeoutExpired):
-        return ""
-    return listing.decode(errors="replace")
-
-
-def add_ps_listing(processes: list[LeftoverProcess], listing: str) -> None:
-    """Set the state and the CPU time of processes from the output of `ps -o pid,state,time`."""
-    processes_by_pid = {str(process.pid): process for process in processes}
-    for line in listing.splitlines():
-        try:
-            pid, state, cpu_time = line.split()
-            process = processes_by_pid[pid]
-            process.cpu_s = sum(float(part) * 60**power for power, part in enumerate(reversed(cpu_time.split(":"))))
-        except (KeyError, ValueError):
-            continue  # The header, or an unknown format.
-        process.is_running = state[0] in "RDU"
-
-
-def parse_lsof_listing(listing: str) -> list[LeftoverProcess]:
-    """Parse the output of `lsof -F`. Each line has one field, and the name is the last field of a file."""
-    processes: list[LeftoverProcess] = []
-    fields: dict[str, str] = {}
-    for line in listing.split("\n"):
-        key, value = line[:1], line[1:]
-        fields[key] = value
-        if key == "p":
-            processes.append(LeftoverProcess(int(value)))
-        elif key == "R":
-            processes[-1].parent_pid = int(value)
-        elif key == "c":
-            processes[-1].name = value
-            processes[-1].is_subshell = value in SHELLS
-        elif key == "n":
-            _add_lsof_file(processes[-1], fields)
-            fields = {}
-    return processes
-
-
-def _add_lsof_file(process: LeftoverProcess, fields: dict[str, str]) -> None:
-    descriptor, file_type = fields.get("f", ""), fields.get("t")
-    is_written = fields.get("a") in ("w", "u")
-    if file_type == "REG" and is_written:
-        process.written_paths.add(fields["n"])
-    elif file_type == "FIFO":
-        process.add_pipe(descriptor, fields.get("i", ""), is_written)
-    # macOS reports no direction for a pipe. The device is the address of this end, and the name that of the other end.
-    elif file_type == "PIPE" and descriptor == "0":
-        process.add_pipe(descriptor, fields.get("d", ""), is_written=False)
-    elif file_type == "PIPE":
-        process.add_pipe(descriptor, fields["n"].partition("->")[2], is_written=True)

@@ -4,8 +4,8 @@
     python -X utf8 -I -S shim.py JOB_DIR PROGRAM ...     runs another command in the job's environment
 
     order.json   read once        argv, env, cwd, nice, cpus, open_files, grace_s, stop_target, margin_s, max_log_bytes,
-                                  log_keywords, stdio, short_tmpdir, cache_lock, outputs, taken_outputs, is_training,
-                                  verdict_codes, and the pipes of an interactive job
+                                  log_keywords, stdio, short_tmpdir, cache_lock, outputs, result, verdict_codes,
+                                  and the pipes of an interactive job
     lease        read repeatedly  the lease expiry, in seconds on the boot-time clock
     pids.json    written first    PID, process group and start time of the job's process
     memory.json  every second     the job's memory and the limit; see `memory_samples`
@@ -19,7 +19,7 @@
     lease - margin - grace        same as for SIGTERM
     lease - margin                send SIGKILL to the process group
 
-After the program has exited, the processes that write its outputs have the grace period; see `output_writers`.
+After the program has exited, its other processes have the grace period; see `leftover_processes`.
 The shim forks a watchdog process, the guard; see `shim_watchdog`.
 
 The shim outlives the node process, so it must not depend on anything that an upgrade could change. It starts without
@@ -47,10 +47,9 @@ if TYPE_CHECKING or __package__:
         boot_clock,
         job_output,
         job_processes,
+        leftover_processes,
         memory_samples,
         oom_kills,
-        output_filters,
-        output_writers,
         program_start,
         shim_files,
         shim_watchdog,
@@ -62,10 +61,9 @@ else:
     import boot_clock
     import job_output
     import job_processes
+    import leftover_processes
     import memory_samples
     import oom_kills
-    import output_filters
-    import output_writers
     import program_start
     import shim_files
     import shim_watchdog
@@ -74,8 +72,6 @@ else:
 
 #: Maximum sleep time. Timers pause while the machine is suspended, but the boot-time clock keeps running.
 MAX_SLEEP_S = 1.0
-#: The time in which the filters of an output can finish after the idle processes that fed them have been killed.
-FLUSH_S = 5.0
 #: Exit code for a command that could not be started, as in shells.
 NOT_STARTED = 127
 
@@ -172,9 +168,8 @@ class ExitCleanup:
         self._wake = wake
         self._guard = guard
         self._output = output
-        self.killed_writers: list[dict[str, Any]] = []
-        self.log_notes: list[str] = []
-        #: `kill` or `lease`, if that cause ended the wait for the writers of outputs.
+        self.leftovers = leftover_processes.LeftoverProcesses(job_dir, {}, is_stopping=False)
+        #: `kill` or `lease`, if that cause ended the wait for the leftover processes.
         self.interruption = ""
 
     def poll_exit_status(self, pid: int, is_stopping: bool, kill_at_s: float) -> int | None:
@@ -185,56 +180,53 @@ class ExitCleanup:
         """
         if not hasattr(os, "waitid"):
             reaped, status = os.waitpid(pid, os.WNOHANG)
-            if reaped and os.WIFEXITED(status):
-                self._finish_output(pid, os.WEXITSTATUS(status), is_stopping, kill_at_s)
             return status if reaped else None
         ended = os.waitid(os.P_PID, pid, os.WEXITED | os.WNOHANG | os.WNOWAIT)
         if ended is None:
             return None
         code = ended.si_status if ended.si_code == os.CLD_EXITED else -ended.si_status
-        self._finish_output(pid, code, is_stopping, kill_at_s)
         if not (is_stopping and code == -signal.SIGTERM):
+            self._end_leftover_processes(code, is_stopping, kill_at_s)
             # The process is still a zombie, so its process group ID cannot have been reused.
             job_processes.signal_process_group(pid, signal.SIGKILL)
         return os.waitpid(pid, 0)[1]
 
-    def _finish_output(self, pid: int, code: int, is_stopping: bool, kill_at_s: float) -> None:
-        """Let the writers of outputs finish, and then the filters of logs. `code` is negative for a signal."""
+    def _end_leftover_processes(self, code: int, is_stopping: bool, kill_at_s: float) -> None:
+        """Wait for the other processes, and then kill all but the filters. `code` is negative for a signal."""
         result_codes = (0, 128 + signal.SIGTERM, *self._order.get("verdict_codes", ()))
         may_have_result = code in result_codes or (is_stopping and code > 0)
-        grace_s = max(self._order["grace_s"], output_filters.MAX_WAIT_S)
-        deadline_s = min(boot_clock.seconds_since_boot() + grace_s, kill_at_s)
-        writers = output_writers.OutputWriters(self._job_dir, self._order, pid, is_stopping, grace_s)
-        if may_have_result:
-            self._wait_for_writers(writers, deadline_s, kill_at_s)
-        if is_stopping or self.interruption:
-            return
-        output_filters.wait_for_filters(self._output, self._guard.pid)
-        if may_have_result:
-            # A filter may have opened an output in the meantime.
-            self._wait_for_writers(writers, deadline_s, kill_at_s)
-
-    def _wait_for_writers(self, writers: output_writers.OutputWriters, deadline_s: float, kill_at_s: float) -> None:
-        """A request for a graceful stop changes nothing here, because its grace period would end later."""
-        lease_ends_at_s = float("inf")
-        while writers.should_wait(self._guard.pid) and not self.interruption:
+        leftovers = leftover_processes.LeftoverProcesses(
+            self._job_dir, self._order if may_have_result else {}, is_stopping
+        )
+        self.leftovers = leftovers
+        now_s = boot_clock.seconds_since_boot()
+        deadline_s = min(now_s + max(self._order["grace_s"], leftover_processes.FLUSH_S), kill_at_s)
+        while leftovers.find_live_processes(self._guard.pid):
             now_s = boot_clock.seconds_since_boot()
-            lease_ends_at_s = shim_files.read_lease(self._job_dir, lease_ends_at_s)
-            if (now_s >= deadline_s or writers.are_writers_blocked()) and writers.kill_idle_writers():
-                deadline_s = min(max(deadline_s, now_s + FLUSH_S), kill_at_s)
-                continue
-            if now_s >= deadline_s:
-                break
-            if now_s >= lease_ends_at_s - self._order["margin_s"]:
-                self.interruption = "lease"
-            elif self._output.copy_until_readable(self._wake, output_writers.POLL_S):
-                if signal.SIGUSR1 in os.read(self._wake, 512):
-                    self.interruption = "kill"
-                self._guard.restart_if_killed()
-                self._output.copy_for(output_writers.POLL_S)  # The exit of `lsof` also wakes the shim.
-        self.killed_writers += [writer for writer in writers.unfinished if writer not in self.killed_writers]
-        writers.record_auxiliary_holders()
-        self.log_notes = writers.describe_killed_holders()
+            are_quiet = leftovers.are_quiet(now_s)
+            if are_quiet or now_s >= deadline_s or self.interruption:
+                leftovers.begin_kill(are_quiet=are_quiet)
+                self._flush_filters(min(now_s + leftover_processes.FLUSH_S, kill_at_s))
+                return
+            self._copy_output_briefly()
+
+    def _flush_filters(self, deadline_s: float) -> None:
+        """End the input of filters such as `> >(grep -v debug)`, which a daemon can keep open, and let them exit."""
+        while boot_clock.seconds_since_boot() < deadline_s and not self.interruption:
+            self.leftovers.kill_all_but_filters()
+            self._copy_output_briefly()
+            if not self.leftovers.find_live_processes(self._guard.pid):
+                return
+
+    def _copy_output_briefly(self) -> None:
+        """A request for a graceful stop changes nothing here, because its grace period would end later."""
+        lease_ends_at_s = shim_files.read_lease(self._job_dir, float("inf"))
+        if boot_clock.seconds_since_boot() >= lease_ends_at_s - self._order["margin_s"]:
+            self.interruption = "lease"
+        elif self._output.copy_until_readable(self._wake, leftover_processes.POLL_S):
+            if signal.SIGUSR1 in os.read(self._wake, 512):
+                self.interruption = "kill"
+            self._guard.restart_if_killed()
 
 
 def main(job_dir: str) -> int:
@@ -278,7 +270,7 @@ def main(job_dir: str) -> int:
         )
         oom_observer.poll(pid, boot_clock.seconds_since_boot())
         code = -os.WTERMSIG(status) if os.WIFSIGNALED(status) else os.WEXITSTATUS(status)
-        record.update(code=max(code, 0), signal=max(-code, 0), cause=cause, killed_writers=cleanup.killed_writers)
+        record.update(code=max(code, 0), signal=max(-code, 0), cause=cause)
         # A shell whose child was killed exits with 128 plus the signal number.
         killed = code in (-signal.SIGKILL, 128 + signal.SIGKILL)
         record["oom"] = killed and cause == "exited" and oom_observer.kill_count > 0
@@ -286,7 +278,8 @@ def main(job_dir: str) -> int:
         job_processes.kill_adopted_processes(boot_clock.seconds_since_boot() + job_processes.KILL_TIMEOUT_S, guard.pid)
         if not job_processes.kill_process_group(pid, job_dir):
             record["error"] = "some of the job's processes were still running after SIGKILL"
-        for note in cleanup.log_notes:
+        record["killed_writers"] = cleanup.leftovers.list_unfinished_outputs()
+        if note := cleanup.leftovers.describe_kill():
             output.append_note(note)
         output.close()
         record["had_pipes"] = bool(output.pipe_names)

@@ -29,7 +29,6 @@ class OutputPattern(Struct, frozen=True):
     is_directory: bool
     #: Whether the pattern comes from an output rule, which does not apply if the program writes a result.json.
     is_rule: bool = True
-    is_counted: bool = False
 
 
 class ShimJobSpec(Struct, frozen=True):
@@ -68,10 +67,6 @@ class ShimJobSpec(Struct, frozen=True):
     #: The files whose writers may finish after the program has exited with 0 or one of `verdict_codes`.
     outputs: tuple[OutputPattern, ...] = ()
     verdict_codes: tuple[int, ...] = ()
-    #: The outputs that other work items read, in the notation of `Take.output`.
-    taken_outputs: tuple[str, ...] = ()
-    #: Whether the job trains, so that its directory outputs hold a model, whatever their kind.
-    is_training: bool = False
 
 
 class KilledWriter(Struct, frozen=True):

@@ -31,7 +31,7 @@ from executors.results.collect import (
     has_result_collection_rules,
     merge_summary_values,
 )
-from executors.results.incomplete_outputs import build_output_paths, describe_damaged_file, describe_killed_writer
+from executors.results.incomplete_outputs import describe_damaged_output, describe_killed_writer
 from executors.results.outcome import Failure, Success
 from executors.results.output_files import add_files_to_result, describe_linked_output
 from executors.results.pipe_errors import add_pipe_advice, add_pipe_hint_to_command
@@ -58,13 +58,12 @@ def determine_job_outcome(
     timeout_ms: int = 0,
     gang_rank: int | None = None,
     is_result_optional: bool = False,
-    taken_outputs: tuple[str, ...] = (),
 ) -> Success | Failure:
     """Determine a finished job's outcome from its directory. Blocks.
 
     `run_command` runs the template's result command. `timeout_ms` is the job's time limit, which an error may quote.
     `gang_rank` is None unless the job is a member of a gang. With `is_result_optional`, a program that exits
-    successfully by itself need not write a result.json. `taken_outputs` is the field of `Assignment`.
+    successfully by itself need not write a result.json.
     """
     exit_record = shim_client.read_exit_record(folder.path)
     if exit_record is not None and exit_status.has_finished_before_stop(exit_record, template):
@@ -74,9 +73,7 @@ def determine_job_outcome(
     verdict = _determine_outcome_of_process(
         folder, work, template, exit_record, stop_cause, run_command, notice, timeout_ms
     )
-    if exit_record is not None and (
-        problem := _describe_incomplete_output(folder, work, template, exit_record, verdict, taken_outputs)
-    ):
+    if exit_record is not None and (problem := _describe_incomplete_output(folder, template, exit_record, verdict)):
         if exit_status.was_program_stopped(exit_record, stop_cause):
             return classification.classify_job_outcome(exit_record, None, work, template, stop_cause, problem)
         verdict = Failure("no_output", problem, verdict.exit_code)
@@ -90,12 +87,7 @@ def determine_job_outcome(
 
 
 def _describe_incomplete_output(
-    folder: JobDir,
-    work: Work,
-    template: Template,
-    ended: ExitRecord,
-    verdict: Success | Failure,
-    taken_outputs: tuple[str, ...],
+    folder: JobDir, template: Template, ended: ExitRecord, verdict: Success | Failure
 ) -> str:
     """Return an error message if an output is cut off or is only a link, or "" if the verdict stands."""
     if isinstance(verdict, Failure):
@@ -103,9 +95,7 @@ def _describe_incomplete_output(
     has_result_file = folder.read_result_file() is not None
     if verdict.stopped and not has_result_file:
         return ""  # Only rules with `partial` have applied, which expect files that are cut off.
-    is_training = work.spec.work_type == "training"
-    published = build_output_paths(folder.path, verdict.outputs, taken_outputs, is_training=is_training)
-    if problem := describe_killed_writer(ended, published):
+    if problem := describe_killed_writer(ended, verdict.outputs):
         return problem
     if not has_result_file and not template.result:
         return ""  # The output rules have verified their files.
@@ -115,7 +105,7 @@ def _describe_incomplete_output(
             if link.is_symlink():
                 return describe_linked_output(output.path, str(link.readlink()))
             path = folder.find_output_path(output.path)
-            if path is not None and (problem := describe_damaged_file(path, output.kind)):
+            if path is not None and (problem := describe_damaged_output(path, output.kind)):
                 return problem
         except OSError:
             continue  # The step that stores the file reports this error.

@@ -20,7 +20,7 @@ from executors.game_records.counting import (
 )
 from executors.jobs.declared_outputs import OTHER_DIRS, make_glob_relative_to_job_dir
 from executors.process.shim_files import read_json_record
-from executors.results.incomplete_outputs import describe_damaged_file
+from executors.results.incomplete_outputs import describe_damaged_output
 from executors.results.result_format import NoUsableResult, ResultFile, ResultOutput
 from executors.storage import directory_archive
 from executors.text.natural_order import numeric_sort_key
@@ -137,7 +137,7 @@ def _collect_files_as_outputs(
                 continue  # The stopped program left this file incomplete. Other files may be complete.
         elif not rule.directory and path.stat().st_size == 0:
             continue
-        elif problem := describe_damaged_file(path, rule.kind):
+        elif problem := describe_damaged_output(path, rule.kind):
             if completed:
                 raise NoUsableResult(problem)
             continue

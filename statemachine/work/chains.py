@@ -55,18 +55,6 @@ def select_outputs(take: Take, outputs: Sequence[T], level: int = NEWEST) -> dic
     }
 
 
-def list_taken_outputs(state: State, item: Work) -> tuple[str, ...]:
-    """Return the `Take.output` values with which other items read the outputs of an item."""
-    dependents = [state.work[name] for name in state.index.dependents.get(item.spec.work, ())]
-    takes = [take for dependent in dependents for take in dependent.takes or () if take.work == item.spec.work]
-    if takes:
-        return tuple(sorted({take.output for take in takes}))
-    # The pipeline queues its stages one by one, so a stage can start before the next one exists.
-    config = state.config(item.spec.config)
-    is_preprocessing = config is not None and any(step.name == item.spec.work_type for step in config.steps)
-    return (ALL,) if is_preprocessing or NEXT_ITEM in item.spec.params else ()
-
-
 def _build_numbered_input_name(prefix: str, number: int, path: str) -> str:
     """Return a valid input name that sorts by `number` and keeps the end of the file's name, with its extension."""
     file_name = "".join(char if char in _NAME_CHARS else "_" for char in path.rpartition("/")[2])

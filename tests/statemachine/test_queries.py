@@ -3,21 +3,18 @@
 from __future__ import annotations
 
 import pytest
-from msgspec.structs import replace
 
 from statemachine import queries
 from statemachine.commands.artifacts import AddHolder, RegisterArtifact
-from statemachine.commands.work import AddWork2, CancelWork
+from statemachine.commands.work import CancelWork
 from statemachine.queries import cluster_overview, dump_tables, node_job_assignments, pending_work_items
-from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage, Step, Training
-from statemachine.types import Input, Take
-from statemachine.work import availability, chains
+from statemachine.types import Input
+from statemachine.work import availability
 from statemachine.work.window import select_training_window
 from tests.support.state_machine import (
     CONFIG,
     add_work,
     assign_work,
-    change_setting,
     claim_work,
     complete_job,
     define_template,
@@ -54,27 +51,6 @@ def test_jobs_that_should_stop_are_told_too_and_claimed_or_ended_ones_are_not():
         ("w0.1", "stop"),
         ("w1.1", "run"),
     ]
-
-
-def test_an_assignment_names_the_outputs_that_other_items_read():
-    cluster = given(join_node("a"), add_work("w1"), add_work("other"), assign_work("w1", "a"))
-    assert node_job_assignments(cluster.state, "a")[0].taken_outputs == ()
-    takes = Take("rows-", "w1", "*rows"), Take("data", "other")
-    cluster.apply_steps(AddWork2("w2", "task", depends_on=("w1", "other"), takes=takes))
-    assert node_job_assignments(cluster.state, "a")[0].taken_outputs == ("*rows",)
-
-
-@pytest.mark.parametrize(
-    ("work_type", "params", "taken_outputs"),
-    [("shuffle", {}, ("*",)), ("training", {chains.NEXT_ITEM: "export"}, ("*",)), ("training", {}, ())],
-)
-def test_all_outputs_count_as_read_until_the_next_stage_is_queued(work_type, params, taken_outputs):
-    stage = Stage("run")
-    config = GameConfig(stage, Selfplay(stage), Training(stage), Gate(stage), steps=(Step("shuffle", stage),))
-    cluster = given(define_template(), change_setting(f"config/{CONFIG}", config), add_work("w1"))
-    item = cluster.state.work["w1"]
-    item = replace(item, spec=replace(item.spec, work_type=work_type, config=CONFIG, params=params))
-    assert chains.list_taken_outputs(cluster.state, item) == taken_outputs
 
 
 def test_a_lease_ends_later_with_each_heartbeat():

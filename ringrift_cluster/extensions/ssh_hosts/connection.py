@@ -45,9 +45,7 @@ from executors.process import (
     log_writer,
     memory_samples,
     oom_kills,
-    output_filters,
     output_paths,
-    output_writers,
     program_start,
     shim,
     shim_files,
@@ -55,7 +53,6 @@ from executors.process import (
     short_tmpdir,
     stop_signals,
     tree_commit,
-    writer_activity,
 )
 from executors.process import control as process_control
 from executors.storage import (
@@ -242,8 +239,8 @@ def read_module_sources_for_host() -> Mapping[str, str]:
     """Return the source code of the modules to upload to a host, keyed by path."""
     modules = [shim, process_control, tree_commit, cgroups, checkpoint_archive, checkpoint_snapshot, file_copies]
     modules += [checkpoint_contents, directory_archive, input_files, packed_tree, tar_extraction]
-    modules += [kill_evidence, memory_samples, job_output, log_files, log_writer, output_filters]
-    modules += [leftover_processes, log_names, output_paths, output_writers, writer_activity]
+    modules += [kill_evidence, memory_samples, job_output, log_files, log_writer]
+    modules += [leftover_processes, log_names, output_paths]
     modules += [linked_inputs, verified_marks, working_copies]
     modules += [checkpoint_recovery, publishing, direct_log, log_excerpt]
     modules += [durable_files, job_cache, oom_kills, paced_writes, short_tmpdir, stop_signals]

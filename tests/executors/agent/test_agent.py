@@ -31,7 +31,6 @@ from statemachine.settings import Artifacts, Timing
 from statemachine.settings.templates import OutputRule
 from statemachine.state import State
 from statemachine.types import Needs
-from statemachine.work.chains import NEXT_ITEM
 from tests.executors.agents import GAMES, OPTIONS, UNTIL_GO, WAIT, build_python_template, run_agent_node
 from tests.executors.machine.gpu.test_nvml import FilledByProgram
 from tests.support.memory_cluster import PATIENT, QUICK, MemoryCluster
@@ -47,14 +46,6 @@ async def test_losing_the_cluster_ends_no_job_before_its_lease(tmp_path: Path) -
         await wait_until_async(lambda: (one.folder(job.job) / "exit.json").exists())
         one.cluster.is_disconnected = False
         await wait_until_async(lambda: one.cluster.work("w").status is WorkStatus.COMPLETED)
-
-
-async def test_the_shim_learns_which_outputs_are_data(tmp_path: Path) -> None:
-    async with run_agent_node(tmp_path, Timing()) as node:
-        job = node.assign_job(build_python_template(UNTIL_GO), work_type="training", params={NEXT_ITEM: "export"})
-        await node.wait_for_output(job.job, "up")
-        order = json.loads((node.folder(job.job) / "order.json").read_text())
-        assert (order["taken_outputs"], order["is_training"]) == (["*"], True)
 
 
 @pytest.mark.system

@@ -73,7 +73,7 @@ def test_a_filter_writes_the_last_lines_after_the_program_has_exited(tmp_path: P
     assert read_whole_log(tmp_path) == b"2\n1\n"
 
 
-@pytest.mark.parametrize("redirection", ["", "exec > >(cat); ", "exec > >(tac); "])
+@pytest.mark.parametrize("redirection", ["", "exec > >(tac); "])
 @pytest.mark.parametrize(
     "background_commands",
     [
@@ -86,23 +86,6 @@ def test_a_filter_writes_the_last_lines_after_the_program_has_exited(tmp_path: P
         ),
         pytest.param('(echo "later $(touch ready$n; exec sleep 600)") &', id="reads its child's output"),
         pytest.param(
-            "(while read line; do touch ready$n; done < <(echo; exec sleep 600); echo later) &",
-            id="has its child's output as stdin",
-        ),
-        pytest.param(
-            '(echo "later $(true | { cat; touch ready$n; exec sleep 600; })") &',
-            id="reads a child whose own input has ended",
-        ),
-        pytest.param(
-            "(while read line; do :; done < <(true | { cat; touch ready$n; exec sleep 600; }); echo later) &",
-            id="has such a child's output as stdin",
-        ),
-        pytest.param(
-            "$PYTHON -Sc \"import subprocess; subprocess.run('cat; touch ready$n; exec sleep 600', shell=True, "
-            "input=b'', stdout=subprocess.PIPE); print('later')\" &",
-            id="has written its child's input",
-        ),
-        pytest.param(
             'bash -c "set -m; (touch ready$n; exec sleep 600); echo later" &', id="notices that its child stops"
         ),
         pytest.param(
@@ -111,7 +94,7 @@ def test_a_filter_writes_the_last_lines_after_the_program_has_exited(tmp_path: P
         ),
     ],
 )
-def test_a_background_process_prints_nothing_after_the_program(
+def test_killing_the_background_processes_makes_none_of_them_print(
     tmp_path: Path, redirection: str, background_commands: str
 ) -> None:
     # Each process prints as soon as another process is killed, and `tac` prints only when all of them are gone.

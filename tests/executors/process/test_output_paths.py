@@ -1,4 +1,4 @@
-"""Logs may be cut off, but games, models and the inputs of other items must be complete, whatever their names."""
+"""Every published file must be whole, unless its declared kind is that of a log."""
 
 from __future__ import annotations
 
@@ -10,107 +10,70 @@ import msgspec
 import pytest
 
 from executors.jobs.declared_outputs import list_output_patterns
-from executors.process.output_paths import OutputPaths
+from executors.process.output_paths import OutputFiles
 from executors.process.shim_client import ShimJobSpec
 from statemachine.settings.templates import OutputRule, Template
 
-LOG_NAMES = ("gpu.csv", "gpu.tsv", "gpu.txt", "loss.jsonl", "nohup.out", "stdout.txt", "events.out.tfevents.1")
+NAMES = ("data.bin", "labels.csv", "train.log", "loss.jsonl", "nohup.out", "stdout.txt", "events.out.tfevents.1")
 
 
-def build_order(*rules: OutputRule, **fields: Any) -> dict[str, Any]:
+def find_outputs(job_dir: Path, paths: set[str], *rules: OutputRule, **fields: Any) -> OutputFiles:
+    for path in paths:
+        (job_dir / path).parent.mkdir(parents=True, exist_ok=True)
+        (job_dir / path).touch()
     patterns = list_output_patterns(Template(("p",), outputs=rules, state=True))
-    return dict(msgspec.to_builtins(ShimJobSpec(("p",), {}, "/", outputs=patterns, **fields)))
-
-
-def create_files(directory: Path, *names: str) -> None:
-    directory.mkdir(parents=True, exist_ok=True)
-    for name in names:
-        (directory / name).touch()
+    return OutputFiles(str(job_dir), msgspec.to_builtins(ShimJobSpec(("p",), {}, "/", outputs=patterns, **fields)))
 
 
 @pytest.mark.parametrize(
-    ("rule", "fields", "is_protected"),
-    [
-        (OutputRule("*", "metrics"), {}, False),
-        (OutputRule("*", "metrics"), {"taken_outputs": ("model", "*rows")}, False),
-        (OutputRule("*", "report"), {"taken_outputs": ("*",)}, False),
-        (OutputRule("*", "games"), {}, True),
-        (OutputRule("*", "records"), {}, True),
-        (OutputRule("*", "model"), {"is_training": True}, True),
-        (OutputRule("*", "rows", "lines", "rows"), {}, True),
-        (OutputRule("*", "rows", counts={"rows": "lines"}), {}, True),
-        *((OutputRule("*", "rows"), {"taken_outputs": (taken,)}, True) for taken in ("", "*", "rows", "*rows")),
-    ],
+    ("kind", "is_data"), [("dataset", True), ("metrics", True), ("model", True), ("log", False), ("reports", False)]
 )
-def test_a_file_with_the_name_of_a_log(
-    tmp_path: Path, rule: OutputRule, fields: dict[str, Any], is_protected: bool
-) -> None:
-    outputs = OutputPaths(str(tmp_path), build_order(rule, **fields))
-    assert {outputs.is_output(f"out/{name}") for name in LOG_NAMES} == {is_protected}
-    assert outputs.is_output("out/train.log") == (rule.kind == "games")
-    assert outputs.is_output("out/data.bin") == (rule.kind != "report")
+@pytest.mark.parametrize(("directory", "glob"), [("out", "*"), ("out/dir/sub", "dir")], ids=["file", "directory"])
+def test_only_the_kind_makes_a_file_a_log(tmp_path: Path, directory: str, glob: str, kind: str, is_data: bool) -> None:
+    paths = {f"{directory}/{name}" for name in NAMES}
+    outputs = find_outputs(tmp_path, paths, OutputRule(glob, kind, directory=glob == "dir"))
+    assert outputs.declared_paths == (paths if is_data else set())
+
+
+def test_the_state_is_data_with_or_without_a_result_file(tmp_path: Path) -> None:
+    paths = {f"inputs/state/{name}" for name in NAMES}
+    assert find_outputs(tmp_path, paths).declared_paths == paths
+    (tmp_path / "result.json").write_text("{}")
+    assert find_outputs(tmp_path, paths).declared_paths == paths
 
 
 @pytest.mark.parametrize(
-    ("directory", "kind", "fields", "is_protected"),
+    ("rules", "data_names"),
     [
-        ("inputs/state", "model", {"taken_outputs": ("*",)}, False),
-        ("out/dir", "model", {"taken_outputs": ("*",)}, False),
-        ("out/dir", "weights", {"taken_outputs": ("weights",), "is_training": True}, False),
-        ("out/dir", "shuffled", {"taken_outputs": ("dir",)}, True),
-        ("out/dir", "games", {"is_training": True}, True),
+        ([OutputRule("net/gpu.csv", "log"), OutputRule("net", "model", directory=True)], {"weights"}),
+        ([OutputRule("net", "model", directory=True), OutputRule("net/gpu.csv", "log")], {"weights", "gpu.csv"}),
+        ([OutputRule("net", "log", directory=True), OutputRule("net/weights", "model")], {"weights"}),
+        ([OutputRule("*", "model")], set()),
     ],
 )
-def test_a_log_inside_a_directory(
-    tmp_path: Path, directory: str, kind: str, fields: dict[str, Any], is_protected: bool
-) -> None:
-    create_files(tmp_path / directory, "net.pt")
-    outputs = OutputPaths(str(tmp_path), build_order(OutputRule("dir", kind, directory=True), **fields))
-    assert {outputs.is_output(f"{directory}/sub/{name}") for name in LOG_NAMES} == {is_protected}
-    assert outputs.is_output(f"{directory}/net.pt")
+def test_the_first_rule_for_a_file_decides(tmp_path: Path, rules: list[OutputRule], data_names: set[str]) -> None:
+    outputs = find_outputs(tmp_path, {"out/net/gpu.csv", "out/net/weights"}, *rules)
+    assert outputs.declared_paths == {f"out/net/{name}" for name in data_names}
 
 
-@pytest.mark.parametrize(
-    ("directory", "names", "protected_names"),
-    [
-        ("inputs/state", ["weights.txt", "gpu.csv", "stdout.txt"], ["weights.txt"]),
-        ("out/net", ["weights.txt", "gpu.csv", "nohup.out", "stdout.txt"], ["weights.txt"]),
-        ("out/net", ["weights.csv", "model.out", "train.log"], ["weights.csv", "model.out"]),
-        ("out/net", ["config.json", "model.txt", "gpu.csv", "stdout.txt"], ["config.json", "model.txt"]),
-    ],
-)
-def test_a_text_file_is_the_model_if_the_directory_has_no_other(
-    tmp_path: Path, directory: str, names: list[str], protected_names: list[str]
-) -> None:
-    create_files(tmp_path / directory, *names)
-    outputs = OutputPaths(str(tmp_path), build_order(OutputRule("net", "model", directory=True)))
-    assert [name for name in names if outputs.is_output(f"{directory}/{name}")] == protected_names
+def test_the_draft_of_an_output_is_data_but_does_not_replace_it(tmp_path: Path) -> None:
+    outputs = find_outputs(tmp_path, {"out/model.tmp", "out/other.tmp"}, OutputRule("model", "model"))
+    assert (outputs.declared_paths, outputs.missing_patterns) == ({"out/model.tmp"}, ["out/model"])
 
 
-def test_a_file_that_is_declared_as_a_log_stays_one_inside_a_model(tmp_path: Path) -> None:
-    order = build_order(OutputRule("net/gpu.dat", "log"), OutputRule("net", "model", directory=True))
-    assert not OutputPaths(str(tmp_path), order).is_output("out/net/gpu.dat")
-
-
-def test_games_inside_another_output_are_protected(tmp_path: Path) -> None:
-    order = build_order(OutputRule("run", "data", directory=True), OutputRule("run/*.jsonl", "games"))
-    outputs = OutputPaths(str(tmp_path), order)
-    assert (outputs.is_output("out/run/games.jsonl"), outputs.is_output("out/run/gpu.csv")) == (True, False)
-
-
-@pytest.mark.parametrize(("is_optional", "is_protected"), [(False, False), (True, True)])
-def test_a_stage_that_reads_the_first_output(tmp_path: Path, is_optional: bool, is_protected: bool) -> None:
-    rules = OutputRule("*.npz", "rows", optional=is_optional), OutputRule("*.csv", "table")
-    assert OutputPaths(str(tmp_path), build_order(*rules, taken_outputs=("",))).is_output("out/a.csv") == is_protected
-
-
-def test_the_outputs_of_a_result_file(tmp_path: Path) -> None:
-    listed = [
-        {"path": "gpu.csv", "kind": "metrics"},
-        {"path": "rows.csv", "kind": "rows", "counts": {"rows": 1}},
-        {"path": "games.txt", "kind": "games"},
-        {"path": "model.out", "kind": "model"},
-    ]
+def test_a_result_file_replaces_the_rules(tmp_path: Path) -> None:
+    listed = [{"path": "gpu.csv", "kind": "log"}, {"path": "./rows[1].csv", "kind": "rows"}]
     (tmp_path / "result.json").write_text(json.dumps({"outputs": listed}))
-    outputs = OutputPaths(str(tmp_path), build_order())
-    assert [outputs.is_output(f"out/{output['path']}") for output in listed] == [False, True, True, True]
+    outputs = find_outputs(tmp_path, {"out/gpu.csv", "out/rows[1].csv", "out/other"}, OutputRule("*", "games"))
+    assert outputs.declared_paths == {"out/rows[1].csv"}
+
+
+@pytest.mark.parametrize("listed", [5, [5], [{}], [{"path": 5, "kind": "a"}], [{"path": "\0", "kind": []}]])
+def test_an_invalid_result_file_is_left_to_the_node(tmp_path: Path, listed: object) -> None:
+    (tmp_path / "result.json").write_text(json.dumps({"outputs": listed}))
+    assert not find_outputs(tmp_path, {"out/games"}).declared_paths
+
+
+def test_a_result_command_can_list_any_file_that_is_not_declared_as_a_log(tmp_path: Path) -> None:
+    outputs = find_outputs(tmp_path, {"out/a.log", "out/b.log", "scratch"}, OutputRule("a.log", "log"), result=("r",))
+    assert (set(outputs.versions), outputs.declared_paths) == ({"out/b.log"}, set())

@@ -6,6 +6,7 @@ import bz2
 import gzip
 import json
 import lzma
+import os
 import random
 import shutil
 import sqlite3
@@ -23,6 +24,7 @@ from executors.game_records.counting import RecordCountError, count_records
 from executors.results.finished_jobs import determine_job_outcome
 from executors.results.growing_files import GrowingLineCount
 from executors.results.outcome import Failure, Success
+from executors.storage import directory_archive
 from executors.storage.compression import zstd
 from statemachine.settings.templates import OutputRule, Template
 from tests.executors.results.launched_jobs import store_ended_job
@@ -89,6 +91,29 @@ def test_a_truncated_file_fails_the_job(tmp_path: Path, suffix: str, rule: Outpu
     failure = finish_job(tmp_path, {name: content[:-3]}, rule)
     assert failure.error_class == "no_output"
     assert name in failure.error
+
+
+@pytest.mark.parametrize("is_packed", [False, True], ids=["local", "SSH host"])
+@pytest.mark.parametrize("rule", [OutputRule("net", "model", directory=True), None], ids=["rule", "result.json"])
+@pytest.mark.parametrize(("name", "cut_bytes"), [("model.bin.gz", 0), ("model.bin.gz", 3), ("sub/weights.npz", 30)])
+def test_the_files_in_a_directory_are_verified(
+    tmp_path: Path, name: str, cut_bytes: int, rule: OutputRule | None, is_packed: bool
+) -> None:
+    folder = store_ended_job(tmp_path, code(0))
+    directory = tmp_path / "net" if is_packed else folder.out / "net"
+    (directory / "sub").mkdir(parents=True)
+    (directory / "model.bin.gz").write_bytes(gzip.compress(LINES))
+    np.savez(directory / "sub/weights.npz", weights=np.zeros(100))
+    os.truncate(directory / name, (directory / name).stat().st_size - cut_bytes)
+    if is_packed:
+        folder.out.mkdir()
+        with (folder.out / "net").open("wb") as file:
+            directory_archive.pack(directory, file)
+    if rule is None:
+        (folder.path / "result.json").write_text(json.dumps({"outputs": [{"path": "net", "kind": "model"}]}))
+    outcome = determine_job_outcome(folder, work(), Template(("p",), outputs=(rule,) if rule else ()), "", bytes)
+    assert isinstance(outcome, Success) == (not cut_bytes)
+    assert isinstance(outcome, Success) or f"net/{name}" in outcome.error
 
 
 @pytest.mark.parametrize(("rule", "kept"), [(COUNTED, ["whole.gz"]), (UNCOUNTED, ["torn.gz", "whole.gz"])])

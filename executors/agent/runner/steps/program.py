@@ -98,7 +98,6 @@ def _write_job_files_and_render_command(
     )
     return replace(
         order,
-        taken_outputs=assignment.taken_outputs,
         cpus=resources.cpus,
         sample_memory=True,
         reserved_bytes=runner.job.needs.ram_bytes,

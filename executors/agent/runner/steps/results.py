@@ -90,7 +90,6 @@ def determine_job_success_or_failure(runner: JobContext) -> Success | Failure:
         timeout_ms=runner.job.timeout_ms,
         gang_rank=runner.job.rank if runner.job.gang else None,
         is_result_optional=runner.assignment.is_result_optional,
-        taken_outputs=runner.assignment.taken_outputs,
     )
     if isinstance(verdict, Failure):
         return explain_missing_gpu(verdict, runner.job.needs, runner.job.gpus)
