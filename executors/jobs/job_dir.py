@@ -36,8 +36,8 @@ import msgspec
 
 from executors.jobs import checkpoint_archive, environment, output_patterns, templates
 from executors.jobs.checkpoint_archive import MAX_BYTES, BadCheckpoint
-from executors.jobs.checkpoint_snapshot import SNAPSHOT
 from executors.jobs.input_files import place_inputs_in_job_dir
+from executors.jobs.scratch_files import delete_scratch_files
 from executors.process import control as process_control
 from executors.storage.errors import FileTooLarge
 from executors.storage.file_copies import remove_tree
@@ -259,13 +259,8 @@ class JobDir:
         return file
 
     def delete_all_but_logs(self, *, checkpoint: str = "") -> None:
-        """Delete the job's files except its logs. If `checkpoint` is a work item ID, delete that checkpoint too."""
-        remove_tree(self.out)
-        for snapshot in self.path.glob(f"{SNAPSHOT}*"):
-            with contextlib.suppress(OSError):
-                snapshot.unlink()
-        for name in ("inputs", "tree", "home", "tmp"):
-            remove_tree(self.path / name)
+        """Keep only the job's logs and records. If `checkpoint` is a work item ID, delete that checkpoint too."""
+        delete_scratch_files(self.path)
         if checkpoint:
             checkpoint_archive.delete_checkpoint_directory(self._checkpoints / id_to_file_name(checkpoint))
 

@@ -7,16 +7,16 @@ their files. A line marks each part of the output that was discarded.
 from __future__ import annotations
 
 import asyncio
-import os
 import time
 from collections import deque
 from collections.abc import AsyncIterator, Collection, Generator, Iterator
-from contextlib import closing, suppress
+from contextlib import closing
 from pathlib import Path
 from typing import Literal
 
 from executors.jobs import error_summary
 from executors.jobs.job_dir import id_to_file_name
+from executors.jobs.scratch_files import DiskUsage, delete_scratch_files, measure_disk_usage
 from executors.process.kill_evidence import EVIDENCE_FILE
 from executors.process.log_files import StoredLog
 from executors.storage.file_copies import remove_tree
@@ -33,10 +33,10 @@ MAX_LAST_BYTES = 16 * 1024
 CHUNK_BYTES = 64 * 1024
 #: Number of bytes to resend if a log has been truncated between two requests.
 REPEAT_BYTES = 64 * 1024
-#: The unit of `st_blocks`, regardless of the file system's block size.
-STAT_BLOCK_BYTES = 512
 #: A job directory that changed within this time is measured again, because its cleanup may still be in progress.
 RECENT_CHANGE_S = 300.0
+#: The logs of one job are oversized above this share of the limit, as those of `run` can be.
+OVERSIZED_SHARE = 1 / 16
 
 
 class JobLogsNotFound(Exception):  # noqa: N818
@@ -51,8 +51,8 @@ class JobLogReader:
         self._jobs = data_dir / "jobs"
         #: Contains one directory for each SSH host that this node manages.
         self._hosts = data_dir / "hosts"
-        #: The disk usage of finished jobs in bytes, by the name and modification time of the job directory.
-        self._disk_usage_cache: dict[tuple[str, float], int] = {}
+        #: The disk usage of finished jobs, by the name and modification time of the job directory.
+        self._disk_usage_cache: dict[tuple[str, float], DiskUsage] = {}
 
     def find_job_directory(self, job: str) -> Path:
         """Return the job's latest directory, by fencing token and then restart number. Raises JobLogsNotFound."""
@@ -115,8 +115,9 @@ class JobLogReader:
             await asyncio.sleep(poll_s)
 
     def delete_old_job_directories(self, keep: Collection[Path], max_age_s: float, max_bytes: int) -> list[Path]:
-        """Delete expired job directories, then the oldest remaining ones until their disk usage fits in `max_bytes`.
+        """Delete expired job directories, and then more until the disk usage of the others fits in `max_bytes`.
 
+        Scratch files that a crash or an earlier release has left go first, then oversized logs, then the oldest logs.
         Return the deleted directories. `keep` lists the directories of active jobs. This call blocks.
         """
         if not self._jobs.is_dir():
@@ -127,33 +128,41 @@ class JobLogReader:
             for entry in self._jobs.iterdir()
             if entry.name not in active_names and entry.is_dir() and not entry.is_symlink()
         ]
-        candidates = []
-        for entry, size in self._measure_finished_directories(finished_directories).items():
-            exit_file = entry / "exit.json"
-            mtime = (exit_file if exit_file.exists() else entry).stat().st_mtime
-            candidates.append((mtime, entry, size))
-        candidates.sort(key=lambda item: item[0])
-        total, now, deleted = sum(size for _, _, size in candidates), time.time(), []
-        for mtime, entry, size in candidates:
-            if now - mtime > max_age_s or total > max_bytes:
-                remove_tree(entry)
-                deleted.append(entry)
-                total -= size
+        usages = self._measure_finished_directories(finished_directories)
+        now_s = time.time()
+        ages_s = {directory: now_s - _read_end_time_s(directory) for directory in usages}
+        oldest_first = sorted(usages, key=lambda directory: -ages_s[directory])
+        deleted = [directory for directory in oldest_first if ages_s[directory] > max_age_s]
+        remaining = oldest_first[len(deleted) :]
+        log_bytes = sum(usages[directory].log_bytes for directory in remaining)
+        if log_bytes + sum(usages[directory].scratch_bytes for directory in remaining) > max_bytes:
+            for directory in remaining:
+                # A recent directory can belong to a job that has started since `keep` was listed.
+                if usages[directory].scratch_bytes and ages_s[directory] > RECENT_CHANGE_S:
+                    delete_scratch_files(directory)
+        remaining.sort(key=lambda directory: usages[directory].log_bytes <= OVERSIZED_SHARE * max_bytes)
+        for directory in remaining:
+            if log_bytes <= max_bytes:
+                break
+            deleted.append(directory)
+            log_bytes -= usages[directory].log_bytes
+        for directory in deleted:
+            remove_tree(directory)
         return deleted
 
-    def _measure_finished_directories(self, directories: Collection[Path]) -> dict[Path, int]:
-        """Return the disk usage of each directory in bytes, and keep only these directories in the cache."""
+    def _measure_finished_directories(self, directories: Collection[Path]) -> dict[Path, DiskUsage]:
+        """Return the disk usage of each directory, and keep only these directories in the cache."""
         usage_by_directory = {}
         new_cache = {}
         for directory in directories:
             modified_at_s = directory.stat().st_mtime
             cache_key = (directory.name, modified_at_s)
-            usage_bytes = self._disk_usage_cache.get(cache_key)
-            if usage_bytes is None:
-                usage_bytes = _measure_disk_usage(directory)
+            usage = self._disk_usage_cache.get(cache_key)
+            if usage is None:
+                usage = measure_disk_usage(directory)
             if time.time() - modified_at_s > RECENT_CHANGE_S:
-                new_cache[cache_key] = usage_bytes
-            usage_by_directory[directory] = usage_bytes
+                new_cache[cache_key] = usage
+            usage_by_directory[directory] = usage
         self._disk_usage_cache = new_cache
         return usage_by_directory
 
@@ -244,12 +253,6 @@ def _read_line_blocks(folder: Path, stream: Stream) -> Iterator[bytes]:
         yield from _read_chunks(log, log.start)
 
 
-def _measure_disk_usage(folder: Path) -> int:
-    """Return the bytes in the disk blocks of a directory tree. Most files of a job are much smaller than a block."""
-    block_count = 0
-    for root, _, files in os.walk(folder):
-        directory = Path(root)
-        for path in (directory, *(directory / name for name in files)):
-            with suppress(OSError):
-                block_count += path.lstat().st_blocks
-    return block_count * STAT_BLOCK_BYTES
+def _read_end_time_s(job_dir: Path) -> float:
+    exit_file = job_dir / "exit.json"
+    return (exit_file if exit_file.exists() else job_dir).stat().st_mtime

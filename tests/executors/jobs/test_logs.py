@@ -116,7 +116,7 @@ def test_the_limit_counts_disk_blocks_instead_of_file_sizes(tmp_path: Path) -> N
     reader = JobLogReader(tmp_path)
     assert reader.delete_old_job_directories([], 500, LIMIT_BYTES) == []
     for number in range(100):
-        (directory / f"small-{number}").write_text("x" * 300)
+        (directory / f"stderr.{number}.log").write_text("x" * 300)
     (directory / "stdout.log").unlink()
     assert reader.delete_old_job_directories([], 500, max_bytes=40_000) == [directory]
 
