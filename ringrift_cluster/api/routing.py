@@ -223,6 +223,9 @@ class ApiRoute(APIRoute):
         arguments: dict[str, Any] = {**scope["path_params"]}
         if self.query is not None:
             arguments["query"] = decode_query_string(scope["query_string"], self.query)
+        elif self._body is not None and scope["query_string"]:
+            # Otherwise, a write with a parameter such as `dry_run` in its URL would take effect.
+            raise Problem(Code.INVALID, "invalid query: this request takes no query; send its fields in the body")
         if self._body is not None:
             arguments["body"] = await self._body.read(call)
         with reserve_stream_slot(call.services) if self.streams else nullcontext():

@@ -74,6 +74,10 @@ async def create_abtest(call: CurrentCall, body: Body[NewAbTest]) -> AbTest:
 
     Repeating the same request has no effect.
     """
+    if body.fixed and body.elo != DEFAULT_ELO:
+        raise Problem(
+            Code.INVALID, "`fixed` cannot be combined with `elo`, which ends a test early; remove one of them"
+        )
     player_names = (body.model_a, body.model_b)
     plan_format = Format.FIXED if body.fixed else Format.SEQUENTIAL
     test_options = {"elo": body.elo, "error_milli": round(1_000 * (1 - body.confidence_threshold))}

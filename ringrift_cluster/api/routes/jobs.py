@@ -108,6 +108,10 @@ async def get_job_log(call: CurrentCall, job_id: str, query: Query[JobLogQuery])
     """
     if query.follow + query.whole + bool(query.search) > 1:
         raise Problem(Code.INVALID, "`follow`, `search` and `whole` cannot be combined; set only one of them")
+    if query.tail != JobLogQuery().tail and (query.follow or query.whole):
+        raise Problem(Code.INVALID, "`tail` cannot be combined with `follow` or `whole`, which return the whole log")
+    if query.offset and not query.follow:
+        raise Problem(Code.INVALID, "`offset` applies only with `follow`; add `follow`, or remove `offset`")
     try:
         await asyncio.to_thread(call.services.files.logs.find_job_directory, job_id)
     except JobLogsNotFound:

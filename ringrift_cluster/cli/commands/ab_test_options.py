@@ -13,6 +13,7 @@ from ringrift_cluster.cli.commands.conditions import ConditionParams, Referee, p
 from ringrift_cluster.cli.commands.projects.git_players import upload_git_players
 from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.core.exit_codes import EXIT_USAGE, fail
+from ringrift_cluster.cli.core.option_rules import list_given_parameters
 from ringrift_cluster.cli.core.parameters import Option
 from ringrift_cluster.cli.render.output import print_warnings
 from ringrift_cluster.protocol.abtests import DEFAULT_ELO, AbTest, NewAbTest
@@ -36,7 +37,9 @@ class AbTestOptions(AbstractContextManager["AbTestOptions"]):
         int | None,
         Option(help="Maximum number of games. Default for an A/B test: 1000, or 1000000 with --sprt.", min=2),
     ] = None
-    fixed: Annotated[bool, Option("--fixed", help="Play all games, even if the result is clear earlier.")] = False
+    fixed: Annotated[
+        bool, Option("--fixed", help="Play all games, even if the result is clear earlier.", excludes="--elo")
+    ] = False
     elo: Annotated[
         int | None,
         Option(
@@ -47,11 +50,12 @@ class AbTestOptions(AbstractContextManager["AbTestOptions"]):
         str | None,
         Option(
             help="Run a one-sided SPRT of the first player's Elo advantage: ELO0,ELO1, such as 0,2 or -1.75,0.25. "
-            "Append ,ALPHA,BETA to set the two error rates separately."
+            "Append ,ALPHA,BETA to set the two error rates separately.",
+            excludes="--fixed --elo",
         ),
     ] = None
     normalized: Annotated[
-        bool, Option("--normalized", help="Read --sprt as normalized Elo instead of logistic Elo.")
+        bool, Option("--normalized", help="Read --sprt as normalized Elo instead of logistic Elo.", requires="--sprt")
     ] = False
     confidence: Annotated[
         float, Option(help="Required confidence level. The error rates are 1 minus this value.", min=0.501, max=0.999)
@@ -69,9 +73,6 @@ class AbTestOptions(AbstractContextManager["AbTestOptions"]):
 def submit_ab_test(call: CliContext, config: str, player_a: str, player_b: str, options: AbTestOptions) -> AbTest:
     """Upload the code versions that the players need, and start an A/B test."""
     params = parse_condition_params(options.param)
-    if options.sprt is not None and (options.fixed or options.elo is not None):
-        conflict = "--fixed" if options.fixed else "--elo"
-        raise fail(f"--sprt cannot be combined with {conflict}; remove one of them.", EXIT_USAGE)
     bounds = _parse_sprt_option(options.sprt, round(1 - options.confidence, 3), normalized=options.normalized)
     players = upload_git_players(call, config, (player_a, player_b))
     description = options.description
@@ -100,8 +101,6 @@ def submit_ab_test(call: CliContext, config: str, player_a: str, player_b: str, 
 def _parse_sprt_option(text: str | None, error_rate: float, *, normalized: bool) -> SprtBounds | UnsetType:
     """Parse the value of `--sprt`, or exit with a usage error. Brackets, as in `[0, 2]`, are ignored."""
     if text is None:
-        if normalized:
-            raise fail("--normalized requires SPRT bounds; add --sprt ELO0,ELO1.", EXIT_USAGE)
         return UNSET
     expected = "expected ELO0,ELO1 with ELO0 < ELO1, such as 0,2 or -1.75,0.25, optionally followed by ,ALPHA,BETA"
     try:
@@ -110,5 +109,7 @@ def _parse_sprt_option(text: str | None, error_rate: float, *, normalized: bool)
         values = []
     if len(values) not in (2, 4) or values[0] >= values[1]:
         raise fail(f"invalid --sprt {text!r}: {expected}.", EXIT_USAGE)
+    if values[2:] and "--confidence" in list_given_parameters():
+        raise fail(f"--confidence cannot be combined with the error rates in --sprt {text}; remove it.", EXIT_USAGE)
     alpha, beta = values[2:] or (error_rate, error_rate)
     return SprtBounds(values[0], values[1], normalized, alpha, beta)

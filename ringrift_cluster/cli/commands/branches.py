@@ -9,7 +9,7 @@ from typing import Annotated
 import click
 
 from executors.text.plurals import format_amount, format_count
-from ringrift_cluster.cli.core.argument_values import parse_name_value_pair, parse_numeric_argument
+from ringrift_cluster.cli.core.argument_values import parse_name_value_pairs, parse_numeric_argument
 from ringrift_cluster.cli.core.command import Group
 from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.core.exit_codes import EXIT_NOT_FOUND, fail
@@ -91,7 +91,7 @@ def start_experiment_branch(
     ] = 1,
 ) -> None:
     """Fork a config and train it with different settings."""
-    overrides = dict(parse_name_value_pair(text, "the change") for text in changes or ())
+    overrides = parse_name_value_pairs(changes, "the change")
     request = BranchStart(
         parent=config, name=name, changes=overrides, version=version, gpu_hours=gpu_hours or 0, runs=runs
     )
@@ -161,7 +161,7 @@ def start_population_training(
 
     It has not yet beaten a well-chosen fixed setting in a real run. To compare fixed settings, use `branch start`.
     """
-    ranges = dict(parse_name_value_pair(text, "--vary") for text in vary)
+    ranges = parse_name_value_pairs(vary, "--vary")
     request = PopulationStart(parent=config, name=name, size=size, vary=ranges, gpu_hours=gpu_hours)
     result = call.client.population_start(request)
     call.emit(result, lambda _: _format_population_start_message(result, config, name))

@@ -11,8 +11,7 @@ from typing import Annotated
 from msgspec import UNSET, UnsetType
 
 from executors.storage.durable_files import sha256_of
-from ringrift_cluster.cli.core.argument_values import parse_name_value_pair
-from ringrift_cluster.cli.core.exit_codes import EXIT_USAGE, fail
+from ringrift_cluster.cli.core.argument_values import parse_name_value_pairs
 from ringrift_cluster.cli.core.parameters import Option
 from ringrift_cluster.cli.render.output import print_text
 from ringrift_cluster.client import Client
@@ -47,11 +46,7 @@ Referee = Annotated[
 
 def parse_condition_params(texts: Sequence[str] | None) -> dict[str, Scalar] | UnsetType:
     """Parse the values of `--param`, or exit with a usage error."""
-    params: dict[str, Scalar] = {}
-    for text in texts or ():
-        name, value = parse_name_value_pair(text, "--param")
-        if params.setdefault(name, value) != value:
-            raise fail(f"--param {name} has the values {params[name]!r} and {value!r}; remove one of them.", EXIT_USAGE)
+    params: dict[str, Scalar] = {**parse_name_value_pairs(texts, "--param")}
     return params or UNSET
 
 

@@ -12,7 +12,7 @@ import msgspec
 from executors.text.suggestions import known_names_hint
 from ringrift_cluster.cli.commands.pipeline import show_pipeline_status
 from ringrift_cluster.cli.commands.settings import By
-from ringrift_cluster.cli.core.argument_values import parse_name_value_pair
+from ringrift_cluster.cli.core.argument_values import parse_name_value_pairs
 from ringrift_cluster.cli.core.command import Group
 from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.core.default_config import OptionalConfig
@@ -106,13 +106,7 @@ def print_config_value(
 
 def parse_assignments(assignments: Iterable[str]) -> dict[str, str]:
     """Parse NAME=VALUE arguments, or exit with a usage error."""
-    values: dict[str, str] = {}
-    for text in assignments:
-        name, value = parse_name_value_pair(text, "the parameter")
-        if name in values:
-            raise fail(f"{name} is given twice; specify it once.", EXIT_USAGE)
-        values[name] = value
-    return values
+    return parse_name_value_pairs(assignments, "the parameter")
 
 
 @app.command("set")

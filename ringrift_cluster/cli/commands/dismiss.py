@@ -21,9 +21,11 @@ CONDITION_KINDS = ("failed_tests", "nodes_failing_tests", "jobs_not_starting", "
 def dismiss_failures(
     call: CliContext,
     target: Annotated[str, Argument(help="A failed job, its work item, or a config.", names="item")] = "",
-    config: Annotated[str, Option(help="Dismiss the failures of this config.", names="config")] = "",
+    config: Annotated[str, Option(help="Dismiss the failures of this config.", names="config", excludes="TARGET")] = "",
     work_type: Annotated[str, Option("--type", help="Dismiss only this stage or work type, such as training.")] = "",
-    everything: Annotated[bool, Option("--all", help="Dismiss all failures.")] = False,
+    everything: Annotated[
+        bool, Option("--all", help="Dismiss all failures.", excludes="TARGET --config --type")
+    ] = False,
     reason: Reason = "",
 ) -> None:
     """Dismiss the alert about failed work.
@@ -31,8 +33,6 @@ def dismiss_failures(
     The work items stay failed, and a new failure raises the alert again. Alerts about conditions, such as a candidate
     without a verdict, remain until the condition ends.
     """
-    if bool(target) + bool(config) + everything > 1 or (everything and work_type):
-        raise fail("name only one of a job, a config and --all; --type applies to a config or alone.", EXIT_USAGE)
     if not (target or config or work_type or everything):
         raise fail("name a failed job or a config, or add --all; `ringrift-node status` lists the alerts.", EXIT_USAGE)
     client = call.client

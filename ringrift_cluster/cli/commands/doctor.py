@@ -14,11 +14,13 @@ from click.exceptions import Exit
 
 from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.core.exit_codes import EXIT_INTERRUPTED, EXIT_USAGE, fail
+from ringrift_cluster.cli.core.option_rules import list_given_parameters
 from ringrift_cluster.cli.core.parameters import Argument, Option
 from ringrift_cluster.cli.render.output import get_output_width, print_text
 from ringrift_cluster.cli.render.styles import join_styled, style_state
 from ringrift_cluster.cli.render.table import wrap_text
-from ringrift_cluster.protocol.doctor import CheckStatus, DoctorReport
+from ringrift_cluster.client import ClientError
+from ringrift_cluster.protocol.doctor import CheckStatus, DoctorCheck, DoctorReport
 
 #: Not 1, which means that the cluster refused the request.
 EXIT_CHECK_FAILED = 6
@@ -27,7 +29,14 @@ EXIT_NOT_TESTED = 7
 
 def run_diagnostic_checks(
     call: CliContext,
-    node: Annotated[str | None, Argument(help="A node or SSH host. Default: this machine.", names="node")] = None,
+    node: Annotated[
+        str | None,
+        Argument(
+            help="A node or SSH host. Default: this machine.",
+            names="node",
+            excludes="--config-file --data-dir --cluster --python --gpus --test-gpus",
+        ),
+    ] = None,
     config: Annotated[
         Path | None, Option("--config-file", help="Node configuration file, as for `serve` (local check only).")
     ] = None,
@@ -41,22 +50,20 @@ def run_diagnostic_checks(
             "--test-gpus",
             help="Instead of the checks, run self-play, training and evaluation on each GPU of this machine, compare "
             "the results with the CPU's, and print a report for a bug. Takes a few minutes.",
+            excludes="--data-dir --cluster --python",
         ),
     ] = False,
 ) -> None:
     """Diagnose this machine or a node, and suggest fixes.
 
     Checks the interpreter, job startup, GPUs, disk, clock and connections to the voters. Without NODE, the checks run
-    in this process, no node needs to be running, and the cluster that `fleet create` has saved is checked too.
+    in this process, no node needs to be running, and the cluster that --api names, or that `fleet create` has saved, is
+    checked too.
 
     The exit code is 0 if no check failed (there may be warnings), and 6 otherwise. With --test-gpus, it is 7 if nothing
     failed but a GPU could not be tested, or there is none.
     """
     if test_gpus:
-        if node is not None:
-            raise fail(f"--test-gpus tests this machine; omit NODE, and run the command on {node}.", EXIT_USAGE)
-        if any(option is not None for option in (data_dir, cluster, python)):
-            raise fail("--data-dir, --cluster and --python do not apply to --test-gpus; omit them.", EXIT_USAGE)
         _test_local_gpus(call, config, gpus)
         return
     if node is None:
@@ -66,16 +73,23 @@ def run_diagnostic_checks(
 
             checks = [*report.checks, check_saved_cluster(call, saved_cluster)]
             report = DoctorReport.from_checks(report.node_id, checks)
-    elif any(option is not None for option in (config, data_dir, cluster, python, gpus)):
-        raise fail(
-            "--config-file, --data-dir, --cluster, --python and --gpus apply to this machine; omit them or NODE.",
-            EXIT_USAGE,
-        )
+        elif list_given_parameters() & {"--api", "--token-file"}:
+            report = DoctorReport.from_checks(report.node_id, [*report.checks, _check_named_cluster(call)])
     else:
         report = call.client.doctor(node)
     call.emit(report, _format_doctor_report)
     if not report.healthy:
         raise Exit(EXIT_CHECK_FAILED)
+
+
+def _check_named_cluster(call: CliContext) -> DoctorCheck:
+    with call.connect(retry_s=0) as client:
+        try:
+            client.status()
+        except ClientError as error:
+            fix = "start the node, or correct --api and the token"
+            return DoctorCheck("cluster", CheckStatus.FAILED, call.describe_client_error(error), fix)
+        return DoctorCheck("cluster", CheckStatus.OK, f"{client.session.current_url} responds")
 
 
 def _test_local_gpus(call: CliContext, file: Path | None, gpus: str | None) -> None:

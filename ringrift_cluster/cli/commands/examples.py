@@ -28,7 +28,8 @@ PURPOSES = {
 
 
 def list_or_print_example_files(
-    name: Annotated[str, Argument(help="The file to print. Omit it to list all files.")] = "", as_json: Json = False
+    name: Annotated[str, Argument(help="The file to print. Omit it to list all files.", excludes="--json")] = "",
+    as_json: Json = False,
 ) -> None:
     """Print example configuration and monitoring files.
 

@@ -37,7 +37,7 @@ def list_game_files(
     call: CliContext,
     config: OfConfig = "",
     limit: Limit = 100,
-    after: Annotated[str, Option(help="Continue after the file with this digest.")] = "",
+    after: Annotated[str, Option(help="Continue after the file with this digest.", requires="--config")] = "",
     records: Annotated[
         bool | None,
         Option(
@@ -53,8 +53,6 @@ def list_game_files(
     if config:
         page = call.client.games(config, limit=limit, after=after, kind=kind)
         note = f"more files are available; continue with --after {page.next}" if page.next else ""
-    elif after:
-        raise fail("--after continues the list of one config; add --config.", EXIT_USAGE)
     else:
         page, note = _fetch_newest_files_of_all_configs(call.client, limit, kind)
     cells: Cells = {"digest": lambda row: row.file[:12]}
@@ -77,7 +75,9 @@ def show_game(
     call: CliContext,
     config: OptionalConfig = "",
     game: Annotated[int, Argument(help="Game number, counting back from the newest game, which is 1.")] = 1,
-    move: Annotated[int, Option(help="Show the position before this move. Default: the final position.", min=0)] = 0,
+    move: Annotated[
+        int, Option(help="Show the position before this move. Default: the final position.", min=0, excludes="--json")
+    ] = 0,
 ) -> None:
     """Show a recorded game. With --json, the output contains all of its positions."""
     if game < 1:

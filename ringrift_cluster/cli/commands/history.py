@@ -31,7 +31,9 @@ def show_metric_history(
         list[str] | None, Argument(help="Series names, such as 'elo/*' or 'node/gpu-1/*'. Default: the main series.")
     ] = None,
     hours: Annotated[float, Option(help="Number of past hours to include.", min=0.1, max=168)] = 24,
-    day: Annotated[str, Option(help="Show one day instead: today, yesterday, or a date such as 2026-01-31.")] = "",
+    day: Annotated[
+        str, Option(help="Show one day instead: today, yesterday, or a date such as 2026-01-31.", excludes="--hours")
+    ] = "",
 ) -> None:
     """Show metrics for recent hours or a day of the past week.
 

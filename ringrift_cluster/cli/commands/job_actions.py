@@ -26,7 +26,10 @@ from statemachine.schema.work import COMMAND_WORK_TYPE, Work
 
 JobOrItem = Annotated[str, Argument(help="A job or a work item, or a unique prefix of a job.", names="item", ids="job")]
 JobsOrItems = Annotated[
-    list[str] | None, Argument(help="Jobs or work items, or unique prefixes of jobs.", names="item")
+    list[str] | None,
+    Argument(
+        help="Jobs or work items, or unique prefixes of jobs.", names="item", excludes="--status --config --type --all"
+    ),
 ]
 ConfigFilter = Annotated[str, Option(help="Select the items of this config.", names="config")]
 TypeFilter = Annotated[str, Option("--type", help="Select the items of this work type, such as training.")]
@@ -104,7 +107,7 @@ def retry_job(
 
 
 def _require_ids_or_filters(job_ids: list[str] | None, *, has_filter: bool) -> None:
-    if bool(job_ids) == has_filter:
+    if not (job_ids or has_filter):
         raise fail("specify either job IDs or filters (--status, --config, --type or --all).", EXIT_USAGE)
 
 

@@ -160,7 +160,10 @@ def print_job_log(
     call: CliContext,
     job_id: Annotated[str, Argument(help="A job, or a work item for its latest job.", names="item", ids="item")],
     follow: Annotated[
-        bool, Option("--follow", "-f", help="Print the complete log, then stream new output as it is written.")
+        bool,
+        Option(
+            "--follow", "-f", help="Print the complete log, then stream new output as it is written.", excludes="--tail"
+        ),
     ] = False,
     tail: Annotated[int, Option(help="Number of lines to print from the end of the log.", min=0, max=100_000)] = 200,
     stream: Annotated[str, Option(help="Print only this stream: stdout, stderr or shim.")] = "",

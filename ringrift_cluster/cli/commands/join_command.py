@@ -47,10 +47,20 @@ def print_join_command(
     extra: Annotated[str, Option(help="Package extras to install, such as workloads (torch) or s3.")] = "",
     name: Annotated[str, Option(help="Name of the join token. Default: a generated name.")] = "",
     env: Annotated[
-        bool, Option("--env", help="Print only the variables, for an image that contains the node.")
+        bool,
+        Option(
+            "--env",
+            help="Print only the variables, for an image that contains the node.",
+            excludes="--extra --start-command --json",
+        ),
     ] = False,
     start_command: Annotated[
-        bool, Option("--start-command", help="Print a container's variables, and then a command that needs no shell.")
+        bool,
+        Option(
+            "--start-command",
+            help="Print a container's variables, and then a command that needs no shell.",
+            excludes="--json",
+        ),
     ] = False,
 ) -> None:
     """Print a command that joins a container or VM to the cluster.
@@ -64,10 +74,8 @@ def print_join_command(
     lifetime_s = parse_duration_seconds(expires, "--expires")
     if not 1 <= lifetime_s <= MAX_LIFETIME_S:
         raise fail(f"--expires {expires} is out of range; use a duration from 1s to 365d.", EXIT_USAGE)
-    if extra and (env or not re.fullmatch(r"[\w-]+(,[\w-]+)*", extra)):
-        raise fail(f"invalid --extra {extra!r}; use a list such as workloads,s3, and do not use --env.", EXIT_USAGE)
-    if env and start_command:
-        raise fail("--env cannot be combined with --start-command, which prints the variables too.", EXIT_USAGE)
+    if extra and not re.fullmatch(r"[\w-]+(,[\w-]+)*", extra):
+        raise fail(f"invalid --extra {extra!r}; use a list such as workloads,s3.", EXIT_USAGE)
     try:
         label_list = load_node_settings({"labels": labels}).labels
     except SettingsError as error:

@@ -67,12 +67,18 @@ def show_training_losses(
     tensorboard: Annotated[
         Path | None, Option(help="Export the losses to this directory, for `tensorboard --logdir DIRECTORY`.")
     ] = None,
-    as_csv: Annotated[bool, Option("--csv", help="Print the loss curves as CSV, one row per point.")] = False,
-    out: Annotated[str, Option(help="Write the CSV to this file, or to CONFIG-losses.csv in this directory.")] = "",
+    as_csv: Annotated[
+        bool, Option("--csv", help="Print the loss curves as CSV, one row per point.", excludes="--json --tensorboard")
+    ] = False,
+    out: Annotated[
+        str,
+        Option(
+            help="Write the CSV to this file, or to CONFIG-losses.csv in this directory.",
+            excludes="--json --tensorboard",
+        ),
+    ] = "",
 ) -> None:
     """Show the first and last losses of each training run. Runs in progress are included."""
-    if (as_csv or out) and (call.as_json or tensorboard):
-        raise fail("--csv and --out cannot be combined with --json or --tensorboard.", EXIT_USAGE)
     config = choose_config(call.client, config)
     jobs = _fetch_latest_training_jobs(call.client, config, last)
     if not jobs:

@@ -71,16 +71,20 @@ def _format_score(match: Match) -> Quantity:
 def void_match_results(
     call: CliContext,
     match: Annotated[str, Argument(help="The match ID, from `matches -o wide`.", names="match")] = "",
-    node: Annotated[str, Option(help="Void all matches that this node reported, instead of a single match.")] = "",
-    since: Annotated[str, Option(help="With --node, void only matches newer than this age: 90s, 30m, 12h or 7d.")] = "",
+    node: Annotated[
+        str, Option(help="Void all matches that this node reported, instead of a single match.", excludes="MATCH")
+    ] = "",
+    since: Annotated[
+        str, Option(help="With --node, void only matches newer than this age: 90s, 30m, 12h or 7d.", requires="--node")
+    ] = "",
     reason: Reason = DEFAULT_REASON,
 ) -> None:
     """Exclude a match, or a node's matches, from the ratings.
 
     The verdicts of the affected A/B tests and gating tests are checked again. Voiding a match again has no effect.
     """
-    if bool(match) == bool(node) or (since and not node):
-        raise fail("specify either a match ID or --node; --since requires --node.", EXIT_USAGE)
+    if not (match or node):
+        raise fail("specify either a match ID or --node.", EXIT_USAGE)
     if match:
         response = call.client.void_match(match, reason)
         message = f"match {match} is excluded from the ratings"

@@ -128,7 +128,9 @@ def drain_node(
             help="Stop jobs that are still running after this time, such as 90s, 10m or 2h. Default: let them finish."
         ),
     ] = "0",
-    stop_jobs: Annotated[bool, Option("--stop-jobs", help="Stop the node's jobs immediately.")] = False,
+    stop_jobs: Annotated[
+        bool, Option("--stop-jobs", help="Stop the node's jobs immediately.", excludes="--deadline")
+    ] = False,
     monitor: Annotated[
         bool, Option("--monitor", help="Wait until the node's jobs have finished and its files are copied.")
     ] = False,

@@ -10,6 +10,7 @@ from ringrift_cluster.cli.commands.settings import By
 from ringrift_cluster.cli.core.clock import fetch_clock
 from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.core.exit_codes import EXIT_USAGE, fail
+from ringrift_cluster.cli.core.option_rules import list_given_parameters
 from ringrift_cluster.cli.core.parameters import Argument, Option
 from ringrift_cluster.cli.core.shared_options import Config, PauseAfter, PauseAfterGenerations, Reason
 from ringrift_cluster.cli.render.configs import (
@@ -94,7 +95,9 @@ def pause_config_or_cluster(
         pause_config(call, config, reason, after_generations, after, after_cost, by)
         return
     _reject_limits_without_config(collect_limits(after_generations, after, after_cost))
-    call.emit(call.client.pause(True, reason), make_outcome_renderer("the cluster is paused"))
+    call.emit(
+        call.client.pause(True, _add_author_to_reason(reason, by)), make_outcome_renderer("the cluster is paused")
+    )
 
 
 def resume_config_or_cluster(
@@ -113,7 +116,12 @@ def resume_config_or_cluster(
         resume_config(call, config, pause_after_generations, pause_after, pause_after_cost, by)
         return
     _reject_limits_without_config(collect_limits(pause_after_generations, pause_after, pause_after_cost))
-    call.emit(call.client.pause(False), lambda _: _format_cluster_resumption(call))
+    call.emit(call.client.pause(False, _add_author_to_reason("", by)), lambda _: _format_cluster_resumption(call))
+
+
+def _add_author_to_reason(reason: str, author: str) -> str:
+    """The pause of a cluster has no field for its author, so the reason records an explicit --by."""
+    return f"{reason} (by {author})".lstrip() if "--by" in list_given_parameters() else reason
 
 
 def _reject_limits_without_config(limits: dict[str, str]) -> None:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import math
 import sys
 from collections.abc import Iterator
-from dataclasses import fields
 from typing import Annotated
 
 from click.exceptions import Exit
@@ -59,13 +58,9 @@ EXIT_CODES = {
 EXIT_TIMEOUT = 124
 #: The limits of one request of `tests wait`, and of its retries. They bound how late a timeout is noticed.
 WAIT_REQUEST_S, WAIT_RETRY_S = 5.0, 3.0
-#: The fields of `AbTestOptions` that also apply to a gating test.
-GATING_OPTIONS = ("games", "test_id")
 
 TestName = Annotated[str, Argument(help="The name or ID of the test.", metavar="TEST", names="test", ids="test")]
-Timeout = Annotated[
-    str | None, Option(help="Stop waiting after this duration, such as 90s or 2h. The test continues. Default: never.")
-]
+TIMEOUT_HELP = "Stop waiting after this duration, such as 90s or 2h. The test continues. Default: never."
 
 
 @app.command("list")
@@ -140,13 +135,23 @@ def start_test(
         str, Option(help="The config. Default: the only one that has these models.", names="config")
     ] = "",
     gating: Annotated[
-        bool, Option("--gating", help="Start a gating test, which can promote PLAYER. Default: the newest candidate.")
+        bool,
+        Option(
+            "--gating",
+            help="Start a gating test, which can promote PLAYER. Default: the newest candidate.",
+            excludes="--fixed --elo --sprt --normalized --confidence --description --param --referee --priority",
+        ),
     ] = False,
     mode: Annotated[
-        Thoroughness | None, Option(help="Length of a gating test: 40, 50 or 100 games. Default: standard.")
+        Thoroughness | None,
+        Option(
+            help="Length of a gating test: 40, 50 or 100 games. Default: standard.",
+            requires="--gating",
+            excludes="--games",
+        ),
     ] = None,
     wait: Annotated[bool, Option("--wait", help="Wait for the verdict, with the exit codes of `tests wait`.")] = False,
-    timeout: Timeout = None,
+    timeout: Annotated[str | None, Option(help=TIMEOUT_HELP, requires="--wait")] = None,
 ) -> None:
     """Start an A/B test of two players, or a gating test.
 
@@ -154,9 +159,6 @@ def start_test(
     opponent is the champion and the test has at least `gate.floor_games` games. A test keeps the parameters, the book
     and the referee with which it starts.
     """
-    _validate_start_options(options, gating=gating, has_mode=mode is not None)
-    if timeout is not None and not wait:
-        raise fail("--timeout limits the time of --wait; add --wait.", EXIT_USAGE)
     timeout_s = _parse_timeout_seconds(timeout)
     config, names = _split_config_from_players(call.client, config, players or [], needs_player=not gating)
     player, opponent, *_ = *names, None, None
@@ -177,16 +179,6 @@ def start_test(
         _wait_for_verdict(call, test, timeout_s)
     else:
         call.emit(test, _format_start_result)
-
-
-def _validate_start_options(options: AbTestOptions, *, gating: bool, has_mode: bool) -> None:
-    if has_mode and not gating:
-        raise fail("--mode applies only to a gating test; add --gating, or limit the test with --games.", EXIT_USAGE)
-    if not gating:
-        return
-    for field in fields(options):
-        if field.name not in GATING_OPTIONS and getattr(options, field.name) != field.default:
-            raise fail(f"--{field.name} applies only to an A/B test; remove it or --gating.", EXIT_USAGE)
 
 
 def _split_config_from_players(
@@ -212,7 +204,9 @@ def _format_start_result(test: PlayerTest) -> Iterator[Printable]:
 
 
 @app.command("wait")
-def wait_for_test(call: CliContext, test: TestName, timeout: Timeout = None) -> None:
+def wait_for_test(
+    call: CliContext, test: TestName, timeout: Annotated[str | None, Option(help=TIMEOUT_HELP)] = None
+) -> None:
     """Wait for the verdict of a test.
 
     The wait continues through a failover or an outage. The exit code is 0 if the first player passed, 10 if it failed,

@@ -19,7 +19,7 @@ from msgspec.structs import replace
 from executors.text.units import format_readable_duration
 from ringrift_cluster.cli.commands.run_output import CommandOutput
 from ringrift_cluster.cli.commands.work import list_needed_sizes, parse_resource_needs
-from ringrift_cluster.cli.core.argument_values import parse_name_value_pair
+from ringrift_cluster.cli.core.argument_values import parse_name_value_pairs
 from ringrift_cluster.cli.core.command import Command
 from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.core.durations import parse_duration_seconds
@@ -85,7 +85,7 @@ def run_command(
         argv=tuple(command),
         work_id=work_id or f"run-{secrets.token_hex(5)}",
         project=project,
-        env=dict(parse_name_value_pair(text, "--env") for text in env or ()),
+        env=parse_name_value_pairs(env, "--env"),
         needs=_combine_requirements(needs, node, gpus),
         timeout_seconds=parse_duration_seconds(timeout, "--timeout"),
         priority=_choose_requested_priority(priority),

@@ -59,6 +59,9 @@ OPTION_GROUPS = {
 class ServeCommand(Command):
     """A command whose help lists the options under the headings of `OPTION_GROUPS`."""
 
+    # Generated start scripts end with the options of their user, which must replace those of the script.
+    is_last_value_kept = True
+
     def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         records = {param.name: record for param in self.get_params(ctx) if (record := param.get_help_record(ctx))}
         for heading, names in OPTION_GROUPS.items():

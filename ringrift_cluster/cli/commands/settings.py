@@ -9,7 +9,7 @@ from typing import Annotated, Any
 import msgspec
 
 from executors.text import files as text_files
-from ringrift_cluster.cli.core.argument_values import parse_name_value_pair, read_text_argument
+from ringrift_cluster.cli.core.argument_values import parse_name_value_pairs, read_text_argument
 from ringrift_cluster.cli.core.command import Group
 from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.core.exit_codes import EXIT_USAGE, fail
@@ -138,11 +138,10 @@ def change_setting_fields(
     current = _fetch_current_setting(call.client, setting_storage_key(name))
     value = msgspec.json.decode(bytes(current.value))
     assignments: dict[str, str] = {}
-    for text in fields:
-        path, new_value = parse_name_value_pair(text, "the field")
+    for path, written_value in parse_name_value_pairs(fields, "the field").items():
         # The node respells the parameters of a config, but not the defaults of a template.
         new_value = setting_fields.normalize_job_parameter(
-            value, path, new_value, partial(_read_job_template, call.client)
+            value, path, written_value, partial(_read_job_template, call.client)
         )
         assignments[path] = new_value
         if current.name.startswith("machine/") and path in PRICE_FIELDS:

@@ -28,9 +28,13 @@ state_app = Group(help="Inspect the replicated cluster state.")
 def dump_cluster_state(
     call: CliContext,
     name: Annotated[str, Option("--table", help=f"Print only this table, one row per line: {', '.join(TABLES)}.")] = "",
-    data_dir: Annotated[Path | None, Option(help="Read a stopped node's files instead of querying a node.")] = None,
+    data_dir: Annotated[
+        Path | None,
+        Option(help="Read a stopped node's files instead of querying a node.", excludes="--api --token-file"),
+    ] = None,
     index: Annotated[
-        int | None, Option(help="Print the state at this Raft log index. Requires --data-dir.", min=0)
+        int | None,
+        Option(help="Print the state at this Raft log index. Requires --data-dir.", min=0, requires="--data-dir"),
     ] = None,
 ) -> None:
     """Print the replicated cluster state.
@@ -39,8 +43,6 @@ def dump_cluster_state(
     """
     if name and name not in TABLES:
         raise fail(f"unknown table {name!r}; expected one of {', '.join(TABLES)}.", EXIT_USAGE)
-    if index is not None and data_dir is None:
-        raise fail("--index requires --data-dir.", EXIT_USAGE)
     if data_dir is not None:
         state_dump = read_state_from_disk(data_dir, index, name)
     else:

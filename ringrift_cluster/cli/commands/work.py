@@ -5,16 +5,16 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable
 from pathlib import Path
-from typing import Annotated, Any
+from typing import Annotated
 
 import msgspec
 from click.exceptions import Exit
 
-from executors.text import files as text_files
 from executors.text import units
 from ringrift_cluster.cli.commands.downloads import download_work_outputs
 from ringrift_cluster.cli.commands.work_details import format_work_item_details
-from ringrift_cluster.cli.core.argument_values import parse_name_value_pair, read_text_argument
+from ringrift_cluster.cli.commands.work_files import read_work_items
+from ringrift_cluster.cli.core.argument_values import parse_name_value_pair, parse_name_value_pairs
 from ringrift_cluster.cli.core.checks import ForceConfig, refuse_mistyped_configs
 from ringrift_cluster.cli.core.clock import fetch_clock
 from ringrift_cluster.cli.core.command import Group
@@ -31,24 +31,10 @@ from ringrift_cluster.cli.render.table import WIDE_MARK, Cells, Printable
 from ringrift_cluster.cli.render.unit_values import format_unit_values, warn_about_unit_values
 from ringrift_cluster.client import Client
 from ringrift_cluster.compat import cli_names
-from ringrift_cluster.protocol.decoding import (
-    coerce_values_to_type,
-    describe_error,
-    drop_nulls_and_convert_whole_floats,
-)
+from ringrift_cluster.protocol.decoding import describe_error
 from ringrift_cluster.protocol.unit_values import list_unit_values
 from ringrift_cluster.protocol.unit_warnings import Dimension, UnitValue
-from ringrift_cluster.protocol.work import (
-    Added,
-    AddedItems,
-    NewInput,
-    NewItems,
-    NewWork,
-    WorkFilter,
-    choose_work_document_type,
-    fill_in_spec_defaults,
-    parse_units_in_work_items,
-)
+from ringrift_cluster.protocol.work import Added, AddedItems, NewInput, NewWork, WorkFilter, fill_in_spec_defaults
 from statemachine.schema.work import WorkStatus
 from statemachine.types import HEX, Needs
 
@@ -59,7 +45,10 @@ app.command("get")(download_work_outputs)
 @app.command("add")
 def add_work_items(
     call: CliContext,
-    work_type: Annotated[str | None, Argument(help="selfplay, training, evaluation, or a custom work type.")] = None,
+    work_type: Annotated[
+        str | None,
+        Argument(help="selfplay, training, evaluation, or a custom work type. Default: the name of the template."),
+    ] = None,
     config: Annotated[str, Option(help="The config, such as connect-four.", names="config")] = "",
     template: Annotated[
         str, Option(help="Job template to run: the NAME of a template/NAME setting.", names="template")
@@ -85,40 +74,42 @@ def add_work_items(
     work_id: Annotated[
         str | None, Option("--id", help="Work item ID. Adding an item again with the same ID has no effect.")
     ] = None,
-    count: Annotated[int, Option(help="Number of identical items to queue.", min=1, max=1000)] = 1,
+    count: Annotated[int, Option(help="Number of copies of each item to queue.", min=1, max=1000)] = 1,
     file: Annotated[
         str | None, Option(help="Read items from a JSON array or JSON Lines: @FILE, or - for stdin.")
     ] = None,
     force: ForceConfig = False,
 ) -> None:
-    """Queue one or more work items."""
-    if (file is None) == (work_type is None):
-        raise fail("work add requires either a work type or --file, but not both.", EXIT_USAGE)
-    if file is not None:
-        items = _read_work_items(file)
-        warn_about_unit_values(duration for item in items for duration in _list_item_durations(item))
+    """Queue one or more work items.
+
+    With --file, the other options define a base item, and each entry of the file overrides it. Parameters, requirements
+    and inputs are overridden by name, and dependencies are added. --id ID names the entries ID-1, ID-2 and so on.
+    """
+    if not (work_type or template or file is not None):
+        raise fail("work add requires a work type, --template or --file.", EXIT_USAGE)
+    input_sources = parse_name_value_pairs(input_, "--input")
+    base_item = NewWork(
+        work_type=work_type or "",
+        work_id=work_id,
+        config=config,
+        template=template,
+        params={**parse_name_value_pairs(param, "--param")},
+        needs=parse_resource_needs(needs),
+        depends_on=tuple(dependency for text in depends_on or () for dependency in text.split(",")),
+        priority=priority,
+    )
+    if file is None:
+        items = [msgspec.structs.replace(base_item, work_type=work_type or template)]
     else:
-        base_item = NewWork(
-            work_type=work_type or "",
-            work_id=work_id,
-            config=config,
-            template=template,
-            params=dict(parse_name_value_pair(text, "--param") for text in param or ()),
-            needs=parse_resource_needs(needs),
-            depends_on=tuple(dependency for text in depends_on or () for dependency in text.split(",")),
-            priority=priority,
-        )
-        if needs:
-            _warn_about_replaced_needs(call.client, base_item, needs)
-        items = (
-            [base_item]
-            if count == 1
-            else [_append_number_to_work_id(base_item, number) for number in range(1, count + 1)]
-        )
+        items = read_work_items(file, base_item)
+        warn_about_unit_values(duration for item in items for duration in _list_item_durations(item))
+    if needs:
+        _warn_about_replaced_needs(call.client, items[0], needs)
     refuse_mistyped_configs(call.client, (item.config for item in items if isinstance(item.config, str)), force=force)
-    if input_:
-        inputs = tuple(_parse_and_upload_work_input(text, config, call.client) for text in input_)
-        items = [msgspec.structs.replace(item, inputs=(*item.inputs, *inputs)) for item in items]
+    inputs = [_resolve_work_input(name, source, config, call.client) for name, source in input_sources.items()]
+    items = [_add_missing_inputs(item, inputs) for item in items]
+    if count > 1:
+        items = [_append_number_to_work_id(item, number) for item in items for number in range(1, count + 1)]
     stored_lines = format_unit_values(value for item in items for value in _list_item_unit_values(item))
     if len(items) == 1:
         call.emit(call.client.work_add(items[0]), lambda added: [*_format_queued_item_result(added), *stored_lines])
@@ -165,6 +156,8 @@ def parse_resource_needs(text: str) -> Needs | None:
     for name, value in (parse_name_value_pair(part.strip(), "--needs") for part in text.split(",")):
         if (field := cli_names.STORED_NEEDS.get(name, name)) in ("labels", "peers"):
             fields[field] = [*fields.get(field, ()), value]
+        elif name in fields:
+            raise fail(f"--needs {name} is given twice; specify it once.", EXIT_USAGE)
         elif name.endswith("_bytes"):
             size_bytes = parse_byte_size_option(value)
             warn_about_unit_values([UnitValue(name, Dimension.SIZE, value, size_bytes)])
@@ -189,9 +182,8 @@ def _warn_about_replaced_needs(client: Client, item: NewWork, option: str) -> No
         print_text(warning, err=True)
 
 
-def _parse_and_upload_work_input(text: str, config: str, client: Client) -> NewInput:
-    """Parse NAME=DIGEST, NAME=FILE or NAME=ITEM:OUTPUT into an input, and upload the file if one is named."""
-    name, value = parse_name_value_pair(text, "--input")
+def _resolve_work_input(name: str, value: str, config: str, client: Client) -> NewInput:
+    """Turn a digest, a file or ITEM:OUTPUT into an input, and upload the file if one is named."""
     if re.fullmatch(HEX, value):
         return NewInput(name, digest=value)
     path = Path(value).expanduser()
@@ -202,34 +194,16 @@ def _parse_and_upload_work_input(text: str, config: str, client: Client) -> NewI
     work, colon, output = value.rpartition(":")
     if not colon:
         raise fail(
-            f"invalid --input {text!r}: expected an existing file, a SHA-256 digest, or ITEM:OUTPUT.", EXIT_USAGE
+            f"invalid --input '{name}={value}': expected an existing file, a SHA-256 digest, or ITEM:OUTPUT.",
+            EXIT_USAGE,
         )
     return NewInput(name, work=work, output=output)
 
 
-def _read_work_items(file: str) -> list[NewWork]:
-    """Read work items from a file. Accept exported tables, which have null for empty cells and 60.0 or "60" for 60."""
-    try:
-        values = drop_nulls_and_convert_whole_floats(text_files.parse_json_lines(read_text_argument(file)))
-        _warn_about_sizes_in_file(values)
-        values = list(map(parse_units_in_work_items, values))
-        if len(values) > 1 or not isinstance(values[0], list | dict):
-            return coerce_values_to_type(values, list[NewWork])
-        document = values[0]
-        if isinstance(document, list):
-            return coerce_values_to_type(document, list[NewWork])
-        return (
-            coerce_values_to_type(document, NewItems).items
-            if "items" in document
-            else [coerce_values_to_type(document, NewWork)]
-        )
-    except ValueError as error:
-        raise fail(f"invalid work items in {file.lstrip('@')}: {error}.", EXIT_USAGE) from error
-
-
-def _warn_about_sizes_in_file(documents: list[Any]) -> None:
-    sizes = (list_unit_values(document, choose_work_document_type(document)) for document in documents)
-    warn_about_unit_values(size for document_sizes in sizes for size in document_sizes)
+def _add_missing_inputs(item: NewWork, inputs: Iterable[NewInput]) -> NewWork:
+    own_names = {own_input.name for own_input in item.inputs}
+    missing_inputs = [new_input for new_input in inputs if new_input.name not in own_names]
+    return msgspec.structs.replace(item, inputs=(*item.inputs, *missing_inputs))
 
 
 def _append_number_to_work_id(item: NewWork, number: int) -> NewWork:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import sys
+from collections.abc import Iterable
 from pathlib import Path
 
 import click
@@ -18,6 +19,16 @@ def parse_name_value_pair(text: str, option: str) -> tuple[str, str]:
     if not equals or not name:
         raise fail(f"invalid value for {option}: {text!r}; expected NAME=VALUE.", EXIT_USAGE)
     return name, value
+
+
+def parse_name_value_pairs(texts: Iterable[str] | None, option: str) -> dict[str, str]:
+    """Parse several NAME=VALUE texts, or exit with a usage error if one is invalid or a name has two values."""
+    values: dict[str, str] = {}
+    for text in texts or ():
+        name, value = parse_name_value_pair(text, option)
+        if values.setdefault(name, value) != value:
+            raise fail(f"{option} {name} is given twice with different values; specify it once.", EXIT_USAGE)
+    return values
 
 
 def parse_numeric_argument(text: str) -> float:

@@ -15,6 +15,7 @@ import click
 from click.core import ParameterSource
 
 from executors.text.suggestions import find_similar_names
+from ringrift_cluster.cli.core.option_rules import refuse_conflicting_parameters, refuse_repeated_options
 from ringrift_cluster.cli.core.parameters import Argument, Option, build_click_parameter
 
 if TYPE_CHECKING:
@@ -40,6 +41,9 @@ class Command(click.Command):
     A game config is accepted both as a positional argument and as `--config`. `config_first` marks a command whose
     first argument can be a config although it has another name.
     """
+
+    #: Whether the last value of a repeated option replaces the earlier ones, instead of being refused.
+    is_last_value_kept = False
 
     def __init__(
         self,
@@ -67,13 +71,27 @@ class Command(click.Command):
         return {name: kind for name, kind in kinds.items() if isinstance(kind, type) and is_dataclass(kind)}
 
     @cached_property
-    def params(self) -> list[click.Parameter]:  # type: ignore[override]
+    def _flat_parameters(self) -> list[inspect.Parameter]:
+        """The parameters of the function, with the fields of each dataclass in place of the dataclass."""
         parameters = [
             parameter for name, parameter in self._signature.items() if name not in self._dataclass_parameters
         ]
         for kind in self._dataclass_parameters.values():
             parameters += inspect.signature(kind, eval_str=True).parameters.values()
-        params = [build_click_parameter(parameter) for parameter in parameters]
+        return parameters
+
+    @cached_property
+    def declarations(self) -> dict[str, Argument]:
+        """The `Argument` or `Option` of each parameter that has one, by parameter name."""
+        return {
+            parameter.name: declaration
+            for parameter in self._flat_parameters
+            for declaration in getattr(parameter.annotation, "__metadata__", ())
+        }
+
+    @cached_property
+    def params(self) -> list[click.Parameter]:  # type: ignore[override]
+        params = [build_click_parameter(parameter) for parameter in self._flat_parameters]
         params += self._build_alternative_config_parameter(params)
         if self._watchable and self._dataclass_parameters:
             help_text = "Refresh every 2 seconds until interrupted."
@@ -92,6 +110,8 @@ class Command(click.Command):
         return []
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        if not (self.is_last_value_kept or ctx.resilient_parsing):
+            refuse_repeated_options(self, ctx, args)
         if any(param.name == "config_option" for param in self.params) and not ctx.resilient_parsing:
             values, _, _ = self.make_parser(ctx).parse_args(list(args))
             if isinstance(config := values.get("config_option"), str):
@@ -99,6 +119,7 @@ class Command(click.Command):
         return super().parse_args(ctx, args)
 
     def _run_once_or_watch(self, *, watch: bool = False, config_argument: str | None = None, **arguments: Any) -> None:
+        refuse_conflicting_parameters(self.declarations)
         if config_argument is not None:
             if arguments["config"] and arguments["config"] != config_argument:
                 raise click.UsageError(f"Two configs were given: {config_argument!r} and {arguments['config']!r}.")
@@ -184,6 +205,11 @@ class Group(click.Group):
         super().__init__(*args, **kwargs)
         #: For each command that is added on first use, the function that returns the command, or None if it is absent.
         self.loaders: dict[str, Callable[[], click.Command | None]] = {}
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        if not ctx.resilient_parsing:
+            refuse_repeated_options(self, ctx, args)
+        return super().parse_args(ctx, args)
 
     def find_command(self, name: str) -> click.Command | None:
         """Return the subcommand `name`, which is loaded if necessary, or None."""

@@ -22,6 +22,9 @@ class Argument:
     `names` lists the resource kinds (see `resource_names.KINDS`) whose names shell completion offers. `ids` is the kind
     of resource whose ID can be abbreviated to a unique prefix; see `id_prefixes`. `is_local_file` recognizes a value
     that names a file instead of a resource, which is not looked up in the cluster. Other keyword arguments go to click.
+
+    `excludes` lists the parameters beside which this one is refused, and `requires` those of which it needs at least
+    one, both separated by spaces; see `option_rules`.
     """
 
     click_class: Callable[..., click.Parameter] = click.Argument
@@ -35,11 +38,14 @@ class Argument:
         names: str = "",
         ids: str = "",
         is_local_file: Callable[[str], bool] = lambda value: False,
+        excludes: str = "",
+        requires: str = "",
         **more: Any,
     ) -> None:
         self.flags, self.min, self.max, self.parser, self.more = flags, min, max, parser, more
         self.ids, self.names = ids, names
         self.is_local_file = is_local_file
+        self.excludes, self.requires = excludes.split(), requires.split()
         if names:
             more["shell_complete"] = partial(_complete_resource_name, names)
 

@@ -7,6 +7,7 @@ from typing import Annotated
 
 from click.exceptions import Exit
 
+from ringrift_cluster.cli.core.option_rules import list_given_parameters
 from ringrift_cluster.cli.core.parameters import Option
 
 
@@ -45,5 +46,6 @@ def run_demo_cluster(
         followers=followers,
         base_port=base_port,
         headless=headless,
+        given_options=frozenset(list_given_parameters()),
     )
     raise Exit(run_demo(options))

@@ -56,6 +56,8 @@ class DemoOptions:
     followers: int = 2
     base_port: int = 8770
     headless: bool = False
+    #: The flags on the command line. The other fields have their defaults.
+    given_options: frozenset[str] = frozenset()
 
 
 @dataclass
@@ -87,6 +89,14 @@ def run_demo(options: DemoOptions) -> int:
     except DemoError as error:
         sys.stderr.write(f"ringrift-node demo: {error}\n")
         return 2
+    counts = {"--voters": (options.voters, plan.voters), "--followers": (options.followers, plan.followers)}
+    for option, (requested_count, stored_count) in counts.items():
+        if option in options.given_options and requested_count != stored_count:
+            sys.stderr.write(
+                f"ringrift-node demo: cannot apply {option} {requested_count}, because the cluster in "
+                f"{options.data_dir} has {stored_count}; omit the option, or add --fresh to create a new cluster\n"
+            )
+            return 2
     if plan != requested:
         reason = (
             "resuming the existing cluster in the data directory; use --fresh to create a new one"

@@ -20,7 +20,6 @@ from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.core.exit_codes import EXIT_REFUSED, EXIT_USAGE, fail
 from ringrift_cluster.cli.core.parameters import Argument, Option
 from ringrift_cluster.cli.render.configs import format_changed_values, warn_about_assigned_units
-from ringrift_cluster.cli.render.output import print_warnings
 from ringrift_cluster.client import Client, Conflict
 from ringrift_cluster.diagnostics.unmet_requirements import describe_unmet_requirements
 from ringrift_cluster.extensions.learner import game_module, game_module_settings, game_trials, openspiel_settings
@@ -84,11 +83,20 @@ def create_config(
         str | None, Option(help="OpenSpiel's name of the game, with any parameters, such as 'hex(board_size=7)'.")
     ] = None,
     module: Annotated[
-        Path | None, Option(help="Your own game for --openspiel: a Python file, or a directory with helper modules.")
+        Path | None,
+        Option(
+            help="Your own game for --openspiel: a Python file, or a directory with helper modules.",
+            requires="--openspiel",
+        ),
     ] = None,
     copy_of: Annotated[
         str | None,
-        Option("--from", help="Copy the settings of this config, and train its game from scratch.", names="config"),
+        Option(
+            "--from",
+            help="Copy the settings of this config, and train its game from scratch.",
+            names="config",
+            excludes="--openspiel --module --gpu --channels --blocks --simulations",
+        ),
     ] = None,
     gpu: Annotated[bool, Option("--gpu", help="Run the jobs on GPUs, with a larger network and search.")] = False,
     channels: Annotated[
@@ -120,26 +128,22 @@ def create_config(
     given_sizes = {field: value for field, value in sizes.items() if value is not None}
     if openspiel is not None:
         given_sizes, new_values = _move_sizes_out_of_values(given_sizes, new_values)
-    if module is not None:
-        if openspiel is None or copy_of is not None:
-            raise fail("--module requires --openspiel with the game's name, and excludes --from.", EXIT_USAGE)
+    if openspiel is not None and module is not None:
         with game_module.pack_and_check_module(module, openspiel) as own_game:
             facts = own_game.properties
             result = _create_openspiel_config(
                 call, name, facts, given_sizes, new_values, gpu=gpu, by=by, own_game=own_game
             )
             _print_created_game(call, new_values, *result)
-    elif openspiel is not None and copy_of is None:
+    elif openspiel is not None:
         facts = _measure_game(openspiel)
         result = _create_openspiel_config(call, name, facts, given_sizes, new_values, gpu=gpu, by=by)
         _print_created_game(call, new_values, *result)
-    elif openspiel is not None or copy_of is None:
+    elif not copy_of:
         raise fail(
             "specify either --openspiel GAME or --from CONFIG; for your own code, run `ringrift-node projects add`.",
             EXIT_USAGE,
         )
-    elif gpu or given_sizes:
-        raise fail(f"--{next(iter(given_sizes), 'gpu')} requires --openspiel; use NAME=VALUE instead.", EXIT_USAGE)
     else:
         copy_config(call, copy_of, name, values, by)
 
@@ -180,7 +184,7 @@ def _move_sizes_out_of_values(sizes: dict[str, int], values: dict[str, str]) -> 
         size = int(parameter.normalize(text))
         earlier_size = all_sizes.get(parameter.name, size)
         if earlier_size != size:
-            print_warnings(f"{parameter.name} is given twice; {name}={text} replaces {earlier_size}")
+            raise fail(f"{parameter.name} is given as both {earlier_size} and {size}; specify it once.", EXIT_USAGE)
         all_sizes[parameter.name] = size
     return all_sizes, other_values
 

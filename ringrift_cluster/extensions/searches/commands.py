@@ -17,14 +17,20 @@ from ringrift_cluster.cli.commands.conditions import (
 )
 from ringrift_cluster.cli.commands.projects.git_players import upload_git_players
 from ringrift_cluster.cli.commands.settings import format_changed_setting
-from ringrift_cluster.cli.core.argument_values import parse_name_value_pair, parse_numeric_argument, read_text_argument
+from ringrift_cluster.cli.core.argument_values import (
+    parse_name_value_pair,
+    parse_name_value_pairs,
+    parse_numeric_argument,
+    read_text_argument,
+)
 from ringrift_cluster.cli.core.checks import refuse_mistyped_configs
 from ringrift_cluster.cli.core.command import Group
 from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.core.exit_codes import EXIT_NOT_FOUND, EXIT_USAGE, fail
+from ringrift_cluster.cli.core.option_rules import list_given_parameters
 from ringrift_cluster.cli.core.parameters import Argument, Option
 from ringrift_cluster.cli.core.shared_options import Limit, Params, Reason
-from ringrift_cluster.cli.render.output import format_start_command_result, make_outcome_renderer, print_text
+from ringrift_cluster.cli.render.output import format_start_command_result, make_outcome_renderer
 from ringrift_cluster.cli.render.table import Cells, Printable, Table
 from ringrift_cluster.client import Client
 from ringrift_cluster.projects.engine_configs import choose_default_base
@@ -91,7 +97,7 @@ def start_parameter_search(
     ] = "",
     measure: Annotated[str, Option(help="Name of the count or metric to optimize in each evaluation's result.")] = "",
     maximize: Annotated[bool, Option("--maximize", help="Maximize the value instead of minimizing it.")] = False,
-    work_type: Annotated[str, Option("--type", help="Work type of the evaluations.")] = "search",
+    work_type: Annotated[str, Option("--type", help="Work type of the evaluations.", requires="--template")] = "search",
     config: Annotated[
         str,
         Option(
@@ -105,9 +111,15 @@ def start_parameter_search(
             help="The player whose options are tuned, and which all candidates play against, as in `tests start`: "
             "for example git:master, champion or current,Threads=2. Default for an engine's config: current.",
             names="model",
+            excludes="--template",
         ),
     ] = "",
-    games: Annotated[int, Option(help="Games per candidate. 0 uses the size of a gating job.", min=0)] = 0,
+    games: Annotated[
+        int,
+        Option(
+            help="Games per candidate. 0 uses the size of a gating job.", min=0, requires="--template --config --file"
+        ),
+    ] = 0,
     param: Params = None,
     priority: Annotated[int, Option(help="Priority of the evaluations.", min=0, max=1000)] = 50,
     generations: Annotated[int, Option(help="Maximum number of generations.", min=1)] = 100,
@@ -132,7 +144,14 @@ def start_parameter_search(
     search_id: Annotated[
         str | None, Option("--id", help="Search ID. Repeating a search with the same ID has no effect.")
     ] = None,
-    file: Annotated[str | None, Option(help="Read the search definition as JSON: @FILE, or - for stdin.")] = None,
+    file: Annotated[
+        str | None,
+        Option(
+            help="Read the search definition as JSON: @FILE, or - for stdin. "
+            "Options such as --id and --generations replace its values.",
+            excludes="--space --template --type --config --base --param --priority",
+        ),
+    ] = None,
     force: Annotated[
         bool,
         Option(
@@ -147,17 +166,25 @@ def start_parameter_search(
     if (file is None) == (space is None) and not tunes_heuristic:
         text = "search start requires one of --space, --file, or only --config (to optimize the config's heuristic)."
         raise fail(text, EXIT_USAGE)
-    if base and (template or not (config and space)):
-        raise fail("--base requires --config and --space, and cannot be combined with --template.", EXIT_USAGE)
+    if base and not (config and space):
+        raise fail("--base requires --config and --space; add them, or remove --base.", EXIT_USAGE)
     refuse_mistyped_configs(call.client, [config], force=force)
     if config and space and not template:
         base = base or _fetch_default_base(call.client, config)
-    if param and (file is not None or not (template or base)):
-        text = (
-            f"no program would receive --param {param[0]!r}; remove it, or use it with --space and either --template "
-            "or an engine's config."
+        if not base:
+            raise fail(
+                f"--config would have no effect, because {config} is not a registered engine project; to tune the "
+                "options of one of its players, add --base, such as --base champion.",
+                EXIT_USAGE,
+            )
+    given_options = list_given_parameters()
+    if not (template or base) and (param or "--priority" in given_options):
+        unused_option = f"--param {param[0]!r}" if param else "--priority"
+        raise fail(
+            f"no job would receive {unused_option}; remove it, or use it with --space and either --template "
+            "or an engine's config.",
+            EXIT_USAGE,
         )
-        raise fail(text, EXIT_USAGE)
     if file is not None:
         try:
             definition = drop_nulls_and_convert_whole_floats(text_files.parse_json(read_text_argument(file)))
@@ -169,30 +196,31 @@ def start_parameter_search(
             work_type=work_type,
             config=config,
             template=template,
-            params=dict(parse_name_value_pair(text, "--param") for text in param or ()),
+            params={**parse_name_value_pairs(param, "--param")},
             priority=priority,
         )
         request = SearchStart(
             space=_parse_search_space(space or ()),
-            search_id=search_id,
             config=config if tunes_heuristic else "",
             evaluation=item if template else None,
-            games_per_eval=games,
-            measure=measure,
-            maximize=maximize,
-            generations=generations,
-            population_size=population_size,
-            patience=patience,
-            target=target,
         )
+    fields_by_option: dict[str, dict[str, object]] = {
+        "--id": {"search_id": search_id},
+        "--games": {"games_per_eval": games},
+        "--measure": {"measure": measure},
+        "--maximize": {"maximize": maximize},
+        "--generations": {"generations": generations},
+        "--population-size": {"population_size": population_size},
+        "--patience": {"patience": patience},
+        "--target": {"target": target},
+        "--confirmations": {"confirmations": confirmations},
+    }
+    for option in given_options & fields_by_option.keys():
+        request = replace(request, **fields_by_option[option])
     if base:
-        if work_type != "search":
-            raise fail(f"--type {work_type} has no effect when options are tuned; remove it.", EXIT_USAGE)
         params = parse_condition_params(param)
         (player,) = upload_git_players(call, config, [base])
         request = replace(request, config=config, base=player, params=params, priority=priority)
-    if confirmations is not None:
-        request = replace(request, confirmations=confirmations)
     if force and request.evaluation is not None:
         request = replace(request, force=True)
     outcome = call.client.search_start(request)
@@ -200,12 +228,6 @@ def start_parameter_search(
     if base:
         (search,) = call.client.searches(SearchFilter(search_id=outcome.result["search"])).searches
         warn_if_project_file_differs(call.client, config, search.tuning.conditions if search.tuning else None)
-    elif config and space and not template:
-        print_text(
-            f"ringrift-node: --config has no effect, because {config} is not a registered engine project; to tune "
-            "the options of one of its players, add --base, such as --base champion.",
-            err=True,
-        )
 
 
 def _fetch_default_base(client: Client, key: str) -> str:

@@ -150,6 +150,8 @@ def _refuse_invalid_request_without_base(body: SearchStart) -> None:
     if not body.key and not body.space:
         message = "specify `board_type` and `num_players` to tune a game's heuristic, or list the parameters in `space`"
         raise Problem(Code.INVALID, message)
+    if body.games_per_eval and not body.key and body.evaluation is None:
+        raise Problem(Code.INVALID, "no job would receive `games_per_eval`; remove it, or add `evaluation` or `config`")
     if len(body.space) > MAX_DIMENSIONS:
         message = f"`space` has {len(body.space)} parameters, but the limit is {MAX_DIMENSIONS}; search fewer at a time"
         raise Problem(Code.INVALID, message)

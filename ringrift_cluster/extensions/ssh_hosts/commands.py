@@ -7,7 +7,7 @@ from typing import Annotated
 
 from executors.text.plurals import format_count
 from executors.text.units import format_readable_duration
-from ringrift_cluster.cli.core.argument_values import parse_name_value_pair
+from ringrift_cluster.cli.core.argument_values import parse_name_value_pairs
 from ringrift_cluster.cli.core.command import Group
 from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.core.parameters import Argument, Option
@@ -54,7 +54,7 @@ def start_ssh_tournament(
         job_timeout_sec=job_timeout_sec,
         retries=retries,
         template=template,
-        params=dict(parse_name_value_pair(text, "--param") for text in param or ()),
+        params={**parse_name_value_pairs(param, "--param")},
         dry_run=dry_run,
     )
     result = call.client.ssh_tournament_run(request)

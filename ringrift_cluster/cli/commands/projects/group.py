@@ -30,7 +30,7 @@ from ringrift_cluster.cli.commands.projects.add import register_project
 from ringrift_cluster.cli.commands.projects.overview import list_projects, show_project
 from ringrift_cluster.cli.commands.projects.update import upload_project_code
 from ringrift_cluster.cli.commands.projects.versions import list_code_versions, select_code_version
-from ringrift_cluster.cli.core.argument_values import parse_name_value_pair, read_text_argument
+from ringrift_cluster.cli.core.argument_values import parse_name_value_pairs, read_text_argument
 from ringrift_cluster.cli.core.command import Group
 from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.core.exit_codes import EXIT_REFUSED, EXIT_USAGE, fail
@@ -100,7 +100,12 @@ def try_template(
         Option("--grace", help="Seconds between SIGTERM and SIGKILL, unless the template sets a grace period.", min=0),
     ] = 60,
     dry_run: Annotated[bool, Option("--dry-run", help="Print the command without running it.")] = False,
-    node: Annotated[str, Option(help="Run on this node instead of locally. Input paths refer to that node.")] = "",
+    node: Annotated[
+        str,
+        Option(
+            help="Run on this node instead of locally. Input paths refer to that node.", excludes="--dry-run --folder"
+        ),
+    ] = "",
     folder: Annotated[
         Path | None, Option(help="Working directory. Default: a new temporary directory, kept after a run.")
     ] = None,
@@ -111,16 +116,14 @@ def try_template(
     those of the machine that runs it.
     """
     job_template = _load_job_template(template, call)
-    params = rename_obsolete_params(job_template, dict(parse_name_value_pair(text, "--param") for text in param or ()))
-    input_paths = dict(parse_name_value_pair(text, "--input") for text in input_file or ())
+    params = rename_obsolete_params(job_template, parse_name_value_pairs(param, "--param"))
+    input_paths = parse_name_value_pairs(input_file, "--input")
     work = AddWork("trial", "trial", config=config, params=params)
     if node:
         if job_template.project:
             raise fail(
                 f"templates of the project {job_template.project} can only be tried locally; omit --node.", EXIT_USAGE
             )
-        if dry_run or folder is not None:
-            raise fail("--dry-run and --folder cannot be combined with --node.", EXIT_USAGE)
         _refuse_missing_values(template, job_template, work, input_paths)
         request = Try(
             msgspec.Raw(settings_codec.encode(job_template).encode()),

@@ -20,7 +20,7 @@ from executors.types import Report
 from ringrift_cluster.cli.commands.job_actions import JobOrItem
 from ringrift_cluster.cli.commands.rerun import code, files, running
 from ringrift_cluster.cli.commands.rerun.files import CheckpointChoice
-from ringrift_cluster.cli.core.argument_values import parse_name_value_pair
+from ringrift_cluster.cli.core.argument_values import parse_name_value_pairs
 from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.core.exit_codes import EXIT_INTERRUPTED, EXIT_REFUSED, EXIT_USAGE, fail
 from ringrift_cluster.cli.core.hidden_variables import drop_hidden_variables
@@ -53,7 +53,9 @@ def rerun_job(
         Path | None,
         Option("--code", help="The project directory. Default: the one that contains the working directory."),
     ] = None,
-    original: Annotated[bool, Option("--original", help="Run the job's uploaded code instead of local code.")] = False,
+    original: Annotated[
+        bool, Option("--original", help="Run the job's uploaded code instead of local code.", excludes="--code")
+    ] = False,
     param: Params = None,
     input_file: Annotated[list[str] | None, Option("--input", "-i", help="Replace an input, as NAME=PATH.")] = None,
     checkpoint: Annotated[
@@ -63,9 +65,16 @@ def rerun_job(
         bool, Option("--dry-run", help="Prepare the files and print the command line without running it.")
     ] = False,
     pdb: Annotated[
-        bool, Option("--pdb", help="Open Python's debugger at an uncaught exception or at breakpoint().")
+        bool,
+        Option(
+            "--pdb",
+            help="Open Python's debugger at an uncaught exception or at breakpoint().",
+            excludes="--dry-run --json",
+        ),
     ] = False,
-    debugger: Annotated[str, Option(help="Run the program under this command, such as 'gdb --args'.")] = "",
+    debugger: Annotated[
+        str, Option(help="Run the program under this command, such as 'gdb --args'.", excludes="--dry-run --json")
+    ] = "",
     folder: Annotated[
         Path | None, Option(help="Directory for the files; its downloads are reused. Default: a new temporary one.")
     ] = None,
@@ -77,13 +86,10 @@ def rerun_job(
     """
     debugger_argv = _parse_debugger(debugger)
     is_attached = pdb or bool(debugger_argv)
-    if original and code_dir is not None:
-        raise fail("--original cannot be combined with --code.", EXIT_USAGE)
-    if is_attached and (dry_run or call.as_json):
-        raise fail("--pdb and --debugger cannot be combined with --dry-run or --json.", EXIT_USAGE)
-    overrides = dict(parse_name_value_pair(text, "--param") for text in param or ())
-    input_pairs = (parse_name_value_pair(text, "--input") for text in input_file or ())
-    replacements = {name: Path(path).expanduser() for name, path in input_pairs}
+    overrides = parse_name_value_pairs(param, "--param")
+    replacements = {
+        name: Path(path).expanduser() for name, path in parse_name_value_pairs(input_file, "--input").items()
+    }
     spec = call.client.job_rerun_spec(job_id)
     try:
         project = None if original else code.find_local_project(spec, code_dir)

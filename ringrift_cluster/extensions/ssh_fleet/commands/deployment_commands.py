@@ -115,7 +115,10 @@ def deploy_release(
     skip: Names = None,
     file: SettingFiles = None,
     ready_s: Annotated[
-        float, Option(help="Seconds to wait for each node to become ready, and for jobs to stop.", min=1)
+        float,
+        Option(
+            help="Seconds to wait for each node to become ready, and for jobs to stop.", min=1, requires="--restart"
+        ),
     ] = 120.0,
 ) -> None:
     """Deploy a release to all nodes. Followers are updated in parallel, then voters one at a time. Jobs keep running.

@@ -43,7 +43,9 @@ def stop_running_nodes(
     ssh: SshOptions,
     call: CliContext,
     hosts: Annotated[list[str] | None, Argument(help=f"Machines, each as a {_TARGET}.")] = None,
-    all_: Annotated[bool, Option("--all", help="Stop every node, and therefore the cluster.")] = False,
+    all_: Annotated[
+        bool, Option("--all", help="Stop every node, and therefore the cluster.", excludes="HOSTS")
+    ] = False,
     force: Force = False,
 ) -> None:
     """Stop nodes over SSH, even if the cluster has no quorum. Their jobs run until their leases expire.
@@ -52,7 +54,7 @@ def stop_running_nodes(
     """
     from ringrift_cluster.extensions.ssh_fleet.workflows.start_stop import stop_nodes
 
-    if bool(hosts) == all_:
+    if not (hosts or all_):
         raise fail("specify either the machines to stop or --all.", EXIT_USAGE)
     runner = ssh.build_runner(as_json=call.as_json)
     if not stop_nodes(call, runner, hosts or [], force=force):
@@ -187,11 +189,19 @@ def uninstall_node_from_machine(
     ssh: SshOptions,
     call: CliContext,
     host: Annotated[str | None, Argument(help=f"The machine, as a {_TARGET}.")] = None,
-    all_: Annotated[bool, Option("--all", help="Uninstall every node, and therefore the cluster.")] = False,
+    all_: Annotated[
+        bool,
+        Option("--all", help="Uninstall every node, and therefore the cluster.", excludes="HOST --drain --offline"),
+    ] = False,
     yes: Annotated[bool, Option("--yes", "-y", help="With --all, do not ask for confirmation.")] = False,
     purge: Annotated[bool, Option("--purge", help="Also delete the node's data directory and log.")] = False,
     drain: Annotated[
-        bool, Option("--drain", help="First wait until the node's jobs have finished and its last copies are saved.")
+        bool,
+        Option(
+            "--drain",
+            help="First wait until the node's jobs have finished and its last copies are saved.",
+            excludes="--offline",
+        ),
     ] = False,
     offline: Annotated[
         bool,
@@ -211,15 +221,11 @@ def uninstall_node_from_machine(
     """
     from ringrift_cluster.extensions.ssh_fleet.workflows.uninstall import uninstall_node, uninstall_node_offline
 
-    if (host is not None) == all_:
+    if not (host or all_):
         raise fail("specify either the machine to uninstall or --all.", EXIT_USAGE)
-    if host is None:
-        if drain or offline:
-            raise fail("--drain and --offline apply to one machine; omit them with --all.", EXIT_USAGE)
+    if not host:
         _uninstall_whole_fleet(ssh, call, purge=purge, yes=yes)
         return
-    if offline and drain:
-        raise fail("--drain needs a running cluster, so it cannot be combined with --offline.", EXIT_USAGE)
     runner = ssh.build_runner(as_json=call.as_json)
     if offline:
         uninstall_node_offline(call, runner, host, purge=purge)

@@ -11,7 +11,7 @@ import msgspec
 from executors.jobs import secrets_file
 from executors.text import files as text_files
 from executors.text.suggestions import find_similar_names
-from ringrift_cluster.cli.core.argument_values import parse_name_value_pair
+from ringrift_cluster.cli.core.argument_values import parse_name_value_pairs
 from ringrift_cluster.cli.render.output import print_text
 from ringrift_cluster.cli.render.unit_values import format_unit_value, warn_about_unit_values
 from ringrift_cluster.client.defaults import SavedClusterDirectory
@@ -37,8 +37,7 @@ def parse_node_settings(assignments: Sequence[str], *, validate: bool) -> dict[s
     stderr. Raises ValueError or SettingsError.
     """
     values: dict[str, Any] = {}
-    for assignment in assignments:
-        name, text = parse_name_value_pair(assignment, "--set")
+    for name, text in parse_name_value_pairs(assignments, "--set").items():
         try:
             values[name] = msgspec.json.decode(text)
         except (msgspec.DecodeError, RecursionError):
@@ -70,7 +69,7 @@ def read_setting_files(assignments: Sequence[str], node: str, ca: Path | None = 
 
     Raises ValueError or OSError, so that a node never receives files that would prevent it from starting.
     """
-    paths = dict(parse_name_value_pair(assignment, "--file") for assignment in assignments)
+    paths = parse_name_value_pairs(assignments, "--file")
     for name in paths:
         _check_setting_name("--file", name)
     contents = {name: Path(path.replace("{name}", node)).expanduser().read_bytes() for name, path in paths.items()}

@@ -56,7 +56,8 @@ def execute(voter: FakeVoter, data_dir: Path, error_class: str, exit_code: int, 
 
 
 def invoke(url: str, *words: str) -> Any:
-    return runner.invoke(app, ["run", "--id", "r", *words], env={"RINGRIFT_API": url})
+    default_id = () if words[:2] == ("--detach", "--id") else ("--id", "r")
+    return runner.invoke(app, ["run", *default_id, *words], env={"RINGRIFT_API": url})
 
 
 @pytest.mark.parametrize(

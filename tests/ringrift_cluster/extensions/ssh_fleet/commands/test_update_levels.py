@@ -77,7 +77,9 @@ class SimulatedFleet:
         path.write_bytes(wheel.data)
         self.requests.clear()
         self._is_interrupted = False
-        arguments = ["fleet", "update", "--to", str(path), "--ready-s", "1", *options]
+        arguments = ["fleet", "update", *options]
+        arguments += [] if "--to" in options else ["--to", str(path)]
+        arguments += ["--ready-s", "1"] if "--restart" in options else []
         result = CliRunner().invoke(app, arguments, env={"RINGRIFT_API": self.url})
         assert result.exit_code == code, f"{result.output} {result.exception!r}"
         return result.output
