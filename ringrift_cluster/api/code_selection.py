@@ -270,7 +270,7 @@ def _describe_unsafe_value(role: PlaceholderRole, value: str) -> str:
     if role is PlaceholderRole.ARGUMENT and _OPTION.match(value):
         return _ROLE_DESCRIPTIONS[role]
     if contains_path_outside_job(value):
-        return "names a path outside the job's directory, and its extension is not that of a data file, such as .npz"
+        return "names a path outside the job's directory"
     return ""
 
 

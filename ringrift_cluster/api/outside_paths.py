@@ -1,39 +1,27 @@
-"""Finds paths in a parameter's value that could name code or a secret outside the job's directory.
+"""Finds paths in a parameter's value that lead outside the job's directory.
 
-A program may run, print or overwrite any file that an argument names. Code and secrets can be in any directory of a
-node, so only the extension can show that a file is data.
+A program may run, print or overwrite any file that an argument names, including the node's own Raft log.
 """
 
 from __future__ import annotations
 
 import re
 
-#: Formats of games, opening books, datasets and networks. Not .json, which may hold credentials, and not .pth, which
-#: Python also uses for code that it runs at startup.
-DATA_EXTENSIONS = (
-    *("epd", "fen", "pgn", "sgf", "sgfs", "jsonl", "db", "csv", "tsv", "parquet", "npy", "npz", "h5", "hdf5"),
-    *("bin", "binpack", "nnue", "onnx", "pb", "pt", "ckpt", "safetensors"),
-)
 #: Number of nested quotations, such as JSON within JSON, that are decoded. A value with more counts as a path.
 MAX_QUOTATION_DEPTH = 3
 
-#: Matches the path of a data file, unless a part of the path is hidden, as in `~/.config/gcloud/credentials.db`.
-_DATA_FILE = re.compile(
-    r"(?<![\w.~+/-])(?:(?!/\.\w)[\w.~+/-])*"
-    rf"""\w\.(?:{"|".join(DATA_EXTENSIONS)})(?:\.(?:gz|bz2|xz|zst))?(?=$|[\s,;:"'])"""
-)
 #: Matches the start of a path that leaves the job's directory, also within a list or in JSON.
 _OUTSIDE_PATH = re.compile(r"""(?:^|[\s=,;"'@])(?:/(?!\s)|~)|:/(?!/)|file:/|(?<![\w.])\.\.(?![\w.])""")
 _ESCAPE = re.compile(r"\\(?:(?:x|u00|U000000)(?P<hex>[0-9A-Fa-f]{2})|(?P<octal>[0-7]{1,3})|(?P<other>.?))", re.DOTALL)
 
 
 def contains_path_outside_job(value: str) -> bool:
-    """Return whether a value names a path outside the job's directory, other than that of a data file.
+    """Return whether a value names a path outside the job's directory.
 
     The program may or may not decode backslash escapes, as in JSON, so every form of the value is checked.
     """
     for _ in range(MAX_QUOTATION_DEPTH + 1):
-        if _OUTSIDE_PATH.search(_DATA_FILE.sub("data", value)):
+        if _OUTSIDE_PATH.search(value):
             return True
         if "\\" not in value:
             return False

@@ -238,7 +238,7 @@ async def test_an_item_is_refused_by_a_node_that_lacks_its_template(
     [
         (Template(argv=("engine", "{x}")), ["-1", "10+0.1", "books/a.epd", "a b; c"], ["--run=a", "-c", "~/a", "a,/b"]),
         (Template(argv=("engine", "--x={x}")), ["--a", '{"Hash":"1"}'], ['{"Log":"/a"}', '{"Log":"\\u002fa"}']),
-        (Template(argv=("engine", "{x}")), ["/data/book.epd", r"loss (\d+\.\d+)"], ["/data/node-token"]),
+        (Template(argv=("engine", "{x}")), ["books/a.epd", r"loss (\d+\.\d+)"], ["/data/raft/journal.db"]),
         (Template(argv=("engine", "--x=/data/{x}")), ["syzygy/5"], ["../etc"]),
         (Template(argv=("{x}",)), [], ["/data/engine.bin"]),
         (Template(argv=("sh", "-c", "engine {x}")), ["3", "fast"], ["", "a b", "a;b", "$(a)", "`a`", "a\nb", "-a"]),

@@ -1,16 +1,16 @@
-"""A value may name data anywhere, but no other file outside the job's directory, however the path is written."""
+"""A value may name no file outside the job's directory, however the path is written."""
 
 from __future__ import annotations
 
 import json
-from pathlib import Path
 
 import pytest
 
-from ringrift_cluster.api.outside_paths import DATA_EXTENSIONS, contains_path_outside_job
+from ringrift_cluster.api.outside_paths import contains_path_outside_job
 
-DATA_PATHS = ["/data/books/UHO_4060_v2.epd", "/mnt/nets/b18-s1.bin.gz", "~/games.jsonl", "../sets/a.npz", "books/a"]
-OTHER_PATHS = [
+INSIDE_PATHS = ["UHO_4060_v2.epd", "nets/b18-s1.bin.gz", "./games.jsonl", "books/a", "a..b.npz"]
+OUTSIDE_PATHS = [
+    *("/var/lib/ringrift/raft/journal.db", "/mnt/nets/b18-s1.bin.gz", "~/games.jsonl", "../sets/a.npz"),
     *("/data/node-token", "/proc/self/environ", "/bin/sh", "~/.bashrc", "../../node-token", "/data/syzygy"),
     *("/srv/train.py", "/srv/key.json", "/data/a.npz/../node-token", "/data/a.npz.py", "/data/node-token?a.db"),
     *("/data/node-token,a.npz", "/data/node-token a.npz", "/data/a.npz:/data/node-token", "file:/data/node-token"),
@@ -22,13 +22,13 @@ def spellings(path: str) -> list[str]:
     return [path, f"a,{path}", f"File={path}", json.dumps({"File": path})]
 
 
-@pytest.mark.parametrize("path", DATA_PATHS)
-def test_a_data_file_may_be_anywhere(path: str) -> None:
+@pytest.mark.parametrize("path", INSIDE_PATHS)
+def test_a_relative_path_stays_in_the_directory_of_the_job(path: str) -> None:
     assert not any(map(contains_path_outside_job, spellings(path)))
 
 
-@pytest.mark.parametrize("path", OTHER_PATHS)
-def test_other_files_must_be_in_the_directory_of_the_job(path: str) -> None:
+@pytest.mark.parametrize("path", OUTSIDE_PATHS)
+def test_a_path_outside_the_job_is_found_whatever_its_extension(path: str) -> None:
     assert all(map(contains_path_outside_job, spellings(path)))
 
 
@@ -41,8 +41,3 @@ def test_text_with_backslashes_is_not_a_path(value: str) -> None:
 @pytest.mark.parametrize("depth", range(5))
 def test_an_escape_does_not_hide_a_path(prefix: str, depth: int) -> None:
     assert contains_path_outside_job(prefix.replace("\\", "\\" * 2**depth) + "node-token")
-
-
-def test_the_manual_lists_every_data_extension() -> None:
-    manual = (Path(__file__).parents[3] / "docs/reference/job-templates.md").read_text()
-    assert [extension for extension in DATA_EXTENSIONS if f"`.{extension}`" not in manual] == []
