@@ -17,11 +17,11 @@ from statemachine.errors import UNDECODABLE
 from statemachine.schema.work import Work
 from statemachine.settings.branches import CONFIG
 from statemachine.settings.templates import Template
-from statemachine.tallies import is_missing_loss_count, wins_draws_losses_from_counts
+from statemachine.tallies import wins_draws_losses_from_counts
 from statemachine.types import MatchResult, Tally
 
 #: Advice for an evaluation job that reports too few counts to compute a score.
-MISSING_LOSSES_ADVICE = "report `wins` and `losses`, or `wins` and `games`, through `summary`, `outputs` or result.json"
+MISSING_LOSSES_ADVICE = "also report `losses`, or `draws` and `games`, through `summary`, `outputs` or result.json"
 
 
 def parse_and_validate_result_file(
@@ -71,7 +71,9 @@ def parse_and_validate_result_file(
         )
     a, b = work.spec.params.get("participant_a", ""), work.spec.params.get("participant_b", "")
     if a and b and not result_file.tally:
-        if is_missing_loss_count(result_file.counts):
+        # A game that was not won may be a draw, and scoring draws as losses would decide tests against player a.
+        count_names = result_file.counts.keys()
+        if "wins" in count_names and "losses" not in count_names and not count_names >= {"games", "draws"}:
             return build_no_output_failure(
                 f"the job reported wins ({result_file.counts['wins']}) but not how many games were lost; "
                 f"{MISSING_LOSSES_ADVICE}"

@@ -122,8 +122,10 @@ def test_figures_that_contradict_each_other_are_refused_and_never_rated(
     assert (verdict.error_class, set(re.findall(r"\d+", verdict.error))) == ("no_output", figures)
 
 
-@pytest.mark.parametrize("counts", [{"wins": 46}, {"wins": 0}, {"wins": 46, "draws": 2}])
-def test_wins_without_losses_or_games_are_refused_and_never_rated(counts: dict[str, int]) -> None:
+@pytest.mark.parametrize(
+    "counts", [{"wins": 46}, {"wins": 0}, {"wins": 46, "draws": 2}, {"games": 100, "wins": 35}, {"games": 7, "wins": 7}]
+)
+def test_counts_that_do_not_tell_losses_from_draws_are_refused_and_never_rated(counts: dict[str, int]) -> None:
     data = json.dumps({"counts": counts}).encode()
     verdict = classify_job_outcome(code(0), data, work(participant_a="a", participant_b="b"), PLAIN)
     assert isinstance(verdict, Failure)
@@ -136,7 +138,7 @@ def test_wins_without_losses_or_games_are_refused_and_never_rated(counts: dict[s
 def test_games_without_a_winner_yet_are_no_contradiction() -> None:
     for counts in (
         {"games": 10, "wins": 3, "draws": 1, "losses": 2},
-        {"games": 7, "wins": 7},
+        {"games": 7, "wins": 5, "draws": 0},
         {"wins": 7, "losses": 0},
     ):
         data = json.dumps({"counts": counts}).encode()
