@@ -11,6 +11,7 @@ from pathlib import Path
 
 from executors.drivers.base import Driver
 from executors.jobs import secrets_file
+from executors.jobs.environment import select_inherited_variables
 from executors.jobs.job_dir import JobDir
 from executors.jobs.logs import tail_file
 from executors.machine.host import Clock, HostClock
@@ -66,7 +67,7 @@ class ProbeRunner:
     ) -> str:
         program = self.driver.build_program_context(folder)
         template = Template(argv=(self.python or program.python, "-c", script))
-        inherited = {name: value for name, value in program.environ.items() if not name.startswith("RINGRIFT_")}
+        inherited = select_inherited_variables(program.environ)
         order = ShimJobSpec(
             argv=template.argv,
             env={**inherited, **env, "RINGRIFT_JOB_DIR": str(program.folder)},

@@ -29,6 +29,7 @@ from msgspec import Struct
 
 from executors.agent import build_damage
 from executors.jobs import build_errors, error_summary, logs, model_build, project_build, secrets_file
+from executors.jobs.environment import select_inherited_variables
 from executors.jobs.project_build import BuildFailed, BuildFailedOnNode
 from executors.machine.disk_floor import FreeSpaceThreshold
 from executors.machine.host import Clock
@@ -229,7 +230,7 @@ class ProjectBuildCache:
     async def _run_build_command(self, folder: Path, arguments: Sequence[str]) -> None:
         """Run the build to completion, or stop it if this task is cancelled. Raises BuildFailed and OSError."""
         build_dir, clock = folder / "build", self._clock
-        base_env = {name: value for name, value in os.environ.items() if not name.startswith("RINGRIFT_")}
+        base_env = select_inherited_variables(os.environ)
         env_file = self._program_env_file
         try:
             secrets = await run_in_thread_pool(self._disk, secrets_file.read_secrets_file, env_file) if env_file else {}

@@ -19,8 +19,20 @@ THREAD_LIMIT_VARIABLES = (
 )
 #: A template sets this variable to the path of an interpreter to activate that interpreter's environment.
 PYTHON_VARIABLE = "RINGRIFT_PYTHON"
+#: A node sets this variable to the names of the variables that hold its own credentials, separated by spaces.
+WITHHELD_VARIABLE = "RINGRIFT_WITHHELD_VARIABLES"
 #: The trials of `projects add` also run on macOS.
 LOOPBACK_INTERFACE = "lo0" if sys.platform == "darwin" else "lo"
+
+
+def select_inherited_variables(node_variables: Mapping[str, str]) -> dict[str, str]:
+    """Return the variables of a node that its jobs and builds inherit: all except its settings and credentials."""
+    withheld_names = node_variables.get(WITHHELD_VARIABLE, "").split()
+    return {
+        name: value
+        for name, value in node_variables.items()
+        if not name.startswith("RINGRIFT_") and name not in withheld_names
+    }
 
 
 def build_python_activation_variables(python: Path, search_path: str) -> dict[str, str]:
@@ -57,7 +69,7 @@ def build_job_environment(
 ) -> dict[str, str]:
     """Build a job's environment from `inherited`, then the template's `variables`, then job-specific variables."""
     threads = str(max(job.needs.cpu_slots, 1))
-    env = {k: v for k, v in inherited.items() if not k.startswith("RINGRIFT_")}
+    env = select_inherited_variables(inherited)
     env |= dict.fromkeys(THREAD_LIMIT_VARIABLES, threads) | {"PYTHONUNBUFFERED": "1"}
     if not job.gang:
         # PET_LOCAL_ADDR is the default of torchrun's --local-addr, which is otherwise the machine's network name.

@@ -14,6 +14,8 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
+from executors.agent.artifacts.object_store import CREDENTIAL_VARIABLES
+from executors.jobs.environment import WITHHELD_VARIABLE
 from executors.process import control as process_control
 from executors.storage.disk_errors import diagnose_error, find_underlying_disk_error
 from executors.storage.durable_files import write_atomically
@@ -47,6 +49,7 @@ def serve(config: NodeConfig, extensions: Sequence[Extension]) -> int:
     interpreter_tuning.tune_interpreter()
     if config.bucket is not None:
         interpreter_tuning.use_single_malloc_arena()
+    _withhold_bucket_keys_from_jobs(config)
     try:
         check_data_dir_mount(config.data_dir, is_voter=config.is_voter)
         if config.voter_credentials is not None:
@@ -111,6 +114,14 @@ def _run_node_and_wait_out_disk_error(config: NodeConfig, extensions: LoadedExte
             return NodeExitResult(0, restart=asyncio.run(wait_for_disk(config, listener, message, disk_error)))
     except OSError as error:
         raise SetupError(message) from error  # Without free file descriptors, the node cannot even wait.
+
+
+def _withhold_bucket_keys_from_jobs(config: NodeConfig) -> None:
+    """The keys must stay in the node's environment, where its restart and the autoscaler's provider need them."""
+    if config.bucket is not None and config.bucket.credentials is None:
+        os.environ[WITHHELD_VARIABLE] = " ".join(CREDENTIAL_VARIABLES)
+    else:
+        os.environ.pop(WITHHELD_VARIABLE, None)
 
 
 def _reexecute_process() -> int:

@@ -39,6 +39,8 @@ if TYPE_CHECKING:
 
 
 OWNER_OBJECT = "ringrift-cluster"
+#: The variables from which obstore reads the keys of a bucket that has no credentials file.
+CREDENTIAL_VARIABLES = ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN")
 #: Part size for multipart uploads. It is increased if a file would need more than `MAX_PARTS` parts.
 PART_BYTES = 8 * 1024 * 1024
 CONCURRENT_PARTS = 4
