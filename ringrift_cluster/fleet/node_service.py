@@ -263,9 +263,6 @@ class NodeService:
             subprocess.run([*self._systemctl, "reset-failed", self.unit], check=False, capture_output=True)
             run_command(*self._systemctl, "restart", self.unit)
             return
-        log = self.folder / "node.log"
-        if log.exists() and log.stat().st_size > 64 * 1024 * 1024:
-            log.replace(self.folder / "node.log.1")
         with (self.folder / "keep.log").open("wb") as keep_log:
             subprocess.Popen(
                 [str(self.folder / "keep")],

@@ -13,6 +13,9 @@ import sys
 import textwrap
 import time
 import traceback
+from pathlib import Path
+
+from ringrift_cluster.node.log_file import RotatingStreamHandler, find_log_file
 
 #: Matches values that need no quotes: printable ASCII except space, `"` and `=`.
 UNQUOTED_VALUE = re.compile(r"[!#-<>-~]+")
@@ -113,9 +116,10 @@ def _format_event_message(record: logging.LogRecord) -> str:
     return template % tuple([value if isinstance(value, int | float) else format_log_value(value) for value in values])
 
 
-def configure_logging(node_id: str, level: str) -> None:
+def configure_logging(node_id: str, level: str, data_dir: Path) -> None:
     """Send the process's log lines to standard error."""
-    handler = logging.StreamHandler(sys.stderr)
+    log_path = find_log_file(sys.stderr, (data_dir, Path()))
+    handler = RotatingStreamHandler(sys.stderr, log_path) if log_path else logging.StreamHandler(sys.stderr)
     handler.setFormatter(TerminalFormatter() if sys.stderr.isatty() else LogfmtFormatter(node_id))
     if sys.stderr.isatty() and level != "DEBUG":
         handler.addFilter(TerminalFilter())

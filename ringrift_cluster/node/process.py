@@ -44,7 +44,7 @@ log = logging.getLogger("ringrift.node")
 
 def serve(config: NodeConfig, extensions: Sequence[Extension]) -> int:
     """Run a node until it shuts down, and return the exit code of the process."""
-    log_format.configure_logging(config.node_id, config.log_level)
+    log_format.configure_logging(config.node_id, config.log_level, config.data_dir)
     loaded_extensions = load_extensions(extensions)  # The tuning must follow all imports.
     interpreter_tuning.tune_interpreter()
     if config.bucket is not None:

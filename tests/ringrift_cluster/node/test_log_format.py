@@ -79,7 +79,7 @@ def test_only_a_terminal_changes_the_format(
     root = logging.getLogger()
     monkeypatch.setattr(root, "handlers", [])
     monkeypatch.setattr("sys.stderr.isatty", lambda: is_terminal)
-    configure_logging("a", logging.getLevelName(root.level))
+    configure_logging("a", logging.getLevelName(root.level), Path("data"))
     assert [type(handler.formatter) for handler in root.handlers] == [formatter]
 
 
