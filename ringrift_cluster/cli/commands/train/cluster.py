@@ -21,7 +21,6 @@ from executors.storage.disk_errors import diagnose_error
 from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.core.exit_codes import EXIT_UNAVAILABLE, EXIT_USAGE, fail
 from ringrift_cluster.cli.core.interrupts import catch_termination_signals, treat_termination_as_interrupt
-from ringrift_cluster.cli.render.output import print_warnings
 from ringrift_cluster.cli.render.progress import show_progress
 from ringrift_cluster.client import Client, ClientError
 from ringrift_cluster.client.defaults import CONNECTION_VARIABLES, DEFAULT_API, build_missing_home_warning
@@ -35,14 +34,13 @@ from ringrift_cluster.node.local_node import (
     find_folder_of_saved_cluster,
     find_local_voter,
 )
+from ringrift_cluster.node.log_file import LOG_FILE
 from ringrift_cluster.raft.data_dir import DataDir, is_node_running
 
-LOG_FILE, START_LOCK_FILE = "node.log", "start.lock"
+START_LOCK_FILE = "start.lock"
 DEFAULT_NODE = parse_member(DEFAULT_API.removeprefix("http://"))
 #: The variables that select a local run.
 NODE_VARIABLES = ("RINGRIFT_CONFIG", "RINGRIFT_DATA_DIR", "RINGRIFT_PORT")
-#: At this size, the log is renamed before the node starts, and replaces the previous such file.
-MAX_LOG_BYTES = 16 << 20
 CONNECT_TIMEOUT_S, POLL_INTERVAL_S = 2.0, 0.1
 #: A node stops its jobs within their grace periods.
 START_TIMEOUT_S, STOP_TIMEOUT_S = 120.0, 300.0
@@ -99,12 +97,17 @@ def find_cluster(call: CliContext) -> str | LocalNodePlan:
         ) from error
     except (SettingsError, ForeignNodeError) as error:
         raise fail(str(error), EXIT_USAGE) from error
-    if isinstance(cluster, str) and "data_dir" in settings.model_fields_set and not is_node_running(settings.data_dir):
-        print_warnings(
-            f"the node that is running at {cluster} has another data directory, so {settings.data_dir} is not used; "
-            "to use it, stop that node, or set RINGRIFT_PORT to a free port"
-        )
+    _refuse_node_of_other_run(cluster, settings)
     return cluster
+
+
+def _refuse_node_of_other_run(cluster: str | LocalNodePlan, settings: Settings) -> None:
+    if isinstance(cluster, str) and "data_dir" in settings.model_fields_set and not is_node_running(settings.data_dir):
+        raise fail(
+            f"the node that is running at {cluster} does not use the data directory {settings.data_dir}; stop that "
+            f"node, or set RINGRIFT_PORT to a free port for a new run. To use that node, pass --api {cluster}.",
+            EXIT_USAGE,
+        )
 
 
 def _find_local_cluster(settings: Settings) -> str | LocalNodePlan:
@@ -149,7 +152,7 @@ def reach_local_run(call: CliContext) -> Iterator[str]:
     """Yield the address of this user's local run, whose stopped node runs for the block. Default: `call.api`."""
     cluster: str | LocalNodePlan = call.api
     if not is_cluster_configured(call):
-        cluster = _find_local_run_or_warn(call.api)
+        cluster = _find_local_run(call.api)
     if isinstance(cluster, str):
         yield cluster
     elif cluster.is_new or _is_default_node_meant():
@@ -159,10 +162,14 @@ def reach_local_run(call: CliContext) -> Iterator[str]:
             yield cluster.url
 
 
-def _find_local_run_or_warn(default_api: str) -> str | LocalNodePlan:
-    """Fall back to the default address, which these commands have always used, if the local run is unusable."""
+def _find_local_run(default_api: str) -> str | LocalNodePlan:
+    """Return the default address if this machine has no local run. Exit if its run cannot be used."""
     try:
-        return _find_local_cluster(load_node_settings({}))
+        settings = load_node_settings({})
+        cluster = _find_local_cluster(settings)
+        if DataDir(settings.data_dir).journal_file.exists():
+            _refuse_node_of_other_run(cluster, settings)
+        return cluster
     except OtherClusterError:
         return default_api  # This machine has no local run.
     except ForeignNodeError as error:
@@ -171,8 +178,7 @@ def _find_local_run_or_warn(default_api: str) -> str | LocalNodePlan:
         problem = f"The server at {error.node.url} belongs to another user. Free that port, or pass --api."
     except SettingsError as error:
         problem = str(error)
-    print_warnings(f"this command connects to {default_api}, because it cannot use your local run. {problem}")
-    return default_api
+    raise fail(f"this command cannot use your local run. {problem}", EXIT_USAGE)
 
 
 def _is_default_node_meant() -> bool:
@@ -203,9 +209,6 @@ class LocalNode:
 
     def __init__(self, plan: LocalNodePlan) -> None:
         self.plan = plan
-        with suppress(FileNotFoundError):
-            if plan.log_path.stat().st_size > MAX_LOG_BYTES:
-                plan.log_path.replace(f"{plan.log_path}.1")
         with plan.log_path.open("ab") as log:
             self._log_start = log.tell()
             command = [sys.executable, "-P", "-m", "ringrift_cluster", "serve", "--stop-jobs"]
@@ -227,7 +230,9 @@ class LocalNode:
         if (code := self._process.poll()) is None:
             return
         with self.plan.log_path.open("rb") as log:
-            log.seek(max(self._log_start, self.plan.log_path.stat().st_size - 4096))
+            size = self.plan.log_path.stat().st_size
+            has_rotated = size < self._log_start
+            log.seek(max(0 if has_rotated else self._log_start, size - 4096))
             errors = [
                 line for line in log.read().decode(errors="replace").splitlines() if line.startswith("ringrift-node: ")
             ]

@@ -83,6 +83,18 @@ def test_an_unreachable_cluster_is_not_replaced(data_dir: Path, tmp_path: Path, 
     assert result.exit_code == EXIT_UNAVAILABLE, result.output
 
 
+@pytest.mark.parametrize("words", [["train", "hex"], ["models", "get", "hex"], ["games", "play", "hex"]])
+def test_a_node_with_another_data_directory_is_not_used(
+    data_dir: Path, url: str, monkeypatch: pytest.MonkeyPatch, words: list[str]
+) -> None:
+    (data_dir / "raft").mkdir(parents=True)
+    (data_dir / "raft" / "journal.db").touch()
+    monkeypatch.setattr(cluster, "_find_local_cluster", lambda settings: url)
+    result = runner.invoke(app, words)
+    assert result.exit_code == EXIT_USAGE
+    assert str(data_dir) in result.stderr
+
+
 @pytest.mark.parametrize("variable", ["RINGRIFT_AUTH_TOKEN", "RINGRIFT_TLS_CA", "RINGRIFT_HOME"])
 def test_credentials_name_a_cluster_too(data_dir: Path, monkeypatch: pytest.MonkeyPatch, variable: str) -> None:
     clusters = []
@@ -332,9 +344,9 @@ def test_a_node_of_another_user_is_used_only_on_request(
     queue_training(voter, "hex")
     variables = {"RINGRIFT_PORT": url.rpartition(":")[2], "RINGRIFT_DATA_DIR": str(tmp_path / "data")}
     monkeypatch.setattr(TrainingView, "refresh", interrupt)
+    monkeypatch.setattr(cluster, "is_node_running", lambda data_dir: True)
     own_result = runner.invoke(app, ["train", "hex"], env=variables)
     assert own_result.exit_code == 0, own_result.output
-    assert str(tmp_path / "data") in own_result.stderr
 
     other_user_id = os.geteuid() + 1
     monkeypatch.setattr(cluster, "find_server_user", lambda connection: other_user_id)
@@ -357,20 +369,6 @@ def test_a_watcher_suggests_the_command_that_fits_the_final_state(
     queue_training(voter, "hex")
     monkeypatch.setattr(TrainingView, "refresh", change_state_and_interrupt)
     assert suggested_command in cli("train", "hex").splitlines()[-1]
-
-
-@pytest.mark.parametrize(("log_text", "kept_texts"), [("1234", ["1234", "old"]), ("12345", ["", "12345"])])
-def test_only_a_large_log_replaces_the_previous_log(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, log_text: str, kept_texts: list[str]
-) -> None:
-    monkeypatch.setattr(cluster, "MAX_LOG_BYTES", 4)
-    monkeypatch.setattr(cluster.subprocess, "Popen", lambda *arguments, **options: None)
-    plan = cluster.LocalNodePlan(parse_member("127.0.0.1:8770"), tmp_path, is_new=False)
-    previous_log = Path(f"{plan.log_path}.1")
-    plan.log_path.write_text(log_text)
-    previous_log.write_text("old")
-    cluster.LocalNode(plan)
-    assert [plan.log_path.read_text(), previous_log.read_text()] == kept_texts
 
 
 @pytest.mark.parametrize("number", [signal.SIGHUP, signal.SIGINT])
@@ -396,20 +394,17 @@ def test_the_export_of_a_file_does_not_look_for_the_local_run(
 
 
 @pytest.mark.parametrize("is_foreign", [False, True], ids=["other port", "other user"])
-def test_a_model_command_warns_if_it_cannot_use_the_local_run(
-    data_dir: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], is_foreign: bool
+def test_a_model_command_uses_no_other_cluster_instead_of_the_local_run(
+    data_dir: Path, monkeypatch: pytest.MonkeyPatch, is_foreign: bool
 ) -> None:
     monkeypatch.setattr(local_node, "_read_only_voter", lambda data_dir, new_voter: parse_member("127.0.0.1:18780"))
     monkeypatch.setattr(cluster, "is_cluster_configured", lambda call: False)
     monkeypatch.setattr(cluster, "_is_listening", lambda node: is_foreign)
     monkeypatch.setattr(cluster, "_is_port_of_this_user", lambda node: False)
     monkeypatch.setenv("RINGRIFT_PORT", "18780" if is_foreign else "18790")
-    call = context.CliContext()
-    with cluster.reach_local_run(call) as api:
-        assert api == call.api
-    warning = capsys.readouterr().err
-    assert "18780" in warning
-    assert call.api in warning
+    result = runner.invoke(app, ["models", "get", "hex"])
+    assert result.exit_code == EXIT_USAGE
+    assert "18780" in result.stderr
 
 
 @pytest.mark.parametrize("variables", [{}, {"RINGRIFT_P2P_VOTERS": "10.0.0.1"}], ids=["no run", "fleet"])
