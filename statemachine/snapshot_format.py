@@ -129,7 +129,7 @@ def freeze_state(machine: StateMachine) -> FrozenState:
 def _encode_backup_selection(state: State) -> bytes:
     try:
         return _encoder.encode(select_backup_artifacts(state))
-    except Exception:  # noqa: BLE001 - a voter must still compact its log; a backup repeats the selection and reports it
+    except Exception:  # noqa: BLE001 - a voter must still compact its log, and a backup does not depend on the selection
         return b""
 
 
@@ -202,6 +202,15 @@ def read_sections(src: BinaryIO) -> tuple[SnapshotHeader, Iterator[Section]]:
     src.seek(len(MAGIC))
     frames = _read_frames(src, end)
     return _decode_header(next(frames, b"")), _decode_sections(frames)
+
+
+def iter_table_rows(src: BinaryIO, table: str, row_type: type[T]) -> Iterator[T]:
+    """Yield one table's rows as `row_type`, which may omit fields. `src` must be seekable. Raises SnapshotDamaged."""
+    decoder = msgspec.msgpack.Decoder(list[row_type])  # type: ignore[valid-type]
+    _, sections = read_sections(src)
+    for name, raw in sections:
+        if name == table:
+            yield from _decode_or_raise_damaged(decoder, raw, f"a row of table {name}")
 
 
 def copy_without_secrets(src: BinaryIO) -> Iterator[bytes]:

@@ -107,7 +107,7 @@ SUBCOMMANDS = {
     "cluster cost": ("costs", "show_cost_report"),
     "cluster history": ("history", "show_metric_history"),
     "cluster backup": ("backup", "back_up_cluster"),
-    "cluster restore": ("backup", "restore_backup_to_data_dir"),
+    "cluster restore": ("restore", "restore_backup_to_data_dir"),
     "cluster feature-level": ("cluster", "show_or_raise_feature_level"),
     "cluster tokens": ("tokens", "app"),
     "cluster certs": ("certs", "app"),

@@ -154,11 +154,7 @@ def restore_from_backup(
     Raises RecoveryRefused, DataDirLocked, OSError or DiskFailed.
     """
     paths = DataDir(data_dir)
-    if paths.raft_dir.exists() and any(paths.raft_dir.iterdir()):
-        raise RecoveryRefused(
-            f"{paths.raft_dir} already contains a voter's files; use a different --data-dir, "
-            "or move the files elsewhere if they are no longer needed"
-        )
+    require_directory_without_voter(data_dir)
     if machine.index == 0:
         raise RecoveryRefused("the backup contains an empty cluster; start a new cluster instead")
     data_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -169,6 +165,16 @@ def restore_from_backup(
         )
         _move_staged_raft_files_into_place(paths)
     return new_cluster
+
+
+def require_directory_without_voter(data_dir: Path) -> None:
+    """Raises RecoveryRefused or OSError."""
+    raft_dir = DataDir(data_dir).raft_dir
+    if raft_dir.exists() and any(raft_dir.iterdir()):
+        raise RecoveryRefused(
+            f"{raft_dir} already contains a voter's files; use a different --data-dir, "
+            "or move the files elsewhere if they are no longer needed"
+        )
 
 
 def _get_staging_dir(paths: DataDir) -> DataDir:

@@ -14,14 +14,12 @@ from typing import NamedTuple
 
 from statemachine import queries
 from statemachine.artifacts import game_needs, heuristics, training_needs
-from statemachine.artifacts.durability import Durability, count_copies
 from statemachine.commands.searches import StartOptionSearch
 from statemachine.errors import Code, Refused
 from statemachine.feature_levels import TRAINING_LINES
 from statemachine.models import registry as model_registry
 from statemachine.models.collapses import find_sound_model
 from statemachine.models.gate_role import uses_untested_models
-from statemachine.models.training_line import list_steps_with_state
 from statemachine.models.trends import get_trend
 from statemachine.schema.artifacts import Artifact
 from statemachine.schema.plans import PlanStatus
@@ -154,32 +152,6 @@ def iter_needs_to_continue(state: State) -> Iterator[Need]:
     yield from (Need(digest, NeedCode.IRREPLACEABLE, role) for digest, role in _iter_irreplaceable_files(state))
     yield from (Need(digest, NeedCode.CONTINUES_TRAINING, role) for digest, role in _iter_current_files(state))
     yield from (Need(digest, NeedCode.OPTIONAL, role) for digest, role in _iter_recent_models(state))
-
-
-class ResumePoint(NamedTuple):
-    """A training state from which a config can continue."""
-
-    #: The state, and its model if that is still registered.
-    needs: tuple[Need, ...]
-    #: Whether a storage node or a bucket has each file, so that a download does not wait for the node that trained.
-    is_on_storage: bool
-
-
-def list_resume_points_by_config(state: State) -> dict[str, list[ResumePoint]]:
-    """Return the retained states of each config, newest first: the order in which training falls back to them."""
-    retained_states = training_needs.collect_training_states_to_retain(state)
-    storage = Durability(state).storage
-    points: dict[str, list[ResumePoint]] = {}
-    for config in state.configs():
-        for step in list_steps_with_state(state, config):
-            if step.state not in retained_states or not state.artifacts[step.state].holders:
-                continue
-            needs = [Need(step.state, NeedCode.FALLBACK, f"earlier training state of {config}")]
-            if step.model in state.artifacts:
-                needs.append(Need(step.model, NeedCode.FALLBACK, f"model of an earlier training state of {config}"))
-            is_on_storage = all(count_copies(state.artifacts[need.digest], storage) for need in needs)
-            points.setdefault(config, []).append(ResumePoint(tuple(needs), is_on_storage))
-    return points
 
 
 def _iter_recent_models(state: State) -> Iterator[tuple[str, str]]:

@@ -125,9 +125,7 @@ class Operations:
         self._run_command("models get", CONFIG, source.digest, "--out", str(download), *to_v2)
         download.unlink()
         self._delete_copies(source.digest, keep="v1")
-        # An item that waits for the model makes it a part of the backup.
-        self._voter.propose(AddWork("reader", "bench", inputs=(Input("model", source.digest),)))
-        self._run_command("cluster backup", str(backup), "--with-files", *to_v1)
+        self._run_command("cluster backup", str(backup), "--allow-missing", *to_v1)
         assert backup.stat().st_size > source.size_bytes
         restored = ("--data-dir", str(directory / "restored"), "--cluster", "r=127.0.0.1:8770")
         self._run_command("cluster restore", str(backup), *restored)

@@ -23,11 +23,24 @@ def write_snapshot(machine: StateMachine) -> tuple[SnapshotHeader, list[snapshot
     return header, list(sections)
 
 
-def test_the_header_lists_the_champion_as_a_required_file() -> None:
+def test_the_header_names_the_champion() -> None:
     header, _ = write_snapshot(LineCluster().machine)
-    (champion,) = (file for file in snapshot_format.decode_backup_selection(header).files if file.required)
+    (champion,) = (
+        file for file in snapshot_format.decode_backup_selection(header).files if file.role.startswith("champion")
+    )
     assert champion.digest == digest_of("g0")
     assert champion.digest[:12] in str(champion)
+
+
+def test_one_table_is_read_with_only_the_requested_fields() -> None:
+    class NamedModel(msgspec.Struct):
+        digest: str
+
+    machine = LineCluster().machine
+    file = io.BytesIO(b"".join(snapshot_format.encode_file(*write_snapshot(machine))))
+    assert [row.digest for row in snapshot_format.iter_table_rows(file, "models", NamedModel)] == [
+        *machine.state.models
+    ]
 
 
 def test_a_failing_selection_does_not_prevent_a_snapshot(monkeypatch: pytest.MonkeyPatch) -> None:

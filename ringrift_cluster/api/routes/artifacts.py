@@ -133,23 +133,35 @@ async def download_artifact(call: CurrentCall, digest: str, query: Query[Artifac
     services = call.services
     await _authorize_download(call, validate_digest(digest))
     path = await asyncio.to_thread(services.files.blobs.touch, digest)
-    if path is None and query.bring and await read_state(call, lambda state: _is_available_loss_file(state, digest)):
-        # A backup has hundreds of these small files, and its client would pause before it retries each of them.
-        await fetch_loss_file(services.files, digest)
-        path = await asyncio.to_thread(services.files.blobs.touch, digest)
+    own_node_id = services.replica.status().node_id
+    absent_holders: list[str] = []
+    if path is None and query.bring:
+        absent_holders = await read_state(call, lambda state: _list_holders_from_before_restore(state, digest))
+        is_loss_file = await read_state(call, lambda state: _is_available_loss_file(state, digest))
+        # A client would pause before it retries a small loss file. A holder from before a restore may be running again.
+        if absent_holders or is_loss_file:
+            await fetch_loss_file(services.files, digest)
+            path = await asyncio.to_thread(services.files.blobs.touch, digest)
     if path is None:
         locations = await read_state(call, lambda state: queries.resolve_input(state, "", digest))
-        own_node_id = services.replica.status().node_id
-        can_fetch = any(name == own_node_id for name, _ in locations.store_nodes) or (query.bring and locations.holders)
+        has_other_holder = any(name != own_node_id for name, _ in locations.holders)
+        can_fetch = any(name == own_node_id for name, _ in locations.store_nodes) or (query.bring and has_other_holder)
         fetched_bytes = await asyncio.to_thread(_count_arrived_bytes, services, digest)
+        if absent_holders and not fetched_bytes:
+            detail = (
+                f"artifact {digest} was not restored, and the nodes that had it have not joined the restored cluster: "
+                f"{', '.join(absent_holders)}; start one of them, or restore a backup with files"
+            )
+            raise Problem(Code.NOT_FOUND, detail, {FETCHED_BYTES_HEADER: "0"})
         if can_fetch and services.files.start_fetch(digest):
             if query.bring and not fetched_bytes and services.files.query_copy_progress is not None:
                 # A holder behind NAT first uploads the file to a storage node, from which this node then fetches it.
                 fetched_bytes = await services.files.query_copy_progress(digest)
             detail = f"this node is still fetching artifact {digest}; retry shortly"
             raise Problem("saturated", detail, {FETCHED_BYTES_HEADER: str(fetched_bytes)})
-        addresses = ", ".join(address for _, address in locations.holders or locations.store_nodes) or "no live node"
-        hint = "; add `?bring=true` to fetch it through this node" if locations.holders and not query.bring else ""
+        sources = locations.holders if has_other_holder else locations.store_nodes
+        addresses = ", ".join(address for name, address in sources if name != own_node_id) or "no live node"
+        hint = "; add `?bring=true` to fetch it through this node" if has_other_holder and not query.bring else ""
         detail = f"this node has no copy of artifact {digest}; available from: {addresses}{hint}"
         raise Problem(Code.NOT_FOUND, detail, {FETCHED_BYTES_HEADER: str(fetched_bytes)})
     size = path.stat().st_size
@@ -159,6 +171,13 @@ async def download_artifact(call: CurrentCall, digest: str, query: Query[Artifac
         return FileResponse(path, media_type="application/octet-stream", headers=headers)
     takes_turns = size > SMALL_FILE_BYTES and services.replica.status().votes
     return RateLimitedFileResponse(path, size, services.files.gate, headers, takes_turns=takes_turns)
+
+
+def _list_holders_from_before_restore(state: State, digest: str) -> list[str]:
+    """Return a file's holders if none has reported its files since a restore. Such nodes still count as alive."""
+    holders = state.artifacts[digest].holders if digest in state.artifacts else ()
+    reports = state.cluster.orphaned_states or {}
+    return list(holders) if all(reports.get(holder) == () for holder in holders) else []
 
 
 def _is_available_loss_file(state: State, digest: str) -> bool:

@@ -85,7 +85,8 @@ async def serve_replication_feed(call: CurrentCall) -> AsgiAppDelegatingResponse
 async def download_backup(call: CurrentCall) -> Response:
     """Download a snapshot of the current state.
 
-    The snapshot includes the secret values, so a follower relays it from a voter.
+    The snapshot includes the secret values, so a follower relays it from a voter. It contains no artifacts, like the
+    file of `ringrift-node cluster backup --state-only`.
     """
     if call.services.replica.status().votes:
         return await serve_replication_feed(call)

@@ -1,85 +1,155 @@
-"""Downloads the artifacts that belong in a backup into an archive."""
+"""Copies a cluster's files into an archive, until the archive has every file of one snapshot.
+
+The cluster keeps running, so a file of the first snapshot can expire before it is copied. The backup then takes a newer
+snapshot, which does not list that file, and copies the files that are new in it. The last snapshot is archived.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from pathlib import Path
+import hashlib
+from collections.abc import Callable, Generator, Iterable, Iterator
+from contextlib import closing
+from itertools import chain, groupby
 
 from msgspec.structs import replace
 
-from executors.storage.paced_writes import open_paced
-from ringrift_cluster.client import Client, NotFound, Refused, Unavailable
-from ringrift_cluster.client.operations.files import stream_artifact
-from ringrift_cluster.raft.backup_archive import ArchiveWriter, BackupManifest
-from statemachine.artifacts.backups import BackupArtifact, BackupSelection, ResumeFiles, select_backup_artifacts
-from statemachine.state import State
-from statemachine.work.availability import lacks_reliable_copy
+from ringrift_cluster.cli.commands.backup_downloads import CORRUPT, FileDownloader, Piece
+from ringrift_cluster.cli.commands.backup_output import TransferProgress
+from ringrift_cluster.cli.commands.backup_snapshot import ClusterSnapshot, ListedFile
+from ringrift_cluster.client import Client, NotFound
+from ringrift_cluster.client.operations.files import PIECE_BYTES
+from ringrift_cluster.client.paths import build_resource_path
+from ringrift_cluster.protocol.artifacts import ArtifactInfoQuery, ArtifactView
+from ringrift_cluster.raft.backup_archive import ArchiveWriter
+from statemachine.artifacts.backups import BackupArtifact
+from statemachine.replica import Consistency
+
+#: Each snapshot has fewer new files than the one before, unless the cluster produces them faster than they download.
+MAX_SNAPSHOTS = 10
 
 
-def select_all_artifacts(state: State) -> BackupSelection:
-    """Select every registered artifact. Retention may delete the additional ones meanwhile, so none is required."""
-    selection = select_backup_artifacts(state)
-    selected_digests = {file.digest for file in selection.files}
-    other_files = [
-        BackupArtifact(
-            row.digest,
-            row.size_bytes,
-            f"{row.kind} of {row.config or 'a job'}",
-            required=False,
-            error="no running node has it" if lacks_reliable_copy(state, row.digest) else "",
+class IncompleteBackupError(Exception):
+    """The cluster lists files that cannot be fetched."""
+
+    def __init__(self, missing: list[BackupArtifact]) -> None:
+        self.missing = missing
+
+
+class FileCopier:
+    """Fills one archive. Methods raise IncompleteBackupError, ClientError, SnapshotDamaged and OSError."""
+
+    def __init__(
+        self,
+        client: Client,
+        downloader: FileDownloader,
+        archive: ArchiveWriter,
+        progress: TransferProgress,
+        *,
+        allow_missing: bool,
+    ) -> None:
+        self._client = client
+        self._downloader = downloader
+        self._archive = archive
+        self._progress = progress
+        self._allow_missing = allow_missing
+        #: The files that were copied for earlier snapshots.
+        self._copied_digests: set[str] = set()
+        #: The files of the current snapshot that the archive lacks, by digest.
+        self.missing: dict[str, BackupArtifact] = {}
+
+    def copy_files(self, snapshot: ClusterSnapshot, take_snapshot: Callable[[], ClusterSnapshot]) -> ClusterSnapshot:
+        """Copy the files of `snapshot`, or of a newer one from `take_snapshot`, and return that snapshot."""
+        for snapshot_count in range(1, MAX_SNAPSHOTS + 1):
+            has_expired_files = self._copy_new_files(snapshot)
+            if not has_expired_files or snapshot_count == MAX_SNAPSHOTS:
+                break
+            self._copied_digests.update(file.digest for file in self.iter_copied_files(snapshot))
+            snapshot.file.close()
+            snapshot = take_snapshot()
+        self._require_all_files()
+        return snapshot
+
+    def iter_copied_files(self, snapshot: ClusterSnapshot) -> Iterator[ListedFile]:
+        return (file for file in snapshot.iter_files() if file.digest not in self.missing)
+
+    def _copy_new_files(self, snapshot: ClusterSnapshot) -> bool:
+        """Copy the files that no earlier snapshot had, and return whether any has expired meanwhile."""
+        self.missing = {}
+        dead_nodes = snapshot.collect_dead_nodes()
+        for file in snapshot.iter_files():
+            if file.digest in self._copied_digests:
+                continue
+            if dead_nodes.issuperset(file.holders):
+                error = f"no running node has it; it was on {', '.join(file.holders)}" if file.holders else "it is lost"
+                self.missing[file.digest] = snapshot.describe_file(file, error)
+            else:
+                self._progress.total_files += 1
+                self._progress.total_bytes += file.size_bytes
+        self._require_all_files()
+        files = snapshot.iter_files_in_order_of_copying()
+        new_files = (
+            file for file in files if file.digest not in self._copied_digests and file.digest not in self.missing
         )
-        for row in state.artifacts.values()
-        if row.digest not in selected_digests
-    ]
-    return replace(selection, files=(*selection.files, *sorted(other_files, key=lambda file: file.role)))
+        has_expired_files = False
+        with closing(self._copy_from_any_holder(new_files)) as failures:
+            for file, error in failures:
+                if self._is_listed(file):
+                    self.missing[file.digest] = failed_file = snapshot.describe_file(file, error)
+                    if not self._allow_missing:
+                        raise IncompleteBackupError([failed_file])
+                else:
+                    has_expired_files = True
+                    error = "the cluster replaces its files faster than they are downloaded"
+                    self.missing[file.digest] = snapshot.describe_file(file, error)
+        return has_expired_files
 
+    def _require_all_files(self) -> None:
+        if self.missing and not self._allow_missing:
+            raise IncompleteBackupError(list(self.missing.values()))
 
-def download_artifacts_into_archive(
-    client: Client, impatient_client: Client, selection: BackupSelection, archive: ArchiveWriter, scratch: Path
-) -> BackupManifest:
-    """Add the selected artifacts to an archive one at a time, each verified in the file `scratch` first.
+    def _copy_from_any_holder(self, files: Iterable[ListedFile]) -> Generator[tuple[ListedFile, str]]:
+        """Copy files, and yield those that fail with their errors."""
+        retries = []
+        with closing(self._downloader.iter_pieces(files)) as all_pieces:
+            for file, pieces in groupby(all_pieces, key=lambda piece: piece.file):
+                if not (error := self._copy_pieces(file, pieces)):
+                    self._progress.advance(files=1)
+                    continue
+                source = self._downloader.find_source(file)
+                retry = replace(file, holders=tuple(holder for holder in file.holders if holder != source))
+                if error == CORRUPT and self._downloader.find_source(retry):
+                    retries.append(retry)
+                else:
+                    yield file, f"the copy on {source} is corrupt" if error == CORRUPT and source else error
+        if retries:
+            yield from self._copy_from_any_holder(retries)
 
-    If a config's newest training state cannot be fetched, the archive gets the newest retained state that can.
-    `impatient_client` fetches the dispensable files, so that a machine that has just failed does not delay the backup.
-    Raises OSError, and ClientError if the cluster cannot be reached or the token is refused.
-    """
-    wanted = {file.digest: file for file in selection.files}
-    included: dict[str, BackupArtifact] = {}
-    errors = {file.digest: file.error for file in selection.files if file.error}
+    def _copy_pieces(self, file: ListedFile, pieces: Iterator[Piece]) -> str:
+        """Write a file to the archive. Return the error, or an empty string if the file is intact."""
+        first_piece = next(pieces)
+        if error := first_piece.error:
+            return error
+        checksum = hashlib.sha256() if file.size_bytes > PIECE_BYTES else None
 
-    def include_file(file: BackupArtifact) -> None:
-        if file.digest in included or file.digest in errors:
-            return
-        downloader = impatient_client if file.is_dispensable else client
+        def iter_data_until_error() -> Iterator[bytes | memoryview]:
+            nonlocal error
+            for piece in chain([first_piece], pieces):
+                if error := piece.error:
+                    return
+                if checksum is not None:
+                    checksum.update(piece.data)
+                self._progress.advance(size_bytes=len(piece.data))
+                yield piece.data
+
+        self._archive.add_artifact(file.digest, file.size_bytes, iter_data_until_error())
+        is_corrupt = checksum is not None and checksum.hexdigest() != file.digest
+        return error or (CORRUPT if is_corrupt else "")
+
+    def _is_listed(self, file: ListedFile) -> bool:
+        path = f"{build_resource_path('artifacts', file.digest)}/info"
+        query = ArtifactInfoQuery(consistency=Consistency.LINEARIZABLE)
         try:
-            _download_artifact_into_archive(downloader, file.digest, archive, scratch)
-        except (NotFound, Refused, Unavailable) as error:
-            errors[file.digest] = str(error)
-        else:
-            included[file.digest] = file
-
-    def include_first_available_point(points: Iterable[ResumeFiles]) -> None:
-        for point in points:
-            for file in point.files:
-                include_file(wanted.get(file.digest, file))
-            if all(file.digest in included for file in point.files):
-                return
-
-    # Retention can delete every state of the snapshot while the backup waits for a file behind a slow link.
-    for points in selection.resume_points.values():
-        include_first_available_point(point for point in points if point.is_on_storage)
-    for file in wanted.values():
-        include_file(file)
-    for points in selection.resume_points.values():
-        include_first_available_point(points)
-    files = sorted(included.values(), key=lambda file: not file.required)
-    missing = (replace(file, error=errors[digest]) for digest, file in wanted.items() if digest in errors)
-    return BackupManifest(files=tuple(files), missing=tuple(missing))
-
-
-def _download_artifact_into_archive(client: Client, digest: str, archive: ArchiveWriter, scratch: Path) -> None:
-    # A backup often runs on a voter, and writes to the disk of its Raft log.
-    with open_paced(scratch) as download:
-        client.run(stream_artifact(client.session, digest, download))
-    archive.add_artifact(digest, scratch)
-    scratch.unlink()
+            self._client.run(self._client.session.get(path, ArtifactView, query))
+        except NotFound:
+            return False
+        return True

@@ -58,10 +58,7 @@ def describe_local_run(state: State, data_dir: Path, absent_file_count: int, *, 
     """Describe the restored run, and how to continue it."""
     yield f"{data_dir} now contains a local run"
     if absent_file_count:
-        yield (
-            f"! the run lacks {format_count(absent_file_count, 'file')} of the old cluster; "
-            "only a backup with --all-files contains the games"
-        )
+        yield f"! the run lacks {format_count(absent_file_count, 'file')}, which the backup does not contain"
     if had_autoscaling:
         yield "! autoscaling is disabled in the local run; terminate the machines that the old cluster has rented"
     if folder := find_folder_of_saved_cluster():

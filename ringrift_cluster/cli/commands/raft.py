@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Annotated
 
 from click.exceptions import Exit
 
-from ringrift_cluster.cli.commands.backup import (
+from ringrift_cluster.cli.commands.restore import (
     Tls,
     convert_member_to_voter_info,
     describe_restored_cluster,

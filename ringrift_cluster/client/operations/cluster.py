@@ -168,7 +168,10 @@ class ClusterOperations(OperationGroup):
 
     @stream_operation
     def backup(self) -> StreamFlow[bytes]:
-        """Stream the bytes of a snapshot that includes every write acknowledged so far. Raises ClientError."""
+        """Stream the bytes of a snapshot that includes every write acknowledged so far. Raises ClientError.
+
+        The snapshot has no models, games or code. For a complete backup, run `ringrift-node cluster backup`.
+        """
         yield from self.session.open("/feed/backup", {})
         while isinstance(chunk := (yield Next()), bytes):
             yield EmitValueStep(chunk)

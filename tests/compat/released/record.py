@@ -87,7 +87,8 @@ def record(into: Path) -> None:
             populate_cluster(remote_replica)  # type: ignore[arg-type]
             run(voter, CreateToken(name="operator", scope=Scope.ADMIN, sha256="ab" * 32))
             store_settings_with_secrets(voter)
-            subprocess.run([*NODE, "cluster", "backup", str(Path(scratch, "backup")), "--api", voter.url], check=True)
+            backup = ("cluster", "backup", str(Path(scratch, "backup")), "--state-only")
+            subprocess.run([*NODE, *backup, "--api", voter.url], check=True)
             for node in cluster.nodes.values():
                 node.terminate()
         finally:

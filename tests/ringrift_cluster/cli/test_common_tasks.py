@@ -67,7 +67,7 @@ COMMANDS = (
     "events --kinds SettingChanged",
     "cluster history --day yesterday",
     "cluster cost",
-    "cluster backup cluster.backup --with-files",
+    "cluster backup cluster.backup --state-only",
 )
 #: a value that the output of each of these commands must contain
 ANSWERS = {

@@ -8,12 +8,11 @@ import pytest
 from click.testing import CliRunner
 
 from ringrift_cluster.cli.app import app
-from ringrift_cluster.cli.commands.backup_files import select_all_artifacts
 from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.client import Unreachable
 from ringrift_cluster.node.local_node import find_stored_local_voter
 from ringrift_cluster.protocol.problems import ProblemDocument
-from ringrift_cluster.raft.backup_archive import ArchiveWriter, BackupManifest
+from ringrift_cluster.raft.backup_archive import ArchiveWriter
 from ringrift_cluster.raft.recovery import read_state_offline
 from ringrift_cluster.raft.snapshot_store import write_snapshot
 from statemachine.artifacts.backups import BackupArtifact
@@ -53,21 +52,15 @@ def backup(voter: FakeVoter, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) ->
     monkeypatch.setenv("RINGRIFT_DATA_DIR", str(tmp_path / "local"))
     frozen = freeze_state(voter.machine)
     write_snapshot(tmp_path / "state", frozen, build_header(frozen, "old", ("a",)))
-    (tmp_path / "games").write_text("games")
-    with (tmp_path / "backup").open("wb") as out:
-        archive = ArchiveWriter(out, tmp_path / "state")
-        archive.add_artifact(GAMES, tmp_path / "games")
-        archive.finish(BackupManifest(files=(BackupArtifact(GAMES, 5, "games", required=False),)))
+    with (tmp_path / "backup").open("wb") as out, (tmp_path / "state").open("rb") as snapshot:
+        archive = ArchiveWriter(out)
+        archive.add_artifact(GAMES, 5, [b"games"])
+        archive.finish(snapshot, lambda: [BackupArtifact(GAMES, 5, "games", required=True)], ())
     return str(tmp_path / "backup")
 
 
 def restore(*words: str) -> int:
     return CliRunner().invoke(app, ["cluster", "restore", *words]).exit_code
-
-
-def test_all_files_are_selected_but_a_dead_node_is_not_waited_for(voter: FakeVoter) -> None:
-    files = select_all_artifacts(voter.machine.state).files
-    assert {file.digest: bool(file.error) for file in files} == {GAMES: False, LOST_GAMES: True}
 
 
 def test_the_local_node_takes_over_the_files_and_the_old_nodes_are_removed(backup: str, tmp_path: Path) -> None:

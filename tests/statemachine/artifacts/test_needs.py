@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 import pytest
-from msgspec.structs import replace
 
-from statemachine.artifacts.needs import FileNeeds, NeedCode, iter_needs_to_continue, list_resume_points_by_config
+from statemachine.artifacts.needs import FileNeeds, NeedCode, iter_needs_to_continue
 from statemachine.artifacts.training_needs import collect_training_states_to_retain
-from statemachine.commands.artifacts import AddHolder, ForgetArtifact, RegisterArtifact
+from statemachine.commands.artifacts import ForgetArtifact, RegisterArtifact
 from statemachine.commands.branches import BranchSpec, EndBranch, StartBranches
 from statemachine.commands.jobs import SaveCheckpoint
 from statemachine.commands.models import KeepModel
@@ -16,10 +15,9 @@ from statemachine.schema.artifacts import TRAINING_STATE
 from statemachine.settings import Retention
 from statemachine.settings.projects import ProjectVersion
 from statemachine.state import State
-from statemachine.types import PeerFacts
 from statemachine.work.project_versions import PROJECT
 from statemachine.work.window import select_training_window
-from tests.support.staged_pipelines import STORAGE_NODE, StatefulPipeline
+from tests.support.staged_pipelines import StatefulPipeline
 from tests.support.state_machine import (
     CONFIG,
     add_work,
@@ -126,15 +124,3 @@ def test_a_branch_needs_the_games_of_its_parent_and_keeps_its_own_until_it_can_n
     fleet.apply(change_setting("retention", Retention(work_ms=1_000)))
     fleet.idle(2_000)
     assert list_roles(fleet.state, own) == []
-
-
-def test_the_resume_points_are_the_retained_states_that_still_have_a_holder():
-    fleet = StatefulPipeline(score=0)
-    del fleet.policies["retention"]
-    *_, oldest, older, newest = fleet.train(5)
-    fleet.apply(replace(STORAGE_NODE, facts=PeerFacts(labels=("storage",))))
-    fleet.apply(AddHolder(oldest.state, "nas"), AddHolder(oldest.digest, "nas"), ForgetArtifact(older.digest, "a test"))
-    fleet.lose(newest.state)
-    points = list_resume_points_by_config(fleet.state)[fleet.key]
-    summaries = [([need.digest for need in point.needs], point.is_on_storage) for point in points]
-    assert summaries[:2] == [([older.state], False), ([oldest.state, oldest.digest], True)]

@@ -98,11 +98,11 @@ def test_curves_get_two_copies_even_with_one_storage_node():
 def test_a_live_node_hands_over_its_curves_but_their_loss_asks_for_nothing():
     cluster = create_cluster(TRAINING, *START_ON_A, COMPLETE)
 
-    def list_backup_files() -> dict[str, bool]:
-        return {file.digest: file.required for file in select_backup_artifacts(cluster.state).files}
+    def list_backup_files() -> set[str]:
+        return {file.digest for file in select_backup_artifacts(cluster.state).files}
 
     assert find_last_copy_digests(cluster.state, "a") == {MODEL.digest, FILE.digest}
-    assert list_backup_files()[FILE.digest] is False
+    assert FILE.digest in list_backup_files()
     cluster.apply_steps(LeavePeer("a", 1))
     assert find_last_copy_digests(cluster.state, "a") == {MODEL.digest}
     assert FILE.digest not in list_backup_files()

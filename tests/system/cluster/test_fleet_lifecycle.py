@@ -162,7 +162,7 @@ def test_a_backup_is_restored_and_newer_followers_join(operator: Lifecycle) -> N
     restore = ("fleet", "restore", backup, "--ca-key", str(operator.folder / "ca.key"))
     with operator.client() as client:
         client.work_add(NewWork(work_id="before", work_type="export"))
-        operator.run("cluster", "backup", backup, "--with-files")
+        operator.run("cluster", "backup", backup)
         client.work_add(NewWork(work_id="after", work_type="export"))
         old_cluster = client.status().cluster_id
     # Three tokens are newer than the backup: those of both followers, and the operator's.
@@ -210,7 +210,7 @@ def test_only_the_backup_survives_and_the_restored_leader_is_then_replaced(tmp_p
         operator.run("fleet", "create", operator.place("a", "a"), *ports, "--accept-new")
         with operator.client() as client:
             client.work_add(NewWork(work_id="before", work_type="export"))
-        operator.run("cluster", "backup", backup, "--with-files")
+        operator.run("cluster", "backup", backup)
         operator.kill("a")
         operator.machines["a"].kill()
         shutil.rmtree(operator.own.folder)

@@ -133,7 +133,7 @@ def administer_cluster(workstation: Workstation, worker: str) -> None:
     assert name in run("logs", name)
     run("work", "get", name, "--out", str(folder / "outputs"))
     assert (folder / "outputs" / "copy").read_text() == name * 2
-    run("cluster", "backup", str(folder / "backup"), "--with-files")
+    run("cluster", "backup", str(folder / "backup"))
 
     (successor,) = {"v1", "v2"} - {workstation.cluster.leader().name}
     run("cluster", "leader", "--to", successor)

@@ -116,7 +116,7 @@ def test_training_continues_from_the_champion_after_every_machine_is_lost(
         "copies of the loss curves",
         60.0,
     )
-    taken = json.loads(cli("cluster", "backup", str(file), "--with-files", "--json", *api))
+    taken = json.loads(cli("cluster", "backup", str(file), "--json", *api))
     (saved,) = (entry["digest"] for entry in taken["files"] if entry["role"] == "champion of hex8_2p")
     weights = (voter.folder / "artifacts" / saved[:2] / saved).read_text()
     losses = read_losses_by_run(voter)

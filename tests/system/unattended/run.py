@@ -83,7 +83,9 @@ class Run:
     def upgrade_fleet(self, release: Path) -> None:
         """Follow the manual's steps for manually deployed nodes, with several workers at a time."""
         cluster = self._fleet.cluster
-        self.workstation.run_command("cluster", "backup", str(cluster.folder / "before-upgrade.backup"))
+        self.workstation.run_command(
+            "cluster", "backup", str(cluster.folder / "before-upgrade.backup"), "--allow-missing"
+        )
         cluster.image = release
         workers = self._fleet.list_workers()
         for index in range(0, len(workers), STARTS_AT_ONCE):

@@ -28,7 +28,7 @@ from ringrift_cluster.extensions.ssh_fleet.project_packages import list_package_
 from ringrift_cluster.extensions.ssh_fleet.workflows.carry_over import CarriedRun, LocalBackup, read_carried_run
 from ringrift_cluster.fleet.errors import InvalidFleetInputError, OperationAbortedError
 from ringrift_cluster.node.local_node import OtherClusterError, find_stored_local_voter
-from ringrift_cluster.raft.backup_archive import ArchiveWriter, BackupManifest
+from ringrift_cluster.raft.backup_archive import ArchiveWriter, iter_chunks
 from ringrift_cluster.raft.data_dir import DataDir, is_node_running
 from ringrift_cluster.raft.errors import RaftError
 from ringrift_cluster.raft.recovery import RecoveredState, read_metadata, read_state_offline, read_surviving_state
@@ -167,22 +167,22 @@ def _stop_local_node(run: LocalRun) -> None:
 
 
 def _write_archive(run: LocalRun, recovered: RecoveredState, path: Path) -> None:
-    """Unlike `cluster backup`, include every stored file, because no node of the old cluster remains."""
     frozen, snapshot = freeze_state(recovered.machine), run.data_dir / SNAPSHOT_FILE
     store = BlobStore(run.data_dir / "artifacts")
     rows = [row for row in recovered.machine.state.artifacts.values() if run.voter.id in row.holders]
     files = []
     try:
         write_snapshot(snapshot, frozen, build_header(frozen, recovered.report.cluster_id, (run.voter.id,)))
-        with open_paced(path) as out:
-            archive = ArchiveWriter(out, snapshot)
+        with open_paced(path) as out, snapshot.open("rb") as snapshot_content:
+            archive = ArchiveWriter(out)
             for row in rows:
                 file = store.path(row.digest)
                 # A damaged file would make the whole restore fail.
                 if file is not None and sha256_of(file) == row.digest:
-                    archive.add_artifact(row.digest, file)
-                    files.append(BackupArtifact(row.digest, row.size_bytes, row.kind, required=False))
-            archive.finish(BackupManifest(files=tuple(files)))
+                    with file.open("rb") as content:
+                        archive.add_artifact(row.digest, file.stat().st_size, iter_chunks(content))
+                    files.append(BackupArtifact(row.digest, row.size_bytes, row.kind, required=True))
+            archive.finish(snapshot_content, lambda: files, ())
     finally:
         snapshot.unlink(missing_ok=True)
     if lost_count := len(rows) - len(files):

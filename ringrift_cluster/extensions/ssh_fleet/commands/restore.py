@@ -8,6 +8,7 @@ from pathlib import Path
 from click.exceptions import Exit
 
 from ringrift_cluster.cli.commands.backup_input import VerifiedBackup
+from ringrift_cluster.cli.commands.backup_output import report_files_to_come_from_elsewhere
 from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.core.exit_codes import EXIT_INTERRUPTED, EXIT_REFUSED, exit_on_fleet_error
 from ringrift_cluster.cli.render.output import print_text
@@ -37,7 +38,7 @@ def run_restore_command(
     cluster_files = SavedClusterDirectory.for_current_user()
     if not spec.keeps_release:
         _require_support_for_backup(spec.wheel, backup)
-    _warn_about_missing_artifacts(backup)
+    report_files_to_come_from_elsewhere(backup.contents.manifest)
     plan = plan_restore(
         runner,
         cluster_files,
@@ -79,15 +80,6 @@ def _require_support_for_backup(wheel: Wheel, backup: VerifiedBackup) -> None:
             f"the backup {backup.name} has feature level {level}, but {wheel.version} supports levels up to "
             f"{supported_level}; choose a backup from before the upgrade, or a newer release."
         )
-
-
-def _warn_about_missing_artifacts(backup: VerifiedBackup) -> None:
-    manifest = backup.contents.manifest
-    if manifest is None:
-        print_text("this backup has no models and no code; they must come from surviving nodes or a bucket", err=True)
-        return
-    for missing in manifest.missing:
-        print_text(f"warning: the backup lacks {missing}: {missing.error}", err=True)
 
 
 def _format_restore_summary(summary: RestoredClusterSummary) -> Iterator[str]:

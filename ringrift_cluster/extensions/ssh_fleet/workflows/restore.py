@@ -42,6 +42,7 @@ from ringrift_cluster.fleet.errors import OperationAbortedError
 from ringrift_cluster.fleet.on_machine import read_optional_text
 from ringrift_cluster.fleet.saved_inventory import save_inventory
 from ringrift_cluster.fleet.token_files import create_operator_token
+from ringrift_cluster.raft.backup_archive import decompress_stream, measure_uncompressed_bytes
 from ringrift_cluster.security.secret_text import generate_secret
 
 #: A backup is uploaded in parts of this size, which limits the memory use on both machines.
@@ -143,7 +144,7 @@ def begin_restore(
     backup_name: str,
     ca_key: Path | None,
 ) -> ClusterRestoreInProgress:
-    """Restore a verified, uncompressed backup on the first voter and start that voter. Raises FleetError."""
+    """Restore a verified backup on the first voter and start that voter. Raises FleetError."""
     if spec.keeps_release:
         _abort_if_node_release_is_too_old(plan)
     if not cluster_files.ca_cert_path.exists() and ca_key is None:
@@ -214,14 +215,16 @@ def _prepare_first_voter(installer: VoterInstaller, plan: RestorePlan) -> str:
 def _restore_backup_on_first_voter(runner: MachineRunner, plan: RestorePlan, backup_path: Path, release: str) -> None:
     first_voter, _ = plan.voters[0]
     progress = plan.progress
+    size = measure_uncompressed_bytes(backup_path)
 
     async def upload_and_restore(name: str, shell: SshMachineConnection) -> Any:
-        size = backup_path.stat().st_size
         with backup_path.open("rb") as file:
+            # The release that restores the backup may be too old to decompress it.
+            content, _ = decompress_stream(file)
             for offset in range(0, size, PART_BYTES):
                 if offset:
                     runner.reporter.report_upload_progress(name, offset, size)
-                await shell.send_request("upload", {"part": file.read(PART_BYTES)}, offset=offset, size=size)
+                await shell.send_request("upload", {"part": content.read(PART_BYTES)}, offset=offset, size=size)
         return await shell.send_request(
             "restore", release=release, voter=progress.voters[0], restore_id=progress.restore_id
         )

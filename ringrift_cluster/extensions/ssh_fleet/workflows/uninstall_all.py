@@ -184,7 +184,7 @@ def describe_uninstall_plan(plan: UninstallPlan, *, purge: bool) -> Iterator[str
         yield from (f"  {config}" for config in plan.configs)
         start = "" if plan.is_cluster_running else "`ringrift-node fleet start` and "
         yield (
-            f"To keep the run, first run {start}`ringrift-node cluster backup FILE --all-files`. "
+            f"To keep the run, first run {start}`ringrift-node cluster backup FILE`. "
             "`ringrift-node cluster restore FILE` turns that backup into a local run."
         )
     if not plan.is_cluster_running:

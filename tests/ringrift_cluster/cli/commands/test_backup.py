@@ -1,4 +1,4 @@
-"""Backups with files: what they contain, and what happens when a file is missing or damaged."""
+"""Backups: what they contain, and what happens when a file is missing or damaged."""
 
 from __future__ import annotations
 
@@ -14,45 +14,47 @@ import sys
 import tarfile
 import tempfile
 import tracemalloc
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import Any
 
 import pytest
 from msgspec.structs import replace
 
+from executors.storage.batches import SMALL_FILE_BYTES
 from executors.storage.store import BlobStore
-from executors.storage.writers import BlobWriter
+from executors.types import MAX_BATCH_FILES
 from ringrift_cluster.api.context import Services
 from ringrift_cluster.cli.app import app
-from ringrift_cluster.cli.commands import backup, backup_files
+from ringrift_cluster.cli.commands import backup_destination, backup_files, backup_output
+from ringrift_cluster.cli.commands.backup_destination import open_backup_destination
+from ringrift_cluster.client.destinations import DRAFT_SUFFIX
+from ringrift_cluster.client.operations.files import PIECE_BYTES
 from ringrift_cluster.raft import backup_archive
 from statemachine.artifacts.training_needs import find_model_to_continue_training
-from statemachine.commands.artifacts import AddHolder, DropHolder, RegisterArtifact, RemoveArtifacts
+from statemachine.commands.artifacts import DropHolder, ForgetArtifact, RegisterArtifact
 from statemachine.commands.jobs import CompleteJob
 from statemachine.commands.models import KeepModel, PromoteModel
 from statemachine.commands.origins import Purpose
-from statemachine.models.training_line import find_head
+from statemachine.commands.peers import LeavePeer
 from statemachine.origins import add_item_origin, build_pipeline_origin
-from statemachine.schema.artifacts import LOSS_CURVES, TRAINING_STATE
+from statemachine.schema.artifacts import TRAINING_STATE
 from statemachine.settings.projects import ProjectVersion, ProjectVersions
 from statemachine.snapshot_format import MAGIC, SnapshotDamaged
 from statemachine.types import Evidence, Input, Output
 from tests.ringrift_cluster.cli.calls import runner
 from tests.support.fake_voters import FakeVoter
+from tests.support.messages import mentions
 from tests.support.pipes import named_pipe
 from tests.support.state_machine import (
     CONFIG,
-    StateMachineCluster,
     add_claimable_work,
     change_setting,
     claim_work,
     define_game_config,
     define_template,
-    join_node,
+    digest_of,
 )
-
-REQUIRED, OPTIONAL = ("champion", "kept", "code"), ("previous", "candidate", "previous code")
 
 
 @pytest.fixture
@@ -101,43 +103,39 @@ def restore(cli: Any, file: Path, code: int = 0) -> str:
     )
 
 
-def test_restore_brings_back_the_files_that_training_needs(
-    cli: Any, digests: dict[str, str], file: Path, tmp_path: Path
-) -> None:
-    taken = json.loads(cli("cluster", "backup", str(file), "--with-files", "--json"))
-    expected = {digests[name]: name in REQUIRED for name in (*REQUIRED, *OPTIONAL)}
-    assert {entry["digest"]: entry["required"] for entry in taken["files"]} == expected
+def read_restored_contents(file: Path) -> set[str]:
+    store = BlobStore(file.parent.with_name("new") / "artifacts")
+    return {store.path_for_digest(digest).read_text() for digest in store.digests()}
+
+
+def list_digests(entries: Iterable[dict[str, Any]]) -> set[str]:
+    return {entry["digest"] for entry in entries}
+
+
+@pytest.mark.parametrize("options", [(), ("--with-files",), ("--all-files",), ("--with-files", "--all-files")])
+def test_a_backup_has_every_file(cli: Any, digests: dict[str, str], file: Path, options: tuple[str, ...]) -> None:
+    taken = json.loads(cli("cluster", "backup", str(file), *options, "--json"))
+    assert list_digests(taken["files"]) == set(digests.values())
     assert list(file.parent.iterdir()) == [file]
-    assert file.stat().st_mode & 0o777 == 0o600
+    assert (file.stat().st_mode & 0o777, file.stat().st_size) == (0o600, taken["size_bytes"])
     restored = json.loads(restore(cli, file))
     assert (restored["files"], restored["missing"], restored["index"]) == (taken["files"], [], taken["index"])
-    new = BlobStore(tmp_path / "new" / "artifacts")
-    assert {new.path_for_digest(digest).read_text() for digest in new.digests()} == {*REQUIRED, *OPTIONAL}
+    assert read_restored_contents(file) == set(digests)
+    assert {path.name for path in file.parent.with_name("new").iterdir()} == {"artifacts", "lock", "raft"}
 
 
-def test_many_loss_files_share_a_row_of_the_summary(cli: Any, voter: FakeVoter, store: BlobStore, file: Path) -> None:
-    digests = {store.add(bytes([number])) for number in range(backup.MAX_LISTED_FILES + 1)}
-    voter.commit_commands(
-        join_node("a"), *(RegisterArtifact(digest, 1, LOSS_CURVES, CONFIG, "a") for digest in digests)
-    )
-    assert cli("cluster", "backup", str(file), "--with-files").count(CONFIG) == 1
-    assert {entry["digest"] for entry in json.loads(restore(cli, file))["files"]} == digests
-
-
-def test_a_backup_waits_only_briefly_for_loss_curves(
-    cli: Any, voter: FakeVoter, store: BlobStore, digests: dict[str, str], file: Path, monkeypatch: pytest.MonkeyPatch
+def test_files_of_every_size_survive(
+    cli: Any, url: str, voter: FakeVoter, store: BlobStore, file: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    curves, limits_s, stream_artifact = store.add(b"curves"), {}, backup_files.stream_artifact
-    voter.commit_commands(join_node("s"), RegisterArtifact(curves, 6, LOSS_CURVES, CONFIG, "s"))
-
-    def record_time_limit(session: Any, digest: str, out: Any) -> Any:
-        limits_s[digest] = session.retry_s
-        return stream_artifact(session, digest, out)
-
-    monkeypatch.setattr(backup_files, "stream_artifact", record_time_limit)
-    cli("cluster", "backup", str(file), "--with-files")
-    assert limits_s.pop(curves) == backup.DISPENSABLE_RETRY_S
-    assert set(limits_s.values()) == {backup.DOWNLOAD_RETRY_S}
+    sizes = [*range(MAX_BATCH_FILES + 5), *[SMALL_FILE_BYTES] * 5, SMALL_FILE_BYTES + 1, PIECE_BYTES, PIECE_BYTES + 1]
+    digests = {store.add(random.Random(number).randbytes(size)): size for number, size in enumerate(sizes)}
+    voter.commit_commands(*(RegisterArtifact(digest, size, "games", CONFIG, "a") for digest, size in digests.items()))
+    monkeypatch.setattr(backup_output, "LOG_INTERVAL_S", 0.0)
+    result = runner.invoke(app, ["cluster", "backup", str(file), "--api", url])
+    assert mentions(result.stderr.splitlines()[-1], "100%", len(sizes))
+    assert result.stdout.count(CONFIG) == 1
+    assert list_digests(json.loads(restore(cli, file))["files"]) == digests.keys()
+    assert BlobStore(file.parent.with_name("new") / "artifacts").digests() == digests.keys()
 
 
 def train_with_state(voter: FakeVoter, store: BlobStore) -> dict[str, str]:
@@ -159,88 +157,151 @@ def train_with_state(voter: FakeVoter, store: BlobStore) -> dict[str, str]:
     return digests
 
 
-@pytest.mark.parametrize("is_newest_removed", [False, True])
-def test_restore_brings_back_the_training_state_to_continue_and_that_of_the_champion(
-    cli: Any, voter: FakeVoter, store: BlobStore, file: Path, tmp_path: Path, is_newest_removed: bool
-) -> None:
+def test_restore_brings_back_the_training_states(cli: Any, voter: FakeVoter, store: BlobStore, file: Path) -> None:
     digests = train_with_state(voter, store)
-    if is_newest_removed:
-        voter.commit_commands(RemoveArtifacts(reason="diverged", digests=(digests["newest state"],)))
-    continued = "previous" if is_newest_removed else "newest"
-
-    cli("cluster", "backup", str(file), "--with-files")
+    cli("cluster", "backup", str(file))
     restore(cli, file)
-
-    new = BlobStore(tmp_path / "new" / "artifacts")
-    contents = {new.path_for_digest(digest).read_text() for digest in new.digests()}
-    assert {name for name in contents if name.endswith("state")} == {"champion state", f"{continued} state"}
-    assert continued in contents
+    assert read_restored_contents(file) == set(digests)
     model = find_model_to_continue_training(backup_archive.read_backup(file).machine.state, CONFIG)
     assert model is not None
-    assert (model.digest, model.state) == (digests[continued], digests[f"{continued} state"])
-
-
-@pytest.mark.system
-@pytest.mark.parametrize("problem", ["none", "state is gone", "retention overtakes"])
-def test_a_backup_has_the_newest_training_state_that_it_can_get(
-    cli: Any, voter: FakeVoter, store: BlobStore, file: Path, monkeypatch: pytest.MonkeyPatch, problem: str
-) -> None:
-    digests = train_with_state(voter, store)
-    voter.commit_commands(
-        join_node("s", labels=("storage",)), *(AddHolder(digests[name], "s") for name in ("old", "old state"))
-    )
-    stream_artifact = backup_files.stream_artifact
-
-    def stream_after_deletions(session: Any, digest: str, out: Any) -> Any:
-        if digest == digests["newest state"] and problem != "none":
-            runs = ["newest"] if problem == "state is gone" else ["newest", "previous", "old"]
-            for run in runs:
-                store.path_for_digest(digests[f"{run} state"]).unlink()
-        return stream_artifact(session, digest, out)
-
-    monkeypatch.setattr(backup_files, "stream_artifact", stream_after_deletions)
-    taken = json.loads(cli("cluster", "backup", str(file), "--with-files", "--json"))
-    restore(cli, file)
-
-    assert [entry["digest"] for entry in taken["missing"]] == ([] if problem == "none" else [digests["newest state"]])
-    restored = StateMachineCluster()
-    restored.machine = backup_archive.read_backup(file).machine
-    restored.index, restored.term = restored.machine.index, restored.machine.term + 1
-    restored.apply_steps(join_node("n"))
-    restored_digests = BlobStore(file.parent.with_name("new") / "artifacts").digests()
-    restored.apply_steps(*(AddHolder(digest, "n") for digest in restored_digests))
-    restored.apply_steps(*(DropHolder(digest, node) for digest in digests.values() for node in ("a", "s")))
-    run = {"none": "newest", "state is gone": "previous", "retention overtakes": "old"}[problem]
-    head = find_head(restored.state, CONFIG)
-    assert head is not None
-    assert (head.model, head.state) == (digests[run], digests[f"{run} state"])
+    assert (model.digest, model.state) == (digests["newest"], digests["newest state"])
 
 
 @pytest.mark.usefixtures("digests")
-def test_a_plain_backup_is_a_bare_snapshot(cli: Any, file: Path) -> None:
-    cli("cluster", "backup", str(file), "--allow-missing", code=2)
+def test_a_state_only_backup_is_a_bare_snapshot(cli: Any, file: Path) -> None:
+    for option in ("--allow-missing", "--with-files", "--all-files"):
+        cli("cluster", "backup", str(file), "--state-only", option, code=2)
     assert not file.exists()
-    cli("cluster", "backup", str(file))
+    for _ in range(2):
+        assert (
+            json.loads(cli("cluster", "backup", str(file), "--state-only", "--json"))["size_bytes"]
+            == file.stat().st_size
+        )
     assert backup_archive.read_backup(file).manifest is None
 
 
-@pytest.mark.system
-@pytest.mark.parametrize("name", [*REQUIRED, *OPTIONAL])
+@pytest.mark.parametrize("compress", [bytes, gzip.compress])
+@pytest.mark.usefixtures("digests")
+def test_a_state_only_backup_never_replaces_one_with_files(
+    cli: Any, file: Path, compress: Callable[[bytes], bytes]
+) -> None:
+    cli("cluster", "backup", str(file))
+    file.write_bytes(earlier := compress(file.read_bytes()))
+    (link := file.with_name("link")).symlink_to(file.name)
+    for name in (file, link):
+        cli("cluster", "backup", str(name), "--state-only", code=2)
+    assert file.read_bytes() == earlier
+    assert set(file.parent.iterdir()) == {file, link}
+
+
+@pytest.mark.parametrize("name", ["champion", "old code", "games"])
 @pytest.mark.parametrize("damaged", [False, True])
 def test_a_missing_or_damaged_file_is_never_left_out_silently(
     cli: Any, digests: dict[str, str], store: BlobStore, file: Path, name: str, damaged: bool
 ) -> None:
-    digest, words = digests[name], ["cluster", "backup", str(file), "--with-files", "--json"]
+    digest, words = digests[name], ["cluster", "backup", str(file), "--json"]
     store.path_for_digest(digest).unlink()
     if damaged:
         store.path_for_digest(digest).write_text(name.upper())
-    if name in REQUIRED:
-        file.write_text("earlier")
-        assert digest[:12] in cli(*words, code=3)
-        assert [path.read_text() for path in file.parent.iterdir()] == ["earlier"]
-        words.append("--allow-missing")
-    assert [entry["digest"] for entry in json.loads(cli(*words))["missing"]] == [digest]
-    assert [entry["digest"] for entry in json.loads(restore(cli, file))["missing"]] == [digest]
+    file.write_text("earlier")
+    assert digest[:12] in cli(*words, code=3)
+    assert [path.read_text() for path in file.parent.iterdir()] == ["earlier"]
+    assert list_digests(json.loads(cli(*words, "--allow-missing"))["missing"]) == {digest}
+    assert list_digests(json.loads(restore(cli, file))["missing"]) == {digest}
+    assert read_restored_contents(file) == digests.keys() - {name}
+
+
+@pytest.mark.parametrize("damage", [lambda data: data[:-1], lambda data: data[:PIECE_BYTES], lambda data: data[::-1]])
+def test_a_large_file_that_fails_midway_does_not_spoil_the_archive(
+    cli: Any, voter: FakeVoter, store: BlobStore, digests: dict[str, str], file: Path, damage: Callable[[bytes], bytes]
+) -> None:
+    digest = store.add(content := b"1" + bytes(PIECE_BYTES + 9))
+    voter.commit_commands(RegisterArtifact(digest, len(content), "model", CONFIG, "a"))
+    store.path_for_digest(digest).unlink()
+    store.path_for_digest(digest).write_bytes(damage(content))
+    cli("cluster", "backup", str(file), code=3)
+    for _ in range(2):  # The remains of the file do not count as a copy that would be lost.
+        cli("cluster", "backup", str(file), "--allow-missing")
+    assert list_digests(json.loads(restore(cli, file))["missing"]) == {digest}
+    assert read_restored_contents(file) == set(digests)
+    store.path_for_digest(digest).unlink()
+
+
+@pytest.mark.usefixtures("digests")
+def test_the_files_of_dead_nodes_and_lost_files_are_reported_together(cli: Any, voter: FakeVoter, file: Path) -> None:
+    absent, lost = digest_of("absent"), digest_of("lost")
+    voter.commit_commands(*(RegisterArtifact(digest, 5, "games", CONFIG, "gpu-1") for digest in (absent, lost)))
+    voter.commit_commands(DropHolder(lost, "gpu-1"), LeavePeer("gpu-1", 1))
+    assert mentions(cli("cluster", "backup", str(file), code=3), absent[:12], lost[:12], "gpu-1")
+    assert not list(file.parent.iterdir())
+    assert list_digests(json.loads(cli("cluster", "backup", str(file), "--allow-missing", "--json"))["missing"]) == {
+        absent,
+        lost,
+    }
+
+
+def test_an_incomplete_backup_never_replaces_the_copy_of_a_file_that_it_lacks(
+    cli: Any, digests: dict[str, str], store: BlobStore, file: Path
+) -> None:
+    words = ("cluster", "backup", str(file), "--allow-missing")
+    cli(*words)
+    earlier = file.read_bytes()
+    store.path_for_digest(digests["games"]).unlink()
+    assert digests["games"][:12] in cli(*words, code=3)
+    assert [path.read_bytes() for path in file.parent.iterdir()] == [earlier]
+    file.unlink()
+    cli(*words)
+    cli(*words)
+
+
+@pytest.mark.parametrize("busy_snapshots", [1, 3, backup_files.MAX_SNAPSHOTS])
+def test_a_file_that_expires_during_the_backup_is_replaced_by_a_newer_state(
+    cli: Any,
+    voter: FakeVoter,
+    store: BlobStore,
+    digests: dict[str, str],
+    file: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    busy_snapshots: int,
+) -> None:
+    take_snapshot, games = voter.snapshot_file, [digests["games"]]
+
+    async def take_snapshot_and_replace_games(max_behind: int = 0) -> Any:
+        snapshot = await take_snapshot(max_behind)
+        if len(games) <= busy_snapshots:
+            store.path_for_digest(games[-1]).unlink()
+            games.append(store.add(b"games %02d" % len(games)))
+            voter.commit_commands(
+                ForgetArtifact(games[-2], "old"), RegisterArtifact(games[-1], 8, "games", CONFIG, "a")
+            )
+        return snapshot
+
+    monkeypatch.setattr(voter, "snapshot_file", take_snapshot_and_replace_games)
+    if busy_snapshots == backup_files.MAX_SNAPSHOTS:
+        cli("cluster", "backup", str(file), code=3)
+        assert not file.exists()
+        return
+    cli("cluster", "backup", str(file))
+    listed = backup_archive.read_backup(file).machine.state.artifacts.keys()
+    assert listed == {*digests.values(), games[-1]} - {games[0]}
+    assert list_digests(json.loads(restore(cli, file))["files"]) == listed
+    with tarfile.open(file) as tar:
+        assert len(tar.getnames()) == len(listed) + 2, "no file is copied twice"
+
+
+@pytest.mark.usefixtures("digests")
+def test_two_backups_never_share_a_draft(cli: Any, file: Path) -> None:
+    file.with_name(file.name + DRAFT_SUFFIX).write_text("the draft of a killed backup")
+    with open_backup_destination(str(file)) as destination:
+        destination.out.write(b"first")
+        cli("cluster", "backup", str(file), code=2)
+    assert [path.read_text() for path in file.parent.iterdir()] == ["first"]
+
+
+def test_a_backup_that_cannot_fit_is_refused_at_once(cli: Any, voter: FakeVoter, file: Path) -> None:
+    voter.commit_commands(RegisterArtifact(digest_of("huge"), 1 << 50, "games", CONFIG, "a"))
+    assert str(file.parent) in cli("cluster", "backup", str(file), code=2)
+    assert not list(file.parent.iterdir())
 
 
 def rewrite(file: Path, change: Callable[[dict[str, bytes]], object]) -> None:
@@ -269,7 +330,7 @@ def rewrite(file: Path, change: Callable[[dict[str, bytes]], object]) -> None:
 def test_a_damaged_archive_changes_nothing(
     cli: Any, digests: dict[str, str], file: Path, tmp_path: Path, damage: Callable[..., object]
 ) -> None:
-    cli("cluster", "backup", str(file), "--with-files")
+    cli("cluster", "backup", str(file))
     rewrite(file, lambda members: damage(members, f"artifacts/{digests['champion']}"))
     restore(cli, file, code=2)
     assert not (tmp_path / "new").exists()
@@ -278,7 +339,7 @@ def test_a_damaged_archive_changes_nothing(
 @pytest.mark.system
 @pytest.mark.usefixtures("digests")
 def test_random_damage_is_detected_or_loses_nothing(cli: Any, file: Path) -> None:
-    cli("cluster", "backup", str(file), "--with-files")
+    cli("cluster", "backup", str(file))
     whole, original, rng = file.read_bytes(), backup_archive.read_backup(file), random.Random(1)
     detected = 0
     for _ in range(200):
@@ -301,25 +362,24 @@ def test_a_restore_that_fills_the_disk_leaves_no_voter_and_can_be_repeated(
     def full(*_: object) -> None:
         raise OSError(errno.ENOSPC, "No space left on device")
 
-    cli("cluster", "backup", str(file), "--with-files")
+    cli("cluster", "backup", str(file))
     with monkeypatch.context() as patch:
-        patch.setattr(BlobWriter, "write", full)
+        patch.setattr(BlobStore, "add_verified_contents", full)
         restore(cli, file, code=2)
-    assert not (tmp_path / "new" / "raft").exists()
-    assert not list((tmp_path / "new" / "artifacts" / "partial").iterdir())
+    assert not (tmp_path / "new").exists()
     assert json.loads(restore(cli, file))["files"]
 
 
 @pytest.mark.system
 @pytest.mark.usefixtures("digests")
 def test_files_are_streamed(cli: Any, voter: FakeVoter, store: BlobStore, file: Path) -> None:
-    size_bytes = 64 << 20
+    size_bytes = 128 << 20
     digest = store.add(bytes(size_bytes))
     voter.commit_commands(RegisterArtifact(digest, size_bytes, "model", CONFIG, "a"))
     cli("cluster", "backup", str(file))  # loads the modules
     tracemalloc.start()
     try:
-        cli("cluster", "backup", str(file), "--with-files")
+        cli("cluster", "backup", str(file))
         restored = json.loads(restore(cli, file))
         peak_bytes = tracemalloc.get_traced_memory()[1]
     finally:
@@ -335,7 +395,7 @@ def temporary_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path
     return directory
 
 
-WITH_AND_WITHOUT_FILES = pytest.mark.parametrize("options", [(), ("--with-files",)])
+WITH_AND_WITHOUT_FILES = pytest.mark.parametrize("options", [(), ("--state-only",)])
 COMPRESSORS = pytest.mark.parametrize("compress", [gzip.compress, lzma.compress, bz2.compress])
 
 
@@ -377,18 +437,22 @@ def test_a_file_can_be_named_like_stdout(cli: Any, file: Path, monkeypatch: pyte
     cli("cluster", "restore", "./-", "--data-dir", "new", "--cluster", "n=127.0.0.1:9000")
 
 
-def test_a_failed_backup_streams_nothing(cli: Any, digests: dict[str, str], store: BlobStore, file: Path) -> None:
-    store.path_for_digest(digests["champion"]).unlink()
-    with named_pipe(file) as read_pipe:
-        cli("cluster", "backup", str(file), "--with-files", code=3)
-        assert read_pipe() == b""
+def test_the_stream_of_a_failed_backup_cannot_be_restored(
+    cli: Any, url: str, digests: dict[str, str], store: BlobStore, file: Path
+) -> None:
+    store.path_for_digest(digests["games"]).unlink()
+    taken = runner.invoke(app, ["cluster", "backup", "-", "--api", url])
+    assert taken.exit_code == 3
+    file.write_bytes(taken.stdout_bytes)
+    restore(cli, file, code=2)
+    assert not file.parent.with_name("new").exists()
 
 
 @pytest.mark.usefixtures("digests")
 def test_a_backup_fails_if_the_reader_of_its_pipe_exits(cli: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     reader, writer = os.pipe()
     os.close(reader)
-    monkeypatch.setattr(backup, "open_stream", lambda _: os.fdopen(writer, "wb"))
+    monkeypatch.setattr(backup_destination, "open_stream", lambda _: os.fdopen(writer, "wb"))
     cli("cluster", "backup", "-", code=2)
 
 
@@ -449,7 +513,23 @@ def test_another_compression_is_refused_with_its_command(cli: Any, file: Path, c
     assert f"`{command}`" in restore(cli, file, code=2)
 
 
-def test_a_restore_names_an_unusable_temporary_directory(cli: Any, file: Path, temporary_directory: Path) -> None:
-    file.write_bytes(gzip.compress(MAGIC))
+@pytest.mark.usefixtures("digests")
+def test_a_restore_needs_no_temporary_directory(cli: Any, file: Path, temporary_directory: Path) -> None:
+    cli("cluster", "backup", str(file))
+    file.write_bytes(gzip.compress(file.read_bytes()))
     temporary_directory.rmdir()
-    assert "TMPDIR" in restore(cli, file, code=2)
+    assert json.loads(restore(cli, file))["files"]
+
+
+def test_a_failed_restore_keeps_the_files_of_the_data_directory(cli: Any, digests: dict[str, str], file: Path) -> None:
+    cli("cluster", "backup", str(file))
+    whole = file.read_bytes()
+    old_store = BlobStore(file.parent.with_name("new") / "artifacts")
+    old_store.add(b"champion")
+    old_store.add(b"newer than the backup")
+    file.write_bytes(whole[: whole.index(b"manifest.json")])
+    restore(cli, file, code=2)
+    assert read_restored_contents(file) == {"champion", "newer than the backup"}
+    file.write_bytes(whole)
+    restore(cli, file)
+    assert read_restored_contents(file) == {*digests, "newer than the backup"}

@@ -51,11 +51,11 @@ def test_a_large_state_of_a_later_level_is_saved_without_being_loaded(
     later_sections = [("later_table", [bytes(1 << 20)])] * 32
     snapshot = serve_snapshot(voter, monkeypatch, later_sections, feature_level=SUPPORTED_FEATURE_LEVEL + 1)
     file = tmp_path / "cluster.backup"
-    cli("cluster", "backup", str(file))
+    cli("cluster", "backup", str(file), "--state-only")
     assert file.read_bytes() == snapshot.read_bytes()
     tracemalloc.start()
     try:
-        summary = json.loads(cli("cluster", "backup", str(file), "--with-files", "--json"))
+        summary = json.loads(cli("cluster", "backup", str(file), "--json"))
         peak_bytes = tracemalloc.get_traced_memory()[1]
     finally:
         tracemalloc.stop()
@@ -81,11 +81,11 @@ def test_a_backup_of_a_later_level_is_not_restored(
     assert not (tmp_path / "new").exists()
 
 
-def test_the_client_selects_the_files_if_the_node_has_not(
+def test_a_backup_does_not_depend_on_the_roles_in_the_header(
     cli: Any, voter: FakeVoter, model: str, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     with monkeypatch.context() as patch:
         patch.setattr(snapshot_format, "select_backup_artifacts", lambda state: 1 / 0)
         serve_snapshot(voter, monkeypatch, [])
-    summary = json.loads(cli("cluster", "backup", str(tmp_path / "cluster.backup"), "--with-files", "--json"))
+    summary = json.loads(cli("cluster", "backup", str(tmp_path / "cluster.backup"), "--json"))
     assert [entry["digest"] for entry in summary["files"]] == [model]

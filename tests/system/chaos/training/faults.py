@@ -89,7 +89,7 @@ def restore(site: Site) -> None:
     """Take a backup during a training job, train on, lose all voters, and follow the manual's restore procedure."""
     backup, voter = str(site.folder / "cluster.backup"), site.nodes["v1"]
     start = site.take_training_job()
-    site.run_command("cluster", "backup", backup, "--with-files", "--api", site.cluster.leader().url)
+    site.run_command("cluster", "backup", backup, "--api", site.cluster.leader().url)
     site.train("weak", start)
     site.train("strong")
     site.train("weak")

@@ -63,7 +63,7 @@ def test_without_a_terminal_the_losses_are_listed_and_nothing_changes(site: Site
     site.voter.commit_commands(steps.define_template(), steps.define_game_config(), steps.join_node("by-hand"))
     site.voter.commit_commands(steps.change_setting("machine/cloud-1", Machine(rented=Rented(type="l4"))))
     output = site.refuses("uninstall", "--all", "--purge", code=2)
-    assert mentions(output, steps.CONFIG, "by-hand", "cloud-1", "--all-files", "--yes")
+    assert mentions(output, steps.CONFIG, "by-hand", "cloud-1", "cluster backup", "--yes")
     assert not site.own.uninstall_progress_path.exists()
 
 

@@ -1,0 +1,120 @@
+"""The file or stream that receives a backup, and the checks that protect the previous backup."""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import shutil
+import stat
+import sys
+from collections.abc import Container, Iterator
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import BinaryIO
+
+from executors.storage.durable_files import sync_descriptor, sync_directory
+from executors.storage.paced_writes import open_paced
+from ringrift_cluster.cli.commands.downloads import STDOUT, is_stream, open_stream
+from ringrift_cluster.cli.core.exit_codes import EXIT_UNAVAILABLE, EXIT_USAGE, fail
+from ringrift_cluster.cli.render.format import format_byte_size
+from ringrift_cluster.client.destinations import DRAFT_SUFFIX, resolve_symlinks, write_via_draft_file
+from ringrift_cluster.raft.backup_archive import list_archived_files
+from statemachine.artifacts.backups import BackupArtifact
+
+
+@dataclass(frozen=True)
+class BackupDestination:
+    out: BinaryIO
+    #: The file that the backup replaces when it is complete, or None for a stream.
+    path: Path | None = None
+
+    @property
+    def directory(self) -> Path | None:
+        return self.path and self.path.parent
+
+    def require_free_space(self, size_bytes: int) -> None:
+        """Fail before the backup fills a disk, which may also hold a Raft log."""
+        if self.directory and (free_bytes := shutil.disk_usage(self.directory).free) < size_bytes:
+            raise fail(
+                f"the backup needs {format_byte_size(size_bytes)}, but {self.directory} has only "
+                f"{format_byte_size(free_bytes)} free; free some space or choose another destination.",
+                EXIT_USAGE,
+            )
+
+    def refuse_to_replace_backup_with_files(self) -> None:
+        if self._list_previous_files():
+            raise fail(
+                f"{self.path} is a backup with files, which a backup with --state-only would lose; choose another "
+                "name, or delete that file first.",
+                EXIT_USAGE,
+            )
+
+    def refuse_to_replace_only_copies(self, missing_digests: Container[str]) -> None:
+        if file := next((file for file in self._list_previous_files() if file.digest in missing_digests), None):
+            raise fail(
+                f"no backup was written, because {self.path} has files that cannot be fetched now, such as "
+                f"{file}, and may have their only copy; choose another name, or move that backup aside.",
+                EXIT_UNAVAILABLE,
+            )
+
+    def _list_previous_files(self) -> tuple[BackupArtifact, ...]:
+        return list_archived_files(self.path) if self.path and self.path.exists() else ()
+
+
+def describe_destination(name: str) -> str:
+    return "stdout" if name == STDOUT else name
+
+
+@contextmanager
+def open_backup_destination(name: str) -> Iterator[BackupDestination]:
+    """Open a destination. A file is replaced only if the block ends without an exception. Raises OSError."""
+    if is_stream(name):
+        with open_stream(name) as stream:
+            _require_usable_stream(stream, describe_destination(name))
+            yield BackupDestination(stream)
+            stream.flush()
+        return
+    path = resolve_symlinks(Path(name).expanduser())
+    _refuse_concurrent_backup(path)
+    with (
+        write_via_draft_file(path) as draft,
+        # Only the owner can read the file, like a data directory. A backup often shares a disk with a Raft log.
+        open_paced(os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)) as out,
+    ):
+        with suppress(OSError):  # Some network file systems have no locks.
+            fcntl.flock(out, fcntl.LOCK_EX)
+        yield BackupDestination(out, path)
+        out.flush()
+        sync_descriptor(out.fileno())
+    sync_directory(path.parent)
+
+
+def _refuse_concurrent_backup(path: Path) -> None:
+    """The backup that finished first would otherwise publish the unfinished draft of the other."""
+    try:
+        with path.with_name(path.name + DRAFT_SUFFIX).open("rb") as draft:
+            fcntl.flock(draft, fcntl.LOCK_SH | fcntl.LOCK_NB)
+    except BlockingIOError as error:
+        raise fail(f"another backup is writing {path}; wait for it, or choose another name.", EXIT_USAGE) from error
+    except OSError:
+        return
+
+
+def _require_usable_stream(stream: BinaryIO, label: str) -> None:
+    if stream.isatty():
+        raise fail(f"a backup is binary data, and {label} is a terminal; name a file or use a pipe.", EXIT_USAGE)
+    if _is_same_file_as_stderr(stream):
+        raise fail(
+            f"{label} also receives stderr, whose messages would corrupt the backup; redirect stderr elsewhere.",
+            EXIT_USAGE,
+        )
+
+
+def _is_same_file_as_stderr(stream: BinaryIO) -> bool:
+    """Return whether stderr goes to the same file or pipe. A device such as /dev/null may be shared."""
+    try:
+        status = os.fstat(stream.fileno())
+        return os.path.samestat(status, os.fstat(sys.stderr.fileno())) and not stat.S_ISCHR(status.st_mode)
+    except OSError:  # One of the two has no file descriptor.
+        return False
