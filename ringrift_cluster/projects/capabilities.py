@@ -33,6 +33,7 @@ from ringrift_cluster.projects.stage_trials import (
     prepare_trial_program,
 )
 from ringrift_cluster.projects.trial_files import (
+    Outputs,
     TrialOutputFile,
     build_output_warnings,
     list_training_stages,
@@ -63,12 +64,13 @@ MAX_STANDARD_ERRORS = 3.5
 MAX_VARIETY_CHECK_S = 40.0
 #: That check creates at most this many further initial models.
 MAX_OTHER_INITIAL_MODELS = 4
+_FAILS_WITH_TRAINED_MODEL = "the command works with the initial model but fails with the trained model"
 
 
 class ProjectCapabilities(Struct, frozen=True):
     """The capabilities and speeds that the trial runs found."""
 
-    #: Stages that passed their first trial but failed with the trained model, which would block the pipeline.
+    #: Stages that passed their first trial, but fail with the trained model or repeat their games.
     failed: tuple[StageResult, ...] = ()
     #: Measured speed of each stage.
     speeds: dict[str, ProgramSpeed] = {}
@@ -107,7 +109,7 @@ class ProjectCapabilityDetector:
         self._place = place
         self._interrupted = interrupted
         self._observer = observer
-        self._runs = 0
+        self._run_numbers = count(1)
 
     def detect_capabilities(self, baselines: Sequence[str]) -> ProjectCapabilities:
         """Run the trials, including a match against each of the given baselines, and return the findings."""
@@ -139,12 +141,14 @@ class ProjectCapabilityDetector:
         first_games = first_result.counts["games"]
 
         fixed_games = 0
+        last_params: dict[str, str] = {}
 
         def run_selfplay_games(games: int) -> tuple[int, float]:
             nonlocal fixed_games
             stage = self._find_stage("selfplay")
+            last_params["games"] = str(games)
             report, outputs["selfplay"] = self._run_trial(
-                stage, {"games": str(games)}, select_stage_input_files(stage, self._project, outputs), f"{games} games"
+                stage, last_params, select_stage_input_files(stage, self._project, outputs), f"{games} games"
             )
             counts.update(report.counts)
             played = report.counts["games"]
@@ -154,7 +158,7 @@ class ProjectCapabilityDetector:
         try:
             speed, games = measure_command_speed(run_selfplay_games, first_games, first_result.seconds)
         except _TrialRunError as error:
-            return self._build_failed_stage_result("selfplay", error)
+            return self._build_failed_stage_result("selfplay", f"{_FAILS_WITH_TRAINED_MODEL}: {error}")
         notes = (
             [f"self-play ignores the requested number of games and always plays {fixed_games}"] if fixed_games else []
         )
@@ -163,25 +167,29 @@ class ProjectCapabilityDetector:
                 f"self-play needs about {speed.start_s:.0f} s to start, so its jobs last several times as long; "
                 "to shorten the start, keep compiled code in {cache}"
             )
-        if self._selfplay_ignores_seed():
-            notes.append(
-                "self-play produces the same file in every job, so training gets no new data; pass {seed}, which "
-                "differs for each job, to the command and use it as the random seed"
+        # A few games can be equal by chance, so the largest run has to confirm the finding of the smallest.
+        if self._does_selfplay_repeat(self._first_outputs, {}) and self._does_selfplay_repeat(outputs, last_params):
+            return self._build_failed_stage_result(
+                "selfplay",
+                f"two runs of {games} games with different seeds produced the same files, so training would get no new "
+                "data; pass {seed}, which differs for each job, to the command and use it as the random seed",
             )
         speeds = {"selfplay": speed, "training": self._estimate_training_speed(outputs, counts, first_games, games)}
         return ProjectCapabilities(speeds=speeds, fixed_games=fixed_games, notes=tuple(notes))
 
-    def _selfplay_ignores_seed(self) -> bool:
-        """Check whether the smallest self-play trial produces an identical file with a different seed."""
+    def _does_selfplay_repeat(self, outputs: Outputs, params: Mapping[str, str]) -> bool:
+        """Run the self-play trial of `outputs` again with another seed, and return whether its games are identical."""
         stage = self._find_stage("selfplay")
         try:
             _, files = self._run_trial(
-                stage, {}, select_stage_input_files(stage, self._project, self._first_outputs), "another seed"
+                stage, params, select_stage_input_files(stage, self._project, outputs), "another seed"
             )
         except _TrialRunError:
             return False  # The command has already succeeded several times, so ignore this failure.
-        first_file = self._first_results["selfplay"].file
-        return any(filecmp.cmp(path, first_file, shallow=False) for path in select_paths_by_kind(files, "games")[:1])
+        old_paths, new_paths = (select_paths_by_kind(run, "games") for run in (outputs["selfplay"], files))
+        return 0 < len(old_paths) == len(new_paths) and all(
+            filecmp.cmp(old, new, shallow=False) for old, new in zip(old_paths, new_paths, strict=True)
+        )
 
     def _estimate_training_speed(
         self, outputs: dict[str, tuple[TrialOutputFile, ...]], counts: Mapping[str, int], first_games: int, games: int
@@ -215,7 +223,7 @@ class ProjectCapabilityDetector:
                 "trained model against initial model",
             )
         except _TrialRunError as error:
-            return self._build_failed_stage_result("evaluation", error)
+            return self._build_failed_stage_result("evaluation", f"{_FAILS_WITH_TRAINED_MODEL}: {error}")
         supported, notes = self._find_supported_baselines(stage, baselines)
         first_result = self._first_results["evaluation"]
         sample = build_sample((), ())
@@ -242,7 +250,10 @@ class ProjectCapabilityDetector:
                     "gating test first plays against itself"
                 )
                 notes = (*notes, note)
-            if variety_note := self._check_that_games_differ(stage, speed):
+            finding = self._check_that_games_differ(stage, speed)
+            if finding.variety in game_variety.REPETITIONS:
+                return self._build_failed_stage_result("evaluation", game_variety.describe_finding(finding))
+            if variety_note := game_variety.describe_finding(finding):
                 notes = (*notes, variety_note)
             return ProjectCapabilities(
                 speeds={"evaluation": speed}, baselines=supported, seats_match_results=fits, notes=notes
@@ -251,12 +262,13 @@ class ProjectCapabilityDetector:
             speeds={"evaluation": ProgramSpeed(0.0, first_result.seconds / 2)}, baselines=supported, notes=notes
         )
 
-    def _check_that_games_differ(self, stage: ProjectStage, speed: ProgramSpeed) -> str:
-        """Return a note unless further matches show that the games of the evaluation differ."""
+    def _check_that_games_differ(self, stage: ProjectStage, speed: ProgramSpeed) -> game_variety.Finding:
+        """Play further matches to find out whether the games of the evaluation differ."""
         uses_opening_ranges = FIRST_OPENING in used_parameter_names(stage.program)
         counts = self._first_results["evaluation"].counts
         if uses_opening_ranges and counts.get(BOOK_SIZE) and counts.get(DETERMINISTIC):
-            return ""  # The cluster counts each opening of such a book only once.
+            # The cluster counts each opening of such a book only once.
+            return game_variety.Finding(game_variety.Variety.VARIED)
         group_games = count_games_per_group(build_game_config(self._project, self._key).players)
         games = game_variety.GROUPS_PER_MATCH * group_games
         match_s = speed.start_s + games * speed.game_s
@@ -297,10 +309,9 @@ class ProjectCapabilityDetector:
                     return
                 yield model
 
-        finding = game_variety.check_game_variety(
+        return game_variety.check_game_variety(
             play_match, group_games, self._trained_model, self._initial_model, create_other_initial_models()
         )
-        return game_variety.describe_finding(finding)
 
     def _find_supported_baselines(
         self, stage: ProjectStage, baselines: Sequence[str]
@@ -336,8 +347,7 @@ class ProjectCapabilityDetector:
             return str(error)
         return ""
 
-    def _build_failed_stage_result(self, stage: str, error: _TrialRunError) -> ProjectCapabilities:
-        problem = f"the command works with the initial model but fails with the trained model: {error}"
+    def _build_failed_stage_result(self, stage: str, problem: str) -> ProjectCapabilities:
         return ProjectCapabilities(failed=(replace(self._first_results[stage], problem=problem),))
 
     def _find_stage(self, name: str) -> ProjectStage:
@@ -347,20 +357,21 @@ class ProjectCapabilityDetector:
         self, stage: ProjectStage, overrides: Mapping[str, str], inputs: Mapping[str, Path], description: str
     ) -> tuple[Report, tuple[TrialOutputFile, ...]]:
         """Run an additional trial of a stage. Raises _TrialRunError."""
-        self._runs += 1
-        # Give each run a different seed, as real jobs have.
-        params = {**build_trial_params(stage, {}), "seed": str(self._runs), **overrides}
+        number = next(self._run_numbers)
+        # Give each run a different seed and ID, as real jobs have.
+        params = {**build_trial_params(stage, {}), "seed": str(number), **overrides}
         self._observer.on_extra_trial_started(stage.name, description)
         try:
             program = prepare_trial_program(stage, self._project, inputs)
             trial = Trial(
-                self._place / f"more-{self._runs}-{stage.name}",
+                self._place / f"more-{number}-{stage.name}",
                 program,
                 params,
                 inputs,
                 config=self._key,
                 gpus=stage.trial_gpus,
                 cache=self._place / SHARED_CACHE,
+                work_id=f"trial-{number}",
             )
             report = trial.run(interrupted=self._interrupted)
         except (TrialError, BuildFailed, OSError) as error:
@@ -403,7 +414,7 @@ def adapt_project_pipeline(
 
     Sizes in `ringrift.toml` take precedence, followed by those of a config that was registered earlier.
     """
-    # A stage that failed with the trained model has no measured speed.
+    # A stage that failed a later trial has no measured speed.
     speeds = dict.fromkeys(("selfplay", "training", "evaluation"), ProgramSpeed(0.0, 1.0)) | capabilities.speeds
     speeds |= {name: ASSUMED_GPU_SPEEDS[name] for name in list_unmeasured_gpu_speeds(project)}
     sizes: dict[str, dict[str, Any]] = {**choose_pipeline_sizes(speeds, jobs, players)}

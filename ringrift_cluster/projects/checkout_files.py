@@ -49,8 +49,8 @@ class CheckoutFiles(Struct, frozen=True):
 def list_files_to_pack(root: Path, working_directory: Path | None = None) -> CheckoutFiles:
     """List the files to pack. If `root` is an exported commit, the ignore file of `working_directory` applies too.
 
-    Raises BadProject if Git fails, a merge is unresolved, a file looks like a credential, or the files are too large.
-    May also raise OSError.
+    Raises BadProject if Git fails, a merge is unresolved, a file looks like a credential or is a Git LFS pointer, or
+    the files are too large. May also raise OSError.
     """
     in_git = any((directory / ".git").exists() for directory in (root, *root.parents))
     listed = list(_list_git_files(root)) if in_git else []
@@ -94,15 +94,15 @@ def list_files_to_pack(root: Path, working_directory: Path | None = None) -> Che
         raise packing_rules.build_credentials_error(refused, rules_file)
     paths = [path for path in paths if path not in credentials]
     if pointers := [path for path in paths if _is_lfs_pointer(root / path)]:
-        notices.append(
-            f"warning: packed Git LFS pointers instead of the files: {packing_rules.abbreviate_list(pointers)}; "
-            "run `git lfs pull` and update the project"
+        raise BadProject(
+            f"jobs would read Git LFS pointers instead of these files: {packing_rules.abbreviate_list(pointers)}; run "
+            f"`git lfs pull`, or add the files that jobs do not need to {rules_file}"
         )
     return CheckoutFiles(
         root,
         tuple(paths),
         commit,
-        clean and not (uses_git and (pointers or not tracked.issuperset(paths))),
+        clean and not (uses_git and not tracked.issuperset(paths)),
         empty_submodules,
         external_links,
         tuple(sorted(untracked - {packing_rules.FILE})),

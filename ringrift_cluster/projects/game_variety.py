@@ -38,6 +38,10 @@ class Variety(Enum):
     NOT_CHECKED = auto()
 
 
+#: The findings for which a project is refused.
+REPETITIONS = frozenset({Variety.SAME_IN_EVERY_JOB, Variety.SAME_WITHIN_JOB, Variety.ALWAYS_SAME})
+
+
 class Finding(NamedTuple):
     variety: Variety
     #: The matches that support the finding.
@@ -103,7 +107,7 @@ def _is_result_uniform(match: MatchResult, group_games: int) -> bool:
 
 
 def describe_finding(finding: Finding) -> str:
-    """Return the note for the user, or an empty string if the games differ."""
+    """Return the note or the error for the user, or an empty string if the games differ."""
     if finding.variety is Variety.VARIED:
         return ""
     remedy = "start each game from a different opening, chosen with {seed} or {first_opening}"
@@ -126,6 +130,7 @@ def describe_finding(finding: Finding) -> str:
         Variety.ALWAYS_SAME: f"repeats its games: between two untrained models, {matches} all ended {scores[0]}",
     }
     return (
-        f"the evaluation apparently {observations[finding.variety]} (won-drawn-lost); a gating test counts each "
-        f"repetition as new evidence, and can promote a weaker model; {remedy}"
+        f"the evaluation {observations[finding.variety]} (won-drawn-lost); a gating test would count each "
+        f"repetition as new evidence, and could promote a weaker model; {remedy}, or add --no-try if you are "
+        "sure that the games differ"
     )

@@ -118,9 +118,10 @@ games = [line for path in sys.argv[1 : sys.argv.index("--init")] for line in ope
 open(options["--out"], "w").write(str(int(open(options["--init"]).read()) + 1))
 print(len(games), "games")""",
     "match.py": """
+import random
 a, b = (int(open(path).read()) for path in sys.argv[1:3])
-games = int(options["--games"])
-wins = games * (2 if a == b else 3 if a > b else 1) // 4
+games, generator = int(options["--games"]), random.Random(options["--seed"])
+wins = sum(generator.random() < (0.5 if a == b else 0.8 if a > b else 0.2) for _ in range(games))
 print(f"{wins} won, {games - wins} lost, 0 drawn")""",
 }
 

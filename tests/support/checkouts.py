@@ -19,7 +19,7 @@ def write(folder: Path, *paths: str, text: str = "x") -> None:
 
 PROGRAMS = {
     "init.py": "import sys; open(sys.argv[1], 'w').write('net')",
-    "play.py": "import sys; assert open(sys.argv[1]).read(); open(sys.argv[2], 'w').write('game\\n' * 3)",
+    "play.py": "import os, sys; assert open(sys.argv[1]).read(); open(sys.argv[2], 'w').write(f'{os.getpid()}\\n' * 3)",
     "pack.py": "import sys; open(sys.argv[2], 'w').write(open(sys.argv[1]).read())",
     "train.py": "import sys; assert sys.argv[1].endswith('.npz'); open(sys.argv[2], 'w').write('better net')",
     "match.py": "print('3 won, 1 lost')",

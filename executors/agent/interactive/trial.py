@@ -80,6 +80,7 @@ class Trial:
         gpus: tuple[str, ...] = (),
         original: OriginalJob | None = None,
         cache: Path | None = None,
+        work_id: str = "trial",
     ) -> None:
         """Validate the template and prepare the job directory. The program sees only `gpus`. Raises TrialError.
 
@@ -102,10 +103,10 @@ class Trial:
             raise TrialError(str(error)) from error
         self._grace_s = template.grace_ms / 1000 or grace_s
         # The work ID determines the random seed. Include the config, so that configs get different initial models.
-        spec = AddWork(f"trial-{config}".rstrip("-"), "trial", config=config, params=dict(params))
+        spec = AddWork(f"{work_id}-{config}".rstrip("-"), "trial", config=config, params=dict(params))
         self._work = Work(spec, WorkStatus.RUNNING, 1, 0, 0)
         job = Job(
-            job="trial.1", work="trial", work_type="trial", config=config, peer="", incarnation=0, fence=1,
+            job=f"{work_id}.1", work=work_id, work_type="trial", config=config, peer="", incarnation=0, fence=1,
             desired=Desired.RUN, actual=Actual.RUNNING, granted_at_ms=0, lease_ms=int(LEASE_S * 1000),
             renewed_at_ms=0, needs=template.needs or Needs(), timeout_ms=0, gpus=gpus,
         )  # fmt: skip

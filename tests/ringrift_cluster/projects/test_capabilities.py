@@ -117,24 +117,33 @@ def test_a_baseline_that_plays_stays_and_seats_that_do_not_rotate_are_found(tmp_
 def test_programs_that_ignore_what_they_are_told_are_found(tmp_path: Path) -> None:
     flaws = {
         'open(given["blue"])': 'open(given["blue"], "a")',
-        'random.seed(given["chance"])': "random.seed(1)",
         'int(given["rounds"])': "7",
     }
     checkout, found = found_in(tmp_path, flaws)
     assert (found.baselines, found.fixed_games) == ((), 7)
     said = "; ".join(found.notes)
     assert mentions(said, "random 7")
-    assert any(mentions(note, "self-play {seed}") for note in found.notes)
     selfplay = manifest.build_game_config(adapt_project_pipeline(checkout, found, 2, 2, None), "race_2p").selfplay
     assert (selfplay.games_per_job, selfplay.job_ms) == (7, 0)
 
 
 @pytest.mark.system
-def test_a_selfplay_without_a_seed_that_repeats_itself_is_told_to_take_one(tmp_path: Path) -> None:
-    # The games are identical only when the model is the same.
-    changes = {" chance={seed}": "", 'random.seed(given["chance"])': 'random.seed(open(given["net"]).read())'}
+@pytest.mark.parametrize(
+    ("changes", "is_refused"),
+    [
+        ({'random.seed(given["chance"])': "random.seed(1)"}, True),
+        ({" chance={seed}": "", 'random.seed(given["chance"])': 'random.seed(open(given["net"]).read())'}, True),
+        ({"{seed}": "{job}"}, False),
+        ({"{seed}": "{work}"}, False),
+        ({'random.seed(given["chance"])': 'random.seed(given["chance"] if int(given["rounds"]) > 4 else 1)'}, False),
+    ],
+    ids=["constant", "seeded by the model", "seeded by the job", "seeded by the item", "few games equal by chance"],
+)
+def test_a_selfplay_that_repeats_its_games_is_refused(
+    tmp_path: Path, changes: dict[str, str], is_refused: bool
+) -> None:
     _, found = found_in(tmp_path, changes)
-    assert any(mentions(note, "self-play {seed}") for note in found.notes)
+    assert [(stage.stage, "{seed}" in stage.problem) for stage in found.failed] == [("selfplay", True)] * is_refused
 
 
 #: Changes that make the evaluation play the openings from `first` on, whose numbers decide the games.
@@ -152,7 +161,7 @@ REPORTED_BOOK = {'(?P<losses>[0-9]+)"': '(?P<losses>[0-9]+) Book (?P<book_size>[
 
 @pytest.mark.system
 @pytest.mark.parametrize(
-    ("changes", "has_note"),
+    ("changes", "is_refused"),
     [
         ({}, False),
         ({"{first_opening}": "{seed}"}, False),
@@ -161,12 +170,12 @@ REPORTED_BOOK = {'(?P<losses>[0-9]+)"': '(?P<losses>[0-9]+) Book (?P<book_size>[
     ],
     ids=["opening ranges", "seed", "same games", "book that the cluster tracks"],
 )
-def test_an_evaluation_that_repeats_its_games_gets_a_note(
-    tmp_path: Path, changes: dict[str, str], has_note: bool
+def test_an_evaluation_that_repeats_its_games_is_refused(
+    tmp_path: Path, changes: dict[str, str], is_refused: bool
 ) -> None:
     _, found = found_in(tmp_path, WITH_OPENINGS | changes)
-    assert not found.failed
-    assert any("{first_opening}" in note for note in found.notes) is has_note
+    assert [stage.stage for stage in found.failed] == ["evaluation"] * is_refused
+    assert not any("{first_opening}" in note for note in found.notes)
 
 
 @pytest.mark.system

@@ -11,6 +11,7 @@ import pytest
 
 from ringrift_cluster.projects.game_variety import (
     GROUPS_PER_MATCH,
+    REPETITIONS,
     Finding,
     Variety,
     check_game_variety,
@@ -20,7 +21,6 @@ from statemachine.types import MatchResult, Tally
 
 TRAINED, INITIAL = Path("trained"), Path("initial")
 OTHERS = [Path(f"other{number}") for number in range(4)]
-ACCUSATIONS = {Variety.SAME_IN_EVERY_JOB, Variety.SAME_WITHIN_JOB, Variety.ALWAYS_SAME}
 PROJECTS = 300
 #: Returns the opening of a game, given the job's seed and the game's number.
 OpeningRule = Callable[[int, int], object]
@@ -93,7 +93,7 @@ def test_games_that_are_all_drawn_leave_the_question_open() -> None:
 )
 def test_repeated_games_never_pass_and_are_usually_identified(choose_opening: OpeningRule, variety: Variety) -> None:
     findings = count_findings(choose_opening)
-    assert findings.keys() <= ACCUSATIONS | {Variety.UNDETERMINED}
+    assert findings.keys() <= REPETITIONS | {Variety.UNDETERMINED}
     assert findings[variety] > 0.85 * PROJECTS
 
 

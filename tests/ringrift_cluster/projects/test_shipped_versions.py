@@ -11,7 +11,7 @@ import pytest
 
 from executors.agent.interactive.trial import Trial
 from executors.process import tree_commit
-from ringrift_cluster.projects import checkout_files, code_versions, ignore_files, manifest
+from ringrift_cluster.projects import checkout_files, code_versions, ignore_files, manifest, packing_rules
 from ringrift_cluster.projects.manifest import BadProject
 from ringrift_cluster.projects.stage_trials import StageResult
 from tests.support.checkouts import FILE, git, write
@@ -89,12 +89,13 @@ def test_a_version_with_an_empty_submodule_is_not_the_clean_commit(repository: P
     assert (files.clean, files.empty_submodules) == (False, ("rules/",))
 
 
-def test_a_git_lfs_pointer_is_reported(repository: Path) -> None:
+def test_a_git_lfs_pointer_is_refused_unless_it_is_excluded(repository: Path) -> None:
     write(repository, "book/a.txt", text="version https://git-lfs.github.com/spec/v1\noid sha256:00\nsize 9\n")
     git(repository, "commit", "-qam", "2")
-    files = checkout_files.list_files_to_pack(repository)
-    assert not files.clean
-    assert mentions(" ".join(files.notices), "LFS book/a.txt")
+    with pytest.raises(BadProject, match=r"book/a\.txt"):
+        checkout_files.list_files_to_pack(repository)
+    write(repository, packing_rules.FILE, text="book/a.txt\n")
+    assert "book/a.txt" not in checkout_files.list_files_to_pack(repository).paths
 
 
 def test_a_tracked_directory_may_be_replaced_by_a_link(repository: Path, tmp_path: Path) -> None:
