@@ -151,7 +151,7 @@ def run_stage_trials(
                 problem = (
                     check_options_against_help(command.argv, python, Path(command.cwd), command.env)
                     if is_builtin
-                    else ""
+                    else _check_for_games_outside_selfplay(stage, project, files)
                 )
                 return StageResult(stage.name, stage.template, problem, folder=folder, outputs=files)
             observer.on_trial_started(stage.name, folder)
@@ -170,6 +170,8 @@ def run_stage_trials(
         files = list_trial_output_files(stage, report, trial.folder.path)
         if stage in list_training_stages(project)[:-1] and all(file.kind == TRAINING_STATE for file in files):
             problem = "the command produced no file for the next stage; declare its files in `outputs`"
+            return StageResult(stage.name, stage.template, problem, report.seconds, folder=folder)
+        if problem := _check_for_games_outside_selfplay(stage, project, files):
             return StageResult(stage.name, stage.template, problem, report.seconds, folder=folder)
         file = select_main_output_path(stage.name, files)
         seconds = report.seconds
@@ -246,6 +248,16 @@ def _decode_cached_trial_result(record: bytes | None) -> StageResult | None:
     except msgspec.DecodeError:
         return None
     return replace(result, reused=True) if all(Path(file.path).exists() for file in result.outputs) else None
+
+
+def _check_for_games_outside_selfplay(stage: ProjectStage, project: Project, files: Sequence[TrialOutputFile]) -> str:
+    """Return an error if a stage that processes the training window would add its output to that window."""
+    if stage not in list_training_stages(project) or not select_paths_by_kind(files, "games"):
+        return ""
+    return (
+        "an output has the kind `games`, so it would enter the training window and be trained on again like new "
+        "self-play games; choose another kind in `outputs`, such as `rows`"
+    )
 
 
 def _list_expected_output_kinds(stage: ProjectStage) -> list[str]:

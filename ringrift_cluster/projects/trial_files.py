@@ -96,11 +96,6 @@ def build_output_warnings(project: Project, outputs: Outputs) -> Iterator[str]:
                 f"warning: [{name}] produced {len(models)} models, and each becomes a candidate, from {models[0].name} "
                 f"to {models[-1].name}; to test only the last one, narrow the pattern in `outputs`"
             )
-        if name not in ("initial", "selfplay") and (games := select_paths_by_kind(files, "games")):
-            yield (
-                f"warning: the output {_format_file_names(games)} of [{name}] has the kind `games`, so it enters "
-                "the training window like self-play games; choose another kind for data that only the next stage reads"
-            )
     if any(stage.program.state for stage in chain) and not select_paths_by_kind(outputs["training"], TRAINING_STATE):
         yield "warning: [training] left no file in {state}, so every training job starts without state"
 

@@ -130,6 +130,13 @@ def test_a_directory_that_is_declared_as_a_file_is_named_as_the_cause(tmp_path: 
     assert 'dir = "net"' in results["initial"].problem
 
 
+@pytest.mark.parametrize("run", [True, False])
+def test_a_stage_cannot_feed_its_output_back_into_the_training_window(tmp_path: Path, run: bool) -> None:
+    project = load(tmp_path, FILE.replace('kind = "rows"', 'kind = "games"'))
+    results = run_stage_trials(project, "go_2p", sys.executable, tmp_path, run=run)
+    assert [result.stage for result in results if result.problem] == ["shuffle"]
+
+
 def test_unread_files_and_several_models_cause_warnings(tmp_path: Path) -> None:
     project = load(tmp_path, FILE.replace("{each:data}", "{data}"))
     names = {
