@@ -18,6 +18,7 @@ from ringrift_cluster.client import Client
 from ringrift_cluster.extensions.autoscaler.alerts import describe_unsuitable_machine_types
 from ringrift_cluster.protocol.fleet import MachineChange, Recommendations
 from ringrift_cluster.protocol.wire import decode_response
+from statemachine.artifacts import last_copies
 from statemachine.nodes.rentals import (
     reset_machine_type_record,
     suspended_machine_types,
@@ -70,41 +71,62 @@ def _format_autoscaling_status(value: Recommendations) -> Iterable[Printable]:
 
 
 def terminate_cloud_machine(
-    call: CliContext, machine: Annotated[str, Argument(help="The machine name.")], reason: Reason = ""
+    call: CliContext,
+    machine: Annotated[str, Argument(help="The machine name.")],
+    reason: Reason = "",
+    force: Annotated[
+        bool, Option("--force", help="If the node is dead, give up the files that exist only on that node.")
+    ] = False,
 ) -> None:
     """Terminate a cloud machine through the autoscaler.
 
     The node is drained first. The machine is terminated after its jobs have finished and its files have been copied to
-    other nodes. If the node is already dead, the files that exist only there are lost. This also works for machines
-    that the autoscaler did not launch. The files of a machine that only the provider knows about cannot be copied.
+    other nodes. This also works for machines that the autoscaler did not launch. The files of a machine that only the
+    provider knows about cannot be copied.
     """
     from ringrift_cluster.fleet import inventory
 
     view = require_inventory_machine(call.client, machine, unless_rented=True)
-    is_dead = bool(view.node_id) and call.client.peer(view.node_id).peer.status is PeerStatus.DEAD
+    _require_active_autoscaler(call.client, machine)
+    if view.node_id and not force:
+        _refuse_loss_of_last_copies(call.client, view.node_id)
     reason = reason or "an operator gave it back"
-    updated = inventory.mark_for_termination(view.machine, reason, may_lose_files=is_dead)
+    updated = inventory.mark_for_termination(view.machine, reason, may_lose_files=force)
     if refused := apply_inventory_changes(call.client, [MachineChange(machine, updated, view.version)]):
         raise fail(refused[0], EXIT_REFUSED)
-    policy = decode_response(bytes(call.client.setting("autoscaling").value), Autoscaling)
-    lines = [f"{machine} will be terminated {describe_when_machine_terminates(policy)}"]
-    if is_dead:
-        lines.append(f"! {view.node_id} is dead, so the files that exist only on that node will be lost")
+    lines = [f"{machine} will be terminated once it is drained"]
     if view.votes:
         node = view.node_id or machine
         lines.append(f"! {node} is a voter, and is kept until you run `ringrift-node cluster voters remove {node}`")
     call.emit({"ending": machine}, lambda _: lines)
 
 
-def describe_when_machine_terminates(policy: Autoscaling) -> str:
-    """Describe what must happen before the autoscaler terminates a machine."""
+def _require_active_autoscaler(client: Client, machine: str) -> None:
+    """Exit if the autoscaler would not carry out a termination, so that the machine would still be billed."""
+    policy = decode_response(bytes(client.setting("autoscaling").value), Autoscaling)
     requirements = {
         "enabled=true": policy.enabled,
         "a provider": bool(policy.provider),
         "dry_run=false": not policy.dry_run,
     }
-    missing = [requirement for requirement, is_met in requirements.items() if not is_met]
-    return f"once the autoscaling setting has {' and '.join(missing)}" if missing else "once it is drained"
+    if missing := [requirement for requirement, is_met in requirements.items() if not is_met]:
+        raise fail(
+            f"cannot terminate {machine}, because the setting autoscaling needs {' and '.join(missing)}; change the "
+            "setting, or terminate the machine at its provider.",
+            EXIT_REFUSED,
+        )
+
+
+def _refuse_loss_of_last_copies(client: Client, node_id: str) -> None:
+    """Exit if a node is dead and has files that exist nowhere else. Such a node may only be cut off for a while."""
+    view = client.peer(node_id)
+    if view.peer.status is PeerStatus.DEAD and view.last_copies and view.last_copies.count:
+        files = last_copies.describe_last_copies(view.last_copies, last_copies.MAX_LISTED)
+        raise fail(
+            f"{node_id} is dead and has the last copy of {files}; start the node so that the files can be copied, or "
+            "pass --force to give them up.",
+            EXIT_REFUSED,
+        )
 
 
 COMMANDS: dict[str, Callable[..., None]] = {

@@ -27,7 +27,7 @@ from ringrift_cluster.extensions.ssh_fleet.workflows.update import format_update
 from ringrift_cluster.protocol.fleet import Fleet, MachineView
 from statemachine.commands.peers import JoinPeer, ReportPeerConnection
 from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
-from statemachine.settings import Machine, Rental, Rentals
+from statemachine.settings import Autoscaling, Machine, Rental, Rentals
 from statemachine.settings.autoscaling import MachineReport, MachineSize, MachineTypeRecord
 from statemachine.types import PeerFacts
 from tests.support.fake_voters import FakeVoter, build_services
@@ -61,7 +61,8 @@ def fleet(tmp_path: Path, rentals: Rentals) -> Iterator[Callable[..., str]]:
     voter = FakeVoter("a", tmp_path)
     facts = PeerFacts(cpu_slots=4, release="0.2.0", feature_level=SUPPORTED_FEATURE_LEVEL)
     joined = (JoinPeer(name, 1, "boot", "follower", "", facts) for name in ("gpu-1", "gpu-9"))
-    voter.commit_commands(*joined, change_setting("rentals", rentals))
+    autoscaling = Autoscaling(enabled=True, provider=("x",), budget_cents=99)
+    voter.commit_commands(*joined, change_setting("rentals", rentals), change_setting("autoscaling", autoscaling))
     services = build_services(voter, {"a": "http://127.0.0.1:1"})
     decision = ScalingDecision((), {}, 2, 0, 0, "nothing waits", RentalCosts(5, 40, 900))
     services.scaling = lambda: describe_scaling_decision(decision)
@@ -111,7 +112,7 @@ def test_machines_are_given_back_and_forgotten_by_name(fleet: Callable[..., str]
     file = tmp_path / "hosts.yaml"
     file.write_text(HOSTS)
     fleet("import", str(file))
-    assert "autoscaling" in fleet("terminate", "gpu-2", "--reason", "over")
+    assert "gpu-2" in fleet("terminate", "gpu-2", "--reason", "over")
     (_, row) = json.loads(fleet("list", "--json"))["machines"]
     assert row["machine"]["rented"]["ending"] == "over"
     fleet("remove", "gpu-2")

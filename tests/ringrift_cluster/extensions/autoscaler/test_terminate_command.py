@@ -7,7 +7,9 @@ import json
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
+from ringrift_cluster.cli.core.exit_codes import EXIT_REFUSED
 from ringrift_cluster.extensions.autoscaler.execution import AutoscalerNodeSettings
 from ringrift_cluster.extensions.autoscaler.instances import ProviderInstance
 from ringrift_cluster.extensions.autoscaler.runner import Autoscaler
@@ -66,25 +68,47 @@ def machine(voter: FakeVoter, cli: Any) -> RentedMachine:
     return RentedMachine(voter, cli)
 
 
-async def test_terminating_a_dead_machine_records_the_operator_and_accepts_the_loss(
-    machine: RentedMachine, cli: Any
-) -> None:
+async def test_only_force_gives_up_the_last_copies_on_a_dead_machine(machine: RentedMachine, cli: Any) -> None:
     machine.lose_node()
+    assert MODEL[:12] in cli("fleet", "terminate", MACHINE, code=EXIT_REFUSED)
     assert await machine.survives_the_autoscaler()
     assert not machine.read_rental().get("may_lose_files")
 
-    cli("fleet", "terminate", MACHINE, "--reason", "its disk is gone")
+    cli("fleet", "terminate", MACHINE, "--force", "--reason", "its disk is gone")
     rental = machine.read_rental()
     assert (rental["ending"], rental["ended_by"], rental["may_lose_files"]) == ("its disk is gone", "operator", True)
     assert not await machine.survives_the_autoscaler()
 
 
-async def test_a_request_made_while_the_node_was_alive_is_no_consent(machine: RentedMachine, cli: Any) -> None:
+async def test_a_request_without_force_is_no_consent_if_the_node_dies_later(machine: RentedMachine, cli: Any) -> None:
     cli("fleet", "terminate", MACHINE)
     rental = machine.read_rental()
     assert (rental["ended_by"], rental["may_lose_files"]) == ("operator", False)
     machine.lose_node()
     assert await machine.survives_the_autoscaler()
 
+    cli("fleet", "terminate", MACHINE, "--force")
+    assert not await machine.survives_the_autoscaler()
+
+
+async def test_force_does_not_give_up_the_files_of_a_live_node(machine: RentedMachine, cli: Any) -> None:
+    cli("fleet", "terminate", MACHINE, "--force")
+    assert await machine.survives_the_autoscaler()
+
+
+async def test_a_dead_machine_whose_files_have_other_copies_needs_no_force(
+    machine: RentedMachine, voter: FakeVoter, cli: Any
+) -> None:
+    machine.lose_node()
+    voter.commit_commands(join_node("nas"), RegisterArtifact(MODEL, 1, "model", CONFIG, "nas"))
     cli("fleet", "terminate", MACHINE)
     assert not await machine.survives_the_autoscaler()
+
+
+@pytest.mark.parametrize("change", [{"enabled": False}, {"dry_run": True}])
+def test_a_termination_that_the_autoscaler_would_not_carry_out_is_refused(
+    machine: RentedMachine, voter: FakeVoter, cli: Any, change: dict[str, bool]
+) -> None:
+    voter.commit_commands(change_setting("autoscaling", replace(voter.machine.state.autoscaling, **change)))
+    assert next(iter(change)) in cli("fleet", "terminate", MACHINE, code=EXIT_REFUSED)
+    assert not machine.read_rental().get("ending")
