@@ -29,18 +29,6 @@ def build_other_cluster_env_warning() -> str:
     )
 
 
-def build_missing_home_warning() -> str:
-    """Return a warning if RINGRIFT_HOME names a path that does not exist, or an empty string otherwise."""
-    home = os.environ.get("RINGRIFT_HOME")
-    # Unlike pathlib, os.path raises no error for an unknown user or an unreadable parent directory.
-    if not home or os.path.exists(os.path.expanduser(home)):  # noqa: PTH110, PTH111
-        return ""
-    return (
-        f"RINGRIFT_HOME is {home}, which does not exist, so this command uses the local node; "
-        "correct or unset the variable, or pass --api"
-    )
-
-
 @dataclass(frozen=True)
 class SavedClusterDirectory:
     """The directory where `fleet create` stores a cluster's addresses and credentials for use by later commands."""

@@ -25,7 +25,6 @@ from ringrift_cluster.config.members import (
 from ringrift_cluster.config.network_exposure import GROWTH_HINT
 from ringrift_cluster.config.node_settings import Role, Settings
 from ringrift_cluster.config.settings_loader import load_node_settings
-from ringrift_cluster.node.unintended_roles import warn_about_local_run
 from ringrift_cluster.raft.data_dir import DataDir
 from ringrift_cluster.raft.errors import RaftError
 from ringrift_cluster.raft.recovery import read_state_offline
@@ -63,11 +62,24 @@ def load_config_of_any_node(flags: Mapping[str, Any], config_file: Path | None) 
     """Return the configuration of a node, which is a local node unless it has voters. Raises SettingsError."""
     settings = load_node_settings(flags, config_file)
     if any(getattr(settings, name) for name in _VOTER_SETTINGS):
-        return warn_about_local_run(load_node_config(flags, config_file))
+        config = load_node_config(flags, config_file)
+        _refuse_follower_on_local_run(config)
+        return config
     voter = find_local_voter(settings)
     entry = f"{voter.id}={voter.address}/{voter.raft_port}"
     defaults = {name: value for name, value in _LOCAL_DEFAULTS.items() if name not in settings.model_fields_set}
     return load_node_config({**flags, **defaults, "cluster": entry}, config_file)
+
+
+def _refuse_follower_on_local_run(config: NodeConfig) -> None:
+    """Raise SettingsError if a follower has the Raft log of a local run, which would make it that run's voter."""
+    if config.is_voter or not _LOCAL_NODE_ID.fullmatch(config.node_id):
+        return
+    if DataDir(config.data_dir).journal_file.exists():
+        raise SettingsError(
+            f"{config.data_dir} contains a local run, so this node cannot join another cluster with it. To join, add"
+            " --data-dir with a new directory. To continue the run, start the node without --cluster and --join."
+        )
 
 
 def find_local_voter(settings: Settings) -> Member:

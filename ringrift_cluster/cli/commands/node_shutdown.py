@@ -13,10 +13,9 @@ import click
 from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.core.exit_codes import EXIT_REFUSED, fail
 from ringrift_cluster.cli.core.parameters import Argument, Option
-from ringrift_cluster.cli.render.output import print_warnings
 from ringrift_cluster.cli.render.progress import show_progress
 from ringrift_cluster.cli.render.table import Printable
-from ringrift_cluster.client import Client, ClientError
+from ringrift_cluster.client import Client
 from ringrift_cluster.protocol.admin import ShuttingDown
 from ringrift_cluster.protocol.quorum import (
     POLL_INTERVAL_S,
@@ -27,9 +26,8 @@ from ringrift_cluster.protocol.quorum import (
 )
 from ringrift_cluster.protocol.voters import Quorum
 
-#: How long each action waits for the other voters without a terminal, before it proceeds with a warning. A stop waits
-#: only for their next heartbeats, because the script may be stopping the whole cluster.
-SCRIPT_WAIT_S = {"stop": 2.0, "restart": 30.0}
+#: How long each action waits for the other voters. In a loop of restarts, the previous voter is still starting.
+WAIT_S = {"stop": QUORUM_WAIT_S, "restart": 60.0}
 
 _ExplainObstacle = Callable[[str, Mapping[str, str]], str]
 NodeId = Annotated[
@@ -49,8 +47,7 @@ def shut_down_node(
 ) -> None:
     """Stop a node, even if it is behind NAT. Its jobs keep running while it is down, unless --stop-jobs is given.
 
-    On a terminal, the command refuses to stop a voter that the quorum needs, unless that voter is the only one or you
-    pass --force. Without a terminal, the command warns and proceeds.
+    The command refuses to stop a voter that the quorum needs, unless that voter is the only one or you pass --force.
     """
     with _disable_failover_if_node_omitted(call, node_id).connect() as client:
         node_id = node_id or _confirm_target_node(call, client, "stop")
@@ -64,8 +61,8 @@ def shut_down_node(
 def restart_node(call: CliContext, node_id: NodeId = None, reason: LogReason = "", force: Force = False) -> None:
     """Restart a node process without stopping its jobs. The node starts the release installed on its machine.
 
-    On a terminal, the command refuses to restart a voter that the quorum needs while another voter is down, unless you
-    pass --force. Without a terminal, the command waits up to 30 seconds for the other voters, then warns and proceeds.
+    If the quorum needs the voter because another voter is down, the command waits up to a minute. It then refuses,
+    unless you pass --force.
     """
     with _disable_failover_if_node_omitted(call, node_id).connect() as client:
         node_id = node_id or _confirm_target_node(call, client, "restart")
@@ -107,23 +104,11 @@ def _explain_why_shutdown_is_unsafe(voter: str, states: Mapping[str, str]) -> st
     return explain_why_stop_is_unsafe([voter], states) if len(states) > 1 else ""
 
 
-def _has_terminal() -> bool:
-    return sys.stdin is not None and sys.stdin.isatty() and sys.stderr.isatty()
-
-
 def _check_quorum_without_voter(client: Client, voter: str, action: str, explain_obstacle: _ExplainObstacle) -> None:
-    """If the quorum needs the voter, exit on a terminal, and otherwise print a warning."""
-    if _has_terminal():
-        if obstacle := _wait_for_other_voters(client, voter, explain_obstacle, QUORUM_WAIT_S):
-            advice = "Start the other voters, or pass --force to give up the quorum."
-            raise fail(f"cannot {action} {voter}: {obstacle}. {advice}", EXIT_REFUSED)
-        return
-    try:
-        obstacle = _wait_for_other_voters(client, voter, explain_obstacle, SCRIPT_WAIT_S[action])
-    except ClientError as error:
-        obstacle = f"the other voters cannot be checked ({error})"
-    if obstacle:
-        print_warnings(f"the {action} of {voter} may leave the cluster without a quorum: {obstacle}")
+    """Exit if the quorum needs the voter."""
+    if obstacle := _wait_for_other_voters(client, voter, explain_obstacle, WAIT_S[action]):
+        advice = "Start the other voters, or pass --force to give up the quorum."
+        raise fail(f"cannot {action} {voter}: {obstacle}. {advice}", EXIT_REFUSED)
 
 
 def _wait_for_other_voters(client: Client, voter: str, explain_obstacle: _ExplainObstacle, wait_s: float) -> str:

@@ -10,6 +10,7 @@ import sys
 import termios
 import time
 from collections.abc import Callable, Iterable
+from pathlib import Path
 from typing import Annotated
 
 import msgspec
@@ -92,11 +93,7 @@ def run_command(
     )
     _validate_request(request)
     _print_limits(request, has_timeout=timeout != "7d")
-    if _has_unread_standard_input():
-        _print_notice(
-            "warning: the command does not receive this standard input. Pass a script as an argument, such as "
-            'python -c "$(cat script.py)", or add < /dev/null if the input is not meant for the command.'
-        )
+    _check_standard_input()
     client = call.client
     if detach:
         call.emit(client.run_command(_resolve_project_path(client, request)), _format_detached_command)
@@ -133,6 +130,28 @@ def _print_limits(request: NewCommand, *, has_timeout: bool) -> None:
     limits += map(format_unit_value, list_needed_sizes(request.needs))
     if limits:
         _print_notice(", ".join(limits))
+
+
+def _check_standard_input() -> None:
+    """Exit if standard input has data for the command, which would run without that data."""
+    if not _has_unread_standard_input():
+        return
+    problem = (
+        "the command cannot receive this standard input. Pass a script as an argument, such as "
+        'python -c "$(cat script.py)", or add < /dev/null if the input is not meant for the command.'
+    )
+    if _is_standard_input_redirected():
+        raise fail(problem, EXIT_USAGE)
+    # Inherited input belongs to the caller's `while read` loop, unless the caller is a wrapper such as sudo.
+    _print_notice(f"warning: {problem}")
+
+
+def _is_standard_input_redirected() -> bool:
+    """Return whether standard input is known to differ from that of the parent process."""
+    try:
+        return not os.path.samestat(os.fstat(sys.stdin.fileno()), Path(f"/proc/{os.getppid()}/fd/0").stat())
+    except OSError:
+        return False
 
 
 def _has_unread_standard_input() -> bool:

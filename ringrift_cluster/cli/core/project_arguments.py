@@ -43,7 +43,7 @@ def replace_project_with_config(call: CliContext, text: str, *, is_option: bool 
     """Return the only config of the project that `text` names, and any other text as it is.
 
     A config takes precedence over a project with the same name. Exits if the project has several configs, or none.
-    An option then gets only a warning, because a filter or a work item may name a config that has no settings.
+    If it has none, an option gets only a warning, because a filter may name a deleted config of the same name.
     """
     if text.endswith(MODEL_FILE_SUFFIXES):
         return text  # A model file does not stand for the project that contains it.
@@ -61,7 +61,7 @@ def replace_project_with_config(call: CliContext, text: str, *, is_option: bool 
     if len(configs) != 1:
         advice = f"name one of its configs: {', '.join(configs)}" if configs else "it has no config"
         problem = f"{text} is a project, but this command expects a config; {advice}"
-        if not is_option:
+        if configs or not is_option:
             raise fail(f"{problem}.", EXIT_USAGE)
         print_warnings(problem)
         return text

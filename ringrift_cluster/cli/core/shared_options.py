@@ -9,9 +9,9 @@ from typing import Annotated
 
 import click
 
+from ringrift_cluster.cli.core.exit_codes import EXIT_USAGE, fail
 from ringrift_cluster.cli.core.parameters import Argument, Option
-from ringrift_cluster.cli.render.output import print_text
-from ringrift_cluster.client.defaults import TOKEN_VARIABLES, build_missing_home_warning, find_saved_cluster
+from ringrift_cluster.client.defaults import TOKEN_VARIABLES, find_saved_cluster
 
 
 def _default_to_saved_cluster_addresses(context: click.Context, param: click.Parameter, value: str) -> str:
@@ -21,9 +21,15 @@ def _default_to_saved_cluster_addresses(context: click.Context, param: click.Par
         return value
     if saved_cluster := find_saved_cluster():
         return saved_cluster.read_api_addresses()
-    # Tab completion also parses the options, and must print nothing.
-    if not context.resilient_parsing and (warning := build_missing_home_warning()):
-        print_text(f"warning: {warning}", err=True)
+    home = os.environ.get("RINGRIFT_HOME")
+    # Tab completion also parses the options, and must not fail. Unlike pathlib, os.path raises no error for an unknown
+    # user or an unreadable parent directory.
+    if home and not context.resilient_parsing and not os.path.exists(os.path.expanduser(home)):  # noqa: PTH110, PTH111
+        raise fail(
+            f"RINGRIFT_HOME is {home}, which does not exist or cannot be accessed; correct the variable, unset it to "
+            "use the local node, or pass --api.",
+            EXIT_USAGE,
+        )
     return value
 
 

@@ -107,8 +107,8 @@ def test_a_project_stands_for_its_only_config(voter: FakeVoter, cli: Any, projec
     error = cli("pause", "engine", code=EXIT_USAGE)
     assert "chess, chess960" in error
     assert not voter.machine.state.paused_configs
-    cli("work", "add", "report", "--config", "engine", "--id", "report")
-    assert voter.machine.state.work["report"].spec.config == "engine"
+    cli("work", "add", "report", "--config", "engine", "--id", "report", code=EXIT_USAGE)
+    assert "report" not in voter.machine.state.work
     cli("configs", "show", str(project.parent), code=EXIT_NOT_FOUND)
 
 

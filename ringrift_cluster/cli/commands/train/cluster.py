@@ -23,7 +23,7 @@ from ringrift_cluster.cli.core.exit_codes import EXIT_UNAVAILABLE, EXIT_USAGE, f
 from ringrift_cluster.cli.core.interrupts import catch_termination_signals, treat_termination_as_interrupt
 from ringrift_cluster.cli.render.progress import show_progress
 from ringrift_cluster.client import Client, ClientError
-from ringrift_cluster.client.defaults import CONNECTION_VARIABLES, DEFAULT_API, build_missing_home_warning
+from ringrift_cluster.client.defaults import CONNECTION_VARIABLES, DEFAULT_API
 from ringrift_cluster.config.members import Member, SettingsError, parse_member
 from ringrift_cluster.config.node_settings import Settings
 from ringrift_cluster.config.settings_loader import load_node_settings
@@ -190,7 +190,7 @@ def is_cluster_configured(call: CliContext) -> bool:
     """Credentials count too, because the default address may be a tunnel that is down."""
     has_address = click.get_current_context().get_parameter_source("api") is not ParameterSource.DEFAULT
     has_credentials = call.token_file is not None or any(map(os.environ.get, CONNECTION_VARIABLES))
-    return has_address or has_credentials or bool(find_folder_of_saved_cluster() or build_missing_home_warning())
+    return has_address or has_credentials or bool(find_folder_of_saved_cluster())
 
 
 def _is_listening(node: Member) -> bool:

@@ -1,4 +1,4 @@
-"""`nodes shutdown` and `nodes restart` keep the quorum on a terminal, and warn about it in a script."""
+"""`nodes shutdown` and `nodes restart` keep the quorum."""
 
 from __future__ import annotations
 
@@ -10,14 +10,12 @@ from msgspec.structs import replace
 
 from ringrift_cluster.api.context import Services
 from ringrift_cluster.api.routes import quorum
-from ringrift_cluster.cli.app import app
 from ringrift_cluster.cli.commands import node_shutdown
-from ringrift_cluster.cli.core.exit_codes import EXIT_REFUSED
+from ringrift_cluster.cli.core.exit_codes import EXIT_REFUSED, EXIT_UNAVAILABLE
 from ringrift_cluster.client import Client, Unavailable
 from ringrift_cluster.protocol.problems import Problem
 from ringrift_cluster.protocol.voters import VoterList, VoterRow
 from statemachine.replica import ReplicaStatus
-from tests.ringrift_cluster.cli.calls import runner
 from tests.support.node_processes import free_ports
 
 UP = VoterRow("", "", "", "", role="voter", state="voter", match=0, lag=0, silent_ms=0)
@@ -46,13 +44,8 @@ def statuses(server: tuple[Services, str], monkeypatch: pytest.MonkeyPatch) -> d
 
 
 @pytest.fixture(autouse=True)
-def terminal(monkeypatch: pytest.MonkeyPatch) -> None:
-    set_terminal(monkeypatch, is_terminal=True)
-    monkeypatch.setattr("click.confirm", lambda *_, **__: True)
-
-
-def set_terminal(monkeypatch: pytest.MonkeyPatch, *, is_terminal: bool) -> None:
-    monkeypatch.setattr("click.testing._NamedTextIOWrapper.isatty", lambda _: is_terminal, raising=False)
+def no_waiting(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(node_shutdown, "WAIT_S", {"stop": 0.0, "restart": 0.0})
 
 
 @pytest.fixture
@@ -85,7 +78,6 @@ def test_a_voter_that_the_quorum_needs_stops_only_with_force(
     voters: VoterList,
     refused_commands: tuple[str, ...],
 ) -> None:
-    monkeypatch.setattr(node_shutdown, "QUORUM_WAIT_S", 0.0)
     monkeypatch.setattr(Client, "voters", lambda client: voters)
     if command in refused_commands:
         assert "--force" in cli("nodes", command, "a", code=EXIT_REFUSED)
@@ -96,36 +88,22 @@ def test_a_voter_that_the_quorum_needs_stops_only_with_force(
 
 
 @pytest.mark.parametrize("command", ["shutdown", "restart"])
-@pytest.mark.parametrize(("other_voters", "warns"), [([UP, UP], False), ([UP, DOWN], True), (None, True)])
-def test_a_script_is_warned_and_proceeds(
-    url: str,
-    requests: list[Any],
-    monkeypatch: pytest.MonkeyPatch,
-    command: str,
-    other_voters: list[VoterRow] | None,
-    warns: bool,
+def test_a_voter_keeps_running_if_the_others_cannot_be_checked(
+    cli: Any, requests: list[Any], monkeypatch: pytest.MonkeyPatch, command: str
 ) -> None:
     def list_voters(client: Client) -> VoterList:
-        if other_voters is None:
-            raise Unavailable(Problem("unavailable", "the leader does not respond"))
-        return build_voter_list(other_voters)
+        raise Unavailable(Problem("unavailable", "the leader does not respond"))
 
-    set_terminal(monkeypatch, is_terminal=False)
-    monkeypatch.setattr(node_shutdown, "SCRIPT_WAIT_S", {"stop": 0.0, "restart": 0.0})
     monkeypatch.setattr(Client, "voters", list_voters)
-    result = runner.invoke(app, ["nodes", command, "a", "--api", url])
-    assert (result.exit_code, "quorum" in result.stderr) == (0, warns)
-    assert len(requests) == 1
+    cli("nodes", command, "a", code=EXIT_UNAVAILABLE)
+    assert not requests
 
 
-@pytest.mark.parametrize("is_terminal", [True, False])
 def test_a_restart_waits_for_an_election_and_for_the_previous_voter(
-    cli: Any, requests: list[Any], monkeypatch: pytest.MonkeyPatch, is_terminal: bool
+    cli: Any, requests: list[Any], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    set_terminal(monkeypatch, is_terminal=is_terminal)
-    monkeypatch.setitem(node_shutdown.SCRIPT_WAIT_S, "restart", float("inf"))
+    monkeypatch.setitem(node_shutdown.WAIT_S, "restart", float("inf"))
     responses = [build_voter_list([DOWN, DOWN], leader=None), build_voter_list([UP, DOWN]), build_voter_list([UP, UP])]
-    monkeypatch.setattr(node_shutdown, "QUORUM_WAIT_S", float("inf"))
     monkeypatch.setattr(node_shutdown, "POLL_INTERVAL_S", 0.0)
     monkeypatch.setattr(Client, "voters", lambda client: responses.pop(0))
     cli("nodes", "restart", "a")
@@ -136,7 +114,6 @@ def test_a_restart_waits_for_an_election_and_for_the_previous_voter(
 def test_a_voter_that_still_replicates_does_not_count_once_it_is_stopping(
     cli: Any, statuses: dict[str, ReplicaStatus], requests: list[Any], monkeypatch: pytest.MonkeyPatch, command: str
 ) -> None:
-    monkeypatch.setattr(node_shutdown, "QUORUM_WAIT_S", 0.0)
     monkeypatch.setattr(Client, "voters", lambda client: build_voter_list([UP, UP]))
     statuses["b"] = dataclasses.replace(statuses["b"], stopping=True)
     cli("nodes", command, "a", code=EXIT_REFUSED)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import os
 import signal
 import subprocess
 import sys
@@ -18,6 +17,7 @@ from executors.results.pipe_errors import COMMAND_HINT
 from ringrift_cluster.api.code_selection import UnknownWorkItemError, explain_why_command_needs_admin
 from ringrift_cluster.cli.app import app
 from ringrift_cluster.cli.commands import run, run_output
+from ringrift_cluster.cli.core.exit_codes import EXIT_USAGE
 from ringrift_cluster.client import Client, Invalid, NewCommand, NotFound, Problem, Unreachable
 from statemachine.commands import Command
 from statemachine.commands.jobs import CompleteJob, FailJob, ReportJob
@@ -25,7 +25,6 @@ from statemachine.commands.work import AddWork, PlaceWork, RetryWork, RunCommand
 from statemachine.types import Needs, Scope
 from tests.ringrift_cluster.cli.calls import runner
 from tests.support.fake_voters import FakeVoter
-from tests.support.messages import mentions
 
 STDOUT, STDERR = b"out\r\xff\n" * 20_000, b"\x1b[31merr\n"
 
@@ -158,22 +157,21 @@ def test_every_way_to_run_a_command_needs_an_administrator(voter: FakeVoter):
 
 
 @pytest.mark.system
-@pytest.mark.parametrize("content", [b"", b"print(1)\n"])
-@pytest.mark.parametrize("source", ["file", "pipe"])
-def test_unread_standard_input_causes_a_warning_and_is_not_consumed(
-    url: str, tmp_path: Path, source: str, content: bytes
+@pytest.mark.parametrize(
+    ("script", "exit_code", "queued_ids"),
+    [
+        ("{run} --id r -- python < lines", EXIT_USAGE, ()),
+        ("mkfifo pipe; exec 3<> pipe; cat lines >&3; {run} --id r -- python <&3", EXIT_USAGE, ()),
+        ("mkfifo pipe; exec 3<> pipe; {run} --id r -- python <&3", 0, ("r",)),
+        ('while read line; do {run} --id "$line" -- python; done < lines', 0, ("a", "b")),
+        ('cat lines | while read line; do {run} --id "$line" -- python; done', 0, ("a", "b")),
+    ],
+    ids=["file", "pipe", "open pipe without data", "loop over a file", "loop over a pipe"],
+)
+def test_input_for_the_command_is_refused_and_input_of_the_caller_is_left_alone(
+    voter: FakeVoter, url: str, tmp_path: Path, script: str, exit_code: int, queued_ids: tuple[str, ...]
 ):
-    read_end, write_end = os.pipe()
-    script = tmp_path / "script.py"
-    script.write_bytes(content)
-    with os.fdopen(read_end, "rb") as pipe, script.open("rb") as file:
-        stdin = pipe if source == "pipe" else file
-        # The pipe stays open, so a command that waited for its data would time out.
-        with os.fdopen(write_end, "wb", buffering=0) as writer:
-            writer.write(content)
-            command = [sys.executable, "-m", "ringrift_cluster", "run", "--id", "r", "--detach", "--", "python", "-"]
-            environment = os.environ | {"RINGRIFT_API": url}
-            result = subprocess.run(command, stdin=stdin, env=environment, capture_output=True, timeout=60, check=True)
-        assert stdin.read() == content
-    assert result.stdout == b"r\n"
-    assert mentions(result.stderr.decode(), "/dev/null") == bool(content)
+    (tmp_path / "lines").write_text("a\nb\n")
+    command = ["bash", "-c", script.format(run=f"{sys.executable} -m ringrift_cluster run --detach --api {url}")]
+    result = subprocess.run(command, cwd=tmp_path, stdin=subprocess.DEVNULL, timeout=60, check=False)
+    assert (result.returncode, tuple(sorted(voter.machine.state.work))) == (exit_code, queued_ids)

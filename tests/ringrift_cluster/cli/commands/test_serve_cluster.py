@@ -389,8 +389,9 @@ def test_any_other_node_is_a_follower(hosts: Hosts, options: str) -> None:
     assert not hosts.start("vm-17", f"--cluster {options}").is_voter
 
 
-@pytest.mark.parametrize(("stored_id", "warning_count"), [("127.0.0.1:8770", 1), ("d", 0)])
-def test_a_follower_in_the_directory_of_a_local_run_is_warned(hosts: Hosts, stored_id: str, warning_count: int) -> None:
-    write_raft_log(hosts.get_data_dir("d"))
-    store_node_id(hosts.get_data_dir("d"), stored_id)
-    assert len(hosts.start("d", ABC).warnings) == warning_count
+def test_a_follower_does_not_start_in_the_directory_of_a_local_run(hosts: Hosts) -> None:
+    for host, stored_id in (("d", "127.0.0.1:8770"), ("e", "e")):
+        write_raft_log(hosts.get_data_dir(host))
+        store_node_id(hosts.get_data_dir(host), stored_id)
+    hosts.assert_refused("d", ABC, "--data-dir")
+    assert not hosts.start("e", ABC).is_voter

@@ -95,7 +95,7 @@ def test_a_node_with_another_data_directory_is_not_used(
     assert str(data_dir) in result.stderr
 
 
-@pytest.mark.parametrize("variable", ["RINGRIFT_AUTH_TOKEN", "RINGRIFT_TLS_CA", "RINGRIFT_HOME"])
+@pytest.mark.parametrize("variable", ["RINGRIFT_AUTH_TOKEN", "RINGRIFT_TLS_CA"])
 def test_credentials_name_a_cluster_too(data_dir: Path, monkeypatch: pytest.MonkeyPatch, variable: str) -> None:
     clusters = []
     monkeypatch.setattr(session, "_train_on_cluster", lambda call, target, node: clusters.append((call.api, node)))

@@ -14,6 +14,7 @@ from click.testing import CliRunner
 from ringrift_cluster.cli.app import app
 from ringrift_cluster.cli.core.command import Command
 from ringrift_cluster.cli.core.context import CliContext
+from ringrift_cluster.cli.core.exit_codes import EXIT_USAGE
 from ringrift_cluster.client.defaults import CONNECTION_VARIABLES, DEFAULT_API, SavedClusterDirectory
 from ringrift_cluster.extensions.ssh_fleet.commands.create import format_created_cluster
 from ringrift_cluster.extensions.ssh_fleet.workflows.create import CreatedCluster
@@ -54,17 +55,17 @@ def test_commands_ask_the_cluster_that_was_made_here_unless_told_otherwise(
 
 
 @pytest.mark.parametrize(
-    ("directory", "arguments", "is_reported"),
+    ("directory", "arguments", "is_refused"),
     [("mistyped", [], True), ("mistyped", ["--api", "a:1"], False), ("", [], False)],
 )
-def test_a_missing_cluster_directory_is_reported_if_it_would_select_the_cluster(
-    tmp_path: Path, directory: str, arguments: list[str], is_reported: bool
+def test_a_missing_cluster_directory_is_refused_if_it_would_select_the_cluster(
+    tmp_path: Path, directory: str, arguments: list[str], is_refused: bool
 ) -> None:
     home = str(tmp_path / directory)
     result = CliRunner().invoke(Command("show", show), arguments, env={"RINGRIFT_HOME": home, "RINGRIFT_API": None})
-    assert result.exit_code == 0
-    assert (home in result.stderr) == is_reported
-    assert home not in result.stdout
+    assert result.exit_code == (EXIT_USAGE if is_refused else 0)
+    assert (home in result.stderr) == is_refused
+    assert bool(result.stdout) != is_refused
 
 
 def test_after_a_change_of_the_voters_commands_ask_the_present_ones(
