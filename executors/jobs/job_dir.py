@@ -39,6 +39,7 @@ from executors.jobs.checkpoint_archive import MAX_BYTES, BadCheckpoint
 from executors.jobs.input_files import place_inputs_in_job_dir
 from executors.jobs.scratch_files import delete_scratch_files
 from executors.process import control as process_control
+from executors.process import log_files
 from executors.storage.errors import FileTooLarge
 from executors.storage.file_copies import remove_tree
 from executors.storage.store import BlobStore
@@ -235,7 +236,8 @@ class JobDir:
         log.warning("event=progress_not_used folder=%s error=%s", self.path.name, problem)
         # Jobs on SSH hosts have no local order.json. Their stderr.log is a mirror, which must match the host's file.
         if (self.path / "order.json").exists():
-            with contextlib.suppress(OSError), (self.path / "stderr.log").open("a", encoding="utf-8") as file:
+            log_path = Path(log_files.find_newest_file(str(self.path), "stderr"))
+            with contextlib.suppress(OSError), log_path.open("a", encoding="utf-8") as file:
                 file.write(f"{output_patterns.PROGRESS_WARNING_PREFIX}{problem}\n")
 
     def read_result_file(self) -> bytes | None:

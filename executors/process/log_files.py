@@ -1,17 +1,20 @@
 """The files that hold a job's stdout or stderr. The shim imports this module, so its rules apply here too.
 
-    STREAM.log           the whole output up to the log's limit; afterwards, a link to the newest segment
-    STREAM.OFFSET.log    a segment: the output from byte OFFSET on
+    STREAM.OFFSET.log    a segment: the output from byte OFFSET on; the first one grows to the log's limit
+    STREAM.log           a link to the newest segment, or the whole output of a log that has no segments
     STREAM.excerpt       lines of the discarded output that contain a keyword, each preceded by its offset
     STREAM.hole          the number of discarded bytes at the start of a log that has no segments; see `direct_log`
     STREAM.log.1         the older part of a log that `direct_log`, or a shim of release 0.5.0 or earlier, has truncated
 
 An offset counts all bytes of the output, including discarded ones. Bytes that no segment holds form a gap. A segment
 never changes its offset, so readers need no lock.
+
+The shim copies a pipe with a delay, so it creates the link only after the job's processes have ended. A program that
+reads its own log then fails, instead of missing the last lines.
 """
 
 # pathlib would double the shim's start-up time.
-# ruff: noqa: PTH104, PTH105, PTH110, PTH114, PTH123, PTH208, PTH211
+# ruff: noqa: PTH105, PTH110, PTH114, PTH123, PTH208, PTH211
 
 from __future__ import annotations
 
@@ -56,20 +59,27 @@ def open_for_reading(path: str, flags: int = 0) -> int | None:
 
 
 def open_segment_for_appending(job_dir: str, stream: str, offset: int) -> int:
-    """Open or create the newest segment of a log. Raises OSError."""
+    """Open or create a segment of a log. Raises OSError."""
     flags = os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_NONBLOCK
-    log_path, segment_path = f"{job_dir}/{stream}.log", build_segment_path(job_dir, stream, offset)
-    if not offset and not os.path.exists(segment_path):
-        return os.open(log_path, flags, 0o640)
+    return os.open(build_segment_path(job_dir, stream, offset), flags, 0o640)
+
+
+def find_newest_file(job_dir: str, stream: str) -> str:
+    """Return the path of the file to which a log's next output goes."""
+    offsets = _list_segment_offsets(job_dir, stream)
+    return build_segment_path(job_dir, stream, offsets[-1]) if offsets else f"{job_dir}/{stream}.log"
+
+
+def link_newest_segment(job_dir: str, stream: str, offset: int) -> None:
+    """Point STREAM.log at the segment that begins at `offset`, unless the program has a file with that name."""
+    log_path = f"{job_dir}/{stream}.log"
     if os.path.exists(log_path) and not os.path.islink(log_path):
-        os.rename(log_path, build_segment_path(job_dir, stream, 0))
-    descriptor = os.open(segment_path, flags, 0o640)
+        return
     try:
         os.symlink(f"{stream}.{offset}.log", f"{log_path}.link")
         os.replace(f"{log_path}.link", log_path)
     except OSError:
         pass  # The node reads the segments, and does not need the link.
-    return descriptor
 
 
 class StoredLog:
@@ -81,14 +91,18 @@ class StoredLog:
         self._hole_path = _build_hole_path(job_dir, stream)
         #: The descriptor of STREAM.log, unless the log has been split. Its positions are offsets, even after a hole.
         self._unsplit_file = open_for_reading(f"{job_dir}/{stream}.log", os.O_NOFOLLOW)
-        if self._unsplit_file is not None:
+        for offset in _list_segment_offsets(job_dir, stream):
+            self._add_segment(build_segment_path(job_dir, stream, offset), offset)
+        if self._unsplit_file is not None and any(end for _, end, _ in self.segments):
+            os.close(self._unsplit_file)  # The program has created this file.
+            self._unsplit_file = None
+        elif self._unsplit_file is not None:
+            # An empty segment remains if the program has redirected all of its output to STREAM.log.
+            self._close_segments()
             hole_bytes = self._read_hole_size()
             start = hole_bytes if hole_bytes and is_in_hole(self._unsplit_file, 0) else 0
             end = os.fstat(self._unsplit_file).st_size
-            self.segments.append((min(start, end), end, self._unsplit_file))
-        else:
-            for offset in _list_segment_offsets(job_dir, stream):
-                self._add_segment(build_segment_path(job_dir, stream, offset), offset)
+            self.segments = [(min(start, end), end, self._unsplit_file)]
         self.end = self.segments[-1][1] if self.segments else 0
         self.start = 0
         older_part = open_for_reading(f"{job_dir}/{stream}.log.1")
@@ -110,6 +124,9 @@ class StoredLog:
         return self
 
     def __exit__(self, *exception: object) -> None:
+        self._close_segments()
+
+    def _close_segments(self) -> None:
         for _, _, descriptor in self.segments:
             os.close(descriptor)
 

@@ -67,6 +67,7 @@ class LogWriter:
         if self._descriptor >= 0:
             os.close(self._descriptor)
             self._descriptor = -1
+        log_files.link_newest_segment(self._job_dir, self._stream, self._start)
 
     def flush(self) -> None:
         """Write as much as the disk accepts."""
@@ -88,7 +89,7 @@ class LogWriter:
             return
 
     def _write_to_segment(self) -> None:
-        # The first segment is STREAM.log itself, in which programs expect their whole output.
+        # A result command expects the whole output in STREAM.log, which links to one segment.
         segment_bytes = self._max_bytes // log_files.SEGMENTS_PER_LOG if self._start else self._max_bytes
         room_bytes = max(segment_bytes, 1) - (self._end - self._start)
         if room_bytes <= 0 and (not self._line_head or -room_bytes >= MAX_OVERHANG_BYTES):

@@ -17,14 +17,17 @@ _SET_OPTION = 'set `stdio = "files"` in the template, or in the stage of ringrif
 FILE_OPERATION_ADVICE = (
     f"The job's output goes to pipes. If the program syncs or seeks stdout or stderr, {_SET_OPTION}."
 )
+OWN_LOG_ADVICE = f"With pipes, a job's log files exist only after it has ended. To read them earlier, {_SET_OPTION}."
 NODEJS_ADVICE = f"Node.js can drop its last output to a pipe at `process.exit`. If output is missing, {_SET_OPTION}."
 #: These hints go into the first line of the error, because alerts, events and `run` show only that line.
 FILE_OPERATION_HINT = 'if it syncs or seeks stdout or stderr, set `stdio = "files"`'
+OWN_LOG_HINT = 'to read its own log, set `stdio = "files"`'
 NODEJS_HINT = 'if its last output is missing, set `stdio = "files"`'
 COMMAND_HINT = "if it syncs or seeks stdout or stderr, which are pipes, redirect them to a file"
 
 _END_OF_FIRST_CLAUSE = re.compile(r"(?=[:;] |\n|$)")
 _PIPE_ERROR = re.compile(r"illegal seek|invalid seek|\bESPIPE\b|not seekable|SyncFailedException", re.IGNORECASE)
+_MISSING_LOG = re.compile(r"^(?=.*\bstd(?:out|err)\.log\b).*no such file", re.IGNORECASE | re.MULTILINE)
 #: `fsync` fails on a pipe with EINVAL, which has many other causes.
 _INVALID_ARGUMENT = re.compile(r"invalid argument|\bEINVAL\b", re.IGNORECASE)
 _SYNC_CALL = re.compile(r"\b(?:fsync|fdatasync|sync(?:ing|_all|_data)?\b)", re.IGNORECASE)
@@ -36,6 +39,8 @@ def add_pipe_advice(failure: Failure, folder: Path, template: Template) -> Failu
         return failure
     if _has_failed_file_operation(folder, template.argv):
         return replace(failure, error=f"{_insert_hint(failure.error, FILE_OPERATION_HINT)}\n{FILE_OPERATION_ADVICE}")
+    if _MISSING_LOG.search(logs.read_last_output_lines(folder, SEARCHED_LINES)):
+        return replace(failure, error=f"{_insert_hint(failure.error, OWN_LOG_HINT)}\n{OWN_LOG_ADVICE}")
     if failure.error_class == "no_output" and template.summary and runs_nodejs(template.argv):
         return replace(failure, error=f"{_insert_hint(failure.error, NODEJS_HINT)}\n{NODEJS_ADVICE}")
     return failure

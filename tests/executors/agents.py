@@ -20,6 +20,7 @@ from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from statemachine.schema.jobs import Actual, Job
 from statemachine.settings import Timing
 from statemachine.settings.templates import Template
+from tests.support.job_logs import read_log_text
 from tests.support.memory_cluster import QUICK, MemoryCluster
 from tests.support.waiting import wait_until_async
 
@@ -115,8 +116,8 @@ class AgentNode:
         """Wait until the job has printed `text` and the agent has reported its start."""
 
         def has_printed_text() -> bool:
-            folders = list((self.data_dir / "jobs").glob(f"{job}-*/stdout.log"))
-            return bool(folders) and text in folders[0].read_text()
+            folders = list((self.data_dir / "jobs").glob(f"{job}-*"))
+            return bool(folders) and text in read_log_text(folders[0])
 
         await wait_until_async(has_printed_text)
         await wait_until_start_reported(self.cluster, job)

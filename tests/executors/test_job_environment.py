@@ -80,7 +80,8 @@ async def test_the_environment_of_a_job(tmp_path: Path, fields: dict[str, str], 
     assert VARIABLES <= set(variables) <= {*VARIABLES, *os.environ, "LC_CTYPE"}  # Python itself can set LC_CTYPE.
     assert (variables["RINGRIFT_JOB_DIR"], variables["RINGRIFT_JOB_ID"]) == (str(folder), job.job)
     assert (variables["OMP_NUM_THREADS"], variables["CUDA_VISIBLE_DEVICES"]) == ("1", "")
-    assert {"stdout.log", "stderr.log", "spec.json", "inputs", "out"} <= set(files)
+    assert {"spec.json", "inputs", "out"} <= set(files)
+    assert ("stdout.log" in files) == ("stderr.log" in files) == bool(fields)
     assert set(spec_fields) >= SPEC_FIELDS
 
 
@@ -97,6 +98,24 @@ async def test_the_environment_of_a_job(tmp_path: Path, fields: dict[str, str], 
 )
 def test_a_program_with_files_finds_its_whole_output_in_its_log(tmp_path: Path, script: str, games: int) -> None:
     assert run_program(tmp_path, "sh", "-c", script, outputs=(GAMES_FILE,), stdio="files").counts == {"games": games}
+
+
+@pytest.mark.parametrize("script", ["seq 300; cp stdout.log {out}/games.txt", "cat stderr.log > {out}/games.txt; :"])
+def test_a_program_with_pipes_cannot_copy_a_part_of_its_log(tmp_path: Path, script: str) -> None:
+    assert "stdio" in summarize_error(run_program(tmp_path, "sh", "-c", script, outputs=(GAMES_FILE,)).error)
+
+
+@pytest.mark.parametrize(
+    "script",
+    ["echo 5 games > stdout.log", "echo 5 games | tee stdout.log", "seq 99 > stdout.log; echo 5 games"],
+)
+def test_a_program_may_write_its_own_file_with_the_name_of_the_log(tmp_path: Path, script: str) -> None:
+    assert run_program(tmp_path, "sh", "-c", script, summary=SUMMARY).counts == {"games": 5}
+
+
+def test_a_result_command_reads_the_whole_log(tmp_path: Path) -> None:
+    result = ("sh", "-c", """printf '{{"counts": {{"games": %d}}}}' $(wc -l < stdout.log)""")
+    assert run_program(tmp_path, "seq", "30000", result=result).counts == {"games": 30_000}
 
 
 def test_a_result_is_found_in_a_log_that_is_too_long_to_search(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

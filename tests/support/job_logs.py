@@ -34,6 +34,11 @@ def read_whole_log(folder: Path, stream: Stream = "stdout") -> bytes:
     return b"".join(LogFollower(folder, stream).read_new_chunks())
 
 
+def read_log_text(folder: Path, stream: Stream = "stdout") -> str:
+    """Unlike the file STREAM.log, this also works while the job runs."""
+    return read_whole_log(folder, stream).decode(errors="replace")
+
+
 def assert_log_shows_output(log: bytes, output: bytes) -> list[tuple[int, int]]:
     """Check that a log is exactly the output with a marker in place of each gap, and return the gaps."""
     lines = re.findall(rb"\[ringrift: .*", log)

@@ -18,6 +18,7 @@ from statemachine.settings.templates import Template
 from tests.executors.agents import OPTIONS, run_agent_node
 from tests.executors.hosts import run_ssh_gateway
 from tests.executors.process import stop_programs
+from tests.support.job_logs import read_log_text
 from tests.support.sshd import Sshd
 from tests.support.waiting import wait_until_async
 
@@ -79,7 +80,7 @@ def test_a_trainer_in_a_trial_saves(tmp_path: Path, monkeypatch: pytest.MonkeyPa
     monkeypatch.setattr(trial, "POLL_INTERVAL_S", 0.005)
     run = trial.Trial(tmp_path, TEMPLATE, {}, {})
     log = run.folder.path / "stdout.log"
-    run.run(interrupted=lambda: log.exists() and "up" in log.read_text().split())
+    run.run(interrupted=lambda: "up" in read_log_text(run.folder.path).split())
     assert_trainer_saved(log)
 
 

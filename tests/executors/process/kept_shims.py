@@ -14,6 +14,7 @@ from executors.machine import host
 from executors.process import boot_clock, shim_client
 from executors.process import control as process_control
 from executors.process.shim_client import ExitRecord, ShimJobSpec
+from tests.support.job_logs import read_log_text
 from tests.support.waiting import wait_until
 
 BOOT = host.boot_id()
@@ -36,8 +37,7 @@ class Kept:
         return int(json.loads((self.folder / "pids.json").read_text())["pid"])
 
     def wait_for_output(self, text: str) -> None:
-        log = self.folder / "stdout.log"
-        wait_for_shim(lambda: log.exists() and text in log.read_text())
+        wait_for_shim(lambda: text in read_log_text(self.folder))
 
     def set_lease(self, seconds: float) -> float:
         """Set the lease to expire after `seconds` and return the expiry time."""
@@ -77,4 +77,4 @@ def parent(then: str = "time.sleep(60)", own: bool = False) -> str:
 
 def child_of(kept: Kept) -> int:
     kept.wait_for_output("\n")
-    return int((kept.folder / "stdout.log").read_text().split()[1])
+    return int(read_log_text(kept.folder).split()[1])

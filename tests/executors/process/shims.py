@@ -9,10 +9,12 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
+from executors.jobs.logs import Stream
 from executors.machine import host
 from executors.process import boot_clock, job_processes, shim_client
 from executors.process import control as process_control
 from executors.process.shim_client import ExitRecord, ShimJobSpec
+from tests.support.job_logs import read_log_text
 from tests.support.waiting import wait_until
 
 BOOT_ID = host.boot_id()
@@ -26,9 +28,8 @@ class ShimJob:
         order = ShimJobSpec(tuple(argv), variables, str(folder), **{"grace_s": 600.0, **order_fields})
         self.shim = shim_client.start_shim(folder, order, boot_clock.seconds_since_boot() + 6000, BOOT_ID)
 
-    def read_log(self, stream: str = "stdout") -> str:
-        path = self.folder / f"{stream}.log"
-        return path.read_text() if path.exists() else ""
+    def read_log(self, stream: Stream = "stdout") -> str:
+        return read_log_text(self.folder, stream)
 
     def wait_for_lines(self, line: str, count: int = 1) -> None:
         def has_printed_lines() -> bool:

@@ -114,7 +114,7 @@ def test_a_program_that_makes_its_pipe_non_blocking_loses_no_output(tmp_path: Pa
 
 
 def test_a_log_continues_after_the_program_has_deleted_it(tmp_path: Path) -> None:
-    with run_script(tmp_path, "echo 1; until [ -s stdout.log ]; do sleep 0.01; done; rm *.log; echo 2"):
+    with run_script(tmp_path, "echo 1; until [ -s stdout.0.log ]; do sleep 0.01; done; rm *.log; echo 2"):
         assert wait_for_exit(tmp_path).code == 0
     assert assert_log_shows_output(read_whole_log(tmp_path), b"1\n2\n") == [(0, 2)]
 

@@ -29,6 +29,7 @@ from statemachine.schema.work import WorkStatus
 from statemachine.settings.projects import ProjectVersion
 from statemachine.settings.templates import Template
 from tests.executors.agents import list_job_pids, run_agent_node
+from tests.support.job_logs import read_log_text
 from tests.support.libraries import lend_libraries
 from tests.support.memory_cluster import PATIENT
 from tests.support.selection import UNSUPPORTED
@@ -141,7 +142,7 @@ async def test_a_job_resumes_from_the_newest_complete_save(disk: LoopDisk, is_or
         node.cluster.advance_clock(timing.suspect_after_ms / 1000 + 1)
         await node.restart_agent(boot_id="second")
         await node.wait_until_joined()
-        output = (await start_next_job() / "stdout.log").read_text()
+        output = read_log_text(await start_next_job())
     assert output == ("epoch-1=1 epoch-2=2 epoch-3=3 up\n" if is_orderly else "epoch-1=1 up\n")
 
 

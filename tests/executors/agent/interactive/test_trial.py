@@ -20,6 +20,7 @@ from executors.results import output_files
 from executors.types import Report
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.templates import OutputRule, Template
+from tests.support.job_logs import read_log_text
 
 STAND_INS = Path(__file__).parents[2] / "stand_ins"
 TEMPLATES = Path(__file__).parents[4] / "deploy" / "templates"
@@ -67,8 +68,7 @@ def attempt(where: Path, template: Template, stop_when: str = "", **more: str) -
 
 
 def said(trial: Trial, text: str) -> bool:
-    logs = [trial.folder.path / name for name in ("stdout.log", "stderr.log")]
-    return any(log.exists() and text in log.read_text() for log in logs)
+    return any(text in read_log_text(trial.folder.path, stream) for stream in ("stdout", "stderr"))
 
 
 WORKS = [

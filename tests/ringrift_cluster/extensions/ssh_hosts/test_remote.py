@@ -359,11 +359,11 @@ async def test_log_is_requested_again_after_the_local_disk_was_full(tmp_path: Pa
         files = FileTransfer(nobody, disk, asyncio.Semaphore(1), RateLimiter(0), "h1")
         header = {"size": 3, "has_more": True, "excerpt_bytes": 0, "is_truncated": False, "start": 0, "segments": [0]}
         status = {"files": {"shim.log": (0, 2, 2)}, "logs": {"stdout": header}}
-        (tmp_path / "stdout.log").symlink_to(tmp_path / "nowhere/at/all")
+        (tmp_path / "stdout.0.log").symlink_to(tmp_path / "nowhere/at/all")
         assert await files.update_mirror(tmp_path, b"deabc", status) is False
         mirror = await files.describe_mirror(tmp_path)
         assert (mirror["files"]["shim.log"], mirror["logs"]["stdout"]["end"]) == (2, 0)
-        (tmp_path / "stdout.log").unlink()
+        (tmp_path / "stdout.0.log").unlink()
         assert await files.update_mirror(tmp_path, b"abc", {**status, "files": {}}) is True
         assert (tmp_path / "stdout.log").read_bytes() == b"abc"
 
