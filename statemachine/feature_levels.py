@@ -376,3 +376,5 @@ GROUPED_COMMANDS = 9
 OLD_CLUSTER_UPGRADES = 9
 #: The heartbeats of a node whose release does not support the cluster's level are refused, as it cannot read the log.
 OUTDATED_NODE_REFUSAL = 9
+#: Old games and former champions stay until a node lacks space and gives them up.
+OLD_FILES = 9

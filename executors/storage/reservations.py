@@ -112,8 +112,11 @@ class DiskReservations:
 
     def measure_min_free_bytes(self) -> int:
         """Return the free space that copies must leave. Blocks."""
-        total_bytes = shutil.disk_usage(self._partial_dir).total
-        return max(self._compute_threshold_bytes(total_bytes), self.protected_bytes)
+        return max(self._compute_threshold_bytes(self.measure_disk_bytes()), self.protected_bytes)
+
+    def measure_disk_bytes(self) -> int:
+        """Return the size of the disk. Blocks."""
+        return shutil.disk_usage(self._partial_dir).total
 
     def measure_room_bytes(self, except_for: Path | None = None) -> int:
         """Return the number of bytes that further copies may take, which is negative on a low disk. Blocks."""

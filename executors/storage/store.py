@@ -165,7 +165,7 @@ class BlobStore:
             await self.run_in_thread(reservation.grow, size_bytes)
 
     async def free_quota_for_file(self, size_bytes: int, partial: Path | None = None) -> None:
-        """Delete forgotten files and spare copies of games, if `size_bytes` do not fit within the quota."""
+        """Delete forgotten files, spare copies of games and old files, if `size_bytes` do not fit within the quota."""
         if self.free_quota is not None and not self.fits_within_quota(size_bytes, partial):
             await self.free_quota(size_bytes + self.reservations.count_reserved_bytes(except_for=partial))
 

@@ -7,7 +7,8 @@ from itertools import islice
 
 from msgspec import UNSET
 
-from statemachine import generated_ids, queries
+from statemachine import queries
+from statemachine.artifacts import old_files
 from statemachine.artifacts.loss_files import is_loss_file_kind
 from statemachine.artifacts.needs import FileNeeds
 from statemachine.commands import Command
@@ -27,9 +28,6 @@ from statemachine.work.project_versions import PROJECT
 
 #: Maximum number of artifacts that expire in one pass.
 MAX_EXPIRED = 50
-#: Minimum lifetime of a registered orphan. Its nodes and buckets must see it listed, or it remains an orphan there, and
-#: training waits for an orphaned state however often the operator registers it.
-MIN_RECOVERED_LIFETIME_MS = 600_000
 #: The number of recent loss files per config. It covers the 200 runs that `losses` can list, and their retries.
 MAX_LOSS_FILES = 500
 #: Artifact kinds with their own retention rules. They never expire as intermediate outputs or by-products.
@@ -39,7 +37,7 @@ KINDS_WITH_OWN_RULES = frozenset({"games", "model", PROJECT, HEURISTIC, TRAINING
 _EXPIRING_PURPOSES = LOOP_PURPOSES | {Purpose.AUDIT, Purpose.CALIBRATION}
 
 #: Aliases for speed: each enum member lookup costs a Python call, and a config has thousands of models.
-_REJECTED, _CANDIDATE, _FORMER = ModelStatus.REJECTED, ModelStatus.CANDIDATE, ModelStatus.FORMER
+_REJECTED, _CANDIDATE = ModelStatus.REJECTED, ModelStatus.CANDIDATE
 
 #: The digest of an artifact and the reason why it has expired.
 Expiry = tuple[str, str]
@@ -60,29 +58,19 @@ def find_expired_artifacts(state: State) -> Iterator[Expiry]:
     """Yield every artifact that has expired.
 
     An artifact expires only if a retention rule covers it and nothing needs it. No rule covers user uploads (except
-    games, models and code), the outputs of user-submitted work items (except games, records and loss curves), or the
+    models and code), the outputs of user-submitted work items (except games, records and loss curves), or the
     checkpoints of unfinished work items.
     """
     needs = FileNeeds(state)
     for digest, reason in _find_artifacts_past_lifetime(state, needs):
-        row = state.artifacts[digest]
-        if not needs.is_needed(row) and not _is_recently_recovered_artifact(state, row):
+        if old_files.may_expire(state, needs, state.artifacts[digest]):
             yield digest, reason
-
-
-def _is_recently_recovered_artifact(state: State, artifact: Artifact) -> bool:
-    if state.now_ms >= artifact.created_at_ms + MIN_RECOVERED_LIFETIME_MS:
-        return False
-    if artifact.job:
-        return generated_ids.is_recovered(artifact)
-    # A recovered import looks like any import, but its node reports orphans until it has seen the file listed.
-    return not state.index.with_orphans.isdisjoint(artifact.holders)
 
 
 def _find_artifacts_past_lifetime(state: State, needs: FileNeeds) -> Iterator[Expiry]:
     cutoff_ms = state.now_ms - state.retention.work_ms
-    for key in _iter_configs_whose_files_expire(state, cutoff_ms):
-        yield from _find_expired_games(state, needs, key)
+    yield from old_files.find_old_files_beyond_limits(state, needs)
+    for key in old_files.iter_configs_whose_files_expire(state):
         yield from _find_expired_models(state, key)
     yield from _omit_permanent_outputs(state, _find_expired_training_states(state))
     for (kind, key), files in state.index.artifacts.items():
@@ -102,27 +90,6 @@ def _omit_permanent_outputs(state: State, expiries: Iterator[Expiry]) -> Iterato
     return (expiry for expiry in expiries if upgrade is None or state.artifacts[expiry[0]].seq > upgrade.seq)
 
 
-def _iter_configs_whose_files_expire(state: State, cutoff_ms: int) -> Iterator[str]:
-    """Yield the configs and their branches. A finished branch keeps its files while it can still be promoted."""
-    for game in state.configs():
-        if state.index.root_config(game) == game:
-            yield game
-            for key, branch in state.index.branches.get(game, {}).items():
-                if state.config(key) is not None or 0 < branch.finished_at_ms < cutoff_ms:
-                    yield key
-
-
-def _find_expired_games(state: State, needs: FileNeeds, key: str) -> Iterator[Expiry]:
-    """Yield the game files of a config or a branch, oldest first. Games are kept only while they are needed."""
-    if state.config(key) is None:
-        digests = [digest for _, digest in state.index.artifacts.get(("games", key), ())]
-    else:
-        digests = [digest for _, digest, *_ in state.index.games.get(key, ())]
-    # This is much faster than asking for the needs of each file.
-    needed_digests = needs.collect_needed_games(key)
-    return ((digest, "older than every training window") for digest in digests if digest not in needed_digests)
-
-
 def _find_expired_models(state: State, key: str) -> Iterator[Expiry]:
     for _, digest in state.index.artifacts.get(("model", key), ()):
         if digest not in state.models and state.artifacts[digest].job not in state.jobs:
@@ -133,7 +100,6 @@ def _find_expired_models(state: State, key: str) -> Iterator[Expiry]:
     if champion and not model_registry.is_initial_champion(champion):
         last_winner_seq = champion.seq
     rejected = []
-    former = []
     # Fast training skips many models, which must not displace those of users and those with a verdict.
     skipped = []
     for model in model_registry.list_deletable_models(state, key):
@@ -141,19 +107,12 @@ def _find_expired_models(state: State, key: str) -> Iterator[Expiry]:
             skipped.append(model.digest)
         elif model.status is _REJECTED or (model.status is _CANDIDATE and model.seq < last_winner_seq):
             rejected.append(model.digest)
-        elif model.status is _FORMER:
-            former.append(model.digest)
 
     max_rejected = state.retention.rejected_models
     excess = [digest for digests in (rejected, skipped) for digest in digests[: max(len(digests) - max_rejected, 0)]]
-    if _keeps_candidates_for_manual_promotion(state):
-        excess = []
-    for digests, reason in (
-        (excess, f"never promoted, and beyond the limit of {max_rejected} rejected models"),
-        (former, f"beyond the limit of {state.retention.former_models} former champions"),
-    ):
-        for digest in digests:
-            yield digest, reason
+    if not _keeps_candidates_for_manual_promotion(state):
+        for digest in excess:
+            yield digest, f"never promoted, and beyond the limit of {max_rejected} rejected models"
 
 
 def _keeps_candidates_for_manual_promotion(state: State) -> bool:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from statemachine.accounting.omitted_games import list_omissions
 from statemachine.accounting.program_limits import GAMES_PER_JOB, GROUPS_PER_JOB, STEPS, WINDOW_GAMES, find_size_limit
+from statemachine.artifacts.needs import FileNeeds
 from statemachine.settings.game_configs import GameConfig
 from statemachine.settings.search_depth import DEPTH_PATH, SIMULATIONS
 from statemachine.state import State
@@ -34,9 +35,13 @@ def describe_size_limits(state: State, key: str, config: GameConfig) -> dict[str
             if limit.size >= limit.failed_size:
                 texts[path] += "; later successes have raised the limit"
     omissions = list_omissions(state, key)
-    oldest_file = next(iter(state.index.games.get(key, ())), None)
-    if omissions and oldest_file and oldest_file[0] <= omissions[-1].last_seq:
+    if omissions and _is_within_retained_windows(state, key, omissions[-1].last_seq):
         games = "the new games" if omissions[-1].after_seq else "all games"
         text = f"without {games} with which {omissions[-1].work} failed"
         texts[WINDOW_PATH] = "; ".join(filter(None, (texts.get(WINDOW_PATH), text)))
     return texts
+
+
+def _is_within_retained_windows(state: State, key: str, seq: int) -> bool:
+    """Return whether training can still reach a file up to `seq`. Much older files are stored too."""
+    return any(state.artifacts[digest].seq <= seq for digest in FileNeeds(state).collect_needed_games(key))

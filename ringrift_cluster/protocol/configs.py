@@ -118,6 +118,20 @@ class HeadView(Struct, frozen=True):
     state: str = ""
 
 
+class StoredGames(Struct, frozen=True, kw_only=True):
+    """The game files of a config of which the cluster has a copy."""
+
+    #: Number of games, including the imported games.
+    games: int
+    #: Number of imported games, which never expire.
+    imported_games: int
+    files: int
+    size_bytes: int
+    #: The limit at which the oldest played games are deleted: `files`, `bytes`, `space`, `setting` or `none`.
+    limit: str
+    limit_text: str
+
+
 class ConfigView(Struct, frozen=True, kw_only=True):
     """A config or a running experiment branch. A branch shares the pause and the limits of its parent."""
 
@@ -154,6 +168,8 @@ class ConfigView(Struct, frozen=True, kw_only=True):
     warnings: list[str] = []
     #: Null if the config has no model from which training could continue.
     head: HeadView | None = None
+    #: Omitted from the list of configs, and from the response to a change.
+    stored_games: StoredGames | None = None
 
 
 class ConfigList(Struct, frozen=True):

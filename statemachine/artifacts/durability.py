@@ -1,8 +1,8 @@
 """Decides whether a file is durable: whether it has its copies on holders that will stay in the cluster.
 
 Retention, eviction, draining, termination, the replication plan, the status and the alerts all ask `Durability`. State
-machine transitions use `count_copies`, `has_remaining_copy` and `has_lasting_copy_outside`, so a change to them needs a
-new feature level.
+machine transitions use `count_copies`, `has_remaining_copy`, `has_lasting_copy_outside` and `may_expire_for_space`, so
+a change to them needs a new feature level.
 """
 
 from __future__ import annotations
@@ -53,6 +53,12 @@ def designated_storage_nodes(state: State) -> list[Peer]:
 def storage_nodes(state: State) -> dict[str, Peer]:
     """Return the storage nodes that files are copied to: those that are reachable and not draining."""
     return {p.peer: p for p in designated_storage_nodes(state) if p.status in REACHABLE and not p.draining}
+
+
+def may_expire_for_space(state: State, row: Artifact, node: str) -> bool:
+    """Return whether a node's lack of space can end a file. A worker's cannot while any other node has a copy."""
+    is_store = any(peer.peer == node and is_permanent_node(state, peer) for peer in designated_storage_nodes(state))
+    return node in row.holders and (is_store or len(row.holders) == 1)
 
 
 def configured_copies(state: State, kind: str) -> int:

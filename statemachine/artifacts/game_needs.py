@@ -31,15 +31,6 @@ def collect_needed_games_by_role(state: State, game: str) -> dict[str, set[str]]
             files = state.index.artifacts.get(("games", key), ())
             digests_by_role[f"games of {key}, which can still be promoted"] = {digest for _, digest in files}
     digests_by_role[f"games for the rollback of a branch of {game}"] = _collect_games_needed_for_rollback(state, game)
-    digests_by_role[f"imported games on which {game} has not trained yet"] = {
-        digest for _, digest in state.index.queued_imports.get((game, True), ())
-    }
-    # `games add` recognizes a game only while its file is stored.
-    digests_by_role[f"recently imported games of {game}"] = {
-        digest
-        for _, digest in state.index.queued_imports.get((game, False), ())
-        if state.artifacts[digest].created_at_ms >= cutoff_ms
-    }
     return digests_by_role
 
 
@@ -80,19 +71,18 @@ def _count_retained_games(state: State, key: str, config: GameConfig) -> int:
 
 
 def _iter_newest_game_files(state: State, files: Iterable[GamesEntry], limit: int) -> Iterator[str]:
-    """Yield those of the files that contain the newest `limit` games.
+    """Yield those of the files that contain the newest `limit` played games. Imported games never expire.
 
-    Imported games never displace self-play games, of which the user has no other copy. Files that no node can serve
-    or that would leave with their node, and those of a collapsed model, displace nothing, because training may have
-    to read older files.
+    Files that no node can serve or that would leave with their node, and those of a collapsed model, displace nothing,
+    because training may have to read older files.
     """
     durability = Durability(state)
     is_served_by: dict[str, bool] = {}
-    newer_games = newer_selfplay_games = 0
+    newer_games = 0
     for _, digest, _, games, is_imported, holders in files:
-        if newer_selfplay_games >= limit:
+        if newer_games >= limit:
             return
-        if is_imported and newer_games >= limit:
+        if is_imported:
             continue
         yield digest
         if holders not in is_served_by:
@@ -100,5 +90,3 @@ def _iter_newest_game_files(state: State, files: Iterable[GamesEntry], limit: in
             is_served_by[holders] = is_safe and not is_artifact_unavailable(state, digest)
         if is_served_by[holders] and not is_from_collapsed_model(state, digest):
             newer_games += games
-            if not is_imported:
-                newer_selfplay_games += games

@@ -21,9 +21,12 @@ def compute_spare_room_bytes(state: State, peer: Peer) -> int:
     if facts.store_bytes:
         room_bytes = facts.store_bytes * SPARE_QUOTA_PERCENT // 100 - state.index.held_bytes(peer.peer)
     if facts.disk_bytes:
-        margin_bytes = min(facts.disk_bytes * DISK_MARGIN_PERCENT // 100, MAX_DISK_MARGIN_BYTES)
-        room_bytes = min(room_bytes, facts.disk_free_bytes - margin_bytes)
+        room_bytes = min(room_bytes, facts.disk_free_bytes - compute_disk_margin_bytes(facts.disk_bytes))
     return room_bytes
+
+
+def compute_disk_margin_bytes(disk_bytes: int) -> int:
+    return min(disk_bytes * DISK_MARGIN_PERCENT // 100, MAX_DISK_MARGIN_BYTES)
 
 
 def compute_rendezvous_hash(digest: str, peer: str) -> bytes:

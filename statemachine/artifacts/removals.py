@@ -1,4 +1,4 @@
-"""Removal of files by an operator, such as a games file that the training program cannot read."""
+"""Removal of files on request: by an operator, or by a node that lacks space for old games and former champions."""
 
 from __future__ import annotations
 
@@ -9,12 +9,14 @@ from msgspec.structs import replace
 
 from statemachine.accounting import omitted_games, usage
 from statemachine.artifacts import needs
-from statemachine.commands.artifacts import RemoveArtifacts
+from statemachine.artifacts.durability import may_expire_for_space
+from statemachine.commands.artifacts import ExpireOldFile, RemoveArtifacts
 from statemachine.commands.work import CancelWork
 from statemachine.errors import Code, Refused
 from statemachine.feature_levels import EXACT_WAITING_GAMES
 from statemachine.origins import is_stage_of_training
 from statemachine.schema.artifacts import Artifact
+from statemachine.schema.models import ModelStatus
 from statemachine.schema.work import OPEN_WORK, Work
 from statemachine.state import State
 from statemachine.transitions import handles
@@ -55,6 +57,24 @@ def remove_artifacts(txn: Txn, cmd: RemoveArtifacts) -> dict[str, list[str]]:
     for item in affected:
         work_queue.cancel_work_item(txn, CancelWork(item.work, "a file that this training reads was removed"))
     return {"removed": [row.digest for row in rows], "cancelled": [item.work for item in affected]}
+
+
+@handles(ExpireOldFile)
+def expire_old_file(txn: Txn, cmd: ExpireOldFile) -> bool:
+    """Delete a file's record. The node has checked the training windows, whose sizes no transition can compute."""
+    state, row = txn.state, txn.artifacts.require(cmd.digest)
+    model = state.models.get(cmd.digest)
+    is_former_champion = model is not None and model.status is ModelStatus.FORMER
+    if not is_former_champion and not (row.kind == "games" and row.job):
+        raise Refused(Code.CONFLICT, f"cannot expire {cmd.digest}: it is neither played games nor a former champion")
+    if not state.controller("retention").enabled:
+        raise Refused(Code.CONFLICT, f"cannot expire {cmd.digest}: controller/retention is disabled")
+    if not may_expire_for_space(state, row, cmd.peer):
+        raise Refused(Code.CONFLICT, f"cannot expire {cmd.digest}: the file does not depend on a copy on {cmd.peer}")
+    needs.refuse_deletion_if_in_use(state, row, readers=state.index.readers.get(cmd.digest, 0))
+    txn.artifacts.delete(cmd.digest)
+    txn.emit("ArtifactForgotten", cmd.digest, reason=f"the oldest file when {cmd.peer} lacked space")
+    return True
 
 
 def list_training_and_preprocessing_items(state: State, training: Work) -> list[Work]:

@@ -14,6 +14,7 @@ from statemachine.feature_levels import (
     IMPORT_QUEUES,
     INITIAL_MODEL_UPLOADS,
     MODEL_FILE_NAMES,
+    OLD_FILES,
 )
 from statemachine.types import MAX_COUNT, Counts, Digest, Id, Natural, Scope, Short
 
@@ -42,6 +43,16 @@ class ReleaseHolder(BaseCommand, frozen=True, tag="artifact.release"):
     """Request permission for a node to delete its copy of a file. Refused if too few other copies exist."""
 
     required_level = BASE_LEVEL
+    required_scope = Scope.NODE
+
+    digest: Digest
+    peer: Id
+
+
+class ExpireOldFile(BaseCommand, frozen=True, tag="artifact.expire"):
+    """Unregister played games or a former champion, because a node that has to store the file lacks space."""
+
+    required_level = OLD_FILES
     required_scope = Scope.NODE
 
     digest: Digest

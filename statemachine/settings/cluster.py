@@ -119,9 +119,11 @@ class Retention(Struct, frozen=True, forbid_unknown_fields=True):
     #: How long revoked and expired tokens are retained. During this time, the error for such a token says why it is no
     #: longer valid.
     token_ms: Annotated[Span, LONG_DURATION] = 7 * 86_400_000
-    #: The amount of self-play data that is retained, as a multiple of the training window.
+    #: The played games that are always retained, as a multiple of the training window. Older games stay while there is
+    #: room, unless this value is below its default.
     window_multiple: Annotated[int, Meta(ge=1, le=1000)] = 3
-    #: Number of most recent former champions per config whose files are retained, and so are available for a rollback.
+    #: Number of most recent former champions per config whose files are always retained for a rollback. Older ones
+    #: stay while there is room, unless this value is below its default.
     former_models: Annotated[int, Meta(ge=1, le=10_000)] = 20
     #: Number of most recent rejected models per config whose files are retained. As many skipped models are retained.
     rejected_models: Annotated[int, Meta(ge=0, le=10_000)] = 10

@@ -14,7 +14,9 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
+from statemachine.artifacts.old_files import MAX_OLD_FILES
 from statemachine.schema import TABLES
+from statemachine.schema.artifacts import LOSS_CURVES
 from statemachine.schema.gauntlets import GauntletStatus
 from statemachine.schema.job_times import HOUR_MS, JobTime
 from statemachine.schema.models import ModelStatus
@@ -57,6 +59,7 @@ class _History:
         self._positions = {model.digest[:8]: n + self._generations - len(models) for n, model in enumerate(models)}
         self._period_ms = self._generations * DAY_MS // generations_per_day if generations_per_day else sample.period_ms
         self._copies = int(days * DAY_MS / self._period_ms)
+        self._holders = tuple(sorted(peer.peer for peer in sample.tables["peers"])[:2])
         self._item_limit = EARLIER_PIPELINE_ITEMS if has_details else DEFAULT_PIPELINE_ITEMS
         self._item_limit -= len(sample.tables["work"])
         for copy in range(self._copies):
@@ -65,8 +68,10 @@ class _History:
             self._at_ms = self._end_ms - (self._copies - self._copy - 1) * self._period_ms
             is_recent = self._now_ms - self._at_ms + self._period_ms < WORK_MS
             self._add_generations(has_matches=is_recent or has_details)
+            self._add_old_games()
             if is_recent:
                 self._add_work()
+        self._add_old_champions()
         self._add_machines(max(self._now_ms - WORK_MS, self._end_ms - int(days * DAY_MS)))
 
     def _copy_rows(self, table: str, rows: list[Any] | None = None) -> list[Any]:
@@ -124,6 +129,22 @@ class _History:
         rows["champion_periods"] += self._copy_rows("champion_periods")
         if has_matches:
             rows["matches"] += (replace(m, result=self._vary_score(m.result)) for m in self._copy_rows("matches"))
+
+    def _add_old_games(self) -> None:
+        """The stores have room, so the files reach the limit of the cluster."""
+        files = [file for file in self._new["artifacts"] if file.kind == "games"]
+        if (self._copies - self._copy) * len(files) <= MAX_OLD_FILES["games"]:
+            copies = self._copy_rows("artifacts", files)
+            self.rows["artifacts"] += (replace(file, holders=self._holders) for file in copies)
+
+    def _add_old_champions(self) -> None:
+        file = next(file for file in self._new["artifacts"] if file.kind == "model")
+        champions = [model for model in self.rows["models"] if model.status is ModelStatus.FORMER]
+        for model in champions[-MAX_OLD_FILES["model"] :]:
+            row = replace(file, digest=model.digest, seq=model.seq, created_at_ms=model.created_at_ms)
+            row = replace(row, holders=self._holders, job=f"{model.work}.1", parent=model.parent)
+            losses = replace(row, digest=_hash("losses", model.digest), kind=LOSS_CURVES, name=model.work)
+            self.rows["artifacts"] += (row, losses)
 
     def _add_work(self) -> None:
         items = [item for item in self._new["work"] if item.status not in OPEN_WORK]

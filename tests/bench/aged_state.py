@@ -75,7 +75,8 @@ def print_figures_of_nodes(options: argparse.Namespace) -> None:
     for days in options.days:
         tables = add_history(sample, days, generations_per_day, has_details=options.details)
         gc.freeze()
-        print(f"\n| {options.workload}, {len(tables['models']):,} models | day {days} |\n|---|--:|")
+        files = len(tables["artifacts"])
+        print(f"\n| {options.workload}, {len(tables['models']):,} models, {files:,} files | day {days} |\n|---|--:|")
         with tempfile.TemporaryDirectory() as folder:
             for name, value in AgedCluster(tables, Path(folder), options.followers).measure():
                 print(f"| {name} | {value:,.1f} |", flush=True)

@@ -9,6 +9,7 @@ towards the quota, are the cheapest to replace and go before any listed file or 
 Every eviction starts with the files that the cluster once listed and has since forgotten. Other unlisted files may be
 results that are about to be registered, so only the inventory deletes them, after `blob_min_age_s`. Spare copies of
 games go next. They also give way shortly before the store is full, so that the replication plan still sees room here.
+Old games and former champions give way as soon as the node has no room for optional files; see `old_files`.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextvars import Context
 from functools import partial
 from pathlib import Path
@@ -24,6 +25,7 @@ from pathlib import Path
 from executors.agent.artifacts.cluster_files import ClusterArtifactQueries
 from executors.agent.artifacts.inventory import ArtifactInventory
 from executors.agent.artifacts.node_store import NodeStore
+from executors.agent.artifacts.old_files import OldFileEvictor
 from executors.agent.artifacts.prefetch import measure_room_for_optional_files
 from executors.agent.replica_client import MAX_PROPOSAL_COMMANDS, ReplicaClient
 from executors.machine.disk_floor import RECOVERY_FACTOR
@@ -81,6 +83,7 @@ class ArtifactEvictor:
         #: Whether the disk has fallen below its threshold and has not recovered yet.
         self._is_disk_low = False
         self._spare_games_evicted_s = float("-inf")
+        self._old_files = OldFileEvictor(store, replica, cluster, self._release_copies, self._delete_forgotten_files)
 
     @property
     def accepts_spare_games(self) -> bool:
@@ -94,9 +97,30 @@ class ArtifactEvictor:
             copies = self._store.blobs.working_copies
             if copies.idle_bytes:
                 await self._store.run_in_disk_pool(copies.delete_while, lambda: copies.measure_room_bytes() < 0)
-            await self._evict_spare_games(partial(self._measure_missing_headroom_bytes, wanted_bytes))
-            await self._evict_to_quota(wanted_bytes)
+            measure_shortage_bytes = self._measure_missing_headroom_bytes
+            await self._report_replica_error(self._evict_spare_games(partial(measure_shortage_bytes, wanted_bytes)))
+            # A low disk comes first, because unused caches and builds are cheaper to replace than old files.
             await self._recover_from_low_disk()
+            await self._report_replica_error(self._old_files.restore_room(partial(measure_shortage_bytes, 0)))
+            await self._evict_to_quota(wanted_bytes)
+            if wanted_bytes:
+                await self._evict_old_files_for_quota(wanted_bytes)
+
+    async def release_cached_old_files(self) -> None:
+        async with self._eviction_lock:
+            await self._old_files.release_cached_copies()
+
+    async def _evict_old_files_for_quota(self, wanted_bytes: int) -> None:
+        blobs = self._store.blobs
+        step = self._old_files.make_room_for_file(lambda: blobs.used_bytes + wanted_bytes - blobs.quota_bytes)
+        await self._report_replica_error(step)
+
+    async def _report_replica_error(self, step: Awaitable[None]) -> None:
+        try:
+            await step
+        except ReplicaError as error:
+            # Do not raise: partial files, caches and builds can be deleted without the cluster.
+            self._fail(f"cannot ask the cluster to release copies: {error}")
 
     def _measure_missing_headroom_bytes(self, wanted_bytes: int) -> int:
         room_bytes = measure_room_for_optional_files(self._store, EVICTION_TARGET_FRACTION, RECOVERY_FACTOR - 1)
@@ -107,18 +131,13 @@ class ArtifactEvictor:
         store = self._store
         if await store.run_in_disk_pool(measure_shortage_bytes) <= 0:
             return
-        try:
-            digests = await self._replica.read(partial(find_spare_games_on_node, node=store.peer))
-            if not digests:
-                return
-            await self._delete_forgotten_files()
-            if await store.run_in_disk_pool(measure_shortage_bytes) > 0:
-                self._spare_games_evicted_s = self._clock.boot_s()
-                files = await store.run_in_disk_pool(store.blobs.list_stored_files)
-                await self._evict_oldest([file for file in files if file.digest in digests], measure_shortage_bytes)
-        except ReplicaError as error:
-            # Do not raise: partial files, caches and builds can be deleted without the cluster.
-            self._fail(f"cannot ask the cluster to release copies: {error}")
+        digests = await self._replica.read(partial(find_spare_games_on_node, node=store.peer))
+        if not digests:
+            return
+        await self._delete_forgotten_files()
+        if await store.run_in_disk_pool(measure_shortage_bytes) > 0:
+            self._spare_games_evicted_s = self._clock.boot_s()
+            await self._release_copies(digests, measure_shortage_bytes)
 
     async def _evict_to_quota(self, wanted_bytes: int) -> None:
         """Delete the least recently used files until another `wanted_bytes` fit within the store's quota."""
@@ -205,10 +224,7 @@ class ArtifactEvictor:
             await asyncio.create_task(self._free_disk_space_for_file(partial_path, size_bytes), context=Context())
 
         async def free_quota(wanted_bytes: int) -> None:
-            measure_shortage_bytes = partial(self._measure_missing_headroom_bytes, wanted_bytes)
-            async with self._eviction_lock:
-                await asyncio.create_task(self._delete_forgotten_files(), context=Context())
-                await asyncio.create_task(self._evict_spare_games(measure_shortage_bytes), context=Context())
+            await asyncio.create_task(self._free_quota_for_writer(wanted_bytes), context=Context())
 
         self._store.blobs.free_space_for_file = free_space
         self._store.blobs.free_quota = free_quota
@@ -218,6 +234,13 @@ class ArtifactEvictor:
             self._store.blobs.free_space_for_file = None
             self._store.blobs.free_quota = None
 
+    async def _free_quota_for_writer(self, wanted_bytes: int) -> None:
+        measure_shortage_bytes = partial(self._measure_missing_headroom_bytes, wanted_bytes)
+        async with self._eviction_lock:
+            await self._delete_forgotten_files()
+            await self._report_replica_error(self._evict_spare_games(measure_shortage_bytes))
+            await self._evict_old_files_for_quota(wanted_bytes)
+
     async def _free_disk_space_for_file(self, partial_path: Path, size_bytes: int) -> None:
         store = self._store
         measure_shortage_bytes = partial(store.blobs.reservations.measure_shortage_bytes, partial_path, size_bytes)
@@ -225,10 +248,8 @@ class ArtifactEvictor:
             shortage_bytes = await store.run_in_disk_pool(measure_shortage_bytes)
             # Delete nothing for a file that would not fit even in an empty store.
             if 0 < shortage_bytes <= await self._measure_store_and_cache_bytes():
-                try:
-                    await self._free_disk_space(measure_shortage_bytes, partial_path)
-                except ReplicaError as error:
-                    self._fail(f"cannot ask the cluster to release copies: {error}")
+                await self._report_replica_error(self._free_disk_space(measure_shortage_bytes, partial_path))
+                await self._report_replica_error(self._old_files.make_room_for_file(measure_shortage_bytes))
 
     async def _measure_store_and_cache_bytes(self) -> int:
         store = self._store
@@ -248,7 +269,7 @@ class ArtifactEvictor:
 
         await self._delete_forgotten_files()
         await store.run_in_disk_pool(blobs.working_copies.delete_while, is_space_needed)
-        await self._evict_spare_games(measure_shortage_bytes)
+        await self._report_replica_error(self._evict_spare_games(measure_shortage_bytes))
         await store.run_in_disk_pool(blobs.reservations.delete_idle_partial_files, is_space_needed, resumed)
         if store.caches is not None:
             await store.caches.delete_while(is_space_needed)
@@ -258,6 +279,11 @@ class ArtifactEvictor:
             return
         files = await store.run_in_disk_pool(blobs.list_stored_files)
         await self._evict_oldest(files, measure_shortage_bytes)
+
+    async def _release_copies(self, digests: set[str], measure_shortage_bytes: Callable[[], int]) -> None:
+        if digests:
+            files = await self._store.run_in_disk_pool(self._store.blobs.list_stored_files)
+            await self._evict_oldest([file for file in files if file.digest in digests], measure_shortage_bytes)
 
     async def _evict_oldest(self, files: list[StoredFile], measure_shortage_bytes: Callable[[], int]) -> None:
         store = self._store

@@ -371,6 +371,7 @@ class StorageService:
                 raise
             self._is_listing_incomplete = False
             self.has_reported_initial_files = True
+            await self.evictor.release_cached_old_files()
         await self._restore_orphans_and_write_metadata()
         await self.evictor.evict()
         is_audit_requested = self.audit is not None and self.audit.is_requested

@@ -27,6 +27,7 @@ from ringrift_cluster.controllers.training.first_model import INITIAL_PARAMS, re
 from ringrift_cluster.diagnostics.growth import build_network_view
 from ringrift_cluster.diagnostics.size_limits import describe_size_limits
 from ringrift_cluster.diagnostics.size_reasons import describe_size_reasons
+from ringrift_cluster.diagnostics.stored_games import describe_stored_games
 from ringrift_cluster.projects.manifest_schema import describe_config_field
 from ringrift_cluster.protocol.base import View
 from ringrift_cluster.protocol.configs import (
@@ -111,7 +112,7 @@ def _build_view_with_parameters(state: State, name: str, call: RequestContext) -
         )
         for (path, value), declaration in zip(values.items(), map(parameters.find_declaration, values), strict=True)
     ]
-    return replace(view, parameters=entries)
+    return replace(view, parameters=entries, stored_games=describe_stored_games(state, name))
 
 
 def _list_overridden_paths(

@@ -5,7 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import Annotated
 
+from executors.text.plurals import format_count
 from executors.text.suggestions import known_names_hint
+from executors.text.units import format_readable_size
 from ringrift_cluster.cli.core.clock import fetch_clock
 from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.core.exit_codes import EXIT_NOT_FOUND, fail
@@ -20,7 +22,7 @@ from ringrift_cluster.cli.render.configs import (
     format_pause,
 )
 from ringrift_cluster.cli.render.table import Fields, Printable, Table
-from ringrift_cluster.protocol.configs import ConfigParameter, ConfigView
+from ringrift_cluster.protocol.configs import ConfigParameter, ConfigView, StoredGames
 from ringrift_cluster.protocol.pipeline import PipelineStatus
 from statemachine.commands.growth import NetworkSize
 from statemachine.settings.branches import CONFIG
@@ -85,6 +87,8 @@ def _format_details(call: CliContext, details: ConfigDetails) -> Iterable[Printa
             "champion": overview.champion + rating,
             "head": format_head(view.head),
             "games": f"{overview.games:,}",
+            "stored games": _format_stored_games(view.stored_games) if view.stored_games else "",
+            "storage limit": view.stored_games.limit_text if view.stored_games else "",
             "bottleneck": f"{bottleneck.summary}; {bottleneck.advice}" if bottleneck else "",
             "machine time": format_machine_time(bottleneck.machine_time) if bottleneck else "",
             "network": str(NetworkSize(view.network.channels, view.network.blocks)) if view.network else "",
@@ -110,6 +114,13 @@ def _format_details(call: CliContext, details: ConfigDetails) -> Iterable[Printa
         yield f"change a value with `ringrift-node configs set {view.config} NAME=VALUE`"
     if len(parameters) < len(view.parameters):
         yield f"-o wide lists all {len(view.parameters)} parameters"
+
+
+def _format_stored_games(stored: StoredGames) -> str:
+    imported = f", {stored.imported_games:,} of them imported" if stored.imported_games else ""
+    return (
+        f"{stored.games:,}{imported} ({format_count(stored.files, 'file')}, {format_readable_size(stored.size_bytes)})"
+    )
 
 
 def _build_parameter_table(parameters: Sequence[ConfigParameter]) -> Table:

@@ -104,10 +104,12 @@ def add_fading_imports(state: State, key: str, window: list[Artifact], window_ga
         return window
     newest_seq, _ = next(reversed(imports))
     remaining_games: float = window_games
+    # Imports outlive the played games, so they must have left the window before any of those games is deleted.
+    games_per_import = min(SELFPLAY_GAMES_PER_IMPORTED_GAME, state.retention.window_multiple)
     for seq, _, _, count, _, _ in trainable_game_files(state, key):
         if seq <= newest_seq or remaining_games <= 0:
             break
-        remaining_games -= count / SELFPLAY_GAMES_PER_IMPORTED_GAME
+        remaining_games -= count / games_per_import
     files = {file.digest: file for file in window}
     omissions = list_omissions(state, key)
     for _, digest in reversed(imports):

@@ -10,7 +10,6 @@ from statemachine.commands.branches import BranchSpec, EndBranch, StartBranches,
 from statemachine.commands.gauntlets import ConcludeGauntlet, StartGauntlet
 from statemachine.commands.jobs import SaveCheckpoint
 from statemachine.commands.models import KeepModel, PromoteModel, RefuseModel, ReproduceModel
-from statemachine.commands.orphans import ReportOrphans
 from statemachine.commands.plans import EndPlan, StartPlan
 from statemachine.feature_levels import MINIMUM_FEATURE_LEVEL, OUTPUT_EXPIRY, SUPPORTED_FEATURE_LEVEL
 from statemachine.schema.artifacts import RECORDS, TRAINING_STATE
@@ -142,13 +141,13 @@ def test_the_kept_games_grow_with_the_window(growth_percent: int, kept: int) -> 
 
 
 @pytest.mark.parametrize("growth_percent", [0, 40])
-def test_an_import_displaces_no_played_games_and_expires_when_newer_games_fill_the_window(growth_percent: int) -> None:
+def test_an_import_displaces_no_played_games_and_never_expires(growth_percent: int) -> None:
     cluster = playing(window_growth_percent=growth_percent)
     play(cluster, "g0", "g1")
     cluster.apply_steps(AddGames(digest_of("archive"), 9, CONFIG, "a", 100))
     assert forgotten(cluster) == []
     play(cluster, *(f"later{n}" for n in range(8)))
-    assert set(forgotten(cluster)) >= set(digests("g0", "g1", "archive"))
+    assert set(forgotten(cluster)) & set(digests("g0", "g1", "archive")) == set(digests("g0", "g1"))
 
 
 def test_lost_files_do_not_fill_the_window_and_are_kept_for_the_return_of_their_holder() -> None:
@@ -170,7 +169,7 @@ def test_an_idle_branch_holds_only_its_own_window_and_its_games_outlive_it_for_a
     cluster.apply_steps(EndBranch(branch, "cancelled", "enough"))
     assert forgotten(cluster) == digests("g0", "g1", "g2", "g3")
     cluster.advance_time(62_000, beating=("a",))
-    assert forgotten(cluster) == digests("g0", "g1", "g2", "g3", "b0")
+    assert forgotten(cluster) == digests("g0", "g1", "b0", "g2", "g3")
 
 
 @pytest.mark.parametrize("changes", [{}, {"training.window_games": "1"}], ids=["displaced", "smaller window"])
@@ -186,15 +185,6 @@ def test_a_branch_promotion_keeps_the_games_that_a_rollback_needs_for_a_while(ch
     assert set(forgotten(rolled_back)).isdisjoint(digests("g1", "g2"))
     cluster.advance_time(62_000, beating=("a",))
     assert set(forgotten(cluster)) >= set(digests("g0", "g1", "g2"))
-
-
-def test_an_import_that_has_expired_stays_while_its_node_may_still_have_it_as_an_orphan() -> None:
-    cluster = playing()
-    cluster.apply_steps(ReportOrphans("a", {"a": 1}), AddGames(digest_of("recovered"), 9, CONFIG, "a", 5))
-    play(cluster, "g0", "g1")
-    assert forgotten(cluster) == []
-    cluster.apply_steps(ReportOrphans("a", {}))
-    assert forgotten(cluster) == digests("recovered")
 
 
 def output(name: str, kind: str = "dataset") -> Output:

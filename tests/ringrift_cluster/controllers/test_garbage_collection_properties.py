@@ -90,7 +90,9 @@ class History(Fleet):
         ]
         commands = rng.choice(choices)
         self.apply(*commands)
-        self.of_users.update(command.digest for command in commands if isinstance(command, RegisterArtifact))
+        self.of_users.update(
+            command.digest for command in commands if isinstance(command, (RegisterArtifact, AddGames))
+        )
 
     def needed(self) -> set[str]:
         """Compute from the rows, without the indexes that retention reads, which files must not be deleted."""

@@ -15,11 +15,11 @@ def collect_needed_games(cluster: StateMachineCluster) -> set[str]:
     return FileNeeds(cluster.state).collect_needed_games(CONFIG)
 
 
-def test_a_newer_import_displaces_an_older_import_but_no_played_games() -> None:
+def test_an_import_displaces_no_played_games() -> None:
     cluster = playing()
     play(cluster, "g0")
     cluster.apply_steps(*(AddGames(digest_of(name), 9, CONFIG, "a", 100) for name in ("older", "newer")))
-    assert collect_needed_games(cluster) == set(digests("g0", "newer"))
+    assert collect_needed_games(cluster) == set(digests("g0"))
 
 
 def test_a_lost_file_displaces_no_older_file() -> None:

@@ -14,7 +14,8 @@ from ringrift_cluster.cli.commands.orphan_survey import (
     build_registration_commands,
     select_files_to_register,
 )
-from ringrift_cluster.controllers.garbage_collection import MIN_RECOVERED_LIFETIME_MS, find_expired_artifacts
+from ringrift_cluster.controllers.garbage_collection import find_expired_artifacts
+from statemachine.artifacts.old_files import MIN_RECOVERED_LIFETIME_MS
 from statemachine.commands.artifacts import AddGames
 from statemachine.commands.branches import BranchSpec, StartBranches
 from statemachine.commands.models import PromoteModel

@@ -21,7 +21,7 @@ REVERTS = {
     "recovered-state-expires": Revert(
         Rule.PROGRESS,
         restores.recover_superseded_state,
-        {f"{CONTROLLERS}.garbage_collection.MIN_RECOVERED_LIFETIME_MS": 0},
+        {"statemachine.artifacts.old_files.MIN_RECOVERED_LIFETIME_MS": 0},
     ),
     "stuck-node-is-chosen": Revert(
         Rule.STALLS,

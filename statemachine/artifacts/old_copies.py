@@ -1,0 +1,109 @@
+"""Decides which of its old files a node deletes. See `old_files` for the term."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator
+
+from msgspec.structs import replace
+
+from statemachine.artifacts.durability import Durability, configured_copies, count_copies, may_expire_for_space
+from statemachine.artifacts.needs import FileNeeds
+from statemachine.artifacts.old_files import list_old_files, may_expire
+from statemachine.artifacts.second_copies import SecondCopies
+from statemachine.feature_levels import OLD_FILES
+from statemachine.schema.artifacts import Artifact
+from statemachine.schema.peers import Peer
+from statemachine.state import State
+from statemachine.types import Needs
+from statemachine.work.eligibility import find_node_obstacle
+
+
+def find_redundant_old_copies(state: State, node: str) -> set[str]:
+    """Return the old files that have all required copies without the node's copy."""
+    return {
+        row.digest for row in _select_redundant_copies(state, node, _list_old_copies(state, FileNeeds(state), node))
+    }
+
+
+def find_cached_old_copies(state: State, node: str) -> set[str]:
+    """Return the redundant old files of a node that is not meant to store files. No job is likely to read them."""
+    return set() if node in Durability(state).permanent_storage else find_redundant_old_copies(state, node)
+
+
+def choose_old_files_to_expire(
+    state: State, node: str, shortage_bytes: int, *, must_suffice: bool = False
+) -> list[str]:
+    """Return the oldest files that a node must give up if its redundant copies do not cover its shortage."""
+    if not state.cluster.supports(OLD_FILES) or not state.controller("retention").enabled:
+        return []
+    needs = FileNeeds(state)
+    rows = _list_old_copies(state, needs, node)
+    redundant_sizes = {row.digest: row.size_bytes for row in _select_redundant_copies(state, node, rows)}
+    shortage_bytes -= sum(redundant_sizes.values())
+    digests = []
+    for row in rows:
+        if shortage_bytes <= 0:
+            break
+        if (
+            row.digest not in redundant_sizes
+            and may_expire_for_space(state, row, node)
+            and may_expire(state, needs, row)
+        ):
+            digests.append(row.digest)
+            shortage_bytes -= row.size_bytes
+    return [] if must_suffice and shortage_bytes > 0 else digests
+
+
+def compute_disk_bytes_for_blocked_item(state: State, node: str) -> int:
+    """Return the largest `disk_bytes` of an item that can start only if this node gives up old files, or 0."""
+
+    def fits(peer: Peer, work_type: str, needs: Needs, freed_bytes: int) -> bool:
+        facts = replace(peer.facts, disk_free_bytes=peer.facts.disk_free_bytes + freed_bytes)
+        return find_node_obstacle(replace(peer, facts=facts), work_type, needs, (), state.limits) is None
+
+    peers = [state.peers[name] for name in sorted(state.peers)]
+    demands = _iter_disk_demands(state)
+    blocked = [demand for demand in demands if not any(fits(peer, *demand, 0) for peer in peers)]
+    if not blocked:
+        return 0
+    old_bytes: Counter[str] = Counter()
+    for row in list_old_files(state, FileNeeds(state)):
+        for holder in row.holders:
+            old_bytes[holder] += row.size_bytes
+    # Only the first suitable node makes room, because the item runs once.
+    return max(
+        (
+            needs.disk_bytes
+            for work_type, needs in blocked
+            if node == next((peer.peer for peer in peers if fits(peer, work_type, needs, old_bytes[peer.peer])), "")
+        ),
+        default=0,
+    )
+
+
+def _iter_disk_demands(state: State) -> Iterator[tuple[str, Needs]]:
+    """Yield the work type and the requirements of the pending items that require disk space."""
+    for work_type, groups in state.index.classes.items():
+        for group in groups.values():
+            for template, item_needs in group.pending_by_requirements:
+                if (needs := item_needs or state.needs_of_template(template)).disk_bytes:
+                    yield work_type, needs
+
+
+def _list_old_copies(state: State, needs: FileNeeds, node: str) -> list[Artifact]:
+    return [row for row in list_old_files(state, needs) if node in row.holders]
+
+
+def _select_redundant_copies(state: State, node: str, rows: list[Artifact]) -> Iterator[Artifact]:
+    durability, second_copies = Durability(state), SecondCopies(state)
+    other_storage = (durability.storage & durability.remaining) - {node}
+    for row in rows:
+        if node in durability.storage:
+            is_redundant = count_copies(row, other_storage) >= max(configured_copies(state, row.kind), 1)
+        else:
+            other_holders = tuple(holder for holder in row.holders if holder != node)
+            is_redundant = count_copies(row, other_storage) >= max(durability.count_required_copies(row.kind), 1)
+            is_redundant &= not second_copies.lacks_second_copy(replace(row, holders=other_holders))
+        if is_redundant:
+            yield row

@@ -1,0 +1,106 @@
+"""Old files: the played games and former champions that training no longer needs, which stay while there is room.
+
+The retention controller enforces the limits of the whole cluster. Only a node knows how much space it lacks, so each
+node gives up old files itself. No transition may use this module, because the size of a training window uses floats.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator
+
+from statemachine import generated_ids
+from statemachine.artifacts.needs import FileNeeds
+from statemachine.feature_levels import OLD_FILES
+from statemachine.models import registry as model_registry
+from statemachine.schema.artifacts import Artifact
+from statemachine.schema.models import ModelStatus
+from statemachine.settings.cluster import Retention
+from statemachine.state import State
+
+#: The most old files of a cluster, by kind. Each file is a row in the memory of every node.
+MAX_OLD_FILES = {"games": 15_000, "model": 1_000}
+#: The most bytes of all old files. A bucket never lacks room, and every backup contains these files.
+MAX_OLD_BYTES = 100 * 10**9
+#: Minimum lifetime of a registered orphan. Its nodes and buckets must see it listed, or it remains an orphan there, and
+#: training waits for an orphaned state however often the operator registers it.
+MIN_RECOVERED_LIFETIME_MS = 600_000
+
+_DEFAULT_RETENTION = Retention()
+
+
+def iter_configs_whose_files_expire(state: State) -> Iterator[str]:
+    """Yield the configs and their branches. A finished branch keeps its files while it can still be promoted."""
+    cutoff_ms = state.now_ms - state.retention.work_ms
+    for game in state.configs():
+        if state.index.root_config(game) == game:
+            yield game
+            for key, branch in state.index.branches.get(game, {}).items():
+                if state.config(key) is not None or 0 < branch.finished_at_ms < cutoff_ms:
+                    yield key
+
+
+def list_old_files(state: State, needs: FileNeeds) -> list[Artifact]:
+    """Return the old files, oldest first. Ask `may_expire` before deleting one, which is too slow for all of them."""
+    rows: list[Artifact] = []
+    for key in iter_configs_whose_files_expire(state):
+        needed_digests = needs.collect_needed_games(key)
+        games = state.index.games.get(key, ())
+        rows += [
+            state.artifacts[digest]
+            for _, digest, _, _, is_imported, _ in games
+            if not is_imported and digest not in needed_digests
+        ]
+        models = model_registry.list_deletable_models(state, key)
+        rows += [state.artifacts[model.digest] for model in models if model.status is ModelStatus.FORMER]
+    return sorted(rows, key=lambda row: row.seq)
+
+
+def may_expire(state: State, needs: FileNeeds, row: Artifact) -> bool:
+    """Return whether retention may delete a file whose lifetime has ended."""
+    return not needs.is_needed(row) and not _is_recently_recovered(state, row)
+
+
+def _is_recently_recovered(state: State, row: Artifact) -> bool:
+    if state.now_ms >= row.created_at_ms + MIN_RECOVERED_LIFETIME_MS:
+        return False
+    if row.job:
+        return generated_ids.is_recovered(row)
+    # A recovered upload looks like any upload, but its node reports orphans until it has seen the file listed.
+    return not state.index.with_orphans.isdisjoint(row.holders)
+
+
+def describe_fixed_limit(state: State, kind: str) -> str:
+    """Return the limit beyond which no file of this kind stays, or an empty string if old files stay."""
+    retention = state.retention
+    if kind == "games":
+        is_lowered = retention.window_multiple < _DEFAULT_RETENTION.window_multiple
+        limit = f"retention.window_multiple={retention.window_multiple}"
+    else:
+        is_lowered = retention.former_models < _DEFAULT_RETENTION.former_models
+        limit = f"retention.former_models={retention.former_models}"
+    # At an earlier level, a node that lacks space has no command with which to give up a file.
+    return limit if is_lowered or not state.cluster.supports(OLD_FILES) else ""
+
+
+def find_old_files_beyond_limits(state: State, needs: FileNeeds) -> list[tuple[str, str]]:
+    """Return the digest of each old file that expires even if its nodes have room, and the reason, oldest first."""
+    fixed_limits = {kind: describe_fixed_limit(state, kind) for kind in MAX_OLD_FILES}
+    counts: Counter[str] = Counter()
+    size_bytes = 0
+    expiries = []
+    for row in reversed(list_old_files(state, needs)):
+        kind = "games" if row.kind == "games" else "model"
+        if fixed_limits[kind]:
+            expiries.append((row.digest, f"beyond the limit {fixed_limits[kind]}"))
+        elif not row.holders:
+            # The row would raise an alert and fail every backup, for a file that training does not need.
+            expiries.append((row.digest, "an old file of which no copy remains"))
+        elif counts[kind] >= MAX_OLD_FILES[kind]:
+            expiries.append((row.digest, f"beyond the limit of {MAX_OLD_FILES[kind]:,} old {kind} files"))
+        else:
+            counts[kind] += 1
+            size_bytes += row.size_bytes
+            if size_bytes > MAX_OLD_BYTES:
+                expiries.append((row.digest, f"beyond the limit of {MAX_OLD_BYTES // 10**9} GB of old files"))
+    return expiries[::-1]

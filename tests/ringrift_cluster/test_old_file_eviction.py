@@ -1,0 +1,141 @@
+"""A node with real files keeps old games while it has room, and deletes no more of them than it must."""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import shutil
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+from msgspec.structs import replace
+
+from executors.agent.artifacts.eviction import FileDoesNotFit
+from statemachine.commands.artifacts import AddHolder
+from statemachine.settings import Retention
+from statemachine.types import Needs
+from tests.support.champions import playing
+from tests.support.state_machine import CONFIG, add_work, change_setting, digest_of, games_file, run_work
+from tests.support.storage_nodes import StorageNode, StorageSite, connect_storage_nodes
+
+FILE_BYTES = 1_000
+#: Files of 10 games, of which the newest six fill three windows.
+FILES = 10
+
+
+@asynccontextmanager
+async def store_games(root: Path, quota_bytes: int = 0) -> AsyncIterator[tuple[StorageSite, StorageNode, list[str]]]:
+    async with connect_storage_nodes(root) as (site, _):
+        cluster = playing(window_growth_percent=0)
+        cluster.apply_steps(change_setting("retention", Retention()))
+        contents = [bytes([number]) * FILE_BYTES for number in range(FILES)]
+        digests = [hashlib.sha256(data).hexdigest() for data in contents]
+        for number, digest in enumerate(digests):
+            output = replace(games_file(f"g{number}", 10), digest=digest, size_bytes=FILE_BYTES)
+            cluster.apply_steps(*run_work(add_work(f"g{number}", config=CONFIG), games=10, outputs=(output,)))
+        site.cluster.machine = cluster.machine
+        node = site.node("store", "storage", quota_bytes=quota_bytes)
+        for data in contents:
+            node.blobs.add(data)
+        await node.storage.inventory.reconcile()
+        yield site, node, digests
+
+
+def assert_remaining(site: StorageSite, node: StorageNode, digests: list[str]) -> None:
+    listed = {digest for digest, row in site.cluster.state.artifacts.items() if row.kind == "games"}
+    assert listed == node.blobs.digests() == set(digests)
+
+
+@pytest.mark.parametrize(("quota_files", "deleted"), [(20, 0), (12, 1), (10, 2), (3, 4)])
+def test_a_quota_costs_only_the_oldest_games_beyond_the_windows(tmp_path: Path, quota_files: int, deleted: int) -> None:
+    async def go() -> None:
+        async with store_games(tmp_path, quota_files * FILE_BYTES) as (site, node, digests):
+            for _ in range(3):
+                await node.storage.evictor.evict()
+            assert_remaining(site, node, digests[deleted:])
+
+    asyncio.run(go())
+
+
+def test_old_games_give_way_to_a_new_file_only_if_it_then_fits(tmp_path: Path) -> None:
+    async def go() -> None:
+        async with store_games(tmp_path, 20 * FILE_BYTES) as (site, node, digests):
+            with pytest.raises(FileDoesNotFit):
+                await node.storage.evictor.make_room_for_file(digest_of("huge"), 15 * FILE_BYTES)
+            assert_remaining(site, node, digests)
+            await node.storage.evictor.make_room_for_file(digest_of("large"), 11 * FILE_BYTES)
+            assert_remaining(site, node, digests[1:])
+            async with node.storage.evictor.free_space_for_writers():
+                await node.blobs.free_quota_for_file(13 * FILE_BYTES)
+            assert_remaining(site, node, digests[3:])
+
+    asyncio.run(go())
+
+
+def simulate_disk(monkeypatch: pytest.MonkeyPatch, node: StorageNode, free_bytes: int) -> None:
+    """Give the node a disk of 100 files, on which it wants the space of 5 files free."""
+    capacity_bytes = node.blobs.used_bytes + free_bytes
+
+    def measure(_: Path) -> SimpleNamespace:
+        return SimpleNamespace(total=100 * FILE_BYTES, free=capacity_bytes - node.blobs.used_bytes)
+
+    monkeypatch.setattr(shutil, "disk_usage", measure)
+
+
+@pytest.mark.parametrize(("free_files", "deleted"), [(5, 0), (3, 2), (0, 4)])
+def test_a_filling_disk_costs_only_the_missing_room(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, free_files: int, deleted: int
+) -> None:
+    async def go() -> None:
+        async with store_games(tmp_path) as (site, node, digests):
+            simulate_disk(monkeypatch, node, free_files * FILE_BYTES)
+            for _ in range(3):
+                await node.storage.evictor.evict()
+            assert_remaining(site, node, digests[deleted:])
+
+    asyncio.run(go())
+
+
+def test_old_games_give_way_to_an_item_that_requires_their_space(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def go() -> None:
+        async with store_games(tmp_path) as (site, node, digests):
+            simulate_disk(monkeypatch, node, 0)
+            monkeypatch.setattr("statemachine.artifacts.placement.DISK_MARGIN_PERCENT", 0)
+            site.cluster.apply_commands(add_work("large", needs=Needs(disk_bytes=FILE_BYTES, peers=("store",))))
+            await node.storage.evictor.evict()
+            # The second file covers the rounding of the node's report.
+            assert_remaining(site, node, digests[2:])
+
+    asyncio.run(go())
+
+
+def test_a_full_node_deletes_no_file_that_another_storage_node_has(tmp_path: Path) -> None:
+    async def go() -> None:
+        async with store_games(tmp_path, FILES * FILE_BYTES) as (site, node, digests):
+            site.node("large", "storage")
+            site.cluster.apply_commands(*(AddHolder(digest, "large") for digest in digests))
+            await node.storage.evictor.evict()
+            assert site.cluster.state.artifacts.keys() >= set(digests)
+            assert len(node.blobs.digests()) == 8
+
+    asyncio.run(go())
+
+
+def test_a_worker_keeps_no_copy_of_old_games(tmp_path: Path) -> None:
+    async def go() -> None:
+        async with store_games(tmp_path) as (site, node, digests):
+            worker = site.node("worker")
+            for number in range(FILES):
+                worker.blobs.add(bytes([number]) * FILE_BYTES)
+            await worker.storage.inventory.reconcile()
+            for each in (worker, node):
+                await each.storage.evictor.release_cached_old_files()
+            assert worker.blobs.digests() == set(digests[4:])
+            assert_remaining(site, node, digests)
+
+    asyncio.run(go())
