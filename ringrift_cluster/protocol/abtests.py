@@ -100,8 +100,6 @@ class AbTest(Struct, frozen=True):
     conditions: PlayingConditions | None = None
     #: The crashes, time losses, nodes and opening book behind the result.
     review: VerdictReview | None = None
-    #: Advice about the request, such as a parameter that has no effect. Set only when the test is started.
-    warnings: list[str] = []
 
 
 class AbTestQuery(View, frozen=True, kw_only=True):

@@ -43,8 +43,6 @@ class TournamentStarted(Struct, frozen=True):
     index: int
     #: The conditions of all games. Null if the tournament recorded none.
     conditions: PlayingConditions | None = None
-    #: Advice about the request, such as a parameter that has no effect.
-    warnings: list[str] = []
 
 
 class MatchView(Struct, frozen=True):

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Set
 
 from executors.engines import version_players
 from executors.engines.learner_checks import describe_invalid_value, normalize_values
@@ -20,7 +20,8 @@ from statemachine.evaluation.conditions import are_players_run_by_play_stage, se
 from statemachine.schema.conditions import Conditions
 from statemachine.schema.gauntlets import Gauntlet
 from statemachine.schema.plans import Plan
-from statemachine.settings.game_configs import GameConfig
+from statemachine.settings.game_configs import GameConfig, Stage
+from statemachine.settings.templates import Template
 from statemachine.state import State
 
 _NAME_THE_PLAYERS = "name the players instead"
@@ -50,6 +51,7 @@ def build_condition_overrides(
         params = normalize_values(template.argv, params)
         if error := describe_invalid_value(template.argv, params):
             raise Problem(Code.INVALID, f"the parameter {error}")
+        _refuse_unread_parameters(template, stage, players, params.keys())
     if not body.referee:
         return ConditionOverrides(params)
     if are_players_run_by_play_stage(players):
@@ -62,27 +64,20 @@ def build_condition_overrides(
     raise Problem(Code.INVALID, f"cannot use the referee of version {body.referee!r}, because {problem}; omit it")
 
 
-def list_unread_value_warnings(
-    state: State, config: GameConfig, players: tuple[str, ...], params: Mapping[str, str]
-) -> list[str]:
-    """Return a warning for each parameter of the built-in evaluation that the engine of no player reads."""
-    stage = select_stage_for_players(config, players)
-    template = state.template(stage.template)
-    if template is None:
-        return []
+def _refuse_unread_parameters(template: Template, stage: Stage, players: tuple[str, ...], names: Set[str]) -> None:
+    """Raise Problem for a parameter of the built-in evaluation that the engine of no player reads."""
     default_engine = (template.defaults | stage.params).get(MATCH_ENGINE.name, "")
     engine_lists = (version_players.extract_search_settings(player) or default_engine for player in players)
     engines = {engine.strip().partition(":")[0] for text in engine_lists for engine in text.split(",")}
     declarations = find_declared_parameters(template.argv)
-    warnings = []
-    for name in sorted(params.keys() & declarations.keys()):
+    for name in sorted(names & declarations.keys()):
         engine = declarations[name].engine
         if engine and default_engine and engine not in engines:
-            warnings.append(
-                f"{name} has no effect: it applies only to the engine {engine}, which no player uses; "
-                f"omit it, or name a player such as champion@{engine}"
+            raise Problem(
+                Code.INVALID,
+                f"the parameter {name} applies only to the engine {engine}, which no player uses; omit it, or name a "
+                f"player such as champion@{engine}",
             )
-    return warnings
 
 
 def require_program_to_receive_parameter(state: State, template_name: str, name: str) -> None:

@@ -14,7 +14,6 @@ from executors.text.suggestions import find_similar_names, similar_ids_hint
 from ringrift_cluster.api.admission.conditions import (
     build_condition_overrides,
     build_conditions_view,
-    list_unread_value_warnings,
 )
 from ringrift_cluster.api.admission.players import PlayerNameResolver
 from ringrift_cluster.api.call import RequestContext
@@ -66,8 +65,8 @@ async def start_tournament_or_abtest(
     games: int,
     sprt: OneSidedSprt | None = None,
     **extra_fields: int,
-) -> tuple[StartPlan, Outcome, list[str]]:
-    """Start a match plan for the players named in `words`, and return its command, outcome and warnings.
+) -> tuple[StartPlan, Outcome]:
+    """Start a match plan for the players named in `words`, and return its command and outcome.
 
     `extra_fields` are passed on to StartPlan.
     """
@@ -75,7 +74,7 @@ async def start_tournament_or_abtest(
     if len(words) > MAX_PLAYERS:
         raise Problem(Code.INVALID, f"expected 2 to {MAX_PLAYERS} players, got {len(words)}")
 
-    def build_start_command(state: State) -> tuple[StartPlan, list[str]]:
+    def build_start_command(state: State) -> StartPlan:
         roster = PlayerNameResolver(state, body.key)
         players = roster.resolve_player_names(words)
         if not 2 <= len(players) <= MAX_PLAYERS:
@@ -91,14 +90,13 @@ async def start_tournament_or_abtest(
         if body.params or body.referee:
             config = roster.require_config()
             overrides = build_condition_overrides(state, config, participants, body)
-            warnings = list_unread_value_warnings(state, config, participants, overrides.params)
-            return StartPlan3(**structs.asdict(spec), sprt=sprt, options=roster.options, overrides=overrides), warnings
+            return StartPlan3(**structs.asdict(spec), sprt=sprt, options=roster.options, overrides=overrides)
         if sprt or roster.options:
-            return StartPlan2(**structs.asdict(spec), sprt=sprt, options=roster.options), []
-        return spec, []
+            return StartPlan2(**structs.asdict(spec), sprt=sprt, options=roster.options)
+        return spec
 
-    command, warnings = await read_state(call, build_start_command)
-    return command, await commit_command(call, command), warnings
+    command = await read_state(call, build_start_command)
+    return command, await commit_command(call, command)
 
 
 def find_tournament_or_abtest(state: State, name: str, *, tests: bool) -> Plan:

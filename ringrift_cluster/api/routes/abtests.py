@@ -83,11 +83,10 @@ async def create_abtest(call: CurrentCall, body: Body[NewAbTest]) -> AbTest:
     test_options = {"elo": body.elo, "error_milli": round(1_000 * (1 - body.confidence_threshold))}
     sprt = _build_one_sided_sprt(body)
     games = body.target_games or (DEFAULT_ONE_SIDED_GAMES if sprt else DEFAULT_GAMES)
-    command, _, warnings = await start_tournament_or_abtest(
+    command, _ = await start_tournament_or_abtest(
         call, body, body.test_id, player_names, plan_format, games, sprt, **test_options
     )
-    view = build_abtest_view(await read_tournament_or_abtest(call, command.plan, tests=True))
-    return replace(view, warnings=warnings)
+    return build_abtest_view(await read_tournament_or_abtest(call, command.plan, tests=True))
 
 
 def _build_one_sided_sprt(body: NewAbTest) -> OneSidedSprt | None:

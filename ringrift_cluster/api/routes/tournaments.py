@@ -69,14 +69,12 @@ async def start_tournament(call: CurrentCall, body: Body[NewTournament]) -> Tour
     player_names = rejoin_players_with_options(split_commas(player_list))
     if body.rounds and plan_format is not Format.SWISS:
         raise Problem(Code.INVALID, f"`rounds` applies only to swiss tournaments; omit it for the {plan_format} format")
-    command, outcome, warnings = await start_tournament_or_abtest(
+    command, outcome = await start_tournament_or_abtest(
         call, body, body.tournament_id, player_names, plan_format, body.games, rounds=body.rounds
     )
     plan_rows = await read_tournament_or_abtest(call, command.plan, tests=False)
     status = outcome.result["status"]
-    return TournamentStarted(
-        command.plan, status, plan_format, [*command.players], outcome.index, plan_rows.conditions, warnings
-    )
+    return TournamentStarted(command.plan, status, plan_format, [*command.players], outcome.index, plan_rows.conditions)
 
 
 @router.get("/tournament/bracket", dependencies=[READ])

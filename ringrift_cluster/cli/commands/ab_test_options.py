@@ -15,7 +15,6 @@ from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.core.exit_codes import EXIT_USAGE, fail
 from ringrift_cluster.cli.core.option_rules import list_given_parameters
 from ringrift_cluster.cli.core.parameters import Option
-from ringrift_cluster.cli.render.output import print_warnings
 from ringrift_cluster.protocol.abtests import DEFAULT_ELO, AbTest, NewAbTest
 from ringrift_cluster.protocol.sprt import SprtBounds
 
@@ -93,9 +92,7 @@ def submit_ab_test(call: CliContext, config: str, player_a: str, player_b: str, 
         referee=options.referee or UNSET,
         priority=options.priority,
     )
-    test = call.client.abtest_start(request)
-    print_warnings(*test.warnings)
-    return test
+    return call.client.abtest_start(request)
 
 
 def _parse_sprt_option(text: str | None, error_rate: float, *, normalized: bool) -> SprtBounds | UnsetType:

@@ -24,7 +24,7 @@ from ringrift_cluster.cli.core.parameters import Argument, Option
 from ringrift_cluster.cli.core.shared_options import Config, Limit, OfConfig, Reason
 from ringrift_cluster.cli.render.brackets import draw_bracket
 from ringrift_cluster.cli.render.format import Quantity, shorten_digest
-from ringrift_cluster.cli.render.output import format_start_command_result, make_outcome_renderer, print_warnings
+from ringrift_cluster.cli.render.output import format_start_command_result, make_outcome_renderer
 from ringrift_cluster.cli.render.table import Printable, Table
 from ringrift_cluster.protocol.match_plans import PlanFilter
 from ringrift_cluster.protocol.tournaments import MatchView, NewTournament, Tournament, TournamentStarted
@@ -88,7 +88,6 @@ def start_tournament(
     )
     tournament = call.client.tournament_start(request)
     call.emit(tournament, _format_tournament_start_message)
-    print_warnings(*tournament.warnings)
     warn_if_project_file_differs(call.client, config, tournament.conditions)
 
 

@@ -102,12 +102,12 @@ def test_work_and_tests_accept_the_same_spellings_as_a_config(cluster: Cluster) 
 
 
 @pytest.mark.parametrize("command", ["tests", "tournament"])
-def test_a_test_warns_about_a_value_that_no_player_reads(cluster: Cluster, command: str) -> None:
+def test_a_test_refuses_a_value_that_no_player_reads(cluster: Cluster, command: str) -> None:
     test = f"{command} start hex random heuristic --param temperature=1"
-    assert "champion@policy-only" in cluster.read_output(test)
-    assert [plan.conditions.params["temperature"] for plan in cluster.voter.machine.state.plans.values()] == ["1"]
+    assert "champion@policy-only" in cluster.expect_refusal(*test.split())
     cluster.run("configs", "set", "hex", "gate.engine=policy-only")
-    assert "warning" not in cluster.read_output(test)
+    cluster.run(*test.split())
+    assert [plan.conditions.params["temperature"] for plan in cluster.voter.machine.state.plans.values()] == ["1"]
 
 
 def test_only_the_number_of_games_can_be_left_to_the_cluster(cluster: Cluster) -> None:
