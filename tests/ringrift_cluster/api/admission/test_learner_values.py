@@ -159,10 +159,11 @@ def test_a_value_that_a_user_has_chosen_does_not_follow_simulations(cluster: Clu
     assert cluster.get_config().selfplay.stage.params["considered"] == "7"
 
 
-@pytest.mark.parametrize(("channels", "warns"), [("8", True), ("16", False)])
-def test_a_value_replaces_the_option_of_the_same_size(cluster: Cluster, channels: str, warns: bool) -> None:
-    output = cluster.read_output(f"configs create other {' '.join(HEX)} --channels 16 channels={channels}")
-    assert ("warning" in output, cluster.get_config("other").initial.params["channels"]) == (warns, channels)
+def test_a_value_must_agree_with_the_option_of_the_same_size(cluster: Cluster) -> None:
+    command = ("configs", "create", "other", *HEX, "--channels", "16")
+    cluster.expect_refusal(*command, "channels=8")
+    cluster.run(*command, "channels=16")
+    assert cluster.get_config("other").initial.params["channels"] == "16"
 
 
 @pytest.mark.parametrize("command", ["configs set hex", "branch start hex other channels=16"])
