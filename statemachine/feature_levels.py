@@ -378,3 +378,5 @@ OLD_CLUSTER_UPGRADES = 9
 OUTDATED_NODE_REFUSAL = 9
 #: Old games and former champions stay until a node lacks space and gives them up.
 OLD_FILES = 9
+#: A training job from before a change of the line does not continue the new line only because both have the same state.
+SHARED_STATE_LINES = 9

@@ -13,6 +13,7 @@ from statemachine.models.names import format_model_name
 from statemachine.models.rejections import reject_candidate
 from statemachine.models.training_line import (
     OFF_LINE,
+    belongs_to_replaced_line,
     get_input_state,
     starts_from_head,
 )
@@ -39,7 +40,9 @@ def record_training_result(txn: Txn, work: Work, job: Job) -> None:
     new_states = (output.digest for output in training_job.outputs if output.kind == TRAINING_STATE)
     state_digest = next(new_states, get_input_state(training))
     if work.work != training.work and state_digest:
-        has_joined = _add_models_to_state(txn, work.spec.config, models, state_digest)
+        # A stopped job has left no state of its own that could identify its line.
+        is_outdated = state_digest == get_input_state(training) and belongs_to_replaced_line(txn.state, training)
+        has_joined = not is_outdated and _add_models_to_state(txn, work.spec.config, models, state_digest)
     else:
         has_joined = starts_from_head(txn.state, training)
         if has_joined and (models or state_digest):

@@ -27,7 +27,7 @@ from __future__ import annotations
 from itertools import takewhile
 
 from statemachine.earlier_levels import training_lines as earlier_lines
-from statemachine.feature_levels import TRAINING_LINES
+from statemachine.feature_levels import SHARED_STATE_LINES, TRAINING_LINES
 from statemachine.models.baseline_checks import find_failed_validation_item
 from statemachine.models.gate_role import has_played_gating_games
 from statemachine.models.line_storage import get_stored_lines
@@ -169,10 +169,21 @@ def starts_from_head(state: State, training: Work) -> bool:
     if input_state or (steps and state.keeps_training_state(key)):
         # A running job may have the last copy of its state. It is then ahead of the state to which the head fell back.
         usable_states = (step.state for step in steps if step.state == input_state or _has_copy(state, step.state))
-        return next(usable_states, None) == input_state
+        return next(usable_states, None) == input_state and not belongs_to_replaced_line(state, training)
     # Without state, the head changes with every game of a gating match, so any step of the line will do.
     line = next(iter(get_training_lines(state, key)), ())
     return has_model(line, training.spec.model) and line[0].seq < training.seq
+
+
+def belongs_to_replaced_line(state: State, training: Work) -> bool:
+    """Return whether a training item is older than its config's line, and trains a model of another line.
+
+    The item's state does not show this, because a branch whose only job was stopped has the state of its parent.
+    """
+    row = state.training_lines.get(training.spec.config)
+    if row is None or not state.cluster.supports(SHARED_STATE_LINES):
+        return False
+    return training.seq < row.changed_seq and not has_model(row.lines[0], training.spec.model)
 
 
 def get_input_state(training: Work) -> str:

@@ -13,6 +13,7 @@ from statemachine.commands.models import RefuseModel, ReproduceModel
 from statemachine.commands.origins import Purpose, RowOrigin
 from statemachine.commands.orphans import Origin, RegisterOrphan3
 from statemachine.commands.work import CancelWork
+from statemachine.feature_levels import SHARED_STATE_LINES, SUPPORTED_FEATURE_LEVEL
 from statemachine.models import line_storage, training_line
 from statemachine.models.training_states import find_reason_training_must_wait
 from statemachine.origins import build_pipeline_origin
@@ -239,6 +240,45 @@ def test_a_job_that_runs_during_a_branch_promotion_does_not_bring_the_old_line_b
     cluster.apply_steps(PROMOTE_BRANCH)
     cluster.finish_training(running, "g1")
     assert (cluster.head(), cluster.status("g1")) == (step(cluster, "b1"), ModelStatus.REJECTED)
+
+
+def create_branch_with_partial_champion(level: int = SUPPORTED_FEATURE_LEVEL) -> LineCluster:
+    """The champion of the branch has the state of its parent's head."""
+    cluster = LineCluster(level=level)
+    cluster.train("g1")
+    cluster.win_gate("g1")
+    cluster.start_branch()
+    cluster.remember("b1")
+    cluster.finish(cluster.queue_training(BRANCH), model_file("b1"), stopped=True)
+    cluster.promote("b1", BRANCH)
+    return cluster
+
+
+@pytest.mark.parametrize(
+    ("level", "commands", "head"),
+    [
+        (SUPPORTED_FEATURE_LEVEL, [PROMOTE_BRANCH], ("b1", "g1")),
+        (SUPPORTED_FEATURE_LEVEL, [PROMOTE_BRANCH, ROLL_BACK_BRANCH], ("g2", "g2")),
+        (SHARED_STATE_LINES - 1, [PROMOTE_BRANCH], ("g2", "g2")),
+    ],
+)
+def test_a_running_job_does_not_overwrite_a_promoted_branch_that_has_the_same_state(level, commands, head):
+    cluster = create_branch_with_partial_champion(level)
+    running = cluster.queue_training()
+    cluster.apply_steps(*commands)
+    cluster.finish_training(running, "g2")
+    assert cluster.head() == head
+    cluster.train("g3")
+    assert cluster.head() == ("g3", "g3")
+
+
+def test_the_export_of_a_stopped_job_does_not_overwrite_a_promoted_branch_that_has_the_same_state():
+    cluster = create_branch_with_partial_champion()
+    cluster.remember("g2")
+    cluster.finish(queue_training_with_export(cluster, "export"), model_file("weights"), stopped=True)
+    cluster.apply_steps(PROMOTE_BRANCH)
+    cluster.finish("export", model_file("g2"))
+    assert (cluster.head(), cluster.status("g2")) == (("b1", "g1"), ModelStatus.REJECTED)
 
 
 @BOTH_KINDS
