@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from executors.agent.node_programs import INITIAL_RETRY_DELAY_S, MAX_RETRY_DELAY_S
 from executors.machine.gpu.health import find_gpus_causing_failures
 from executors.results.killed_shims import classify_killed_shim
+from executors.results.outcome import Success
 from executors.storage.upload import UploadFailed
 from statemachine.artifacts import last_copies
 from statemachine.artifacts.durability import storage_nodes
@@ -32,6 +33,7 @@ from tests.simulation.cluster.inputs import FETCH_FAILURE, Fetch, Inputs
 from tests.simulation.cluster.machines import Defect, Machine, Process
 from tests.simulation.cluster.outputs import SimulatedUploader
 from tests.simulation.cluster.programs import MEMORY_ERROR, START_ERROR, Programs, is_from_user
+from tests.simulation.cluster.stops import DECLARED, FINISHED, Ending, judge_ending
 from tests.simulation.cluster.storage import Storage
 from tests.simulation.cluster.units import STEP_MS
 from tests.simulation.cluster.world import World
@@ -55,6 +57,10 @@ class Agents:
         self.failure_chance = 0.0
         #: The config and work type of each stage whose program fails on every node.
         self.broken_stages: set[tuple[str, str]] = set()
+        #: The ways in which the stopped programs end.
+        self.endings: tuple[Ending, ...] = (DECLARED,)
+        #: Called with each stopped job that has left an output, its ending, and its report if its work counts.
+        self.stop_observers: list[Callable[[Job, Ending, CompleteJob | None], None]] = []
         #: Called with each job whose program starts.
         self.start_observers: list[Callable[[Job], None]] = []
         #: Called with the machine and the result of each program that has ended, before its outputs are uploaded.
@@ -346,11 +352,25 @@ class Agents:
             return
         process = machine.processes.get(job.job)
         share = 1 - process.remaining_ms / process.total_ms if process else 0.0
-        result = self._programs.build_partial_result(job, self._world.state.work[job.work], share)
+        work = self._world.state.work[job.work]
+        result = self._judge_stopped_program(job, work, share) if self._programs.has_output(job, work, share) else None
         if result is None:
             self.fail_job(machine, job, "stopped", "the job was stopped")
         else:
             self._finish_program(machine, job, result)
+
+    def _judge_stopped_program(self, job: Job, work: Work, share: float) -> CompleteJob | None:
+        """Return the report of a program that was stopped after `share` of its work, or None if no work counts."""
+        ending = FINISHED if share >= 1 else self.endings[crc32(job.job.encode()) % len(self.endings)]
+        verdict, result = judge_ending(work, ending), None
+        if isinstance(verdict, Success) and verdict.stopped:
+            result = self._programs.build_partial_result(job, work, share)
+        elif isinstance(verdict, Success):
+            result = self._programs.build_result(job, work)
+        self._world.event_counts[ending.name] += 1
+        for observe in self.stop_observers:
+            observe(job, ending, result)
+        return result
 
     def _finish_program(self, machine: Machine, job: Job, result: CompleteJob) -> None:
         digests = [output.digest for output in result.outputs]

@@ -24,6 +24,8 @@ class Rule(StrEnum):
     RESULTS = "results"
     #: Torn checkpoints neither displace the last complete one nor fail their item.
     CHECKPOINTS = "checkpoints"
+    #: A stopped job publishes only work that is declared as partial, and loses no such work.
+    STOPS = "stops"
     #: A replica that is restored from a snapshot stays identical.
     REPLICAS = "replicas"
     #: A follower receives no secret value, and a voter keeps every value that is in use.

@@ -140,14 +140,15 @@ class Programs:
             return CompleteJob(job.job, job.fence, outputs=(model,))
         return CompleteJob(job.job, job.fence, outputs=(_build_output(job, "rows"),))
 
-    def build_partial_result(self, job: Job, work: Work, share: float) -> CompleteJob | None:
-        """Return the report of a program that was stopped after `share` of its work, or None if it kept nothing."""
-        if job.gang or share < 0.3 or self.lacks_arguments(work):
-            return None
+    def has_output(self, job: Job, work: Work, share: float) -> bool:
+        """Return whether a program has written games or a model after `share` of its work."""
+        is_single_writer = job.work_type in ("selfplay", "training") and not job.gang
+        return is_single_writer and share >= 0.3 and not self.lacks_arguments(work)
+
+    def build_partial_result(self, job: Job, work: Work, share: float) -> CompleteJob:
+        """Return the report of a program that was stopped after `share` of its work."""
         if job.work_type == "selfplay":
             return replace(self._play_games(job, share), stopped=True)
-        if job.work_type != "training":
-            return None
         # An agent does not store the state of a stopped program, which may be half written.
         model = _build_output(job, "model")
         self.weights[model.digest] = self._draw_trained_weights(work, find_input(work, "state"))

@@ -31,6 +31,7 @@ from tests.simulation.cluster.scenario import (
     make_stages_independent,
 )
 from tests.simulation.cluster.simulation import Simulation, adapt_product
+from tests.simulation.cluster.stops import ENDINGS
 from tests.simulation.cluster.submitter import Submitter
 from tests.simulation.cluster.trainers import Workload
 from tests.simulation.cluster.trials import TrialUser
@@ -120,6 +121,7 @@ class RandomRun(Simulation):
     def run_with_faults(self, hours: float) -> None:
         world = self.world
         self.agents.failure_chance = self.scenario.failure_chance
+        self.agents.endings = ENDINGS
         self.provider.failure_chance = 0.03
         while world.now_ms < hours * HOUR_MS and not world.findings.by_rule:
             self._faults.inject_at_random()

@@ -8,6 +8,7 @@ import math
 import random
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
+from functools import partial
 from types import SimpleNamespace
 from unittest.mock import patch
 
@@ -50,6 +51,7 @@ from tests.simulation.cluster.oracle.second_copies import SecondCopyOracle
 from tests.simulation.cluster.oracle.sizes import SizeOracle
 from tests.simulation.cluster.oracle.spending import SpendingOracle
 from tests.simulation.cluster.oracle.stalls import StallOracle, is_config_stall
+from tests.simulation.cluster.oracle.stops import check_stopped_job
 from tests.simulation.cluster.oracle.surplus import SurplusOracle
 from tests.simulation.cluster.oracle.training import TrainingOracle
 from tests.simulation.cluster.oracle.transfers import TransferOracle
@@ -139,6 +141,7 @@ class Simulation:
         commands = CommandOracle(world)
         self.agents.start_observers.append(commands.observe_start)
         self.agents.finish_observers.append(self._results.observe_finish)
+        self.agents.stop_observers.append(partial(check_stopped_job, self.world))
         storage.disks.eviction_observers += [self._files.observe_eviction, self._second_copies.observe_eviction]
         self.provider.termination_observers += [self._files.observe_termination, self._spending.observe_termination]
         self.administrator.consent_observers.append(self._files.observe_consent)

@@ -38,6 +38,7 @@ COVERAGE = {
     *("alert training_state_unavailable", "alert unknown_machines", "alert jobs_not_starting"),
     *("DeleteResource", "refused DeleteResource", "PurgeConfig"),
     *("torn checkpoint", "group kill", "ReportResume", "DismissFailures"),
+    *("declared partial result", "undeclared partial result", "stop during a save", "stop with a partial rule"),
     *("PauseConfig", "PauseConfigAtLimit", "ResumeConfig", "SetNodeKey"),
     *("denied StartGauntlet", "denied AddWork", "RecordMatch", "ReproduceModel"),
     *("disconnection", "freeze", "RenewJobs", "RevokeJob", "ReplaceJob", "ReinstateJob"),

@@ -16,6 +16,7 @@ from tests.simulation.cluster.scenario import (
     RETENTION,
     SOLO_CONFIG,
 )
+from tests.simulation.cluster.stops import TORN_PARTIAL_FILE, TORN_SAVE
 from tests.simulation.cluster.units import MINUTE_MS
 from tests.simulation.cluster.users import REASON
 from tests.support.state_machine import change_setting
@@ -46,12 +47,26 @@ def stop_training_half_way(run: DirectedRun) -> None:
     run.add_config()
     run.train_and_pause(generations=1)
     run.send(ResumeConfig(SOLO_CONFIG, (NewLimit(LimitKind.GENERATIONS, 1),)))
-    job = run.wait_for_running_job("training")
+    stop_job_half_way(run, run.wait_for_running_job("training"))
+    run.wait_until(lambda: SOLO_CONFIG in run.state.paused_configs)
+    run.train_and_pause(generations=1)
+
+
+def stop_job_half_way(run: DirectedRun, job: Job) -> None:
     process = run.world.machines[job.peer].processes[job.job]
     run.wait_until(lambda: process.remaining_ms < process.total_ms / 2)
     run.send(StopJob(job.job, job.fence, REASON))
-    run.wait_until(lambda: SOLO_CONFIG in run.state.paused_configs)
-    run.train_and_pause(generations=1)
+    run.wait_until(lambda: run.state.jobs[job.job].finished_at_ms)
+
+
+def stop_training_during_save(run: DirectedRun) -> None:
+    """The first trainer has reported an earlier epoch, and the second has a `partial` rule for its model."""
+    run.start_cluster()
+    run.add_config()
+    for ending in (TORN_SAVE, TORN_PARTIAL_FILE):
+        run.agents.endings = (ending,)
+        stop_job_half_way(run, run.wait_for_running_job("training"))
+    run.require_new_models()
 
 
 def retry_training_without_its_input(run: DirectedRun) -> None:

@@ -19,7 +19,7 @@ from statemachine.commands.origins import Purpose
 from statemachine.commands.orphans import RegisterOrphan
 from statemachine.commands.populations import EndRound, StartPopulation
 from statemachine.commands.work import AddWork
-from statemachine.feature_levels import TRAINING_LINES
+from statemachine.feature_levels import SHARED_STATE_LINES, TRAINING_LINES
 from statemachine.models.training_line import get_training_lines, has_model
 from statemachine.origins import get_test_origin, is_pipeline_test
 from statemachine.schema.artifacts import TRAINING_STATE
@@ -391,8 +391,12 @@ class TrainingOracle:
             return
         start = self._starts.get(state.jobs[training.job].fence, Start(None, ""))
         input_state, line = find_input(training, "state"), self._lines[key].current
-        if input_state and start.line is not line and input_state == self.find_newest_state(key):
-            # A branch whose only job was stopped has its parent's state, and the state identifies the head.
+        has_newest_state = bool(input_state) and input_state == self.find_newest_state(key)
+        may_change_line = not state.cluster.supports(SHARED_STATE_LINES) or self.is_in_current_line(
+            key, find_input(training, "init")
+        )
+        if start.line is not line and has_newest_state and may_change_line:
+            # A branch whose only job was stopped has its parent's state.
             start = Start(line, "")
         self._lines_at_start |= dict.fromkeys(models, start.line)
         if training is item and self.exists(start.skipped_state):

@@ -25,6 +25,7 @@ _LINE = "statemachine.models.training_line"
 _RESULTS = "statemachine.models.line_results"
 _CHANGES = "statemachine.models.line_changes"
 _RECOVERY = "statemachine.models.line_recovery"
+_STOPS = "executors.results.stopped_jobs"
 #: Only an item that trains with state is cancelled if it does not start from the head.
 _WITHOUT_CANCELLATION_OF_STATELESS_ITEMS = {
     f"{CONTROLLERS}.training.train.starts_from_head": (
@@ -65,6 +66,17 @@ REVERTS = {
         Rule.TRAINING,
         training.stop_training_half_way,
         {f"{_RESULTS}._add_steps": _add_steps_without_input_state},
+    ),
+    "torn-model-is-published": Revert(
+        Rule.STOPS, training.stop_training_during_save, {f"{_STOPS}.explain_unusable_result_file": lambda *_: ""}
+    ),
+    "partial-rule-publishes-torn-model": Revert(
+        Rule.STOPS,
+        training.stop_training_during_save,
+        {f"{_STOPS}.select_partial_rules": lambda work, template, ended: template.outputs},
+    ),
+    "parent-overwrites-partial-branch": Revert(
+        Rule.TRAINING, lines.promote_branch_with_partial_model, {f"{_LINE}.SHARED_STATE_LINES": NEVER}
     ),
     "restore-restarts-training": Revert(
         Rule.TRAINING,
