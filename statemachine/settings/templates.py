@@ -40,7 +40,7 @@ class OutputRule(Struct, frozen=True, forbid_unknown_fields=True):
     unit: Short = ""
     #: If true, it is not an error if no file matches.
     optional: bool = False
-    #: If true, a partial file from a program that was stopped early is kept.
+    #: If true, the files of a stopped job count, and complete its item. Every required rule must then have this field.
     partial: bool = False
     #: Additional counts for the same file, mapping a name to a counting method. They may be zero, as for draws.
     counts: Annotated[dict[Short, Short], Meta(max_length=16), SinceLevel(EXTRA_OUTPUT_COUNTS)] = {}

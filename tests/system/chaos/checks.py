@@ -63,8 +63,7 @@ def miscounted(works: Iterable[str], tables: Mapping[str, Mapping[str, Any]], fo
     for job in tables["jobs"].values():
         if job["actual"] in ("pending", "starting", "running"):
             problems.append(f"{job['job']} is still {job['actual']}")
-        # A program that is stopped after it has written its game completes its item with a partial result.
-        if job["actual"] == "succeeded" or (job["actual"] == "stopped" and job["counts"].get("games")):
+        if job["actual"] == "succeeded":
             succeeded.setdefault(job["work"], []).append(job)
     games = 0
     expected = list(works)

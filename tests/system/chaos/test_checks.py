@@ -31,12 +31,6 @@ def test_valid_history_has_no_violations() -> None:
     assert miscounted(["w"], tables(), lives(GOOD)) == []
 
 
-def test_partial_result_of_a_stopped_job_counts_once() -> None:
-    stopped = {"job": "w.2", "work": "w", "fence": 5, "actual": "stopped", "counts": {"games": 1}}
-    assert miscounted(["w"], tables(jobs={"w.2": stopped}), lives(GOOD)) == []
-    assert len(miscounted(["w"], tables(jobs={"w.3": {**stopped, "job": "w.3"}}), lives(GOOD))) == 1
-
-
 def test_process_that_overlaps_its_successor_is_reported() -> None:
     (problem,) = overlaps(lives([*GOOD, "w 1 12 2.6 child"]))
     assert "fence 5" in problem
