@@ -1,12 +1,13 @@
-"""Parses and formats sizes and durations with units, such as `8GiB` and `10m`, in settings and options."""
+"""Parses and formats sizes and durations, such as `8GiB` and `10min`, for every interface."""
 
 from __future__ import annotations
 
 import math
 import re
-from typing import Literal, NamedTuple
+from decimal import Decimal
 
 from executors.text import numbers
+from statemachine.quantities import Quantity
 
 _PLAIN_NUMBER = r"[0-9]+(?:\.[0-9]+)?"
 _DURATION_PART = re.compile(rf"({_PLAIN_NUMBER})\s*([a-z]+)\s*")
@@ -28,24 +29,78 @@ _SIZE_UNIT = re.compile(r"(?:(?P<prefix>[kmgtpe])(?P<binary>i?))?(?P<suffix>bit|
 _POWER_OF_PREFIX = {None: 0, "k": 1, "m": 2, "g": 3, "t": 4, "p": 5, "e": 6}
 _BITS_PER_BYTE = 8
 _SIZE_EXPECTED = "expected a number of bytes or a size such as 500GB or 8GiB"
+#: The units in which an error repeats a number that lacks one.
+_SUGGESTED_UNITS = {"duration": ("ms", "s", "min", "h", "d"), "size": ("B", "MiB", "GiB")}
 
 
-class ParsedSize(NamedTuple):
-    """A size as written. The caller multiplies the two fields, and decides how to round a fraction of a byte."""
-
-    amount: float
-    bytes_per_unit: float
+class AmbiguousUnitError(ValueError):
+    """A unit has two meanings. The message shows a spelling for each."""
 
 
-def parse_duration_seconds(text: str) -> float:
-    """Convert a duration such as `90`, `90s`, `10m`, `1h30m` or `1d` to seconds, ignoring case. Raises ValueError."""
-    if re.fullmatch(_PLAIN_NUMBER, text.strip()):
-        return float(text)
-    return parse_duration_ms(text) / 1000
+def parse_quantity(given: str | float, quantity: Quantity, *, is_integer: bool = False) -> float:
+    """Convert a number, or text with or without a unit, to a number in the unit of `quantity`.
+
+    Raises ValueError if the text is invalid or ambiguous, or if a number without a unit is outside the range.
+    """
+    number = _parse_plain_number(given) if isinstance(given, str) else given
+    if number is not None:
+        _check_range(number, quantity)
+        return int(number) if is_integer and number % 1 == 0 else number
+    amount = parse_duration_ms(str(given)) if quantity.dimension == "duration" else parse_size_bytes(str(given))
+    number = amount / quantity.unit
+    if is_integer and number and not round(number):
+        raise ValueError(f"the smallest value other than 0 is {format_readable_quantity(1, quantity)}")
+    return round(number) if is_integer else number
+
+
+def _parse_plain_number(text: str) -> float | None:
+    """Return the value of a number without a unit, or None for other text. Raises ValueError."""
+    number = numbers.parse_number(text)
+    if number is None or number.unit:
+        return None
+    try:
+        value = numbers.parse_finite_number(text)
+    except ValueError as error:
+        raise ValueError(f"it {error}") from None
+    if value < 0:
+        raise ValueError("it must not be negative")
+    return value
+
+
+def is_usual_number(number: float, quantity: Quantity) -> bool:
+    """Return whether a number needs no unit. A negative or infinite number is left to the field's own bounds."""
+    is_in_range = quantity.minimum <= number * quantity.unit <= (quantity.maximum or math.inf)
+    return is_in_range or not 0 < number < 2**64
+
+
+def _check_range(number: float, quantity: Quantity) -> None:
+    if is_usual_number(number, quantity):
+        return
+    digits = _format_decimal(number)
+    if number * quantity.unit < quantity.minimum:
+        bound = f"at least {format_readable_quantity(quantity.minimum / quantity.unit, quantity)}"
+        spellings = [digits + unit for unit in _SUGGESTED_UNITS[quantity.dimension]]
+        if quantity.unit > 1:
+            del spellings[0]
+    else:
+        bound = f"at most {format_readable_quantity((quantity.maximum or 0) / quantity.unit, quantity)}"
+        spellings = [digits + _SUGGESTED_UNITS[quantity.dimension][0]]
+    raise ValueError(
+        f"that means {format_readable_quantity(number, quantity)}, but a number without a unit must be {bound}; "
+        f"write it with a unit: {', '.join(spellings)}"
+    )
+
+
+def _format_decimal(number: float) -> str:
+    """Format a number without an exponent, which a duration cannot have."""
+    return f"{Decimal(str(number)).normalize():f}"
 
 
 def parse_duration_ms(text: str) -> float:
     """Convert a duration with units, such as `500ms`, `8h` or `1h30m`, to milliseconds. Raises ValueError."""
+    if ambiguous := re.fullmatch(rf"({_PLAIN_NUMBER})\s*M", text.strip()):
+        millions = _format_decimal(float(Decimal(ambiguous[1]) * 10**6))
+        raise AmbiguousUnitError(f"M can mean minutes or millions; write {ambiguous[1]}min or {millions}ms")
     remainder = text.strip().lower()
     total_ms = 0.0
     previous_unit_ms = math.inf
@@ -54,8 +109,39 @@ def parse_duration_ms(text: str) -> float:
         total_ms += float(part[1]) * previous_unit_ms
         remainder = remainder[part.end() :]
     if remainder or previous_unit_ms == math.inf or not math.isfinite(total_ms):
-        raise ValueError("expected a duration such as 90s, 10m or 2h")
+        raise ValueError("expected a duration such as 90s, 10min or 2h")
     return total_ms
+
+
+def parse_size_bytes(text: str) -> float:
+    """Convert a size such as `1,5GB`, `8 GiB` or `100Mbit/s` to bytes, ignoring the unit's case. Raises ValueError."""
+    parts = _SIZE.fullmatch(text.strip())
+    unit = _SIZE_UNIT.fullmatch(parts[2].lower()) if parts else None
+    if parts is None or unit is None:
+        raise ValueError(_SIZE_EXPECTED)
+    digits = parts[1].strip()
+    number = float(digits) if re.fullmatch(_PLAIN_NUMBER, digits) else _parse_plain_number(digits)
+    if number is None:
+        raise ValueError(_SIZE_EXPECTED)
+    if unit["prefix"] and not (unit["binary"] or unit["suffix"]):
+        stem = digits + unit["prefix"].upper()
+        raise AmbiguousUnitError(f"a unit of one letter is ambiguous; write {stem}iB (binary) or {stem}B (decimal)")
+    size_bytes = number * float((1024 if unit["binary"] else 1000) ** _POWER_OF_PREFIX[unit["prefix"]])
+    if not math.isfinite(size_bytes):
+        raise ValueError(_SIZE_EXPECTED)
+    return size_bytes / _BITS_PER_BYTE if unit["suffix"] == "bit" else size_bytes
+
+
+def format_exact_quantity(number: float, quantity: Quantity) -> str:
+    """Format a positive number in the unit of `quantity` as text with a unit, to the millisecond or the byte."""
+    amount = max(round(number * quantity.unit), 1)
+    return format_exact_duration(amount) if quantity.dimension == "duration" else format_exact_size(amount)
+
+
+def format_readable_quantity(number: float, quantity: Quantity) -> str:
+    """Format a number in the unit of `quantity` in readable units, such as `8 h 20 min` or `16 GiB`."""
+    amount = number * quantity.unit
+    return format_readable_duration(amount) if quantity.dimension == "duration" else format_readable_size(round(amount))
 
 
 def format_exact_duration(duration_ms: int) -> str:
@@ -100,39 +186,3 @@ def format_readable_size(size_bytes: int) -> str:
         if size_bytes % _BYTES_PER_UNIT[decimal_unit] == 0:
             return f"{text} ({size_bytes // _BYTES_PER_UNIT[decimal_unit]} {decimal_unit})"
     return text
-
-
-def parse_size(text: str, *, base: Literal[1000, 1024]) -> ParsedSize:
-    """Parse a size such as `4096`, `1,5GB`, `8 GiB` or `100Mbit/s`, ignoring the unit's case. Raises ValueError.
-
-    `8GB` is always decimal and `8GiB` always binary. `base` decides the meaning of a unit of one letter, as in `8G`.
-    """
-    parts = _SIZE.fullmatch(text.strip())
-    unit = _SIZE_UNIT.fullmatch(parts[2].lower()) if parts else None
-    if parts is None or unit is None:
-        raise ValueError(_SIZE_EXPECTED)
-    amount = _parse_numeric_part_of_size(text, parts[1].strip(), base)
-    if unit["binary"]:
-        base = 1024
-    elif unit["suffix"]:
-        base = 1000
-    bytes_per_unit = float(base ** _POWER_OF_PREFIX[unit["prefix"]])
-    if unit["suffix"] == "bit":
-        bytes_per_unit /= _BITS_PER_BYTE
-    if amount < 0 or not math.isfinite(amount * bytes_per_unit):
-        raise ValueError(_SIZE_EXPECTED)
-    return ParsedSize(amount, bytes_per_unit)
-
-
-def _parse_numeric_part_of_size(size: str, amount: str, base: int) -> float:
-    """Parse the number in a size. Raises ValueError."""
-    if re.fullmatch(_PLAIN_NUMBER, amount):
-        return float(amount)
-    number = numbers.parse_number(amount)
-    if number is not None and number.unit and base != 1000:
-        # In "8G B" the number has a unit of its own, which `numbers` would read as decimal in spite of `base`.
-        raise ValueError(_SIZE_EXPECTED)
-    try:
-        return float(numbers.parse_finite_number(amount))
-    except ValueError as error:
-        raise ValueError(f"{size!r} {error}") from error

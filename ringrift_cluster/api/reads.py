@@ -9,11 +9,14 @@ from functools import partial
 from itertools import islice
 from typing import TypeVar
 
+from msgspec import Struct
+
 from executors.text.suggestions import known_names_hint
 from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.protocol.base import Cursor, View
 from ringrift_cluster.protocol.problems import Problem
 from statemachine.errors import Code
+from statemachine.settings.codec import decode_setting_json
 from statemachine.state import State
 
 T = TypeVar("T")
@@ -128,3 +131,9 @@ def paginate(rows: dict[str, R], cursor: Cursor, keep: Callable[[R], bool]) -> t
         if len(page) >= cursor.limit or examined >= MAX_SCANNED_ROWS:
             return page, key
     return page, ""
+
+
+def decode_stored_setting(state: State, name: str) -> Struct | None:
+    """Return the value of a setting, or None if it has never been written."""
+    setting = state.settings.get(name)
+    return decode_setting_json(name, setting.value) if setting else None

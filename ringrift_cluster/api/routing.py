@@ -81,6 +81,10 @@ class CustomBodyDecoder:
     decode: Callable[[bytes], object]
 
 
+class UnitsCheckedByRoute:
+    """Marks a body whose route checks the ranges of durations and sizes itself, because it exempts stored numbers."""
+
+
 def list_annotation_member_types(hint: Any) -> tuple[Any, ...]:
     """Return the Struct types and list types in an annotation, excluding Response classes."""
     kind = get_args(hint)[0] if get_origin(hint) is Annotated else hint
@@ -109,8 +113,13 @@ class _RequestBodyReader:
         self.kinds = list_annotation_member_types(hint)
         self._kind: Any = reduce(or_, self.kinds)
         self._legacy_format: LegacyReport | None = annotations.get(LegacyReport)
-        self._decode_json = custom_decoder.decode if custom_decoder else msgspec.json.Decoder(self._kind).decode
-        self._decode_msgpack = None if custom_decoder else msgspec.msgpack.Decoder(self._kind).decode
+        unit_kind = None if UnitsCheckedByRoute in annotations else self._kind
+        decode_json = custom_decoder.decode if custom_decoder else msgspec.json.Decoder(self._kind).decode
+        self._decode_json = decoding.wrap_decoder_with_units(decode_json, unit_kind, msgspec.json)
+        self._decode_msgpack = None
+        if not custom_decoder:
+            decode_msgpack = msgspec.msgpack.Decoder(self._kind).decode
+            self._decode_msgpack = decoding.wrap_decoder_with_units(decode_msgpack, unit_kind, msgspec.msgpack)
 
     async def read(self, call: RequestContext) -> object:
         """Read and decode the request body. Raises Problem if it is invalid."""

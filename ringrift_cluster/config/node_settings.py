@@ -8,15 +8,16 @@ import unicodedata
 from collections.abc import Mapping
 from enum import StrEnum
 from pathlib import Path
-from typing import Annotated, Any
+from typing import Annotated, Any, Self
 
 from pydantic import (
     AliasChoices,
     AliasGenerator,
-    ByteSize,
     Field,
+    ModelWrapValidatorHandler,
     SecretStr,
     field_validator,
+    model_validator,
 )
 from pydantic_settings import (
     BaseSettings,
@@ -30,10 +31,13 @@ from pydantic_settings import (
 from executors.agent.artifacts import object_store
 from executors.machine.gpu import grant as gpu_grant
 from executors.machine.owner_hours import AvailabilitySchedule
+from executors.text import units
 from ringrift_cluster.compat.variables import VARIABLE_ALIASES
 from ringrift_cluster.config.members import NODE_ID
-from ringrift_cluster.config.setting_values import AbsolutePath, Bytes, FloatSeconds, Gibibytes, Seconds, Time
+from ringrift_cluster.config.setting_values import AbsolutePath, BytesPerSecond, Gibibytes, Seconds, StoreBytes, Time
+from ringrift_cluster.protocol.unit_fields import find_quantity
 from ringrift_cluster.security.secret_text import clean_secret, clean_token
+from statemachine.quantities import Quantity
 from statemachine.schema.artifacts import STORE
 from statemachine.work.gang_members import NETWORK_LABEL
 
@@ -180,10 +184,10 @@ class Settings(BaseSettings):
         "", description="Command that exits with 0 when the provider is about to reclaim this machine."
     )
     notice_url: str = Field("", description="URL that returns 200 when the provider is about to reclaim this machine.")
-    notice_every_s: FloatSeconds = Field(
+    notice_every_s: Seconds = Field(
         5.0, ge=0.5, le=3600.0, description="Seconds between checks for a preemption notice (file, command or URL)."
     )
-    notice_left_s: FloatSeconds | None = Field(
+    notice_left_s: Seconds | None = Field(
         None,
         gt=0.0,
         le=86_400.0,
@@ -209,16 +213,14 @@ class Settings(BaseSettings):
         "traffic is not authenticated or encrypted.",
     )
     gang_interface: str = Field("", description="Network interface of --gang-network, such as eth0.")
-    store_bytes: Bytes = Field(
-        ByteSize(0),
-        validate_default=True,
+    store_bytes: StoreBytes = Field(
+        0,
         ge=0,
         le=2**60,
         description="Size limit of the local artifact store, such as 500GB. Default: 0 (unlimited).",
     )
-    transfer_bytes_per_s: Bytes = Field(
-        ByteSize(0),
-        validate_default=True,
+    transfer_bytes_per_s: BytesPerSecond = Field(
+        0,
         ge=0,
         le=2**40,
         description="Bandwidth limit per second for artifact transfers in each direction, such as 12MB. "
@@ -283,16 +285,16 @@ class Settings(BaseSettings):
         description="Stop jobs on SIGTERM or Ctrl-C, as a local node does. With --cluster, they keep running by "
         "default, and the node reattaches after a restart.",
     )
-    stop_grace_s: FloatSeconds = Field(
+    stop_grace_s: Seconds = Field(
         10.0, ge=0.0, le=3600.0, description="Seconds allowed at shutdown to transfer leadership and close connections."
     )
-    fresh_within_s: FloatSeconds = Field(
+    fresh_within_s: Seconds = Field(
         5.0, gt=0.0, le=3600.0, description="Maximum staleness, in seconds, of a `fresh` read served by a follower."
     )
     snapshot_every_entries: int = Field(
         10_000, ge=100, le=10_000_000, description="Number of Raft log entries between snapshots on this node."
     )
-    progress_every_s: FloatSeconds = Field(
+    progress_every_s: Seconds = Field(
         30.0,
         ge=0.2,
         le=3600.0,
@@ -329,6 +331,25 @@ class Settings(BaseSettings):
     fail_on_subscription_failure: bool = Field(
         False, description="Has no effect. Accepted for compatibility with old unit files."
     )
+
+    _unit_mistakes: dict[str, str] = {}
+
+    @property
+    def unit_mistakes(self) -> Mapping[str, str]:
+        """The error for each duration or size that has an ambiguous unit, or is a number outside its range."""
+        return self._unit_mistakes
+
+    @model_validator(mode="wrap")
+    @classmethod
+    def _record_unit_mistakes(cls, written: Any, validate: ModelWrapValidatorHandler[Self]) -> Self:
+        settings = validate(written)
+        for name, value in written.items():
+            if value is not None and (quantity := find_node_quantity(name)):
+                try:
+                    units.parse_quantity(value, quantity)
+                except ValueError as error:
+                    settings._unit_mistakes[name] = f"{name} is {value!r}: {error}"
+        return settings
 
     @field_validator("cluster", mode="before")
     @classmethod
@@ -470,6 +491,18 @@ class Settings(BaseSettings):
             env_settings,
             InitSettingsSource(settings_cls, init_kwargs=file),
         )
+
+
+def find_node_quantity(name: str) -> Quantity | None:
+    """Return the unit and range of a node setting, or None if it is not a duration or a size."""
+    field = Settings.model_fields.get(name)
+    return field and find_quantity(field.rebuild_annotation())
+
+
+def describe_node_quantity(settings: Settings, name: str) -> str:
+    """Return the name and the amount of a duration or size, such as `handover_s: 25 s`, or "" for another setting."""
+    quantity, number = find_node_quantity(name), getattr(settings, name)
+    return f"{name}: {units.format_readable_quantity(number, quantity)}" if quantity and number is not None else ""
 
 
 def _select_node_environment_variables(variables: Mapping[str, str | None]) -> dict[str, str | None]:

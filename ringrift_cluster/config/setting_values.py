@@ -2,41 +2,36 @@
 
 from __future__ import annotations
 
+import math
 import re
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Annotated, Any
 
-from pydantic import AfterValidator, BeforeValidator, ByteSize
+from pydantic import AfterValidator, BeforeValidator
 
 from executors.text import units
-
-#: The number of decimal places of a size that are used.
-_SIZE_DECIMALS = 6
+from statemachine.quantities import ANY_SIZE, GIB, KIB, MIB, PIB, SECONDS, Quantity
 
 
-def parse_duration_setting(value: Any) -> Any:
-    """Convert a string such as `90`, `90s`, `10m`, `2h` or `1d` to seconds. Raises ValueError."""
-    if isinstance(value, int | float) and not isinstance(value, bool):
-        return value
-    return units.parse_duration_seconds(str(value))
+def build_quantity_validator(quantity: Quantity, *, is_integer: bool = False) -> BeforeValidator:
+    """Return the validator of a duration or size, which must load whatever a working node is configured with.
 
+    It therefore ignores the range, and resolves an ambiguous unit. `Settings.unit_mistakes` lists such values.
+    """
+    any_amount = Quantity(quantity.dimension, quantity.unit)
 
-def parse_optional_time_unit(value: Any) -> Any:
-    """Convert a string with a unit, such as `10m`, to seconds. Any other value is left to the parser of numbers."""
-    return units.parse_duration_seconds(value) if _ends_with_unit(value) else value
+    def parse_setting(value: Any) -> Any:
+        if type(value) not in (str, float):
+            return value
+        try:
+            number = units.parse_quantity(value, any_amount)
+        except units.AmbiguousUnitError:
+            missing_letters = "in" if quantity.dimension == "duration" else "iB" if quantity.unit == GIB else "B"
+            number = units.parse_quantity(value.strip().removesuffix("/s") + missing_letters, any_amount)
+        return round(number) if is_integer and math.isfinite(number) else number
 
-
-def parse_optional_size_unit(value: Any) -> Any:
-    """Convert a string with a unit, such as `500MiB`, to GiB. Any other value is left to the parser of numbers."""
-    if not _ends_with_unit(value):
-        return value
-    size = units.parse_size(value, base=1024)
-    return size.amount * size.bytes_per_unit / 2**30
-
-
-def _ends_with_unit(value: Any) -> bool:
-    return isinstance(value, str) and re.search(r"[0-9]\s*[A-Za-z]+\s*$", value) is not None
+    return BeforeValidator(parse_setting)
 
 
 def parse_time(value: Any) -> datetime:
@@ -62,14 +57,6 @@ def make_path_absolute(path: Path) -> Path:
         raise ValueError(f"the current directory cannot be read ({error.strerror}); use an absolute path") from error
 
 
-def parse_size_setting(value: Any) -> Any:
-    """Convert a string such as `500GB` to bytes, rounding down. `8G` means `8GB`. Raises ValueError."""
-    if not isinstance(value, str):
-        return value
-    size = units.parse_size(value, base=1000)
-    return int(round(size.amount, _SIZE_DECIMALS) * size.bytes_per_unit)
-
-
 def reject_blank_path(path: Any) -> Any:
     """Reject a blank path, which would otherwise mean the current directory. Raises ValueError."""
     if isinstance(path, str) and not path.strip():
@@ -78,10 +65,9 @@ def reject_blank_path(path: Any) -> Any:
 
 
 AbsolutePath = Annotated[Path, BeforeValidator(reject_blank_path), AfterValidator(make_path_absolute)]
-#: A human-readable size, such as 500GB. It is converted to int because msgspec encodes only plain numbers.
-Bytes = Annotated[ByteSize, BeforeValidator(parse_size_setting), AfterValidator(int)]
-Seconds = Annotated[float, BeforeValidator(parse_duration_setting)]
-#: Numbers in any notation, or text with a unit.
-FloatSeconds = Annotated[float, BeforeValidator(parse_optional_time_unit)]
-Gibibytes = Annotated[float, BeforeValidator(parse_optional_size_unit)]
+_GIBIBYTES = Quantity("size", GIB, minimum=MIB, maximum=PIB)
+StoreBytes = Annotated[int, Quantity("size", minimum=MIB), build_quantity_validator(ANY_SIZE, is_integer=True)]
+BytesPerSecond = Annotated[int, Quantity("size", minimum=10 * KIB), build_quantity_validator(ANY_SIZE, is_integer=True)]
+Gibibytes = Annotated[float, _GIBIBYTES, build_quantity_validator(_GIBIBYTES)]
+Seconds = Annotated[float, SECONDS, build_quantity_validator(SECONDS)]
 Time = Annotated[datetime, BeforeValidator(parse_time)]

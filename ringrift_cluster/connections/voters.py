@@ -32,6 +32,9 @@ T = TypeVar("T")
 
 PROPOSE, HEARTBEAT = "/propose", "/heartbeat"
 MSGPACK = "application/msgpack"
+#: Marks commands whose durations and sizes a node has already checked. Only that node knows which of them had a unit.
+#: The check protects users from mistakes, so the header needs no permission.
+FORWARDED_HEADER = "ringrift-forwarded"
 
 CONNECT_TIMEOUT_S = 2.0
 #: Maximum time that a voter waits for the outcome of a proposal.
@@ -237,7 +240,7 @@ class VoterConnection:
         **request: Any,
     ) -> T:
         """POST to a voter and return the decoded response. Raises ReplicaError, or Refused for a rejected heartbeat."""
-        headers = {"content-type": media_type, "accept-encoding": "identity"}
+        headers = {"content-type": media_type, "accept-encoding": "identity", FORWARDED_HEADER: "1"}
         # Forward the token of the request being served, if any. Otherwise the node's own token is used.
         if caller_authorization := rp.caller_authorization.get():
             headers["authorization"] = caller_authorization

@@ -56,11 +56,3 @@ def _describe_shortage(nodes: Sequence[Peer], stage: str, needs: Needs) -> str:
     if needs.nodes > max(largest_size, 1):
         return f"a gang needs {needs.nodes} suitable nodes on one gang network, but the largest has {largest_size}"
     return ""
-
-
-def describe_unused_gpu_memory(needs_by_stage: Iterable[tuple[str, Needs]]) -> list[str]:
-    """Return a warning if stages ask for GPU memory, but for no GPU."""
-    stages = [stage for stage, needs in needs_by_stage if needs.vram_bytes and not needs.gpus]
-    if not stages:
-        return []
-    return [f"`vram_bytes` has no effect without `gpus` in the `needs` of {list_stage_names(stages)}; add `gpus = 1`"]

@@ -15,10 +15,12 @@ from typing import Any
 import yaml
 
 from executors.text import files as text_files
+from executors.text import units
 from ringrift_cluster.config import prices
 from ringrift_cluster.config.members import NODE_ID
 from ringrift_cluster.config.ssh_addresses import PORT, parse_login, split_address
 from ringrift_cluster.fleet import inventory
+from statemachine.quantities import SIZE_IN_GB
 from statemachine.settings import Machine
 
 #: Maps each text field of the hosts file to the corresponding `Machine` field.
@@ -417,6 +419,8 @@ def _parse_integer(name: str, text: str) -> int:
     match = re.fullmatch(rf"(\d+)(?:\.{fraction})?\s*(?:gi?b)?", text, re.IGNORECASE)
     if match is None:
         raise ValueError(f"invalid {name} {text!r}; expected a whole number")
+    if name.endswith("_gb") and not units.is_usual_number(int(match[1]), SIZE_IN_GB):
+        raise ValueError(f"invalid {name} {text!r}; expected a number of gigabytes, such as 64")
     return int(match[1])
 
 

@@ -32,9 +32,9 @@ from ringrift_cluster.projects.manifest_tables import (
     convert_toml_table_to_struct,
     stringify_values,
 )
-from ringrift_cluster.protocol.decoding import decode_setting
-from ringrift_cluster.protocol.unit_values import list_unit_values
-from ringrift_cluster.protocol.unit_warnings import UnitValue
+from ringrift_cluster.protocol.decoding import decode_written_setting
+from ringrift_cluster.protocol.unit_fields import UnitField, add_units_to_unusual_numbers, list_unit_fields, parse_units
+from ringrift_cluster.protocol.work import explain_unused_gpu_memory
 from statemachine.settings.codec import MAX_KEY, describe_field_conflict
 from statemachine.settings.game_configs import GameConfig
 from statemachine.settings.templates import Template
@@ -265,15 +265,18 @@ def read_build_commands(checkout: Path) -> BuildCommands:
     return build
 
 
-def read_unit_values(checkout: Path) -> list[UnitValue]:
-    """Return the durations and sizes that a project's own `ringrift.toml` sets. Raises BadProject."""
+def read_durations(checkout: Path) -> list[UnitField]:
+    """Return the durations that a project's own `ringrift.toml` sets. Raises BadProject."""
     if not (checkout / FILE).is_file():
         return []
-    values = []
+    unit_fields = []
     for name, table in _read_toml(checkout / FILE).items():
         kind = GameConfig if name in ("loop", "loop_on_cpu") else Template
-        values += list_unit_values(table, kind, name)
-    return values
+        try:
+            unit_fields += list_unit_fields(parse_units(table, kind, name), kind, name)
+        except ValueError as error:
+            raise BadProject(f"{FILE}: {error}") from error
+    return [entry for entry in unit_fields if entry.value and entry.quantity.dimension == "duration"]
 
 
 def _activate_python_environment(stage: ProjectStage) -> ProjectStage:
@@ -326,7 +329,7 @@ def build_game_config(project: Project, key: str) -> GameConfig:
         # A bundled stage passes its `needs` to items that select another bundled template, which may request GPUs.
         needs = project.get_stage_needs(stage)
         if not project.gpus and (stage.builtin_template or needs != (stage.program.needs or Needs())):
-            stages[stage.name]["needs"] = needs
+            stages[stage.name]["needs"] = add_units_to_unusual_numbers(needs, Needs)
     if project.evaluation_only:
         # The setting requires the other stages, but never runs them.
         stages = dict.fromkeys(STAGES, stages["evaluation"]) | stages
@@ -349,7 +352,7 @@ def build_game_config(project: Project, key: str) -> GameConfig:
     value |= {name: {**value.get(name, {}), **fields} for name, fields in project.loop.items()}
     try:
         config = convert_toml_table_to_struct(msgspec.to_builtins(value), GameConfig, "loop")
-        decode_setting(f"config/{key}", msgspec.json.encode(value).decode())
+        decode_written_setting(f"config/{key}", msgspec.json.encode(value).decode())
     except ValueError as error:
         raise BadProject(f"invalid [loop] in {project.checkout / FILE}: {error}") from error
     return config
@@ -419,7 +422,7 @@ def _build_stage_job_template(name: str, table: Mapping[str, Any], fields: Stage
     template = convert_toml_table_to_struct(
         base | {key: table[key] for key in TEMPLATE_KEYS if key in table} | merged, Template, name
     )
-    if conflict := describe_field_conflict(template):
+    if conflict := describe_field_conflict(template) or explain_unused_gpu_memory(template.needs):
         raise ValueError(f"[{name}]: {conflict}")
     for rule in template.outputs:
         if placeholder := re.search(r"\{\w+\}", rule.glob):

@@ -18,7 +18,8 @@ from ringrift_cluster.projects.manifest_tables import (
     ProjectFile,
     StageTomlOptions,
 )
-from ringrift_cluster.protocol.setting_units import is_duration_field, is_size_field
+from ringrift_cluster.protocol.unit_fields import find_quantity
+from statemachine.quantities import Quantity
 from statemachine.settings.game_configs import GameConfig
 from statemachine.settings.templates import Template
 
@@ -28,9 +29,14 @@ _DESCRIBED_FIELD = re.compile(r"((?:^ +#: .*\n)+) +(\w+):", re.MULTILINE)
 _DURATION: Schema = {
     "type": "string",
     "pattern": r"^ *([0-9]+(\.[0-9]+)? *[dhmsDHMS][A-Za-z]* *)+$",
+    "not": {"pattern": r"^ *[0-9.]+ *M *$"},
     "examples": ["8h"],
 }
-_SIZE: Schema = {"type": "string", "pattern": r"^ *[0-9][0-9.,_ ]*([kmgtpeKMGTPE][iI]?)?[bB]? *$", "examples": ["8GiB"]}
+_SIZE: Schema = {
+    "type": "string",
+    "pattern": r"^ *[0-9][0-9.,_ ]*([kmgtpeKMGTPE]([iI][bB]?|[bB])|[bB])? *$",
+    "examples": ["8GiB"],
+}
 #: The keys of [loop] that `ringrift.toml` is meant to set. The other fields of a config come from the stages.
 _LOOP_TABLES = ("selfplay", "training", "gate")
 
@@ -106,8 +112,8 @@ def _build_struct_schema(kind: type[Struct]) -> Schema:
         for comment, field in _DESCRIBED_FIELD.findall(inspect.getsource(struct)):
             properties[field]["description"] = " ".join(line.strip()[3:] for line in comment.splitlines())
         for field, schema in properties.items():
-            if is_duration_field(field) or is_size_field(field):
-                properties[field] = _allow_units(schema, _DURATION if is_duration_field(field) else _SIZE)
+            if quantity := find_quantity(struct, field):
+                properties[field] = _allow_units(schema, quantity)
 
     def inline_references(node: Any) -> Any:
         if isinstance(node, list):
@@ -133,10 +139,13 @@ def _build_struct_schema(kind: type[Struct]) -> Schema:
     return msgspec.json.decode(msgspec.json.encode(inline_references(root)), type=Schema)
 
 
-def _allow_units(schema: Schema, text_form: Schema) -> Schema:
-    """Return the schema of an integer field, extended with its form as text with a unit."""
+def _allow_units(schema: Schema, quantity: Quantity) -> Schema:
+    """Return the schema of a field in milliseconds or bytes: a number in its range, or text with a unit."""
     annotations = {key: value for key, value in schema.items() if key in ("description", "default")}
     number_form = {key: value for key, value in schema.items() if key not in annotations}
+    if quantity.minimum:
+        number_form["not"] = {"exclusiveMinimum": 0, "exclusiveMaximum": quantity.minimum}
+    text_form = _DURATION if quantity.dimension == "duration" else _SIZE
     return annotations | {"anyOf": [number_form, text_form]}
 
 

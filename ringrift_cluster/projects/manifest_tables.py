@@ -19,7 +19,7 @@ from msgspec import Meta, Struct
 
 from executors.text.decoder_errors import add_map_key_to_error
 from ringrift_cluster.protocol.decoding import describe_error
-from ringrift_cluster.protocol.setting_units import parse_units
+from ringrift_cluster.protocol.unit_fields import parse_units
 from statemachine.settings.templates import Template
 from statemachine.types import NAME
 

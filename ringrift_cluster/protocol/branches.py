@@ -7,6 +7,7 @@ from typing import Annotated, Any, Literal
 from msgspec import Meta, Struct
 
 from ringrift_cluster.protocol.base import Cursor
+from statemachine.quantities import HOURS
 from statemachine.types import NamePart, Short
 
 #: Maximum number of runs per experiment. One command starts them together with an equal number of control runs.
@@ -31,7 +32,7 @@ class BranchStart(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True)
     #: The code version to use, as a prefix of its commit or digest.
     version: Short = ""
     #: Budget per run, in hours on the fastest machine that plays the game. 0 means no limit.
-    gpu_hours: Annotated[float, Meta(ge=0, le=10**6)] = 0
+    gpu_hours: Annotated[float, Meta(ge=0, le=10**6), HOURS] = 0
     #: Number of independent runs. Several runs show whether the settings are better, rather than one champion being
     #: stronger by chance.
     runs: Annotated[int, Meta(ge=1, le=MAX_RUNS)] = 1
@@ -52,7 +53,7 @@ class PopulationStart(Struct, frozen=True, forbid_unknown_fields=True, kw_only=T
     size: Annotated[int, Meta(ge=2, le=MAX_MEMBERS)] = 4
     vary: Annotated[dict[Short, Short], Meta(min_length=1, max_length=16)]
     #: Total budget of all members, in hours on the fastest machine that plays the game.
-    gpu_hours: Annotated[float, Meta(ge=MIN_GPU_HOURS, le=10**6)]
+    gpu_hours: Annotated[float, Meta(ge=MIN_GPU_HOURS, le=10**6), HOURS]
 
 
 class PopulationStarted(Struct, frozen=True):

@@ -7,6 +7,7 @@ from typing import Annotated
 from msgspec import Meta, Struct
 
 from statemachine.commands.work import Argv, CommandId
+from statemachine.quantities import TIME_LIMIT_IN_SECONDS
 from statemachine.query_results import Why
 from statemachine.schema.work import WorkStatus
 from statemachine.types import Needs, Params, Priority, Short
@@ -28,7 +29,7 @@ class NewCommand(Struct, frozen=True, forbid_unknown_fields=True):
     #: Resource requirements. `peers` selects the node. Default: one CPU slot on any node.
     needs: Needs = Needs()
     #: Maximum run time, not counting the time in the queue. Default: 7 days.
-    timeout_seconds: Annotated[float, Meta(ge=0.001, le=10**9)] = DEFAULT_TIMEOUT_S
+    timeout_seconds: Annotated[float, Meta(ge=0.001, le=10**9), TIME_LIMIT_IN_SECONDS] = DEFAULT_TIMEOUT_S
     #: 1000 asks for the next free slot, and becomes 50 for the later commands of a batch. Other values are kept.
     priority: Priority = 50
 

@@ -14,7 +14,7 @@ from executors.text import decoder_errors
 from executors.text import files as text_files
 from executors.text.suggestions import known_names_hint
 from ringrift_cluster.compat.names import FIELDS
-from ringrift_cluster.protocol.setting_units import parse_setting_units
+from ringrift_cluster.protocol.unit_fields import get_setting_type, has_unit_fields, parse_units
 from statemachine.errors import UNDECODABLE
 from statemachine.settings import codec as settings_codec
 
@@ -57,6 +57,36 @@ def decode_msgpack(decode: Callable[[bytes], T], raw: bytes, kind: Any) -> T:
     return _decode_with_aliases(decode, raw, kind, msgspec.msgpack.decode, msgspec.msgpack.encode)
 
 
+def wrap_decoder_with_units(decode: Callable[[bytes], T], kind: Any, codec: Any) -> Callable[[bytes], T]:
+    """Return a decoder that accepts units in durations and sizes, and checks the range of numbers without a unit.
+
+    `codec` is the module of msgspec for the format. The decoder raises the errors of msgspec.
+    """
+
+    def parse_or_refuse(value: Any) -> Any:
+        try:
+            return parse_units(value, kind)
+        except ValueError as error:
+            raise msgspec.ValidationError(str(error)) from None
+
+    def decode_with_units(raw: bytes) -> T:
+        if not has_unit_fields(kind):
+            return decode(raw)
+        try:
+            value = decode(raw)
+        except msgspec.ValidationError:
+            # Most requests have no units, so only a refused request takes the slower path.
+            document = codec.decode(raw)
+            converted = parse_or_refuse(document)
+            if converted == document:
+                raise
+            return decode(codec.encode(converted))
+        parse_or_refuse(value)
+        return value
+
+    return decode_with_units
+
+
 def decode_untyped_json(raw: bytes) -> Any:
     """Decode JSON as plain data, or return None if it is malformed."""
     try:
@@ -82,11 +112,7 @@ def drop_nulls_and_convert_whole_floats(value: Any) -> Any:
 
 
 def decode_setting(name: str, value: str) -> Struct:
-    """Decode a setting's JSON text, in which durations and sizes may have units.
-
-    Raises ValueError, listing the valid fields if one is unknown.
-    """
-    value = replace_units_in_setting_json(name, value)
+    """Decode a setting's JSON text in its stored form. Raises ValueError, which lists the valid fields."""
     try:
         return settings_codec.decode_setting_json(name, value)
     except ValueError as error:
@@ -96,16 +122,19 @@ def decode_setting(name: str, value: str) -> Struct:
         raise ValueError(f"setting {name}: {describe_error(error.__cause__, kind)}") from error.__cause__
 
 
-def replace_units_in_setting_json(name: str, text: str) -> str:
-    """Return a setting's JSON text with its durations and sizes as numbers. Raises ValueError for an invalid one."""
-    if settings_codec.nesting_depth(text) > settings_codec.MAX_DEPTH:
-        return text
-    value = decode_untyped_json(text.encode())
+def decode_written_setting(name: str, text: str, stored: Struct | None = None) -> Struct:
+    """Decode the JSON text that a user has written to replace the setting `stored`. Raises ValueError.
+
+    Durations and sizes may have units. A number without a unit must be in its range, or be the stored number.
+    """
+    value = (
+        decode_untyped_json(text.encode()) if settings_codec.nesting_depth(text) <= settings_codec.MAX_DEPTH else None
+    )
     try:
-        converted = parse_setting_units(name, value)
+        converted = parse_units(value, get_setting_type(name), stored=stored)
     except ValueError as error:
         raise ValueError(f"setting {name}: {error}") from None
-    return text if converted == value else msgspec.json.encode(converted).decode()
+    return decode_setting(name, text if converted == value else msgspec.json.encode(converted).decode())
 
 
 def describe_error(error: Exception, kind: Any = None, root: str = "$") -> str:

@@ -9,6 +9,7 @@ from msgspec import Meta, Struct
 from ringrift_cluster.protocol.base import Cursor, DeduplicatedRequest, View
 from ringrift_cluster.protocol.machine_time import MachineTimeAccounts
 from statemachine.artifacts.last_copies import LastCopySummary
+from statemachine.quantities import SECONDS
 from statemachine.query_results import Why
 from statemachine.schema.jobs import Job
 from statemachine.schema.peers import Peer
@@ -102,7 +103,7 @@ class DrainedGpu(DeduplicatedRequest, frozen=True, kw_only=True):
     gpu: Id
     reason: Short = ""
     #: The GPU is undrained automatically after this time. 0 keeps it drained until it is undrained manually.
-    for_seconds: Annotated[float, Meta(ge=0, le=10**9)] = 0
+    for_seconds: Annotated[float, Meta(ge=0, le=10**9), SECONDS] = 0
 
 
 class UndrainedGpu(DeduplicatedRequest, frozen=True, kw_only=True):
@@ -120,7 +121,7 @@ class Drain(DeduplicatedRequest, frozen=True, kw_only=True):
     node_id: Id | None = None
     reason: Short = ""
     #: Jobs that are still running at the deadline are stopped. 0 lets them finish.
-    deadline_seconds: Annotated[float, Meta(ge=0, le=10**7)] = 0
+    deadline_seconds: Annotated[float, Meta(ge=0, le=10**7), SECONDS] = 0
 
 
 class Undrain(DeduplicatedRequest, frozen=True, kw_only=True):

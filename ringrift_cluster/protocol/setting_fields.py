@@ -8,6 +8,7 @@ selects an element by its name.
 from __future__ import annotations
 
 from collections.abc import Callable
+from copy import deepcopy
 from typing import Any
 
 import msgspec
@@ -18,7 +19,7 @@ from executors.jobs import templates
 from executors.text import numbers
 from executors.text.suggestions import known_names_hint
 from ringrift_cluster.protocol.base import param_to_string
-from ringrift_cluster.protocol.setting_units import is_duration_field, is_size_field, parse_setting_units
+from ringrift_cluster.protocol.unit_fields import find_quantity, get_setting_type, parse_units
 from statemachine.errors import UNDECODABLE
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.game_configs import GameConfig
@@ -51,7 +52,7 @@ def change_field(name: str, value: dict[str, Any], path: str, given: Any) -> Any
     *parents, field = path.split(".")
     if container is None:
         raise ValueError(f"setting {name} has no object at {'.'.join(parents)}")
-    old_value = container.get(field)
+    old_setting, old_value = deepcopy(value), container.get(field)
     is_parameter = parents[-1:] == [PARAMS]
     if not isinstance(given, str):
         is_scalar = isinstance(given, bool | int | float)
@@ -60,13 +61,16 @@ def change_field(name: str, value: dict[str, Any], path: str, given: Any) -> Any
         container[field] = (
             param_to_string(given) if is_parameter or (isinstance(old_value, str) and is_scalar) else given
         )
-        return _replace_units_in_field(name, value, path)
+        return _replace_units_in_field(name, value, path, old_setting)
     # A string field stays a string, even if the new value looks like a number.
-    parsed = given if is_parameter or isinstance(old_value, str) else _parse_setting_field_value(path, given, old_value)
+    is_text = is_parameter or isinstance(old_value, str)
+    # Text that is not JSON is left to the parser of durations and sizes, for which `5M` is not simply a number.
+    has_unit = find_quantity(get_setting_type(name), path) is not None
+    parsed = given if is_text else _parse_setting_field_value(path, given, None if has_unit else old_value)
     container[field] = given
     if isinstance(parsed, str) or not _is_valid_setting(name, value):
         container[field] = parsed
-    return _replace_units_in_field(name, value, path)
+    return _replace_units_in_field(name, value, path, old_setting)
 
 
 def reject_default_for_number(
@@ -121,11 +125,11 @@ def is_number(text: str) -> bool:
     return True
 
 
-def _replace_units_in_field(name: str, value: dict[str, Any], path: str) -> Any:
+def _replace_units_in_field(name: str, value: dict[str, Any], path: str, old_setting: dict[str, Any]) -> Any:
     """Convert the durations and sizes in a field to numbers, in place, and return the field's value."""
     field = path.rpartition(".")[2]
     container = find_parent_object(value, path)
-    converted_container = find_parent_object(parse_setting_units(name, value), path)
+    converted_container = find_parent_object(parse_units(value, get_setting_type(name), stored=old_setting), path)
     assert container is not None  # The caller has just set the field.
     assert converted_container is not None
     container[field] = converted_container[field]
@@ -197,20 +201,8 @@ def _is_valid_setting(name: str, value: object) -> bool:
     return True
 
 
-def _parse_number_with_multiplier(text: str) -> int | str:
-    """Parse `5k` or `8G` as a plain number. Return text with a unit, such as `5m`, unchanged."""
-    if text.lower().endswith("b"):
-        return text
-    try:
-        return round(numbers.parse_finite_number(text))
-    except ValueError:
-        return text
-
-
 def _parse_setting_field_value(path: str, text: str, old: object) -> Any:
     """Parse `text` as JSON, or as a loosely written number or boolean if `old` is one. Return other text unchanged."""
-    if text[-1:].isalpha() and any(is_duration_field(step) or is_size_field(step) for step in path.split(".")):
-        return None if text == "null" else _parse_number_with_multiplier(text)
     try:
         parsed = msgspec.json.decode(text.lower() if isinstance(old, bool) else text)
     except UNDECODABLE:

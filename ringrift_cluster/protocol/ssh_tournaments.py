@@ -7,6 +7,7 @@ from typing import Annotated
 from msgspec import Meta, Struct
 
 from ringrift_cluster.protocol.base import Cursor, Scalar
+from statemachine.quantities import TIME_LIMIT_IN_SECONDS
 from statemachine.types import Id, NamePart, Needs, PlayerCount, Priority, Short
 
 
@@ -103,7 +104,7 @@ class SshTournamentRun(Struct, frozen=True, forbid_unknown_fields=True, kw_only=
     #: Passed to the job template as a parameter of the same name.
     nn_model_id: Short = ""
     #: Maximum run time of one job, in seconds.
-    job_timeout_sec: Annotated[float, Meta(gt=0, le=10**6)] = 21_600.0
+    job_timeout_sec: Annotated[float, Meta(gt=0, le=10**6), TIME_LIMIT_IN_SECONDS] = 21_600.0
     #: Number of retries after the first attempt.
     retries: Annotated[int, Meta(ge=0, le=99)] = 3
     #: The job template that plays a pair's games on a host.

@@ -6,6 +6,7 @@ from typing import Annotated
 
 from msgspec import UNSET, Meta, Struct, UnsetType
 
+from statemachine.quantities import TOKEN_LIFETIME_IN_SECONDS
 from statemachine.types import Count, Digest, Id, Scope, Short, TokenName
 
 
@@ -54,7 +55,7 @@ class NewToken(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     #: For a token with the node scope, the node that it may act for.
     node_id: Annotated[str, Meta(max_length=128)] = ""
     #: 0 means that the token never expires.
-    expires_seconds: Annotated[float, Meta(ge=0, le=10**9)] = 0.0
+    expires_seconds: Annotated[float, Meta(ge=0, le=10**9), TOKEN_LIFETIME_IN_SECONDS] = 0.0
     #: Number of nodes that may join with a join token. 0 means no limit.
     uses: Count = 0
     #: The hash of a client-generated secret with at least 256 random bits. If omitted, the node generates the secret.

@@ -7,6 +7,7 @@ from typing import Annotated
 from msgspec import Meta, Raw, Struct
 
 from executors.types import Progress, Report
+from statemachine.quantities import SECONDS
 from statemachine.types import Id
 
 
@@ -23,9 +24,9 @@ class Try(Struct, frozen=True, forbid_unknown_fields=True):
     inputs: dict[str, str] = {}
     config: Annotated[str, Meta(max_length=64)] = ""
     #: Stop the process after this time, as the cluster stops a job. 0 lets it run to completion.
-    stop_after_seconds: Annotated[float, Meta(ge=0, le=86_400)] = 0.0
+    stop_after_seconds: Annotated[float, Meta(ge=0, le=86_400), SECONDS] = 0.0
     #: Time between SIGTERM and SIGKILL, unless the template specifies it.
-    grace_seconds: Annotated[float, Meta(ge=0, le=3_600)] = 60.0
+    grace_seconds: Annotated[float, Meta(ge=0, le=3_600), SECONDS] = 60.0
 
 
 class Started(Struct, frozen=True, tag="started"):

@@ -7,7 +7,7 @@ from typing import Annotated, Any
 from msgspec import Meta, Struct, structs
 
 from ringrift_cluster.protocol.base import Config, Cursor, DeduplicatedRequest, Page, Scalar, Seconds, View
-from ringrift_cluster.protocol.setting_units import parse_units
+from statemachine.quantities import TIME_LIMIT_IN_SECONDS
 from statemachine.query_results import Why
 from statemachine.schema.jobs import Job
 from statemachine.schema.models import Derivation
@@ -19,6 +19,13 @@ def fill_in_spec_defaults(item: Work) -> Work:
     """Return a work item, for encoding only, whose `spec` includes the fields that have their default values."""
     spec: Any = {"kind": item.spec.__struct_config__.tag, **structs.asdict(item.spec)}
     return structs.replace(item, spec=spec)
+
+
+def explain_unused_gpu_memory(needs: Needs | None) -> str:
+    """Return an error if requirements reserve GPU memory without a GPU, or an empty string."""
+    if needs is None or needs.gpus or not needs.vram_bytes:
+        return ""
+    return "`needs` has `vram_bytes` but no `gpus`, so the job would get no GPU; set `gpus` to 1, or omit `vram_bytes`"
 
 
 class NewInput(Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
@@ -55,9 +62,9 @@ class NewWork(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     #: Number of failed attempts after which the item fails permanently.
     max_attempts: Annotated[int, Meta(ge=1, le=100)] = 3
     #: Maximum run time of one attempt. 0 uses the setting for the work type.
-    timeout_seconds: Seconds = 0
+    timeout_seconds: Annotated[Seconds, TIME_LIMIT_IN_SECONDS] = 0
     #: Maximum time in the queue before the item expires. 0 means no limit.
-    ttl_seconds: Seconds = 0
+    ttl_seconds: Annotated[Seconds, TIME_LIMIT_IN_SECONDS] = 0
     #: A uniqueness key. At most one unfinished item can have the same key.
     unique: Short = ""
 
@@ -66,18 +73,6 @@ class NewItems(Struct, frozen=True, forbid_unknown_fields=True):
     """A request to queue several work items."""
 
     items: list[NewWork]
-
-
-def choose_work_document_type(document: object) -> object:
-    """Return the type of plain data that holds one work item, a list of items, or an object with an `items` list."""
-    if isinstance(document, list):
-        return list[NewWork]
-    return NewItems if isinstance(document, dict) and "items" in document else NewWork
-
-
-def parse_units_in_work_items(document: object) -> object:
-    """Return the plain data of work items with the sizes in their `needs` as numbers. Raises ValueError."""
-    return parse_units(document, choose_work_document_type(document))
 
 
 class Added(Struct, frozen=True, omit_defaults=True):

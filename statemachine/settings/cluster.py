@@ -155,7 +155,7 @@ class Artifacts(Struct, frozen=True, forbid_unknown_fields=True):
     #: If a target has not fetched a file within this time, a holder pushes the file to it, unless the target is about
     #: to fetch it.
     push_after_ms: Annotated[Natural, ANY_DURATION] = 30_000
-    #: Has no effect. Accepted for compatibility with stored settings and scripts.
+    #: Has no effect, and cannot be changed. It remains so that stored settings load.
     copies_per_holder: Annotated[int, Meta(ge=1, le=10_000)] = 3
     #: Maximum number of batches of small files that a holder sends concurrently, each of which takes up to 2 MiB of
     #: memory. Single files have no such limit; to limit the rate, set the node's `transfer_bytes_per_s`.

@@ -18,6 +18,7 @@ from typing import Any
 import httpx
 import msgspec
 
+from ringrift_cluster.connections.voters import FORWARDED_HEADER
 from statemachine import settings as st
 from statemachine.commands import Command, encode_command
 from statemachine.commands.cluster import ChangeSetting
@@ -162,7 +163,8 @@ class NodeProcess:
 
     def propose(self, *commands: Command) -> None:
         body = msgspec.msgpack.encode([encode_command(c) for c in commands])
-        headers = {"content-type": "application/msgpack", **self.headers}
+        # As a follower's commands, these may have durations that are too short for a number without a unit.
+        headers = {"content-type": "application/msgpack", FORWARDED_HEADER: "1", **self.headers}
         answer = httpx.post(f"{self.url}/propose", content=body, headers=headers, timeout=15.0, verify=self._verify)
         answer.raise_for_status()
         refused = [

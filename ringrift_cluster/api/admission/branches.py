@@ -14,6 +14,7 @@ from executors.text.suggestions import known_names_hint
 from ringrift_cluster.api.admission import learner_values, trainer_resources, versions
 from ringrift_cluster.api.admission.config_parameters import ConfigParameters
 from ringrift_cluster.api.admission.config_warnings import list_requirement_warnings
+from ringrift_cluster.api.admission.ineffective_values import refuse_ineffective_values
 from ringrift_cluster.api.reads import build_unknown_config_error
 from ringrift_cluster.controllers import work_defaults
 from ringrift_cluster.controllers.experiments.branch_results import HOUR_MS
@@ -87,13 +88,10 @@ def build_branch_specs(state: State, body: BranchStart) -> tuple[BranchSpec, ...
     )
 
 
-def list_branch_warnings(state: State, spec: BranchSpec, changes: Mapping[str, Any]) -> list[str]:
-    """Return a warning for each requested change that has no effect in a branch, or that hinders its jobs."""
-    parent_config = _require_parent_config(state, spec.parent)
-    paths_by_name = _find_paths_of_names(state, parent_config, changes)
+def list_branch_warnings(state: State, spec: BranchSpec) -> list[str]:
+    """Return a warning for each change that hinders the jobs of a branch."""
     config = build_branch_config(spec.parent, state.settings[f"config/{spec.parent}"].value, spec.changes)
-    warnings = learner_values.check_values_take_effect(ConfigParameters(state, config), paths_by_name)
-    warnings += list_requirement_warnings(state, config, spec.changes)
+    warnings = list_requirement_warnings(state, config, spec.changes)
     return warnings + trainer_resources.list_trainer_warnings(state, spec.parent, config)
 
 
@@ -229,6 +227,7 @@ def _validate_and_encode_setting_changes(state: State, config: GameConfig, body:
         raise Problem(Code.NOT_FOUND, text)
     if error_message := work_defaults.describe_invalid_stage_params(state, changed, config):
         raise Problem(Code.INVALID, error_message)
+    refuse_ineffective_values(state, changed, body.changes)
     return changes
 
 

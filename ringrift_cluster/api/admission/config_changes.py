@@ -18,6 +18,7 @@ from ringrift_cluster.api.admission.config_warnings import (
     list_config_warnings,
     list_pacing_warnings,
 )
+from ringrift_cluster.api.admission.ineffective_values import refuse_ineffective_values
 from ringrift_cluster.api.reads import build_unknown_config_error
 from ringrift_cluster.controllers import work_defaults
 from ringrift_cluster.projects.setting_changes import AUTOMATIC_AUTHORS
@@ -25,6 +26,7 @@ from ringrift_cluster.protocol import setting_fields
 from ringrift_cluster.protocol.configs import ChangedValue, ConfigChange, NewConfig
 from ringrift_cluster.protocol.decoding import decode_setting
 from ringrift_cluster.protocol.problems import Problem
+from ringrift_cluster.protocol.unit_fields import parse_units
 from statemachine.commands.configs import ChangeConfig, NewLimit
 from statemachine.errors import Code
 from statemachine.schema.cluster import Setting
@@ -130,7 +132,11 @@ def prepare_creation(state: State, body: NewConfig) -> PreparedChange:
         # Like a branch, the copy tells its programs to play the original's game.
         config = build_branch_config(body.copy_of, require_config_setting(state, body.copy_of).value, {})
     else:
-        config = decode_config(key, msgspec.json.encode(body.setting).decode())
+        try:
+            setting = parse_units(body.setting, GameConfig)
+        except ValueError as error:
+            raise Problem(Code.INVALID, f"setting config/{key}: {error}") from None
+        config = decode_config(key, msgspec.json.encode(setting).decode())
     _require_templates(state, {stage.template for stage in config.stages.values()})
     limits, values = config_limits.split_limits_from_values(body.values)
     return _build_command(state, key, _edit_config(state, key, config, values), limits, 0, None, body.by)
@@ -193,8 +199,10 @@ def _edit_config(state: State, key: str, config: GameConfig, values: Mapping[str
     _require_templates(state, new_templates - old_templates)
     if reason := work_defaults.describe_invalid_stage_params(state, new_config, state.stored_configs.get(key)):
         raise Problem(Code.INVALID, reason)
-    new_parameters = ConfigParameters(state, new_config)
-    old_texts, new_texts = parameters.texts, new_parameters.texts
+    old_texts, new_texts = parameters.texts, ConfigParameters(state, new_config).texts
+    refuse_ineffective_values(
+        state, new_config, [path for path in requested_paths if old_texts.get(path) != new_texts.get(path)]
+    )
     changed_paths = [path for path, text in old_texts.items() if new_texts.get(path) != text]
     changes = [
         ChangedValue(path, old_texts.get(path), new_texts.get(path))
@@ -202,8 +210,7 @@ def _edit_config(state: State, key: str, config: GameConfig, values: Mapping[str
     ]
     warnings = list_changed_value_warnings(state, new_config, changes)
     changes = config_sizes.describe_size_changes(config, new_config, changes, old_texts)
-    warnings += learner_values.check_values_take_effect(new_parameters, paths_by_name)
-    warnings += list_pacing_warnings(state, key, config, new_config)
+    warnings += list_pacing_warnings(state, config, new_config)
     warnings += config_depth.list_depth_warnings(new_config, requested_paths)
     return _Edit(new_config, overrides, changes, [*warnings, *list_config_warnings(state, key, new_config)])
 

@@ -56,12 +56,18 @@ def fix_changed_depth(old: GameConfig, new: GameConfig) -> GameConfig:
     return replace(new, selfplay=replace(new.selfplay, max_simulations=0))
 
 
-def list_depth_warnings(config: GameConfig, paths: Collection[str]) -> list[str]:
-    """Return a warning for each of the set fields that may not have the expected effect in the changed config."""
+def explain_unused_max_depth(config: GameConfig, paths: Collection[str]) -> str:
+    """Return an error if `max_simulations` is among the changed fields but has no effect, or an empty string."""
     max_depth = config.selfplay.max_simulations
-    if MAX_DEPTH_PATH in paths and max_depth and not is_depth_automatic(config):
-        lowest_depth = f"selfplay.simulations of at most {max_depth} without a schedule"
-        return [f"max_simulations has no effect; it requires {_REQUIREMENTS}, and {lowest_depth}"]
+    if MAX_DEPTH_PATH not in paths or not max_depth or is_depth_automatic(config):
+        return ""
+    lowest_depth = f"selfplay.simulations of at most {max_depth} without a schedule"
+    return f"max_simulations has no effect; it requires {_REQUIREMENTS}, and {lowest_depth}"
+
+
+def list_depth_warnings(config: GameConfig, paths: Collection[str]) -> list[str]:
+    """Return a warning for each of the set parameters that follows the automatic depth in the changed config."""
+    max_depth = config.selfplay.max_simulations
     params, deepest_params = (entry.selfplay.stage.params for entry in (config, apply_depth(config, max_depth)))
     return [
         f"selfplay.{name}={params[name]} applies at {read_config_depth(config)} simulations, and follows the "

@@ -38,8 +38,9 @@ def split_limits_from_values(values: Mapping[str, Any]) -> tuple[tuple[NewLimit,
             raise Problem(Code.INVALID, f"{LIMIT_NAMES[kind]} is given twice; specify it once")
         try:
             limits[kind] = NewLimit(kind, _parse_amount(kind, str(value).strip()))
-        except ValueError:
-            text = f"{name} cannot be {value!r}; expected {_EXPECTED_VALUES[kind]}, or `none` to remove the limit"
+        except ValueError as error:
+            expected = f"expected {_EXPECTED_VALUES[kind]}, or `none` to remove the limit"
+            text = f"{name} cannot be {value!r}; {error if isinstance(error, units.AmbiguousUnitError) else expected}"
             raise Problem(Code.INVALID, text) from None
     return tuple(limits.values()), other_values
 

@@ -20,7 +20,7 @@ from ringrift_cluster.protocol.configs import (
 )
 from ringrift_cluster.protocol.problems import Problem
 from ringrift_cluster.protocol.setting_fields import PARAMS, find_parent_object, list_stage_paths
-from ringrift_cluster.protocol.setting_units import format_setting_units
+from ringrift_cluster.protocol.unit_fields import format_setting_units
 from statemachine.errors import Code
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.branches import STEPS

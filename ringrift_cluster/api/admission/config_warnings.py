@@ -11,7 +11,7 @@ from ringrift_cluster.api.admission.config_parameters import is_job_parameter
 from ringrift_cluster.api.admission.trainer_resources import list_kept_memory_warnings, list_trainer_warnings
 from ringrift_cluster.controllers.training.first_model import read_configured_initial_params, read_first_model_params
 from ringrift_cluster.controllers.work_defaults import list_unused_names
-from ringrift_cluster.diagnostics.unmet_requirements import describe_unmet_requirements, describe_unused_gpu_memory
+from ringrift_cluster.diagnostics.unmet_requirements import describe_unmet_requirements
 from ringrift_cluster.projects.requirements import iter_config_stages
 from ringrift_cluster.protocol.configs import ChangedValue
 from ringrift_cluster.protocol.setting_fields import PARAMS, is_number, list_stage_paths
@@ -67,7 +67,6 @@ def list_requirement_warnings(state: State, config: GameConfig, changed_paths: C
         (name, state.resource_needs(stage)) for name, path, stage in iter_config_stages(config) if path in stage_paths
     ]
     if needs_by_stage:
-        warnings += describe_unused_gpu_memory(needs_by_stage)
         warnings += describe_unmet_requirements(needs_by_stage, list(state.peers.values()))
     return warnings
 
@@ -82,12 +81,10 @@ def _describe_doubtful_change(change: ChangedValue) -> str:
     return ""
 
 
-def list_pacing_warnings(state: State, key: str, old: GameConfig, new: GameConfig) -> list[str]:
+def list_pacing_warnings(state: State, old: GameConfig, new: GameConfig) -> list[str]:
     if not new.training.is_independent:
         return []
     warnings = []
-    if new.training.max_candidates != old.training.max_candidates:
-        warnings.append(f"max_candidates has no effect, because {key} never waits for the gate; see pacing=lockstep")
     if not new.training.is_automatic("window_games") and new.training.games_between > new.training.window_games:
         warnings.append("games_between exceeds the fixed window_games, so training may not read all games")
     template = state.template(new.selfplay.stage.template)

@@ -51,19 +51,21 @@ def _derive_considered_value(parameters: ConfigParameters, values: Mapping[str, 
     return {_CONSIDERED_PATH: new_value} if has_usual_value and new_value != old_value else {}
 
 
-def check_values_take_effect(changed: ConfigParameters, paths_by_name: Mapping[str, str]) -> list[str]:
-    """Return a warning for each value that the engine of its stage does not read. `changed` has the new values."""
-    warnings = []
-    for name, path in paths_by_name.items():
-        declaration = changed.find_declaration(path)
-        stage = path.partition(".")[0]
-        engine_text = str(changed.values.get(f"{stage}.stage.params.engine"))
-        engine = engine_text.partition(":")[0]
-        is_single_engine = engine in (*BASELINES, *ENGINES) and "," not in engine_text
-        if declaration is None or declaration.engine in ("", engine) or not is_single_engine:
-            continue
-        qualified_name = f"{stage}.{path.rpartition('.')[2]}"
-        problem = f"{qualified_name} applies only to the engine {declaration.engine}, but {stage}.engine is {engine}"
-        advice = ". To vary the games of self-play, raise selfplay.opening_plies" if name == TEMPERATURE.name else ""
-        warnings.append(problem + advice)
-    return warnings
+def explain_unread_parameter(changed: ConfigParameters, path: str) -> str:
+    """Return an error if no engine of its stage reads a parameter, or an empty string. `changed` has the new values."""
+    declaration = changed.find_declaration(path)
+    stage, name = path.partition(".")[0], path.rpartition(".")[2]
+    # A schedule can select further engines.
+    engine_texts = [
+        str(text)
+        for other, text in changed.values.items()
+        if other.startswith(f"{stage}.") and other.endswith(".engine")
+    ]
+    engines = {text.partition(":")[0] for text in engine_texts}
+    are_known = engines and engines <= {*BASELINES, *ENGINES} and not any("," in text for text in engine_texts)
+    if declaration is None or declaration.engine in ("", *engines) or not are_known:
+        return ""
+    problem = f"{stage}.{name} applies only to the engine {declaration.engine}, but {stage}.engine is {min(engines)}"
+    if name == TEMPERATURE.name:
+        return f"{problem}; to vary the games of self-play, raise selfplay.opening_plies"
+    return f"{problem}; change the engine too, or omit this value"

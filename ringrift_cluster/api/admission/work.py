@@ -19,7 +19,7 @@ from ringrift_cluster.controllers import work_defaults
 from ringrift_cluster.controllers.work_items import add_upstream_inputs
 from ringrift_cluster.protocol.base import View, param_to_string
 from ringrift_cluster.protocol.problems import Problem
-from ringrift_cluster.protocol.work import NewItems, NewWork, parse_units_in_work_items
+from ringrift_cluster.protocol.work import NewItems, NewWork, explain_unused_gpu_memory
 from statemachine.commands.work import AddWork
 from statemachine.errors import Code
 from statemachine.replica import Consistency
@@ -45,12 +45,9 @@ def decode_submitted_work_items(raw: bytes) -> NewWork | list[NewWork]:
     try:
         return _decode_work_items(raw)
     except msgspec.ValidationError:
-        # Most requests have no units or legacy fields, so only a refused request takes the slower path.
+        # Most requests have no legacy field, so only a refused request takes the slower path.
         document = msgspec.json.decode(raw)
-        try:
-            converted = parse_units_in_work_items(_drop_ignored_field(document))
-        except ValueError as error:
-            raise msgspec.ValidationError(str(error)) from None
+        converted = _drop_ignored_field(document)
         if converted == document:
             raise
     return _decode_work_items(msgspec.json.encode(converted))
@@ -97,6 +94,8 @@ def build_add_work_command(item: NewWork, work_id: str, at_ms: int) -> AddWork:
         if not players:
             raise Problem(Code.INVALID, f"board_type {board!r} requires num_players to identify a config")
         key = f"{board}_{players}p"
+    if reason := explain_unused_gpu_memory(item.needs):
+        raise Problem(Code.INVALID, reason)
     inputs, takes = [], []
     for item_input in item.inputs:
         if bool(item_input.digest) == bool(item_input.work):
@@ -237,9 +236,6 @@ class ItemWarningBuilder:
         notes = []
         if not command.template:
             notes.append(work_defaults.explain_wait_for_external_worker(state, command))
-        needs = state.resource_needs(command)
-        if needs.vram_bytes and not needs.gpus:
-            notes.append("the item gets no GPU, because its needs have `vram_bytes` but no `gpus`")
         template = state.template(command.template)
         if template is not None:
             names = templates.used_parameter_names(template)

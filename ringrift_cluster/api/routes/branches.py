@@ -177,7 +177,7 @@ async def start_branch(call: CurrentCall, body: Body[BranchStart]) -> BranchesSt
     settings is also started. Repeating the same request has no effect.
     """
     specs = await read_state(call, lambda state: build_branch_specs(state, body), LINEARIZABLE_VIEW)
-    warnings = await read_state(call, lambda state: list_branch_warnings(state, specs[0], body.changes))
+    warnings = await read_state(call, lambda state: list_branch_warnings(state, specs[0]))
     outcome = await commit_command(call, StartBranches(specs))
     running = await read_state(call, lambda state: _count_enabled_configs(state, body.parent))
     return BranchesStarted(
@@ -200,7 +200,7 @@ async def start_population(call: CurrentCall, body: Body[PopulationStart]) -> Po
     strongest, it continues from the strongest member's champion, with a perturbed copy of that member's settings.
     """
     command = await read_state(call, lambda state: build_population_command(state, body), LINEARIZABLE_VIEW)
-    warnings = await read_state(call, lambda state: list_branch_warnings(state, command.members[0], body.vary))
+    warnings = await read_state(call, lambda state: list_branch_warnings(state, command.members[0]))
     outcome = await commit_command(call, command)
     return PopulationStarted(
         population=command.population,

@@ -17,6 +17,7 @@ from ringrift_cluster.diagnostics.why import SchedulingExplainer
 from ringrift_cluster.protocol.base import View
 from ringrift_cluster.protocol.command_runs import CommandStatus, NewCommand, QueuedCommand
 from ringrift_cluster.protocol.problems import Problem
+from ringrift_cluster.protocol.work import explain_unused_gpu_memory
 from statemachine.commands.work import RunCommand
 from statemachine.errors import Code
 from statemachine.replica import Consistency
@@ -70,9 +71,7 @@ def _describe_invalid_command(command: NewCommand) -> str:
             return f"invalid environment variable name {name!r}; expected a name without `=`"
         if name.startswith("RINGRIFT_") or name == "CUDA_VISIBLE_DEVICES":
             return f"cannot set {name}, because the node sets RINGRIFT_* and CUDA_VISIBLE_DEVICES for each job; omit it"
-    if command.needs.vram_bytes and not command.needs.gpus:
-        return "the requirements have `vram_bytes` but no `gpus`; add the number of GPUs"
-    return ""
+    return explain_unused_gpu_memory(command.needs)
 
 
 async def _require_known_names(call: RequestContext, command: NewCommand) -> None:

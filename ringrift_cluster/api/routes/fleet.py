@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import threading
+from functools import partial
+from typing import Annotated
 
 from fastapi import APIRouter
 from starlette.responses import Response
@@ -11,7 +13,8 @@ from starlette.responses import Response
 from ringrift_cluster.api.dependencies import ADMIN, JOIN, READ, Body, CurrentCall, CurrentState, Query
 from ringrift_cluster.api.older_clients import restore_hidden_fields
 from ringrift_cluster.api.openapi import declare_response_media
-from ringrift_cluster.api.routing import ApiRoute
+from ringrift_cluster.api.reads import decode_stored_setting, read_state
+from ringrift_cluster.api.routing import ApiRoute, UnitsCheckedByRoute
 from ringrift_cluster.api.writes import commit_commands
 from ringrift_cluster.fleet import inventory
 from ringrift_cluster.fleet.join_line import build_installer
@@ -19,7 +22,10 @@ from ringrift_cluster.fleet.wheel import WheelUnavailable
 from ringrift_cluster.protocol.base import Outcomes, View
 from ringrift_cluster.protocol.fleet import Fleet, MachineChanges
 from ringrift_cluster.protocol.problems import Problem
+from ringrift_cluster.protocol.unit_fields import parse_units
 from statemachine.commands.cluster import ChangeSetting
+from statemachine.errors import Code
+from statemachine.settings import Machine
 from statemachine.settings import codec as settings_codec
 
 router = APIRouter(tags=["fleet"], route_class=ApiRoute)
@@ -55,7 +61,9 @@ async def download_installer(call: CurrentCall) -> Response:
 
 
 @router.post("/fleet/machines", dependencies=[ADMIN])
-async def change_machine_inventory(call: CurrentCall, body: Body[MachineChanges]) -> Outcomes:
+async def change_machine_inventory(
+    call: CurrentCall, body: Body[Annotated[MachineChanges, UnitsCheckedByRoute()]]
+) -> Outcomes:
     """Add, update or remove machines in the inventory.
 
     Each change has its own result. A change is rejected with `conflict` if another client modified that machine first.
@@ -65,6 +73,11 @@ async def change_machine_inventory(call: CurrentCall, body: Body[MachineChanges]
         name = f"{inventory.PREFIX}{change.name}"
         value = ""
         if change.machine is not None:
+            stored = await read_state(call, partial(decode_stored_setting, name=name))
+            try:
+                parse_units(change.machine, Machine, stored=stored)
+            except ValueError as error:
+                raise Problem(Code.INVALID, f"setting {name}: {error}") from None
             value = await restore_hidden_fields(call, name, settings_codec.encode(change.machine))
         commands.append(ChangeSetting(name, value, change.expected_version, body.by))
     return await commit_commands(call, commands)

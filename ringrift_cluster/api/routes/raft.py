@@ -11,10 +11,12 @@ from msgspec import Meta, Struct
 
 from executors.text import decoder_errors
 from ringrift_cluster.api.admission.encoded_commands import admit_encoded_command
+from ringrift_cluster.api.admission.proposed_values import refuse_unusual_numbers
 from ringrift_cluster.api.dependencies import ADMIN, NODE, READ, CurrentCall, Query
 from ringrift_cluster.api.leader_relay import stream_from_voter
 from ringrift_cluster.api.openapi import declare_binary_body, declare_response_media
 from ringrift_cluster.api.routing import ApiRoute
+from ringrift_cluster.connections.voters import FORWARDED_HEADER
 from ringrift_cluster.protocol.base import build_struct_from_attributes
 from ringrift_cluster.protocol.problems import Problem
 from ringrift_cluster.protocol.voters import Leader, RaftStatus
@@ -119,7 +121,8 @@ async def propose_encoded_commands(call: CurrentCall, query: Query[ProposeQueryP
     The body is a msgpack array of binary strings, each of which is one encoded command.
 
     Each command requires the same token scope as its dedicated route, and a `submit` token can send only what such a
-    route accepts. Errors are returned as JSON problem documents.
+    route accepts. A duration or size must be in the range for a number without a unit. Errors are returned as JSON
+    problem documents.
 
     Commands are idempotent by ID, so it is safe to resend them after an `outcome_unknown` error. An empty array acts as
     a barrier: the returned index follows all previously acknowledged writes.
@@ -140,6 +143,8 @@ async def propose_encoded_commands(call: CurrentCall, query: Query[ProposeQueryP
         except msgspec.MsgspecError as error:
             raise Problem(Code.INVALID, f"command {number}: {decoder_errors.explain(error)}") from None
         admitted_command = admit_encoded_command(authorizer, call.caller, state, checked.command)
+        if state is not None and not call.header(FORWARDED_HEADER.encode()):
+            refuse_unusual_numbers(state, checked.command)
         if admitted_command is not checked.command:
             commands[number] = encode_command(admitted_command)
     proposed: CommittedProposal = await call.services.replica.propose(commands, timeout_s=query.timeout)

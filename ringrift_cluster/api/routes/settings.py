@@ -18,7 +18,7 @@ from ringrift_cluster.api.admission.config_warnings import list_config_warnings
 from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.api.dependencies import ADMIN, READ, Body, CurrentCall, Query
 from ringrift_cluster.api.feature_levels import read_feature_level
-from ringrift_cluster.api.reads import read_state
+from ringrift_cluster.api.reads import decode_stored_setting, read_state
 from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.api.secret_references import refuse_references
 from ringrift_cluster.api.writes import commit_deduplicated
@@ -26,10 +26,11 @@ from ringrift_cluster.config.prices import normalize_machine_price
 from ringrift_cluster.config.ssh_addresses import parse_host_address
 from ringrift_cluster.controllers import work_defaults
 from ringrift_cluster.protocol.base import Outcome, Page, View
-from ringrift_cluster.protocol.decoding import decode_setting, decode_untyped_json
+from ringrift_cluster.protocol.decoding import decode_untyped_json, decode_written_setting
 from ringrift_cluster.protocol.problems import Problem, format_feature_level_requirement
 from ringrift_cluster.protocol.settings import Change, SettingChanged, SettingList, SettingRemoval, SettingView
 from ringrift_cluster.protocol.wire import drop_unknown_fields
+from ringrift_cluster.protocol.work import explain_unused_gpu_memory
 from statemachine import settings as st
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.errors import Code
@@ -40,6 +41,7 @@ from statemachine.settings.game_configs import GameConfig
 from statemachine.settings.projects import ProjectVersions
 from statemachine.settings.templates import Template
 from statemachine.state import State
+from statemachine.types import Needs
 from statemachine.versioned_structs import convert_to_feature_level, find_field_above_feature_level
 
 router = APIRouter(tags=["settings"], route_class=ApiRoute)
@@ -124,6 +126,9 @@ async def change_setting(call: CurrentCall, name: str, body: Body[Change]) -> Se
     The value is validated before it is committed. An invalid value is rejected and changes nothing. The value replaces
     the stored one, so an omitted field returns to its default.
 
+    A duration or size can be text with a unit, such as `"8h"`. A number must be in the field's range, unless it is the
+    stored number.
+
     In a config with independent pacing, each size that differs from the stored value becomes fixed, unless the request
     also changes `training.fixed_sizes`. The authors `adopt` and `bootstrap` are reserved for the registration of
     projects and for initial settings, which fix no sizes in this way.
@@ -132,12 +137,13 @@ async def change_setting(call: CurrentCall, name: str, body: Body[Change]) -> Se
         stored = await read_state(call, lambda state: name in state.settings)
         cleanup = f"; `ringrift-node settings remove {name}` removes the stored setting" if stored else ""
         raise Problem(Code.INVALID, reason + cleanup)
+    stored_value = await read_state(call, lambda state: decode_stored_setting(state, name))
     try:
         text = await older_clients.restore_hidden_fields(call, name, bytes(body.value).decode())
-        decoded = decode_setting(name, _normalize_machine_price_in_json(name, text))
+        decoded = decode_written_setting(name, _normalize_machine_price_in_json(name, text), stored_value)
     except ValueError as error:
         raise Problem(Code.INVALID, str(error)) from None
-    write = await setting_writes.prepare_write(call, name, decoded, body.by)
+    write = await setting_writes.prepare_write(call, name, decoded, body)
     decoded = write.value
     if reason := await read_state(
         call, lambda state: setting_names.explain_misspelled_work_or_file_type(state, name, decoded)
@@ -153,6 +159,10 @@ async def change_setting(call: CurrentCall, name: str, body: Body[Change]) -> Se
         )
         if errors:
             raise Problem(Code.INVALID, f"setting {name}: {'; '.join(errors)}")
+        stored_needs = stored_value.needs if isinstance(stored_value, Template) else None
+        is_vram_changed = (decoded.needs or Needs()).vram_bytes != (stored_needs or Needs()).vram_bytes
+        if is_vram_changed and (reason := explain_unused_gpu_memory(decoded.needs)):
+            raise Problem(Code.INVALID, f"setting {name}: {reason}")
         if reason := describe_invalid_value(decoded.argv, decoded.defaults):
             raise Problem(Code.INVALID, f"setting {name}: the default of {reason}")
     if isinstance(decoded, st.Host):

@@ -13,7 +13,7 @@ from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.api.secret_references import refuse_references
 from ringrift_cluster.api.trials import TemplateTrial
 from ringrift_cluster.api.writes import record_audit_event
-from ringrift_cluster.protocol.decoding import decode_setting
+from ringrift_cluster.protocol.decoding import decode_written_setting
 from ringrift_cluster.protocol.problems import Problem
 from ringrift_cluster.protocol.trials import Try
 from statemachine.errors import UNDECODABLE, Code
@@ -65,7 +65,7 @@ def _reject_concurrent_trial(services: Services) -> None:
 def _decode_template(body: Try) -> Template:
     """Decode the job template in the request. Raises Problem if it is invalid."""
     try:
-        template = decode_setting("template/tried", bytes(body.template).decode())
+        template = decode_written_setting("template/tried", bytes(body.template).decode())
     except (ValueError, *UNDECODABLE) as error:
         raise Problem(Code.INVALID, f"invalid template: {error}") from None
     assert isinstance(template, Template)  # Settings under `template/` always decode to a Template.

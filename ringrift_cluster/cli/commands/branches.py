@@ -2,14 +2,11 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterable
 from typing import Annotated
 
-import click
-
 from executors.text.plurals import format_amount, format_count
-from ringrift_cluster.cli.core.argument_values import parse_name_value_pairs, parse_numeric_argument
+from ringrift_cluster.cli.core.argument_values import parse_name_value_pairs
 from ringrift_cluster.cli.core.command import Group
 from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.core.exit_codes import EXIT_NOT_FOUND, fail
@@ -21,9 +18,8 @@ from ringrift_cluster.cli.render.format import Quantity
 from ringrift_cluster.cli.render.intervals import format_margin_of_error
 from ringrift_cluster.cli.render.output import print_warnings
 from ringrift_cluster.cli.render.table import Printable, Table
-from ringrift_cluster.cli.render.unit_values import format_unit_values, warn_about_unit_values
+from ringrift_cluster.cli.render.unit_fields import format_config_text
 from ringrift_cluster.client import Client, ClientError
-from ringrift_cluster.protocol import unit_warnings
 from ringrift_cluster.protocol.base import ALL_ROWS
 from ringrift_cluster.protocol.branches import (
     MAX_MEMBERS,
@@ -40,8 +36,10 @@ from ringrift_cluster.protocol.branches import (
     PopulationStarted,
     PopulationView,
 )
-from ringrift_cluster.protocol.unit_values import list_assigned_config_values, parse_config_text
-from ringrift_cluster.protocol.unit_warnings import Dimension, UnitValue
+from ringrift_cluster.protocol.configs import match_parameter_paths
+from ringrift_cluster.protocol.unit_fields import find_quantity
+from statemachine.quantities import HOURS
+from statemachine.settings.game_configs import GameConfig
 
 app = Group(
     help="""Run training experiments that fork a config.
@@ -52,16 +50,6 @@ app = Group(
 )
 
 Name = Annotated[str, Argument(help="The branch name.", names="branch")]
-_HOUR_MS = 3_600_000
-
-
-def parse_gpu_hours(text: str) -> float:
-    """Parse a budget in machine hours. Zero is rejected as a likely mistake; it does not mean unlimited."""
-    budget = parse_numeric_argument(text)
-    if budget < MIN_GPU_HOURS:
-        raise click.BadParameter(f"{text!r} is less than the minimum of {MIN_GPU_HOURS} hours.")
-    warn_about_unit_values([UnitValue("--gpu-hours", Dimension.DURATION, text, budget * _HOUR_MS, _HOUR_MS)])
-    return budget
 
 
 @app.command("start")
@@ -80,7 +68,8 @@ def start_experiment_branch(
     gpu_hours: Annotated[
         float | None,
         Option(
-            parser=parse_gpu_hours,
+            quantity=HOURS,
+            min=MIN_GPU_HOURS,
             metavar="HOURS",
             help="Budget per run, in machine hours on the fastest device. Default: run until cancelled.",
         ),
@@ -96,29 +85,28 @@ def start_experiment_branch(
         parent=config, name=name, changes=overrides, version=version, gpu_hours=gpu_hours or 0, runs=runs
     )
     result = call.client.branch_start(request)
-    unit_values = _fetch_overridden_unit_values(call.client, result.branches[0], overrides)
-    call.emit(result, lambda _: _format_branch_start_message(result, config, name, unit_values))
-    warn_about_unit_values(unit_values)
+    stored_lines = _format_overridden_durations_and_sizes(call.client, result.branches[0], overrides)
+    call.emit(result, lambda _: _format_branch_start_message(result, config, name, stored_lines))
     print_warnings(*result.warnings)
 
 
-def _fetch_overridden_unit_values(client: Client, branch: str, overrides: dict[str, str]) -> list[UnitValue]:
-    """Return the durations and sizes among a branch's overrides, with the amounts that the cluster has stored."""
-    if not any(re.search("[_-](ms|bytes)", path + text) for path, text in overrides.items()):
-        return []
+def _format_overridden_durations_and_sizes(client: Client, branch: str, overrides: dict[str, str]) -> list[str]:
+    """Return a line for each duration or size among a branch's overrides, with the amount that is stored."""
     try:
-        parameters = client.config(branch).parameters
+        texts = {parameter.path: parameter.text for parameter in client.config(branch).parameters}
     except ClientError:
         return []  # The branch has started, so a node that cannot show it must not make the command fail.
-    return list_assigned_config_values({parameter.path: parameter.text for parameter in parameters}, overrides)
+    matches = ([name] if name in texts else match_parameter_paths(name, texts) for name in overrides)
+    paths = [paths[0] for paths in matches if len(paths) == 1 and find_quantity(GameConfig, paths[0])]
+    return [f"  {path}: {format_config_text(path, texts[path])}" for path in paths]
 
 
 def _format_branch_start_message(
-    result: BranchesStarted, config: str, name: str, unit_values: list[UnitValue]
+    result: BranchesStarted, config: str, name: str, stored_lines: list[str]
 ) -> Iterable[Printable]:
     runs = [*result.branches, *result.controls]
     yield f"{', '.join(result.branches)} {'is' if len(result.branches) == 1 else 'are'} training alongside {config}"
-    yield from format_unit_values(unit_values)
+    yield from stored_lines
     if result.repeat:
         yield "the branch already exists; no new runs were started"
     if result.controls:
@@ -149,7 +137,8 @@ def start_population_training(
     gpu_hours: Annotated[
         float,
         Option(
-            parser=parse_gpu_hours,
+            quantity=HOURS,
+            min=MIN_GPU_HOURS,
             metavar="HOURS",
             help="Total budget for all members, in machine hours on the fastest device.",
         ),
@@ -228,12 +217,6 @@ def show_branch(
     call.emit(page, lambda value: [line for row in value.branches for line in _format_branch_details(row)])
 
 
-def _format_field_value(path: str, text: str) -> str:
-    """Add the unit to a duration or a size, which a branch's differences give in milliseconds or bytes."""
-    unit_value = parse_config_text(path, f"{text}ms" if path.endswith("_ms") and text.isdecimal() else text)
-    return unit_warnings.format_amount(unit_value.dimension, unit_value.amount) if unit_value else text
-
-
 def _format_branch_details(branch: BranchView) -> Iterable[Printable]:
     yield f"{branch.parent}.{branch.name}: {_format_run_statuses(branch)}"
     differences = {change.field: change for run in branch.runs for change in run.differences}
@@ -245,7 +228,7 @@ def _format_branch_details(branch: BranchView) -> Iterable[Printable]:
         yield Table(
             names,
             [
-                (path, _format_field_value(path, change.value), _format_field_value(path, change.parent) or "not set")
+                (path, format_config_text(path, change.value), format_config_text(path, change.parent) or "not set")
                 for path, change in differences.items()
             ],
         )

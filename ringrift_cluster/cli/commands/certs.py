@@ -48,6 +48,7 @@ from ringrift_cluster.security.certs import (
     read_certificate,
     revoke_certificates,
 )
+from statemachine.quantities import DAYS
 
 app = Group(help="Manage the cluster's certificate authority (CA).")
 
@@ -62,7 +63,7 @@ def _default_to_saved_ca_directory(context: click.Context, param: click.Paramete
 _HELP = "Directory of the CA files. Keep ca.key secret: it can issue certificates."
 NewDirectory = Annotated[Path, Option("--dir", help=_HELP)]
 Directory = Annotated[Path, Option("--dir", callback=_default_to_saved_ca_directory, help=_HELP)]
-Days = Annotated[int, Option(help="Validity period in days.", min=1, max=36_500)]
+Days = Annotated[int, Option(help="Validity period in days.", quantity=DAYS, min=1, max=36_500)]
 
 
 @app.command("init")

@@ -24,7 +24,6 @@ from ringrift_cluster.cli.render.configs import (
     format_changed_values,
     format_limit,
     format_limits,
-    warn_about_assigned_units,
 )
 from ringrift_cluster.cli.render.overview import build_overview_table
 from ringrift_cluster.cli.render.table import Printable, Table
@@ -130,7 +129,6 @@ def set_config_values(
     new_values = parse_assignments(values)
     result = call.client.config_set(config, new_values, expected_version=expected_version, by=by)
     call.emit(result, _format_change)
-    warn_about_assigned_units(result, new_values)
 
 
 def _format_change(result: ConfigChanged) -> Iterable[Printable]:
@@ -159,7 +157,6 @@ def copy_config(
     new_values = parse_assignments(values or ())
     result = call.client.config_create(name, new_values, copy_of=config, by=by)
     call.emit(result, _format_created_copy)
-    warn_about_assigned_units(result, new_values)
 
 
 def _format_created_copy(result: ConfigChanged) -> Iterable[str]:

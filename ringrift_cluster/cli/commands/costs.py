@@ -16,13 +16,15 @@ from ringrift_cluster.cli.render.table import WIDE_MARK, Printable, Table
 from ringrift_cluster.protocol.costs import CostQuery, CostTable
 from ringrift_cluster.protocol.status import Status
 from statemachine.clock import ClusterClock
+from statemachine.quantities import HOURS
 
 #: Maximum number of machines without a price that are listed by name.
 MAX_LISTED_UNPRICED = 5
 
 
 def show_cost_report(
-    call: CliContext, hours: Annotated[float, Option(help="Number of past hours to include.", min=0.1, max=168)] = 24
+    call: CliContext,
+    hours: Annotated[float, Option(help="Number of past hours to include.", quantity=HOURS, min=0.1, max=168)] = 24,
 ) -> None:
     """Show the cost of jobs, of idle time and per Elo point."""
     call.emit(

@@ -16,6 +16,7 @@ from ringrift_cluster.cli.render.output import make_outcome_renderer
 from ringrift_cluster.cli.render.styles import Style, style_text
 from ringrift_cluster.cli.render.table import Cells
 from ringrift_cluster.protocol.peers import GpuView
+from statemachine.quantities import SECONDS
 from statemachine.schema.peers import PeerStatus
 
 gpus_app = Group(help="List GPUs, or drain and undrain a single GPU.")
@@ -67,7 +68,9 @@ def drain_gpu(
     node: Node,
     gpu: Uuid,
     reason: Reason = "",
-    for_s: Annotated[float, Option(help="Drain duration in seconds. Use 0 to drain until it is undrained.", min=0)] = 0,
+    for_s: Annotated[
+        float, Option(help="Drain duration in seconds. Use 0 to drain until it is undrained.", quantity=SECONDS, min=0)
+    ] = 0,
 ) -> None:
     """Stop scheduling jobs on one GPU. The node's other GPUs are not affected."""
     gpu = _expand_gpu_uuid(call, node, gpu)

@@ -18,6 +18,7 @@ from ringrift_cluster.cli.render.output import get_output_width
 from ringrift_cluster.cli.render.table import GAP, Printable, Table
 from ringrift_cluster.protocol.history import DEFAULT_SERIES, History
 from statemachine.clock import ClockGap, ClusterClock
+from statemachine.quantities import HOURS
 
 BARS = "▁▂▃▄▅▆▇█"
 ROLLBACK_MARK = "R"
@@ -30,7 +31,7 @@ def show_metric_history(
     series: Annotated[
         list[str] | None, Argument(help="Series names, such as 'elo/*' or 'node/gpu-1/*'. Default: the main series.")
     ] = None,
-    hours: Annotated[float, Option(help="Number of past hours to include.", min=0.1, max=168)] = 24,
+    hours: Annotated[float, Option(help="Number of past hours to include.", quantity=HOURS, min=0.1, max=168)] = 24,
     day: Annotated[
         str, Option(help="Show one day instead: today, yesterday, or a date such as 2026-01-31.", excludes="--hours")
     ] = "",

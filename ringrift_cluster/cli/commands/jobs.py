@@ -28,6 +28,7 @@ from ringrift_cluster.cli.render.table import Printable
 from ringrift_cluster.client import Client, ClientError, NotFound
 from ringrift_cluster.protocol.base import MAX_PAGE_SIZE
 from ringrift_cluster.protocol.jobs import JobFilter, JobList
+from statemachine.quantities import HOURS
 from statemachine.schema.jobs import LIVE_JOB, Actual, Job
 from statemachine.schema.work import WorkStatus
 from statemachine.work.gang_members import member_job_id
@@ -50,7 +51,8 @@ def list_jobs(
     work_type: Annotated[str, Option("--type", help="Show only this work type, such as training.")] = "",
     config: OfConfig = "",
     since_hours: Annotated[
-        float | None, Option("--since", help="Include the jobs that finished in this period, such as 2h.", min=0)
+        float | None,
+        Option("--since", help="Include the jobs that finished in this period, such as 2h.", quantity=HOURS, min=0),
     ] = None,
     limit: Limit = 100,
 ) -> None:

@@ -22,8 +22,10 @@ from ringrift_cluster.config.network_exposure import GROWTH_HINT
 from ringrift_cluster.config.settings_loader import load_node_settings
 from ringrift_cluster.fleet.join_line import format_join_shell_command, format_join_start_command
 from ringrift_cluster.protocol.tokens import NewToken
+from ringrift_cluster.protocol.unit_fields import add_units_to_unusual_numbers
 from ringrift_cluster.security.join_value import LABELS_VARIABLE, VARIABLE, JoinValue
 from ringrift_cluster.security.trust import extract_certificates
+from statemachine.quantities import TOKEN_LIFETIME_IN_SECONDS
 from statemachine.types import Scope
 
 MAX_LIFETIME_S = 365 * 86_400
@@ -71,7 +73,7 @@ def print_join_command(
     The line is a secret: it admits a machine that can read project code and report results. Hosting providers can read
     start scripts.
     """
-    lifetime_s = parse_duration_seconds(expires, "--expires")
+    lifetime_s = parse_duration_seconds(expires, "--expires", TOKEN_LIFETIME_IN_SECONDS)
     if not 1 <= lifetime_s <= MAX_LIFETIME_S:
         raise fail(f"--expires {expires} is out of range; use a duration from 1s to 365d.", EXIT_USAGE)
     if extra and not re.fullmatch(r"[\w-]+(,[\w-]+)*", extra):
@@ -95,7 +97,7 @@ def print_join_command(
         uses=uses,
         ephemeral=True,
     )
-    token = call.client.token_create(request)
+    token = call.client.token_create(add_units_to_unusual_numbers(request, NewToken))
     value = JoinValue({node: url.netloc for node, url in urls.items()}, ca, token.secret).encode()
     variables = {VARIABLE: value} | ({LABELS_VARIABLE: ",".join(label_list)} if label_list else {})
     arguments = ["--extra", extra] if extra else []

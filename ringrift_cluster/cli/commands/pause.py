@@ -17,7 +17,6 @@ from ringrift_cluster.cli.render.configs import (
     format_changed_values,
     format_limits,
     format_pause,
-    warn_about_assigned_units,
 )
 from ringrift_cluster.cli.render.output import make_outcome_renderer, print_warnings
 from ringrift_cluster.protocol.configs import LIMIT_NAMES, ConfigChanged
@@ -56,7 +55,6 @@ def pause_config(
     call.emit(result, _format_new_limits)
     if any(amount.strip() == "0" for amount in limits.values()):
         print_warnings(f"0 removes the limit and does not pause; to pause now, run `ringrift-node pause {config}`")
-    warn_about_assigned_units(result, limits)
 
 
 def resume_config(
@@ -74,7 +72,6 @@ def resume_config(
     limits = collect_limits(pause_after_generations, pause_after, pause_after_cost)
     result = call.client.config_resume(config, limits, by=by)
     call.emit(result, _format_resumption)
-    warn_about_assigned_units(result, limits)
 
 
 def pause_config_or_cluster(

@@ -19,7 +19,7 @@ from msgspec.structs import replace
 
 from executors.text.units import format_readable_duration
 from ringrift_cluster.cli.commands.run_output import CommandOutput
-from ringrift_cluster.cli.commands.work import list_needed_sizes, parse_resource_needs
+from ringrift_cluster.cli.commands.work import parse_resource_needs
 from ringrift_cluster.cli.core.argument_values import parse_name_value_pairs
 from ringrift_cluster.cli.core.command import Command
 from ringrift_cluster.cli.core.context import CliContext
@@ -30,10 +30,11 @@ from ringrift_cluster.cli.core.parameters import Argument, Option
 from ringrift_cluster.cli.core.project_arguments import find_project
 from ringrift_cluster.cli.core.work_names import replace_ids_with_names
 from ringrift_cluster.cli.render.output import emit_json, print_text
-from ringrift_cluster.cli.render.unit_values import format_unit_value
 from ringrift_cluster.client import Client, ClientError, OutcomeUnknown, Unavailable, Unreachable
 from ringrift_cluster.protocol.command_runs import CommandStatus, NewCommand, QueuedCommand
 from ringrift_cluster.protocol.decoding import describe_error
+from ringrift_cluster.protocol.unit_fields import add_units_to_unusual_numbers, list_unit_fields
+from statemachine.quantities import TIME_LIMIT_IN_SECONDS
 from statemachine.schema.work import OPEN_WORK, URGENT_COMMAND_PRIORITY, WorkStatus
 from statemachine.types import Needs
 
@@ -88,12 +89,13 @@ def run_command(
         project=project,
         env=parse_name_value_pairs(env, "--env"),
         needs=_combine_requirements(needs, node, gpus),
-        timeout_seconds=parse_duration_seconds(timeout, "--timeout"),
+        timeout_seconds=parse_duration_seconds(timeout, "--timeout", TIME_LIMIT_IN_SECONDS),
         priority=_choose_requested_priority(priority),
     )
     _validate_request(request)
     _print_limits(request, has_timeout=timeout != "7d")
     _check_standard_input()
+    request = add_units_to_unusual_numbers(request, NewCommand)
     client = call.client
     if detach:
         call.emit(client.run_command(_resolve_project_path(client, request)), _format_detached_command)
@@ -127,7 +129,7 @@ def _combine_requirements(text: str, node: str, gpus: int | None) -> Needs:
 
 def _print_limits(request: NewCommand, *, has_timeout: bool) -> None:
     limits = [f"timeout: {format_readable_duration(request.timeout_seconds * 1000)}"] if has_timeout else []
-    limits += map(format_unit_value, list_needed_sizes(request.needs))
+    limits += (entry.describe() for entry in list_unit_fields(request.needs, Needs))
     if limits:
         _print_notice(", ".join(limits))
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import inspect
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Annotated, Any, get_args
+from typing import TYPE_CHECKING, Annotated, Any, get_args
 
 import click
 from click.exceptions import Exit
@@ -14,10 +14,19 @@ from pydantic import SecretStr
 from ringrift_cluster.cli.core.command import Command, get_extensions
 from ringrift_cluster.cli.core.exit_codes import EXIT_USAGE, fail
 from ringrift_cluster.cli.core.parameters import Option
-from ringrift_cluster.cli.render.unit_values import warn_about_unit_values
-from ringrift_cluster.config.members import SettingsError
-from ringrift_cluster.config.node_settings import RaftTimingPreset, Role, Settings
-from ringrift_cluster.config.unit_values import list_node_unit_values
+from ringrift_cluster.cli.render.output import print_text
+from ringrift_cluster.config.members import SettingsError, read_stored_node_id
+from ringrift_cluster.config.node_settings import (
+    RaftTimingPreset,
+    Role,
+    Settings,
+    describe_node_quantity,
+    find_node_quantity,
+)
+from ringrift_cluster.config.settings_loader import load_node_settings
+
+if TYPE_CHECKING:
+    from ringrift_cluster.config.derived_config import NodeConfig
 
 #: Flags of the `serve` options whose spelling is not derived from the setting name.
 FLAGS: dict[str, tuple[str, ...]] = {
@@ -27,8 +36,6 @@ FLAGS: dict[str, tuple[str, ...]] = {
 }
 #: Types that click converts. All other settings are passed as strings, which `Settings` parses.
 CONVERTED_TYPES = (bool, int, float, Path, Role, RaftTimingPreset)
-#: Numeric settings that `Settings` parses itself, because they accept a unit, as in `10m`.
-WITH_UNITS = ("handover_s", "exit_when_idle", "disk_floor_gib")
 #: The headings of the help and their options, with the most used first. The help lists any other option at the end.
 OPTION_GROUPS = {
     "Basic options": ("config", "data_dir", "cpu_slots", "gpus", "labels", "log_level"),
@@ -98,15 +105,26 @@ def start_node(config: Path | None, **settings: Any) -> None:
 
     try:
         configuration = load_config_of_any_node(settings, config)
+        _check_units(configuration, settings, config)
         if configuration.is_data_dir_temporary and not has_inherited_temporary_data_dir(configuration):
             keep_temporary_dir_across_restart(claim_data_dir(configuration))
             configuration = load_config_of_any_node(settings, config)
     except SettingsError as error:
         raise fail(str(error), EXIT_USAGE) from error
-    # The options that click converts have printed their warnings.
-    unconverted_flags = {name: value for name, value in settings.items() if isinstance(value, str)}
-    warn_about_unit_values(list_node_unit_values(unconverted_flags, configuration))
     raise Exit(run_node(configuration, get_extensions()))
+
+
+def _check_units(configuration: NodeConfig, flags: dict[str, Any], config_file: Path | None) -> None:
+    """Raise SettingsError for a mistaken duration or size of a new node. A node that has worked with it only warns.
+
+    An ephemeral node is new at every start, but its file and its environment may have started many nodes.
+    """
+    settings = load_node_settings(flags, config_file)
+    for name, mistake in settings.unit_mistakes.items():
+        is_inherited = configuration.ephemeral and flags.get(name) is None
+        if not is_inherited and read_stored_node_id(configuration.data_dir) is None:
+            raise SettingsError(f"The node setting {mistake}.")
+        print_text(f"warning: {mistake}. Until then, the node uses {describe_node_quantity(settings, name)}.", err=True)
 
 
 def _build_options_from_node_settings() -> Iterator[inspect.Parameter]:
@@ -118,9 +136,10 @@ def _build_options_from_node_settings() -> Iterator[inspect.Parameter]:
         }
         if SecretStr in kinds:
             continue
-        kind = str if name in WITH_UNITS else next((member for member in CONVERTED_TYPES if member in kinds), str)
+        quantity = find_node_quantity(name)
+        kind = str if quantity else next((member for member in CONVERTED_TYPES if member in kinds), str)
         flags = FLAGS.get(name, (f"--{name.replace('_', '-')}",))
-        metavar = "PID" if name == "exit_with_parent" else None
+        metavar = "PID" if name == "exit_with_parent" else quantity and quantity.dimension.upper()
         hidden = name == "fail_on_subscription_failure"
         option = Option(*flags, help=field.description, metavar=metavar, hidden=hidden)
         yield inspect.Parameter(

@@ -18,17 +18,22 @@ from ringrift_cluster.cli.render.output import make_outcome_renderer
 from ringrift_cluster.cli.render.setting_summary import summarize_setting
 from ringrift_cluster.cli.render.styles import mark_verbatim
 from ringrift_cluster.cli.render.table import Cells, Printable
-from ringrift_cluster.cli.render.unit_values import format_unit_values, warn_about_unit_values
+from ringrift_cluster.cli.render.unit_fields import format_unit_fields
 from ringrift_cluster.client import Client, Conflict, NotFound
 from ringrift_cluster.compat.cli_names import setting_display_name, setting_storage_key
 from ringrift_cluster.config import settings_profiles
 from ringrift_cluster.config.prices import PRICE_FIELDS, parse_price
 from ringrift_cluster.protocol import setting_fields
 from ringrift_cluster.protocol.base import View
-from ringrift_cluster.protocol.setting_units import format_setting_units, get_setting_type
 from ringrift_cluster.protocol.settings import SettingChanged, SettingView
-from ringrift_cluster.protocol.unit_values import list_assigned_setting_values, list_unit_values
-from ringrift_cluster.protocol.unit_warnings import UnitValue
+from ringrift_cluster.protocol.unit_fields import (
+    UnitField,
+    add_units_to_unusual_numbers,
+    format_setting_units,
+    get_setting_type,
+    list_unit_fields,
+    parse_units,
+)
 from ringrift_cluster.protocol.wire import decode_response
 from statemachine.cluster.tombstones import SEED_AUTHOR
 from statemachine.errors import UNDECODABLE
@@ -111,19 +116,20 @@ def replace_setting(
         fields = msgspec.json.decode(text)
     except (text_files.InvalidTextError, *UNDECODABLE) as error:
         raise fail(f"the value is not valid JSON: {error}.", EXIT_USAGE) from error
-    unit_values = list_unit_values(fields, get_setting_type(setting_storage_key(name)))
-    warn_about_unit_values(unit_values)
     encoded = msgspec.Raw(msgspec.json.encode(fields))
     outcome = call.client.change_setting(setting_storage_key(name), encoded, expected_version=expected_version, by=by)
-    nonzero_values = [unit_value for unit_value in unit_values if unit_value.amount]
-    call.emit(outcome, partial(format_changed_setting, f"{name} is set", unit_values=nonzero_values))
+    kind = get_setting_type(setting_storage_key(name))
+    # The node has accepted every number, so none of them is checked again.
+    unit_fields = list_unit_fields(parse_units(add_units_to_unusual_numbers(fields, kind), kind), kind)
+    nonzero_fields = [entry for entry in unit_fields if entry.value]
+    call.emit(outcome, partial(format_changed_setting, f"{name} is set", unit_fields=nonzero_fields))
 
 
 def format_changed_setting(
-    confirmation: str, outcome: SettingChanged, unit_values: Sequence[UnitValue] = ()
+    confirmation: str, outcome: SettingChanged, unit_fields: Sequence[UnitField] = ()
 ) -> Iterable[Printable]:
     yield mark_verbatim(confirmation)
-    yield from format_unit_values(unit_values)
+    yield from format_unit_fields(unit_fields)
     yield from (f"warning: {warning}" for warning in outcome.warnings)
 
 
@@ -162,9 +168,10 @@ def change_setting_fields(
         # The node sees only the sizes that differ, but assigning a size its current value must also fix it.
         fix_sizes(value, [path])
     fix_depth(value, assignments)
-    unit_values = list_assigned_setting_values(current.name, value, assignments)
-    # The warnings come first, because they may explain why the cluster refuses the value.
-    warn_about_unit_values(unit_values)
+    kind = get_setting_type(current.name)
+    assigned_prefixes = tuple(f"{path}." for path in assignments)
+    unit_fields = [entry for entry in list_unit_fields(value, kind) if f"{entry.path}.".startswith(assigned_prefixes)]
+    value = add_units_to_unusual_numbers(value, kind)
     outcome = call.client.change_setting(current.name, value, expected_version=current.version, by=by)
     if FIXED_SIZES in assignments and list_sizes_of_paths(assignments):
         # If the assigned list equals the stored list, the node has added the changed sizes. A second write undoes that.
@@ -172,11 +179,10 @@ def change_setting_fields(
             current.name, value, expected_version=outcome.result["version"], by=by
         )
         outcome = msgspec.structs.replace(last_outcome, warnings=outcome.warnings)
-    # A duration or size is shown only as it was stored, because its spelling may suggest another amount.
-    unit_paths = {unit_value.name for unit_value in unit_values}
+    unit_paths = {entry.path for entry in unit_fields}
     other_fields = ", ".join(f"{path}={text}" for path, text in assignments.items() if path not in unit_paths)
     confirmation = f"changed {name}: {other_fields}" if other_fields else f"changed {name}"
-    call.emit(outcome, partial(format_changed_setting, confirmation, unit_values=unit_values))
+    call.emit(outcome, partial(format_changed_setting, confirmation, unit_fields=unit_fields))
 
 
 def _replace_machine_price(machine: dict[str, Any], field: str, text: str) -> dict[str, Any]:

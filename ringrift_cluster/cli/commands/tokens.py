@@ -21,6 +21,8 @@ from ringrift_cluster.cli.render.output import make_outcome_renderer, print_text
 from ringrift_cluster.cli.render.table import Cells, Printable
 from ringrift_cluster.fleet.token_files import create_token_file
 from ringrift_cluster.protocol.tokens import Made, NewToken, OwnToken, TokenView
+from ringrift_cluster.protocol.unit_fields import add_units_to_unusual_numbers
+from statemachine.quantities import TOKEN_LIFETIME_IN_SECONDS
 from statemachine.types import Scope
 
 app = Group(help="Manage API tokens. Requires an admin token or the root token.")
@@ -44,7 +46,9 @@ def create_token(
         ),
     ] = Scope.READ,
     node: Annotated[str, Option("--node", help="With --scope node: the node that uses the token.")] = "",
-    expires_s: Annotated[float, Option(help="Seconds until the token expires. 0 means never.", min=0)] = 0,
+    expires_s: Annotated[
+        float, Option(help="Seconds until the token expires. 0 means never.", quantity=TOKEN_LIFETIME_IN_SECONDS, min=0)
+    ] = 0,
     uses: Annotated[
         int, Option(help="With --scope join: the number of nodes that may join. 0 means unlimited.", min=0)
     ] = 0,
@@ -54,6 +58,7 @@ def create_token(
 ) -> None:
     """Create a token and show its secret once."""
     request = NewToken(name=name, scope=scope, node_id=node, expires_seconds=expires_s, uses=uses)
+    request = add_units_to_unusual_numbers(request, NewToken)
     if str(out) == "-":
         raise fail("--out takes the name of a new file, not -; omit --out to print the secret.", EXIT_USAGE)
     if not call.client.token_own().name:

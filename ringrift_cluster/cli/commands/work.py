@@ -10,7 +10,6 @@ from typing import Annotated
 import msgspec
 from click.exceptions import Exit
 
-from executors.text import units
 from ringrift_cluster.cli.commands.downloads import download_work_outputs
 from ringrift_cluster.cli.commands.work_details import format_work_item_details
 from ringrift_cluster.cli.commands.work_files import read_work_items
@@ -28,12 +27,11 @@ from ringrift_cluster.cli.render.format import (
 )
 from ringrift_cluster.cli.render.output import make_outcome_renderer, print_text
 from ringrift_cluster.cli.render.table import WIDE_MARK, Cells, Printable
-from ringrift_cluster.cli.render.unit_values import format_unit_values, warn_about_unit_values
+from ringrift_cluster.cli.render.unit_fields import format_unit_fields
 from ringrift_cluster.client import Client
 from ringrift_cluster.compat import cli_names
 from ringrift_cluster.protocol.decoding import describe_error
-from ringrift_cluster.protocol.unit_values import list_unit_values
-from ringrift_cluster.protocol.unit_warnings import Dimension, UnitValue
+from ringrift_cluster.protocol.unit_fields import add_units_to_unusual_numbers, list_unit_fields, parse_units
 from ringrift_cluster.protocol.work import Added, AddedItems, NewInput, NewWork, WorkFilter, fill_in_spec_defaults
 from statemachine.schema.work import WorkStatus
 from statemachine.types import HEX, Needs
@@ -102,7 +100,6 @@ def add_work_items(
         items = [msgspec.structs.replace(base_item, work_type=work_type or template)]
     else:
         items = read_work_items(file, base_item)
-        warn_about_unit_values(duration for item in items for duration in _list_item_durations(item))
     if needs:
         _warn_about_replaced_needs(call.client, items[0], needs)
     refuse_mistyped_configs(call.client, (item.config for item in items if isinstance(item.config, str)), force=force)
@@ -110,7 +107,9 @@ def add_work_items(
     items = [_add_missing_inputs(item, inputs) for item in items]
     if count > 1:
         items = [_append_number_to_work_id(item, number) for item in items for number in range(1, count + 1)]
-    stored_lines = format_unit_values(value for item in items for value in _list_item_unit_values(item))
+    unit_fields = list_unit_fields(items, list[NewWork])
+    stored_lines = format_unit_fields(entry._replace(path=entry.path.removeprefix("needs.")) for entry in unit_fields)
+    items = add_units_to_unusual_numbers(items, list[NewWork])
     if len(items) == 1:
         call.emit(call.client.work_add(items[0]), lambda added: [*_format_queued_item_result(added), *stored_lines])
         return
@@ -118,34 +117,6 @@ def add_work_items(
     call.emit(response, lambda _: [*_format_queued_batch_result(response), *(stored_lines if response.count else ())])
     if response.rejected:
         raise Exit(EXIT_REFUSED)
-
-
-def list_needed_sizes(needs: Needs | None) -> list[UnitValue]:
-    """Return the sizes that a job requires, without those that are 0."""
-    return [value for value in list_unit_values(msgspec.to_builtins(needs), Needs) if value.amount]
-
-
-def _list_item_unit_values(item: NewWork) -> list[UnitValue]:
-    return [*list_needed_sizes(item.needs), *_list_item_durations(item)]
-
-
-def _list_item_durations(item: NewWork) -> list[UnitValue]:
-    seconds_by_field = {"timeout_seconds": item.timeout_seconds, "ttl_seconds": item.ttl_seconds}
-    return [
-        UnitValue(field, Dimension.DURATION, str(seconds), seconds * 1000, fixed_unit=1000)
-        for field, seconds in seconds_by_field.items()
-        if seconds
-    ]
-
-
-def parse_byte_size_option(text: str) -> int:
-    """Parse a size such as `8589934592`, `8GiB`, `8G` (the same) or `8GB` (decimal), or exit with a usage error."""
-    try:
-        size = units.parse_size(text, base=1024)
-    except ValueError:
-        message = f"invalid size {text!r} in --needs; expected a number of bytes or a size such as 8GiB."
-        raise fail(message, EXIT_USAGE) from None
-    return round(size.amount * size.bytes_per_unit)
 
 
 def parse_resource_needs(text: str) -> Needs | None:
@@ -158,15 +129,11 @@ def parse_resource_needs(text: str) -> Needs | None:
             fields[field] = [*fields.get(field, ()), value]
         elif name in fields:
             raise fail(f"--needs {name} is given twice; specify it once.", EXIT_USAGE)
-        elif name.endswith("_bytes"):
-            size_bytes = parse_byte_size_option(value)
-            warn_about_unit_values([UnitValue(name, Dimension.SIZE, value, size_bytes)])
-            fields[name] = str(size_bytes)
         else:
             fields[name] = value
     try:
-        return msgspec.convert(fields, Needs, strict=False)
-    except msgspec.ValidationError as error:
+        return msgspec.convert(parse_units(fields, Needs), Needs, strict=False)
+    except ValueError as error:
         raise fail(f"invalid --needs: {describe_error(error, Needs, root='')}.", EXIT_USAGE) from error
 
 

@@ -10,10 +10,9 @@ from msgspec import UNSET, Struct, UnsetType
 from executors.text import files as text_files
 from ringrift_cluster.cli.core.argument_values import read_text_argument
 from ringrift_cluster.cli.core.exit_codes import EXIT_USAGE, fail
-from ringrift_cluster.cli.render.unit_values import warn_about_unit_values
 from ringrift_cluster.protocol.decoding import coerce_values_to_type, drop_nulls_and_convert_whole_floats
-from ringrift_cluster.protocol.unit_values import list_unit_values
-from ringrift_cluster.protocol.work import NewWork, parse_units_in_work_items
+from ringrift_cluster.protocol.unit_fields import parse_units
+from ringrift_cluster.protocol.work import NewWork
 from statemachine.types import Needs
 
 EXAMPLE_LINE = '{"params": {"lr": 0.01}}'
@@ -46,8 +45,7 @@ def read_work_items(file: str, base_item: NewWork) -> list[NewWork]:
         raise fail(f"invalid work items in {source}: {error}. {advice}.", EXIT_USAGE) from error
     try:
         values = _unwrap_entries(documents)
-        warn_about_unit_values(list_unit_values(values, list[NewWork]))
-        entries = coerce_values_to_type(parse_units_in_work_items(values), list[_Entry])  # type: ignore[valid-type]
+        entries = coerce_values_to_type(parse_units(values, list[NewWork]), list[_Entry])  # type: ignore[valid-type]
         base_fields = msgspec.to_builtins(base_item)
         merged_entries = [
             _override_fields(base_fields, msgspec.to_builtins(entry), number) for number, entry in enumerate(entries, 1)

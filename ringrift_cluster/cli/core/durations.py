@@ -4,15 +4,12 @@ from __future__ import annotations
 
 from executors.text import units
 from ringrift_cluster.cli.core.exit_codes import EXIT_USAGE, fail
-from ringrift_cluster.cli.render.unit_values import warn_about_unit_values
-from ringrift_cluster.protocol.unit_warnings import Dimension, UnitValue
+from statemachine.quantities import SECONDS, Quantity
 
 
-def parse_duration_seconds(text: str, option: str = "--deadline") -> float:
-    """Parse `90`, `90s`, `10m`, `2h` or `1d`, or exit with a usage error. Warn about a doubtful spelling."""
+def parse_duration_seconds(text: str, option: str = "--deadline", quantity: Quantity = SECONDS) -> float:
+    """Parse `90`, `90s`, `10min`, `2h` or `1d`, or exit with a usage error."""
     try:
-        seconds = units.parse_duration_seconds(text)
-    except ValueError:
-        raise fail(f"{option} {text!r} is not a duration; use a value such as 90s, 10m or 2h.", EXIT_USAGE) from None
-    warn_about_unit_values([UnitValue(option, Dimension.DURATION, text, seconds * 1000)])
-    return seconds
+        return float(units.parse_quantity(text, quantity))
+    except ValueError as error:
+        raise fail(f"{option} cannot be {text!r}: {error}.", EXIT_USAGE) from None

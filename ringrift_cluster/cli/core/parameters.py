@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import inspect
+import math
 from collections.abc import Callable
 from enum import Enum
 from functools import partial
@@ -12,8 +13,7 @@ from typing import Annotated, Any, get_args, get_origin
 
 import click
 
-#: A numeric parameter whose name ends with one of these words is a duration, and also accepts a value such as `8h`.
-MS_PER_NAME_ENDING = {"s": 1_000, "sec": 1_000, "minutes": 60_000, "hours": 3_600_000, "days": 86_400_000}
+from statemachine.quantities import Quantity
 
 
 class Argument:
@@ -21,7 +21,8 @@ class Argument:
 
     `names` lists the resource kinds (see `resource_names.KINDS`) whose names shell completion offers. `ids` is the kind
     of resource whose ID can be abbreviated to a unique prefix; see `id_prefixes`. `is_local_file` recognizes a value
-    that names a file instead of a resource, which is not looked up in the cluster. Other keyword arguments go to click.
+    that names a file instead of a resource, which is not looked up in the cluster. `quantity` makes a number a
+    duration, which also accepts a value such as `8h`. Other keyword arguments go to click.
 
     `excludes` lists the parameters beside which this one is refused, and `requires` those of which it needs at least
     one, both separated by spaces; see `option_rules`.
@@ -35,6 +36,7 @@ class Argument:
         min: float | None = None,
         max: float | None = None,
         parser: Callable[[str], Any] | None = None,
+        quantity: Quantity | None = None,
         names: str = "",
         ids: str = "",
         is_local_file: Callable[[str], bool] = lambda value: False,
@@ -43,7 +45,7 @@ class Argument:
         **more: Any,
     ) -> None:
         self.flags, self.min, self.max, self.parser, self.more = flags, min, max, parser, more
-        self.ids, self.names = ids, names
+        self.ids, self.names, self.quantity = ids, names, quantity
         self.is_local_file = is_local_file
         self.excludes, self.requires = excludes.split(), requires.split()
         if names:
@@ -83,39 +85,25 @@ class DurationRange(click.FloatRange):
 
     name = "duration"
 
-    def __init__(self, unit_ms: int, kind: type, declaration: Argument) -> None:
+    def __init__(self, quantity: Quantity, kind: type, declaration: Argument) -> None:
         super().__init__(declaration.min, declaration.max)
-        self._unit_ms, self._kind = unit_ms, kind
+        self._quantity, self._kind = quantity, kind
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
-        from executors.text.units import parse_duration_ms
+        from executors.text.units import parse_quantity
 
         number = value
         if isinstance(value, str):
             try:
-                number = float(value)
-            except ValueError:
-                try:
-                    number = parse_duration_ms(value) / self._unit_ms
-                except ValueError as error:
-                    self.fail(f"{value!r} is not valid; {error}.", param, ctx)
+                number = math.inf if value == "inf" else parse_quantity(value, self._quantity)
+            except ValueError as error:
+                self.fail(f"{value!r} is not valid; {error}.", param, ctx)
         if self._kind is int and number % 1:
             self.fail(f"{value!r} is not a whole number of the option's unit.", param, ctx)
-        converted = self._kind(super().convert(number, param, ctx))
-        if isinstance(value, str) and param is not None and not (ctx and ctx.resilient_parsing):
-            _warn_about_duration(param.opts[0], value, converted * self._unit_ms)
-        return converted
+        return self._kind(super().convert(number, param, ctx))
 
     def _describe_range(self) -> str:
         return "" if (self.min, self.max) == (None, None) else super()._describe_range()
-
-
-def _warn_about_duration(option: str, written: str, duration_ms: float) -> None:
-    # Imported here because most commands have no duration.
-    from ringrift_cluster.cli.render.unit_values import warn_about_unit_values
-    from ringrift_cluster.protocol.unit_warnings import Dimension, UnitValue
-
-    warn_about_unit_values([UnitValue(option, Dimension.DURATION, written, duration_ms)])
 
 
 def build_click_parameter(parameter: inspect.Parameter) -> click.Parameter:
@@ -144,16 +132,15 @@ def build_click_parameter(parameter: inspect.Parameter) -> click.Parameter:
         click_options["is_flag"] = kind is bool
     click_parameter: click.Parameter = declaration.click_class(
         declaration.build_click_declarations(parameter.name, kind),
-        type=declaration.parser or _choose_click_type(parameter.name, kind, declaration),
+        type=declaration.parser or _choose_click_type(kind, declaration),
         **click_options,
     )
     return click_parameter
 
 
-def _choose_click_type(name: str, kind: Any, declaration: Argument) -> Any:
-    unit_ms = None if "_per_" in name else MS_PER_NAME_ENDING.get(name.rpartition("_")[2])
-    if unit_ms and kind in (int, float):
-        return DurationRange(unit_ms, kind, declaration)
+def _choose_click_type(kind: Any, declaration: Argument) -> Any:
+    if declaration.quantity:
+        return DurationRange(declaration.quantity, kind, declaration)
     if kind is Path:
         return click.Path(path_type=Path)
     if isinstance(kind, type) and issubclass(kind, Enum):

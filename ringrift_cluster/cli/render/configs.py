@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 
 from msgspec.structs import asdict
 
 from executors.text.plurals import format_count
 from ringrift_cluster.cli.render.format import format_age, format_duration, shorten_digest
 from ringrift_cluster.cli.render.styles import mark_verbatim
-from ringrift_cluster.cli.render.unit_values import warn_about_unit_values
+from ringrift_cluster.cli.render.unit_fields import format_config_text
 from ringrift_cluster.protocol.configs import (
     ChangedValue,
     ConfigChanged,
@@ -20,8 +20,6 @@ from ringrift_cluster.protocol.configs import (
 )
 from ringrift_cluster.protocol.machine_time import MachineTimeAccounts
 from ringrift_cluster.protocol.overview import MachineTimeShares
-from ringrift_cluster.protocol.unit_values import list_assigned_config_values, parse_config_text
-from ringrift_cluster.protocol.unit_warnings import format_amount
 from statemachine.clock import ClockGap, ClusterClock
 from statemachine.commands.configs import LimitKind
 
@@ -84,16 +82,8 @@ def format_changed_values(result: ConfigChanged) -> Iterator[str]:
     yield from (f"warning: {warning}" for warning in result.warnings)
 
 
-def warn_about_assigned_units(result: ConfigChanged, assignments: Mapping[str, str]) -> None:
-    """Print a warning for each ambiguous or implausible duration or size among NAME=VALUE arguments."""
-    texts = {value.path: value.new for value in result.values}
-    warn_about_unit_values(list_assigned_config_values(texts, assignments))
-
-
 def _format_stored_text(path: str, text: str | None) -> str:
-    if unit_value := parse_config_text(path, text):
-        return format_amount(unit_value.dimension, unit_value.amount)
-    return "none" if text is None else text or '""'
+    return "none" if text is None else format_config_text(path, text) or '""'
 
 
 def _format_changed_value(value: ChangedValue) -> str:

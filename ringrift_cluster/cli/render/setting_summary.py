@@ -7,7 +7,7 @@ from typing import Any
 
 import msgspec
 
-from ringrift_cluster.protocol.setting_units import format_setting_units
+from ringrift_cluster.protocol.unit_fields import format_setting_units
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.projects import ProjectVersions
 from statemachine.settings.templates import Template

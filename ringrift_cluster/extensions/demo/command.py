@@ -9,6 +9,7 @@ from click.exceptions import Exit
 
 from ringrift_cluster.cli.core.option_rules import list_given_parameters
 from ringrift_cluster.cli.core.parameters import Option
+from statemachine.quantities import MINUTES
 
 
 def run_demo_cluster(
@@ -19,7 +20,10 @@ def run_demo_cluster(
     ] = None,
     minutes: Annotated[
         float | None,
-        Option(help="Stop after this many minutes. The exit code is 1 if --until-promotions was not reached."),
+        Option(
+            help="Stop after this many minutes. The exit code is 1 if --until-promotions was not reached.",
+            quantity=MINUTES,
+        ),
     ] = None,
     voters: Annotated[int, Option(help="Number of voting nodes.", min=1, max=7)] = 3,
     followers: Annotated[int, Option(help="Number of non-voting nodes.", min=0, max=64)] = 2,

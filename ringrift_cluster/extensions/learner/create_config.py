@@ -19,7 +19,7 @@ from ringrift_cluster.cli.commands.settings import By
 from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.core.exit_codes import EXIT_REFUSED, EXIT_USAGE, fail
 from ringrift_cluster.cli.core.parameters import Argument, Option
-from ringrift_cluster.cli.render.configs import format_changed_values, warn_about_assigned_units
+from ringrift_cluster.cli.render.configs import format_changed_values
 from ringrift_cluster.client import Client, Conflict
 from ringrift_cluster.diagnostics.unmet_requirements import describe_unmet_requirements
 from ringrift_cluster.extensions.learner import game_module, game_module_settings, game_trials, openspiel_settings
@@ -134,11 +134,11 @@ def create_config(
             result = _create_openspiel_config(
                 call, name, facts, given_sizes, new_values, gpu=gpu, by=by, own_game=own_game
             )
-            _print_created_game(call, new_values, *result)
+            _print_created_game(call, *result)
     elif openspiel is not None:
         facts = _measure_game(openspiel)
         result = _create_openspiel_config(call, name, facts, given_sizes, new_values, gpu=gpu, by=by)
-        _print_created_game(call, new_values, *result)
+        _print_created_game(call, *result)
     elif not copy_of:
         raise fail(
             "specify either --openspiel GAME or --from CONFIG; for your own code, run `ringrift-node projects add`.",
@@ -263,13 +263,9 @@ def _create_openspiel_config(
     return result, change
 
 
-def _print_created_game(
-    call: CliContext, values: dict[str, str], game: CreatedGame, change: ConfigChanged | None
-) -> None:
+def _print_created_game(call: CliContext, game: CreatedGame, change: ConfigChanged | None) -> None:
     next_step = f"run `ringrift-node configs show {game.config}` to follow the training"
     call.emit(game, lambda _: [*_format_created_game(game, change), next_step])
-    if change is not None:
-        warn_about_assigned_units(change, values)
 
 
 def _prepare_templates(client: Client, by: str) -> None:

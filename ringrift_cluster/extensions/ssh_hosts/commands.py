@@ -20,6 +20,8 @@ from ringrift_cluster.protocol.ssh_tournaments import (
     SshTournamentRun,
     SshTournamentStarted,
 )
+from ringrift_cluster.protocol.unit_fields import add_units_to_unusual_numbers
+from statemachine.quantities import TIME_LIMIT_IN_SECONDS
 
 app = Group(help="Run tournaments on hosts that have only an SSH server.")
 
@@ -35,7 +37,9 @@ def start_ssh_tournament(
     games_per_matchup: Annotated[int, Option(help="Games per pair of participants.", min=1)] = 50,
     games_per_shard: Annotated[int, Option(help="Games per work item. 0 creates one item per pair.", min=0)] = 0,
     seed: Annotated[int, Option(help="Random seed of the first work item. Each item gets its own seed.", min=0)] = 1,
-    job_timeout_sec: Annotated[float, Option(help="Time limit for each attempt, in seconds.")] = 21_600.0,
+    job_timeout_sec: Annotated[
+        float, Option(help="Time limit for each attempt, in seconds.", quantity=TIME_LIMIT_IN_SECONDS)
+    ] = 21_600.0,
     retries: Annotated[int, Option(help="Number of retries after a failed attempt.", min=0, max=99)] = 3,
     template: Annotated[str, Option(help="Job template that plays the games on a host.")] = "tournament",
     param: Params = None,
@@ -57,7 +61,7 @@ def start_ssh_tournament(
         params={**parse_name_value_pairs(param, "--param")},
         dry_run=dry_run,
     )
-    result = call.client.ssh_tournament_run(request)
+    result = call.client.ssh_tournament_run(add_units_to_unusual_numbers(request, SshTournamentRun))
     call.emit(result, lambda _: _format_tournament_start_message(result, job_timeout_sec))
 
 

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from ringrift_cluster.projects.manifest_schema import build_project_file_schema
+from ringrift_cluster.protocol.unit_fields import find_quantity
+from statemachine.settings.templates import Template
 from tests.docs.reference.markdown import Row, code, paragraph, table
 from tests.docs.reference.schemas import Schema, literal, type_name, unit
 
@@ -18,7 +20,13 @@ def _rows(schema: Schema, prefix: str = "") -> Iterator[Row]:
         if name in schema.get("required", ()):
             default = "required"
         kind = type_name(key).replace("object", "table").replace("map to", "table of")
-        yield code(prefix + name), kind, unit(name), default, key.get("description", "")
+        yield (
+            code(prefix + name),
+            kind,
+            unit(name, find_quantity(Template, prefix + name)),
+            default,
+            key.get("description", ""),
+        )
         if "properties" in (nested := key.get("items") or key):
             yield from _rows(nested, f"{prefix}{name}.")
 

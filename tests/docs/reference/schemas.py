@@ -1,4 +1,4 @@
-"""Describes the types and units of fields from their JSON Schemas and names."""
+"""Describes the types and units of fields from their JSON Schemas and annotations."""
 
 from __future__ import annotations
 
@@ -6,30 +6,39 @@ import json
 import re
 from typing import Any
 
+from executors.text.units import format_readable_duration, format_readable_size
+from statemachine.quantities import GB, GIB, SECOND, Quantity
 from tests.docs.reference.markdown import code
 
 Schema = dict[str, Any]
-#: Maps a pattern of field names to their unit. The first match applies.
+#: The unit of each kind of number that is not a duration or a size, by a pattern of its name. The first match applies.
 UNITS = {
-    r"bytes_per_s$": "bytes per second",
     r"_per_s$": "per second",
-    r"_ms$": "ms",
-    r"_s$|seconds$": "seconds",
-    r"bytes$": "bytes",
-    r"_gb$": "GB",
-    r"_gib$": "GiB",
     r"cents$": "cents",
     r"percent$": "%",
     r"_milli$|_permille$": "1/1000",
     r"elo\d?$": "Elo",
     r"^games_|(?<!_by)(?<!thousand)_games$": "games",
 }
+QUANTITY_UNITS = {
+    ("duration", 1): "ms",
+    ("duration", SECOND): "seconds",
+    ("size", 1): "bytes",
+    ("size", GB): "GB",
+    ("size", GIB): "GiB",
+}
 #: Bounds at least this large only protect the wire format, so they would distract the reader.
 PRACTICAL_LIMIT = 10**9
 
 
-def unit(name: str) -> str:
-    return next((unit for pattern, unit in UNITS.items() if re.search(pattern, name)), "")
+def unit(name: str, quantity: Quantity | None) -> str:
+    """Return a field's unit. That of a duration or a size is followed by the range of a number without a unit."""
+    if quantity is None:
+        return next((unit for pattern, unit in UNITS.items() if re.search(pattern, name)), "")
+    format_amount = format_readable_duration if quantity.dimension == "duration" else format_readable_size
+    bounds = {"from": quantity.minimum, "up to": quantity.maximum}
+    limits = " ".join(f"{word} {format_amount(amount)}" for word, amount in bounds.items() if amount)
+    return ", ".join(filter(None, (QUANTITY_UNITS[quantity.dimension, quantity.unit], limits)))
 
 
 def literal(value: object) -> str:

@@ -12,9 +12,10 @@ from msgspec import Struct
 
 from ringrift_cluster.cli.app import app
 from ringrift_cluster.config import settings_profiles
-from ringrift_cluster.config.node_settings import Settings
+from ringrift_cluster.config.node_settings import Settings, find_node_quantity
 from ringrift_cluster.projects.sizing import ProgramSpeed, choose_pipeline_sizes
 from ringrift_cluster.protocol.source_comments import read_field_comments
+from ringrift_cluster.protocol.unit_fields import find_quantity
 from statemachine.settings import codec
 from statemachine.settings.game_configs import GameConfig
 from tests.docs.reference.markdown import Row, code, docstring, paragraph, table
@@ -26,6 +27,10 @@ PresetValues = dict[tuple[str, str], dict[str, list[Any]]]
 PROJECTS_ADD = "projects add"
 #: The project for which the values of `projects add` are shown.
 EXAMPLE_SPEED, EXAMPLE_JOBS = ProgramSpeed(start_s=1.0, game_s=0.5), 8
+UNIT_NOTE = (
+    "For a [duration or a size](limits.md#sizes-and-durations), the Unit column gives the meaning and the range of a "
+    "number that is written without a unit."
+)
 #: The autoscaler and `projects update` write these groups, so operators have no fields to set.
 INTERNAL_GROUPS = {
     "rentals": "The autoscaler's record of rented machines and their cost. Do not change it.",
@@ -47,7 +52,13 @@ def _node_rows() -> Iterator[Row]:
         if description and (aliases := getattr(field.validation_alias, "choices", ())[2:]):
             description += f" Also read from {', '.join(map(code, aliases))}."
         kind = type_name(field_schema).removesuffix(" or null")
-        yield code(name), kind, unit(name), "unset" if default is None else literal(default), description
+        yield (
+            code(name),
+            kind,
+            unit(name, find_node_quantity(name)),
+            "unset" if default is None else literal(default),
+            description,
+        )
 
 
 def node_page() -> Iterator[str]:
@@ -56,7 +67,7 @@ def node_page() -> Iterator[str]:
         "These settings configure one node process. A setting such as `data_dir` is a flag of `ringrift-node serve` "
         "(`--data-dir`), an environment variable (`RINGRIFT_DATA_DIR`), and a key of the TOML file that "
         "`--config-file` names. That is also the order of precedence. A change takes effect when the node restarts. "
-        "The [cluster settings](cluster-settings.md) apply to all nodes."
+        "The [cluster settings](cluster-settings.md) apply to all nodes. " + UNIT_NOTE
     )
     yield table(("Setting", "Type", "Unit", "Default", "Description"), _node_rows())
 
@@ -117,7 +128,7 @@ def _struct_table(kind: type[Struct], schema: Schema, presets: PresetValues) -> 
             (
                 code(field.name),
                 type_name(schema["properties"][field.name], link=True),
-                unit(field.name),
+                unit(field.name, find_quantity(kind, field.name)),
                 literal(plain) if is_set else "required" if field.required else "unset",
                 "; ".join(overrides),
                 comments.get(field.name, ""),
@@ -138,9 +149,10 @@ def cluster_page() -> Iterator[str]:
     )
     yield (
         "```sh\nringrift-node settings show timing\n"
-        "ringrift-node settings change timing timeout_ms.training=28800000\n"
+        "ringrift-node settings change timing timeout_ms.training=8h\n"
         "ringrift-node configs set connect-four training.window_games=20000\n```"
     )
+    yield paragraph(UNIT_NOTE)
     yield paragraph(
         "The Presets column shows the values that differ from the default. `demo` and `fleet` are the presets of "
         "`ringrift-node settings seed`; a range covers the preset's configs or templates. `projects add` marks a value "

@@ -68,7 +68,7 @@ REFUSALS: dict[str, list[Request]] = {
     ],
     "settings": [
         ("PUT /settings/timng", {"value": {}}),
-        ("PUT /settings/timing", {"value": {"timeout_ms": {"trainig": 1}}}),
+        ("PUT /settings/timing", {"value": {"timeout_ms": {"trainig": "1h"}}}),
         ("PUT /settings/artifacts", {"value": {"copies": {"models": 3}}}),
         ("PUT /settings/host/h9", {"value": {"gateway": "a", "address": "u@10.0.0.9", "user": "u"}}),
         ("POST /admin/election/start", {"target": "z"}),

@@ -1,96 +1,96 @@
-"""The values of sizes and durations, in node settings and on the command line."""
+"""The parser of durations and sizes that all interfaces share."""
 
 from __future__ import annotations
 
+import re
+from random import Random
+
 import pytest
-from hypothesis import given, seed
-from hypothesis import strategies as st
 from pydantic import ByteSize, TypeAdapter
 
 from executors.text import units
-from ringrift_cluster.cli.commands.work import parse_byte_size_option as parse_size_option
-from ringrift_cluster.cli.core.durations import parse_duration_seconds as parse_duration_option
-from ringrift_cluster.config.setting_values import Bytes, Seconds
-
-parse_size_setting = TypeAdapter(Bytes).validate_python
-parse_duration_setting = TypeAdapter(Seconds).validate_python
-
-AMOUNTS = st.from_regex(r"[0-9]{1,12}(\.[0-9]{1,9})?", fullmatch=True)
-SPACES = st.sampled_from(["", " ", "  "])
-CASES = st.sampled_from([str.lower, str.upper, str.title])
+from statemachine.quantities import ANY_DURATION, ANY_SIZE, HOURS, LONG_DURATION, SECONDS, SIZE, SIZE_IN_GB
 
 
 @pytest.mark.parametrize(
-    ("text", "in_settings", "in_options"),
+    ("quantity", "given", "number"),
     [
-        ("8G", 8 * 10**9, 2**33),
-        ("8GB", 8 * 10**9, 8 * 10**9),
-        ("8GiB", 2**33, 2**33),
-        ("8Gbit", 10**9, 10**9),
-        ("1,5GB", 1_500_000_000, 1_500_000_000),
-        ("12 MB/s", 12_000_000, 12_000_000),
-        ("1e3", 1000, 1000),
-        ("1.9", 1, 2),
+        (LONG_DURATION, "8h", 28_800_000),
+        (LONG_DURATION, "30m", 1_800_000),
+        (LONG_DURATION, "5 MIN", 300_000),
+        (LONG_DURATION, "1H30M", 5_400_000),
+        (LONG_DURATION, "8ms", 8),
+        (LONG_DURATION, "1e4", 10_000),
+        (LONG_DURATION, 0, 0),
+        (SECONDS, "90", 90),
+        (HOURS, "90min", 1.5),
+        (HOURS, "1,5", 1.5),
+        (SIZE, "8GB", 8 * 10**9),
+        (SIZE, "8 gib", 2**33),
+        (SIZE, "8Gi", 2**33),
+        (SIZE, "8Gbit", 10**9),
+        (SIZE, "1,5GB", 1_500_000_000),
+        (SIZE, "12 MB/s", 12_000_000),
+        (SIZE, "8,589,934,592", 2**33),
+        (SIZE, "16B", 16),
+        (SIZE_IN_GB, "64GB", 64),
     ],
 )
-def test_settings_and_options_differ_only_in_short_units_and_rounding(
-    text: str, in_settings: int, in_options: int
-) -> None:
-    assert (parse_size_setting(text), parse_size_option(text)) == (in_settings, in_options)
+def test_a_value_is_converted_to_the_unit_of_its_field(quantity, given, number):
+    assert units.parse_quantity(given, quantity) == number
 
 
-@pytest.mark.system
-@seed(1)
-@given(amount=AMOUNTS, space=SPACES, unit=st.sampled_from(["", *sorted(ByteSize.byte_sizes)]), case=CASES)
-def test_a_size_setting_has_the_value_that_pydantic_gives_it(amount, space, unit, case) -> None:
-    released = TypeAdapter(ByteSize).validate_python(f"{float(amount):f}{unit}")
-    assert parse_size_setting(f"{amount}{space}{case(unit)}") == released
-
-
-@pytest.mark.system
-@seed(2)
-@given(
-    amount=AMOUNTS,
-    space=SPACES,
-    power=st.integers(1, 4),
-    suffix=st.sampled_from(["", "b", "i", "ib"]),
-    case=CASES,
+@pytest.mark.parametrize(
+    ("quantity", "given", "meanings"),
+    [
+        (LONG_DURATION, "30M", {1_800_000, 30_000_000}),
+        (SECONDS, "1.5 M", {90, 1_500}),
+        (LONG_DURATION, 8, {8, 8_000, 480_000, 28_800_000, 691_200_000}),
+        (SIZE, "8G", {2**33, 8 * 10**9}),
+        (SIZE, "8 g", {2**33, 8 * 10**9}),
+        (SIZE, "12M/s", {12 * 2**20, 12 * 10**6}),
+        (SIZE, "16", {16, 16 * 2**20, 16 * 2**30}),
+        (SIZE_IN_GB, 64 * 10**9, {64}),
+    ],
 )
-def test_a_size_option_is_binary_unless_its_unit_is_decimal(amount, space, power, suffix, case) -> None:
-    base = 1000 if suffix.startswith("b") else 1024
-    unit = case("kmgt"[power - 1] + suffix)
-    assert parse_size_option(f"{amount}{space}{unit}") == round(float(amount) * base**power)
+def test_a_mistake_is_refused_with_a_valid_spelling_of_each_meaning(quantity, given, meanings):
+    with pytest.raises(ValueError) as error:
+        units.parse_quantity(given, quantity)
+    spellings = re.findall(r"[0-9.]+[A-Za-z]+", str(error.value))
+    assert {units.parse_quantity(spelling, quantity) for spelling in spellings} == meanings
 
 
-@pytest.mark.system
-@seed(3)
-@given(
-    amount=AMOUNTS,
-    space=SPACES,
-    unit=st.sampled_from([("", 1), ("s", 1), ("m", 60), ("h", 3600), ("d", 86_400)]),
-    case=CASES,
+@pytest.mark.parametrize(
+    "text",
+    ["", "GB", "-1", "-1GB", "nan", "inf", "5%", "8X", "8iB", "1,500MB", "8GB/h", "9" * 400, "8G.", "8G B", "8h"],
 )
-def test_a_duration_has_the_same_value_in_settings_and_options(amount, space, unit, case) -> None:
-    letter, seconds = unit
-    text = f"{space}{amount}{space}{case(letter)}"
-    assert parse_duration_setting(text) == parse_duration_option(text) == pytest.approx(float(amount) * seconds)
-
-
-@pytest.mark.parametrize("base", [1000, 1024])
-@pytest.mark.parametrize("text", ["", "GB", "-1", "nan", "inf", "5%", "8X", "8iB", "1,500MB", "8GB/h", "9" * 400])
-def test_an_invalid_size_is_rejected(text, base) -> None:
+def test_an_invalid_size_is_refused(text):
     with pytest.raises(ValueError):
-        units.parse_size(text, base=base)
+        units.parse_quantity(text, ANY_SIZE)
 
 
-@pytest.mark.parametrize("text", ["8G.", "8G B"])
-def test_a_short_unit_is_never_read_as_decimal_if_the_base_is_binary(text: str) -> None:
-    assert parse_size_setting(text) == 8 * 10**9
+@pytest.mark.parametrize("text", ["", "h", "-1", "1w", "30m1h", "1h30", "1,5h", "1,500", "9k", "nan", "8GiB"])
+def test_an_invalid_duration_is_refused(text):
     with pytest.raises(ValueError):
-        units.parse_size(text, base=1024)
+        units.parse_quantity(text, ANY_DURATION)
 
 
-@pytest.mark.parametrize("text", ["", "h", "-1", "1w", "30m1h", "1h30", "1,5h", "1e3", "nan"])
-def test_an_invalid_duration_is_rejected(text: str) -> None:
+def test_a_value_is_not_rounded_to_the_zero_that_disables_a_feature():
     with pytest.raises(ValueError):
-        units.parse_duration_seconds(text)
+        units.parse_quantity("0.1ms", ANY_DURATION, is_integer=True)
+
+
+@pytest.mark.parametrize("unit", sorted(unit for unit in ByteSize.byte_sizes if len(unit) > 1))
+def test_a_size_has_the_value_that_pydantic_gives_it(unit):
+    assert units.parse_quantity(f"24{unit}", ANY_SIZE) == TypeAdapter(ByteSize).validate_python(f"24{unit}")
+
+
+def test_an_echo_parses_back_to_the_stored_amount():
+    rng = Random(2)
+    for _ in range(500):
+        amount = rng.randint(1, 999) * rng.choice([1, 1000, 1024, 60_000, 10**6, 2**20, 10**9, 2**30, 2**30 + 1])
+        assert units.parse_duration_ms(units.format_readable_duration(amount)) == amount
+        for quantity in (LONG_DURATION, SIZE):
+            assert units.parse_quantity(units.format_exact_quantity(amount, quantity), quantity) == amount
+        for text in units.format_readable_size(amount).removesuffix(")").split(" ("):
+            assert units.parse_size_bytes(text) == pytest.approx(amount, rel=0.051 if "." in text else 0), text

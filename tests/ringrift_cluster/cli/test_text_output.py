@@ -13,7 +13,6 @@ from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 
-import click
 import pytest
 from click.testing import CliRunner
 from rich.cells import cell_len
@@ -22,7 +21,6 @@ from executors.jobs.job_dir import id_to_file_name
 from executors.jobs.logs import JobLogReader
 from ringrift_cluster.api.app import create_app
 from ringrift_cluster.cli.app import app
-from ringrift_cluster.cli.commands.work import parse_byte_size_option
 from ringrift_cluster.cli.core import context, slow_requests
 from ringrift_cluster.cli.render.format import escape_to_one_line, format_byte_size, format_duration, shorten_digest
 from ringrift_cluster.cli.render.table import wrap_text
@@ -242,19 +240,6 @@ def test_a_command_that_waits_says_what_for(tmp_path: Path, monkeypatch: pytest.
         refused = ringrift(lonely, "work", "add", "x")
     assert refused.returncode == 3
     assert b"an election is running" in refused.stderr
-
-
-@pytest.mark.parametrize(
-    ("text", "size"),
-    [("8589934592", 2**33), ("8GiB", 2**33), ("8 G", 2**33), ("8gb", 8 * 10**9), ("1.5KiB", 1536), ("12B", 12)],
-)
-def test_a_size_is_read_as_people_write_it(text, size):
-    assert parse_byte_size_option(text) == size
-
-
-def test_invalid_size_is_reported():
-    with pytest.raises(click.exceptions.Exit):
-        parse_byte_size_option("eight")
 
 
 def test_spans_and_sizes_are_said_as_people_say_them() -> None:

@@ -83,14 +83,12 @@ async def test_a_worker_retries_at_a_busy_holder(site: StorageSite, network: InP
     assert (await worker.fetch(digest)).read_bytes() == b"weights"
 
 
-@pytest.mark.parametrize(("field", "warning_count"), [("copies_per_holder", 1), ("uploads_per_holder", 0)])
-async def test_a_limit_without_effect_is_stored_with_a_warning(
-    site: StorageSite, field: str, warning_count: int
-) -> None:
+@pytest.mark.parametrize(("field", "is_accepted"), [("copies_per_holder", False), ("uploads_per_holder", True)])
+async def test_a_limit_without_effect_is_refused(site: StorageSite, field: str, is_accepted: bool) -> None:
     site.node("voter", role="voter")
     response = await site.http.put(f"{site.url}/voter/settings/artifacts", json={"value": {field: 9}})
-    assert len(response.raise_for_status().json().get("warnings", ())) == warning_count
-    assert getattr(site.cluster.state.artifact_rules, field) == 9
+    assert response.is_success == is_accepted
+    assert (getattr(site.cluster.state.artifact_rules, field) == 9) == is_accepted
 
 
 def add_worker(site: StorageSite, name: str) -> StorageNode:

@@ -46,10 +46,12 @@ from ringrift_cluster.controllers.work_defaults import rename_obsolete_params
 from ringrift_cluster.projects.code_versions import unpack_and_build
 from ringrift_cluster.projects.manifest import BadProject
 from ringrift_cluster.projects.model_builds import LocalModelBuilder
-from ringrift_cluster.protocol.decoding import decode_setting
+from ringrift_cluster.protocol.decoding import decode_written_setting
 from ringrift_cluster.protocol.trials import Advanced, Ended, NotTried, Started, Try
+from ringrift_cluster.protocol.unit_fields import add_units_to_unusual_numbers
 from ringrift_cluster.protocol.wire import decode_response
 from statemachine.commands.work import AddWork
+from statemachine.quantities import SECONDS
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.projects import ProjectVersions
 from statemachine.settings.templates import Template
@@ -92,12 +94,20 @@ def try_template(
     stop_after_s: Annotated[
         float,
         Option(
-            "--stop-after", help="Stop the program after this many seconds, as the cluster would stop a job.", min=0
+            "--stop-after",
+            help="Stop the program after this many seconds, as the cluster would stop a job.",
+            quantity=SECONDS,
+            min=0,
         ),
     ] = 0,
     grace_s: Annotated[
         float,
-        Option("--grace", help="Seconds between SIGTERM and SIGKILL, unless the template sets a grace period.", min=0),
+        Option(
+            "--grace",
+            help="Seconds between SIGTERM and SIGKILL, unless the template sets a grace period.",
+            quantity=SECONDS,
+            min=0,
+        ),
     ] = 60,
     dry_run: Annotated[bool, Option("--dry-run", help="Print the command without running it.")] = False,
     node: Annotated[
@@ -125,8 +135,9 @@ def try_template(
                 f"templates of the project {job_template.project} can only be tried locally; omit --node.", EXIT_USAGE
             )
         _refuse_missing_values(template, job_template, work, input_paths)
+        template_data = msgspec.json.decode(settings_codec.encode(job_template))
         request = Try(
-            msgspec.Raw(settings_codec.encode(job_template).encode()),
+            msgspec.Raw(msgspec.json.encode(add_units_to_unusual_numbers(template_data, Template))),
             node,
             params,
             input_paths,
@@ -234,7 +245,7 @@ def _load_job_template(template: str, call: CliContext) -> Template:
     raw = read_text_argument(template).encode()
     try:
         text_files.parse_json(raw.decode())
-        decoded = decode_setting("template/tried", raw.decode())
+        decoded = decode_written_setting("template/tried", raw.decode())
     except ValueError as error:
         raise fail(f"invalid template {template.lstrip('@')}: {error}.", EXIT_USAGE) from error
     assert isinstance(decoded, Template)  # Settings under template/ always decode to a Template.

@@ -20,7 +20,6 @@ from ringrift_cluster.cli.commands.projects.registration_trials import (
 from ringrift_cluster.cli.commands.projects.trial_output import start_trial_progress_printer
 from ringrift_cluster.cli.commands.projects.versions import publish_code_version
 from ringrift_cluster.cli.render.output import print_text, print_warnings
-from ringrift_cluster.cli.render.unit_values import format_unit_value, warn_about_unit_values
 from ringrift_cluster.client import Client
 from ringrift_cluster.diagnostics.unmet_requirements import describe_unmet_requirements
 from ringrift_cluster.projects import capabilities as abilities
@@ -43,7 +42,7 @@ from ringrift_cluster.projects.pacing import choose_pacing
 from ringrift_cluster.projects.stage_trials import StageResult
 from ringrift_cluster.protocol.models import ModelFilter
 from ringrift_cluster.protocol.settings import SettingView
-from ringrift_cluster.protocol.unit_warnings import Dimension
+from ringrift_cluster.protocol.unit_fields import add_units_to_unusual_numbers, get_setting_type
 from ringrift_cluster.protocol.wire import decode_response
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.game_configs import GameConfig
@@ -88,7 +87,7 @@ class ProjectRegistration:
         for key, value in self.configs.items():
             _reject_config_with_incompatible_models(client, self._current_settings.get(f"config/{key}"), key, value)
         self._packed: PackedCodeVersion | None = None
-        _print_unit_values(project.checkout)
+        _print_durations(project.checkout)
 
     def _check_owners(self, checkout: Path, *, may_take_over: bool) -> None:
         for key in self.keys:
@@ -262,7 +261,7 @@ class ProjectRegistration:
         for name in written:
             outcome = self._client.change_setting(
                 name,
-                new_settings[name],
+                add_units_to_unusual_numbers(msgspec.json.decode(new_settings[name]), get_setting_type(name)),
                 expected_version=latest_configs[name].version if name in latest_configs else -1,
                 by=extended_settings[name].by if name in extended_settings else "adopt",
             )
@@ -336,13 +335,11 @@ class ProjectRegistration:
         return replace(result, requirements=stages, warnings=warnings + result.warnings)
 
 
-def _print_unit_values(checkout: Path) -> None:
-    """Echo the durations in `ringrift.toml` and print the warnings. The table of requirements shows the sizes."""
-    values = manifest.read_unit_values(checkout)
-    durations = [format_unit_value(value) for value in values if value.amount and value.dimension is Dimension.DURATION]
+def _print_durations(checkout: Path) -> None:
+    """Echo the durations in `ringrift.toml`. The table of requirements shows the sizes."""
+    durations = [entry.describe() for entry in manifest.read_durations(checkout)]
     if durations:
         print_text(f"{manifest.FILE} sets {', '.join(durations)}", err=True)
-    warn_about_unit_values(values)
 
 
 def _build_project_settings(

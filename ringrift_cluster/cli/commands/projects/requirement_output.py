@@ -9,7 +9,7 @@ from pathlib import Path
 import msgspec
 
 from ringrift_cluster.cli.render.format import format_byte_size
-from ringrift_cluster.diagnostics.unmet_requirements import describe_unused_gpu_memory, list_stage_names
+from ringrift_cluster.diagnostics.unmet_requirements import list_stage_names
 from ringrift_cluster.projects.manifest import FILE, Project
 from ringrift_cluster.projects.requirements import (
     StageRequirements,
@@ -63,7 +63,6 @@ def describe_gpu_use(project: Project, requirements: Sequence[StageRequirements]
     elif project.gpus and not any(entry.needs.gpus or entry.declared.gpus for entry in requirements):
         unused = "the cluster's GPUs stay unused" if has_gpus else "no stage requests a GPU"
         yield f"{unused}: add `needs = {{ gpus = 1 }}` to each stage in {FILE} that should get one"
-    yield from describe_unused_gpu_memory((entry.stage, entry.needs) for entry in requirements)
 
 
 def describe_replaced_requirements(

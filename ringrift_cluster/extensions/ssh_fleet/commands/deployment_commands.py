@@ -18,6 +18,7 @@ from ringrift_cluster.extensions.ssh_fleet.commands.options import (
     SettingFiles,
     SshOptions,
 )
+from statemachine.quantities import SECONDS
 
 
 def create_cluster(
@@ -117,7 +118,10 @@ def deploy_release(
     ready_s: Annotated[
         float,
         Option(
-            help="Seconds to wait for each node to become ready, and for jobs to stop.", min=1, requires="--restart"
+            help="Seconds to wait for each node to become ready, and for jobs to stop.",
+            quantity=SECONDS,
+            min=1,
+            requires="--restart",
         ),
     ] = 120.0,
 ) -> None:

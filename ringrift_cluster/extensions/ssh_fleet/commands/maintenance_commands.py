@@ -13,6 +13,7 @@ from ringrift_cluster.cli.core.exit_codes import EXIT_REFUSED, EXIT_USAGE, fail
 from ringrift_cluster.cli.core.parameters import Argument, Option
 from ringrift_cluster.cli.core.shared_options import BackupToRead, Json
 from ringrift_cluster.extensions.ssh_fleet.commands.options import CaKey, Extra, FirstRelease, NodeSettings, SshOptions
+from statemachine.quantities import DAYS, SECONDS
 
 _TARGET = "name from the inventory, or an SSH target as [NAME=][USER@]ADDRESS[:PORT]"
 Hosts = Annotated[list[str] | None, Argument(help=f"Machines, each as a {_TARGET}. Default: all.")]
@@ -26,7 +27,9 @@ def start_stopped_nodes(
     ssh: SshOptions,
     call: CliContext,
     hosts: Hosts = None,
-    ready_s: Annotated[float, Option(help="Seconds to wait for each node to become ready.", min=1)] = 120.0,
+    ready_s: Annotated[
+        float, Option(help="Seconds to wait for each node to become ready.", quantity=SECONDS, min=1)
+    ] = 120.0,
 ) -> None:
     """Start stopped nodes over SSH, even if the cluster is down. Releases and settings are not changed.
 
@@ -119,7 +122,9 @@ def renew_certs(
     call: CliContext,
     hosts: Hosts = None,
     ca_key: CaKey = None,
-    days: Annotated[int, Option(help="Validity period in days. Browsers accept at most 825.", min=1, max=36_500)] = 825,
+    days: Annotated[
+        int, Option(help="Validity period in days. Browsers accept at most 825.", quantity=DAYS, min=1, max=36_500)
+    ] = 825,
     force: Force = False,
 ) -> None:
     """Renew the node and browser certificates. The command also distributes the revocation list.

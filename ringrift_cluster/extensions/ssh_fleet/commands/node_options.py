@@ -13,12 +13,10 @@ from executors.text import files as text_files
 from executors.text.suggestions import find_similar_names
 from ringrift_cluster.cli.core.argument_values import parse_name_value_pairs
 from ringrift_cluster.cli.render.output import print_text
-from ringrift_cluster.cli.render.unit_values import format_unit_value, warn_about_unit_values
 from ringrift_cluster.client.defaults import SavedClusterDirectory
 from ringrift_cluster.config.members import SettingsError
-from ringrift_cluster.config.node_settings import Settings
+from ringrift_cluster.config.node_settings import Settings, describe_node_quantity
 from ringrift_cluster.config.settings_loader import load_node_settings
-from ringrift_cluster.config.unit_values import list_node_unit_values
 from ringrift_cluster.extensions.ssh_fleet.install import InstallSpec
 from ringrift_cluster.extensions.ssh_fleet.workflows.carry_over import read_carried_run
 from ringrift_cluster.extensions.ssh_fleet.workflows.certificates import read_ca_and_revocation_list
@@ -49,10 +47,12 @@ def parse_node_settings(assignments: Sequence[str], *, validate: bool) -> dict[s
         if validate:
             _check_setting_name("--set", name)
     if validate:
-        unit_values = list_node_unit_values(values, load_node_settings(values))
-        for unit_value in unit_values:
-            print_text(format_unit_value(unit_value), err=True)
-        warn_about_unit_values(unit_values)
+        settings = load_node_settings(values)
+        for name in (name for name, value in values.items() if value is not None):
+            if mistake := settings.unit_mistakes.get(name):
+                raise ValueError(f"--set {mistake}")
+            if echo := describe_node_quantity(settings, name):
+                print_text(echo, err=True)
     return values
 
 

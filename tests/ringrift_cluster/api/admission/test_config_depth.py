@@ -100,6 +100,10 @@ def test_auto_is_refused_where_it_cannot_work(cluster: Cluster, value: str) -> N
     cluster.expect_refusal("configs", "set", "hex", "simulations=auto", value)
 
 
-@pytest.mark.parametrize(("value", "count"), [("max_simulations=4", 1), ("considered=4", 1), ("considered=6", 0)])
+def test_a_maximum_below_the_depth_is_refused(cluster: Cluster) -> None:
+    cluster.expect_refusal("configs", "set", "hex", "max_simulations=4")
+
+
+@pytest.mark.parametrize(("value", "count"), [("considered=4", 1), ("considered=6", 0)])
 def test_a_value_that_does_not_stay_in_effect_gets_a_warning(cluster: Cluster, value: str, count: int) -> None:
     assert len(cluster.run("configs", "set", "hex", value)["warnings"]) == count

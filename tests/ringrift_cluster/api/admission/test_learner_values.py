@@ -214,16 +214,18 @@ def test_a_parameter_that_the_template_lacks_is_refused_with_its_option(cluster:
         ("branch start hex other channels=16", "hex.other"),
     ],
 )
-def test_values_without_effect_are_set_with_warnings(cluster: Cluster, command: str, config: str) -> None:
-    output = cluster.read_output(f"{command} temperature=2 selfplay.engine=policy-only considered=7")
-    assert output.count("warning") == 2
-    stored = cluster.get_config(config)
-    assert (stored.gate.stage.params["temperature"], stored.selfplay.stage.params["considered"]) == ("2", "7")
+def test_a_parameter_that_the_engine_does_not_read_is_refused(cluster: Cluster, command: str, config: str) -> None:
+    cluster.expect_refusal(*command.split(), "temperature=2")
+    cluster.expect_refusal(*command.split(), "selfplay.engine=policy-only", "considered=7")
+    cluster.read_output(f"{command} temperature=2 gate.engine=policy-only")
+    assert cluster.get_config(config).gate.stage.params["temperature"] == "2"
 
 
-def test_the_warning_about_a_value_depends_on_the_engine(cluster: Cluster) -> None:
-    assert len(cluster.run("configs", "set", "hex", "gate.temperature=1")["warnings"]) == 1
-    assert cluster.run("configs", "set", "hex", "gate.engine=policy-only", "temperature=0.5")["warnings"] == []
+def test_a_whole_setting_is_checked_only_where_it_changes(cluster: Cluster) -> None:
+    cluster.expect_refusal("settings", "change", "config/hex", "gate.stage.params.temperature=2")
+    cluster.run("configs", "set", "hex", "gate.engine=policy-only", "temperature=2")
+    cluster.run("settings", "change", "config/hex", "gate.stage.params.engine=gumbel-mcts")
+    cluster.run("settings", "change", "config/hex", "weight=3")
 
 
 def test_each_parameter_of_the_learner_is_shown_with_its_meaning(cluster: Cluster) -> None:

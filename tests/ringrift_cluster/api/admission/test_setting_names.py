@@ -57,7 +57,7 @@ async def test_every_controller_can_be_read_before_it_is_set_and_switched_off(cl
 async def test_work_types_of_users_are_accepted(client: httpx.AsyncClient, replica: MemoryReplica) -> None:
     replica.commit_commands(AddWork("w", "self-play"), ChangeSetting("timing", '{"timeout_ms": {"trainig": 1}}'))
     types = ("export", "validation", "training2", "training_large", "self-play", "trainig")
-    assert (await put(client, "timing", {"timeout_ms": dict.fromkeys(types, 5)})).is_success
+    assert (await put(client, "timing", {"timeout_ms": dict.fromkeys(types, "5h")})).is_success
 
 
 async def test_a_misspelled_setting_of_an_earlier_release_can_be_read_and_removed(

@@ -90,7 +90,7 @@ def test_a_new_config_and_a_branch_get_the_same_values_and_a_warning_without_a_n
     branch_config = build_branch_config(KEY, state.settings[f"config/{KEY}"].value, spec.changes)
     for config in (state.stored_configs["copy"], branch_config):
         assert (read_sizes(config), config.training.fixed_sizes) == (FOUR_GPUS, ())
-    assert len(creation.warnings) == len(list_branch_warnings(state, spec, values)) == 1
+    assert len(creation.warnings) == len(list_branch_warnings(state, spec)) == 1
 
 
 def test_another_trainer_keeps_its_values(fleet: ThroughputSimulation) -> None:

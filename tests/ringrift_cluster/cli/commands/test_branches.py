@@ -219,5 +219,5 @@ def test_invalid_range_is_rejected_and_no_member_starts(
 
 
 def test_start_echoes_the_stored_durations_and_sizes(cli):
-    output = cli("start", GAME, "slow", "training.timeout_ms=30M", "training.ram_bytes=16")
-    assert all(text in output for text in ("8 h 20 min", "30min", "16 B", "16GiB"))
+    output = cli("start", GAME, "slow", "training.timeout_ms=500min", "training.ram_bytes=16B")
+    assert all(text in output for text in ("8 h 20 min", "16 B"))

@@ -107,8 +107,9 @@ def test_invalid_pacing_changes_nothing(cli, state, values):
 
 
 @pytest.mark.usefixtures("state")
-def test_a_limit_on_candidates_warns_that_it_has_no_effect(cli):
-    assert json.loads(cli("configs", "set", "othello", SWITCH, "max_candidates=3", "--json"))["warnings"]
+def test_a_limit_on_candidates_requires_lockstep(cli):
+    cli("configs", "set", "othello", SWITCH, "max_candidates=3", code=1)
+    cli("configs", "set", "othello", "max_candidates=3")
 
 
 def test_status_names_the_command_for_a_config_that_leaves_machines_idle(cli, voter, state):

@@ -23,6 +23,8 @@ NAME = "config/othello"
 STAGE = Stage("run", needs=Needs())
 TRAINING = Training(Stage("train"), 200, pacing="independent", params_by_games={1000: {"epochs": "2"}})
 CONFIG = GameConfig(STAGE, Selfplay(STAGE, ahead_games=400), TRAINING, Gate(STAGE))
+#: The errors of REST and of the Python client, and the failed check of a command's exit code.
+REFUSALS = (httpx.HTTPStatusError, Invalid, AssertionError)
 TRAINER = ("python", "-m", "executors.workloads.training", "--epochs", "{epochs}")
 
 
@@ -101,16 +103,26 @@ def test_parameters_are_spelled_as_the_built_in_program_accepts_them(set_value, 
 def test_a_doubtful_value_causes_one_warning(set_value):
     for path, value, subject in [
         ("selfplay.stage.needs.cpu_slots", 99, "selfplay"),
-        ("gate.stage.needs.vram_bytes", 2**30, "vram_bytes"),
         ("selfplay.stage.params.depth", "deep", "deep"),
-        ("training.max_candidates", 7, "max_candidates"),
     ]:
         (warning,) = set_value(path, value)
         assert mentions(warning, subject)
 
 
-@pytest.mark.parametrize(("name", "value"), [("dept", "4"), ("depth", "default")])
-def test_a_parameter_that_the_command_line_refuses_is_stored_with_a_warning(client, state, name, value):
+def test_a_mistaken_value_is_refused(set_value, state):
+    for path, value in [
+        ("gate.stage.needs.vram_bytes", 2**30),
+        ("gate.stage.timeout_ms", 8),
+        ("selfplay.stage.params.depth", "default"),
+        ("training.max_candidates", 7),
+    ]:
+        with pytest.raises(REFUSALS):
+            set_value(path, value)
+    assert state.stored_configs["othello"] == CONFIG
+
+
+def test_a_parameter_that_the_command_line_refuses_is_stored_with_a_warning(client, state):
+    name, value = "dept", "4"
     setting = build_edited_setting(client, {f"selfplay.stage.params.{name}": value})
     (warning,) = client.change_setting(NAME, setting).warnings
     assert name in warning
@@ -167,9 +179,10 @@ def test_named_fields_count_even_if_their_values_are_unchanged(cli, state):
     assert get_fixed_sizes(state) == ("stock",)
 
 
-def test_a_value_that_the_engine_does_not_read_causes_a_warning(set_value, voter):
+def test_a_value_that_the_engine_does_not_read_is_refused(set_value, voter, state):
     argv = ("python", "-m", "executors.workloads.selfplay", "--engine", "{engine}", "--considered", "{considered}")
     template = Template(argv=argv, defaults={"engine": "policy-only", "considered": "4"})
     voter.commit_commands(change_setting("template/run", template))
-    (warning,) = set_value("selfplay.stage.params.considered", "8")
-    assert mentions(warning, "policy-only")
+    with pytest.raises(REFUSALS):
+        set_value("selfplay.stage.params.considered", "8")
+    assert state.stored_configs["othello"] == CONFIG

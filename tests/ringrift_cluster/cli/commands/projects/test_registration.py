@@ -65,7 +65,7 @@ def test_a_reset_without_trials_keeps_the_findings_of_earlier_trials(
         template = voter.machine.state.template(gate.stage.template)
         return gate.harness, gate.baselines, bool(gate.baseline_games), template.seats_a
 
-    stages = STAGES if gpus else STAGES.replace("gpus = 1, ", "").replace("vram_bytes = 1000, ", "")
+    stages = STAGES if gpus else STAGES.replace("gpus = 1, ", "").replace('vram_bytes = "1000B", ', "")
     write_manifest(project, stages)
     capabilities = ProjectCapabilities(baselines=baselines, seats_match_results=False)
     trial = TrialResultsForPlayerCount(["g"], tmp_path / "trial", [], capabilities)

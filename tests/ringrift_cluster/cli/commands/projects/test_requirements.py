@@ -29,7 +29,7 @@ run = "touch {out}/model"
 outputs = [{ glob = "model", kind = "model" }]
 [selfplay]
 run = "true {model}"
-needs = { gpus = 1, vram_bytes = 1000, labels = ["big"] }
+needs = { gpus = 1, vram_bytes = "1000B", labels = ["big"] }
 [training]
 run = "true {inputs:games}"
 needs = { gpus = 1, ram_bytes = 8000000000 }
@@ -144,7 +144,7 @@ def test_only_gpu_requirements_are_removed_and_an_update_keeps_that_choice(cli, 
 
 
 def test_an_added_requirement_reaches_a_config_with_manual_changes(cli, voter, project):
-    adopt(cli, write_manifest(project, STAGES.replace("gpus = 1, ", "")))
+    adopt(cli, write_manifest(project, STAGES.replace("gpus = 1, ", "").replace('vram_bytes = "1000B", ', "")))
     cli("settings", "change", "config/g", "weight=20")
     cli("projects", "update", write_manifest(project, STAGES), "--no-try")
     assert read_needs(voter) == DECLARED
@@ -177,7 +177,7 @@ def test_changing_one_requirement_keeps_the_others(cli, voter, project):
     adopt(cli, project)
     cli("branch", "start", "g", "b", "selfplay.stage.needs.cpu_slots=2", "initial.needs.gpus=1")
     assert read_needs(voter, "g.b")["selfplay"] == replace(DECLARED["selfplay"], cpu_slots=2)
-    cli("settings", "change", "config/g", "training.stage.needs.vram_bytes=5", "training.stage.needs.nodes=2")
+    cli("settings", "change", "config/g", "training.stage.needs.vram_bytes=5B", "training.stage.needs.nodes=2")
     assert read_needs(voter)["training"] == replace(DECLARED["training"], vram_bytes=5, nodes=2)
 
 
