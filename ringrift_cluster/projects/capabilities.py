@@ -251,7 +251,7 @@ class ProjectCapabilityDetector:
                 )
                 notes = (*notes, note)
             finding = self._check_that_games_differ(stage, speed)
-            if finding.variety in game_variety.REPETITIONS:
+            if finding.variety in game_variety.PROVEN_REPETITIONS:
                 return self._build_failed_stage_result("evaluation", game_variety.describe_finding(finding))
             if variety_note := game_variety.describe_finding(finding):
                 notes = (*notes, variety_note)

@@ -38,8 +38,9 @@ class Variety(Enum):
     NOT_CHECKED = auto()
 
 
-#: The findings for which a project is refused.
-REPETITIONS = frozenset({Variety.SAME_IN_EVERY_JOB, Variety.SAME_WITHIN_JOB, Variety.ALWAYS_SAME})
+#: The findings for which a project is refused. ALWAYS_SAME is not among them, because in a small game such as Nim, one
+#: untrained model can beat another from every opening.
+PROVEN_REPETITIONS = frozenset({Variety.SAME_IN_EVERY_JOB, Variety.SAME_WITHIN_JOB})
 
 
 class Finding(NamedTuple):
@@ -74,7 +75,7 @@ def check_game_variety(
             break
         if finding.variety is not Variety.UNDETERMINED:
             return finding
-        # Training can explain why a model wins every game, but another seed for the initial weights cannot.
+        # Training can explain why a model wins every game, but another seed for the initial weights rarely can.
         if _list_counts(finding.matches[0]) != _list_counts(equal_players.matches[0]):
             return Finding(Variety.ALWAYS_SAME, finding.matches)
     return undetermined
@@ -127,10 +128,9 @@ def describe_finding(finding: Finding) -> str:
     observations = {
         Variety.SAME_IN_EVERY_JOB: f"plays the same games in every job: {matches} all ended {scores[0]}",
         Variety.SAME_WITHIN_JOB: f"repeats one opening throughout a job: {matches} ended {', '.join(scores)}",
-        Variety.ALWAYS_SAME: f"repeats its games: between two untrained models, {matches} all ended {scores[0]}",
+        Variety.ALWAYS_SAME: f"may repeat its games: between two untrained models, {matches} all ended {scores[0]}",
     }
     return (
-        f"the evaluation {observations[finding.variety]} (won-drawn-lost); a gating test would count each "
-        f"repetition as new evidence, and could promote a weaker model; {remedy}, or add --no-try if you are "
-        "sure that the games differ"
+        f"the evaluation {observations[finding.variety]} (won-drawn-lost); a gating test counts each repetition as new "
+        f"evidence, and can promote a weaker model; {remedy}"
     )

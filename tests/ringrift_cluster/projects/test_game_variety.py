@@ -11,7 +11,7 @@ import pytest
 
 from ringrift_cluster.projects.game_variety import (
     GROUPS_PER_MATCH,
-    REPETITIONS,
+    PROVEN_REPETITIONS,
     Finding,
     Variety,
     check_game_variety,
@@ -93,13 +93,20 @@ def test_games_that_are_all_drawn_leave_the_question_open() -> None:
 )
 def test_repeated_games_never_pass_and_are_usually_identified(choose_opening: OpeningRule, variety: Variety) -> None:
     findings = count_findings(choose_opening)
-    assert findings.keys() <= REPETITIONS | {Variety.UNDETERMINED}
+    assert findings.keys() <= PROVEN_REPETITIONS | {Variety.ALWAYS_SAME, Variety.UNDETERMINED}
     assert findings[variety] > 0.85 * PROJECTS
 
 
 @pytest.mark.parametrize("match", [None, MatchResult("a", "b", (Tally(1, 1, 3, 1, 0),))], ids=["failed", "short"])
 def test_matches_that_fail_or_are_too_short_decide_nothing(match: MatchResult | None) -> None:
     assert check_game_variety(lambda a, b: match, 2, TRAINED, INITIAL, OTHERS) == Finding(Variety.NOT_CHECKED)
+
+
+def test_an_untrained_model_that_wins_from_every_opening_is_not_refused() -> None:
+    def play_match(a: Path, b: Path) -> MatchResult:
+        return MatchResult("a", "b", (Tally(1, 1, 12, 12, 0) if a == b else Tally(1, 1, 24, 0, 0),))
+
+    assert check_game_variety(play_match, 2, TRAINED, INITIAL, OTHERS).variety not in PROVEN_REPETITIONS
 
 
 def test_a_seat_that_always_wins_does_not_prove_that_games_repeat() -> None:
