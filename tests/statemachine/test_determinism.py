@@ -13,6 +13,7 @@ import msgspec
 import pytest
 
 from statemachine.commands import AttributedCommand, IdempotentCommand, SignedCommand, unwrap_command
+from statemachine.commands.artifacts import ExpireOldFile
 from statemachine.entries import decode_entry
 from statemachine.errors import Done
 from statemachine.feature_levels import BASE_LEVEL, SUPPORTED_FEATURE_LEVEL
@@ -27,7 +28,9 @@ from tests.support.champions import league
 from tests.support.expiring_details import record_log_with_expiry
 from tests.support.histories import generate_history
 from tests.support.log_digests import compute_digests, load_log, replay_log
+from tests.support.old_files import build_cluster_with_old_games
 from tests.support.shapes import build_shapes, read_recorded_shapes
+from tests.support.state_machine import digest_of
 from tests.support.upgrades import upgrade_cluster
 
 ROOT = Path(__file__).parents[2]
@@ -88,6 +91,12 @@ def record_log_with_upgrade() -> histories.Log:
     return cluster.advance_time(20_000).log
 
 
+def record_log_with_full_store() -> histories.Log:
+    cluster = build_cluster_with_old_games("old")
+    cluster.apply_steps(ExpireOldFile(digest_of("old"), "a"))
+    return cluster.log
+
+
 def unreached(runs: list[Run]) -> frozenset[str]:
     return GOALS.difference(*(run.reached for run in runs))
 
@@ -97,7 +106,9 @@ def runs() -> list[Run]:
     """Take one seed after another until all goals are reached, because a new command changes every seed's history."""
     runs: list[Run] = []
     # A random history is too short for anything to expire, and starts at the newest level.
-    fixed_runs = [checked_run(record_log_with_expiry()), checked_run(record_log_with_upgrade())]
+    fixed_runs = [
+        *map(checked_run, (record_log_with_expiry(), record_log_with_upgrade(), record_log_with_full_store()))
+    ]
     while unreached([*runs, *fixed_runs]) and len(runs) < MAX_HISTORIES:
         runs.append(checked_run(generate_history(seed=len(runs), entries=ENTRIES)))
     return [*runs, *fixed_runs]

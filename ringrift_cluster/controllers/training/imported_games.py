@@ -103,13 +103,8 @@ def add_fading_imports(state: State, key: str, window: list[Artifact], window_ga
     if not imports or find_size_limit(state, key, WINDOW_GAMES):
         return window
     newest_seq, _ = next(reversed(imports))
-    remaining_games: float = window_games
-    # Imports outlive the played games, so they must have left the window before any of those games is deleted.
-    games_per_import = min(SELFPLAY_GAMES_PER_IMPORTED_GAME, state.retention.window_multiple)
-    for seq, _, _, count, _, _ in trainable_game_files(state, key):
-        if seq <= newest_seq or remaining_games <= 0:
-            break
-        remaining_games -= count / games_per_import
+    newer_games = _count_games_since(state, key, newest_seq, window_games * SELFPLAY_GAMES_PER_IMPORTED_GAME)
+    remaining_games = window_games - newer_games / SELFPLAY_GAMES_PER_IMPORTED_GAME
     files = {file.digest: file for file in window}
     omissions = list_omissions(state, key)
     for _, digest in reversed(imports):
@@ -119,6 +114,17 @@ def add_fading_imports(state: State, key: str, window: list[Artifact], window_ga
             files[digest] = state.artifacts[digest]
             remaining_games -= files[digest].counts["games"]
     return sorted(files.values(), key=lambda file: file.seq)
+
+
+def _count_games_since(state: State, key: str, since_seq: int, enough_games: int) -> int:
+    games = 0
+    for seq, _, _, count, is_imported, _ in trainable_game_files(state, key):
+        if games >= enough_games or (seq <= since_seq and not is_imported):
+            return games
+        games += count if seq > since_seq else 0
+    # Imports outlive played games. No older played file remains, so some of the newer ones may be gone too.
+    totals = state.totals[key]
+    return max(games, totals.games - (totals.imported_games or 0))
 
 
 def _is_usable(state: State, digest: str, omissions: list[OmittedGames]) -> bool:

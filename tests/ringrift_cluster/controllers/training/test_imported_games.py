@@ -7,11 +7,11 @@ import random
 import pytest
 from msgspec.structs import replace
 
+from ringrift_cluster.controllers.garbage_collection import expire_artifacts, find_expired_artifacts
 from ringrift_cluster.controllers.training.imported_games import MAX_CHECK_WAIT_MS
 from ringrift_cluster.controllers.training.selfplay import queue_selfplay
 from ringrift_cluster.controllers.training.train import queue_training
 from ringrift_cluster.controllers.training.validation import advance_candidate_baseline_checks
-from statemachine.artifacts.needs import FileNeeds
 from statemachine.commands.artifacts import AddGames, AddHolder, QueueGames, RemoveArtifacts
 from statemachine.commands.work import AddWork
 from statemachine.types import Input
@@ -109,7 +109,7 @@ def test_a_file_on_an_unreachable_node_is_read_when_the_node_returns() -> None:
     cluster.advance_time(200_000, beating=("a",))
     assert list_files(train(cluster)) == present
     assert train(cluster) is None
-    assert away in FileNeeds(cluster.state).collect_needed_games(CONFIG)
+    assert away not in dict(find_expired_artifacts(cluster.state))
     cluster.apply_steps(join_node("b", incarnation=2))
     play(cluster, "g0", "g1")
     assert away in list_files(train(cluster))
@@ -148,28 +148,20 @@ def test_a_removed_file_leaves_the_queue() -> None:
     assert [list_files(item) for item in iter(lambda: train(cluster), None)] == [[second]]
 
 
-def test_self_play_replaces_the_imported_games_over_several_generations() -> None:
+@pytest.mark.parametrize("has_retention", [False, True])
+def test_self_play_replaces_the_imported_games_over_several_generations(*, has_retention: bool) -> None:
     cluster = build_cluster()
     digests = queue_files(cluster, [2] * 20)
     train(cluster)
     imported_counts = []
     for generation in range(4):
         play(cluster, f"first{generation}", f"second{generation}")
+        if has_retention:
+            cluster.apply(*expire_artifacts(cluster.state))
         imported_counts.append(len(set(list_files(train(cluster))) & set(digests)))
     assert imported_counts == [7, 4, 0, 0]
-
-
-def test_an_import_is_kept_until_training_has_read_it_and_it_is_no_longer_recent() -> None:
-    cluster = build_cluster()
-
-    def count_needed_imports() -> int:
-        return len(FileNeeds(cluster.state).collect_needed_games(CONFIG) & set(digests))
-
-    digests = queue_files(cluster, [MAX_GENERATION] * 4)
-    train(cluster)
-    assert count_needed_imports() == 4
-    cluster.advance_time(2 * cluster.state.retention.work_ms, beating=("a",))
-    assert count_needed_imports() == 3
+    assert cluster.state.artifacts.keys() >= set(digests)
+    assert (digest_of("first0") not in cluster.state.artifacts) is has_retention
 
 
 def test_games_for_another_trainer_are_treated_as_newly_played() -> None:

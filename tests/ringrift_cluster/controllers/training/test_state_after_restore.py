@@ -113,7 +113,7 @@ def test_an_empty_cluster_waits_if_only_the_models_survived() -> None:
     empty.assert_training_waits()
 
 
-def test_an_import_displaces_recovered_imports_but_not_recovered_self_play_games() -> None:
+def test_an_import_displaces_no_recovered_games() -> None:
     lost, empty = StatefulPipeline(score=0), StatefulPipeline(score=0)
     lost.train(1)
     lost.apply(AddGames(digest_of("old import"), 10, lost.key, "node-0", 1))
@@ -126,4 +126,4 @@ def test_an_import_displaces_recovered_imports_but_not_recovered_self_play_games
     assert not list(find_expired_artifacts(empty.state)), "unread games are retained"
     totals = empty.state.totals[lost.key]
     empty.state.totals[lost.key] = replace(totals, games_at_training=totals.games)
-    assert [digest for digest, _ in find_expired_artifacts(empty.state)] == [digest_of("old import")]
+    assert not list(find_expired_artifacts(empty.state))
