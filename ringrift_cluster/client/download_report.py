@@ -10,15 +10,16 @@ from ringrift_cluster.protocol.outputs import Downloaded, Omission, OmissionReas
 
 #: The maximum number of file names in a message.
 MAX_LISTED_FILES = 10
+#: The sentence for each reason, with a place for the number of games and files.
 _EXPLANATIONS: dict[OmissionReason, str] = {
-    "expired": "expired or removed",
-    "unreachable": "no reachable node has a copy; see `ringrift-node artifacts status`",
-    "unreadable": "cannot be read",
-    "other_format": "in another format; download into a directory to get all formats",
-    "other_kind": "of another kind; choose it with --kind",
-    "duplicate": "in files that are identical to another file",
-    "not_selected": "older than the newest games that you selected",
-    "uncounted": "either in files that have no count of their games, or not downloaded",
+    "expired": "omitted {}: expired or removed",
+    "unreachable": "omitted {}: no reachable node has a copy; see `ringrift-node artifacts status`",
+    "unreadable": "omitted {}: cannot be read",
+    "other_format": "omitted {}: in another format; download into a directory to get all formats",
+    "other_kind": "omitted {}: stored as another kind; select it with --kind",
+    "duplicate": "omitted {}: the job's file is identical to another file",
+    "not_selected": "omitted {}: older than the newest games that you selected",
+    "uncounted": "{} may or may not be included, because some files have no count of their games",
 }
 
 
@@ -79,11 +80,11 @@ class DownloadReport:
 
 
 def describe_omission(omission: Omission) -> str:
-    """Return a text such as "3 games in 1 file (a.pgn): expired or removed"."""
+    """Return a text such as "omitted 3 games in 1 file (a.pgn): expired or removed"."""
     amounts = [format_count(omission.games, "game")] if omission.games else []
     if omission.files:
         amounts.append(f"{format_count(len(omission.files), 'file')} ({format_name_list(omission.files)})")
-    return f"{' in '.join(amounts)}: {_EXPLANATIONS[omission.reason]}"
+    return _EXPLANATIONS[omission.reason].format(" in ".join(amounts))
 
 
 def format_name_list(names: list[str]) -> str:

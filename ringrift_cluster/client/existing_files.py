@@ -54,7 +54,7 @@ def refuse_existing_paths(paths: Sequence[Path]) -> None:
             path.stat()
             existing_paths.append(path)
     if existing_paths:
-        others = f", like {len(existing_paths) - 1} more of the files" if len(existing_paths) > 1 else ""
+        others = f" ({len(existing_paths)} existing files differ)" if len(existing_paths) > 1 else ""
         raise FileExistsError(errno.EEXIST, f"it exists with different contents{others}", str(existing_paths[0]))
 
 

@@ -168,9 +168,10 @@ def download_config_games(
     newest: Newest = 0,
     test: Annotated[str, Option(help="Only the games of this A/B test, tournament or gating test.")] = "",
 ) -> None:
-    """Download the stored games of a config, and say why any of its games are omitted.
+    """Download the stored games of a config.
 
-    The games of the built-in learner are converted if --out ends in .sgf, .pgn or .txt.
+    The summary says how many games were delivered, and why any were omitted. The games of the built-in learner are
+    converted if --out ends in .sgf, .pgn or .txt.
     """
     from executors.game_records.conversion import RECORD_SUFFIXES  # The other commands of this module start faster.
 
@@ -224,6 +225,4 @@ def _format_download_summary(result: Downloaded) -> Iterable[str]:
         amounts.insert(0, f"{result.games} of {format_count(result.total_games, 'game')}")
     unchanged = f"; {format_count(result.unchanged_files, 'file')} already up to date" if result.unchanged_files else ""
     yield f"downloaded {', '.join(amounts)}, {format_byte_size(result.size_bytes)}{unchanged}"
-    for omission in result.omitted:
-        prefix = "" if omission.reason == "uncounted" else "omitted "
-        yield escape_to_one_line(prefix + describe_omission(omission))
+    yield from (escape_to_one_line(describe_omission(omission)) for omission in result.omitted)

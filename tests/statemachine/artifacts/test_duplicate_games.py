@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from statemachine.feature_levels import DUPLICATE_GAME_COUNTS
+from statemachine.feature_levels import DUPLICATE_GAME_COUNTS, SUPPORTED_FEATURE_LEVEL
 from statemachine.schema.artifacts import DEDUCTED_GAMES, DUPLICATE_GAMES
 from statemachine.types import Output
 from tests.support.state_machine import CONFIG, add_work, claim_work, complete_job, digest_of, given
@@ -15,9 +15,9 @@ FILE = Output("games.txt", digest_of("games"), 10, "games", {"games": 3})
 @pytest.mark.parametrize(
     ("level", "work_type", "config", "extra_counts"),
     [
-        (DUPLICATE_GAME_COUNTS, "selfplay", CONFIG, {DUPLICATE_GAMES: 6, DEDUCTED_GAMES: 6}),
-        (DUPLICATE_GAME_COUNTS, "other", CONFIG, {DUPLICATE_GAMES: 6}),
-        (DUPLICATE_GAME_COUNTS, "selfplay", "other-config", {}),
+        (SUPPORTED_FEATURE_LEVEL, "selfplay", CONFIG, {DUPLICATE_GAMES: 6, DEDUCTED_GAMES: 6}),
+        (SUPPORTED_FEATURE_LEVEL, "other", CONFIG, {DUPLICATE_GAMES: 6}),
+        (SUPPORTED_FEATURE_LEVEL, "selfplay", "other-config", {}),
         (DUPLICATE_GAME_COUNTS - 1, "selfplay", CONFIG, {}),
     ],
 )

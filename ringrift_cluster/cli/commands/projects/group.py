@@ -264,9 +264,10 @@ def _build_project_and_bind_template(
         versions = decode_response(project.value, ProjectVersions)
         version = versions.find(versions.selected)
         assert version is not None  # The cluster rejects a project setting whose selected version is missing.
-        client.download(version.digest, work_dir / "project.tar.gz")
-    tree = work_dir / template.project
-    unpack_and_build(work_dir / "project.tar.gz", version, tree)
+        tree = work_dir / template.project
+        with tempfile.TemporaryDirectory(prefix="ringrift-code-") as folder:
+            client.download(version.digest, archive := Path(folder, "project.tar.gz"))
+            unpack_and_build(archive, version, tree)
     template = LocalModelBuilder(version, tree).add_model_trees(template, inputs)
     return point_template_at_built_code(template, version, tree)
 

@@ -14,12 +14,14 @@ from ringrift_cluster.cli.app import app
 from ringrift_cluster.client import NotFound
 from ringrift_cluster.protocol.outputs import Downloaded
 from statemachine.commands.artifacts import DropHolder, RemoveArtifacts
+from statemachine.commands.jobs import CompleteJob
+from statemachine.commands.work import AddWork, ClaimWork
 from statemachine.settings.templates import OutputRule
 from tests.ringrift_cluster.cli.calls import runner
 from tests.ringrift_cluster.cli.commands.stored_outputs import CONFIG, Worker, contents, sha256
 from tests.ringrift_cluster.cli.commands.stored_outputs import here as here
 from tests.ringrift_cluster.cli.commands.stored_outputs import worker as worker
-from tests.support.state_machine import change_setting
+from tests.support.state_machine import build_pair_result, change_setting
 
 
 def summarize(result: Downloaded) -> tuple[int, int, dict[str, int]]:
@@ -97,6 +99,19 @@ def test_an_expired_output_is_a_failure_but_an_expired_game_is_not(cli: Any, wor
     remove_file(worker, b"one")
     cli("tests", "games", "test", "--out", "all.pgn", code=5)
     assert Path("all.pgn").read_bytes() == b"one\n\none\n\n"
+
+
+def test_the_total_of_a_test_includes_games_without_a_file(cli: Any, worker: Worker, here: Path) -> None:
+    cli("settings", "seed", "fleet")
+    cli("tests", "start", CONFIG, "random", "heuristic", "--id", "test")
+    item = AddWork("test/match", "evaluation", CONFIG, gauntlet="test", params={"meeting": "test"})
+    worker.voter.commit_commands(item, ClaimWork("claim", "gpu-1", ("evaluation",)))
+    job = worker.voter.machine.state.jobs["test/match.1"]
+    worker.voter.commit_commands(CompleteJob(job.job, job.fence, match=build_pair_result("random", "heuristic", 1, 1)))
+    worker.complete("stored", {"g.pgn": b"one"}, test="test")
+    assert summarize(worker.client.download_games(here, test_id="test")) == (1, 4, {"expired": 3})
+    with pytest.raises(NotFound):
+        worker.client.download_games(here, test_id="test", kind="games")
 
 
 def test_a_config_whose_games_have_all_expired_says_how_many(worker: Worker, here: Path) -> None:

@@ -34,7 +34,7 @@ def test_a_backup_is_verified_and_becomes_a_new_cluster(cli: Any, tmp_path: Path
     file = tmp_path / "state.backup"
     taken = json.loads(cli("cluster", "backup", str(file), "--json"))
     assert taken["size_bytes"] == file.stat().st_size
-    assert not file.with_name("state.backup.part").exists()
+    assert not list(file.parent.glob("*.part"))
     assert file.stat().st_mode & 0o777 == 0o600
     data = str(tmp_path / "new")
     where = ("--data-dir", data, "--cluster", "n=127.0.0.1:9000/9001")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 from dataclasses import replace
 from pathlib import Path
@@ -12,7 +13,7 @@ import pytest
 from executors.game_rules.trial_reports import TrialReport
 from executors.workloads import shards
 from ringrift_cluster.api.routes import removals
-from ringrift_cluster.cli.core.exit_codes import EXIT_REFUSED, EXIT_USAGE
+from ringrift_cluster.cli.core.exit_codes import EXIT_NOT_FOUND, EXIT_REFUSED, EXIT_USAGE
 from ringrift_cluster.client import Client
 from ringrift_cluster.extensions.learner import game_trials, import_games, record_converter
 from statemachine.schema.artifacts import Artifact
@@ -124,6 +125,19 @@ def test_nothing_is_stored_that_the_trainer_could_not_read(cluster: Cluster, tmp
     results = cluster.run("games", "add", "game", good, *bad_paths)["files"]
     assert {Path(result["file"]) for result in results if result["reason"]} == set(bad_paths)
     assert [file.name for file in list_game_files(cluster)] == ["a.npz"]
+
+
+def test_an_export_without_an_unreadable_file_is_incomplete(cluster: Cluster, tmp_path: Path) -> None:
+    create_go_config(cluster)
+    good, damaged = (write_random_games(tmp_path / f"{count}.npz", GO, count) for count in (2, 3))
+    zero_a_member(damaged, "observation")
+    with Client(cluster.url, token="admin") as client:
+        client.add_games(good, "game", 2)
+        client.add_games(damaged, "game", 3)
+    output = cluster.run("games", "get", "game", "--out", tmp_path / "all.txt", code=EXIT_NOT_FOUND)
+    result = json.loads(next(line for line in output.splitlines() if line.startswith("{")))
+    assert (result["games"], result["total_games"], result["missing"]) == (2, 5, ["3.npz"])
+    assert len((tmp_path / "all.txt").read_text().splitlines()) == 2
 
 
 def test_without_the_libraries_only_intact_shards_are_added(
