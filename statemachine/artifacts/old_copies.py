@@ -39,7 +39,11 @@ def choose_old_files_to_expire(
         return []
     needs = FileNeeds(state)
     rows = _list_old_copies(state, needs, node)
-    redundant_sizes = {row.digest: row.size_bytes for row in _select_redundant_copies(state, node, rows)}
+    if not rows:
+        return []
+    # No file is lost for a copy that a job or a download has brought here, even if that copy stays for now.
+    held_rows = [row for row in state.artifacts.values() if node in row.holders]
+    redundant_sizes = {row.digest: row.size_bytes for row in _select_redundant_copies(state, node, held_rows)}
     shortage_bytes -= sum(redundant_sizes.values())
     digests = []
     for row in rows:
@@ -98,12 +102,19 @@ def _list_old_copies(state: State, needs: FileNeeds, node: str) -> list[Artifact
 def _select_redundant_copies(state: State, node: str, rows: list[Artifact]) -> Iterator[Artifact]:
     durability, second_copies = Durability(state), SecondCopies(state)
     other_storage = (durability.storage & durability.remaining) - {node}
-    for row in rows:
+
+    def is_redundant(row: Artifact) -> bool:
+        copies = count_copies(row, other_storage)
         if node in durability.storage:
-            is_redundant = count_copies(row, other_storage) >= max(configured_copies(state, row.kind), 1)
-        else:
-            other_holders = tuple(holder for holder in row.holders if holder != node)
-            is_redundant = count_copies(row, other_storage) >= max(durability.count_required_copies(row.kind), 1)
-            is_redundant &= not second_copies.lacks_second_copy(replace(row, holders=other_holders))
-        if is_redundant:
+            return copies >= max(configured_copies(state, row.kind), 1)
+        other_holders = tuple(holder for holder in row.holders if holder != node)
+        lacks_second_copy = second_copies.lacks_second_copy(replace(row, holders=other_holders))
+        return copies >= max(durability.count_required_copies(row.kind), 1) and not lacks_second_copy
+
+    # A query blocks the consensus thread, and thousands of files share a few placements.
+    verdicts: dict[tuple[str, tuple[str, ...], tuple[str, ...]], bool] = {}
+    for row in rows:
+        if (placement := (row.kind, row.holders, row.doubted)) not in verdicts:
+            verdicts[placement] = is_redundant(row)
+        if verdicts[placement]:
             yield row

@@ -125,6 +125,12 @@ def test_a_copy_that_another_storage_node_has_goes_before_any_file(cluster: Stat
     assert old_copies.find_redundant_old_copies(cluster.state, "a") == set()
 
 
+def test_no_file_is_given_up_for_an_extra_copy_of_a_needed_file(cluster: StateMachineCluster) -> None:
+    cluster.apply_steps(join_node("b", labels=("storage",)), AddHolder(digest_of("new0"), "b"))
+    assert old_copies.choose_old_files_to_expire(cluster.state, "a", GAMES_BYTES) == []
+    assert old_copies.choose_old_files_to_expire(cluster.state, "a", GAMES_BYTES + 1) == digests("g0")
+
+
 def test_a_worker_drops_its_cached_copy_but_cannot_end_the_file(cluster: StateMachineCluster) -> None:
     cluster.apply_steps(join_node("worker"), *(AddHolder(digest, "worker") for digest in digests("g0", "g1", "new0")))
     cluster.apply_steps(DropHolder(digest_of("g1"), "a"))
