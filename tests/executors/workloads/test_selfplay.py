@@ -147,6 +147,20 @@ def test_being_stopped_before_the_first_game_ended_is_an_error(tmp_path: Path) -
     assert run_in_process(tmp_path, "--config", "connect4_2p") == 0
 
 
+def test_a_stop_after_the_last_game_keeps_the_games(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    stop, write_file = StopSignal(), selfplay.write_atomically
+
+    def write_manifest_and_stop(path: Path, content: bytes) -> None:
+        write_file(path, content)
+        stop.requested |= path.name == "manifest.json"
+
+    monkeypatch.setattr(selfplay, "write_atomically", write_manifest_and_stop)
+    words = ["--config", "connect4_2p", "--games", "2", "--engine", "random", "--job-dir", str(tmp_path)]
+    assert selfplay.main(words, stop) == 0
+    result = programs.result(tmp_path)
+    assert (result["counts"]["games"], result["stopped"]) == (2, True)
+
+
 @pytest.mark.parametrize("engine", ["random", "heuristic", "policy-only"])
 def test_every_engine_can_play_for_data(tmp_path: Path, engine: str) -> None:
     words = ["--config", "hex8_4p", "--games", "4", "--engine", engine, "--channels", "4", "--blocks", "0"]

@@ -50,6 +50,15 @@ def shard(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return folder / "out" / "games-00000.npz"
 
 
+@pytest.mark.parametrize(("checks_before_stop", "is_stopped"), [(4, True), (100, False)])
+def test_a_stop_after_the_last_step_keeps_the_model(
+    tmp_path: Path, shard: Path, checks_before_stop: int, is_stopped: bool
+) -> None:
+    words = [*SMALL, "--data", str(shard), "--steps", "4", "--job-dir", str(tmp_path)]
+    assert training.main(words, StopAfter(checks_before_stop)) == EXIT_OK
+    assert programs.result(tmp_path).get("stopped", False) == is_stopped
+
+
 @pytest.mark.parametrize("lines", [False, True])
 def test_the_losses_fall_on_heuristic_games(
     tmp_path: Path, shard: Path, lines: bool, capsys: pytest.CaptureFixture[str]

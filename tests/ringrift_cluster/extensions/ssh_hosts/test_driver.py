@@ -108,6 +108,11 @@ async def test_stopped_job_keeps_partial_results_or_is_killed_if_it_hangs(server
         one.cluster.apply_commands(StopJob(stubborn.job, stubborn.fence, "by hand"))
         await wait_until_async(lambda: one.cluster.state.jobs[stubborn.job].actual is Actual.STOPPED)
         assert one.cluster.state.jobs[stubborn.job].counts == {}
+        undeclared = one.assign_job("w3", build_python_template(KEEPS_A_PART.replace(', "stopped": True', "")))
+        await one.wait_for_output(undeclared.job, "up")
+        one.cluster.apply_commands(StopJob(undeclared.job, undeclared.fence, "by hand"))
+        await wait_until_async(lambda: one.cluster.state.jobs[undeclared.job].actual is Actual.STOPPED)
+        assert one.cluster.state.work["w3"].status == "pending"
 
 
 @pytest.mark.parametrize("has_environment", [False, True])
