@@ -43,13 +43,20 @@ class SocketResponse:
 
     def read(self) -> bytes:
         """Return the whole body."""
-        return b"".join(self.iter_body_chunks())
+        # With a known length, the body arrives in one buffer, which `join` does not copy.
+        return b"".join(self._iter_body(self._response.read if self._response.length else self._read_chunk))
 
     def iter_body_chunks(self) -> Iterator[bytes]:
         """Yield the body as it arrives. Raises HttpTransportError if the body is truncated."""
+        return self._iter_body(self._read_chunk)
+
+    def _read_chunk(self) -> bytes:
+        return self._response.read1(CHUNK_BYTES)
+
+    def _iter_body(self, read_next: Callable[[], bytes]) -> Iterator[bytes]:
         try:
             empty = True
-            while chunk := self._response.read1(CHUNK_BYTES):
+            while chunk := read_next():
                 empty = False
                 yield chunk
             # `read1` reports neither a body that is shorter than Content-Length nor headers that end early.

@@ -3,23 +3,25 @@
 from __future__ import annotations
 
 import fcntl
+import io
 import os
 import shutil
 import stat
 import sys
 from collections.abc import Container, Iterator
+from concurrent.futures import Executor, Future, ThreadPoolExecutor, wait
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import BinaryIO
+from typing import Any, BinaryIO
 
 from executors.storage.durable_files import sync_descriptor, sync_directory
-from executors.storage.paced_writes import open_paced
+from executors.storage.paced_writes import STEP_BYTES
 from ringrift_cluster.cli.commands.downloads import STDOUT, is_stream, open_stream
 from ringrift_cluster.cli.core.exit_codes import EXIT_UNAVAILABLE, EXIT_USAGE, fail
 from ringrift_cluster.cli.render.format import format_byte_size
 from ringrift_cluster.client.destinations import DRAFT_SUFFIX, resolve_symlinks, write_via_draft_file
-from ringrift_cluster.raft.backup_archive import list_archived_files
+from ringrift_cluster.raft.backup_archive import CHUNK_BYTES, list_archived_files
 from statemachine.artifacts.backups import BackupArtifact
 
 
@@ -62,6 +64,43 @@ class BackupDestination:
         return list_archived_files(self.path) if self.path and self.path.exists() else ()
 
 
+class _DraftFile(io.FileIO):
+    """A new file that only its owner can read, like a data directory.
+
+    A backup often shares a disk with a Raft log, so it is synced in steps like a `PacedFile`. Here another thread waits
+    for the disk, and releases the written pages, which would otherwise displace the machine's whole cache.
+    """
+
+    def __init__(self, path: Path, sync_thread: Executor) -> None:
+        self._sync: Future[None] | None = None
+        super().__init__(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb")
+        self._sync_thread = sync_thread
+        self._unsynced_bytes = 0
+
+    def write(self, data: Any) -> int:
+        written_bytes = super().write(data)
+        self._unsynced_bytes += written_bytes
+        if self._unsynced_bytes >= STEP_BYTES:
+            self.wait_for_sync()
+            self._sync, self._unsynced_bytes = self._sync_thread.submit(self._sync_and_release_pages), 0
+        return written_bytes
+
+    def wait_for_sync(self) -> None:
+        """Raises the OSError of the last step, which Linux reports only once."""
+        if self._sync is not None:
+            self._sync.result()
+
+    def close(self) -> None:
+        if self._sync is not None:
+            wait([self._sync])
+        super().close()
+
+    def _sync_and_release_pages(self) -> None:
+        sync_descriptor(self.fileno())
+        if sys.platform == "linux":
+            os.posix_fadvise(self.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+
+
 def describe_destination(name: str) -> str:
     return "stdout" if name == STDOUT else name
 
@@ -79,13 +118,15 @@ def open_backup_destination(name: str) -> Iterator[BackupDestination]:
     _refuse_concurrent_backup(path)
     with (
         write_via_draft_file(path) as draft,
-        # Only the owner can read the file, like a data directory. A backup often shares a disk with a Raft log.
-        open_paced(os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)) as out,
+        ThreadPoolExecutor(1, "sync") as sync_thread,
+        _DraftFile(draft, sync_thread) as draft_file,
+        io.BufferedWriter(draft_file, CHUNK_BYTES) as out,
     ):
         with suppress(OSError):  # Some network file systems have no locks.
             fcntl.flock(out, fcntl.LOCK_EX)
         yield BackupDestination(out, path)
         out.flush()
+        draft_file.wait_for_sync()
         sync_descriptor(out.fileno())
     sync_directory(path.parent)
 

@@ -18,7 +18,6 @@ from statemachine import snapshot_format
 from statemachine.artifacts.backups import BackupArtifact
 from statemachine.schema.artifacts import TRAINING_STATE
 from statemachine.schema.peers import PeerStatus
-from statemachine.types import Digest
 from statemachine.work import checkpoints
 
 T = TypeVar("T")
@@ -27,7 +26,7 @@ T = TypeVar("T")
 class ListedFile(Struct, frozen=True, gc=False):
     """The fields of an `Artifact` that a backup reads."""
 
-    digest: Digest
+    digest: str
     size_bytes: int
     kind: str
     config: str
