@@ -24,6 +24,7 @@ from statemachine.commands.artifacts import RegisterArtifact
 from statemachine.commands.cluster import ChangeSetting
 from tests.bench.releases import CURRENT, measure_cpu_s, run_cluster
 from tests.support.node_processes import NodeProcess
+from tests.support.waiting import wait_until
 
 COMMANDS_PER_REQUEST = 500
 #: Runs a command and prints its CPU time and peak memory. A direct child would inherit the benchmark's peak memory.
@@ -76,6 +77,8 @@ def compare_with_tar(file_count: int, total_bytes: int, rounds: int, *, on_follo
         voter, nodes = cluster.nodes["v1"], list(cluster.nodes.values())
         holder = cluster.nodes["f1"] if on_follower else voter
         voter.propose(ChangeSetting("artifacts", json.dumps({"copies": {"default": 0, "games": 0}})))
+        # The first listing of a store sets unknown files aside.
+        wait_until((holder.folder / "artifacts" / "cluster").exists, "the first listing of the store", 120.0)
         names, archive, restored = (cluster.folder / name for name in ("names", "archive", "restored"))
         names.write_text("\n".join(store_files(voter, holder, file_count, total_bytes // file_count)))
         tar = ["tar", "-cf", str(archive), "-C", str(holder.folder / "artifacts"), "-T", str(names)]
