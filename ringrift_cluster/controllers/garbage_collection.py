@@ -141,7 +141,9 @@ def _find_expired_loss_files(state: State, key: str) -> Iterator[Expiry]:
     items_of_models = {model.work for model in models if model and model.work}
     for newer_count, (_, digest) in enumerate(reversed(state.index.artifacts[LOSS_CURVES, key])):
         file = state.artifacts[digest]
-        if file.name in items_of_models:
+        if not file.holders:
+            yield digest, "no copy of these loss curves remains"  # The row would fail every backup.
+        elif file.name in items_of_models:
             items_of_models.remove(file.name)
         elif file.job not in state.jobs:
             yield digest, "the job that reported these loss curves has been deleted"

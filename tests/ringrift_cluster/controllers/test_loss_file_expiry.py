@@ -7,7 +7,7 @@ import pytest
 from ringrift_cluster.controllers import garbage_collection
 from ringrift_cluster.extensions.autoscaler.policy import list_artifacts_blocking_termination
 from statemachine.artifacts.last_copies import COPY_MS
-from statemachine.commands.artifacts import ForgetArtifact
+from statemachine.commands.artifacts import DropHolder, ForgetArtifact
 from statemachine.commands.jobs import FailJob, LossFile
 from statemachine.commands.models import SkipCandidate
 from statemachine.commands.work import CancelWork
@@ -76,3 +76,11 @@ def test_curves_keep_a_machine_beyond_the_budget_for_only_one_copying_period():
     silence_nodes(cluster, ms=COPY_MS)
     assert list_artifacts_blocking_termination(cluster.state, "a", over_budget=False)
     assert not list_artifacts_blocking_termination(cluster.state, "a", over_budget=True)
+
+
+def test_curves_expire_when_no_copy_remains():
+    cluster = create_cluster(*interrupt_training("w"))
+    silence_nodes(cluster, ms=600_000)
+    assert list_jobs_of_expired_files(cluster) == []
+    cluster.apply_steps(DropHolder(digest_of("w"), "a"))
+    assert list_jobs_of_expired_files(cluster) == ["w.1"]

@@ -22,6 +22,15 @@ class LossFileOracle:
         self._models_by_file: dict[str, str] = {}
         self._unwanted_since_ms: dict[str, int] = {}
         world.cluster.observers.append(self._observe_command)
+        world.cluster.decision_observers.append(self._observe_decision)
+
+    def _observe_decision(self, controller: str, commands: list[Command]) -> None:
+        """A file of which no copy remains may expire at any time."""
+        for command in commands:
+            if isinstance(command, ForgetArtifact) and command.digest in self._models_by_file:
+                file = self._world.state.artifacts.get(command.digest)
+                if file is not None and not file.holders:
+                    del self._models_by_file[command.digest]
 
     def _observe_command(self, command: Command) -> None:
         state = self._world.state
