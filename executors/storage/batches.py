@@ -42,6 +42,8 @@ MAX_BATCH_BYTES = 2 * 1024 * 1024
 _MAX_RESPONSE_BYTES = MAX_BATCH_BYTES + 128 * MAX_BATCH_FILES
 #: How long a holder is asked for single files after a batch has failed.
 FALLBACK_S = 60.0
+#: How long a client's batch waits for one holder.
+RELAY_TIMEOUT_S = 20.0
 #: Number of times that a batch is requested from a holder that is at its upload limit.
 MAX_BUSY_ATTEMPTS = 3
 #: Every worker may hold a file, and each worker behind a firewall costs a timeout.
@@ -98,6 +100,28 @@ async def fetch_small_files(
             stored.update(*await gather_and_cancel_on_error(fetch(holder, sizes) for holder, sizes in batches))
         missing = {digest: file for digest, file in missing.items() if digest not in stored}
     return stored
+
+
+async def relay_small_files(
+    transfers: ArtifactDownloader, files: Iterable[ResolvedInput], room_bytes: int
+) -> dict[str, bytes]:
+    """Return the verified contents of as many small files as fit, from their holders and without storing them."""
+    wanted = []
+    for file in files:
+        if is_small_file(file.size_bytes) and file.size_bytes <= room_bytes:
+            wanted.append(file)
+            room_bytes -= file.size_bytes
+    contents: dict[str, bytes] = {}
+    for holder, assigned_files in _assign_files_to_holders(transfers, wanted, set()).items():
+        try:
+            async with asyncio.timeout(RELAY_TIMEOUT_S):
+                sizes = {file.digest: file.size_bytes for file in assigned_files}
+                contents |= await _request_batch(transfers, holder, sizes)
+        except HolderBusyError:
+            continue
+        except (httpx.HTTPError, httpx.InvalidURL, BlobError, TimeoutError):
+            transfers.no_batches_until_s[holder[0]] = transfers.clock_s() + FALLBACK_S
+    return await transfers.blobs.run_in_thread(_select_intact_files, contents)
 
 
 def _assign_files_to_holders(
@@ -243,8 +267,12 @@ async def _request_batch(transfers: ArtifactDownloader, holder: Holder, sizes: M
     return {digest: contents[digest] for digest in digests if digest in contents}
 
 
+def _select_intact_files(contents: Mapping[str, bytes]) -> dict[str, bytes]:
+    return {digest: data for digest, data in contents.items() if hashlib.sha256(data).hexdigest() == digest}
+
+
 def store_intact_files(blobs: BlobStore, contents: Mapping[str, bytes]) -> list[str]:
     """Durably store the files that match their digests, and return these digests. Blocks. Raises OSError."""
-    intact = {digest: data for digest, data in contents.items() if hashlib.sha256(data).hexdigest() == digest}
+    intact = _select_intact_files(contents)
     blobs.add_verified_contents(intact)
     return list(intact)

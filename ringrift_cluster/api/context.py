@@ -144,6 +144,8 @@ class NodeFileServices:
     orphans: Callable[[], NodeOrphanTracker | None] = lambda: None
     #: Starts fetching a file from an object store. Returns false if this node has no access to the store that has it.
     start_fetch: Callable[[str], bool] = lambda digest: False
+    #: Returns the contents of small files from other nodes, up to a total size.
+    relay_batch: Callable[[list[str], int], Awaitable[dict[str, bytes]]] | None = None
     #: Returns how many bytes of a file have reached another node that is to store it.
     query_copy_progress: Callable[[str], Awaitable[int]] | None = None
     #: Returns whether this node is fetching a file or is about to, so that a holder does not also upload it.

@@ -227,6 +227,7 @@ class NodeAssembly:
                 storage=agent.storage_status,
                 orphans=agent.get_orphaned_artifact_tracker,
                 start_fetch=agent.start_artifact_fetch,
+                relay_batch=agent.relay_artifact_batch,
                 query_copy_progress=agent.query_artifact_copy_progress,
                 will_fetch=agent.will_fetch_artifact,
                 expect_listing=agent.register_artifact_copy_once_listed,

@@ -169,6 +169,11 @@ class LocalAgent:
             storage.start_fetch_for_client(digest)
         return storage is not None
 
+    async def relay_artifact_batch(self, digests: list[str], room_bytes: int) -> dict[str, bytes]:
+        """Return the small artifacts that other nodes send for a client."""
+        storage = self._storage_service()
+        return await storage.relay_batch_for_client(digests, room_bytes) if storage is not None else {}
+
     async def query_artifact_copy_progress(self, digest: str) -> int:
         """Return how many bytes of an artifact have reached another node that is to store it, or 0."""
         storage = self._storage_service()

@@ -19,6 +19,7 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from executors.storage import verified_marks
+from executors.storage.ownership import StoreOwnership
 from executors.storage.store import BlobStore
 from statemachine.commands.artifacts import RegisterArtifact
 from statemachine.commands.cluster import ChangeSetting
@@ -78,7 +79,8 @@ def compare_with_tar(file_count: int, total_bytes: int, rounds: int, *, on_follo
         holder = cluster.nodes["f1"] if on_follower else voter
         voter.propose(ChangeSetting("artifacts", json.dumps({"copies": {"default": 0, "games": 0}})))
         # The first listing of a store sets unknown files aside.
-        wait_until((holder.folder / "artifacts" / "cluster").exists, "the first listing of the store", 120.0)
+        ownership = StoreOwnership(BlobStore(holder.folder / "artifacts"))
+        wait_until(ownership.read_owner, "the first listing of the store", 120.0)
         names, archive, restored = (cluster.folder / name for name in ("names", "archive", "restored"))
         names.write_text("\n".join(store_files(voter, holder, file_count, total_bytes // file_count)))
         tar = ["tar", "-cf", str(archive), "-C", str(holder.folder / "artifacts"), "-T", str(names)]

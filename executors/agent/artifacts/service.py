@@ -21,7 +21,7 @@ import asyncio
 import contextlib
 import logging
 import random
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from contextvars import Context
 from functools import partial
 
@@ -41,6 +41,7 @@ from executors.agent.artifacts.scrubbing import ChecksumScrubber
 from executors.agent.artifacts.spare_games import SpareGameFetcher
 from executors.agent.replica_client import MAX_PROPOSAL_COMMANDS, ReplicaClient
 from executors.machine.host import Clock
+from executors.storage.batches import relay_small_files
 from executors.storage.disk_errors import diagnose_error
 from executors.storage.errors import BlobError
 from executors.storage.upload_progress import query_incoming_bytes
@@ -48,6 +49,7 @@ from executors.types import Fetching, StorageStatus
 from statemachine.artifacts.replication import plan_copies_of_files
 from statemachine.commands import Command
 from statemachine.commands.artifacts import AddHolder, DropHolder, ReportCorruptCopy
+from statemachine.queries import resolve_input
 from statemachine.replica import ReplicaError
 from statemachine.settings import Artifacts
 from statemachine.state import State
@@ -172,6 +174,12 @@ class StorageService:
             task = asyncio.create_task(self._fetch_for_client(digest), name=f"fetch of {digest}", context=Context())
             self._client_fetches[digest] = task
             task.add_done_callback(lambda _: self._client_fetches.pop(digest, None))
+
+    async def relay_batch_for_client(self, digests: Sequence[str], room_bytes: int) -> dict[str, bytes]:
+        """Return small files from other nodes, using this node's permissions instead of the client's."""
+        state = self._replica.live_state()
+        files = [resolve_input(state, "", digest) for digest in digests] if state is not None else []
+        return await asyncio.create_task(relay_small_files(self._transfers, files, room_bytes), context=Context())
 
     async def _fetch_for_client(self, digest: str) -> None:
         try:

@@ -10,14 +10,22 @@ from fastapi import APIRouter, Response
 from starlette.types import Receive, Send
 from starlette.types import Scope as AsgiScope
 
-from executors.storage.batches import BATCH_HEADER, decode_batch, hash_batch_request, read_batch, store_intact_files
+from executors.storage.batches import (
+    BATCH_HEADER,
+    MAX_BATCH_BYTES,
+    decode_batch,
+    hash_batch_request,
+    read_batch,
+    store_intact_files,
+)
 from executors.storage.reservations import NoRoom
 from executors.storage.upload import QuotaExceeded
 from executors.types import MAX_BATCH_FILES
 from ringrift_cluster.api.authorizer import ANONYMOUS, is_signed_by_node
 from ringrift_cluster.api.context import Services
-from ringrift_cluster.api.dependencies import NODE, READ, Body, CurrentCall
+from ringrift_cluster.api.dependencies import NODE, READ, Body, CurrentCall, Query
 from ringrift_cluster.api.openapi import declare_binary_body, declare_error_codes, declare_response_media
+from ringrift_cluster.api.routes.artifacts import ArtifactDownloadQuery
 from ringrift_cluster.api.routing import MSGPACK, ApiRoute
 from ringrift_cluster.api.writes import propose
 from ringrift_cluster.protocol.artifacts import ArtifactBatch, StoredBatch
@@ -38,11 +46,14 @@ router = APIRouter(tags=["artifacts"], route_class=ApiRoute)
     dependencies=[READ],
     responses=declare_response_media({MSGPACK.decode(): "A map from digests to contents."}, "saturated"),
 )
-async def download_artifact_batch(call: CurrentCall, body: Body[ArtifactBatch]) -> Response:
+async def download_artifact_batch(
+    call: CurrentCall, body: Body[ArtifactBatch], query: Query[ArtifactDownloadQuery]
+) -> Response:
     """Download several small artifacts from this node.
 
     The response omits artifacts that this node does not store or that are larger than 512 KiB, and contains at most
-    2 MiB of contents. Request the omitted artifacts with `GET /artifacts/{digest}`.
+    2 MiB of contents. Request the omitted artifacts with `GET /artifacts/{digest}`. With `bring`, the node also
+    passes on the artifacts that it gets from other nodes, and stores no copy.
 
     A node that is already sending `artifacts.uploads_per_holder` batches returns 503 with `Retry-After`. That node
     still sends single artifacts.
@@ -66,7 +77,7 @@ async def download_artifact_batch(call: CurrentCall, body: Body[ArtifactBatch]) 
         raise Problem(
             "saturated", f"this node has reached its limit of {max_batches} batches; retry, or download single files"
         )
-    return BatchResponse(call.services, digests)
+    return BatchResponse(call.services, digests, bring=query.bring)
 
 
 @router.put(
@@ -110,15 +121,19 @@ async def upload_artifact_batch(call: CurrentCall) -> StoredBatch:
 class BatchResponse(Response):
     """Reads small files and sends them within the limits of the node's `UploadLimiter`."""
 
-    def __init__(self, services: Services, digests: Sequence[str]) -> None:
+    def __init__(self, services: Services, digests: Sequence[str], *, bring: bool) -> None:
         super().__init__()
         self._services = services
-        self._digests = digests
+        self._digests = dict.fromkeys(digests)
+        self._bring = bring
 
     async def __call__(self, scope: AsgiScope, receive: Receive, send: Send) -> None:
         files = self._services.files
         with files.gate.track_upload(is_batch=True):
-            contents = await asyncio.to_thread(read_batch, files.blobs, dict.fromkeys(self._digests))
+            contents = await asyncio.to_thread(read_batch, files.blobs, self._digests)
+            absent_digests = [digest for digest in self._digests if digest not in contents]
+            if self._bring and absent_digests and files.relay_batch is not None:
+                contents |= await files.relay_batch(absent_digests, MAX_BATCH_BYTES - sum(map(len, contents.values())))
             content_bytes = sum(map(len, contents.values()))
             body = msgspec.msgpack.encode(contents)
             del contents  # A slow client would otherwise keep two copies in memory.

@@ -1,7 +1,7 @@
 """Downloads many files in a given order, on several connections and in bounded memory.
 
 Each request fetches a batch of small files or one piece of a larger file. It goes to a node that holds the files, if
-the user has named one, because any other node first stores a copy. The token is never sent to other nodes.
+the user has named one, because any other node must first fetch them. The token is never sent to other nodes.
 """
 
 from __future__ import annotations
@@ -92,9 +92,8 @@ class FileDownloader:
     def _plan_requests(self, files: Iterable[ListedFile]) -> Iterator[_Request]:
         batches: dict[str, list[ListedFile]] = {}
         for file in files:
-            source = self.find_source(file)
-            url = self._urls_by_node.get(source, self._default_url)
-            if not source or file.size_bytes > SMALL_FILE_BYTES:
+            url = self._urls_by_node.get(self.find_source(file), self._default_url)
+            if file.size_bytes > SMALL_FILE_BYTES:
                 # A waiting batch could expire while large files are downloaded.
                 yield from starmap(_Request, batches.items())
                 batches.clear()
@@ -111,7 +110,7 @@ class FileDownloader:
     def _perform_request(self, request: _Request) -> list[Piece]:
         client = self._idle_clients.get()
         try:
-            contents = self._fetch_batch(client, request) if len(request.files) > 1 else {}
+            contents = self._fetch_batch(client, request) if request.files[0].size_bytes <= SMALL_FILE_BYTES else {}
             return [
                 _verify_piece(file, 0, contents[file.digest])
                 if file.digest in contents
@@ -124,7 +123,15 @@ class FileDownloader:
     def _fetch_batch(self, client: Client, request: _Request) -> dict[str, memoryview]:
         body = encode_request(ArtifactBatch(tuple(file.digest for file in request.files)))
         headers = {"content-type": "application/json"}
-        flow = client.session.send_request("POST", "/artifacts/batch", body=body, headers=headers, retry=False)
+        flow = client.session.send_request(
+            "POST",
+            "/artifacts/batch",
+            params={"bring": "true"},
+            body=body,
+            headers=headers,
+            retry=False,
+            timeout_s=60.0,
+        )
         try:
             return _decode_batch(client.run(self._direct_flow(client, request.url, flow)).body)
         except ClientError:

@@ -104,7 +104,7 @@ def test_training_continues_from_the_champion_after_every_machine_is_lost(
     cli("projects", "add", str(checkout), "--no-gpus", "--no-try", "--json", *api)
     wait_until(lambda: any(row["status"] == "former" for row in table(voter, "models")), "a promotion", 90.0)
 
-    # The hardest state to recover from: self-play is waiting for a training job whose games are about to be lost.
+    # Self-play is waiting for a training job, whose games only the backup will have.
     def is_training() -> bool:
         specs = [row["spec"] for row in table(voter, "work") if row["status"] == "pending"]
         return any(spec["work_type"] == "training" and spec.get("needs", {}).get("cpu_slots") == 3 for spec in specs)
@@ -117,6 +117,8 @@ def test_training_continues_from_the_champion_after_every_machine_is_lost(
         60.0,
     )
     taken = json.loads(cli("cluster", "backup", str(file), "--json", *api))
+    games = {entry["digest"] for entry in taken["files"] if entry["role"] == "games of hex8_2p"}
+    assert games
     (saved,) = (entry["digest"] for entry in taken["files"] if entry["role"] == "champion of hex8_2p")
     weights = (voter.folder / "artifacts" / saved[:2] / saved).read_text()
     losses = read_losses_by_run(voter)
@@ -135,7 +137,8 @@ def test_training_continues_from_the_champion_after_every_machine_is_lost(
     worker.start()
     wait_until(lambda: status_of(voter, "f1") == "dead", "the lost worker to be declared dead", 90.0)
     with Client(voter.url) as client:
-        client.download(saved, tmp_path / "restored")
+        for digest in (*games, saved):
+            client.download(digest, tmp_path / "restored")
     assert (tmp_path / "restored").read_text() == weights
     assert read_losses_by_run(voter) == losses
     known = {row["digest"] for row in table(voter, "models")}
