@@ -78,7 +78,7 @@ def set_value(request, client, cli, url):
 def test_each_changed_size_becomes_fixed(set_value, state):
     expected_sizes = set()
     for path, size in SIZE_NAMES.items():
-        value = attrgetter(path)(CONFIG) + 1
+        value = attrgetter(path)(CONFIG) + (1_000 if path.endswith("_ms") else 1)
         expected_sizes.add(size)
         assert set_value(path, value) == []
         assert set(get_fixed_sizes(state)) == expected_sizes
