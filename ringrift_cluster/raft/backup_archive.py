@@ -43,8 +43,8 @@ FORMAT = 1
 STATE, MANIFEST, ARTIFACTS = "state.snap", "manifest.json", "artifacts/"
 CHUNK_BYTES = 1024 * 1024
 
-#: Consumes an artifact, given its size and its chunks, and returns the digest of the content.
-ArtifactReceiver = Callable[[int, Iterable[bytes]], str]
+#: Consumes the chunks of an artifact, and returns the digest of the content.
+ArtifactReceiver = Callable[[Iterable[bytes]], str]
 
 
 class BackupManifest(Struct, frozen=True, forbid_unknown_fields=True):
@@ -124,7 +124,7 @@ def iter_chunks(source: IO[bytes]) -> Iterator[bytes]:
     return iter(partial(source.read, CHUNK_BYTES), b"")
 
 
-def hash_artifact(size_bytes: int, chunks: Iterable[bytes]) -> str:
+def hash_artifact(chunks: Iterable[bytes]) -> str:
     """The `ArtifactReceiver` that stores nothing."""
     checksum = hashlib.sha256()
     for chunk in chunks:
@@ -155,7 +155,7 @@ def read_backup_stream(source: IO[bytes], receive_artifact: ArtifactReceiver) ->
             elif member.name == MANIFEST:
                 manifest = _decode_manifest(content.read())
             elif member.name.startswith(ARTIFACTS):  # Member names are never used as paths.
-                intact_digests.add(receive_artifact(member.size, iter_chunks(content)))
+                intact_digests.add(receive_artifact(iter_chunks(content)))
     for _ in iter_chunks(source):
         pass  # A decompressor verifies its checksum at the end, and the writer of a pipe expects it to be read.
     if state is None or manifest is None:

@@ -74,9 +74,9 @@ def show_received_files(title: str, receive_artifact: ArtifactReceiver) -> Itera
             progress.advance(size_bytes=len(chunk))
             return chunk
 
-        def receive_and_count(size_bytes: int, chunks: Iterable[bytes]) -> str:
+        def receive_and_count(chunks: Iterable[bytes]) -> str:
             progress.advance(files=1)
-            return receive_artifact(size_bytes, map(count_chunk, chunks))
+            return receive_artifact(map(count_chunk, chunks))
 
         yield receive_and_count
 

@@ -89,7 +89,7 @@ def restore_backup_to_data_dir(
     with stage_files(data_dir) as staged_files:
         with show_received_files(f"restoring {file}", staged_files.receive_artifact) as receive_artifact:
             contents = read_backup_once(file, receive_artifact)
-        staged_files.store_batch()
+        staged_files.wait_for_syncs()
         files, missing = (contents.manifest.files, contents.manifest.missing) if contents.manifest else ((), ())
         voter = convert_member_to_voter_info(member)
         state = contents.machine.state

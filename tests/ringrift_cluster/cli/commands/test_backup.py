@@ -22,11 +22,12 @@ import pytest
 from msgspec.structs import replace
 
 from executors.storage.batches import SMALL_FILE_BYTES
+from executors.storage.paced_writes import PacedFile
 from executors.storage.store import BlobStore
 from executors.types import MAX_BATCH_FILES
 from ringrift_cluster.api.context import Services
 from ringrift_cluster.cli.app import app
-from ringrift_cluster.cli.commands import backup_destination, backup_files, backup_output
+from ringrift_cluster.cli.commands import backup_destination, backup_files, backup_output, restore_staging
 from ringrift_cluster.cli.commands.backup_destination import open_backup_destination
 from ringrift_cluster.client.destinations import DRAFT_SUFFIX
 from ringrift_cluster.client.operations.files import PIECE_BYTES
@@ -298,6 +299,21 @@ def test_two_backups_never_share_a_draft(cli: Any, file: Path) -> None:
     assert [path.read_text() for path in file.parent.iterdir()] == ["first"]
 
 
+@pytest.mark.usefixtures("digests")
+def test_a_failed_sync_of_one_step_fails_the_backup(cli: Any, file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    errors = [OSError(errno.EIO, "Input/output error")]
+
+    def fail_once(descriptor: int) -> None:
+        if errors:
+            raise errors.pop()
+
+    monkeypatch.setattr(backup_destination, "STEP_BYTES", 1)
+    monkeypatch.setattr(backup_destination, "sync_descriptor", fail_once)
+    file.write_text("earlier")
+    cli("cluster", "backup", str(file), code=2)
+    assert [path.read_text() for path in file.parent.iterdir()] == ["earlier"]
+
+
 def test_a_backup_that_cannot_fit_is_refused_at_once(cli: Any, voter: FakeVoter, file: Path) -> None:
     voter.commit_commands(RegisterArtifact(digest_of("huge"), 1 << 50, "games", CONFIG, "a"))
     assert str(file.parent) in cli("cluster", "backup", str(file), code=2)
@@ -355,16 +371,17 @@ def test_random_damage_is_detected_or_loses_nothing(cli: Any, file: Path) -> Non
     assert detected > 50
 
 
+@pytest.mark.parametrize("failing_step", [(PacedFile, "write"), (restore_staging, "sync_descriptor")])
 @pytest.mark.usefixtures("digests")
 def test_a_restore_that_fills_the_disk_leaves_no_voter_and_can_be_repeated(
-    cli: Any, file: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    cli: Any, file: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, failing_step: tuple[object, str]
 ) -> None:
     def full(*_: object) -> None:
         raise OSError(errno.ENOSPC, "No space left on device")
 
     cli("cluster", "backup", str(file))
     with monkeypatch.context() as patch:
-        patch.setattr(BlobStore, "add_verified_contents", full)
+        patch.setattr(*failing_step, full)
         restore(cli, file, code=2)
     assert not (tmp_path / "new").exists()
     assert json.loads(restore(cli, file))["files"]
