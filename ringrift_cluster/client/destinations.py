@@ -7,9 +7,10 @@ regular file, or the file that a link points to. Anything else is a stream: it r
 from __future__ import annotations
 
 import errno
+import fcntl
 import os
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import BinaryIO
 
@@ -81,13 +82,44 @@ def write_via_draft_file(path: Path, suffix: str = DRAFT_SUFFIX) -> Iterator[Pat
 
 @contextmanager
 def reserve_draft_path(target: Path, suffix: str = DRAFT_SUFFIX) -> Iterator[Path]:
-    """Yield an unused path beside `target`, and delete the file at that path when the block ends. Raises OSError."""
+    """Yield an unused path beside `target`, and delete the file at that path when the block ends.
+
+    Raises OSError, also if another writer holds that path.
+    """
     draft = Path(f"{target}{suffix}")
-    draft.unlink(missing_ok=True)
-    try:
-        yield draft
-    finally:
+    with _lock_draft(draft, target):
         draft.unlink(missing_ok=True)
+        try:
+            yield draft
+        finally:
+            draft.unlink(missing_ok=True)
+
+
+@contextmanager
+def _lock_draft(draft: Path, target: Path) -> Iterator[None]:
+    """Without the lock, the writer that finished first would deliver the unfinished draft of another.
+
+    The lock is a file of its own, because on SMB a lock blocks the writes through every other descriptor.
+    """
+    lock_path = Path(f"{draft}.lock")
+    with os.fdopen(os.open(lock_path, os.O_WRONLY | os.O_CREAT | os.O_NOFOLLOW, 0o666), "wb") as lock:
+        if not _acquire_lock(lock.fileno(), lock_path):
+            raise OSError(errno.EBUSY, "another command is writing it", str(target))
+        try:
+            yield
+        finally:
+            lock_path.unlink(missing_ok=True)
+
+
+def _acquire_lock(descriptor: int, path: Path) -> bool:
+    with suppress(OSError):  # Some network file systems have no locks.
+        try:
+            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            # The previous holder can have deleted the file after it was opened here.
+            return os.path.samestat(os.fstat(descriptor), path.stat())
+        except (BlockingIOError, FileNotFoundError):
+            return False
+    return True
 
 
 @contextmanager

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import fcntl
 import io
 import os
 import shutil
@@ -10,7 +9,7 @@ import stat
 import sys
 from collections.abc import Container, Iterator
 from concurrent.futures import Executor, Future, ThreadPoolExecutor, wait
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, BinaryIO
@@ -20,7 +19,7 @@ from executors.storage.paced_writes import STEP_BYTES
 from ringrift_cluster.cli.commands.downloads import STDOUT, is_stream, open_stream
 from ringrift_cluster.cli.core.exit_codes import EXIT_UNAVAILABLE, EXIT_USAGE, fail
 from ringrift_cluster.cli.render.format import format_byte_size
-from ringrift_cluster.client.destinations import DRAFT_SUFFIX, resolve_symlinks, write_via_draft_file
+from ringrift_cluster.client.destinations import resolve_symlinks, write_via_draft_file
 from ringrift_cluster.raft.backup_archive import CHUNK_BYTES, list_archived_files
 from statemachine.artifacts.backups import BackupArtifact
 
@@ -115,31 +114,17 @@ def open_backup_destination(name: str) -> Iterator[BackupDestination]:
             stream.flush()
         return
     path = resolve_symlinks(Path(name).expanduser())
-    _refuse_concurrent_backup(path)
     with (
         write_via_draft_file(path) as draft,
         ThreadPoolExecutor(1, "sync") as sync_thread,
         _DraftFile(draft, sync_thread) as draft_file,
         io.BufferedWriter(draft_file, CHUNK_BYTES) as out,
     ):
-        with suppress(OSError):  # Some network file systems have no locks.
-            fcntl.flock(out, fcntl.LOCK_EX)
         yield BackupDestination(out, path)
         out.flush()
         draft_file.wait_for_sync()
         sync_descriptor(out.fileno())
     sync_directory(path.parent)
-
-
-def _refuse_concurrent_backup(path: Path) -> None:
-    """The backup that finished first would otherwise publish the unfinished draft of the other."""
-    try:
-        with path.with_name(path.name + DRAFT_SUFFIX).open("rb") as draft:
-            fcntl.flock(draft, fcntl.LOCK_SH | fcntl.LOCK_NB)
-    except BlockingIOError as error:
-        raise fail(f"another backup is writing {path}; wait for it, or choose another name.", EXIT_USAGE) from error
-    except OSError:
-        return
 
 
 def _require_usable_stream(stream: BinaryIO, label: str) -> None:

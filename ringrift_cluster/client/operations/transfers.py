@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 from collections.abc import Sequence
+from contextlib import ExitStack
 from pathlib import Path
 from typing import BinaryIO, NamedTuple
 
@@ -48,15 +49,18 @@ def deliver_artifact(session: Session, digest: str, destination: Destination) ->
     path, is_directory = destination.path, destination.path.is_dir()
     if not is_stream(path) and (yield from _compare_existing_path(session, digest, destination)):
         return _describe_unchanged_path(path)
-    with reserve_draft_path(path.resolve()) if is_directory else write_via_draft_file(path) as draft:
-        with draft.open("wb") as file:
-            size_bytes = yield from stream_artifact(session, digest, file)
-        if directory_archive.is_directory_archive(draft):
-            return (yield from _deliver_directory(session, draft, digest, destination))
-        if is_directory or not destination.is_named:
-            # The path can also have appeared during the transfer.
-            existing_files.refuse_existing_paths([path])
-    return Delivery(path, size_bytes)
+    with ExitStack() as scratch_directories:
+        with reserve_draft_path(path.resolve()) if is_directory else write_via_draft_file(path) as draft:
+            with draft.open("wb") as file:
+                size_bytes = yield from stream_artifact(session, digest, file)
+            if not directory_archive.is_directory_archive(draft):
+                if is_directory or not destination.is_named:
+                    # The path can also have appeared during the transfer.
+                    existing_files.refuse_existing_paths([path])
+                return Delivery(path, size_bytes)
+            unpacked, destination = _unpack_directory(draft, destination, scratch_directories)
+        # The draft and its lock must be gone by now, because they can be inside the directory that is replaced.
+        return (yield from _deliver_directory(session, unpacked, digest, destination))
 
 
 def _compare_existing_path(session: Session, digest: str, destination: Destination) -> Flow[bool]:
@@ -103,37 +107,44 @@ def _describe_unchanged_path(path: Path) -> Delivery:
     return Delivery(path, measure_total_bytes(path), is_unchanged=True)
 
 
-def _deliver_directory(session: Session, archive: Path, digest: str, destination: Destination) -> Flow[Delivery]:
-    """Unpack a downloaded archive at its destination, and delete the archive."""
+def _unpack_directory(
+    archive: Path, destination: Destination, scratch_directories: ExitStack
+) -> tuple[Path, Destination]:
+    """Unpack a downloaded archive beside its final destination, and delete the archive. Return both places."""
     from tempfile import TemporaryDirectory
 
     from executors.storage import directory_archive
-    from executors.storage.publishing import publish_directory
     from executors.storage.tar_extraction import TreeArchiveError
 
-    path = destination.path
-    if is_stream(path):
-        detail = f"the output is a directory, and {path} is a pipe or a device; specify a new directory"
+    if is_stream(destination.path):
+        detail = f"the output is a directory, and {destination.path} is a pipe or a device; specify a new directory"
         raise Invalid(ProblemDocument("invalid", detail))
-    may_replace = destination.is_named and path.is_dir()
     try:
         names = directory_archive.list_top_level_names(archive) if destination.is_parent_named else ()
-        if any((path.parent / name).exists() for name in names):
-            path, may_replace = path.parent, True
-        with TemporaryDirectory(suffix=".part", dir=resolve_symlinks(path).parent) as scratch:
-            draft = Path(scratch, resolve_symlinks(path).name)
-            directory_archive.unpack(archive, draft)
-            archive.unlink()
-            if not may_replace:
-                existing_files.refuse_existing_paths([path])
-                publish_directory(draft, rename_to=resolve_symlinks(path))
-            elif (yield from _compare_existing_path(session, digest, Destination(path, is_named=True))):
-                return _describe_unchanged_path(path)
-            else:
-                existing_files.replace_directory(draft, path)
+        if any((destination.path.parent / name).exists() for name in names):
+            destination = Destination(destination.path.parent, is_named=True)
+        target = resolve_symlinks(destination.path)
+        scratch = scratch_directories.enter_context(TemporaryDirectory(suffix=".part", dir=target.parent))
+        directory_archive.unpack(archive, unpacked := Path(scratch, target.name))
     except TreeArchiveError as error:
         raise Invalid(ProblemDocument("invalid", str(error))) from error
-    return Delivery(path, directory_archive.measure_total_bytes(path))
+    archive.unlink()
+    return unpacked, destination
+
+
+def _deliver_directory(session: Session, unpacked: Path, digest: str, destination: Destination) -> Flow[Delivery]:
+    from executors.storage.directory_archive import measure_total_bytes
+    from executors.storage.publishing import publish_directory
+
+    path = destination.path
+    if not (destination.is_named and path.is_dir()):
+        existing_files.refuse_existing_paths([path])
+        publish_directory(unpacked, rename_to=resolve_symlinks(path))
+    elif (yield from _compare_existing_path(session, digest, destination)):
+        return _describe_unchanged_path(path)
+    else:
+        existing_files.replace_directory(unpacked, path)
+    return Delivery(path, measure_total_bytes(path))
 
 
 def deliver_separate_files(

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import errno
+import fcntl
 import socket
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -53,6 +56,22 @@ def test_a_leftover_draft_is_never_delivered_or_written_through(tmp_path: Path) 
     with write_via_draft_file(tmp_path / "file"):
         pass
     assert [(path, path.read_bytes()) for path in tmp_path.iterdir()] == [(other, b"other")]
+
+
+def test_a_second_writer_is_refused_and_leaves_the_draft_of_the_first(tmp_path: Path) -> None:
+    (tmp_path / f"file{DRAFT_SUFFIX}.lock").touch()  # A killed writer has left this file.
+    with write_via_draft_file(file := tmp_path / "file") as draft, draft.open("wb") as first:
+        for _ in range(2):
+            with pytest.raises(OSError, match=str(file)):
+                write(file, b"second")
+        first.write(b"first")
+    assert [(path, path.read_bytes()) for path in tmp_path.iterdir()] == [(file, b"first")]
+
+
+def test_a_file_system_without_locks_is_usable(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(fcntl, "flock", Mock(side_effect=OSError(errno.ENOLCK, "no locks")))
+    write(file := tmp_path / "file")
+    assert [(path, path.read_bytes()) for path in tmp_path.iterdir()] == [(file, b"new")]
 
 
 def test_a_pipe_behind_a_link_receives_the_data(tmp_path: Path) -> None:
