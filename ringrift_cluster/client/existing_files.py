@@ -60,7 +60,9 @@ def refuse_existing_paths(paths: Sequence[Path]) -> None:
 
 def discard_draft_if_identical(draft: Path, path: Path, *, replace: bool) -> bool:
     """Delete a complete draft of `write_via_draft_file` if `path` has the same contents, and return whether it has."""
-    if not is_stream(path) and path.is_file() and filecmp.cmp(draft, path, shallow=False):
+    if is_stream(path):
+        return False
+    if path.is_file() and filecmp.cmp(draft, path, shallow=False):
         draft.unlink()
         return True
     if not replace:

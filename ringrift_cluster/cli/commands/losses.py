@@ -111,10 +111,14 @@ def _export_losses_as_csv(call: CliContext, config: str, jobs: list[_TrainingJob
                 rows.append([report.run, job.job, name, step, seconds, "nan" if value is None else value])
     if len(errors) == len(jobs):
         raise fail(f"no training job of {config} has losses that can be read.", exit_code_for_error(errors[-1]))
+    failure = next((error for error in errors if not isinstance(error, NotFound)), None)
     with (
         open_download_destination(call, out, f"{config}-losses.csv") as destination,
         write_via_draft_file(destination.path) as draft,
     ):
+        if failure and destination.path.exists():
+            message = f"{destination.path} was not replaced, because the export is incomplete; try again later."
+            raise fail(message, exit_code_for_error(failure))
         draft.write_text(format_csv(rows), encoding="utf-8")
         discard_draft_if_identical(draft, destination.path, replace=destination.is_named)
     summary = f"wrote the losses of {len(jobs) - len(errors)} of {format_count(len(jobs), 'training job')}"
@@ -122,7 +126,7 @@ def _export_losses_as_csv(call: CliContext, config: str, jobs: list[_TrainingJob
         print_text(f"{destination.path}: {summary}")
     elif errors:
         print_text(summary, err=True)
-    if failure := next((error for error in errors if not isinstance(error, NotFound)), None):
+    if failure:
         raise fail("the export is incomplete; run the command again later.", exit_code_for_error(failure))
 
 

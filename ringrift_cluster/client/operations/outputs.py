@@ -70,8 +70,9 @@ class OutputOperations(OperationGroup):
         SGF or JSON Lines. `newest` limits the download to the newest files that contain at least that many games.
         If both `config` and `test_id` are set, the test must belong to that config.
 
-        A directory is filled as by `download_outputs`, and a joined file is replaced. The result has `games` of
-        `total_games`, and `omitted` gives the reasons for the difference.
+        A directory is filled as by `download_outputs`. An existing joined file is replaced, unless a stored file is
+        unreachable, which raises NotFound. The result has `games` of `total_games`, and `omitted` gives the reasons for
+        the difference.
         """
         report = DownloadReport()
         joined_format = _identify_format(path.name) if join else ""

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from ringrift_cluster.client import existing_files
 from ringrift_cluster.client.destinations import is_stream, reserve_draft_path, resolve_symlinks, write_via_draft_file
-from ringrift_cluster.client.download_report import DownloadReport
+from ringrift_cluster.client.download_report import DownloadReport, format_name_list
 from ringrift_cluster.client.errors import ClientError, Invalid, NotFound
 from ringrift_cluster.client.operations.files import stream_artifact
 from ringrift_cluster.client.paths import build_resource_path
@@ -198,12 +198,24 @@ def deliver_joined_games(
                 else:
                     _append_missing_newlines(output, separator)
                     report.count_delivered_file(file.games)
-            size_bytes = output.tell()
         if report.delivered_files:
-            is_unchanged = existing_files.discard_draft_if_identical(draft, path, replace=True)
-            report.add_path(path, size_bytes, is_unchanged=is_unchanged)
+            accept_joined_draft(draft, path, report)
         else:
             draft.unlink()
+
+
+def accept_joined_draft(draft: Path, path: Path, report: DownloadReport) -> None:
+    """Record the draft of a joined file. Raise NotFound if it is incomplete and would replace another file."""
+    size_bytes, missing_names = draft.stat().st_size, report.build_result().missing
+    try:
+        is_unchanged = existing_files.discard_draft_if_identical(draft, path, replace=not missing_names)
+    except FileExistsError as error:
+        detail = (
+            f"{path} was not replaced, because the download lacks {format_name_list(missing_names)}; "
+            "try again later, or download the other games to a new file"
+        )
+        raise NotFound(ProblemDocument("not_found", detail)) from error
+    report.add_path(path, size_bytes, is_unchanged=is_unchanged)
 
 
 def _append_missing_newlines(output: BinaryIO, separator: bytes) -> None:

@@ -13,9 +13,8 @@ from ringrift_cluster.cli.render.progress import format_progress_bar, show_progr
 from ringrift_cluster.client import Client, NotFound
 from ringrift_cluster.client.destinations import write_via_draft_file
 from ringrift_cluster.client.download_report import DownloadReport
-from ringrift_cluster.client.existing_files import discard_draft_if_identical
 from ringrift_cluster.client.operations.game_listing import describe_as_output, list_config_game_files
-from ringrift_cluster.client.operations.transfers import report_absent_file
+from ringrift_cluster.client.operations.transfers import accept_joined_draft, report_absent_file
 from ringrift_cluster.extensions.learner.record_converter import LearnedGame, open_converter
 from ringrift_cluster.protocol.games import GamesFile
 from ringrift_cluster.protocol.outputs import Downloaded
@@ -60,6 +59,5 @@ def export_learner_games(client: Client, learned: LearnedGame, config: str, path
                 report.count_delivered_file(conversion.games)
         if any(conversion.games for conversion in conversions):
             shutil.copyfile(converted_path, draft)
-            is_unchanged = discard_draft_if_identical(draft, path, replace=True)
-            report.add_path(path, converted_path.stat().st_size, is_unchanged=is_unchanged)
+            accept_joined_draft(draft, path, report)
     return report.build_result()

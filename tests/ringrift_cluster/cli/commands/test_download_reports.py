@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 from pathlib import Path
 from typing import Any
 
@@ -30,6 +31,12 @@ def summarize(result: Downloaded) -> tuple[int, int, dict[str, int]]:
 
 def remove_file(worker: Worker, content: bytes) -> None:
     worker.voter.commit_commands(RemoveArtifacts("a test", (sha256(content),)))
+
+
+def make_file_unreachable(worker: Worker, services: Services, content: bytes) -> None:
+    services.files.blobs.path_for_digest(digest := sha256(content)).unlink()
+    holders = worker.voter.machine.state.artifacts[digest].holders
+    worker.voter.commit_commands(*(DropHolder(digest, holder) for holder in holders))
 
 
 def test_extensions_are_joined_without_regard_to_case(cli: Any, worker: Worker, here: Path) -> None:
@@ -74,13 +81,23 @@ def test_a_listed_file_without_a_reachable_copy_is_a_failure(
     cli: Any, worker: Worker, here: Path, server: tuple[Services, str], out: str
 ) -> None:
     worker.play("item", {"kept.txt": b"kept\n", "lost.txt": b"lost\n"})
-    server[0].files.blobs.path_for_digest(digest := sha256(b"lost\n")).unlink()
-    holders = worker.voter.machine.state.artifacts[digest].holders
-    worker.voter.commit_commands(*(DropHolder(digest, holder) for holder in holders))
+    make_file_unreachable(worker, server[0], b"lost\n")
     assert "lost.txt" in cli("games", "get", CONFIG, "--out", out, code=5)
     assert list(contents(here).values()) == [b"kept\n"]
     result = worker.client.download_games(here / out, config=CONFIG, join=out.endswith(".txt"))
     assert (summarize(result), result.missing) == ((1, 2, {"unreachable": 1}), ["lost.txt"])
+
+
+def test_an_incomplete_joined_file_replaces_nothing(
+    cli: Any, worker: Worker, here: Path, server: tuple[Services, str]
+) -> None:
+    worker.play("item", {"kept.txt": b"kept\n", "lost.txt": b"lost\n"})
+    cli("games", "get", CONFIG, "--out", "all.txt")
+    complete = contents(here)
+    make_file_unreachable(worker, server[0], b"lost\n")
+    assert "lost.txt" in cli("games", "get", CONFIG, "--out", "all.txt", code=5)
+    assert contents(here) == complete
+    assert worker.client.download_games(Path(os.devnull), config=CONFIG, join=True).games == 1
 
 
 def test_an_expired_output_is_a_failure_but_an_expired_game_is_not(cli: Any, worker: Worker, here: Path) -> None:

@@ -94,6 +94,9 @@ def test_a_dead_node_costs_no_wait_and_a_model_keeps_its_curves(
             CliRunner().invoke(app, ["losses", CONFIG, *options], env={"RINGRIFT_API": url}).output
             for options in ([], ["--json"])
         )
+        (export := tmp_path / "losses.csv").write_text("a complete export")
+        assert CliRunner().invoke(app, ["losses", CONFIG, "--out", str(export)], env={"RINGRIFT_API": url}).exit_code
+        assert export.read_text() == "a complete export"
     *unread_runs, oldest_run = json.loads(document)
     assert (oldest_run["run"], oldest_run["losses"]) == ("g1", {"loss": [4, 1]})
     assert ["trainer" in run["problem"] for run in unread_runs] == [True] * 7

@@ -138,6 +138,9 @@ def test_an_export_without_an_unreadable_file_is_incomplete(cluster: Cluster, tm
     result = json.loads(next(line for line in output.splitlines() if line.startswith("{")))
     assert (result["games"], result["total_games"], result["missing"]) == (2, 5, ["3.npz"])
     assert len((tmp_path / "all.txt").read_text().splitlines()) == 2
+    (tmp_path / "all.txt").write_text("a complete export")
+    cluster.run("games", "get", "game", "--out", tmp_path / "all.txt", code=EXIT_NOT_FOUND)
+    assert (tmp_path / "all.txt").read_text() == "a complete export"
 
 
 def test_without_the_libraries_only_intact_shards_are_added(
