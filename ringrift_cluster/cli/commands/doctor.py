@@ -66,6 +66,7 @@ def run_diagnostic_checks(
     if test_gpus:
         _test_local_gpus(call, config, gpus)
         return
+    call.refuse_missing_home()
     if node is None:
         report = _run_local_diagnostics(config, {"data_dir": data_dir, "cluster": cluster, "gpus": gpus}, python)
         if config is None and cluster is None and (saved_cluster := call.saved_cluster):

@@ -134,6 +134,7 @@ class CliContext:
         self, *, timeout_s: float = 10.0, retry_s: float | None = None, report_slow_requests: bool = True
     ) -> Iterator[Client]:
         """Yield an API client. Client errors terminate the command with an error message and an exit code."""
+        self.refuse_missing_home()
         api, token, file, ca = self.api, self.token, self.token_file_path, self.ca_certificate_path
         if file is not None:
             from executors.text import files as text_files
@@ -186,11 +187,21 @@ class CliContext:
             except KeyboardInterrupt:
                 raise Exit(EXIT_INTERRUPTED) from None
 
+    def refuse_missing_home(self) -> None:
+        """Exit if the command would use the local node only because RINGRIFT_HOME names no directory."""
+        home = os.environ.get("RINGRIFT_HOME")
+        # Unlike pathlib, os.path raises no error for an unknown user or an unreadable parent directory.
+        is_missing = home and not os.path.exists(os.path.expanduser(home))  # noqa: PTH110, PTH111
+        if is_missing and self.api == DEFAULT_API and not _is_address_given():
+            raise fail(
+                f"RINGRIFT_HOME is {home}, which does not exist or cannot be accessed; correct the variable, unset it "
+                "to use the local node, or pass --api.",
+                EXIT_USAGE,
+            )
+
     def _may_use_node_of_other_user(self, *, has_token: bool) -> bool:
         """Return whether the user has chosen the address, and a node of another Unix user could admit this user."""
-        context = click.get_current_context(silent=True)
-        source = context.get_parameter_source("api") if context is not None else None
-        is_chosen = source in (ParameterSource.COMMANDLINE, ParameterSource.ENVIRONMENT) or bool(self.saved_cluster)
+        is_chosen = _is_address_given() or bool(self.saved_cluster)
         return is_chosen and (has_token or (os.geteuid() == ROOT_USER_ID and can_identify_peers()))
 
     def _fail_on_invalid_connection(self, problem: str) -> Exit:
@@ -237,6 +248,13 @@ class CliContext:
         self.emit(value, lambda _: [Table.from_objects(rows, columns, cells, clock, empty), *filter(None, [note])])
         if not rows:
             exit_if_config_is_unknown(self.client, config)
+
+
+def _is_address_given() -> bool:
+    """Return whether the running command has `--api` or RINGRIFT_API."""
+    context = click.get_current_context(silent=True)
+    source = context.get_parameter_source("api") if context is not None else None
+    return source in (ParameterSource.COMMANDLINE, ParameterSource.ENVIRONMENT)
 
 
 def _import_tls_error_class() -> type[Exception]:

@@ -9,7 +9,6 @@ from typing import Annotated
 
 import click
 
-from ringrift_cluster.cli.core.exit_codes import EXIT_USAGE, fail
 from ringrift_cluster.cli.core.parameters import Argument, Option
 from ringrift_cluster.client.defaults import TOKEN_VARIABLES, find_saved_cluster
 
@@ -21,15 +20,6 @@ def _default_to_saved_cluster_addresses(context: click.Context, param: click.Par
         return value
     if saved_cluster := find_saved_cluster():
         return saved_cluster.read_api_addresses()
-    home = os.environ.get("RINGRIFT_HOME")
-    # Tab completion also parses the options, and must not fail. Unlike pathlib, os.path raises no error for an unknown
-    # user or an unreadable parent directory.
-    if home and not context.resilient_parsing and not os.path.exists(os.path.expanduser(home)):  # noqa: PTH110, PTH111
-        raise fail(
-            f"RINGRIFT_HOME is {home}, which does not exist or cannot be accessed; correct the variable, unset it to "
-            "use the local node, or pass --api.",
-            EXIT_USAGE,
-        )
     return value
 
 

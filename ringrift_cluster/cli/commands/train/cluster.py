@@ -82,6 +82,7 @@ class ForeignNodeError(Exception):
 
 def find_cluster(call: CliContext) -> str | LocalNodePlan:
     """Return the addresses of the cluster to use, or else the local node to start. Exit if neither is certain."""
+    call.refuse_missing_home()
     if is_cluster_configured(call):
         return call.api
     try:
@@ -150,6 +151,7 @@ def _is_port_of_this_user(node: Member) -> bool:
 @contextmanager
 def reach_local_run(call: CliContext) -> Iterator[str]:
     """Yield the address of this user's local run, whose stopped node runs for the block. Default: `call.api`."""
+    call.refuse_missing_home()
     cluster: str | LocalNodePlan = call.api
     if not is_cluster_configured(call):
         cluster = _find_local_run(call.api)

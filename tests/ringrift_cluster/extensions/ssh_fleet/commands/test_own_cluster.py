@@ -62,10 +62,27 @@ def test_a_missing_cluster_directory_is_refused_if_it_would_select_the_cluster(
     tmp_path: Path, directory: str, arguments: list[str], is_refused: bool
 ) -> None:
     home = str(tmp_path / directory)
-    result = CliRunner().invoke(Command("show", show), arguments, env={"RINGRIFT_HOME": home, "RINGRIFT_API": None})
+
+    def connect(call: CliContext) -> None:
+        click.echo(call.client.session.current_url)
+
+    result = CliRunner().invoke(Command("show", connect), arguments, env={"RINGRIFT_HOME": home, "RINGRIFT_API": None})
     assert result.exit_code == (EXIT_USAGE if is_refused else 0)
     assert (home in result.stderr) == is_refused
     assert bool(result.stdout) != is_refused
+
+
+@pytest.mark.parametrize(
+    ("words", "is_refused"),
+    [
+        *((words, True) for words in ("fleet", "doctor", "train othello", "models get champion")),
+        *((words, False) for words in ("fleet create", "fleet restore", "state dump --data-dir none")),
+    ],
+)
+def test_only_commands_that_look_for_a_cluster_need_its_directory(tmp_path: Path, words: str, is_refused: bool) -> None:
+    home = str(tmp_path / "new")
+    result = CliRunner().invoke(app, words.split(), env={"RINGRIFT_HOME": home, "RINGRIFT_API": None})
+    assert (home in result.stderr) == is_refused
 
 
 def test_after_a_change_of_the_voters_commands_ask_the_present_ones(
