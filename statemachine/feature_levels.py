@@ -376,7 +376,8 @@ GROUPED_COMMANDS = 9
 OLD_CLUSTER_UPGRADES = 9
 #: The heartbeats of a node whose release does not support the cluster's level are refused, as it cannot read the log.
 OUTDATED_NODE_REFUSAL = 9
-#: Old games and former champions stay until a node lacks space and gives them up.
+#: Old games and former champions stay until a node lacks space and gives them up. A dead storage node with the last
+#: copy of games is not removed.
 OLD_FILES = 9
 #: A training job from before a change of the line does not continue the new line only because both have the same state.
 SHARED_STATE_LINES = 9

@@ -20,7 +20,7 @@ from msgspec.structs import replace
 from statemachine import stored_texts
 from statemachine.accounting import prices
 from statemachine.artifacts import registry as artifact_registry
-from statemachine.artifacts.durability import Durability
+from statemachine.artifacts.durability import Durability, is_permanent_node
 from statemachine.cluster import tokens
 from statemachine.commands.peers import (
     DrainGpu,
@@ -43,6 +43,7 @@ from statemachine.feature_levels import (
     GROUPED_COMMANDS,
     IDLE_GPU_REPORTS,
     LEARNER_TUNING,
+    OLD_FILES,
     OUTDATED_NODE_REFUSAL,
     REASON_CODES,
     SORTED_HOLDER_REMOVAL,
@@ -377,21 +378,25 @@ def handle_node_deadline(txn: Txn, node: Peer) -> None:
     elif node.ephemeral:
         tokens.invalidate_ephemeral_node_token(txn, node.peer, tokens.NODE_EXPIRED)
         _delete_node(txn, node, "the ephemeral node is gone")
-    elif txn.cluster.supports(DEAD_NODE_RETENTION) and _may_hold_last_copy_of_model_or_state(txn, node):
+    elif txn.cluster.supports(DEAD_NODE_RETENTION) and _may_hold_valuable_last_copy(txn, node):
         txn.peers.change(node.peer, retained_until_ms=now + RETAINED_NODE_CHECK_MS)
     else:
         _delete_node(txn, node, stored_texts.NODE_RETENTION_EXPIRED.render(txn))
 
 
-def _may_hold_last_copy_of_model_or_state(txn: Txn, node: Peer) -> bool:
-    """Return whether a model or a training state could be lost with the node, including its orphans after a restore."""
+def _may_hold_valuable_last_copy(txn: Txn, node: Peer) -> bool:
+    """Return whether a model, a training state or a store's games could be lost with the node, including orphans."""
     state = txn.state
     is_awaited = node.peer in (txn.cluster.orphaned_states or {})
     if is_awaited and any(template.state for template in state.templates().values()):
         return True
     durability = Durability(state)
+    kinds = {"model", TRAINING_STATE}
+    if txn.cluster.supports(OLD_FILES) and node.peer in durability.permanent_storage and is_permanent_node(state, node):
+        # Old games expire with their last holder, and the node would delete them when it returns.
+        kinds.add("games")
     for kind, config in state.index.held.get(node.peer, ()):
-        if kind not in ("model", TRAINING_STATE):
+        if kind not in kinds:
             continue
         for _, digest in state.index.artifacts[kind, config]:
             artifact = state.artifacts[digest]

@@ -113,8 +113,8 @@ class Retention(Struct, frozen=True, forbid_unknown_fields=True):
     #: How long finished work items and their jobs are retained. A repeated request for an item is recognized as a
     #: duplicate during this time.
     work_ms: Annotated[Span, LONG_DURATION] = 7 * 86_400_000
-    #: How long a dead node remains in the list of nodes. A node with the last copy of a model or a training state
-    #: remains until it is retired.
+    #: How long a dead node remains in the list of nodes. A node with the last copy of a model or a training state,
+    #: or a storage node with the last copy of games, remains until it is retired.
     dead_peer_ms: Annotated[Span, LONG_DURATION] = 86_400_000
     #: How long revoked and expired tokens are retained. During this time, the error for such a token says why it is no
     #: longer valid.

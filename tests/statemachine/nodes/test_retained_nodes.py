@@ -1,4 +1,4 @@
-"""A dead node is not removed automatically while that would make a model or a training state count as lost."""
+"""A dead node is not removed automatically while that would make a valuable file count as lost."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from msgspec.structs import astuple
 from statemachine.commands.artifacts import AddHolder, RegisterArtifact
 from statemachine.commands.orphans import ReportOrphanedStates
 from statemachine.commands.peers import JoinEphemeralPeer, RemovePeer
-from statemachine.feature_levels import DEAD_NODE_RETENTION, SUPPORTED_FEATURE_LEVEL
+from statemachine.feature_levels import DEAD_NODE_RETENTION, OLD_FILES, SUPPORTED_FEATURE_LEVEL
 from statemachine.nodes import membership
 from statemachine.schema.artifacts import TRAINING_STATE
 from statemachine.settings import Retention
@@ -32,10 +32,10 @@ def _check_often(monkeypatch):
     monkeypatch.setattr(membership, "RETAINED_NODE_CHECK_MS", 10_000)
 
 
-def after_outage(kind: str, level: int = SUPPORTED_FEATURE_LEVEL) -> StateMachineCluster:
+def after_outage(kind: str, level: int = SUPPORTED_FEATURE_LEVEL, labels: tuple[str, ...] = ()) -> StateMachineCluster:
     """Return a cluster in which the only holder of a file has been silent for longer than the retention period."""
     retention = change_setting("retention", Retention(dead_peer_ms=RETENTION_MS))
-    cluster = given(retention, join_node("nas"), join_node("gpu"), level=level)
+    cluster = given(retention, join_node("nas", labels=labels), join_node("gpu"), level=level)
     cluster.apply_steps(RegisterArtifact(digest_of("other"), 1, kind, CONFIG, "gpu"))
     cluster.apply_steps(RegisterArtifact(FILE, 1, kind, CONFIG, "nas"))
     return cluster.advance_time(RETENTION_MS + 30_000, beating=("gpu",))
@@ -54,6 +54,12 @@ def test_a_dead_node_with_the_last_copy_stays_listed(kind, level, is_retained):
     cluster = after_outage(kind, level)
     assert ("nas" in cluster.state.peers) is is_retained
     assert cluster.state.artifacts[FILE].holders == (("nas",) if is_retained else ())
+
+
+@pytest.mark.parametrize("level", [OLD_FILES - 1, OLD_FILES])
+def test_a_dead_storage_node_with_the_last_copy_of_games_stays_listed(level):
+    cluster = after_outage("games", level, labels=("storage",))
+    assert cluster.state.artifacts[FILE].holders == (("nas",) if level == OLD_FILES else ())
 
 
 def test_the_node_is_removed_once_a_remaining_node_has_the_file():
