@@ -28,7 +28,19 @@ def find_redundant_old_copies(state: State, node: str) -> set[str]:
 
 def find_cached_old_copies(state: State, node: str) -> set[str]:
     """Return the redundant old files of a node that is not meant to store files. No job is likely to read them."""
-    return set() if node in Durability(state).permanent_storage else find_redundant_old_copies(state, node)
+    if node in Durability(state).permanent_storage:
+        return set()
+    needs = FileNeeds(state)
+    rows = _select_redundant_copies(state, node, _list_old_copies(state, needs, node))
+    # An old champion can still play, for example in a tournament, and each match would download it again.
+    return {row.digest for row in rows if not needs.is_needed(row)}
+
+
+def find_optional_copies(state: State, node: str) -> set[str]:
+    """Return the copies that give way to a blocked item: all redundant ones, and the second copies of old files."""
+    old_rows = _list_old_copies(state, FileNeeds(state), node)
+    digests = {row.digest for row in _select_redundant_copies(state, node, old_rows, keeps_second_copies=False)}
+    return digests | {row.digest for row in _select_redundant_copies(state, node, _list_copies(state, node))}
 
 
 def choose_old_files_to_expire(
@@ -42,7 +54,7 @@ def choose_old_files_to_expire(
     if not rows:
         return []
     # No file is lost for a copy that a job or a download has brought here, even if that copy stays for now.
-    held_rows = [row for row in state.artifacts.values() if node in row.holders]
+    held_rows = _list_copies(state, node)
     redundant_sizes = {row.digest: row.size_bytes for row in _select_redundant_copies(state, node, held_rows)}
     shortage_bytes -= sum(redundant_sizes.values())
     digests = []
@@ -95,11 +107,17 @@ def _iter_disk_demands(state: State) -> Iterator[tuple[str, Needs]]:
                     yield work_type, needs
 
 
+def _list_copies(state: State, node: str) -> list[Artifact]:
+    return [row for row in state.artifacts.values() if node in row.holders]
+
+
 def _list_old_copies(state: State, needs: FileNeeds, node: str) -> list[Artifact]:
     return [row for row in list_old_files(state, needs) if node in row.holders]
 
 
-def _select_redundant_copies(state: State, node: str, rows: list[Artifact]) -> Iterator[Artifact]:
+def _select_redundant_copies(
+    state: State, node: str, rows: list[Artifact], *, keeps_second_copies: bool = True
+) -> Iterator[Artifact]:
     durability, second_copies = Durability(state), SecondCopies(state)
     other_storage = (durability.storage & durability.remaining) - {node}
 
@@ -108,7 +126,7 @@ def _select_redundant_copies(state: State, node: str, rows: list[Artifact]) -> I
         if node in durability.storage:
             return copies >= max(configured_copies(state, row.kind), 1)
         other_holders = tuple(holder for holder in row.holders if holder != node)
-        lacks_second_copy = second_copies.lacks_second_copy(replace(row, holders=other_holders))
+        lacks_second_copy = keeps_second_copies and second_copies.lacks_second_copy(replace(row, holders=other_holders))
         return copies >= max(durability.count_required_copies(row.kind), 1) and not lacks_second_copy
 
     # A query blocks the consensus thread, and thousands of files share a few placements.

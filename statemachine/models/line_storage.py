@@ -14,8 +14,7 @@ from statemachine.txn import Txn
 
 #: Maximum number of lines of one config. Each replaced line retains one training state.
 MAX_LINES = 8
-#: Maximum number of steps of one line, besides those to which training can return. The default retention keeps the
-#: files of about 30 steps.
+#: Maximum number of steps of one line, besides those to which training can return.
 MAX_STEPS = 200
 
 

@@ -18,6 +18,7 @@ from statemachine.commands.artifacts import AddHolder
 from statemachine.settings import Retention
 from statemachine.types import Needs
 from tests.support.champions import playing
+from tests.support.old_files import build_cluster_with_old_games, promote_until_one_champion_is_old
 from tests.support.state_machine import CONFIG, add_work, change_setting, digest_of, games_file, run_work
 from tests.support.storage_nodes import StorageNode, StorageSite, connect_storage_nodes
 
@@ -110,6 +111,28 @@ def test_old_games_give_way_to_an_item_that_requires_their_space(
             await node.storage.evictor.evict()
             # The second file covers the rounding of the node's report.
             assert_remaining(site, node, digests[2:])
+
+    asyncio.run(go())
+
+
+def test_a_worker_releases_a_second_copy_for_an_item_that_requires_its_space(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def go() -> None:
+        async with connect_storage_nodes(tmp_path) as (site, _):
+            cluster = build_cluster_with_old_games()
+            champion = promote_until_one_champion_is_old(cluster)
+            site.cluster.machine = cluster.machine
+            worker = site.node("worker")
+            # The name of a file is its digest, and the digest of this champion is that of its name.
+            worker.blobs.add(b"m0")
+            await worker.storage.inventory.reconcile()
+            simulate_disk(monkeypatch, worker, 0)
+            await worker.storage.evictor.evict()
+            assert worker.blobs.digests() == {champion}
+            site.cluster.apply_commands(add_work("large", needs=Needs(disk_bytes=1, peers=("worker",))))
+            await worker.storage.evictor.evict()
+            assert (worker.blobs.digests(), site.artifact_row(champion).holders) == (set(), ("a",))
 
     asyncio.run(go())
 

@@ -48,6 +48,11 @@ class OldFileEvictor:
         """Make the room that replication expects, and that a blocked work item requires. Raises ReplicaError."""
         query = partial(old_copies.compute_disk_bytes_for_blocked_item, node=self._store.peer)
         item_bytes = int(await self._cluster.read(query) * REPORT_ROUNDING)
+        if item_bytes:
+            # No old file is given up for these copies, and they would stay until the disk is low.
+            digests = await self._cluster.read(partial(old_copies.find_optional_copies, node=self._store.peer))
+            reservations = self._store.blobs.reservations
+            await self._release_copies(digests, lambda: item_bytes - reservations.measure_room_bytes())
         await self._evict(lambda: max(self._measure_missing_room_bytes(item_bytes), measure_missing_headroom_bytes()))
 
     async def make_room_for_file(self, measure_shortage_bytes: Shortage) -> None:

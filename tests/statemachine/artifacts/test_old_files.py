@@ -141,12 +141,26 @@ def test_a_worker_drops_its_cached_copy_but_cannot_end_the_file(cluster: StateMa
     cluster.apply_steps(ReleaseHolder(digest_of("g0"), "worker"), ExpireOldFile(digest_of("g1"), "worker"))
 
 
+def test_a_worker_keeps_its_copy_while_an_item_reads_the_file(cluster: StateMachineCluster) -> None:
+    cluster.apply_steps(join_node("worker"), *(AddHolder(digest, "worker") for digest in digests("g0", "g1")))
+    cluster.apply_steps(add_work("analysis", inputs=(Input("g", digest_of("g0")),)))
+    assert old_copies.find_cached_old_copies(cluster.state, "worker") == {digest_of("g1")}
+
+
 def test_a_worker_keeps_the_second_copy_of_an_old_champion(cluster: StateMachineCluster) -> None:
     champion = promote_until_one_champion_is_old(cluster)
     cluster.apply_steps(join_node("worker"), AddHolder(champion, "worker"))
     assert old_copies.find_cached_old_copies(cluster.state, "worker") == set()
     cluster.apply_steps(join_node("other"), AddHolder(champion, "other"))
     assert old_copies.find_cached_old_copies(cluster.state, "worker") == {champion}
+
+
+def test_only_copies_that_are_not_required_give_way_to_a_blocked_item(cluster: StateMachineCluster) -> None:
+    champion = promote_until_one_champion_is_old(cluster)
+    files = (champion, *digests("champion19", "new0"))
+    cluster.apply_steps(join_node("worker"), *(AddHolder(digest, "worker") for digest in files))
+    assert old_copies.find_optional_copies(cluster.state, "worker") == {champion, digest_of("new0")}
+    assert old_copies.find_optional_copies(cluster.state, "a") == set()
 
 
 def test_files_in_use_are_not_given_up(cluster: StateMachineCluster) -> None:
