@@ -33,7 +33,7 @@ from tests.simulation.cluster.storage import Storage
 from tests.simulation.cluster.strengths import Weights
 from tests.simulation.cluster.units import MINUTE_MS
 from tests.simulation.cluster.upgrades import set_upgrade_hold
-from tests.simulation.cluster.world import World
+from tests.simulation.cluster.world import SMALL_FILE_BYTES, World
 from tests.support.state_machine import change_setting, digest_of
 
 REASON = "the administrator asked for it"
@@ -70,7 +70,7 @@ class Administrator:
 
     def _upload(self, digest: str, kind: str, config: str = "") -> None:
         self._storage.store(self._world.machines["voter"], [digest])
-        self._send(RegisterArtifact(digest, 1_000, kind, config, "voter"))
+        self._send(RegisterArtifact(digest, self._world.get_file_size(digest), kind, config, "voter"))
 
     # --- Routine work -------------------------------------------------------------------------------
 
@@ -191,9 +191,10 @@ class Administrator:
     def _import_champion(self, key: str) -> None:
         self._promote(key, self.import_model(key))
 
-    def import_model(self, key: str, elo: int = 0) -> str:
+    def import_model(self, key: str, elo: int = 0, size_bytes: int = SMALL_FILE_BYTES) -> str:
         model = digest_of(f"imported model {self._world.next_serial()}")
         self._programs.weights[model] = Weights(elo)
+        self._world.file_sizes[model] = size_bytes
         self._upload(model, "model", key)
         return model
 

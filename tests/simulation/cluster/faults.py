@@ -8,7 +8,7 @@ from functools import partial
 from statemachine.schema.work import OPEN_WORK
 from statemachine.work.shared_memory import find_nodes_short_of_shared_memory
 from tests.simulation.cluster.agents import Agents
-from tests.simulation.cluster.disks import Disks
+from tests.simulation.cluster.disks import MARGIN_BYTES, Disks
 from tests.simulation.cluster.machines import GANG_NETWORK, GPU_SPEEDS, Disk, Machine, build_facts
 from tests.simulation.cluster.memory_kills import kill_node_with_jobs, restart_killed_node
 from tests.simulation.cluster.programs import BREAKABLE_STAGES
@@ -28,6 +28,8 @@ LINK_BYTES_PER_S = (100_000, 500_000, 2_500_000)
 MAX_DELAY_MS = 45 * MINUTE_MS
 #: The space above the low-disk threshold that a filled disk has left: none, room for games, or for a few large files.
 ROOM_BYTES = (-GIB, 16 * MIB, 512 * MIB)
+#: The room that a crowded store lacks: that of a few game files, or of a model.
+MISSING_BYTES = (5_000, 20 * MIB)
 
 
 class Faults:
@@ -49,6 +51,7 @@ class Faults:
             (self._slow_down_link, 120),
             (self._slow_down_program, 90),
             (self._fill_disk, 180),
+            (self._crowd_store, 120),
             (self._break_gpus, 240),
             (self._fail_leader, 40),
             (self._tear_checkpoint, 60),
@@ -208,6 +211,15 @@ class Faults:
         self._world.record_event("full disk", f"{machine.name} with {room_bytes // MIB} MiB left for {minutes:.0f} min")
         self._disks.fill(machine, room_bytes)
         self._world.schedule(minutes, partial(_free_disk, machine))
+
+    def _crowd_store(self) -> None:
+        """Let a storage node lack the room of a few files. It still accepts every required copy."""
+        machine = self._rng.choice(self._disks.list_stores())
+        if machine.disk.capacity_bytes is None:
+            missing_bytes = self._rng.choice(MISSING_BYTES)
+            self._world.record_event("crowded store", f"{machine.name} lacks {missing_bytes} bytes")
+            self._disks.fill(machine, MARGIN_BYTES - missing_bytes)
+            self._world.schedule(5, partial(_free_disk, machine))
 
     def _break_gpus(self) -> None:
         machine = self._rng.choice([machine for machine in self._world.machines.values() if machine.facts.gpus])

@@ -62,6 +62,7 @@ class RandomRun(Simulation):
         self.scenario = Scenario.draw(seed, rng)
         world = World(rng, self.scenario.first_level, trace)
         super().__init__(world, Provider(world, seed), loop)
+        self.limit_old_files(self.scenario.old_file_limits)
         self._trial_user = TrialUser(world)
         self._pausing_user = PausingUser(world)
         self._promoting_user = PromotingUser(world)

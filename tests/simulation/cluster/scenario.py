@@ -20,6 +20,7 @@ from tests.simulation.cluster.cloud import OFFER
 from tests.simulation.cluster.drawing import vary_numbers
 from tests.simulation.cluster.gpus import GpuEnvironment
 from tests.simulation.cluster.machines import BAD_NODE, GANG_NETWORK, STORAGE, Defect, Machine, build_facts
+from tests.simulation.cluster.old_file_limits import DOCUMENTED_LIMITS, OldFileLimits
 from tests.simulation.cluster.programs import PACK, SHUFFLE
 from tests.simulation.cluster.strengths import LearningCurve
 from tests.simulation.cluster.trainers import Trainer, Workload
@@ -55,6 +56,15 @@ FIRST_LEVELS = (
 RETENTION = st.Retention(
     work_ms=3 * HOUR_MS, dead_peer_ms=2 * HOUR_MS, token_ms=HOUR_MS, former_models=3, rejected_models=2
 )
+_FEW_CHAMPIONS = DOCUMENTED_LIMITS._replace(default_former_models=RETENTION.former_models)
+#: The `former_models` and the limits on old files of consecutive seeds.
+RETENTION_CHOICES = (
+    (RETENTION.former_models, _FEW_CHAMPIONS._replace(games=40, models=2)),
+    (RETENTION.former_models, DOCUMENTED_LIMITS._replace(size_bytes=60_000)),
+    (RETENTION.former_models, _FEW_CHAMPIONS),
+    (RETENTION.former_models, _FEW_CHAMPIONS._replace(games=0, size_bytes=70 * MIB)),
+    (DOCUMENTED_LIMITS.default_former_models, DOCUMENTED_LIMITS),
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,9 +96,12 @@ class Scenario:
     replace_jobs: tuple[bool | None, ...]
     #: The training program of each config.
     workloads: tuple[Workload, ...]
+    former_models: int
+    old_file_limits: OldFileLimits
 
     @classmethod
     def draw(cls, seed: int, rng: random.Random) -> Scenario:
+        former_models, old_file_limits = RETENTION_CHOICES[seed % len(RETENTION_CHOICES)]
         return cls(
             defect=list(Defect)[seed % len(Defect)],
             storage_nodes=rng.choice((0, 1, 1, 2)),
@@ -105,6 +118,8 @@ class Scenario:
             has_nat=rng.random() < 0.5,
             replace_jobs=tuple(rng.choices((True, False, None), weights=(4, 1, 1), k=len(CONFIGS))),
             workloads=tuple(rng.choices(list(Workload), k=len(CONFIGS))),
+            former_models=former_models,
+            old_file_limits=old_file_limits,
         )
 
     def draw_learning_curve(self, rng: random.Random) -> LearningCurve:
@@ -153,7 +168,7 @@ class Scenario:
             *build_tokens_and_templates(),
             change_setting(f"config/{GANG_CONFIG}", self._vary_game_config(rng, gang_config)),
             change_setting(f"config/{SOLO_CONFIG}", self._vary_game_config(rng, solo_config)),
-            change_setting("retention", RETENTION),
+            change_setting("retention", replace(RETENTION, former_models=self.former_models)),
             change_setting("autoscaling", autoscaling),
         ]
 

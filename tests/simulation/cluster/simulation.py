@@ -18,6 +18,7 @@ from tests.simulation.cluster.administrator import Administrator
 from tests.simulation.cluster.agents import Agents
 from tests.simulation.cluster.cloud import Provider, Scaling
 from tests.simulation.cluster.findings import Rule
+from tests.simulation.cluster.old_file_limits import OldFileLimits
 from tests.simulation.cluster.oracle.ages import AgeOracle
 from tests.simulation.cluster.oracle.alerts import AlertsOracle
 from tests.simulation.cluster.oracle.announcements import AnnouncementOracle
@@ -32,10 +33,12 @@ from tests.simulation.cluster.oracle.files import FileOracle
 from tests.simulation.cluster.oracle.finished_work import FinishedWorkOracle
 from tests.simulation.cluster.oracle.growth import GrowthOracle
 from tests.simulation.cluster.oracle.idleness import IdlenessOracle
+from tests.simulation.cluster.oracle.imports import ImportOracle
 from tests.simulation.cluster.oracle.learning import LearningOracle
 from tests.simulation.cluster.oracle.leftovers import list_leftovers
 from tests.simulation.cluster.oracle.loss_files import LossFileOracle
 from tests.simulation.cluster.oracle.memory_kills import MemoryKillOracle
+from tests.simulation.cluster.oracle.old_files import OldFileOracle
 from tests.simulation.cluster.oracle.pacing import PacingOracle
 from tests.simulation.cluster.oracle.pauses import PauseOracle
 from tests.simulation.cluster.oracle.pilots import PilotOracle
@@ -102,6 +105,9 @@ class Simulation:
         depths = DepthOracle(world)
         self._loss_files = LossFileOracle(world)
         self._files = FileOracle(world, training, self._learning, unread_games)
+        self._old_files = OldFileOracle(world, storage.disks)
+        imports = ImportOracle(world)
+        self._patches = ExitStack()
         self._checkpoints = CheckpointOracle(world, self.agents.checkpoints)
         self.progress = ProgressOracle(world, training)
         self._recovery = RecoveryOracle(world, self.progress)
@@ -149,6 +155,8 @@ class Simulation:
             training.observe_restore,
             self._ages.observe_restore,
             self._files.observe_restore,
+            self._old_files.observe_restore,
+            imports.observe_restore,
             self._checkpoints.observe_restore,
             self._champions.observe_restore,
             self._conditions.observe_restore,
@@ -174,6 +182,12 @@ class Simulation:
 
     def close(self) -> None:
         self.storage.transfers.close()
+        self._patches.close()
+
+    def limit_old_files(self, limits: OldFileLimits) -> None:
+        """Replace the product's limits until the run ends."""
+        self._old_files.limits = limits
+        self._patches.enter_context(limits.patch_product())
 
     def require_new_models(self) -> None:
         """Run until every config has produced another model. No alert excuses a config that fails to."""
@@ -232,6 +246,7 @@ class Simulation:
         self._stalls.observe_step()
         if world.is_due_every(minutes=5):
             self._ages.check_ages()
+            self._old_files.check_stored_files()
             self._champions.check_periods()
             self._finished_work.check_items()
             self._expiry.check_details()

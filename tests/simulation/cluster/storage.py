@@ -74,6 +74,7 @@ class Storage:
                 self._list_store(machine)
                 # A node may notice a registration late, after retention has run.
                 self._restore_listed_orphans(machine)
+                self.disks.release_cached_old_files(machine)
             self._report_new_files(machine)
             self.disks.evict_if_due(machine)
             self._report_orphans(machine)

@@ -18,6 +18,8 @@ from ringrift_cluster.extensions.learner.growth_limits import enable_growth
 from ringrift_cluster.extensions.learner.openspiel_settings import choose_default_hyperparameters
 from ringrift_cluster.monitoring.alerts.current import find_state_alerts
 from statemachine.accounting.durations import estimate_duration
+from statemachine.artifacts.needs import FileNeeds
+from statemachine.artifacts.old_files import list_old_files
 from statemachine.models.networks import list_growth_attempts
 from tests.simulation.generations.simulation import (
     FAST,
@@ -39,6 +41,8 @@ PERIOD_GENERATIONS = 50
 #: The largest part of the generations in which machines join and leave.
 CHANGING_FLEET_SHARE = 0.3
 MAX_UNREPORTED_PLATEAU_GENERATIONS = 600
+#: Lower limits than the product's, which the run reaches early. Each further file would slow every retention pass.
+MAX_OLD_FILES = {"games": 200, "model": 20}
 
 
 class Figure(NamedTuple):
@@ -91,6 +95,7 @@ def _start_run(workload: Workload, seed: int, scatter_elo: float) -> Iterator[Ge
         mock.patch("statemachine.cluster.control.MAX_STEP_MS", MAX_STEP_S * 1_000),
         # A shorter history saves CPU time, and suffices for six machines.
         mock.patch("ringrift_cluster.controllers.evaluation.time_limits.MAX_RECENT_MATCHES", 60),
+        mock.patch("statemachine.artifacts.old_files.MAX_OLD_FILES", MAX_OLD_FILES),
     ):
         run = GenerationsSimulation(workload, seed, scatter_elo)
         for gpu in PERMANENT_MACHINES:
@@ -158,7 +163,7 @@ def _change_fleet(run: GenerationsSimulation, generations: int) -> Iterator[Figu
 
 def _gain_slowly(run: GenerationsSimulation, generations: int, second_hour: Period) -> Iterator[Figure]:
     run.run_generations(generations // 2 - run.generations)
-    halfway_games = _count_stored_games(run)
+    halfway_games = _count_needed_games(run)
     early_attempts = len(list_growth_attempts(run.state, KEY))
     run.run_generations(generations - PERIOD_GENERATIONS - run.generations)
     yield from _compare_with_young_run(run, "at the end", second_hour, halfway_games)
@@ -185,12 +190,15 @@ def _compare_with_young_run(
     if second_hour.samples:
         ratio = (period.samples / period.seconds) / (second_hour.samples / second_hour.seconds)
         yield Figure(f"samples {age}, % of the second hour", 100 * ratio, minimum=90)
+    yield Figure(f"needed games {age}, % of halfway", 100 * _count_needed_games(run) / halfway_games, maximum=125)
+    old_share = len(list_old_files(run.state, FileNeeds(run.state))) / sum(MAX_OLD_FILES.values())
     # The bound allows for the games that arrive between two passes of retention.
-    yield Figure(f"stored games {age}, % of halfway", 100 * _count_stored_games(run) / halfway_games, maximum=125)
+    yield Figure(f"old files {age}, % of the limit", 100 * old_share, maximum=125)
 
 
-def _count_stored_games(run: GenerationsSimulation) -> int:
-    return sum(file.counts["games"] for file in run.state.artifacts.values() if file.kind == "games")
+def _count_needed_games(run: GenerationsSimulation) -> int:
+    digests = FileNeeds(run.state).collect_needed_games(KEY)
+    return sum(run.state.artifacts[digest].counts["games"] for digest in digests)
 
 
 def _add_games_until_day(run: GenerationsSimulation, day: int) -> None:

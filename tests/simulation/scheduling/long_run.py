@@ -12,6 +12,8 @@ from collections.abc import Iterator
 from typing import Any
 
 from ringrift_cluster.controllers.garbage_collection import expire_artifacts
+from statemachine.artifacts.needs import FileNeeds
+from statemachine.artifacts.old_files import list_old_files
 from statemachine.schema.jobs import Job
 from statemachine.work.window import is_from_collapsed_model
 from statemachine.work.window_size import compute_window_size_in_games
@@ -53,7 +55,7 @@ class LongRun(Simulation):
         del self.policies["retention"]
         #: For each config's latest export: games required by the settings, games read, and files read.
         self.last_read = dict.fromkeys(CONFIGS, (0, 0, 0))
-        #: Peak storage of any config, as a multiple of its training window.
+        #: Peak storage of any config without its old files, as a multiple of its training window.
         self.most_windows = 0.0
         self._largest_window = dict.fromkeys(CONFIGS, 0)
 
@@ -65,7 +67,11 @@ class LongRun(Simulation):
         )
 
     def stored_bytes(self, key: str) -> int:
-        return sum(row.size_bytes for row in self.state.artifacts.values() if row.config == key)
+        """Return the size of a config's files. Old files are omitted, because the cluster's limits bound them."""
+        state = self.state
+        old_digests = {row.digest for row in list_old_files(state, FileNeeds(state))}
+        rows = (row for row in state.artifacts.values() if row.config == key and row.digest not in old_digests)
+        return sum(row.size_bytes for row in rows)
 
     def _start_job(self, job: Job) -> None:
         super()._start_job(job)
@@ -117,6 +123,7 @@ class LongRun(Simulation):
                     f"{self.stored_bytes(key) / (BYTES_PER_GAME * self.window(key)):>16.1f}{took_ms:>14.1f}"
                 )
         yield (
-            f"Every training read its whole window. No config stored more than {self.most_windows:.1f} windows. "
+            f"Every training read its whole window. "
+            f"Apart from old files, no config stored more than {self.most_windows:.1f} windows. "
             f"{len(self.refused)} refused commands, {self.machine.internal_errors} internal errors."
         )

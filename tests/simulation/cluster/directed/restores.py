@@ -67,7 +67,7 @@ def import_games_after_restore(run: DirectedRun) -> None:
     digest = digest_of("imported games")
     run.storage.store(run.world.machines["voter"], [digest])
     run.send(AddGames(digest, 1_000, SOLO_CONFIG, "voter", 4 * WINDOW_GAMES))
-    run.run_for(minutes=20)
+    run.run_for(minutes=40)
 
 
 def restore_backup_without_rented_machine(run: DirectedRun) -> None:

@@ -22,6 +22,7 @@ from statemachine.state import State
 from tests.simulation.cluster.cloud import Provider
 from tests.simulation.cluster.findings import Finding
 from tests.simulation.cluster.machines import BAD_NODE, Defect, Machine, build_facts
+from tests.simulation.cluster.old_file_limits import DOCUMENTED_LIMITS
 from tests.simulation.cluster.scenario import (
     NODE_JOIN_TOKEN,
     OLDEST_LEVEL,
@@ -57,6 +58,8 @@ class DirectedRun(Simulation):
 
     def start_cluster(self, gpu_nodes: int = 2, level: int = SUPPORTED_FEATURE_LEVEL) -> None:
         """Start the voter, which stores the files, and the nodes `gpu-1`, `gpu-2` and so on."""
+        # Without old games, a needed file that retention mistakes for an old one is deleted at once.
+        self.limit_old_files(DOCUMENTED_LIMITS._replace(games=0))
         self.send(RaiseFeatureLevel(level))
         self.world.create_cluster()
         self.programs.curve.elo_gains = (CLEAR_ELO_GAIN,)

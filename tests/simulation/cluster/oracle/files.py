@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 from ringrift_cluster.extensions.autoscaler.costs import compute_rental_costs
 from statemachine.commands import Command
-from statemachine.commands.artifacts import ForgetArtifact, QueueGames
+from statemachine.commands.artifacts import ExpireOldFile, ForgetArtifact, QueueGames
 from statemachine.commands.branches import TakeBackBranch, TakeOverBranch
 from statemachine.commands.checkpoints import SaveCheckpoint2
 from statemachine.commands.deletions import DeleteResource
@@ -145,6 +145,8 @@ class FileOracle:
         match command:
             case ForgetArtifact(digest=digest, reason=reason) if self._world.is_stored(digest):
                 self._report_if_needed(digest, f"retention ({reason}) deleted every copy")
+            case ExpireOldFile(digest=digest, peer=name) if self._world.is_stored(digest):
+                self._report_if_needed(digest, f"{name} gave up every copy")
             case CompleteJob(job=name):
                 job = state.jobs[name]
                 model = state.work[job.work].spec.model

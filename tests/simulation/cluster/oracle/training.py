@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from ringrift_cluster.controllers.training.train import find_unfinished_training_item
 from statemachine.commands import Command
-from statemachine.commands.artifacts import ForgetArtifact, RegisterArtifact, RemoveArtifacts
+from statemachine.commands.artifacts import ExpireOldFile, ForgetArtifact, RegisterArtifact, RemoveArtifacts
 from statemachine.commands.branches import StartBranches, TakeBackBranch, TakeOverBranch
 from statemachine.commands.deletions import DeleteResource
 from statemachine.commands.gauntlets import ConcludeGauntlet, ConcludeGauntlet2
@@ -108,7 +108,7 @@ class TrainingOracle:
     def _observe_command(self, command: Command) -> None:
         state = self._world.state
         match command:
-            case ForgetArtifact(digest=digest):
+            case ForgetArtifact(digest=digest) | ExpireOldFile(digest=digest):
                 self._deleted.add(digest)
             case RemoveArtifacts(digests=digests):
                 self._deleted.update(digests)

@@ -21,7 +21,7 @@ TOLERANCE_MS = 2 * MINUTE_MS
 class UpgradeOracle:
     def __init__(self, world: World) -> None:
         self._world = world
-        #: When each node last ran the previous release or, unless it is ephemeral, started with the new release.
+        #: When each node last ran the previous release or, if it is permanent, started with the new release.
         self._delayed_at_ms: dict[str, int] = {}
         #: When the level was last held, or the cluster was last restored.
         self._excused_at_ms = 0
@@ -52,7 +52,8 @@ class UpgradeOracle:
         world = self._world
         match command:
             case JoinPeer(peer=name) if not isinstance(command, JoinEphemeralPeer):
-                self._delayed_at_ms[name] = world.now_ms
+                if name not in world.state.rentals.machines:
+                    self._delayed_at_ms[name] = world.now_ms
             case RaiseFeatureLevel() if not world.is_serving_user and world.state.is_created:
                 world.record_event("automatic raise")
                 self._check_automatic_raise()

@@ -6,7 +6,17 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from unittest.mock import patch
 
-from tests.simulation.cluster.reverts import configs, files, long_runs, machines, matches, recovery, training, upgrades
+from tests.simulation.cluster.reverts import (
+    configs,
+    files,
+    long_runs,
+    machines,
+    matches,
+    old_files,
+    recovery,
+    training,
+    upgrades,
+)
 
 REVERTS = (
     configs.REVERTS
@@ -14,6 +24,7 @@ REVERTS = (
     | long_runs.REVERTS
     | machines.REVERTS
     | matches.REVERTS
+    | old_files.REVERTS
     | recovery.REVERTS
     | training.REVERTS
     | upgrades.REVERTS

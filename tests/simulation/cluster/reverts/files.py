@@ -101,8 +101,8 @@ REVERTS = {
         files.keep_secret_of_queued_command,
         {"statemachine.cluster.secrets.find_secret_ids": lambda texts: set()},
     ),
-    "import-deletes-recovered-games": Revert(
-        Rule.FILES,
+    "recovered-games-count-as-imports": Revert(
+        Rule.OLD_FILES,
         restores.import_games_after_restore,
         {
             "ringrift_cluster.cli.commands.orphan_survey._build_orphan_provenance": _build_origin_of_import,
