@@ -41,6 +41,16 @@ async def test_a_download_has_every_byte(client: httpx.AsyncClient) -> None:
     assert (await client.get("/jobs/sp-0.1/log?whole=true")).content == b""
 
 
-@pytest.mark.parametrize("query", ["follow=true&search=x", "whole=true&search=x", "follow=true&whole=true"])
+@pytest.mark.parametrize(
+    "query",
+    [
+        "follow=true&search=x",
+        "whole=true&search=x",
+        "follow=true&whole=true",
+        "follow=true&tail=5",
+        "whole=true&tail=5",
+        "offset=5",
+    ],
+)
 async def test_modes_cannot_be_combined(client: httpx.AsyncClient, query: str) -> None:
     assert (await client.get(f"{LOG}&{query}")).json()["code"] == "invalid"

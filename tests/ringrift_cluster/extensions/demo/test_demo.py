@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import dataclasses
 import io
 import os
 import signal
@@ -202,6 +203,7 @@ def test_a_demo_that_differs_from_its_flags_says_so(
     assert said.count("\n") == 1
     assert mentions(said, made.voters, made.base_port, wanted.base_port)
     assert ("--fresh" in said) == resumed
+    assert run_demo(dataclasses.replace(options, given_options=frozenset({"--voters"}))) == (2 if resumed else 0)
 
 
 def test_fresh_never_empties_a_directory_that_is_not_its_own(tmp_path: Path) -> None:
