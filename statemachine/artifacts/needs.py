@@ -34,11 +34,9 @@ class NeedCode(TextEnum):
     IN_USE = "in_use"
     #: A restored cluster needs the file to continue where it stopped.
     CONTINUES_TRAINING = "continues_training"
-    #: A restored cluster cannot do without the file.
-    IRREPLACEABLE = "irreplaceable"
     #: Training may have to fall back to the file, or to read its games.
     FALLBACK = "fallback"
-    #: A backup includes the file, but this need alone does not stop retention.
+    #: A backup copies the file early, but this need alone does not stop retention.
     OPTIONAL = "optional"
 
 
@@ -148,9 +146,9 @@ def _list_code_versions(state: State) -> list[str]:
 
 
 def iter_needs_to_continue(state: State) -> Iterator[Need]:
-    """Yield the files that a cluster with this state needs in order to continue, the irreplaceable ones first."""
-    yield from (Need(digest, NeedCode.IRREPLACEABLE, role) for digest, role in _iter_irreplaceable_files(state))
-    yield from (Need(digest, NeedCode.CONTINUES_TRAINING, role) for digest, role in _iter_current_files(state))
+    """Yield the files that a cluster with this state needs in order to continue."""
+    files = chain(_iter_irreplaceable_files(state), _iter_current_files(state))
+    yield from (Need(digest, NeedCode.CONTINUES_TRAINING, role) for digest, role in files)
     yield from (Need(digest, NeedCode.OPTIONAL, role) for digest, role in _iter_recent_models(state))
 
 

@@ -49,7 +49,7 @@ def test_the_champion_and_the_newest_state_are_needed_to_continue_and_old_games_
     fleet = StatefulPipeline(score=3)
     models = fleet.train(4)
     codes = {need.digest: need.code for need in reversed(list(iter_needs_to_continue(fleet.state)))}
-    assert codes[fleet.state.index.champions[fleet.key]] is NeedCode.IRREPLACEABLE
+    assert codes[fleet.state.index.champions[fleet.key]] is NeedCode.CONTINUES_TRAINING
     assert codes[models[-1].state] is NeedCode.CONTINUES_TRAINING
     needs = FileNeeds(fleet.state)
     needed_kinds = {row.kind for row in fleet.state.artifacts.values() if needs.is_needed(row)}
@@ -60,16 +60,16 @@ def list_roles(state: State, digest: str) -> list[str]:
     return [need.role for need in FileNeeds(state).iter_needs(state.artifacts[digest])]
 
 
-def test_a_pinned_model_and_the_code_of_a_project_are_irreplaceable():
+def test_a_pinned_model_and_the_code_of_a_project_are_needed_to_continue():
     fleet = StatefulPipeline(score=0)
     model = fleet.train(2)[0]
     selected, unused = digest_of("selected code"), digest_of("unused code")
     fleet.apply(*(RegisterArtifact(digest, 1, PROJECT, "", "node-0") for digest in (selected, unused)))
     fleet.apply(define_project(ProjectVersion(selected), ProjectVersion(unused)), KeepModel(model.digest, True))
     fleet.apply(StartBranches((BranchSpec(f"{fleet.key}.new", fleet.key, "new", version=selected),)))
-    needs = [need for need in iter_needs_to_continue(fleet.state) if need.code is NeedCode.IRREPLACEABLE]
+    needs = [need for need in iter_needs_to_continue(fleet.state) if need.code is NeedCode.CONTINUES_TRAINING]
     digests = [need.digest for need in needs]
-    assert (digests.count(model.digest), digests.count(selected), digests.count(unused)) == (1, 2, 0)
+    assert {model.digest, selected, unused} - set(digests) == {unused}
     assert len(list_roles(fleet.state, unused)) == 1
 
 
@@ -83,11 +83,8 @@ def test_an_ended_branch_needs_only_the_state_of_its_champion():
     fleet.apply(EndBranch(key, "cancelled", "enough"))
     champion = fleet.state.index.champions[key]
     assert collect_training_states_to_retain(fleet.state) & set(states.values()) == {states[champion]}
-    assert all(
-        need.code is not NeedCode.IRREPLACEABLE
-        for need in iter_needs_to_continue(fleet.state)
-        if need.digest == champion
-    )
+    needs = (need for need in iter_needs_to_continue(fleet.state) if need.role == f"champion of {key}")
+    assert [need.code for need in needs] == [NeedCode.OPTIONAL]
 
 
 def test_a_config_without_a_champion_or_a_trained_model_needs_only_its_candidates():

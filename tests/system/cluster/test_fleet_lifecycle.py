@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import datetime as dt
+import gzip
 import shutil
 import ssl
 import subprocess
@@ -210,12 +211,17 @@ def test_only_the_backup_survives_and_the_restored_leader_is_then_replaced(tmp_p
         operator.run("fleet", "create", operator.place("a", "a"), *ports, "--accept-new")
         with operator.client() as client:
             client.work_add(NewWork(work_id="before", work_type="export"))
+            (tmp_path / "upload").write_text("a file of the run")
+            digest = client.upload(tmp_path / "upload")
         operator.run("cluster", "backup", backup)
+        Path(backup).write_bytes(gzip.compress(Path(backup).read_bytes()))
         operator.kill("a")
         operator.machines["a"].kill()
         shutil.rmtree(operator.own.folder)
 
         operator.run("fleet", "restore", backup, operator.place("b", "b"), "--accept-new")
+        with operator.client() as client:
+            assert client.download(digest, tmp_path / "download") == len("a file of the run")
         operator.run("fleet", "replace-voter", "b", operator.place("c", "c"), "--accept-new")
         operator.wait_for("c", "b")
         operator.run("work", "show", "before")
