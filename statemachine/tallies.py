@@ -67,15 +67,10 @@ def wins_draws_losses(tally: Iterable[Tally]) -> tuple[int, int, int]:
 
 def wins_draws_losses_from_counts(counts: Mapping[str, int]) -> tuple[int, int, int]:
     """Return the wins, draws and losses from a job's counts. Without a `losses` count, all other games are losses."""
-    if "wins" not in counts or is_missing_loss_count(counts):
+    if "wins" not in counts or ("losses" not in counts and "games" not in counts):
         return 0, 0, 0
     won, drawn = counts["wins"], counts.get("draws", 0)
     return won, drawn, counts.get("losses", max(counts.get("games", 0) - won - drawn, 0))
-
-
-def is_missing_loss_count(counts: Mapping[str, int]) -> bool:
-    """Return whether the counts include wins but neither losses nor the total number of games."""
-    return "wins" in counts and "losses" not in counts and "games" not in counts
 
 
 def swap_player_sides(result: MatchResult) -> MatchResult:

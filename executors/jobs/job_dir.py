@@ -11,7 +11,8 @@
         progress.jsonl            cumulative progress, one JSON object per line
         losses.json               how much of a training job's loss output has been read
         result.json               the result that the job reports
-        stdout.log, stderr.log, order.json, lease, pids.json, exit.json, shim.log
+        stdout.*, stderr.*        the job's logs; see `executors.process.log_files`
+        order.json, lease, pids.json, exit.json, shim.log
 
     <data>/checkpoints/<work>/         the job's checkpoint files, and nothing else
     <data>/checkpoints/<work>%saved    the digest of the checkpoint archive that is registered with the cluster
