@@ -10,7 +10,7 @@ from ringrift_cluster.projects.requirements import iter_config_stages
 from ringrift_cluster.protocol.problems import Problem
 from ringrift_cluster.protocol.work import explain_unused_gpu_memory
 from statemachine.errors import Code
-from statemachine.settings.game_configs import GameConfig
+from statemachine.settings.game_configs import GameConfig, Training
 from statemachine.state import State
 
 
@@ -21,7 +21,10 @@ def refuse_ineffective_values(state: State, config: GameConfig, paths: Collectio
 
 
 def _iter_reasons(state: State, config: GameConfig, paths: Collection[str]) -> Iterator[str]:
-    if "training.max_candidates" in paths and config.training.is_independent:
+    training = config.training
+    # A write of the whole setting resets an omitted field, so the default must be accepted.
+    has_own_limit = training.max_candidates != Training(training.stage).max_candidates
+    if "training.max_candidates" in paths and training.is_independent and has_own_limit:
         yield "max_candidates has no effect, because training never waits for the gate; add pacing=lockstep, or omit it"
     yield config_depth.explain_unused_max_depth(config, paths)
     for name, path, stage in iter_config_stages(config):

@@ -121,6 +121,12 @@ def test_a_mistaken_value_is_refused(set_value, state):
     assert state.stored_configs["othello"] == CONFIG
 
 
+def test_an_ineffective_value_can_return_to_its_default(set_value, voter, state):
+    voter.commit_commands(change_setting(NAME, replace(CONFIG, training=replace(TRAINING, max_candidates=7))))
+    set_value("training.max_candidates", TRAINING.max_candidates)
+    assert state.stored_configs["othello"] == CONFIG
+
+
 def test_a_parameter_that_the_command_line_refuses_is_stored_with_a_warning(client, state):
     name, value = "dept", "4"
     setting = build_edited_setting(client, {f"selfplay.stage.params.{name}": value})
