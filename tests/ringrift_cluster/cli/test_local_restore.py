@@ -10,9 +10,10 @@ from click.testing import CliRunner
 from ringrift_cluster.cli.app import app
 from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.client import Unreachable
+from ringrift_cluster.extensions.ssh_fleet.commands.local_run import back_up_local_run, find_local_run
 from ringrift_cluster.node.local_node import find_stored_local_voter
 from ringrift_cluster.protocol.problems import ProblemDocument
-from ringrift_cluster.raft.backup_archive import ArchiveWriter
+from ringrift_cluster.raft.backup_archive import ArchiveWriter, read_backup
 from ringrift_cluster.raft.recovery import read_state_offline
 from ringrift_cluster.raft.snapshot_store import write_snapshot
 from statemachine.artifacts.backups import BackupArtifact
@@ -74,6 +75,12 @@ def test_the_local_node_takes_over_the_files_and_the_old_nodes_are_removed(backu
     assert set(state.machines()) == {"cloud-1"}
     assert not state.autoscaling.enabled
     assert [steps.resolve_secret(state, text) for text in state.autoscaling.provider] == ["true"]
+
+
+def test_the_local_run_can_be_carried_over_with_its_files(backup: str) -> None:
+    assert restore(backup) == 0
+    with back_up_local_run(find_local_run()) as local_backup:
+        assert [file.digest for file in read_backup(local_backup.path).manifest.files] == [GAMES]
 
 
 def test_an_existing_run_is_never_replaced(backup: str, tmp_path: Path) -> None:
