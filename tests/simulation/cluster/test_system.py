@@ -44,7 +44,7 @@ COVERAGE = {
     *("disconnection", "freeze", "RenewJobs", "RevokeJob", "ReplaceJob", "ReinstateJob"),
     *("slow program", "ReplaceLateJob", "broken GPUs", "automatic drain", "alert gpu_faults"),
     *("collapse", "RecordTrend", "alert regression", "omitted positions", "window too large"),
-    *("crowded store", "ExpireOldFile", "old games beyond a limit", "old champion beyond a limit", "faded import"),
+    *("crowded store", "ExpireOldFile", "old file beyond a limit", "faded import"),
     *("StartGrowth", "SwitchNetwork", "prefetch"),
     *("stalled config", "withheld promotion", "manual promotion", "mature gate"),
     *("VoidNodeMatches", "withdrawal", "ExcludeNode", "HoldVerdict", "alert nodes_failing_tests"),

@@ -80,6 +80,18 @@ def exceed_limits_of_old_games(run: DirectedRun) -> None:
     assert run.list_files("games") == games[-8:]
 
 
+def exceed_limits_of_old_champions(run: DirectedRun) -> None:
+    """The limit on files costs the oldest champion, and a lack of room costs the next one."""
+    _start_cluster(run, gpu_nodes=0)
+    champions = _promote_until_champions_are_old(run)
+    run.run_for(minutes=15)
+    run.limit_old_files(DOCUMENTED_LIMITS._replace(models=OLD_CHAMPIONS - 1))
+    run.run_for(minutes=10)
+    run.storage.disks.fill(run.world.machines["voter"], room_bytes=MARGIN_BYTES - 1)
+    run.run_for(minutes=5)
+    assert [digest for digest in champions if digest in run.state.artifacts] == champions[2:]
+
+
 def fill_disk_of_store(run: DirectedRun) -> None:
     """The voter first lacks the room of two files, and then is low on disk space."""
     _start_cluster(run)

@@ -122,7 +122,7 @@ class OldFileOracle:
             return
         if not exceeds_files and not exceeds_bytes:
             self._report(f"retention deletes {name} within the limits {self.limits}")
-        world.event_counts[f"old {'games' if file.kind == 'games' else 'champion'} beyond a limit"] += 1
+        world.event_counts["old file beyond a limit"] += 1
         for other in self._list_old_files():
             if other.kind == file.kind and other.seq < file.seq and other.digest not in expiring_digests:
                 self._report(f"retention deletes {name} before the older {other.digest[:12]}")

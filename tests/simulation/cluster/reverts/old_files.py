@@ -40,6 +40,7 @@ class _SecondCopiesThatNeverLack(SecondCopies):
 
 _SCENARIOS_AND_PATCHES = {
     "old-games-expire-at-once": (scenarios.exceed_limits_of_old_games, {f"{_OLD_FILES}.OLD_FILES": NEVER}),
+    "old-champions-expire-at-once": (scenarios.exceed_limits_of_old_champions, {f"{_OLD_FILES}.OLD_FILES": NEVER}),
     "old-games-have-no-limit": (
         scenarios.exceed_limits_of_old_games,
         {f"{_OLD_FILES}.find_old_files_beyond_limits": lambda state, needs: []},
