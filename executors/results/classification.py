@@ -55,6 +55,8 @@ from statemachine.work.shared_memory import SHARED_MEMORY
 UNKNOWN_SENDER = (
     "; the cluster did not send this signal, but the program may have (`kill 0` in a script also kills the script)"
 )
+#: The number of last lines of a log in which the cause of a failure is sought.
+LAST_LINES = 20
 NO_RESULT = (
     "the program exited with code 0 but wrote no result.json; write one before exiting, or set `summary` in the "
     "template to read the result from the program's output"

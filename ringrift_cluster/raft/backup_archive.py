@@ -132,12 +132,6 @@ def hash_artifact(chunks: Iterable[bytes]) -> str:
     return checksum.hexdigest()
 
 
-def read_backup(path: Path) -> BackupContents:
-    """Load and fully verify an uncompressed backup of either format. Raises SnapshotDamaged or OSError."""
-    with path.open("rb") as source:
-        return read_backup_stream(source, hash_artifact)
-
-
 def read_backup_stream(source: IO[bytes], receive_artifact: ArtifactReceiver) -> BackupContents:
     """Read a backup of either format to its end, and verify it. Raises SnapshotDamaged or OSError."""
     signature, source = _peek_stream(source, len(snapshot_format.MAGIC))

@@ -13,10 +13,11 @@ import pytest
 
 from executors.agent.artifacts.object_store import StoreMisconfigured, read_credentials
 from ringrift_cluster.cli.commands.projects.group import _load_job_template
-from ringrift_cluster.cli.commands.work import _read_work_items
+from ringrift_cluster.cli.commands.work_files import read_work_items
 from ringrift_cluster.cli.core.argument_values import read_text_argument
 from ringrift_cluster.config.members import SettingsError, read_secret
 from ringrift_cluster.config.settings_loader import load_node_settings
+from ringrift_cluster.protocol.work import NewWork
 from ringrift_cluster.security.secret_text import clean_secret
 from tests.support.messages import mentions
 
@@ -43,6 +44,10 @@ def _secret(path: Path) -> str:
     return found.get_secret_value()
 
 
+def _read_items(path: Path) -> list[NewWork]:
+    return read_work_items(f"@{path}", NewWork(work_type=""))
+
+
 def _token(path: Path) -> str:
     found = read_secret(path, "join_token_file")
     assert found is not None
@@ -56,8 +61,8 @@ KINDS: dict[str, tuple[str, Callable[[Path], Any]]] = {
         lambda path: _load_job_template(f"@{path}", None),  # type: ignore[arg-type]
     ),
     "the value of a setting": ('{"slots": 2}\n', lambda path: msgspec.json.decode(read_text_argument(f"@{path}"))),
-    "items": (ITEMS, lambda path: _read_work_items(f"@{path}")),
-    "items, one a line": ("\n".join(ITEMS.strip("[]\n").split(",\n")), lambda path: _read_work_items(f"@{path}")),
+    "items": (ITEMS, _read_items),
+    "items, one a line": ("\n".join(ITEMS.strip("[]\n").split(",\n")), _read_items),
     "a token": (f"{SECRET}\n", _token),
     "a secret": (f"{SECRET}\n", _secret),
     "credentials": (CREDENTIALS, read_credentials),
@@ -79,7 +84,7 @@ def test_one_item_per_line_is_equivalent_to_a_list(tmp_path: Path) -> None:
     for kind in ("items", "items, one a line"):
         path = tmp_path / kind
         path.write_text(KINDS[kind][0])
-        found.append(_read_work_items(f"@{path}"))
+        found.append(_read_items(path))
     assert found[0] == found[1]
     assert [(item.priority, item.params) for item in found[0]] == [(50, {"note": "größer"}), (7, {})]
 

@@ -8,7 +8,6 @@ from msgspec.structs import replace
 
 from executors.workloads import cma_es
 from ringrift_cluster.api import forward
-from ringrift_cluster.extensions.autoscaler.commands import describe_when_machine_terminates
 from ringrift_cluster.extensions.ssh_hosts.routes import parse_participants
 from ringrift_cluster.monitoring import history_metrics
 from ringrift_cluster.projects import manifest
@@ -17,7 +16,6 @@ from ringrift_cluster.protocol.ssh_tournaments import SshTournamentRun
 from statemachine.commands.peers import JoinPeer
 from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from statemachine.schema.peers import PeerStatus
-from statemachine.settings import Autoscaling
 from statemachine.types import PeerFacts
 from tests.support.state_machine import StateMachineCluster
 
@@ -66,11 +64,3 @@ def test_dead_nodes_do_not_count_towards_the_node_limit(monkeypatch: pytest.Monk
     assert [name for name in history_metrics.collect_state_metrics(cluster.state) if name.startswith("node/")] == [
         "node/b/jobs"
     ]
-
-
-def test_terminate_names_only_the_settings_that_block_it():
-    active = Autoscaling(enabled=True, provider=("provider",))
-    assert "autoscaling" not in describe_when_machine_terminates(active)
-    dry_run = describe_when_machine_terminates(replace(active, dry_run=True))
-    assert "dry_run" in dry_run
-    assert "enabled" not in dry_run

@@ -92,11 +92,11 @@ def back_up_cluster(
         ),
     ] = False,
 ) -> None:
-    """Back up the cluster state with all models, training states, games and code.
+    """Back up the cluster state and all files.
 
-    The backup contains every change that was acknowledged before the command started. It is verified, written under a
-    temporary name, and then renamed. A symbolic link is followed. If the destination is stdout, a pipe or a device, the
-    summary goes to stderr.
+    The backup contains every model, training state, game and code version, and every change that was acknowledged
+    before the command started. It is verified, written under a temporary name, and then renamed. A symbolic link is
+    followed. If the destination is stdout, a pipe or a device, the summary goes to stderr.
 
     Exit code 3 means that the cluster or one of its files is unavailable. An existing backup with the same name is
     kept, and a stream has received an unfinished backup, which cannot be restored.

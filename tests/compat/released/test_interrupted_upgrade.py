@@ -14,7 +14,6 @@ from unittest import mock
 import pytest
 
 from ringrift_cluster.raft import snapshots, upgrade
-from ringrift_cluster.raft.backup_archive import read_backup
 from ringrift_cluster.raft.options import VoterConfig
 from ringrift_cluster.raft.recovery import read_state_offline
 from ringrift_cluster.raft.verify import verify_data_dir
@@ -22,6 +21,7 @@ from ringrift_cluster.raft.voter import Voter
 from ringrift_cluster.raft.voter_replica import RaftReplica
 from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from tests.ringrift_cluster.raft.loopback import FAST, free_ports
+from tests.support.backups import read_backup
 from tests.support.waiting import wait_until_async
 
 pytestmark = pytest.mark.system

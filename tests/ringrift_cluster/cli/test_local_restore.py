@@ -13,7 +13,7 @@ from ringrift_cluster.client import Unreachable
 from ringrift_cluster.extensions.ssh_fleet.commands.local_run import back_up_local_run, find_local_run
 from ringrift_cluster.node.local_node import find_stored_local_voter
 from ringrift_cluster.protocol.problems import ProblemDocument
-from ringrift_cluster.raft.backup_archive import ArchiveWriter, read_backup
+from ringrift_cluster.raft.backup_archive import ArchiveWriter
 from ringrift_cluster.raft.recovery import read_state_offline
 from ringrift_cluster.raft.snapshot_store import write_snapshot
 from statemachine.artifacts.backups import BackupArtifact
@@ -24,6 +24,7 @@ from statemachine.settings import Autoscaling, Machine, Rented
 from statemachine.snapshot_format import build_header, freeze_state
 from statemachine.types import VoterInfo
 from tests.support import state_machine as steps
+from tests.support.backups import read_backup
 from tests.support.fake_voters import FakeVoter
 
 GAMES, LOST_GAMES = steps.digest_of("games"), steps.digest_of("lost games")

@@ -9,7 +9,6 @@ from pathlib import Path
 import pytest
 
 from ringrift_cluster.raft import upgrade
-from ringrift_cluster.raft.backup_archive import read_backup
 from ringrift_cluster.raft.errors import DiskFailed
 from ringrift_cluster.raft.log import CONFIGURATION, REGULAR
 from ringrift_cluster.raft.messages import AppendEntries, ForwardProposals, PreVote
@@ -20,6 +19,7 @@ from statemachine.feature_levels import MINIMUM_FEATURE_LEVEL, SUPPORTED_FEATURE
 from statemachine.replica import Consistency, Stale
 from statemachine.types import VoterInfo
 from tests.ringrift_cluster.raft.single_voter import VOTERS, SingleVoter
+from tests.support.backups import read_backup
 
 OLD_LEVEL = MINIMUM_FEATURE_LEVEL - 1
 UPGRADE = UpgradeOldCluster(SUPPORTED_FEATURE_LEVEL)

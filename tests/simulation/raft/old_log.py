@@ -5,7 +5,6 @@ from __future__ import annotations
 from functools import partial
 from random import Random
 
-from ringrift_cluster.raft.backup_archive import read_backup
 from ringrift_cluster.raft.log import CONFIGURATION, NO_OP, REGULAR, JournalWriteBatch
 from statemachine.commands import Command, encode_command
 from statemachine.commands.cluster import ConfigureVoters, RaiseFeatureLevel, UpgradeOldCluster
@@ -16,6 +15,7 @@ from statemachine.types import VoterInfo
 from tests.simulation.raft.cluster import SimulatedRaftCluster
 from tests.simulation.raft.voter import VoterMachine
 from tests.simulation.raft.world import InvariantError
+from tests.support.backups import read_backup
 
 CLUSTER_ID = "0" * 24
 #: The entries at the end of the old log, which may be uncommitted and are missing on some voters.

@@ -56,10 +56,10 @@ def test_a_dead_node_with_the_last_copy_stays_listed(kind, level, is_retained):
     assert cluster.state.artifacts[FILE].holders == (("nas",) if is_retained else ())
 
 
-@pytest.mark.parametrize("level", [OLD_FILES - 1, OLD_FILES])
+@pytest.mark.parametrize("level", [OLD_FILES - 1, SUPPORTED_FEATURE_LEVEL])
 def test_a_dead_storage_node_with_the_last_copy_of_games_stays_listed(level):
     cluster = after_outage("games", level, labels=("storage",))
-    assert cluster.state.artifacts[FILE].holders == (("nas",) if level == OLD_FILES else ())
+    assert cluster.state.artifacts[FILE].holders == (("nas",) if level >= OLD_FILES else ())
 
 
 def test_the_node_is_removed_once_a_remaining_node_has_the_file():

@@ -31,7 +31,6 @@ from ringrift_cluster.cli.commands import backup_destination, backup_files, back
 from ringrift_cluster.cli.commands.backup_destination import open_backup_destination
 from ringrift_cluster.client.destinations import DRAFT_SUFFIX
 from ringrift_cluster.client.operations.files import PIECE_BYTES
-from ringrift_cluster.raft import backup_archive
 from statemachine.artifacts.training_needs import find_model_to_continue_training
 from statemachine.commands.artifacts import DropHolder, ForgetArtifact, RegisterArtifact
 from statemachine.commands.jobs import CompleteJob
@@ -44,6 +43,7 @@ from statemachine.settings.projects import ProjectVersion, ProjectVersions
 from statemachine.snapshot_format import MAGIC, SnapshotDamaged
 from statemachine.types import Evidence, Input, Output
 from tests.ringrift_cluster.cli.calls import runner
+from tests.support.backups import read_backup
 from tests.support.fake_voters import FakeVoter
 from tests.support.messages import mentions
 from tests.support.pipes import named_pipe
@@ -163,7 +163,7 @@ def test_restore_brings_back_the_training_states(cli: Any, voter: FakeVoter, sto
     cli("cluster", "backup", str(file))
     restore(cli, file)
     assert read_restored_contents(file) == set(digests)
-    model = find_model_to_continue_training(backup_archive.read_backup(file).machine.state, CONFIG)
+    model = find_model_to_continue_training(read_backup(file).machine.state, CONFIG)
     assert model is not None
     assert (model.digest, model.state) == (digests["newest"], digests["newest state"])
 
@@ -178,7 +178,7 @@ def test_a_state_only_backup_is_a_bare_snapshot(cli: Any, file: Path) -> None:
             json.loads(cli("cluster", "backup", str(file), "--state-only", "--json"))["size_bytes"]
             == file.stat().st_size
         )
-    assert backup_archive.read_backup(file).manifest is None
+    assert read_backup(file).manifest is None
 
 
 @pytest.mark.parametrize("compress", [bytes, gzip.compress])
@@ -283,7 +283,7 @@ def test_a_file_that_expires_during_the_backup_is_replaced_by_a_newer_state(
         assert not file.exists()
         return
     cli("cluster", "backup", str(file))
-    listed = backup_archive.read_backup(file).machine.state.artifacts.keys()
+    listed = read_backup(file).machine.state.artifacts.keys()
     assert listed == {*digests.values(), games[-1]} - {games[0]}
     assert list_digests(json.loads(restore(cli, file))["files"]) == listed
     with tarfile.open(file) as tar:
@@ -356,13 +356,13 @@ def test_a_damaged_archive_changes_nothing(
 @pytest.mark.usefixtures("digests")
 def test_random_damage_is_detected_or_loses_nothing(cli: Any, file: Path) -> None:
     cli("cluster", "backup", str(file))
-    whole, original, rng = file.read_bytes(), backup_archive.read_backup(file), random.Random(1)
+    whole, original, rng = file.read_bytes(), read_backup(file), random.Random(1)
     detected = 0
     for _ in range(200):
         at = rng.randrange(len(whole))
         file.write_bytes(whole[:at] + rng.choice((b"", bytes([whole[at] ^ 1]) + whole[at + 1 :])))
         try:
-            contents = backup_archive.read_backup(file)
+            contents = read_backup(file)
         except SnapshotDamaged:
             detected += 1
         else:
@@ -438,11 +438,11 @@ def test_a_backup_replaces_neither_a_link_nor_a_pipe(cli: Any, file: Path, optio
     (link := file.with_name("link")).symlink_to(file.name)
     cli("cluster", "backup", str(link), *options)
     assert link.is_symlink()
-    index = backup_archive.read_backup(file).header.index
+    index = read_backup(file).header.index
     with named_pipe(pipe := file.with_name("pipe")) as read_pipe:
         assert not cli("cluster", "backup", str(pipe), *options)
         file.write_bytes(read_pipe())
-    assert backup_archive.read_backup(file).header.index >= index
+    assert read_backup(file).header.index >= index
     assert set(file.parent.iterdir()) == {file, link, pipe}
 
 
