@@ -67,6 +67,8 @@ class FileNeeds:
         if row.kind != "games":
             yield from self._needs_by_digest.get(row.digest, ())
             return
+        if not row.job:
+            yield Need(row.digest, NeedCode.FALLBACK, "imported games, which stay until they are removed")
         for role, digests in self._collect_games_by_role(row.config).items():
             if row.digest in digests:
                 yield Need(row.digest, NeedCode.FALLBACK, role)

@@ -89,6 +89,7 @@ def test_imported_games_are_never_old(cluster: StateMachineCluster) -> None:
     play(cluster, *(f"later{number}" for number in range(8)))
     assert digest_of("later0") in list_old(cluster)
     assert digest_of("import") not in list_old(cluster)
+    assert FileNeeds(cluster.state).is_needed(cluster.state.artifacts[digest_of("import")])
     cluster.assert_refused(ExpireOldFile(digest_of("import"), "a"), Code.CONFLICT)
 
 
