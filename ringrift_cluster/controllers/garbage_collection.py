@@ -141,7 +141,7 @@ def _find_expired_loss_files(state: State, key: str) -> Iterator[Expiry]:
     items_of_models = {model.work for model in models if model and model.work}
     for newer_count, (_, digest) in enumerate(reversed(state.index.artifacts[LOSS_CURVES, key])):
         file = state.artifacts[digest]
-        if not file.holders:
+        if not file.holders and not old_files.may_lost_files_return(state):
             yield digest, "no copy of these loss curves remains"  # The row would fail every backup.
         elif file.name in items_of_models:
             items_of_models.remove(file.name)

@@ -10,6 +10,7 @@ from collections import Counter
 from collections.abc import Iterator
 
 from statemachine import generated_ids
+from statemachine.artifacts.durability import designated_storage_nodes
 from statemachine.artifacts.needs import FileNeeds
 from statemachine.feature_levels import OLD_FILES
 from statemachine.models import registry as model_registry
@@ -70,6 +71,12 @@ def _is_recently_recovered(state: State, row: Artifact) -> bool:
     return not state.index.with_orphans.isdisjoint(row.holders)
 
 
+def may_lost_files_return(state: State) -> bool:
+    """Return whether a storage node has started recently. Its disk may be missing only because it is not mounted."""
+    cutoff_ms = state.now_ms - state.retention.dead_peer_ms
+    return any(peer.joined_at_ms > cutoff_ms for peer in designated_storage_nodes(state))
+
+
 def describe_fixed_limit(state: State, kind: str) -> str:
     """Return the limit beyond which no file of this kind stays, or an empty string if old files stay."""
     retention = state.retention
@@ -86,6 +93,7 @@ def describe_fixed_limit(state: State, kind: str) -> str:
 def find_old_files_beyond_limits(state: State, needs: FileNeeds) -> list[tuple[str, str]]:
     """Return the digest of each old file that expires even if its nodes have room, and the reason, oldest first."""
     fixed_limits = {kind: describe_fixed_limit(state, kind) for kind in MAX_OLD_FILES}
+    keeps_lost_files = may_lost_files_return(state)
     counts: Counter[str] = Counter()
     size_bytes = 0
     expiries = []
@@ -93,7 +101,7 @@ def find_old_files_beyond_limits(state: State, needs: FileNeeds) -> list[tuple[s
         kind = "games" if row.kind == "games" else "model"
         if fixed_limits[kind]:
             expiries.append((row.digest, f"beyond the limit {fixed_limits[kind]}"))
-        elif not row.holders:
+        elif not row.holders and not keeps_lost_files:
             # The row would raise an alert and fail every backup, for a file that training does not need.
             expiries.append((row.digest, "an old file of which no copy remains"))
         elif counts[kind] >= MAX_OLD_FILES[kind]:

@@ -73,8 +73,10 @@ def test_the_oldest_bytes_expire_first(cluster: StateMachineCluster, monkeypatch
     assert list_beyond_limits(cluster) == digests("g0")
 
 
-def test_an_old_file_without_a_copy_expires(cluster: StateMachineCluster) -> None:
+def test_an_old_file_without_a_copy_expires_unless_its_disk_may_return(cluster: StateMachineCluster) -> None:
     cluster.apply_steps(DropHolder(digest_of("g1"), "a"), DropHolder(digest_of("new0"), "a"))
+    assert list_beyond_limits(cluster) == []
+    cluster.advance_time(cluster.state.retention.dead_peer_ms, beating=("a",))
     assert list_beyond_limits(cluster) == digests("g1")
 
 

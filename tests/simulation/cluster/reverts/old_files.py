@@ -13,6 +13,7 @@ from tests.simulation.cluster.reverts.revert import CONTROLLERS, NEVER, Revert
 
 _OLD_FILES, _OLD_COPIES = "statemachine.artifacts.old_files", "statemachine.artifacts.old_copies"
 _list_old_files = old_files.list_old_files
+_may_expire = old_files.may_expire
 _choose_old_files_to_expire = old_copies.choose_old_files_to_expire
 
 
@@ -23,6 +24,10 @@ def _list_newest_first(state: State, needs: FileNeeds) -> list[Artifact]:
 def _list_with_imports(state: State, needs: FileNeeds) -> list[Artifact]:
     imports = [row for row in state.artifacts.values() if row.kind == "games" and not row.job]
     return [row for row in imports if not row.awaits_training] + _list_old_files(state, needs)
+
+
+def _may_expire_if_imported(state: State, needs: FileNeeds, row: Artifact) -> bool:
+    return (row.kind == "games" and not row.job) or _may_expire(state, needs, row)
 
 
 def _choose_all_old_files(state: State, node: str, shortage_bytes: int, *, must_suffice: bool = False) -> list[str]:
@@ -66,7 +71,10 @@ _SCENARIOS_AND_PATCHES = {
         scenarios.switch_off_store_for_long,
         {"statemachine.nodes.membership.OLD_FILES": NEVER},
     ),
-    "imports-expire": (scenarios.play_after_import, {f"{_OLD_FILES}.list_old_files": _list_with_imports}),
+    "imports-expire": (
+        scenarios.play_after_import,
+        {f"{_OLD_FILES}.list_old_files": _list_with_imports, f"{_OLD_FILES}.may_expire": _may_expire_if_imported},
+    ),
     "imports-never-fade": (
         scenarios.play_after_import,
         {f"{CONTROLLERS}.training.imported_games._count_games_since": _count_stored_games_since},
