@@ -377,7 +377,7 @@ OLD_CLUSTER_UPGRADES = 9
 #: The heartbeats of a node whose release does not support the cluster's level are refused, as it cannot read the log.
 OUTDATED_NODE_REFUSAL = 9
 #: Old games and former champions stay until a node lacks space and gives them up. A dead storage node with the last
-#: copy of games is not removed.
+#: copy of games is not removed. The games of an external worker belong to its job, so that they are no imports.
 OLD_FILES = 9
 #: A training job from before a change of the line does not continue the new line only because both have the same state.
 SHARED_STATE_LINES = 9

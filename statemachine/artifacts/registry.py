@@ -32,6 +32,7 @@ from statemachine.feature_levels import (
     GAME_RECORDS,
     IMPORT_QUEUES,
     IMPORTED_GAME_COUNTS,
+    OLD_FILES,
     RELEASE_REQUIRES_REMAINING_COPY,
     STAGES_AFTER_TRAINING,
     TRAINING_STATES,
@@ -75,6 +76,8 @@ def register_output(txn: Txn, output: Output, work: Work, job: Job) -> None:
     if existing is not None:
         _record_verified_copy(txn, existing, job.peer)
         _add_duplicate_games_to_file(txn, output, work, job)
+        if _is_upload_of_external_selfplay(txn, existing, work, job):
+            txn.artifacts.change(output.digest, job=job.job, fence=job.fence)  # Without a job, it would never expire.
     else:
         version = project_versions.job_code_version(txn.state, job) if txn.cluster.supports(CODE_VERSIONS) else ""
         txn.artifacts.put(
@@ -112,6 +115,14 @@ def _add_duplicate_games_to_file(txn: Txn, output: Output, work: Work, job: Job)
         txn.artifacts.change(
             file.digest, counts=file.counts | {name: file.counts.get(name, 0) + games for name in names}
         )
+
+
+def _is_upload_of_external_selfplay(txn: Txn, file: Artifact, work: Work, job: Job) -> bool:
+    """Return whether an external worker has uploaded these games during its job, before reporting them."""
+    is_games_upload = (file.kind, file.config, file.job) == ("games", work.spec.config, "")
+    is_external_selfplay = bool(job.claim) and work.spec.work_type == "selfplay"
+    is_new = file.created_at_ms >= job.granted_at_ms
+    return is_games_upload and is_external_selfplay and is_new and txn.cluster.supports(OLD_FILES)
 
 
 def _is_intermediate_output(txn: Txn, file: Artifact) -> bool:

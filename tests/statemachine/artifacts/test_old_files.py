@@ -23,7 +23,17 @@ from statemachine.settings import Controller, Retention
 from statemachine.types import Input, Needs
 from tests.support.champions import digests, play
 from tests.support.old_files import GAMES_BYTES, build_cluster_with_old_games, promote_until_one_champion_is_old
-from tests.support.state_machine import CONFIG, StateMachineCluster, add_work, change_setting, digest_of, join_node
+from tests.support.state_machine import (
+    CONFIG,
+    StateMachineCluster,
+    add_work,
+    change_setting,
+    claim_work,
+    complete_job,
+    digest_of,
+    games_file,
+    join_node,
+)
 
 DISABLE_RETENTION = change_setting("controller/retention", Controller(enabled=False))
 
@@ -93,6 +103,20 @@ def test_imported_games_are_never_old(cluster: StateMachineCluster) -> None:
     assert digest_of("import") not in list_old(cluster)
     assert FileNeeds(cluster.state).is_needed(cluster.state.artifacts[digest_of("import")])
     cluster.assert_refused(ExpireOldFile(digest_of("import"), "a"), Code.CONFLICT)
+
+
+def test_the_games_of_an_external_worker_become_old_but_an_import_that_it_reports_does_not(
+    cluster: StateMachineCluster,
+) -> None:
+    cluster.apply_steps(AddGames(digest_of("import"), GAMES_BYTES, CONFIG, "a", 10), add_work("external"))
+    cluster.advance_time(1_000, beating=("a",))
+    cluster.apply_steps(
+        claim_work("claim", "worker", work_types=("selfplay",), configs=(CONFIG,)),
+        AddGames(digest_of("played"), GAMES_BYTES, CONFIG, "a", 10),
+        complete_job("external", games=20, outputs=(games_file("played", 10), games_file("import", 10))),
+    )
+    play(cluster, *(f"later{number}" for number in range(6)))
+    assert set(list_old(cluster)) & set(digests("played", "import")) == {digest_of("played")}
 
 
 def test_a_recovered_upload_is_protected_only_for_a_while(cluster: StateMachineCluster) -> None:
