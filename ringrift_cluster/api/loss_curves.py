@@ -13,6 +13,7 @@ from executors.tracking.reader import build_loss_curves
 from executors.tracking.recorder import derive_training_run_name
 from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.api.context import NodeFileServices
+from ringrift_cluster.api.file_arrival import fetch_file_and_wait
 from ringrift_cluster.api.forward import ForwardedRequest, forward_request, is_other_node, to_streaming_response
 from ringrift_cluster.api.reads import read_state
 from ringrift_cluster.protocol.jobs import JobLosses
@@ -29,8 +30,6 @@ from statemachine.work.availability import find_object_store_proxy_nodes
 
 #: A larger file is not read, because no agent has written it.
 MAX_FILE_BYTES = 16 * 1024 * 1024
-#: How long, and at what interval, a request checks for the arrival of a loss file.
-FETCH_WAIT_S, FETCH_POLL_S = 2.0, 0.01
 #: A dead node becomes suspect only after a while. All attempts together must end before the client gives up.
 RESPONSE_WAIT_S, MAX_ASKED_NODES = 2.0, 3
 #: `losses` sends a request for each run, and only the first should wait for a node that does not respond.
@@ -76,19 +75,9 @@ async def serve_loss_curves(call: RequestContext, job_id: str, max_points: int) 
             services.silent_nodes[node] = services.monotonic_s() + SILENCE_MEMORY_S
         except Problem as error:
             problem = error
-    if sources.is_in_bucket and await fetch_loss_file(files, sources.digest):
+    if sources.is_in_bucket and await fetch_file_and_wait(files, sources.digest):
         return await asyncio.to_thread(_read_local_curves, files, sources, max_points, is_recorded_here=False)
     raise problem
-
-
-async def fetch_loss_file(files: NodeFileServices, digest: str) -> bool:
-    """Fetch a loss file into this node's store, and return whether it has arrived within `FETCH_WAIT_S`."""
-    if files.start_fetch(digest):
-        for _ in range(round(FETCH_WAIT_S / FETCH_POLL_S)):
-            await asyncio.sleep(FETCH_POLL_S)
-            if await asyncio.to_thread(files.blobs.path, digest):
-                return True
-    return False
 
 
 def _read_local_curves(

@@ -20,6 +20,7 @@ from executors.storage.download import OffsetStream
 from executors.storage.limits import RateLimiter
 from executors.storage.upload import Uploader, UploadFailed
 from executors.types import FETCHED_BYTES_HEADER
+from ringrift_cluster.api import file_arrival
 from ringrift_cluster.client import AsyncClient, Client, Unavailable
 from ringrift_cluster.client.operations import files
 from ringrift_cluster.client.session import HttpReply, Session, Wait
@@ -142,7 +143,31 @@ async def test_a_client_frees_the_chunks_of_an_upload(
     assert sum(received_sizes) == len(DATA)
 
 
-async def test_a_node_reports_the_progress_of_a_fetch_to_a_client(transfer: Transfer) -> None:
+async def test_a_file_of_another_node_is_served_without_a_retry(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(file_arrival, "FETCH_WAIT_S", 3600.0)
+    async with connect_storage_nodes(tmp_path) as (site, _):
+        site.node("asked")
+        digest = site.node("holder").create_artifact(DATA)
+        response = await site.http.get(f"{site.url}/asked/artifacts/{digest}?bring=true")
+    assert (response.status_code, response.content) == (200, DATA)
+
+
+async def test_a_fetch_without_progress_names_the_holder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(file_arrival, "FETCH_WAIT_S", 0)
+    async with connect_storage_nodes(tmp_path) as (site, _):
+        site.node("asked").storage.start_fetch_for_client = lambda digest: None  # type: ignore[method-assign]
+        digest = site.node("silent-holder").create_artifact(DATA)
+        response = await site.http.get(f"{site.url}/asked/artifacts/{digest}?bring=true")
+    assert response.status_code == 503
+    assert "silent-holder" in response.json()["detail"]
+
+
+async def test_a_node_reports_the_progress_of_a_fetch_to_a_client(
+    transfer: Transfer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(file_arrival, "FETCH_WAIT_S", 0)
     transfer.target.storage.start_fetch_for_client = lambda digest: None  # type: ignore[method-assign]
     async with transfer.hold_fetch():
         response = await transfer.holder.site.http.get(f"{transfer.url}/artifacts/{transfer.digest}?bring=true")
@@ -158,6 +183,7 @@ async def test_a_node_reports_the_progress_of_an_upload_from_behind_nat(
         yield DATA[:CHUNK_BYTES]
 
     monkeypatch.setattr(upload_progress, "ACTIVE_UPLOAD_S", 3600.0)
+    monkeypatch.setattr(file_arrival, "FETCH_WAIT_S", 0)
     async with connect_storage_nodes(tmp_path) as (site, _):
         storage = site.node("storage", "storage")
         site.node("other")

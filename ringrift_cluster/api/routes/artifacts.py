@@ -21,7 +21,7 @@ from executors.types import FETCHED_BYTES_HEADER
 from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.api.context import Services
 from ringrift_cluster.api.dependencies import READ, CurrentCall, CurrentState, Query
-from ringrift_cluster.api.loss_curves import fetch_loss_file
+from ringrift_cluster.api.file_arrival import fetch_file_and_wait
 from ringrift_cluster.api.openapi import declare_response_media
 from ringrift_cluster.api.reads import paginate, read_state
 from ringrift_cluster.api.routes.removals import MIN_DIGITS
@@ -41,7 +41,7 @@ from statemachine.artifacts.needs import FileNeeds
 from statemachine.cluster.tokens import GRANTS
 from statemachine.errors import Code
 from statemachine.replica import Consistency
-from statemachine.schema.artifacts import LOSS_CURVES, Artifact
+from statemachine.schema.artifacts import Artifact
 from statemachine.state import State
 from statemachine.types import HEX, Scope
 from statemachine.work import availability
@@ -137,10 +137,11 @@ async def download_artifact(call: CurrentCall, digest: str, query: Query[Artifac
     absent_holders: list[str] = []
     if path is None and query.bring:
         absent_holders = await read_state(call, lambda state: _list_holders_from_before_restore(state, digest))
-        is_loss_file = await read_state(call, lambda state: _is_available_loss_file(state, digest))
-        # A client would pause before it retries a small loss file. A holder from before a restore may be running again.
-        if absent_holders or is_loss_file:
-            await fetch_loss_file(services.files, digest)
+        is_available = await read_state(call, lambda state: _is_available(state, digest))
+        # Most files arrive within milliseconds, but a client would pause for a second before it retries each one.
+        # A holder from before a restore may be running again.
+        if absent_holders or is_available:
+            await fetch_file_and_wait(services.files, digest)
             path = await asyncio.to_thread(services.files.blobs.touch, digest)
     if path is None:
         locations = await read_state(call, lambda state: queries.resolve_input(state, "", digest))
@@ -158,6 +159,9 @@ async def download_artifact(call: CurrentCall, digest: str, query: Query[Artifac
                 # A holder behind NAT first uploads the file to a storage node, from which this node then fetches it.
                 fetched_bytes = await services.files.query_copy_progress(digest)
             detail = f"this node is still fetching artifact {digest}; retry shortly"
+            if not fetched_bytes and has_other_holder:
+                holders = ", ".join(name for name, _ in locations.holders if name != own_node_id)
+                detail += f", and check that a node with a copy is running: {holders}"
             raise Problem("saturated", detail, {FETCHED_BYTES_HEADER: str(fetched_bytes)})
         sources = locations.holders if has_other_holder else locations.store_nodes
         addresses = ", ".join(address for name, address in sources if name != own_node_id) or "no live node"
@@ -180,9 +184,8 @@ def _list_holders_from_before_restore(state: State, digest: str) -> list[str]:
     return list(holders) if all(reports.get(holder) == () for holder in holders) else []
 
 
-def _is_available_loss_file(state: State, digest: str) -> bool:
-    file = state.artifacts.get(digest)
-    return file is not None and file.kind == LOSS_CURVES and not availability.lacks_reliable_copy(state, digest)
+def _is_available(state: State, digest: str) -> bool:
+    return digest in state.artifacts and not availability.lacks_reliable_copy(state, digest)
 
 
 def _count_arrived_bytes(services: Services, digest: str) -> int:

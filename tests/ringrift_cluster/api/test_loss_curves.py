@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from executors.tracking.reader import MAX_STORED_POINTS, build_loss_curves, encode_loss_file
 from executors.tracking.tensorboard import ScalarPoint, decode_points
-from ringrift_cluster.api import loss_curves
+from ringrift_cluster.api import file_arrival, loss_curves
 from ringrift_cluster.api.context import Services
 from statemachine.commands.artifacts import AddHolder, DropHolder, ForgetArtifact
 from statemachine.commands.peers import LeavePeer, RemovePeer
@@ -56,7 +56,7 @@ async def test_a_request_waits_briefly_for_a_file_in_a_bucket(
     path: str,
     failure_status: int,
 ) -> None:
-    monkeypatch.setattr(loss_curves, "FETCH_WAIT_S", loss_curves.FETCH_POLL_S)
+    monkeypatch.setattr(file_arrival, "FETCH_WAIT_S", file_arrival.FETCH_POLL_S)
     replica.commit_commands(
         join_node(replica.status().node_id, labels=("store:b",)),
         AddHolder(DIGEST, "store:b"),
