@@ -154,7 +154,7 @@ async def test_a_file_of_another_node_is_served_without_a_retry(
     assert (response.status_code, response.content) == (200, DATA)
 
 
-async def test_a_fetch_without_progress_names_the_holder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_an_unfinished_fetch_names_the_holder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(file_arrival, "FETCH_WAIT_S", 0)
     async with connect_storage_nodes(tmp_path) as (site, _):
         site.node("asked").storage.start_fetch_for_client = lambda digest: None  # type: ignore[method-assign]

@@ -158,10 +158,8 @@ async def download_artifact(call: CurrentCall, digest: str, query: Query[Artifac
             if query.bring and not fetched_bytes and services.files.query_copy_progress is not None:
                 # A holder behind NAT first uploads the file to a storage node, from which this node then fetches it.
                 fetched_bytes = await services.files.query_copy_progress(digest)
-            detail = f"this node is still fetching artifact {digest}; retry shortly"
-            if not fetched_bytes and has_other_holder:
-                holders = ", ".join(name for name, _ in locations.holders if name != own_node_id)
-                detail += f", and check that a node with a copy is running: {holders}"
+            source = " or ".join(name for name, _ in locations.holders if name != own_node_id) or "the bucket"
+            detail = f"this node is still fetching artifact {digest} from {source}; retry shortly"
             raise Problem("saturated", detail, {FETCHED_BYTES_HEADER: str(fetched_bytes)})
         sources = locations.holders if has_other_holder else locations.store_nodes
         addresses = ", ".join(address for name, address in sources if name != own_node_id) or "no live node"

@@ -63,7 +63,8 @@ class ClusterSnapshot:
         return {node.peer for node in self._iter_rows("peers", _ListedNode) if node.status == PeerStatus.DEAD}
 
     def describe_file(self, file: ListedFile, error: str = "") -> BackupArtifact:
-        role = self._roles.get(file.digest) or (f"{file.kind} of {file.config}" if file.config else file.kind)
+        kind = "training state" if file.kind == TRAINING_STATE else file.kind
+        role = self._roles.get(file.digest) or (f"{kind} of {file.config}" if file.config else kind)
         return BackupArtifact(file.digest, file.size_bytes, role, required=True, error=error)
 
     def _iter_rows(self, table: str, row_type: type[T]) -> Iterator[T]:

@@ -276,7 +276,14 @@ def download_model(
     """Download a config's champion, or another model. A model that is a directory is unpacked."""
     config, model = choose_config_and_model(call.client, config, model)
     row = call.client.model(model, ModelQuery(config=config)).model
-    suffix = extract_full_file_extension(call.client.artifact(row.digest).artifact.name)
+    try:
+        suffix = extract_full_file_extension(call.client.artifact(row.digest).artifact.name)
+    except NotFound as error:
+        raise fail(
+            f"the file of g{row.generation} of {config} has been deleted; choose a more recent model, and use "
+            "`ringrift-node models pin` to keep a model permanently.",
+            EXIT_NOT_FOUND,
+        ) from error
     with open_download_destination(call, out, f"{config}-g{row.generation}{suffix}") as destination:
         delivery = call.client.run(deliver_artifact(call.client.session, row.digest, destination))
     file = out if is_stream(out) else str(delivery.path)

@@ -11,7 +11,8 @@ import pytest
 
 from executors.storage import directory_archive
 from ringrift_cluster.client import ClientError
-from statemachine.commands.artifacts import RemoveArtifacts
+from statemachine.commands.artifacts import ForgetArtifact, RemoveArtifacts
+from statemachine.commands.models import RefuseModel
 from statemachine.commands.work import AddWork
 from tests.ringrift_cluster.cli.commands.stored_outputs import CONFIG, Worker, contents
 from tests.ringrift_cluster.cli.commands.stored_outputs import here as here
@@ -87,6 +88,14 @@ def test_a_download_can_go_to_a_descriptor_of_a_regular_file(cli: Any, worker: W
     with Path("redirected").open("wb") as file:
         cli("work", "get", "item", "a.txt", "--out", f"/dev/fd/{file.fileno()}")
     assert contents(here) == {"redirected": b"a"}
+
+
+def test_a_deleted_model_is_named_by_its_generation(cli: Any, worker: Worker, voter: FakeVoter, here: Path) -> None:
+    (file := worker.folder / "net.bin").write_bytes(b"weights")
+    digest = json.loads(cli("models", "add", CONFIG, str(file), "--json"))["digest"]
+    voter.commit_commands(RefuseModel(CONFIG, digest, "it cannot play"), ForgetArtifact(digest))
+    assert "g1" in cli("models", "get", CONFIG, "g1", code=5)
+    assert contents(here) == {}
 
 
 def test_imported_models_keep_their_format(cli: Any, worker: Worker, here: Path) -> None:
