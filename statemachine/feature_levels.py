@@ -381,3 +381,5 @@ OUTDATED_NODE_REFUSAL = 9
 OLD_FILES = 9
 #: A training job from before a change of the line does not continue the new line only because both have the same state.
 SHARED_STATE_LINES = 9
+#: A copy on a node that has not reported its files since a restore does not allow another node to delete its copy.
+RELEASE_AFTER_RESTORE = 9

@@ -33,6 +33,11 @@ def leaving_nodes(state: State) -> set[str]:
     }
 
 
+def find_nodes_unheard_since_restore(state: State) -> set[str]:
+    """Return the nodes that have not reported their files since a restore. A lost node counts as alive at first."""
+    return {name for name, configs in (state.cluster.orphaned_states or {}).items() if not configs}
+
+
 def is_permanent_node(state: State, peer: Peer) -> bool:
     """Return False for an SSH host, and for a node that is ephemeral, preempted or rented by the autoscaler."""
     if peer.ephemeral or peer.role == SSH or get_not_ready_code(peer) is NotReadyCode.PREEMPTED:

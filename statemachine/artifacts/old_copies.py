@@ -7,7 +7,13 @@ from collections.abc import Iterator
 
 from msgspec.structs import replace
 
-from statemachine.artifacts.durability import Durability, configured_copies, count_copies, may_expire_for_space
+from statemachine.artifacts.durability import (
+    Durability,
+    configured_copies,
+    count_copies,
+    find_nodes_unheard_since_restore,
+    may_expire_for_space,
+)
 from statemachine.artifacts.needs import FileNeeds
 from statemachine.artifacts.old_files import list_old_files, may_expire
 from statemachine.artifacts.second_copies import SecondCopies
@@ -119,7 +125,7 @@ def _select_redundant_copies(
     state: State, node: str, rows: list[Artifact], *, keeps_second_copies: bool = True
 ) -> Iterator[Artifact]:
     durability, second_copies = Durability(state), SecondCopies(state)
-    other_storage = (durability.storage & durability.remaining) - {node}
+    other_storage = (durability.storage & durability.remaining) - find_nodes_unheard_since_restore(state) - {node}
 
     def is_redundant(row: Artifact) -> bool:
         copies = count_copies(row, other_storage)

@@ -9,7 +9,13 @@ from msgspec.structs import replace
 
 from statemachine.accounting import usage
 from statemachine.artifacts import checkpoint_needs
-from statemachine.artifacts.durability import Durability, configured_copies, count_copies, storage_nodes
+from statemachine.artifacts.durability import (
+    Durability,
+    configured_copies,
+    count_copies,
+    find_nodes_unheard_since_restore,
+    storage_nodes,
+)
 from statemachine.artifacts.needs import refuse_deletion_if_in_use
 from statemachine.artifacts.second_copies import SecondCopies
 from statemachine.cluster import tombstones
@@ -33,6 +39,7 @@ from statemachine.feature_levels import (
     IMPORT_QUEUES,
     IMPORTED_GAME_COUNTS,
     OLD_FILES,
+    RELEASE_AFTER_RESTORE,
     RELEASE_REQUIRES_REMAINING_COPY,
     STAGES_AFTER_TRAINING,
     TRAINING_STATES,
@@ -275,6 +282,8 @@ def permit_holder_to_delete_copy(txn: Txn, cmd: ReleaseHolder) -> bool:
     if not txn.cluster.supports(RELEASE_REQUIRES_REMAINING_COPY):
         live_nodes = (peer for peer in state.peers.values() if peer.status is PeerStatus.ALIVE)
         other_holders = {peer.peer for peer in live_nodes if not peer.draining} | durability.object_stores
+    if txn.cluster.supports(RELEASE_AFTER_RESTORE):
+        other_holders = other_holders - find_nodes_unheard_since_restore(state)
     other_holders = other_holders - {cmd.peer}
     if not count_copies(artifact, other_holders):
         raise Refused(Code.CONFLICT, f"cannot release {cmd.digest}: {cmd.peer} has the last valid copy on a live node")

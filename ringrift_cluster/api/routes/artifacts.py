@@ -36,7 +36,7 @@ from ringrift_cluster.protocol.base import View
 from ringrift_cluster.protocol.http_ranges import drop_unsupported_range_header
 from ringrift_cluster.protocol.problems import Problem
 from statemachine import queries
-from statemachine.artifacts.durability import Durability
+from statemachine.artifacts.durability import Durability, find_nodes_unheard_since_restore
 from statemachine.artifacts.needs import FileNeeds
 from statemachine.cluster.tokens import GRANTS
 from statemachine.errors import Code
@@ -178,8 +178,7 @@ async def download_artifact(call: CurrentCall, digest: str, query: Query[Artifac
 def _list_holders_from_before_restore(state: State, digest: str) -> list[str]:
     """Return a file's holders if none has reported its files since a restore. Such nodes still count as alive."""
     holders = state.artifacts[digest].holders if digest in state.artifacts else ()
-    reports = state.cluster.orphaned_states or {}
-    return list(holders) if all(reports.get(holder) == () for holder in holders) else []
+    return list(holders) if find_nodes_unheard_since_restore(state).issuperset(holders) else []
 
 
 def _is_available(state: State, digest: str) -> bool:

@@ -16,11 +16,11 @@ from statemachine.commands.artifacts import (
     ReportCorruptCopy,
 )
 from statemachine.commands.models import KeepModel
-from statemachine.commands.orphans import ReportOrphans
+from statemachine.commands.orphans import ReportOrphanedStates, ReportOrphans
 from statemachine.errors import Code
 from statemachine.feature_levels import OLD_FILES
 from statemachine.settings import Controller, Retention
-from statemachine.types import Input, Needs
+from statemachine.types import Input, Needs, VoterInfo
 from tests.support.champions import digests, play
 from tests.support.old_files import GAMES_BYTES, build_cluster_with_old_games, promote_until_one_champion_is_old
 from tests.support.state_machine import (
@@ -166,6 +166,20 @@ def test_a_worker_drops_its_cached_copy_but_cannot_end_the_file(cluster: StateMa
     for name in ("g0", "g2"):
         cluster.assert_refused(ExpireOldFile(digest_of(name), "worker"), Code.CONFLICT)
     cluster.apply_steps(ReleaseHolder(digest_of("g0"), "worker"), ExpireOldFile(digest_of("g1"), "worker"))
+
+
+@pytest.mark.parametrize("name", ["g0", "new0"])
+def test_a_restored_voter_keeps_its_copies_until_the_storage_node_has_reported(
+    cluster: StateMachineCluster, name: str
+) -> None:
+    cluster.machine.begin_new_cluster("restored", VoterInfo("restored", "restored:1"), "a restore")
+    cluster.apply_steps(join_node("restored"), AddHolder(digest_of(name), "restored"))
+    assert old_copies.find_optional_copies(cluster.state, "restored") == set()
+    assert old_copies.find_cached_old_copies(cluster.state, "restored") == set()
+    cluster.assert_refused(ReleaseHolder(digest_of(name), "restored"), Code.CONFLICT)
+    cluster.apply_steps(ReportOrphanedStates("a", ()))
+    assert old_copies.find_optional_copies(cluster.state, "restored") == {digest_of(name)}
+    cluster.apply_steps(ReleaseHolder(digest_of(name), "restored"))
 
 
 def test_a_worker_keeps_its_copy_while_an_item_reads_the_file(cluster: StateMachineCluster) -> None:
