@@ -225,6 +225,12 @@ class WorkingCopies:
             if copy.state.changed_ns <= cutoff_ns or not _is_reusable(copy):
                 self._delete_idle_copy(source)
 
+    def delete_copies_of_files(self, sources: Collection[Path]) -> None:
+        """Delete the idle copies of `sources`, and of every file that has been deleted."""
+        for source in self._idle_copies.copy():
+            if source in sources or not source.exists():
+                self._delete_idle_copy(source)
+
     def _delete_idle_copy(self, source: Path) -> None:
         if copy := self._pop_idle_copy(source):
             _delete_copy(copy)

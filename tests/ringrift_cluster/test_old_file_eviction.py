@@ -78,10 +78,14 @@ def test_old_games_give_way_to_a_new_file_only_if_it_then_fits(tmp_path: Path) -
 
 def simulate_disk(monkeypatch: pytest.MonkeyPatch, node: StorageNode, free_bytes: int) -> None:
     """Give the node a disk of 100 files, on which it wants the space of 5 files free."""
-    capacity_bytes = node.blobs.used_bytes + free_bytes
+
+    def count_used_bytes() -> int:
+        return node.blobs.used_bytes + node.blobs.working_copies.idle_bytes
+
+    capacity_bytes = count_used_bytes() + free_bytes
 
     def measure(_: Path) -> SimpleNamespace:
-        return SimpleNamespace(total=100 * FILE_BYTES, free=capacity_bytes - node.blobs.used_bytes)
+        return SimpleNamespace(total=100 * FILE_BYTES, free=capacity_bytes - count_used_bytes())
 
     monkeypatch.setattr(shutil, "disk_usage", measure)
 
@@ -96,6 +100,23 @@ def test_a_filling_disk_costs_only_the_missing_room(
             for _ in range(3):
                 await node.storage.evictor.evict()
             assert_remaining(site, node, digests[deleted:])
+
+    asyncio.run(go())
+
+
+def test_working_copies_of_old_games_go_before_the_games(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def go() -> None:
+        async with store_games(tmp_path) as (site, node, digests):
+            (job_dir := tmp_path / "job").mkdir()
+            sources_by_copy = {job_dir / digest: node.blobs.path_for_digest(digest) for digest in digests}
+            for copy, source in sources_by_copy.items():
+                shutil.copy(source, copy)
+            node.blobs.working_copies.record_job_copies(job_dir, sources_by_copy, {})
+            node.blobs.working_copies.reclaim_job_copies(job_dir)
+            simulate_disk(monkeypatch, node, 2 * FILE_BYTES)
+            await node.storage.evictor.evict()
+            assert_remaining(site, node, digests)
+            assert node.blobs.working_copies.idle_bytes == 6 * FILE_BYTES
 
     asyncio.run(go())
 

@@ -10,6 +10,8 @@ from executors.agent.artifacts.cluster_files import ClusterArtifactQueries
 from executors.agent.artifacts.node_store import NodeStore
 from executors.agent.replica_client import ReplicaClient
 from statemachine.artifacts import old_copies
+from statemachine.artifacts.needs import FileNeeds
+from statemachine.artifacts.old_files import list_old_files
 from statemachine.artifacts.placement import SPARE_QUOTA_PERCENT, compute_disk_margin_bytes
 from statemachine.commands.artifacts import ExpireOldFile
 from statemachine.errors import Done
@@ -68,12 +70,21 @@ class OldFileEvictor:
             return disk_shortage_bytes
         return max(disk_shortage_bytes, blobs.used_bytes - blobs.quota_bytes * SPARE_QUOTA_PERCENT // 100)
 
+    async def _delete_working_copies_of_old_files(self) -> None:
+        """No training job reads these copies again, and their space would otherwise cost as many old files."""
+        blobs = self._store.blobs
+        if blobs.working_copies.idle_bytes:
+            rows = await self._cluster.read(lambda state: list_old_files(state, FileNeeds(state)))
+            sources = {blobs.path_for_digest(row.digest) for row in rows}
+            await self._store.run_in_disk_pool(blobs.working_copies.delete_copies_of_files, sources)
+
     async def _evict(self, measure_shortage_bytes: Shortage, *, must_suffice: bool = False) -> None:
         """Release redundant copies, and then give up the oldest files, until the shortage ends."""
         store = self._store
         if await store.run_in_disk_pool(measure_shortage_bytes) <= 0:
             return
         await self._delete_forgotten_files()
+        await self._delete_working_copies_of_old_files()
         digests = await self._cluster.read(partial(old_copies.find_redundant_old_copies, node=store.peer))
         await self._release_copies(digests, measure_shortage_bytes)
         shortage_bytes = await store.run_in_disk_pool(measure_shortage_bytes)
