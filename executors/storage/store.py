@@ -23,7 +23,7 @@ import os
 import time
 import uuid
 from collections import Counter
-from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterator, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterator, Mapping, Sequence
 from concurrent.futures import Executor
 from contextlib import asynccontextmanager, contextmanager
 from dataclasses import dataclass
@@ -33,6 +33,7 @@ from typing import ParamSpec, TypeVar
 from weakref import WeakValueDictionary
 
 from executors.storage import verified_marks
+from executors.storage.directory_archive import measure_total_bytes
 from executors.storage.disk_errors import is_out_of_space_error
 from executors.storage.durable_files import sync_descriptor, sync_directory
 from executors.storage.integrity import StoreIntegrity, require_unchanged_file
@@ -163,6 +164,17 @@ class BlobStore:
                 raise
             await self.free_space_for_file(reservation.path, size_bytes)
             await self.run_in_thread(reservation.grow, size_bytes)
+
+    async def make_room_for_archives(self, paths: Sequence[Path]) -> None:
+        """Free the space for packing the directories among a job's results. The packing itself reports any error."""
+
+        def measure_directory_bytes() -> int:
+            return sum(measure_total_bytes(path) for path in paths if path.is_dir() and not path.is_symlink())
+
+        reservation = self.reservations.open(self.partial / f"write-{uuid.uuid4().hex}", is_result=True)
+        with contextlib.suppress(OSError), contextlib.closing(reservation):
+            if size_bytes := await self.run_in_thread(measure_directory_bytes):
+                await self.make_room(reservation, size_bytes)
 
     async def free_quota_for_file(self, size_bytes: int, partial: Path | None = None) -> None:
         """Delete forgotten files, spare copies of games and old files, if `size_bytes` do not fit within the quota."""

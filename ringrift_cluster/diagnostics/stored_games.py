@@ -44,6 +44,7 @@ def _find_nearest_limit(state: State, file_bytes: int) -> tuple[str, str]:
     rooms = [(compute_spare_room_bytes(state, peer), name) for name, peer in storage_nodes(state).items()]
     if rooms and not state.index.store_nodes:
         room_bytes, node = max(rooms)
-        limits.append((room_bytes, "space", f"the space on {node} ({format_readable_size(max(room_bytes, 0))} left)"))
+        room_text = format_readable_size(room_bytes) if room_bytes > 0 else "no room"
+        limits.append((room_bytes, "space", f"the space on {node} ({room_text} left)"))
     _, code, text = min(limits)
     return code, text

@@ -158,6 +158,24 @@ def test_a_worker_releases_a_second_copy_for_an_item_that_requires_its_space(
     asyncio.run(go())
 
 
+def test_old_games_give_way_to_a_directory_that_a_job_has_produced(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    state = tmp_path / "state"
+    state.mkdir()
+    (state / "weights").write_bytes(bytes(3 * FILE_BYTES))
+
+    async def go() -> None:
+        async with store_games(tmp_path) as (site, node, digests), node.storage.evictor.free_space_for_writers():
+            simulate_disk(monkeypatch, node, FILE_BYTES)
+            await node.blobs.make_room_for_archives([state / "weights", tmp_path / "missing"])
+            assert_remaining(site, node, digests)
+            await node.blobs.make_room_for_archives([state])
+            assert_remaining(site, node, digests[2:])
+
+    asyncio.run(go())
+
+
 def test_a_full_node_deletes_no_file_that_another_storage_node_has(tmp_path: Path) -> None:
     async def go() -> None:
         async with store_games(tmp_path, FILES * FILE_BYTES) as (site, node, digests):

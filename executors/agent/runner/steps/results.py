@@ -120,6 +120,8 @@ async def publish_job_result(runner: JobContext, outcome: JobOutcome) -> None:
         now_ms = resources.clock.wall_ms()
         template = runner.assignment.template
         has_state = template is not None and template.state and not runner.job.rank
+        paths = [runner.folder.path / "out" / output.path for output in outcome.success.outputs]
+        await resources.store.blobs.make_room_for_archives([*paths, runner.folder.path / STATE_DIR])
         report = await resources.run_in_disk_pool(
             _store_outputs, outcome.success, runner.job, runner.folder, resources.store.blobs, now_ms, has_state
         )
