@@ -5,7 +5,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from statemachine import queries
-from statemachine.commands.artifacts import QueueGames
+from statemachine.commands.artifacts import AddHolder, QueueGames
 from statemachine.commands.configs import PauseConfig
 from statemachine.commands.models import PromoteModel
 from statemachine.commands.work import AddWork
@@ -129,6 +129,25 @@ def switch_off_store_for_long(run: DirectedRun) -> None:
     store.power_on()
     run.run_for(minutes=10)
     assert games[0] in store.disk
+
+
+def restore_without_store(run: DirectedRun) -> None:
+    """The restored voter has the files of the backup, and the lost storage node counts as alive at first."""
+    _start_cluster(run)
+    store = add_storage_node(run, "nas")
+    games = _play_and_pause(run)
+    run.administrator.back_up()
+    store.power_off()
+    run.administrator.restore()
+    voter = run.world.machines["voter"]
+    run.storage.store(voter, games)
+    # A real node lists its store as soon as it starts.
+    for digest in games:
+        run.send(AddHolder(digest, voter.name))
+    run.storage.disks.release_cached_old_files(voter)
+    run.run_for(minutes=15)
+    if not all(digest in voter.disk for digest in games):
+        run.world.findings.report(Rule.OLD_FILES, "the restored voter has deleted the only copies of old games")
 
 
 def play_after_import(run: DirectedRun) -> None:

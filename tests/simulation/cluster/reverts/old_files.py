@@ -71,6 +71,13 @@ _SCENARIOS_AND_PATCHES = {
         scenarios.switch_off_store_for_long,
         {"statemachine.nodes.membership.OLD_FILES": NEVER},
     ),
+    "restored-voter-trusts-lost-store": (
+        scenarios.restore_without_store,
+        {
+            f"{_OLD_COPIES}.find_nodes_unheard_since_restore": lambda state: set(),
+            "statemachine.artifacts.registry.RELEASE_AFTER_RESTORE": NEVER,
+        },
+    ),
     "imports-expire": (
         scenarios.play_after_import,
         {f"{_OLD_FILES}.list_old_files": _list_with_imports, f"{_OLD_FILES}.may_expire": _may_expire_if_imported},
