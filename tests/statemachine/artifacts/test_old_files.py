@@ -137,6 +137,10 @@ def test_a_node_gives_up_only_the_oldest_files_that_cover_its_shortage(
     assert cluster.state.artifacts.keys().isdisjoint(chosen)
 
 
+def test_a_node_without_old_files_gives_up_nothing() -> None:
+    assert old_copies.choose_old_files_to_expire(build_cluster_with_old_games().state, "a", 10**9) == []
+
+
 def test_nothing_is_given_up_for_a_file_that_would_still_not_fit(cluster: StateMachineCluster) -> None:
     assert len(old_copies.choose_old_files_to_expire(cluster.state, "a", 3 * GAMES_BYTES, must_suffice=True)) == 3
     assert old_copies.choose_old_files_to_expire(cluster.state, "a", 3 * GAMES_BYTES + 1, must_suffice=True) == []
