@@ -93,6 +93,7 @@ class History(Fleet):
         self.of_users.update(
             command.digest for command in commands if isinstance(command, (RegisterArtifact, AddGames))
         )
+        self.of_users.difference_update(*(c.digests for c in commands if isinstance(c, RemoveArtifacts)))
 
     def needed(self) -> set[str]:
         """Compute from the rows, without the indexes that retention reads, which files must not be deleted."""
