@@ -72,7 +72,8 @@ class OldFileOracle:
         needs, configs = FileNeeds(state), state.configs()
         files = (file for file in self._list_paid_files() if file.config in configs)
         settled_files = (file for file in files if state.now_ms - file.created_at_ms >= RECOVERED_LIFETIME_MS)
-        return [file for file in settled_files if not needs.is_needed(file)]
+        # Played games that the cluster takes for an import would be kept without a limit.
+        return [file for file in settled_files if (file.kind == "games" and not file.job) or not needs.is_needed(file)]
 
     def _has_fixed_limit(self, kind: str) -> bool:
         state, defaults = self._world.state, Retention(former_models=self.limits.default_former_models)
