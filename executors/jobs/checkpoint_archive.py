@@ -237,7 +237,10 @@ def delete_old_checkpoints(checkpoints: Path, used: Collection[str], max_age_s: 
         if not directory.exists():
             delete_checkpoint_directory(directory)  # Only its marker is left.
             continue
-        newest = max((path.lstat().st_mtime for path in (directory, *directory.rglob("*"))), default=now)
+        try:
+            newest = max(path.lstat().st_mtime for path in (directory, *directory.rglob("*")))
+        except FileNotFoundError:
+            continue  # A job that has just ended is deleting its checkpoint.
         if now - newest > max_age_s:
             delete_checkpoint_directory(directory)
             deleted.append(directory)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import io
 import os
+import shutil
 import tarfile
 import zipfile
 from collections.abc import Callable
@@ -267,6 +268,25 @@ def test_a_marker_is_deleted_only_with_its_directory(tmp_path: Path) -> None:
         os.utime(tmp_path / name, (1_000, 1_000))
     assert checkpoint_archive.delete_old_checkpoints(tmp_path, {"used"}, 3_600) == [tmp_path / "old"]
     assert list_tree(tmp_path) == ["recent", "recent%saved", "used", "used%saved"]
+
+
+@pytest.mark.parametrize("vanished", ["ending", "ending/step", "ending/step/net.pt"])
+def test_a_checkpoint_that_vanishes_during_the_scan_does_not_end_the_cleanup(
+    vanished: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (tmp_path / "ending/step").mkdir(parents=True)
+    (tmp_path / "ending/step/net.pt").touch()
+    (tmp_path / "old").mkdir()
+    os.utime(tmp_path / "old", (1_000, 1_000))
+    read_status = Path.lstat
+
+    def delete_and_read_status(path: Path) -> os.stat_result:
+        if path == tmp_path / vanished:
+            shutil.rmtree(tmp_path / "ending")
+        return read_status(path)
+
+    monkeypatch.setattr(Path, "lstat", delete_and_read_status)
+    assert checkpoint_archive.delete_old_checkpoints(tmp_path, (), 3_600) == [tmp_path / "old"]
 
 
 @pytest.mark.parametrize(
