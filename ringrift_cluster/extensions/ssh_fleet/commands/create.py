@@ -17,7 +17,7 @@ from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.core.exit_codes import EXIT_INTERRUPTED, EXIT_REFUSED, EXIT_UNAVAILABLE, fail
 from ringrift_cluster.cli.core.file_errors import describe_read_error
 from ringrift_cluster.cli.render.format import get_first_line
-from ringrift_cluster.cli.render.output import emit
+from ringrift_cluster.cli.render.output import emit, print_warnings
 from ringrift_cluster.cli.render.suggested_commands import add_given_options
 from ringrift_cluster.client import Client, ClientError, Unreachable
 from ringrift_cluster.client.defaults import SavedClusterDirectory, build_other_cluster_env_warning
@@ -28,10 +28,10 @@ from ringrift_cluster.extensions.ssh_fleet.commands.local_run import (
     choose_local_run,
     delete_temporary_backup,
     find_local_run,
-    warn_about_missing_packages,
 )
 from ringrift_cluster.extensions.ssh_fleet.commands.node_options import parse_node_settings
 from ringrift_cluster.extensions.ssh_fleet.machines import NamedMachine, find_duplicate_name, resolve_machine
+from ringrift_cluster.extensions.ssh_fleet.project_packages import list_package_warnings
 from ringrift_cluster.extensions.ssh_fleet.runner import MachineRunner
 from ringrift_cluster.extensions.ssh_fleet.workflows.carry_over import (
     CarriedRun,
@@ -78,7 +78,7 @@ def run_create_command(
         extras = dict.fromkeys(name.strip() for name in [*extra.split(","), run.extra])
         plan = dataclasses.replace(plan, extras=",".join(filter(None, extras)))
     if local_run:
-        warn_about_missing_packages(local_run, plan.extras)
+        print_warnings(*list_package_warnings(local_run.state))
     try:
         if local_run or (carried_run and not carried_run.is_finished):
             cluster = _create_from_local_run(runner, plan)

@@ -24,7 +24,6 @@ from ringrift_cluster.client import Client, ClientError
 from ringrift_cluster.client.defaults import SavedClusterDirectory
 from ringrift_cluster.config.members import Member, SettingsError
 from ringrift_cluster.config.settings_loader import load_node_settings
-from ringrift_cluster.extensions.ssh_fleet.project_packages import list_package_warnings
 from ringrift_cluster.extensions.ssh_fleet.workflows.carry_over import CarriedRun, LocalBackup, read_carried_run
 from ringrift_cluster.fleet.errors import InvalidFleetInputError, OperationAbortedError
 from ringrift_cluster.node.local_node import OtherClusterError, find_stored_local_voter
@@ -113,11 +112,6 @@ def _choose_extra(state: State) -> str:
     extras = {choose_required_extra(template.argv) for template in templates if find_program(template.argv)}
     # The extra for OpenSpiel includes the other extra.
     return OPENSPIEL_EXTRA if OPENSPIEL_EXTRA in extras else min(extras, default="")
-
-
-def warn_about_missing_packages(run: LocalRun, extras: str) -> None:
-    """Warn about the projects whose jobs would fail on machines that are installed with `extras`."""
-    print_warnings(*list_package_warnings(run.state, BlobStore(run.data_dir / "artifacts"), extras))
 
 
 @contextmanager
