@@ -1,7 +1,7 @@
 """Chooses the data directory of an ephemeral node, and reuses that of a predecessor that was killed.
 
-Only the builds and the artifacts are reused. The node gets a new identity, because the directory may have arrived with
-a copy of a running machine's disk.
+Only the builds, their packages and the artifacts are reused. The node gets a new identity, because the directory may
+have arrived with a copy of a running machine's disk.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from ringrift_cluster.node.doctor.disk import describe_network_risk, find_mount
 STATE_DIR = Path("~/.local/state/ringrift-ephemeral")
 #: The file that a running node locks, and the file that its process locks even while it restarts itself.
 LOCK_FILE, CLAIM_FILE = "lock", "claim"
-REUSED_ENTRIES = frozenset({"artifacts", "projects", LOCK_FILE, CLAIM_FILE})
+REUSED_ENTRIES = frozenset({"artifacts", "environments", "projects", LOCK_FILE, CLAIM_FILE})
 
 
 def claim_data_dir(config: NodeConfig) -> Path:

@@ -11,7 +11,17 @@ from ringrift_cluster.config.voter_credentials import CREDENTIALS_DIRECTORY
 log = logging.getLogger("ringrift.node")
 
 #: Subdirectories that are created before any component writes to them. The `raft` package creates its own.
-PRIVATE_DIRECTORIES = ("artifacts", "checkpoints", "feed", "hosts", "jobs", "projects", "shown", "trials")
+PRIVATE_DIRECTORIES = (
+    "artifacts",
+    "checkpoints",
+    "environments",
+    "feed",
+    "hosts",
+    "jobs",
+    "projects",
+    "shown",
+    "trials",
+)
 #: Patterns for everything in the data directory that may contain secrets, logs or user data.
 PRIVATE_PATTERNS = (
     *PRIVATE_DIRECTORIES,

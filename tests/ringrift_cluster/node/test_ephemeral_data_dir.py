@@ -18,7 +18,8 @@ from ringrift_cluster.node.ephemeral_data_dir import (
     delete_data_dir_after_handover,
 )
 
-FILES = ("artifacts/ab/model", "projects/build/program", "node-id", "node-token", "jobs/old/log", LOCK_FILE)
+REUSED_FILES = ("artifacts/ab/model", "environments/cd/package", "projects/build/program", LOCK_FILE)
+FILES = (*REUSED_FILES, "node-id", "node-token", "jobs/old/log")
 
 
 @pytest.fixture(autouse=True)
@@ -53,7 +54,7 @@ def list_files(directory: Path) -> set[str]:
 def test_one_successor_gets_the_builds_and_artifacts_but_not_the_identity() -> None:
     directory = kill(fill(start_node()))
     assert start_node() == directory
-    assert list_files(directory) == {"artifacts/ab/model", "projects/build/program", LOCK_FILE}
+    assert list_files(directory) == set(REUSED_FILES)
     assert start_node() != directory
 
 
