@@ -50,7 +50,7 @@ from ringrift_cluster.fleet.node_service import (
 PINS_FILE = "ringrift_cluster/constraints.txt"
 TORCH_EXTRAS = frozenset({"workloads", "demo", "mctx", "openspiel"})
 #: Free space that an installation needs, including the downloads.
-BASE_BYTES, CPU_TORCH_BYTES, CUDA_TORCH_BYTES = 250 * 10**6, 1_700 * 10**6, 9_000 * 10**6
+BASE_BYTES, CPU_TORCH_BYTES, CUDA_TORCH_BYTES = 300 * 10**6, 1_700 * 10**6, 9_000 * 10**6
 #: Matches a requirement in a package's metadata that belongs to an extra. The first group keeps any other marker.
 _EXTRA_REQUIREMENT = re.compile(r"""(.+?)(?:;| and) extra == ['"](.+)['"]""")
 #: Settings that an image makes for its own Python environment. All other settings stay in effect, such as indexes,
