@@ -175,7 +175,7 @@ def test_the_repair_command_replaces_torch_from_its_index_and_the_dependencies_f
 
 @pytest.mark.parametrize(
     ("driver", "free_bytes", "message"),
-    [("510.108", 10**11, "525"), ("570.148", libraries.CPU_TORCH_BYTES * 2, "9250")],
+    [("510.108", 10**11, "525"), ("570.148", libraries.CPU_TORCH_BYTES * 2, "9300")],
 )
 def test_an_old_driver_or_a_small_disk_is_reported_before_any_change(
     release: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, driver: str, free_bytes: int, message: str
