@@ -383,3 +383,5 @@ OLD_FILES = 9
 SHARED_STATE_LINES = 9
 #: A copy on a node that has not reported its files since a restore does not allow another node to delete its copy.
 RELEASE_AFTER_RESTORE = 9
+#: A code version can have locked packages, which nodes install apart from its code.
+PROJECT_PACKAGES = 9

@@ -148,6 +148,7 @@ class Agent:
             resources.store.projects.protect_builds_in_use(
                 self.runners.list_code_versions_in_use, self.runners.list_models_in_use
             )
+            resources.store.projects.read_gpu_driver = self.gpu_monitor.describe_driver
 
     def _subscribe_to_events(self) -> None:
         self.events.checkpoint_saved.subscribe(self.departure.on_checkpoint_saved)

@@ -37,8 +37,10 @@ def has_build_lost_data(folder: Path, completed_bytes: int) -> bool:
 def is_build_used_by_process(folder: Path) -> bool:
     """Return whether a process runs from a build or names it, or does so for one of its builds with a model."""
     prefixes = (str(folder), str(folder.resolve()))
-    for process in psutil.process_iter(["exe", "cwd", "cmdline"], ad_value=""):
-        paths = (process.info["exe"], process.info["cwd"], *(process.info["cmdline"] or ()))
+    for process in psutil.process_iter(["exe", "cwd", "cmdline", "environ"], ad_value=""):
+        # A job runs in its own layer of the build's environment, which stays in its PATH.
+        search_path = (process.info["environ"] or {}).get("PATH")
+        paths = (process.info["exe"], process.info["cwd"], search_path, *(process.info["cmdline"] or ()))
         if any(prefix in path for path in paths if path for prefix in prefixes):
             return True
     return False

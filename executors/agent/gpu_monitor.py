@@ -22,6 +22,7 @@ from executors.machine.gpu.health import GpuTelemetry, SuspectGpuTracker, find_g
 from executors.machine.gpu.memory_tracker import GpuMemoryTracker
 from executors.machine.gpu.memory_use import ExternalGpuMemory
 from executors.machine.gpu.nvml import GpuScanner, GpuScanResult
+from executors.packages.torch_installation import GpuDriver
 from statemachine.types import Gpu, GpuSharing
 
 log = logging.getLogger(__name__)
@@ -97,6 +98,12 @@ class GpuMonitor:
             if any(self._trackers[uuid].is_idle for uuid in gpus):
                 await self._scan_gpus(jobs_by_gpu)
             self.record_job_started_on_gpus(gpus)
+
+    def describe_driver(self) -> GpuDriver:
+        scan = self.last_scan
+        return (
+            GpuDriver(scan.cuda, ",".join(gpu.part_of or gpu.uuid for gpu in scan.gpus)) if scan.gpus else GpuDriver()
+        )
 
     def record_job_started_on_gpus(self, gpus: Collection[str]) -> None:
         for uuid in gpus:

@@ -4,6 +4,8 @@
     <data>/projects/NAME/build    the build's job directory: shim instructions, logs and exit record
     <data>/projects/NAME/ready    written last; if missing, the version is rebuilt; its mtime is the time of last use
 
+The packages of `[build] packages` are in `<data>/environments`, which `EnvironmentStore` manages.
+
 A version that is built with a model has its own directory, whose NAME starts with the NAME of the version.
 
 A build runs under a shim like a job, so no build process is left running if the node stops or crashes.
@@ -26,6 +28,7 @@ from zlib import crc32
 
 import msgspec
 from msgspec import Struct
+from msgspec.structs import replace
 
 from executors.agent import build_damage
 from executors.jobs import build_errors, error_summary, logs, model_build, project_build, secrets_file
@@ -33,6 +36,9 @@ from executors.jobs.environment import select_inherited_variables
 from executors.jobs.project_build import BuildFailed, BuildFailedOnNode
 from executors.machine.disk_floor import FreeSpaceThreshold
 from executors.machine.host import Clock
+from executors.packages import layers
+from executors.packages.environment_store import STORE_DIR, EnvironmentStore
+from executors.packages.torch_installation import GpuDriver
 from executors.process import control as process_control
 from executors.process import shim_client
 from executors.process.shim_client import ShimJobSpec
@@ -69,6 +75,9 @@ class CompletedBuildMarker(Struct, frozen=True):
     size_bytes: int
     #: The digest of the model that the version was built with, if any.
     model: str = ""
+    #: The build's Python environment, relative to its tree, and the fingerprint of that environment's packages.
+    environment: str = ""
+    packages: str = ""
 
 
 class ProjectBuildCache:
@@ -85,6 +94,10 @@ class ProjectBuildCache:
         program_env_file: Path | None = None,
     ) -> None:
         self._root = root
+        self._environments = EnvironmentStore(root.with_name(STORE_DIR))
+        self._environment_bytes = 0
+        #: Returns the node's GPUs, which determine its build of torch.
+        self.read_gpu_driver: Callable[[], GpuDriver] = GpuDriver
         self._disk = disk
         self._clock = clock
         self._boot_id = boot_id
@@ -106,7 +119,7 @@ class ProjectBuildCache:
 
     @property
     def size_bytes(self) -> int:
-        return sum(build.size_bytes for build in self._ready.values())
+        return self._environment_bytes + sum(build.size_bytes for build in self._ready.values())
 
     def protect_builds_in_use(
         self, list_versions: Callable[[], Collection[str]], list_models: Callable[[], Collection[str]]
@@ -122,6 +135,7 @@ class ProjectBuildCache:
             with contextlib.suppress(OSError, msgspec.MsgspecError):
                 self._ready[path.parent.name] = msgspec.json.decode(path.read_bytes(), type=CompletedBuildMarker)
         self._unchecked_names = set(self._ready)
+        self._environment_bytes = self._environments.read_size_bytes()
 
     async def get_or_build_version(self, version: ProjectVersion, fetch: FetchFile, python: str = "") -> Path:
         """Return the directory of a built code version, building it if necessary. Concurrent callers share one build.
@@ -129,9 +143,10 @@ class ProjectBuildCache:
         `fetch` returns the path of the version's archive. `python` is the jobs' interpreter, if the build creates none
         and it is not the node's own. Raises BuildFailed, TreeArchiveError, OSError and any exception from `fetch`.
         """
-        name = _format_version_build_name(version)
-        tree = self._root / name / "tree"
-        arguments = (project_build.__name__, str(tree), version.python, python, *version.build)
+        driver = self.read_gpu_driver()
+        name = _format_version_build_name(version, driver)
+        tree, store_dir = self._root / name / "tree", str(self._environments.root) if version.packages else ""
+        arguments = (project_build.__name__, str(tree), version.python, python, store_dir, *driver, *version.build)
 
         def unpack_version(archive: Path) -> None:
             packed_tree.unpack_source_tree(archive, tree)
@@ -147,16 +162,17 @@ class ProjectBuildCache:
 
         A version without `model_build` has one directory for all models.
         """
-        if not version.model_build:
+        if not (commands := version.model_build):
             return await self.get_or_build_version(version, fetch, python)
-        commands_checksum = crc32(msgspec.json.encode(version.model_build))
-        name = f"{_format_version_build_name(version)}-{model[:16]}-{commands_checksum:08x}"
+        commands_checksum = crc32(msgspec.json.encode(commands))
+        name = f"{_format_version_build_name(version, self.read_gpu_driver())}-{model[:16]}-{commands_checksum:08x}"
         folder = self._root / name
-        arguments = (model_build.__name__, str(folder), *version.model_build)
 
         async def build_version_and_model() -> Path:
             # A finished build needs the version too, because it links to the version's Python environment.
             version_tree = await self.get_or_build_version(version, fetch, python)
+            built_python = await run_in_thread_pool(self._disk, project_build.find_built_python, version, version_tree)
+            arguments = (model_build.__name__, str(folder), built_python, *commands)
             prepare = partial(model_build.prepare_model_build, folder, version, version_tree)
             tree = await self._build_unless_ready(name, version, model, fetch_model, prepare, arguments)
             await self._delete_surplus_model_builds()
@@ -188,8 +204,9 @@ class ProjectBuildCache:
     ) -> Path:
         """Return a build's tree. To build it, pass the fetched file to `prepare` and run `python -m ARGUMENTS`."""
         folder = self._root / name
-        if not await run_in_thread_pool(self._disk, (folder / "ready").exists):
-            self._ready.pop(name, None)
+        if name in self._ready and not await run_in_thread_pool(self._disk, _is_unchanged, folder, self._ready[name]):
+            log.warning("event=project_build_changed version=%s", name)
+            await self._withdraw_build(name)
         if name in self._unchecked_names:
             await self._withdraw_build_if_damaged(name)
             self._unchecked_names.discard(name)
@@ -208,20 +225,28 @@ class ProjectBuildCache:
                     # Keep a version's build log until the next attempt. Failed builds of models would accumulate.
                     await run_in_thread_pool(self._disk, remove_tree, folder if model else folder / "tree")
                     raise
+                finally:
+                    self._environment_bytes = await run_in_thread_pool(self._disk, self._environments.read_size_bytes)
             log.info("event=project_built version=%s bytes=%d", name, self._ready[name].size_bytes)
         await run_in_thread_pool(self._disk, os.utime, folder / "ready")
         return folder / "tree"
 
     async def _withdraw_build_if_damaged(self, name: str) -> None:
-        """Mark a damaged build as unbuilt, together with the builds with a model that were copied from it."""
+        """Mark a build as unbuilt if it or its shared environment has lost data."""
         folder, build = self._root / name, self._ready.get(name)
         if build is None:
             return
-        if not await run_in_thread_pool(self._disk, build_damage.has_build_lost_data, folder, build.size_bytes):
-            return
-        if await run_in_thread_pool(self._disk, build_damage.is_build_used_by_process, folder):
-            return  # The build works for a job that has outlived the node process, and that job needs its files.
+        layer = folder / "tree" / build.environment
+        if not await run_in_thread_pool(self._disk, self._environments.withdraw_base_if_damaged, layer):
+            if not await run_in_thread_pool(self._disk, build_damage.has_build_lost_data, folder, build.size_bytes):
+                return
+            if await run_in_thread_pool(self._disk, build_damage.is_build_used_by_process, folder):
+                return  # The build works for a job that has outlived the node process, and that job needs its files.
         log.warning("event=project_build_damaged version=%s", name)
+        await self._withdraw_build(name)
+
+    async def _withdraw_build(self, name: str) -> None:
+        """Mark a build as unbuilt, together with the builds with a model that were copied from it."""
         # The version comes last, so that the check is repeated after a crash.
         for damaged_name in sorted((other for other in self._ready if other.startswith(name)), reverse=True):
             self._ready.pop(damaged_name, None)
@@ -313,9 +338,12 @@ class ProjectBuildCache:
         remove_tree(folder)
 
     async def delete_unused_builds(self, unused_s: float = 0.0) -> int:
-        """Delete the builds that no job has used for `unused_s` seconds, and return how many were deleted."""
+        """Delete the builds and environments that no job has used for `unused_s` seconds, and return their number."""
         cutoff_s = self._clock.wall_ms() / 1000 - unused_s
-        return await self._delete_builds([path for used_s, path in self._list_unused_builds() if used_s <= cutoff_s])
+        count = await self._delete_builds([path for used_s, path in self._list_unused_builds() if used_s <= cutoff_s])
+        count += await run_in_thread_pool(self._disk, self._environments.delete_unused_environments, cutoff_s)
+        self._environment_bytes = await run_in_thread_pool(self._disk, self._environments.read_size_bytes)
+        return count
 
     async def _delete_surplus_model_builds(self) -> None:
         """Delete the least recently used builds with a model, so that `MAX_MODEL_BUILDS` remain."""
@@ -366,8 +394,17 @@ class ProjectBuildCache:
         await asyncio.gather(*build_tasks, return_exceptions=True)
 
 
-def _format_version_build_name(version: ProjectVersion) -> str:
-    return f"{version.digest[:16]}-{crc32(msgspec.json.encode(version.build)):08x}"
+def _format_version_build_name(version: ProjectVersion, driver: GpuDriver) -> str:
+    # With other GPUs or another driver, the packages may need another build of torch.
+    inputs = (*version.build, *driver) if version.packages else version.build
+    return f"{version.digest[:16]}-{crc32(msgspec.json.encode(inputs)):08x}"
+
+
+def _is_unchanged(folder: Path, build: CompletedBuildMarker) -> bool:
+    """Return whether a completed build still exists with the same packages. Blocking."""
+    if not (folder / "ready").exists():
+        return False
+    return not build.environment or layers.fingerprint_packages(folder / "tree" / build.environment) == build.packages
 
 
 def _mask_secrets(text: str, secrets: Mapping[str, str]) -> str:
@@ -383,5 +420,8 @@ def _validate_build_and_mark_ready(folder: Path, version: ProjectVersion, model:
     if version.python and not os.access(tree / version.python, os.X_OK):
         raise BuildFailed(f"the build did not create the executable {version.python}")
     marker = CompletedBuildMarker(version.digest, build_damage.measure_build_bytes(folder), model)
+    if python := project_build.find_built_python(version, tree):
+        environment = project_build.get_python_environment_dir(python)
+        marker = replace(marker, environment=environment, packages=layers.fingerprint_packages(tree / environment))
     publish_directory(folder, marker=folder / "ready", content=msgspec.json.encode(marker))
     return marker

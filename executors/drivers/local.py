@@ -14,6 +14,7 @@ from executors.jobs.checkpoint_contents import hash_directory_contents
 from executors.jobs.checkpoint_recovery import distrust_unsynced_saves
 from executors.jobs.checkpoint_snapshot import CheckpointSnapshot, take_snapshot
 from executors.jobs.job_dir import JobDir, ProgramContext
+from executors.jobs.job_environment_layer import move_job_to_own_layer
 from executors.machine import host
 from executors.process import control as process_control
 from executors.process import job_cache, kill_evidence, shim_client
@@ -88,7 +89,8 @@ class LocalDriver:
             if order.is_cache_required:
                 job_cache.create_cache(Path(order.cache))
             process_control.require_program_installed(order.argv, order.cwd, order.env)
-            return shim_client.start_shim(folder, order, lease_ends_at_s, self.boot_id, secrets)
+            isolated_order = move_job_to_own_layer(folder, order)
+            return shim_client.start_shim(folder, isolated_order, lease_ends_at_s, self.boot_id, secrets)
 
         return await run_in_thread_pool(self._starts, check_and_start_shim)
 

@@ -7,6 +7,7 @@ import sys
 from collections.abc import Mapping
 from pathlib import Path
 
+from executors.machine.pip_settings import REDIRECTING_VARIABLES
 from statemachine.schema.jobs import Job
 
 #: Variables that limit the thread count of numerical libraries.
@@ -26,8 +27,11 @@ LOOPBACK_INTERFACE = "lo0" if sys.platform == "darwin" else "lo"
 
 
 def select_inherited_variables(node_variables: Mapping[str, str]) -> dict[str, str]:
-    """Return the variables of a node that its jobs and builds inherit: all except its settings and credentials."""
-    withheld_names = node_variables.get(WITHHELD_VARIABLE, "").split()
+    """Return the variables of a node that its jobs and builds inherit.
+
+    These are all except its settings, its credentials, and those that would point an installer at its environment.
+    """
+    withheld_names = {*node_variables.get(WITHHELD_VARIABLE, "").split(), *REDIRECTING_VARIABLES}
     return {
         name: value
         for name, value in node_variables.items()

@@ -10,12 +10,13 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from executors.jobs import python_tools
-from executors.jobs.project_build import BuildFailed, find_built_python, get_python_environment_dir, run_build_commands
+from executors.jobs import build_environment
+from executors.jobs.project_build import BuildFailed, find_built_python, list_environment_dirs, run_build_commands
+from executors.packages import layers
 from executors.storage import directory_archive
 from executors.storage.file_copies import ProgramNotInstalled, build_uv_variables, copy_tree
 from executors.storage.paced_writes import copy_scratch_file
@@ -29,24 +30,31 @@ MODEL_VARIABLE = "RINGRIFT_MODEL"
 
 def prepare_model_build(folder: Path, version: ProjectVersion, version_tree: Path, model: Path) -> None:
     """Copy the built version and the model into `folder`. Blocking. Raises OSError and TreeArchiveError."""
-    python = find_built_python(version, version_tree)
-    environments = [get_python_environment_dir(python)] if python else []
+    tree, environments = folder / "tree", list_environment_dirs(find_built_python(version, version_tree), version_tree)
     try:
-        copy_tree(str(version_tree), folder / "tree", environments)
+        copy_tree(str(version_tree), tree, environments)
     except ProgramNotInstalled as error:
         raise FileNotFoundError(f"the built version {version_tree} was deleted") from error
+    for name in environments:
+        if layers.is_virtual_environment(version_tree / name):
+            (tree / name).unlink()
+            layers.create_layer(version_tree / name, tree / name, (version_tree, tree))
+    if not environments:
+        build_environment.create_build_layer(tree, "")
     # Unlike a link, a copy protects the stored model from the build, and is newer than any target of `make`.
     if not directory_archive.copy_or_unpack_directory(model, folder / "model"):
         copy_scratch_file(model, folder / "model")
 
 
-def run_model_build(folder: Path, commands: Sequence[str], log: Path | None, environ: Mapping[str, str]) -> None:
-    """Run the commands in a prepared `folder`. Blocking. Raises BuildFailed and OSError."""
+def run_model_build(folder: Path, python: str, commands: Sequence[str], log: Path | None) -> None:
+    """Run the commands in a prepared `folder`. Blocking. Raises BuildFailed and OSError.
+
+    `python` is the result of `find_built_python` for the version.
+    """
     tree = folder / "tree"
     files_before = _list_file_states(tree)
-    variables = {**environ, **build_uv_variables(tree, environ), MODEL_VARIABLE: str(folder / "model")}
-    if (tree / ".venv").is_symlink() and any("poetry" in command for command in commands):
-        variables |= python_tools.build_poetry_variables(environ)
+    variables = build_environment.build_activation_variables(tree, python, commands)
+    variables |= {**build_uv_variables(tree, variables), MODEL_VARIABLE: str(folder / "model")}
     run_build_commands(tree, commands, log, variables)
     if _list_file_states(tree) == files_before:
         # The engine would play with the network that `run` built into it, under the name of this model.
@@ -64,8 +72,8 @@ def _list_file_states(tree: Path) -> set[tuple[Path, int, int]]:
 
 
 if __name__ == "__main__":
-    _folder, *_commands = sys.argv[1:]
+    _folder, _python, *_commands = sys.argv[1:]
     try:
-        run_model_build(Path(_folder), _commands, None, os.environ)
+        run_model_build(Path(_folder), _python, _commands, None)
     except (BuildFailed, OSError) as error:
         sys.exit(str(error))

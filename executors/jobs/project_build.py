@@ -1,4 +1,4 @@
-"""Runs the build commands of a project's code version, for example to create its Python environment."""
+"""Builds a project's code version: installs its packages, and runs its build commands."""
 
 from __future__ import annotations
 
@@ -13,7 +13,11 @@ from io import FileIO
 from pathlib import Path, PurePosixPath
 from typing import IO, TYPE_CHECKING
 
-from executors.jobs import build_errors, python_tools
+from executors.jobs import build_environment, build_errors, python_tools
+from executors.jobs.build_environment import BUILD_LAYER
+from executors.packages.environment_store import EnvironmentStore
+from executors.packages.torch_installation import GpuDriver
+from executors.packages.uv_runner import PackageError
 
 if TYPE_CHECKING:
     from statemachine.settings.projects import ProjectVersion
@@ -84,14 +88,41 @@ def get_python_environment_dir(python: str) -> str:
     return str(PurePosixPath(python).parent.parent)
 
 
-def run_version_build(tree: Path, python: str, commands: Sequence[str], log: Path | None) -> None:
-    """Run the `run` commands of [build], which create the interpreter `python` unless that is empty. Blocks."""
-    run_build_commands(tree, commands, log, python_tools.build_installer_environment(python, commands, os.environ))
+def run_version_build(
+    tree: Path,
+    commands: Sequence[str],
+    log: Path | None,
+    *,
+    built_python: str,
+    template_python: str,
+    store: EnvironmentStore | None,
+) -> None:
+    """Create and activate a version's environment, and run its commands. Blocks. Raises BuildFailed and OSError.
+
+    `built_python` is the interpreter that the build creates, if any, and `template_python` is the one that jobs use
+    otherwise, unless that is the node's own. `store` is None for a version without `packages`.
+    """
+    try:
+        if store is not None:
+            store.install_locked_packages(tree, os.environ)
+        elif commands:
+            build_environment.create_build_layer(tree, template_python)
+        if commands:
+            variables = build_environment.build_activation_variables(tree, built_python, commands)
+            run_build_commands(tree, commands, log, variables)
+    except PackageError as error:
+        raise BuildFailed(f"cannot install the packages: {error}") from error
 
 
 def find_built_python(version: ProjectVersion, tree: Path) -> str:
     """Return the path of a built version's interpreter, relative to its tree, or an empty string."""
-    return version.python or python_tools.find_poetry_python(version.build, tree)
+    return build_environment.find_built_python(version.python, version.build, tree)
+
+
+def list_environment_dirs(python: str, tree: Path) -> list[str]:
+    """Return the environments in a built tree. A copy of the tree omits them, because they work only at their path."""
+    names = (get_python_environment_dir(python), BUILD_LAYER) if python else (BUILD_LAYER,)
+    return [name for name in dict.fromkeys(names) if (tree / name).exists()]
 
 
 def point_template_at_built_code(program: Template, version: ProjectVersion, tree: Path) -> Template:
@@ -102,15 +133,17 @@ def point_template_at_built_code(program: Template, version: ProjectVersion, tre
     from executors.jobs.environment import PYTHON_VARIABLE
 
     python = find_built_python(version, tree)
+    program = replace(
+        program, project="", tree=str(tree), leave_out=(*program.leave_out, *list_environment_dirs(python, tree))
+    )
     if not python:
-        return replace(program, project="", tree=str(tree))
-    # Exclude the environment from each job's copy of the tree, because it works only at the path where it was built.
-    excluded = (*program.leave_out, get_python_environment_dir(python))
-    defaults = {**program.defaults, "python": str(tree / python)}
-    env = python_tools.build_job_uv_variables(version.build, program.argv, program.env)
-    if python_tools.find_poetry_python(version.build, tree):
-        env |= {PYTHON_VARIABLE: "{python}", **python_tools.build_poetry_variables(os.environ)}
-    return replace(program, project="", tree=str(tree), defaults=defaults, leave_out=excluded, env=env | program.env)
+        return program
+    env = {PYTHON_VARIABLE: "{python}", **python_tools.build_job_uv_variables(version.build, program.argv)}
+    if python_tools.runs_poetry(version.build):
+        env |= python_tools.POETRY_VARIABLES
+    if version.packages:
+        env["PYTHONPATH"] = ""  # The packages on an image's path would hide the locked ones.
+    return replace(program, defaults={**program.defaults, "python": str(tree / python)}, env=env | program.env)
 
 
 def _precompile_bytecode(tree: Path, built_python: str, template_python: str) -> None:
@@ -118,17 +151,21 @@ def _precompile_bytecode(tree: Path, built_python: str, template_python: str) ->
     faster. Tests are skipped, because jobs do not import them.
     """
     python = str(tree / built_python) if built_python else template_python or sys.executable
-    excluded = r"/tests?/" + (rf"|^\./{re.escape(get_python_environment_dir(built_python))}/" if built_python else "")
-    command = [python, "-m", "compileall", "-q", "-x", excluded, "."]
+    excluded = [r"/tests?/", *(rf"^\./{re.escape(name)}/" for name in list_environment_dirs(built_python, tree))]
+    command = [python, "-m", "compileall", "-q", "-x", "|".join(excluded), "."]
     with contextlib.suppress(OSError):  # The job reports a missing interpreter.
         subprocess.run(command, cwd=tree, check=False, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
 
 
+def _main(tree: Path, built_python: str, template_python: str, store: EnvironmentStore | None, *commands: str) -> None:
+    run_version_build(tree, commands, None, built_python=built_python, template_python=template_python, store=store)
+    _precompile_bytecode(tree, build_environment.find_built_python(built_python, commands, tree), template_python)
+
+
 if __name__ == "__main__":
-    _tree, _built_python, _template_python, *_commands = sys.argv[1:]
+    _tree, _built_python, _template_python, _store_dir, _cuda, _gpus, *_commands = sys.argv[1:]
     try:
-        run_version_build(Path(_tree), _built_python, _commands, None)
-        _built_python = _built_python or python_tools.find_poetry_python(_commands, Path(_tree))
-        _precompile_bytecode(Path(_tree), _built_python, _template_python)
+        _store = EnvironmentStore(Path(_store_dir), GpuDriver(_cuda, _gpus)) if _store_dir else None
+        _main(Path(_tree), _built_python, _template_python, _store, *_commands)
     except (BuildFailed, OSError) as error:
         sys.exit(str(error))

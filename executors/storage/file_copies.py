@@ -11,7 +11,7 @@ import os
 import platform
 import shutil
 import sys
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from fnmatch import fnmatchcase
 from pathlib import Path
 
@@ -22,6 +22,8 @@ SQLITE_HEADER = b"SQLite format 3\0"
 #: The Linux request that creates a reflink.
 _FICLONE = 0x40049409
 UV_NO_SYNC, UV_ENVIRONMENT = "UV_NO_SYNC", "UV_PROJECT_ENVIRONMENT"
+#: The link from a layer to the Python environment whose packages it imports.
+BASE_LINK = "base"
 
 
 class ProgramNotInstalled(Exception):  # noqa: N818
@@ -69,17 +71,14 @@ def copy_tree(tree: str, target: Path, leave_out: Sequence[str] = ()) -> None:
             link.symlink_to(environment)
 
 
-def build_uv_variables(
-    tree: Path, user_variables: Mapping[str, str], is_shared: Callable[[Path], bool] = os.path.islink
-) -> dict[str, str]:
-    """Return the variables that keep `uv run` from changing an environment that `copy_tree` has linked.
+def build_uv_variables(tree: Path, user_variables: Mapping[str, str]) -> dict[str, str]:
+    """Return the variables that keep `uv run` from installing into an environment that is a link or a layer.
 
-    uv would reinstall the project from this copy, so other jobs would import files that are about to be deleted.
+    Through a link, uv would change the environment for other jobs. In a layer, it would install every package again.
     """
-    name = user_variables.get(UV_ENVIRONMENT) or ".venv"
-    if UV_NO_SYNC in user_variables or not any(is_shared(folder / name) for folder in (tree, *tree.glob("*"))):
-        return {}
-    return {UV_NO_SYNC: "1"}
+    environments = [folder / (user_variables.get(UV_ENVIRONMENT) or ".venv") for folder in (tree, *tree.glob("*"))]
+    is_shared = any(os.path.islink(path) or os.path.islink(path / BASE_LINK) for path in environments)  # noqa: PTH114
+    return {UV_NO_SYNC: "1"} if is_shared and UV_NO_SYNC not in user_variables else {}
 
 
 def is_sqlite_database(path: Path) -> bool:

@@ -47,7 +47,7 @@ def pack_source_tree(
 ) -> None:
     """Write the files and symbolic links at `paths`, which are relative to `root`, to an archive.
 
-    `contents` replaces the content of some files, by path.
+    `contents` replaces the content of some files, by path. Such a file need not exist.
 
     Only the executable bit of each file's mode is preserved. Raises OSError. Raises TreeArchiveError if a path is
     neither a file nor a link, or is a link that points outside `root`.
@@ -64,6 +64,10 @@ def add_archive_entry(
     """Add a file or link with a fixed time and mode. Raises OSError and TreeArchiveError."""
     member, source = tarfile.TarInfo(path), root / path
     member.mtime = time_s
+    if content is not None:
+        member.size, member.mode = len(content), 0o755 if source.is_file() and source.stat().st_mode & 0o100 else 0o644
+        tar.addfile(member, io.BytesIO(content))
+        return
     if source.is_symlink():
         link_target = Path(os.readlink(source))  # noqa: PTH115 - Path.readlink requires Python 3.9
         if link_escapes_root(root, source):
@@ -77,9 +81,9 @@ def add_archive_entry(
         raise TreeArchiveError(f"{path} is neither a file nor a link")
     with source.open("rb") as file:
         file_stat = os.fstat(file.fileno())
-        member.size = file_stat.st_size if content is None else len(content)
+        member.size = file_stat.st_size
         member.mode = 0o755 if file_stat.st_mode & 0o100 else 0o644
-        tar.addfile(member, file if content is None else io.BytesIO(content))
+        tar.addfile(member, file)
 
 
 def unpack_source_tree(packed: Path, folder: Path) -> None:

@@ -11,7 +11,6 @@ command, which installs into the environment of its own interpreter:
 
 from __future__ import annotations
 
-import ast
 import hashlib
 import json
 import os
@@ -26,6 +25,7 @@ from importlib.metadata import Distribution
 from pathlib import Path
 from typing import Any
 
+from executors.machine.pip_settings import build_pip_variables, remove_foreign_settings
 from executors.machine.torch_builds import (
     CPU_BUILD,
     CUDA_BUILDS,
@@ -53,18 +53,6 @@ TORCH_EXTRAS = frozenset({"workloads", "demo", "mctx", "openspiel"})
 BASE_BYTES, CPU_TORCH_BYTES, CUDA_TORCH_BYTES = 300 * 10**6, 1_700 * 10**6, 9_000 * 10**6
 #: Matches a requirement in a package's metadata that belongs to an extra. The first group keeps any other marker.
 _EXTRA_REQUIREMENT = re.compile(r"""(.+?)(?:;| and) extra == ['"](.+)['"]""")
-#: Settings that an image makes for its own Python environment. All other settings stay in effect, such as indexes,
-#: proxies, certificates and directories of wheels.
-_IGNORED_VARIABLES = frozenset(
-    # These settings select the destination, or make the image's packages look installed.
-    {"PIP_PREFIX", "PIP_PYTHON", "PIP_ROOT", "PIP_TARGET", "PIP_USER", "PYTHONHOME", "PYTHONPATH"}
-    # These settings conflict with the tested versions.
-    | {"PIP_BUILD_CONSTRAINT", "PIP_CONSTRAINT", "PIP_EDITABLE", "PIP_GROUP", "PIP_REQUIRE_HASHES", "PIP_REQUIREMENT"}
-    | {"PIP_ABI", "PIP_IMPLEMENTATION", "PIP_PLATFORM", "PIP_PRE", "PIP_PYTHON_VERSION"}
-    # These settings omit packages, or replace the selected torch build.
-    | {"PIP_DRY_RUN", "PIP_NO_DEPENDENCIES", "PIP_NO_DEPS"}
-    | {"PIP_FORCE_REINSTALL", "PIP_IGNORE_INSTALLED", "PIP_UPGRADE"}
-)
 
 
 class CpuBuildUnavailable(ServiceFailed):
@@ -94,28 +82,6 @@ def _choose_torch_version(pinned_version: str, build: TorchBuild) -> str:
 
 def _list_tested_torch_versions(pinned_version: str) -> set[str]:
     return {_choose_torch_version(pinned_version, build) for build in (CPU_BUILD, *CUDA_BUILDS)}
-
-
-def _remove_ignored_variables(variables: Mapping[str, str]) -> dict[str, str]:
-    return {name: value for name, value in variables.items() if name.upper() not in _IGNORED_VARIABLES}
-
-
-def _build_pip_environment(python: str) -> dict[str, str]:
-    """Return the environment variables for pip, without the ignored settings.
-
-    pip cannot unset an option of a configuration file, so the other options become variables that replace the files.
-    """
-    # In a configuration file, these options would hide all or part of the listing.
-    overrides = dict.fromkeys(("PIP_GLOBAL", "PIP_QUIET", "PIP_SITE", "PIP_USER"), "0")
-    listing = run_command(python, "-m", "pip", "config", "list", env=_remove_ignored_variables(os.environ) | overrides)
-    variables = {}
-    for section in ("global", "install"):
-        for option, literal in re.findall(rf"(?m)^{section}\.([\w-]+)=(.+)$", listing):
-            if value := ast.literal_eval(literal):
-                variables[f"PIP_{option.upper().replace('-', '_')}"] = value
-    # pip treats an empty variable as unset.
-    variables |= {name: value for name, value in os.environ.items() if value or name not in variables}
-    return _remove_ignored_variables(variables) | {"PIP_CONFIG_FILE": os.devnull}
 
 
 @contextmanager
@@ -364,14 +330,14 @@ class VirtualEnvironment:
         if (self._path / "bin" / "pip").exists():
             return
         self._report("creating a virtual environment")
-        run_command(sys.executable, "-m", "venv", str(self._path), env=_remove_ignored_variables(os.environ))
+        run_command(sys.executable, "-m", "venv", str(self._path), env=remove_foreign_settings(os.environ))
 
     def _pip_install(self, *arguments: str) -> None:
         self._run_pip("install", "--progress-bar", "off", *arguments)
 
     def _run_pip(self, *arguments: str) -> None:
         pip = (self._python, "-m", "pip", "--disable-pip-version-check", "--no-input")
-        with _replace_environment(_build_pip_environment(self._python)):
+        with _replace_environment(build_pip_variables(self._python, os.environ, run_command)):
             run_command(*pip, *arguments)
 
 

@@ -16,10 +16,12 @@ from msgspec.structs import replace
 from executors.jobs import python_tools
 from executors.jobs.project_build import BuildFailed, point_template_at_built_code, run_version_build
 from executors.jobs.templates import list_input_placeholder_prefixes
+from executors.packages import lock_file
+from executors.packages.lock_file import PackageLock
 from executors.storage import packed_tree
 from executors.storage.durable_files import sha256_of
 from executors.storage.tar_extraction import TreeArchiveError
-from ringrift_cluster.projects import checkout_files, packing_rules, shell_commands
+from ringrift_cluster.projects import checkout_files, package_resolution, packing_rules, shell_commands
 from ringrift_cluster.projects.manifest import FILE, BadProject, Project
 from ringrift_cluster.projects.missing_modules import advise_on_missing_module
 from ringrift_cluster.projects.model_builds import LocalModelBuilder
@@ -27,6 +29,8 @@ from ringrift_cluster.projects.stage_trials import StageResult
 from statemachine.settings.projects import ProjectVersion
 from statemachine.settings.templates import Template
 
+#: The builds of the command line keep an unused environment for this long.
+LOCAL_ENVIRONMENT_RETENTION_S = 7 * 24 * 3600
 #: Matches a possible file or module name in a command's output.
 _PATH = re.compile(r"[\w./+-]+")
 #: Matches the errors of a program that reads a list of paths as if it were a data file.
@@ -40,19 +44,27 @@ class PackedCodeVersion(Struct, frozen=True):
     file: Path
     #: Notes about excluded files, and about packed files that the user may not expect.
     notes: tuple[str, ...]
+    lock: PackageLock | None = None
 
 
-def pack_project(project: Project, place: Path, working_directory: Path | None = None) -> PackedCodeVersion:
+def pack_project(
+    project: Project, place: Path, working_directory: Path | None = None, previous_lock: PackageLock | None = None
+) -> PackedCodeVersion:
     """Pack a project's files into an archive in the directory `place`. Raises BadProject.
 
     If the project's checkout is an exported commit, `working_directory` is the directory in which the user works.
+    `previous_lock` is the lock whose versions the project's packages keep.
     """
-    archive = place / "project.tar.gz"
+    archive, packages = place / "project.tar.gz", project.build.packages and os.path.normpath(project.build.packages)
     try:
         files = checkout_files.list_files_to_pack(project.checkout, working_directory)
         _refuse_untracked_scripts(project, files)
+        contents, lock = dict(files.contents), None
+        if packages:
+            lock = package_resolution.lock_packages(project.checkout, packages, files.paths, previous_lock)
+            contents[lock_file.FILE] = lock_file.format_lock(lock).encode()
         with archive.open("wb") as file:
-            packed_tree.pack_source_tree(project.checkout, files.paths, file, files.contents)
+            packed_tree.pack_source_tree(project.checkout, {*files.paths, *contents}, file, contents)
     except TreeArchiveError as error:
         raise BadProject(f"{error}; add it to {packing_rules.FILE}, or register the project with --in-place") from error
     except OSError as error:
@@ -67,8 +79,9 @@ def pack_project(project: Project, place: Path, working_directory: Path | None =
         python=shell_commands.find_built_interpreter_path(project.build),
         stages=sha256_of(manifest_file)[:16] if manifest_file.is_file() else "",
         model_build=shell_commands.prepare_model_build_commands(project.build) or UNSET,
+        packages=packages or UNSET,
     )
-    return PackedCodeVersion(version, archive, describe_packed_files(files))
+    return PackedCodeVersion(version, archive, describe_packed_files(files), lock)
 
 
 def _refuse_untracked_scripts(project: Project, files: checkout_files.CheckoutFiles) -> None:
@@ -117,7 +130,7 @@ def unpack_project(project: Project, packed: PackedCodeVersion, place: Path) -> 
     """Unpack and build a code version in `place`, and return the project as a node sees it. Raises BadProject."""
     folder, version = place / project.checkout.name, packed.version
     try:
-        unpack_and_build(packed.file, version, folder)
+        unpack_and_build(packed.file, version, folder, _find_template_python(project))
     except BadProject as error:
         raise BadProject(f"{build_excluded_file_hint(str(error), project.checkout, folder)}{error}") from error
     stages = tuple(
@@ -126,11 +139,24 @@ def unpack_project(project: Project, packed: PackedCodeVersion, place: Path) -> 
     return replace(project, checkout=folder, stages=stages, model_builder=LocalModelBuilder(version, folder))
 
 
-def unpack_and_build(packed: Path, version: ProjectVersion, folder: Path) -> None:
-    """Unpack a code version into a new directory and build it. Raises BadProject."""
+def _find_template_python(project: Project) -> str:
+    defaults = [stage.program.defaults for stage in project.stages]
+    return next((values["python"] for values in defaults if "python" in values), "")
+
+
+def unpack_and_build(packed: Path, version: ProjectVersion, folder: Path, template_python: str = "") -> None:
+    """Unpack a code version into a new directory and build it. Raises BadProject.
+
+    `template_python` is the jobs' interpreter, if the build creates none and it is not that of this process.
+    """
+    store, log = package_resolution.open_local_store() if version.packages else None, folder.with_name("build.log")
     try:
         packed_tree.unpack_source_tree(packed, folder)
-        run_version_build(folder, version.python, version.build, folder.with_name("build.log"))
+        run_version_build(
+            folder, version.build, log, built_python=version.python, template_python=template_python, store=store
+        )
+        if store is not None:
+            store.delete_unused_environments(time.time() - LOCAL_ENVIRONMENT_RETENTION_S)
     except (TreeArchiveError, BuildFailed, OSError) as error:
         raise BadProject(str(error)) from error
     if version.python and not os.access(folder / version.python, os.X_OK):
@@ -142,14 +168,13 @@ def unpack_and_build(packed: Path, version: ProjectVersion, folder: Path) -> Non
 def build_version_notes(project: Project, packed: PackedCodeVersion) -> list[str]:
     """Return notes for the user about the code version that new jobs will run."""
     notes = [f"new jobs of {project.cluster_project_name} run version {packed.version.title}", *packed.notes]
-    defaults = [stage.program.defaults for stage in project.stages]
-    python = next((values["python"] for values in defaults if "python" in values), "")
+    python = _find_template_python(project)
     if python and not packed.version.python and not python_tools.runs_poetry(packed.version.build):
         notes.append(f"every node needs the interpreter {python}; a [build] section in {FILE} can create it")
-    if not packed.version.python and python_tools.installs_project_with_pip(packed.version.build):
+    if packed.version.python and not packed.version.packages:
         notes.append(
-            "[build] installs the project outside a virtual environment, so jobs can import the code of another "
-            "version; create one with `python3 -m venv .venv`, and install with `.venv/bin/pip`"
+            '[build] creates an environment for each code version; with `packages = "requirements.txt"`, each node '
+            "installs the packages once, and all nodes get the same versions"
         )
     return notes
 

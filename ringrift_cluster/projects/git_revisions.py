@@ -6,6 +6,7 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
+from executors.packages.lock_file import PackageLock
 from ringrift_cluster.projects import code_versions, manifest
 from ringrift_cluster.projects.checkout_files import run_git
 from ringrift_cluster.projects.code_versions import PackedCodeVersion
@@ -14,7 +15,9 @@ from ringrift_cluster.projects.manifest import BadProject, Project
 _SUBMODULE_MODE = "160000"
 
 
-def pack_commit(project: Project, commit: str, place: Path) -> PackedCodeVersion:
+def pack_commit(
+    project: Project, commit: str, place: Path, previous_lock: PackageLock | None = None
+) -> PackedCodeVersion:
     """Pack a commit into an archive in the empty directory `place`. Raises BadProject.
 
     The version is built with the commit's own [build]. A commit without `ringrift.toml` uses that of `project`.
@@ -25,7 +28,8 @@ def pack_commit(project: Project, commit: str, place: Path) -> PackedCodeVersion
     if not directory.is_dir() or all(path.name == ".git" for path in directory.iterdir()):
         raise BadProject(f"commit {commit[:10]} has no files in {project.checkout}; commit the project first")
     build = manifest.read_build_commands(directory) if (directory / manifest.FILE).is_file() else project.build
-    return code_versions.pack_project(replace(project, checkout=directory, build=build), place, project.checkout)
+    exported_project = replace(project, checkout=directory, build=build)
+    return code_versions.pack_project(exported_project, place, project.checkout, previous_lock)
 
 
 def _export_commit(repository: Path, commit: str, target: Path) -> None:

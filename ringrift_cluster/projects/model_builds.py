@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import tempfile
 import threading
 from collections.abc import Mapping
@@ -10,7 +9,7 @@ from pathlib import Path
 
 from executors.jobs import model_build, model_inputs
 from executors.jobs.model_inputs import MODEL, TREE_BY_INPUT
-from executors.jobs.project_build import BuildFailed
+from executors.jobs.project_build import BuildFailed, find_built_python
 from executors.jobs.templates import MODEL_TREE, used_parameter_names
 from executors.storage.tar_extraction import TreeArchiveError
 from statemachine.settings.projects import ProjectVersion
@@ -75,7 +74,8 @@ class LocalModelBuilder:
                 try:
                     folder = Path(tempfile.mkdtemp(prefix="model-", dir=self._tree.parent))
                     model_build.prepare_model_build(folder, self._version, self._tree, model)
-                    model_build.run_model_build(folder, self._version.model_build, folder / "build.log", os.environ)
+                    python = find_built_python(self._version, self._tree)
+                    model_build.run_model_build(folder, python, self._version.model_build, folder / "build.log")
                 except (BuildFailed, TreeArchiveError, OSError) as error:
                     raise BuildFailed(f"the engine does not build with the model {model.name}: {error}") from error
                 self._trees_by_model[model] = folder / "tree"

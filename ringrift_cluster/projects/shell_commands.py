@@ -14,6 +14,8 @@ from collections.abc import Iterator
 from pathlib import PurePosixPath
 
 from executors.jobs.model_build import MODEL_VARIABLE
+from executors.jobs.python_tools import runs_poetry
+from executors.packages.environment_store import PROJECT_ENVIRONMENT
 from executors.text.files import ASCII_REPLACEMENTS
 from ringrift_cluster.projects.manifest_tables import BuildCommands
 
@@ -276,11 +278,31 @@ def find_built_interpreter_path(build: BuildCommands) -> str:
     script = "\n".join(_list_commands(build.run)).replace("\\\n", " ")
     script = re.sub(r"(?m)(?:^|(?<=\s))#.*$", "", script)
     environments = [_find_venv_directory_argument(match[1] or "") for match in _CREATES_ENVIRONMENT.finditer(script)]
+    if build.packages:
+        _check_packages_key(build, creates_environment=bool(environments) or runs_poetry([script]))
+        return f"{PROJECT_ENVIRONMENT}/bin/python"
     default_python = f"{environments[-1]}/bin/python" if environments else ""
     python = PurePosixPath(build.python or default_python)
     if python.is_absolute() or ".." in python.parts:
         raise ValueError(f"invalid `python` in [build]: {python}; expected a relative path inside the project")
     return str(python) if python.parts else ""
+
+
+def _check_packages_key(build: BuildCommands, *, creates_environment: bool) -> None:
+    path = PurePosixPath(build.packages)
+    is_other_lock = path.name in ("Pipfile", "Pipfile.lock", "pdm.lock", "pixi.lock") or path.suffix in (
+        ".yml",
+        ".yaml",
+    )
+    is_other_toml = path.suffix == ".toml" and not path.name.startswith(("pyproject.", "pylock."))
+    if path.is_absolute() or ".." in path.parts or is_other_lock or is_other_toml:
+        raise ValueError(
+            f"invalid `packages` in [build]: {build.packages}; expected the relative path of a requirements file, "
+            "pyproject.toml, uv.lock, poetry.lock or pylock.toml inside the project"
+        )
+    if build.python or creates_environment:
+        remedy = "remove `python`" if build.python else "remove the commands that create an environment from `run`"
+        raise ValueError(f"`packages` in [build] creates the environment {PROJECT_ENVIRONMENT}; {remedy}")
 
 
 def _find_venv_directory_argument(arguments: str) -> str:

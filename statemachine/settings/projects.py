@@ -7,7 +7,7 @@ from typing import Annotated
 from msgspec import UNSET, Meta, Struct, UnsetType
 from msgspec.structs import replace
 
-from statemachine.feature_levels import MODEL_BUILDS
+from statemachine.feature_levels import MODEL_BUILDS, PROJECT_PACKAGES
 from statemachine.types import Digest, Natural, Short, Text
 from statemachine.versioned_structs import SinceLevel
 
@@ -40,6 +40,9 @@ class ProjectVersion(Struct, frozen=True, forbid_unknown_fields=True):
     model_build: Annotated[Annotated[tuple[Text, ...], Meta(max_length=32)] | UnsetType, SinceLevel(MODEL_BUILDS)] = (
         UNSET
     )
+    #: The file that lists the version's Python packages. The archive has its resolution, `ringrift.lock`, which each
+    #: machine installs before `build`.
+    packages: Annotated[Short | UnsetType, SinceLevel(PROJECT_PACKAGES)] = UNSET
 
     def revision(self, digits: int = 64) -> str:
         """Return the Git commit, with a `-dirty` suffix if files were modified. Return an empty string without Git."""

@@ -176,7 +176,7 @@ def disable_source_tree_copy(program: Template) -> Template:
     if not program.tree:
         return program
     tree = Path(program.tree)
-    is_built = any((tree / path / "pyvenv.cfg").exists() for path in program.leave_out)
+    is_built = Path(program.defaults.get("python", "")).is_relative_to(tree) and bool(program.leave_out)
     uv_variables = python_tools.build_uncopied_tree_uv_variables(tree, is_built, program.env)
     env = {"PYTHONDONTWRITEBYTECODE": "1", **program.env, **uv_variables}
     return replace(program, tree="", env=env, defaults={**program.defaults, "tree": program.tree})

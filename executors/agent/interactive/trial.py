@@ -17,6 +17,7 @@ from executors.engines import modes as engine_modes
 from executors.jobs import machine_speed, output_patterns, templates
 from executors.jobs.checkpoint_archive import BadCheckpoint, unpack_checkpoint_archive
 from executors.jobs.job_dir import BadInputName, JobDir, ProgramContext
+from executors.jobs.job_environment_layer import move_job_to_own_layer
 from executors.jobs.secrets_file import read_secrets_file
 from executors.jobs.templates import TemplateError
 from executors.machine import host
@@ -167,6 +168,7 @@ class Trial:
             order = replace(order, stdin=str(pipes[0]), stdout=str(pipes[1]))
         start_s = time.monotonic()
         try:
+            order = move_job_to_own_layer(self.folder.path, order)
             process = shim_client.start_shim(
                 self.folder.path, order, boot_clock.seconds_since_boot() + LEASE_S, boot_id, self._secrets
             )

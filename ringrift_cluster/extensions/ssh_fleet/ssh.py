@@ -13,7 +13,7 @@ from pathlib import Path
 from types import ModuleType
 from typing import TYPE_CHECKING, Any, Protocol
 
-from executors.machine import torch_builds, torch_probe
+from executors.machine import pip_settings, torch_builds, torch_probe
 from executors.storage import durable_files, paced_writes, publishing
 from ringrift_cluster.extensions.ssh_client.login import (
     HostUnreachable,
@@ -53,7 +53,8 @@ _CHECK = "import sys, venv, ensurepip; sys.exit(sys.version_info < (3, 11))"
 _CHECK_BOOTSTRAP = "import sys; sys.exit(sys.version_info < (3, 10))"
 #: Modules whose source code is sent to the machine, in the order in which they are loaded.
 _SHARED_MODULES = (durable_files, paced_writes, publishing, systemd_unit, node_service)
-_MODULES = (*_SHARED_MODULES, torch_builds, torch_probe, installation_damage, libraries, on_machine, maintenance)
+_MACHINE_MODULES = (pip_settings, torch_builds, torch_probe)
+_MODULES = (*_SHARED_MODULES, *_MACHINE_MODULES, installation_damage, libraries, on_machine, maintenance)
 _BOOTSTRAP_MODULES = (*_SHARED_MODULES, private_python)
 _PORT_PROBE_MODULES = (*_SHARED_MODULES, port_probe)
 _LOAD = """

@@ -148,8 +148,9 @@ def add_project(
             registration = ProjectRegistration(
                 client, checkout, interpreter, gpus, config, of_project, may_take_over=may_take_over
             )
-            if in_place and registration.project.build.model:
-                raise BadProject("`model` in [build] needs a project that the nodes build; omit --in-place")
+            if in_place and (registration.project.build.model or registration.project.build.packages):
+                key = "model" if registration.project.build.model else "packages"
+                raise BadProject(f"`{key}` in [build] needs a project that the nodes build; omit --in-place")
             if trial and not dry_run:
                 registration.assign_gpus_to_trials()
             if in_place:

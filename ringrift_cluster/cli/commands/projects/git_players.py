@@ -10,7 +10,9 @@ from pathlib import Path
 from executors.engines import version_players
 from executors.engines.version_players import GIT
 from executors.jobs.templates import used_parameter_names
+from executors.packages.lock_file import PackageLock
 from ringrift_cluster.cli.commands.projects.add import register_project
+from ringrift_cluster.cli.commands.projects.versions import download_selected_lock
 from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.core.exit_codes import EXIT_USAGE, fail
 from ringrift_cluster.cli.render.output import print_text
@@ -52,6 +54,8 @@ def upload_git_players(call: CliContext, config: str, players: Sequence[str]) ->
     if not (name := _find_project_supporting_git_players(settings, config)):
         return [*players]
     resolved, packed_commits = [], dict[str, PackedCodeVersion]()
+    # With the same packages on both sides, a test measures only the change of the code.
+    lock = download_selected_lock(call.client, settings, name)
     with tempfile.TemporaryDirectory(prefix="ringrift-version-") as temp_dir:
         for player in players:
             parts = _GIT_PLAYER.fullmatch(player)
@@ -61,7 +65,7 @@ def upload_git_players(call: CliContext, config: str, players: Sequence[str]) ->
                 continue
             if commit not in packed_commits:
                 print_text(f"{GIT}{parts['reference']} is commit {commit[:10]}", err=True)
-                packed_commits[commit] = _pack_git_commit_into_archive(project, commit, Path(temp_dir, commit))
+                packed_commits[commit] = _pack_git_commit_into_archive(project, commit, Path(temp_dir, commit), lock)
             digest = packed_commits[commit].version.digest
             version_name = version_players.format_code_version_player_name(digest)
             resolved.append(f"{parts['model']}{version_name}{parts['options']}")
@@ -84,10 +88,12 @@ def _find_project_supporting_git_players(settings: setting_changes.Settings, con
     return template.project if {"tree_a", "tree_b"} <= used_parameter_names(template) else ""
 
 
-def _pack_git_commit_into_archive(project: Project, commit: str, place: Path) -> PackedCodeVersion:
+def _pack_git_commit_into_archive(
+    project: Project, commit: str, place: Path, lock: PackageLock | None
+) -> PackedCodeVersion:
     place.mkdir()
     try:
-        packed = git_revisions.pack_commit(project, commit, place)
+        packed = git_revisions.pack_commit(project, commit, place, lock)
     except BadProject as error:
         raise fail(f"{error}.", EXIT_USAGE) from error
     for note in packed.notes:

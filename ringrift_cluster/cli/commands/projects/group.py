@@ -267,7 +267,7 @@ def _build_project_and_bind_template(
         tree = work_dir / template.project
         with tempfile.TemporaryDirectory(prefix="ringrift-code-") as folder:
             client.download(version.digest, archive := Path(folder, "project.tar.gz"))
-            unpack_and_build(archive, version, tree)
+            unpack_and_build(archive, version, tree, template.defaults.get("python", ""))
     template = LocalModelBuilder(version, tree).add_model_trees(template, inputs)
     return point_template_at_built_code(template, version, tree)
 

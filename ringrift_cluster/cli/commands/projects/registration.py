@@ -18,7 +18,7 @@ from ringrift_cluster.cli.commands.projects.registration_trials import (
     upload_initial_models,
 )
 from ringrift_cluster.cli.commands.projects.trial_output import start_trial_progress_printer
-from ringrift_cluster.cli.commands.projects.versions import publish_code_version
+from ringrift_cluster.cli.commands.projects.versions import download_selected_lock, publish_code_version
 from ringrift_cluster.cli.render.output import print_text, print_warnings
 from ringrift_cluster.client import Client
 from ringrift_cluster.diagnostics.unmet_requirements import describe_unmet_requirements
@@ -135,7 +135,8 @@ class ProjectRegistration:
             observer.on_extra_trial_started("project", "the packed files and their build")
             if dry_run:
                 return self.project
-            self._packed = code_versions.pack_project(self.project, place)
+            lock = download_selected_lock(self._client, self._current_settings, self._name)
+            self._packed = code_versions.pack_project(self.project, place, previous_lock=lock)
             return code_versions.unpack_project(self.project, self._packed, place)
 
     def count_concurrent_selfplay_jobs(self) -> int:

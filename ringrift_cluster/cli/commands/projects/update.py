@@ -20,7 +20,7 @@ from ringrift_cluster.cli.commands.projects.add import (
 )
 from ringrift_cluster.cli.commands.projects.registration_output import RegistrationResult
 from ringrift_cluster.cli.commands.projects.requirement_output import describe_lost_requirements
-from ringrift_cluster.cli.commands.projects.versions import publish_code_version
+from ringrift_cluster.cli.commands.projects.versions import download_selected_lock, publish_code_version
 from ringrift_cluster.cli.core.command import get_extensions
 from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.core.exit_codes import EXIT_USAGE, fail
@@ -111,14 +111,15 @@ def update_project(
                 directory = shlex.quote(str(checkout))
                 raise BadProject(f"{problem}; run `ringrift-node projects add {directory}` to upload a first version")
             local_project = replace(local_project, cluster_project_name=name)
-            packed = code_versions.pack_project(local_project, Path(temp_dir))
+            lock = download_selected_lock(client, current_settings, name)
+            packed = code_versions.pack_project(local_project, Path(temp_dir), previous_lock=lock)
             selected_version = setting_changes.find_active_code_version(current_settings, name)
             changed = selected_version is None or selected_version.stages != packed.version.stages
             if not changed and not trial:
                 # Any other listed version may have been uploaded for a test, without a local build.
                 was_selected = packed.version.digest in (projects[name].selected, projects[name].before)
                 known = projects[name].find(packed.version.digest) if was_selected else None
-                has_build = packed.version.build or packed.version.model_build
+                has_build = packed.version.build or packed.version.model_build or packed.lock != lock
                 if has_build and trial is None and (known is None or not known.has_same_build(packed.version)):
                     # Test the build locally, because a version that no node can build would block all new work.
                     built_project = code_versions.unpack_project(local_project, packed, Path(temp_dir))

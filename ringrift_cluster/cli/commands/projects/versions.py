@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import tempfile
 import time
 from collections.abc import Iterable, Sequence
 from pathlib import Path
@@ -9,6 +10,7 @@ from typing import Annotated
 
 from msgspec.structs import replace
 
+from executors.packages.lock_file import PackageLock
 from ringrift_cluster.cli.commands.conditions import describe_running_tests
 from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.core.exit_codes import EXIT_NOT_FOUND, fail
@@ -16,8 +18,8 @@ from ringrift_cluster.cli.core.parameters import Argument, Option
 from ringrift_cluster.cli.render.format import format_time_ago
 from ringrift_cluster.cli.render.output import print_text
 from ringrift_cluster.cli.render.table import Printable, Table
-from ringrift_cluster.client import Client, NotFound
-from ringrift_cluster.projects import checkout_files, setting_changes
+from ringrift_cluster.client import Client, ClientError, NotFound
+from ringrift_cluster.projects import checkout_files, package_resolution, setting_changes
 from ringrift_cluster.projects.code_versions import PackedCodeVersion
 from ringrift_cluster.projects.manifest import Project
 from ringrift_cluster.projects.setting_changes import Settings
@@ -27,6 +29,23 @@ from statemachine.work.project_versions import PROJECT
 #: Maximum number of job or node names in a table cell.
 MAX_NAMES_PER_CELL = 2
 NO_PROJECTS = "no project code has been uploaded; run `ringrift-node projects add DIRECTORY` to upload a first version"
+
+
+def download_selected_lock(client: Client, settings: Settings, project: str) -> PackageLock | None:
+    """Return the locked packages of the version that new jobs run, which later versions keep where they can."""
+    version = setting_changes.find_active_code_version(settings, project)
+    if version is None or not version.packages:
+        return None
+    with tempfile.TemporaryDirectory(prefix="ringrift-version-") as folder:
+        try:
+            client.download(version.digest, archive := Path(folder, "project.tar.gz"))
+        except ClientError as error:
+            # Uploading the project again is the remedy for a lost archive, so this must not fail.
+            print_text(
+                f"resolving the packages anew, because version {version.title} is unavailable: {error}", err=True
+            )
+            return None
+        return package_resolution.read_packed_lock(archive)
 
 
 def publish_code_version(client: Client, project: Project, packed: PackedCodeVersion, settings: Settings) -> bool:

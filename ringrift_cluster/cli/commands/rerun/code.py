@@ -20,6 +20,7 @@ from ringrift_cluster.projects import code_versions, game_modules, manifest
 from ringrift_cluster.projects.game_modules import is_game_module_template
 from ringrift_cluster.projects.manifest import FILE, BadProject, Project, ProjectNotFound, ProjectStage
 from ringrift_cluster.projects.model_builds import LocalModelBuilder
+from ringrift_cluster.projects.package_resolution import read_packed_lock
 from ringrift_cluster.protocol.reruns import RerunSpec
 from statemachine.settings.projects import ProjectVersion
 from statemachine.settings.templates import Template
@@ -109,7 +110,10 @@ def prepare_program(
         if is_game_module:
             packed = game_modules.pack_game_module(project.checkout, run_dir)
         else:
-            packed = code_versions.pack_project(project, run_dir)
+            # The job's own packages are part of what is reproduced.
+            has_lock = spec.version is not None and spec.version.packages
+            lock = read_packed_lock(downloads.fetch(spec.version.digest)) if spec.version and has_lock else None
+            packed = code_versions.pack_project(project, run_dir, previous_lock=lock)
         version, archive = packed.version, packed.file
     elif spec.version is not None:
         version, archive = spec.version, downloads.fetch(spec.version.digest)
@@ -117,7 +121,7 @@ def prepare_program(
         raise BadProject(f"the project {template.project} no longer has the job's code version; omit --original")
     tree = run_dir / "code" / spec.template.project
     try:
-        _build_code_version(archive, version, tree)
+        _build_code_version(archive, version, tree, template.defaults.get("python", ""))
     except BadProject as error:
         hint = code_versions.build_excluded_file_hint(str(error), project.checkout, tree) if project else ""
         raise BadProject(f"{hint}{error}") from error
@@ -131,11 +135,11 @@ def _find_stage(project: Project, name: str) -> ProjectStage | None:
     return next((stage for stage in project.stages if stage.name == name), None)
 
 
-def _build_code_version(archive: Path, version: ProjectVersion, tree: Path) -> None:
+def _build_code_version(archive: Path, version: ProjectVersion, tree: Path, python: str = "") -> None:
     tree.parent.mkdir(exist_ok=True)
-    if version.build:
+    if version.build or version.packages:
         print_text(f"building the code; the output is in {tree.with_name('build.log')}", err=True)
-    code_versions.unpack_and_build(archive, version, tree)
+    code_versions.unpack_and_build(archive, version, tree, python)
 
 
 def _add_player_trees(

@@ -1,0 +1,59 @@
+"""Gives a job its own layer of its Python environment, so that an installation in the job changes nothing else."""
+
+from __future__ import annotations
+
+import os
+import sys
+from pathlib import Path
+
+from msgspec.structs import replace
+
+from executors.jobs.environment import PYTHON_VARIABLE
+from executors.packages import layers
+from executors.packages.layers import JOB_LAYER
+from executors.process.shim_client import ShimJobSpec
+
+#: The modules of built-in programs, which install nothing and whose errors name the node's interpreter.
+_BUILT_IN_PREFIX = "executors."
+
+
+def move_job_to_own_layer(job_dir: Path, order: ShimJobSpec) -> ShimJobSpec:
+    """Create the layer, and return the order with the layer's paths. Blocking. Raises OSError."""
+    python = Path(order.env.get(PYTHON_VARIABLE) or sys.executable)
+    base, is_node_python = python.parent.parent, python == Path(sys.executable)
+    search_path = order.env.get("PATH", "").split(os.pathsep)
+    layer = job_dir / JOB_LAYER
+    if is_node_python:
+        is_reachable = str(python.parent) in search_path or any(str(python) in text for text in order.argv)
+        if not is_reachable or any(text.startswith(_BUILT_IN_PREFIX) for text in order.argv):
+            return order
+        layers.create_layer_on_own_interpreter(layer)
+    elif not python.is_absolute() or not layers.is_virtual_environment(base):
+        return order
+    elif tree := _find_tree_linked_by_job(job_dir, base):
+        layer = job_dir / "tree" / base.relative_to(tree)
+        layer.unlink()
+        layers.create_layer(base, layer, (tree, job_dir / "tree"))
+    else:
+        layers.create_layer(base, layer)
+
+    def move_paths(text: str) -> str:
+        return text.replace(str(python), str(layer / "bin" / python.name))
+
+    env = {name: move_paths(value) for name, value in order.env.items()}
+    if str(python.parent) in search_path:
+        search_path.insert(search_path.index(str(python.parent)), str(layer / "bin"))
+        env["PATH"] = os.pathsep.join(search_path)
+    if env.get("VIRTUAL_ENV", env.get("CONDA_PREFIX")) == str(base):
+        env["VIRTUAL_ENV"] = str(layer)
+    argv, result = tuple(map(move_paths, order.argv)), tuple(map(move_paths, order.result))
+    return replace(order, argv=argv, result=result, env=env)
+
+
+def _find_tree_linked_by_job(job_dir: Path, environment: Path) -> Path | None:
+    """Return the tree that contains an environment, if the job's copy of that tree has a link in its place."""
+    for tree in environment.parents:
+        link = job_dir / "tree" / environment.relative_to(tree)
+        if link.is_symlink() and link.readlink() == environment:
+            return tree
+    return None

@@ -1,0 +1,1 @@
+"""The Python environments of projects. docs/internals/environments.md explains the design."""

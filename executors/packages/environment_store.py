@@ -1,0 +1,214 @@
+"""The shared Python environments of one machine: one for each lock, interpreter and build of torch.
+
+    ROOT/KEY/venv       the packages, as hard links into the cache; never the target of a later installation
+    ROOT/KEY/ready      written last; its mtime is the time of last use
+    ROOT/KEY/users/     a link to each source tree that uses the environment, which is kept while one of them exists
+    ROOT/cache          uv's downloads
+    ROOT/source-cache   uv's builds of projects' own directories, apart from the large cache because they are frequent
+    ROOT/lock           held during each use of uv and each deletion
+    ROOT/size           the bytes of all of the above
+
+The methods block.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import fcntl
+import hashlib
+import os
+import stat
+import subprocess
+import sys
+from collections.abc import Iterator, Mapping, Sequence
+from pathlib import Path
+
+from executors.packages import layers, lock_file, torch_installation, uv_runner
+from executors.packages.lock_file import PackageLock
+from executors.packages.torch_installation import GpuDriver
+from executors.packages.uv_runner import UvRunner
+from executors.storage.file_copies import BASE_LINK, remove_tree
+from executors.storage.publishing import publish_directory, withdraw_marker
+
+#: The directory of the store, in a node's data directory or in the user's cache directory.
+STORE_DIR = "environments"
+#: The environment of a code version that has a lock, relative to its tree.
+PROJECT_ENVIRONMENT = ".venv"
+_KEY_CHARS = 20
+#: Number of recently used environments whose bytecode a new one reuses.
+_BYTECODE_SOURCES = 4
+
+
+class EnvironmentStore:
+    def __init__(self, root: Path, driver: GpuDriver | None = None) -> None:
+        """`driver` is None outside a node, where every GPU of the machine counts."""
+        self.root = root
+        self.driver = driver
+
+    @contextlib.contextmanager
+    def _hold_lock(self, flags: int = 0) -> Iterator[None]:
+        self.root.mkdir(mode=0o700, parents=True, exist_ok=True)
+        with (self.root / "lock").open("ab") as lock:
+            fcntl.flock(lock, fcntl.LOCK_EX | flags)
+            yield
+
+    @contextlib.contextmanager
+    def use_uv(self, cwd: Path, own_options: Sequence[str]) -> Iterator[UvRunner]:
+        """Yield a runner whose downloads later installations reuse."""
+        with self._hold_lock(), uv_runner.use_cache(self.root / "cache", cwd, os.environ, own_options) as runner:
+            yield runner
+
+    def install_locked_packages(self, tree: Path, variables: Mapping[str, str]) -> None:
+        """Give a source tree its `PROJECT_ENVIRONMENT`. Raises PackageError and OSError."""
+        text = (tree / lock_file.FILE).read_text(encoding="utf-8")
+        lock = lock_file.parse_lock(text)
+        build = torch_installation.choose_build(lock.lines, self.driver)
+        identity = (text, os.path.realpath(sys.executable), sys.version_info[:2], build and build.name)
+        folder = self.root / hashlib.sha256(repr(identity).encode()).hexdigest()[:_KEY_CHARS]
+        cwd = lock_file.find_working_dir(tree, lock.source)
+        with self._hold_lock():
+            if not _is_unchanged(folder):
+                withdraw_marker(folder / "ready")
+                remove_tree(folder / "venv")
+                with uv_runner.use_cache(self.root / "cache", cwd, variables, lock.option_lines) as runner:
+                    _create_empty_environment(runner, folder / "venv", lock)
+                    python = folder / "venv/bin/python"
+                    torch_installation.install_requirements(runner, python, lock.shared_lines, build)
+                self._finish_environment(folder)
+            _record_user(folder, tree)
+            layers.create_layer(folder / "venv", tree / PROJECT_ENVIRONMENT)
+            if lock.source_lines:
+                with uv_runner.use_cache(self.root / "source-cache", cwd, variables, lock.option_lines) as runner:
+                    arguments = ("--python", str(tree / PROJECT_ENVIRONMENT / "bin/python"), "--no-deps", "-r", "-")
+                    runner.run("pip", "install", *arguments, stdin="\n".join(lock.option_lines + lock.source_lines))
+
+    def _finish_environment(self, folder: Path) -> None:
+        """Compile the bytecode, make the files read-only, and mark the environment as ready."""
+        environment = folder / "venv"
+        for other_marker in sorted(self.root.glob("*/ready"), key=os.path.getmtime)[-_BYTECODE_SOURCES:]:
+            _link_bytecode_of_shared_files(other_marker.parent / "venv", environment)
+        # Without this, each job of a machine that sets PYTHONDONTWRITEBYTECODE would compile torch.
+        command = [f"{environment}/bin/python", "-I", "-m", "compileall", "-qq", "-j0", f"{environment}/lib"]
+        subprocess.run(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL, check=False)
+        for path, status in _iter_regular_files(environment):
+            if status.st_mode & 0o222:  # A write would reach every environment that links to the file.
+                path.chmod(stat.S_IMODE(status.st_mode) & ~0o222)
+        content = f"{layers.fingerprint_packages(environment)} {_measure_bytes(environment)}"
+        publish_directory(folder, marker=folder / "ready", content=content.encode())
+        self._record_size()
+
+    def withdraw_base_if_damaged(self, layer: Path) -> bool:
+        """Return whether the shared environment of a layer has lost data, and make its next use install it again."""
+        folder = (layer / BASE_LINK).resolve().parent
+        if folder.parent != self.root.resolve():
+            return False
+        try:
+            completed_bytes = int((folder / "ready").read_text().split()[1])
+        except FileNotFoundError:
+            return True
+        if _measure_bytes(folder / "venv") >= completed_bytes:
+            return False
+        with self._hold_lock():
+            # The cache and the other environments have the same files.
+            remove_tree(self.root / "cache")
+            withdraw_marker(folder / "ready")
+        return True
+
+    def read_size_bytes(self) -> int:
+        try:
+            return int((self.root / "size").read_text())
+        except (OSError, ValueError):
+            return 0
+
+    def _record_size(self) -> None:
+        (self.root / "size").write_text(str(_measure_bytes(self.root)))
+
+    def delete_unused_environments(self, cutoff_s: float) -> int:
+        """Delete the environments that no tree has and that were last used by the wall-clock time `cutoff_s`.
+
+        Return how many were deleted. Nothing is deleted during an installation. Raises OSError.
+        """
+        if not self.root.is_dir():
+            return 0
+        with contextlib.suppress(BlockingIOError), self._hold_lock(fcntl.LOCK_NB):
+            folders = [path for path in self.root.glob("?" * _KEY_CHARS) if not path.is_symlink()]
+            unused_folders = [folder for folder in folders if _is_unused_since(folder, cutoff_s)]
+            for folder in unused_folders:
+                withdraw_marker(folder / "ready")
+                remove_tree(folder)
+            if unused_folders:
+                self._delete_unlinked_downloads(has_environments=len(folders) > len(unused_folders))
+                self._record_size()
+            return len(unused_folders)
+        return 0
+
+    def _delete_unlinked_downloads(self, *, has_environments: bool) -> None:
+        """`uv cache prune` would keep these packages, and `uv cache clean` would also delete those in use."""
+        remove_tree(self.root / "source-cache")
+        if not has_environments or uv_runner.is_cache_suspect(self.root / "cache"):
+            remove_tree(self.root / "cache")
+            return
+        for metadata in list(self.root.glob("cache/archive-v*/*/*.dist-info/METADATA")):
+            if metadata.stat().st_nlink == 1:
+                # uv downloads a missing package again, but would trust the rest of an interrupted deletion.
+                metadata.parents[1].rename(self.root / "source-cache")
+                remove_tree(self.root / "source-cache")
+
+
+def _create_empty_environment(runner: UvRunner, environment: Path, lock: PackageLock) -> None:
+    # A project's `.python-version` often names a patch release or a pyenv environment that the nodes lack.
+    python = ("--python", lock.python or sys.executable, "--python-preference", "system")
+    runner.run("venv", "--no-project", "--relocatable", *python, str(environment))
+
+
+def _is_unchanged(folder: Path) -> bool:
+    try:
+        fingerprint = (folder / "ready").read_text().partition(" ")[0]
+    except FileNotFoundError:
+        return False
+    return fingerprint == layers.fingerprint_packages(folder / "venv") and (folder / "venv/bin/python").exists()
+
+
+def _record_user(folder: Path, tree: Path) -> None:
+    (folder / "users").mkdir(exist_ok=True)
+    for link in (folder / "users").iterdir():
+        if not link.exists():
+            link.unlink()
+    link = folder / "users" / hashlib.sha256(os.fsencode(tree)).hexdigest()[:_KEY_CHARS]
+    link.unlink(missing_ok=True)
+    link.symlink_to(tree.absolute())
+    publish_directory(folder / "users")
+    os.utime(folder / "ready")
+
+
+def _is_unused_since(folder: Path, cutoff_s: float) -> bool:
+    if any(link.exists() for link in folder.glob("users/*")):
+        return False
+    marker = folder / "ready"
+    return (marker if marker.exists() else folder).stat().st_mtime <= cutoff_s
+
+
+def _iter_regular_files(directory: Path) -> Iterator[tuple[Path, os.stat_result]]:
+    for folder, _, names in os.walk(directory):
+        for name in names:
+            with contextlib.suppress(FileNotFoundError):  # A job has renamed a temporary file.
+                path = Path(folder, name)
+                if stat.S_ISREG((status := path.lstat()).st_mode):
+                    yield path, status
+
+
+def _measure_bytes(directory: Path) -> int:
+    """Return the size of the files in a directory. A file with several hard links counts once."""
+    return sum({status.st_ino: status.st_size for _, status in _iter_regular_files(directory)}.values())
+
+
+def _link_bytecode_of_shared_files(finished: Path, environment: Path) -> None:
+    """Reuse the bytecode of the files that two environments share. Compiling torch takes half a minute."""
+    for cache_dir in finished.glob("lib/**/__pycache__"):
+        target_dir = environment / cache_dir.relative_to(finished)
+        for name in os.listdir(cache_dir) if target_dir.parent.is_dir() else ():  # noqa: PTH208
+            source = f"{name.partition('.')[0]}.py"
+            with contextlib.suppress(OSError):  # The file is then compiled.
+                if (target_dir.parent / source).samefile(cache_dir.parent / source):
+                    target_dir.mkdir(exist_ok=True)
+                    os.link(cache_dir / name, target_dir / name)

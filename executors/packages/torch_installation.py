@@ -1,0 +1,78 @@
+"""Installs requirements with the build of torch that suits this machine's driver and GPUs."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import re
+import sys
+from collections.abc import Sequence
+from pathlib import Path
+from typing import NamedTuple
+
+from executors.machine import torch_builds
+from executors.machine.torch_builds import DriverQueryError, NoTorchBuildError, TorchBuild
+from executors.packages.lock_file import TORCH_PACKAGES
+from executors.packages.uv_runner import PackageError, UvRunner
+
+#: Matches a pinned package of the torch family that leaves the choice of its build to the node.
+_TORCH_PIN = re.compile(rf"^({'|'.join(TORCH_PACKAGES)})(\[[^\]]*\])?==([^\s+;]+)(?!\S)")
+
+
+class GpuDriver(NamedTuple):
+    """The GPUs that a node's jobs may use."""
+
+    #: The CUDA version that the driver supports. Empty without an NVIDIA GPU.
+    cuda: str = ""
+    #: The GPUs, in the format of CUDA_VISIBLE_DEVICES.
+    devices: str = ""
+
+
+def choose_build(lines: Sequence[str], driver: GpuDriver | None) -> TorchBuild | None:
+    """Return the build to install, or None if there is no choice. `driver` is None outside a node.
+
+    Raises PackageError.
+    """
+    if sys.platform != "linux" or not any(map(_TORCH_PIN.match, lines)):
+        return None
+    devices = driver.devices if driver else os.environ.get("CUDA_VISIBLE_DEVICES")
+    cuda, capabilities = "", list[torch_builds.Capability]()
+    with contextlib.suppress(DriverQueryError):
+        cuda, capabilities = torch_builds.query_cuda_version_and_capabilities(devices)
+    try:
+        return torch_builds.choose_torch_build(driver.cuda if driver else cuda, capabilities)
+    except NoTorchBuildError as error:
+        raise PackageError(str(error)) from error
+
+
+def install_requirements(runner: UvRunner, python: Path, lines: Sequence[str], build: TorchBuild | None) -> None:
+    """Install the lines of a requirements file. Raises PackageError and OSError."""
+
+    def install(requirements: Sequence[str], *options: str) -> None:
+        runner.run("pip", "install", "--python", str(python), "-r", "-", *options, stdin="\n".join(requirements))
+
+    if build is None:
+        install(lines)
+        return
+    # The machine's own indexes come first, because they may be the only reachable ones.
+    with contextlib.suppress(PackageError):
+        install([_TORCH_PIN.sub(rf"\g<0>+{build.name}", line) for line in lines])
+        return
+    if not runner.is_offline:
+        with contextlib.suppress(PackageError):
+            install(lines, "--torch-backend", build.name)
+            return
+    # PyPI's build runs on any CPU, but not with a driver that is older than its CUDA libraries. With ===, a version
+    # does not match other builds.
+    too_new = [major for major in torch_builds.MINIMUM_DRIVER if major > build.cuda_major > 0]
+    constraints = python.parent.parent / "constraints.txt"
+    constraints.write_text("".join(f"nvidia-cudnn-cu{major}<0\n" for major in too_new))
+    try:
+        install([_TORCH_PIN.sub(r"\1\2===\3", line) for line in lines], "--constraints", str(constraints))
+    except PackageError as error:
+        if not re.search("torch|nvidia", str(error)):
+            raise
+        raise PackageError(
+            f"this machine needs the build {build.name} of torch; make {build.index_url} reachable, add a mirror of it "
+            f"to pip's configuration, or require a version of torch that has this build. PyPI's build: {error}"
+        ) from error
