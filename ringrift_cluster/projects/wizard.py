@@ -11,6 +11,7 @@ import click
 
 from ringrift_cluster.projects import manifest, shell_commands
 from ringrift_cluster.projects.manifest import BadProject
+from ringrift_cluster.projects.package_suggestion import DEFAULT_PACKAGES_FILE, find_packages_file
 
 DEFAULT_SUMMARY_PATTERN = "(?P<wins>[0-9]+) won, (?P<losses>[0-9]+) lost, (?P<draws>[0-9]+) drawn"
 #: For each stage, the prompt text and the kind of its output files.
@@ -35,7 +36,7 @@ def should_run_wizard(checkout: Path) -> bool:
 
 
 def prompt_for_stages(checkout: Path) -> None:
-    """Prompt for the game config and the four stage commands, asking again after invalid input."""
+    """Prompt for the game config, the four stage commands and the packages, asking again after invalid input."""
     click.echo(f"{checkout} has no {manifest.FILE}. Enter the command for each pipeline stage.", err=True)
     lines = [f"configs = [{_quote_toml_string(click.prompt('config name', default='hex8_2p', err=True))}]"]
     for stage in QUESTIONS:
@@ -57,7 +58,18 @@ def prompt_for_stages(checkout: Path) -> None:
             lines.append("shell = true")
         lines += [f"{name} = {_quote_toml_string(table[name])}" for name in ("run", "summary") if table[name]]
         lines += [f"outputs = [{{ {rule} }}]" for rule in rules]
+    lines += ["", *_prompt_for_build_table(checkout)]
     (checkout / manifest.FILE).write_text("\n".join([*lines, ""]))
+
+
+def _prompt_for_build_table(checkout: Path) -> list[str]:
+    """Return the lines of [build]. They are comments unless the user accepts a file that the project has."""
+    packages_file = find_packages_file(checkout)
+    table = ["[build]", f"packages = {_quote_toml_string(packages_file or DEFAULT_PACKAGES_FILE)}"]
+    question = f"install the Python packages of {packages_file} on each node?"
+    if packages_file and click.confirm(question, default=True, err=True):
+        return table
+    return [f"# {line}" for line in ("If your programs need Python packages, name the file that lists them:", *table)]
 
 
 def _prompt_for_stage(stage: str) -> dict[str, Any]:

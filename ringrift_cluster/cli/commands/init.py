@@ -16,9 +16,10 @@ from ringrift_cluster.cli.core.shared_options import Json
 from ringrift_cluster.cli.render.output import emit, emit_bytes
 from ringrift_cluster.cli.render.table import Printable
 from ringrift_cluster.client.destinations import write_via_draft_file
+from ringrift_cluster.projects.package_suggestion import DEFAULT_PACKAGES_FILE, find_packages_file
 
 STARTER = Path(__file__).parents[2] / "deploy" / "starter"
-SCHEMA_FILE = "ringrift.schema.json"
+PROJECT_FILE, SCHEMA_FILE = "ringrift.toml", "ringrift.schema.json"
 
 
 class CreatedProject(msgspec.Struct, frozen=True):
@@ -37,11 +38,15 @@ def create_starter_project(
     The project needs only Python, and is a starting point for your own. Existing files are never overwritten.
     """
     directory = directory.expanduser()
-    if directory.name == "ringrift.toml":
+    if directory.name == PROJECT_FILE:
         directory = directory.parent
     contents = {path.name: path.read_bytes() for path in sorted(STARTER.iterdir()) if path.is_file()}
     contents[SCHEMA_FILE] = _encode_project_file_json_schema()
     try:
+        if packages_file := find_packages_file(directory):
+            contents[PROJECT_FILE] = contents[PROJECT_FILE].replace(
+                DEFAULT_PACKAGES_FILE.encode(), packages_file.encode()
+            )
         new_contents = {name: data for name, data in contents.items() if not _has_contents(directory / name, data)}
         if taken := [name for name in new_contents if (directory / name).exists() or (directory / name).is_symlink()]:
             raise fail(f"{directory} already contains {', '.join(taken)}; choose a new directory.", EXIT_USAGE)
