@@ -23,6 +23,7 @@ pytestmark = [pytest.mark.cluster, pytest.mark.long("test-engines")]
 
 #: Stockfish with a skill level that is fixed at build time.
 WRAPPER = f'#!/bin/bash\nexec {STOCKFISH} < <(echo "setoption name Skill Level value LEVEL"; cat)\n'
+BUILD = 'run = "install engine.sh engine"'
 
 
 def test_the_project_files_differ_only_in_the_referee() -> None:
@@ -44,7 +45,7 @@ def test_one_command_tests_a_patch_on_a_real_node(
     cluster, project = TestCluster(tmp_path / "cluster", voters=1), tmp_path / "engine"
     shutil.copytree(EXAMPLE, project)
     manifest = (project / project_file).read_text()
-    changes = {str(STOCKFISH): "engine", '"10+0.1"': '"nodes=300"', '.txt",': '.txt", "install engine.sh engine",'}
+    changes = {str(STOCKFISH): "engine", '"10+0.1"': '"nodes=300"', '# run = "make -C src"': BUILD}
     for old, new in {**changes, "groups_per_job = 8": "groups_per_job = 3"}.items():
         manifest = manifest.replace(old, new)
     (project / "ringrift.toml").write_text(manifest)
