@@ -20,14 +20,20 @@ def pack_commit(
 ) -> PackedCodeVersion:
     """Pack a commit into an archive in the empty directory `place`. Raises BadProject.
 
-    The version is built with the commit's own [build]. A commit without `ringrift.toml` uses that of `project`.
+    The version is built with the commit's own [build]. A commit without `ringrift.toml` uses that of `project`,
+    without its `packages` if the commit lacks that file too.
     """
     repository = Path(run_git(project.checkout, "rev-parse", "--show-toplevel"))
     _export_commit(repository, commit, place / "repository")
     directory = place / "repository" / run_git(project.checkout, "rev-parse", "--show-prefix")
     if not directory.is_dir() or all(path.name == ".git" for path in directory.iterdir()):
         raise BadProject(f"commit {commit[:10]} has no files in {project.checkout}; commit the project first")
-    build = manifest.read_build_commands(directory) if (directory / manifest.FILE).is_file() else project.build
+    build = project.build
+    if (directory / manifest.FILE).is_file():
+        build = manifest.read_build_commands(directory)
+    elif not (directory / build.packages).exists():
+        # The packages are usually those of a referee that was added after this commit.
+        build = replace(build, packages="")
     exported_project = replace(project, checkout=directory, build=build)
     return code_versions.pack_project(exported_project, place, project.checkout, previous_lock)
 

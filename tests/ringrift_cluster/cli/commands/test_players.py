@@ -127,6 +127,16 @@ def test_a_commit_is_packed_with_its_submodules_and_its_own_build(repository: Pa
         assert archive.getnames() == ["nets/small.txt", manifest.FILE, "search.c"]
 
 
+def test_a_commit_from_before_the_project_file_is_built_without_its_packages(repository: Path, tmp_path: Path) -> None:
+    git(repository, "rm", "-q", manifest.FILE)
+    git(repository, "commit", "-qm", "engine only")
+    write(repository, manifest.FILE, text=f'{MANIFEST}[build]\npackages = "requirements.txt"\nrun = "make"')
+    write(repository, "requirements.txt", text="chess")
+    (tmp_path / "packed").mkdir()
+    packed = git_revisions.pack_commit(manifest.load_project(repository, ""), head(repository), tmp_path / "packed")
+    assert (packed.version.build, packed.lock) == (("make",), None)
+
+
 @pytest.mark.parametrize(
     ("player", "argv"),
     [
