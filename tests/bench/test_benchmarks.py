@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import shutil
 import subprocess
 import sys
 import tempfile
+import zipfile
 from pathlib import Path
 
 import pytest
@@ -19,6 +21,7 @@ from tests.bench import (
     heartbeats,
     job_cache,
     large_files,
+    project_packages,
     releases,
     small_files,
     write_cost,
@@ -140,6 +143,40 @@ def test_the_job_cache_benchmark_times_each_job(tmp_path: Path) -> None:
     program.touch()
     timings = job_cache.measure_jobs(sys.executable, program, rounds=1)
     assert [len(rounds) for rounds in timings.values()] == [1] * 2 * len(job_cache.VARIANTS)
+
+
+def test_disk_use_counts_a_hard_link_once_and_follows_no_symbolic_link(tmp_path: Path) -> None:
+    measured, outside = tmp_path / "measured", tmp_path / "outside"
+    for directory in (measured, outside):
+        directory.mkdir()
+        (directory / "file").write_bytes(os.urandom(1_000_000))
+    (measured / "hard-link").hardlink_to(measured / "file")
+    (measured / "symbolic-link").symlink_to(outside)
+    assert project_packages.measure_disk_bytes(measured) == pytest.approx(1_000_000, rel=0.1)
+
+
+def write_empty_wheel(directory: Path, name: str) -> None:
+    files = {
+        f"{name}/__init__.py": "",
+        f"{name}-2.13.0.dist-info/METADATA": f"Metadata-Version: 2.1\nName: {name}\nVersion: 2.13.0\n",
+        f"{name}-2.13.0.dist-info/WHEEL": "Wheel-Version: 1.0\nRoot-Is-Purelib: true\nTag: py3-none-any\n",
+        f"{name}-2.13.0.dist-info/RECORD": "",
+    }
+    with zipfile.ZipFile(directory / f"{name}-2.13.0-py3-none-any.whl", "w") as wheel:
+        for path, text in files.items():
+            wheel.writestr(path, text)
+
+
+@pytest.mark.cluster
+@pytest.mark.long("test-benchmarks")
+def test_the_packages_benchmark_runs_each_case(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    for name in ("torch", "numpy", project_packages.ADDED_PACKAGE, project_packages.SECOND_PROJECT_PACKAGE):
+        write_empty_wheel(tmp_path, name)
+    monkeypatch.setenv("PIP_NO_INDEX", "1")
+    monkeypatch.setenv("PIP_FIND_LINKS", str(tmp_path))
+    table = project_packages.main(["--systems", "current", "0.8.0", "--nodes", "1", "--edits", "1", "--rounds", "1"])
+    assert all("current" in cells for cells in table.rows.values())
+    assert {"Edit, new process: all nodes", "Job start"} <= {row for row in table.rows if "0.8.0" in table.rows[row]}
 
 
 class _Lent:
