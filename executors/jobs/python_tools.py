@@ -31,7 +31,7 @@ def build_uncopied_tree_uv_variables(tree: Path, is_built: bool, variables: Mapp
     """Keep `uv run` from changing or creating an environment in a tree that other jobs copy."""
     if UV_ENVIRONMENT in variables or (not is_built and (tree / ".venv").exists()):
         return {}
-    return {UV_ENVIRONMENT: f"{{job_dir}}/{JOB_LAYER}", **({UV_NO_SYNC: "1"} if is_built else {})}
+    return {UV_ENVIRONMENT: f"{{job_dir}}/{JOB_LAYER}", UV_NO_SYNC: variables.get(UV_NO_SYNC, "1" if is_built else "0")}
 
 
 def build_job_uv_variables(commands: Sequence[str], argv: Sequence[str]) -> dict[str, str]:

@@ -143,16 +143,17 @@ class EnvironmentStore:
         return 0
 
     def _delete_unlinked_downloads(self, *, has_environments: bool) -> None:
-        """`uv cache prune` would keep these packages, and `uv cache clean` would also delete those in use."""
+        """Delete the packages from the cache that have a version which no environment links to."""
+        cache = self.root / "cache"
         remove_tree(self.root / "source-cache")
-        if not has_environments or uv_runner.is_cache_suspect(self.root / "cache"):
-            remove_tree(self.root / "cache")
+        if not has_environments or uv_runner.is_cache_suspect(cache):
+            remove_tree(cache)
             return
-        for metadata in list(self.root.glob("cache/archive-v*/*/*.dist-info/METADATA")):
-            if metadata.stat().st_nlink == 1:
-                # uv downloads a missing package again, but would trust the rest of an interrupted deletion.
-                metadata.parents[1].rename(self.root / "source-cache")
-                remove_tree(self.root / "source-cache")
+        metadata_files = cache.glob("archive-*/*/*.dist-info/METADATA")
+        names = {file.parent.name.partition("-")[0] for file in metadata_files if file.stat().st_nlink == 1}
+        if names:  # Without a name, uv would delete the whole cache.
+            with uv_runner.use_cache(cache, self.root, os.environ, ()) as runner:
+                runner.run("cache", "clean", *sorted(names))
 
 
 def _create_empty_environment(runner: UvRunner, environment: Path, lock: PackageLock) -> None:

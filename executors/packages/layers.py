@@ -16,7 +16,7 @@ import hashlib
 import importlib.util
 import os
 import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from pathlib import Path
 
 from executors.storage.file_copies import BASE_LINK
@@ -109,7 +109,7 @@ def _link_each_file(source: Path, target: Path) -> None:
 
 def _copy_scripts(base: Path, layer: Path) -> None:
     """Copy the scripts, which name their environment, and link the other programs."""
-    for entry in os.scandir(base / "bin"):
+    for entry in list(os.scandir(base / "bin")):
         target = layer / "bin" / entry.name
         if entry.is_file(follow_symlinks=False):
             with Path(entry).open("rb") as file:
@@ -128,18 +128,17 @@ def _add_pip_scripts(layer: Path, packages: Path) -> None:
             script.chmod(0o755)
 
 
-def _iter_package_records(environment: Path) -> Iterator[os.DirEntry[str]]:
-    for packages in environment.glob("lib/*/site-packages"):
-        yield from (entry for entry in os.scandir(packages) if entry.name.endswith(_PACKAGE_RECORDS))
+def _list_package_records(environment: Path) -> list[Path]:
+    return [path for path in environment.glob("lib/*/site-packages/*") if path.name.endswith(_PACKAGE_RECORDS)]
 
 
 def has_own_packages(layer: Path) -> bool:
-    return any(entry.name != _PATH_FILE for entry in _iter_package_records(layer))
+    return any(path.name != _PATH_FILE for path in _list_package_records(layer))
 
 
 def fingerprint_packages(environment: Path) -> str:
     """Return a value that changes when an installer adds, replaces or removes a package, here or in a base."""
-    records = sorted((entry.name, entry.stat().st_mtime_ns) for entry in _iter_package_records(environment))
+    records = sorted((path.name, path.lstat().st_mtime_ns) for path in _list_package_records(environment))
     base = environment / BASE_LINK
     base_fingerprint = fingerprint_packages(base) if base.is_symlink() else ""
     return hashlib.sha256(repr((records, base_fingerprint)).encode()).hexdigest()[:16]

@@ -45,12 +45,12 @@ OTHER_STAGE_DESCRIPTION = (
 class BuildCommands(Struct, frozen=True, forbid_unknown_fields=True):
     """The packages that each machine installs, and the commands that it runs, before a code version's first job."""
 
-    #: The file that lists the project's Python packages: a requirements file, `pyproject.toml`, `uv.lock`,
-    #: `poetry.lock` or `pylock.toml`. Each machine installs them once, and all code versions share them.
-    packages: str = ""
     #: A shell script, or a list of shell commands that each start in the project directory. The build stops at the
     #: first command that fails. Variables and an activated environment carry over to later commands.
     run: str | tuple[str, ...] = ()
+    #: The file that lists the project's Python packages: a requirements file, `pyproject.toml`, `uv.lock`,
+    #: `poetry.lock` or `pylock.toml`. Each machine installs them once, and all code versions share them.
+    packages: str = ""
     #: Path of the interpreter that the build creates, relative to the project directory. Default: that of the virtual
     #: environment that `run` creates with venv, virtualenv or uv. Not allowed with `packages`.
     python: str = ""

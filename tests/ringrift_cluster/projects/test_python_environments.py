@@ -1,7 +1,8 @@
-"""With uv, Poetry and editable installations, each job imports its own code version and changes no shared files."""
+"""With pip, uv and Poetry, each job imports its own code, and no build or job changes an environment of another."""
 
 from __future__ import annotations
 
+import importlib.util
 import os
 import subprocess
 import sys
@@ -9,55 +10,22 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import NamedTuple
 
+import msgspec
 import pytest
 from msgspec.structs import replace
 
 from executors.agent.interactive.stage_programs import disable_source_tree_copy
 from executors.agent.interactive.trial import Trial
-from executors.jobs import model_build, python_tools
+from executors.jobs import model_build
 from executors.jobs.model_inputs import add_tree_to_template
+from executors.packages.layers import JOB_LAYER
 from executors.storage.file_copies import remove_tree
 from ringrift_cluster.cli.commands.rerun import running
 from ringrift_cluster.projects import code_versions, manifest
 from statemachine.settings.projects import ProjectVersion
 from statemachine.settings.templates import Template
 from tests.support.checkouts import FILE, write
-
-PYPROJECT = """
-[project]
-name = "toy"
-version = "1"
-requires-python = ">=3.11"
-scripts = { toy = "toy:main" }
-optional-dependencies = { gpu = [] }
-
-[build-system]
-requires = []
-build-backend = "backend"
-backend-path = ["."]
-"""
-#: A build backend without dependencies, so that no test needs a package index.
-BACKEND = """
-import os, zipfile
-
-def build_editable(wheel_directory, config_settings=None, metadata_directory=None):
-    files = {
-        "toy.pth": os.path.abspath("src"),
-        "toy-1.dist-info/METADATA": "Metadata-Version: 2.1\\nName: toy\\nVersion: 1\\nProvides-Extra: gpu\\n",
-        "toy-1.dist-info/WHEEL": "Wheel-Version: 1.0\\nRoot-Is-Purelib: true\\nTag: py3-none-any\\n",
-        "toy-1.dist-info/entry_points.txt": "[console_scripts]\\ntoy = toy:main\\n",
-    }
-    files["toy-1.dist-info/RECORD"] = "".join(f"{name},,\\n" for name in [*files, "toy-1.dist-info/RECORD"])
-    with zipfile.ZipFile(os.path.join(wheel_directory, "toy-1-py3-none-any.whl"), "w") as wheel:
-        for name, text in files.items():
-            wheel.writestr(name, text)
-    return "toy-1-py3-none-any.whl"
-"""
-PROGRAM = """
-import os
-def main():
-    print({label!r}, os.path.realpath(__file__))
-"""
+from tests.support.wheels import configure_air_gapped_machine, read_files, write_source_package, write_wheel
 
 
 class Build(NamedTuple):
@@ -82,17 +50,18 @@ def active_environment(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
         monkeypatch.delenv(name)
     monkeypatch.setenv("VIRTUAL_ENV", str(environment))
     monkeypatch.setenv("UV_OFFLINE", "1")
+    monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "user-cache"))
     monkeypatch.setenv("UV_CACHE_DIR", str(tmp_path / "uv-cache"))
     monkeypatch.setenv("PATH", str(Path(sys.executable).parent), prepend=os.pathsep)
     return environment
 
 
 def build_version(folder: Path, label: str, build: str, run: str) -> Build:
+    """`build` is a command, or the keys of [build]."""
     checkout = folder / "toy"
-    write(checkout, "pyproject.toml", text=PYPROJECT)
-    write(checkout, "backend.py", text=BACKEND)
-    write(checkout, "src/toy/__init__.py", text=PROGRAM.format(label=label))
-    write(checkout, manifest.FILE, text=FILE.replace("python init.py", run) + f"\n[build]\nrun = {build!r}")
+    write_source_package(checkout, "toy", label)
+    table = build if " = " in build else f"run = {build!r}"
+    write(checkout, manifest.FILE, text=FILE.replace("python init.py", run) + f"\n[build]\n{table}")
     project = manifest.load_project(checkout, "")
     (folder / label).mkdir()
     packed = code_versions.pack_project(project, folder / label)
@@ -112,8 +81,7 @@ def run_job(folder: Path, template: Template) -> Origin:
 
 
 def read_environment(tree: Path) -> dict[Path, bytes]:
-    paths = (Path(root, name) for root, _, names in os.walk(tree / ".venv") for name in names)
-    return {path: path.read_bytes() for path in paths if path.suffix != ".pyc" and not path.is_symlink()}
+    return read_files(tree / ".venv") | read_files(tree / ".venv-build") | read_files((tree / ".venv/base").resolve())
 
 
 def assert_versions_are_isolated(folder: Path, build: str, run: str) -> None:
@@ -123,7 +91,8 @@ def assert_versions_are_isolated(folder: Path, build: str, run: str) -> None:
     with ThreadPoolExecutor(len(labels)) as pool:
         folders = [folder / f"job-{number}" for number in range(len(labels))]
         origins = list(pool.map(run_job, folders, [builds[label].template for label in labels]))
-    assert origins == [Origin(label, builds[label].tree / "src/toy/__init__.py") for label in labels]
+    assert [origin.label for origin in origins] == labels
+    assert all(origin.file.is_relative_to(job) for origin, job in zip(origins, folders, strict=True))
     assert [read_environment(built.tree) for built in builds.values()] == environments
     remove_tree(builds["old"].tree)
     assert run_job(folder / "last", builds["new"].template).label == "new"
@@ -139,9 +108,16 @@ def assert_players_run_own_version(folder: Path, build: str, run: str) -> None:
 @pytest.mark.system
 @pytest.mark.parametrize(
     ("build", "run"),
-    [("uv sync", "uv run --locked toy"), ("uv venv && uv pip install -e .", "uv run toy")],
+    [
+        ("uv sync", "uv run --locked toy"),
+        ("uv venv && uv pip install -e .", "uv run toy"),
+        ("packages = 'pyproject.toml'", "toy"),
+        ("packages = 'pyproject.toml'", "uv run toy"),
+        ("pip install --no-build-isolation -e .", "toy"),
+        ("uv pip install -e .", "python -c 'import toy; toy.main()'"),
+    ],
 )
-def test_uv_jobs_are_isolated(build: str, run: str, tmp_path: Path) -> None:
+def test_each_job_imports_its_own_copy_of_the_code(build: str, run: str, tmp_path: Path) -> None:
     assert_versions_are_isolated(tmp_path, build, run)
 
 
@@ -185,33 +161,7 @@ def test_uv_installs_for_the_job_what_the_build_has_not(build: str, run: str, tm
     assert run_job(tmp_path / "job", built.template).file.is_relative_to(tmp_path / "job")
     assert run_job(tmp_path / "engine", disable_source_tree_copy(built.template)).file.is_relative_to(built.tree)
     assert read_environment(built.tree) == environment
-    assert not (built.tree / python_tools.JOB_ENVIRONMENT).exists()
-
-
-@pytest.mark.parametrize("build", ["uv sync --extra=gpu", "uv sync --all-extras", "pip install -r requirements.txt"])
-def test_a_job_shares_an_environment_that_has_its_extras(build: str) -> None:
-    assert python_tools.build_job_uv_variables([build], ["uv", "run", "--extra", "gpu", "toy"], {}) == {}
-
-
-@pytest.mark.parametrize(
-    ("build", "run", "variables"),
-    [
-        (["uv sync --no-install-project"], "uv run --no-sync python x.py", {}),
-        (["uv sync --no-install-project"], "uv run python x.py", {"UV_NO_SYNC": "1"}),
-        (["uv sync --no-install-project", "uv pip install dep"], "uv run python x.py", {}),
-        (["uv sync --no-install-project", ".venv/bin/python -m pip install dep"], "uv run python x.py", {}),
-        (["uv sync", "uv pip install dep"], "uv run python x.py --group first", {}),
-    ],
-)
-def test_a_job_keeps_an_environment_that_uv_would_not_recreate(
-    build: list[str], run: str, variables: dict[str, str]
-) -> None:
-    assert python_tools.build_job_uv_variables(build, run.split(), variables) == {}
-
-
-def test_a_build_that_installs_uv_itself_with_pip_can_leave_the_project_to_the_job() -> None:
-    build = ["python3 -m pip install uv", "uv sync --no-install-project"]
-    assert "UV_PROJECT_ENVIRONMENT" in python_tools.build_job_uv_variables(build, ["uv", "run", "toy"], {})
+    assert not (built.tree / JOB_LAYER).exists()
 
 
 @pytest.mark.system
@@ -219,18 +169,7 @@ def test_a_stage_with_its_own_environment_leaves_the_other_stages_intact(tmp_pat
     built = build_version(tmp_path, "only", "uv sync", "uv run toy")
     own = replace(built.template, env={**built.template.env, "UV_PROJECT_ENVIRONMENT": ".venv-job"})
     assert run_job(tmp_path / "own", own).file.is_relative_to(tmp_path / "own")
-    assert run_job(tmp_path / "shared", built.template).file.is_relative_to(built.tree)
-
-
-@pytest.mark.system
-@pytest.mark.parametrize("is_inherited", [False, True])
-def test_the_users_variable_wins(is_inherited: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    template = build_version(tmp_path, "only", "uv sync", "uv run toy").template
-    if is_inherited:
-        monkeypatch.setenv("UV_NO_SYNC", "0")
-    else:
-        template = replace(template, env={**template.env, "UV_NO_SYNC": "0"})
-    assert run_job(tmp_path / "job", template).file.is_relative_to(tmp_path / "job")
+    assert run_job(tmp_path / "shared", built.template).label == "only"
 
 
 @pytest.mark.system
@@ -243,26 +182,112 @@ def test_engines_debuggers_and_model_builds_leave_the_environment_unchanged(tmp_
     subprocess.run(["sh", "-c", running.format_shell_command(trial)], check=True)
     write(tmp_path, "model")
     model_build.prepare_model_build(tmp_path / "embedded", built.version, built.tree, tmp_path / "model")
-    model_build.run_model_build(tmp_path / "embedded", ["uv run toy > engine"], tmp_path / "log", os.environ)
+    model_build.run_model_build(tmp_path / "embedded", built.version.python, ["uv run toy > engine"], tmp_path / "log")
     assert read_environment(built.tree) == environment
 
 
+INSTALLATIONS = {
+    "pip": "pip install -q board==2",
+    "python": "python -m pip install -q --force-reinstall board==2",
+    "uv": "uv pip install -q --no-index --find-links $WHEELS board==2",
+}
+
+
+@pytest.fixture
+def wheels(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    folder = configure_air_gapped_machine(tmp_path, monkeypatch)
+    monkeypatch.setenv("WHEELS", str(folder))
+    for version in "12":
+        write_wheel(folder, "board", version)
+    write(tmp_path, "toy/requirements.txt", text="board==1")
+    return folder
+
+
+def run_script(folder: Path, built: Build, script: str) -> Origin:
+    return run_job(folder, replace(built.template, argv=("sh", "-ec", script)))
+
+
+@pytest.mark.system
+@pytest.mark.parametrize("installer", INSTALLATIONS)
 @pytest.mark.parametrize(
-    ("build", "variables"),
+    "build",
     [
-        ("make", {}),
-        ("poetry install", {"POETRY_VIRTUALENVS_CREATE": "false"}),
-        ("poetry config virtualenvs.create false && poetry install", {}),
+        "packages = 'requirements.txt'",
+        "pip install -r requirements.txt",
+        "uv venv && uv pip install --no-index --find-links $WHEELS board==1",
     ],
 )
-def test_a_build_without_its_own_environment_keeps_the_active_one(build: str, variables: dict[str, str]) -> None:
-    environ = {"VIRTUAL_ENV": "/opt/env", **variables}
-    assert python_tools.build_installer_environment("", [build], environ) == environ
+def test_an_installation_in_a_job_changes_only_that_job(
+    build: str, installer: str, wheels: Path, tmp_path: Path
+) -> None:
+    built = build_version(tmp_path, "only", build, "true")
+    environment = read_environment(built.tree)
+    assert run_script(tmp_path / "job", built, f"{INSTALLATIONS[installer]} >&2; board").label == "2"
+    assert read_environment(built.tree) == environment
+    assert run_script(tmp_path / "next", built, "board").label == "1"
+    assert importlib.util.find_spec("board") is None
 
 
+@pytest.mark.system
+@pytest.mark.parametrize("installer", INSTALLATIONS)
+def test_a_job_without_a_project_cannot_install_into_the_nodes_environment(
+    installer: str, wheels: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("VIRTUAL_ENV", sys.prefix)
+    monkeypatch.setenv("PIP_TARGET", str(tmp_path / "target"))
+    # Where the isolation fails, the installation must not reach the environment of these tests.
+    guard = 'test "$(command -v pip)" -ef "$VIRTUAL_ENV/bin/pip"; test -L "$VIRTUAL_ENV/base"'
+    script = f"{guard}; python -c 'import msgspec'; {INSTALLATIONS[installer]} >&2; board"
+    assert run_job(tmp_path / "job", Template(argv=("sh", "-ec", script))).file.is_relative_to(tmp_path / "job")
+
+
+@pytest.mark.system
 @pytest.mark.parametrize(
-    ("command", "is_reported"),
-    [("pip install -e .", True), ("python -m pip install '.[gpu]'", True), ("pip install -r ./needs.txt", False)],
+    "build", ["pip install -r requirements.txt", "uv venv && uv pip install --no-index --find-links $WHEELS board==1"]
 )
-def test_an_installation_into_the_nodes_environment_is_detected(command: str, is_reported: bool) -> None:
-    assert python_tools.installs_project_with_pip([command]) is is_reported
+def test_a_build_ignores_the_settings_for_the_machines_own_environment(
+    build: str, wheels: Path, active_environment: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    write(tmp_path, "constraints.txt", text="board==2")
+    with (tmp_path / "pip.conf").open("a") as file:
+        file.write(f"target = {tmp_path / 'target'}\n")
+    for name in ("PIP_CONSTRAINT", "UV_CONSTRAINT"):
+        monkeypatch.setenv(name, str(tmp_path / "constraints.txt"))
+    for name in ("CONDA_PREFIX", "UV_PYTHON", "UV_PROJECT_ENVIRONMENT", "PIP_PREFIX"):
+        monkeypatch.setenv(name, str(active_environment))
+    files = read_files(active_environment)
+    assert run_script(tmp_path / "job", build_version(tmp_path, "only", build, "true"), "board").label == "1"
+    assert read_files(active_environment) == files
+
+
+@pytest.mark.system
+def test_a_build_that_only_compiles_and_its_jobs_keep_the_nodes_packages(tmp_path: Path) -> None:
+    program = "python -c 'import msgspec; print(1, msgspec.__file__)'"
+    built = build_version(tmp_path, "only", program, program)
+    assert run_job(tmp_path / "job", built.template).file == Path(msgspec.__file__)
+
+
+@pytest.mark.system
+def test_run_uses_the_packages_and_adds_to_them_for_its_version_only(wheels: Path, tmp_path: Path) -> None:
+    write(tmp_path, "toy/requirements.txt", text="board==1")
+    patched = build_version(
+        tmp_path, "patched", "packages = 'requirements.txt'\nrun = ['board > built', 'pip install board==2']", "board"
+    )
+    plain = build_version(tmp_path, "plain", "packages = 'requirements.txt'", "board")
+    assert (patched.tree / "built").read_text().startswith("1 ")
+    assert [run_job(tmp_path / "job", built.template).label for built in (patched, plain)] == ["2", "1"]
+
+
+@pytest.mark.system
+@pytest.mark.parametrize("build", ["uv sync", "packages = 'pyproject.toml'"])
+@pytest.mark.parametrize("command", ["true", "uv sync"])
+def test_a_build_with_a_model_has_its_own_environment_and_code(build: str, command: str, tmp_path: Path) -> None:
+    built = build_version(tmp_path, "only", build, "toy")
+    environment = read_environment(built.tree)
+    write(tmp_path, "model")
+    folder = tmp_path / "embedded"
+    model_build.prepare_model_build(folder, built.version, built.tree, tmp_path / "model")
+    model_build.run_model_build(folder, built.version.python, [command, "toy > engine"], tmp_path / "log")
+    assert (folder / "tree/engine").read_text().split()[1] == str(folder / "tree/src/toy/__init__.py")
+    assert run_script(tmp_path / "job", built, f"{command}; toy").file.is_relative_to(tmp_path / "job")
+    assert read_environment(built.tree) == environment

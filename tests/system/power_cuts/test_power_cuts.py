@@ -11,6 +11,7 @@ import sys
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 from msgspec.structs import replace
@@ -19,6 +20,8 @@ from executors.agent.project_builds import ProjectBuildCache
 from executors.jobs import checkpoint_archive
 from executors.machine.disk_floor import FreeSpaceThreshold
 from executors.machine.host import HostClock
+from executors.packages import uv_runner
+from executors.packages.environment_store import EnvironmentStore
 from executors.storage import packed_tree
 from ringrift_cluster.extensions.ssh_hosts import connection
 from ringrift_cluster.extensions.ssh_hosts.remote.files import InputFileCache, RemoteAgentDirectory
@@ -29,11 +32,13 @@ from statemachine.schema.work import WorkStatus
 from statemachine.settings.projects import ProjectVersion
 from statemachine.settings.templates import Template
 from tests.executors.agents import list_job_pids, run_agent_node
+from tests.executors.packages.trees import install_tree, run_script
 from tests.support.job_logs import read_log_text
 from tests.support.libraries import lend_libraries
 from tests.support.memory_cluster import PATIENT
 from tests.support.selection import UNSUPPORTED
 from tests.support.waiting import wait_until_async
+from tests.support.wheels import configure_air_gapped_machine, write_wheel
 from tests.system.power_cuts.loop_disk import LoopDisk, find_missing_requirement
 
 pytestmark = pytest.mark.long("test-power-cuts")
@@ -87,6 +92,21 @@ async def test_a_build_survives(disk: LoopDisk, tmp_path: Path, output_count: in
     sizes = list_file_sizes(tree.parent)
     disk.cut_power()
     assert list_file_sizes(tree.parent) == sizes
+
+
+@pytest.mark.parametrize("is_interrupted", [False, True])
+def test_a_projects_packages_survive_or_are_installed_again(
+    disk: LoopDisk, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_interrupted: bool
+) -> None:
+    write_wheel(configure_air_gapped_machine(tmp_path, monkeypatch), "board", "1")
+    store = EnvironmentStore(disk.path / "environments")
+    with monkeypatch.context() as patch, contextlib.suppress(KeyboardInterrupt):
+        if is_interrupted:  # uv has filled its cache, and nothing is synced yet.
+            patch.setattr(uv_runner, "publish_directory", Mock(side_effect=KeyboardInterrupt))
+        install_tree(store, "first", "board==1")
+    disk.cut_power()
+    assert run_script(install_tree(store, "second", "board==1"), "board")[0] == "1"
+    assert run_script(install_tree(store, "third", "board==1 ; os_name == 'posix'"), "board")[0] == "1"
 
 
 def test_an_installation_survives(disk: LoopDisk, monkeypatch: pytest.MonkeyPatch) -> None:

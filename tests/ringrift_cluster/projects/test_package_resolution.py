@@ -1,0 +1,225 @@
+"""`[build] packages` is resolved once, from any of the files that users keep, into a lock that suits every node."""
+
+from __future__ import annotations
+
+import hashlib
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+import uv
+
+from executors.packages.lock_file import PackageLock
+from executors.storage.file_copies import remove_tree
+from ringrift_cluster.projects import code_versions, manifest, package_files
+from ringrift_cluster.projects.code_versions import PackedCodeVersion
+from ringrift_cluster.projects.manifest import BadProject
+from ringrift_cluster.projects.package_resolution import read_packed_lock
+from tests.executors.packages.trees import run_script
+from tests.support.checkouts import FILE, git, write
+from tests.support.wheels import configure_air_gapped_machine, write_source_package, write_wheel
+
+system = pytest.mark.system
+
+
+class Checkout:
+    def __init__(self, folder: Path, wheels: Path) -> None:
+        self.path, self.wheels, self._count = folder / "my toy", wheels, 0
+        self.use("requirements.txt")
+
+    def use(self, packages: str, other_keys: str = "") -> None:
+        self.write(manifest.FILE, f"{FILE}\n[build]\npackages = {packages!r}\n{other_keys}")
+
+    def write(self, name: str, text: str) -> None:
+        write(self.path, name, text=text)
+
+    def pack(self, previous_lock: PackageLock | None = None) -> PackedCodeVersion:
+        self._count += 1
+        place = self.path.with_name(f"version-{self._count}")
+        place.mkdir()
+        return code_versions.pack_project(manifest.load_project(self.path, ""), place, previous_lock=previous_lock)
+
+    def build(self, packed: PackedCodeVersion) -> Path:
+        """Build a version while the checkout is out of reach, as it is for a node."""
+        hidden = self.path.rename(self.path.with_name("hidden"))
+        try:
+            code_versions.unpack_and_build(packed.file, packed.version, packed.file.with_name("tree"))
+        finally:
+            hidden.rename(self.path)
+        return packed.file.with_name("tree")
+
+
+@pytest.fixture
+def checkout(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Checkout:
+    wheels = configure_air_gapped_machine(tmp_path, monkeypatch)
+    write_wheel(wheels, "board", "1", ["dice"])
+    write_wheel(wheels, "dice", "1")
+    return Checkout(tmp_path, wheels)
+
+
+@system
+def test_a_new_release_changes_no_version_until_the_file_asks_for_it(checkout: Checkout) -> None:
+    checkout.write("requirements.txt", "board\n")
+    first = checkout.pack()
+    assert read_packed_lock(first.file) == first.lock
+    assert first.lock.lines == ("board==1", "dice==1")
+    for name in ("board", "dice", "cards"):
+        write_wheel(checkout.wheels, name, "2", ["dice"] if name == "board" else [])
+    assert run_script(checkout.build(first), "dice")[0] == "1"
+    assert checkout.pack(first.lock).version.digest == first.version.digest
+    assert checkout.pack().version.digest != first.version.digest, "the digest covers the packages"
+    checkout.write("requirements.txt", "board\ncards\n")
+    assert checkout.pack(first.lock).lock.lines == ("board==1", "cards==2", "dice==1")
+    checkout.write("requirements.txt", "board>=2\n")
+    assert checkout.pack(first.lock).lock.lines == ("board==2", "dice==1")
+    checkout.write("requirements.txt", "board\n")
+    checkout.write("README.md", "An edit needs no index.")
+    remove_tree(checkout.wheels)
+    assert checkout.pack(first.lock).lock == first.lock
+
+
+@system
+@pytest.mark.parametrize("line", ["--find-links ../wheels\ncards", "./wheels/cards-1-py3-none-any.whl"])
+def test_included_files_and_local_wheels_count_by_their_content(checkout: Checkout, line: str) -> None:
+    checkout.write("requirements.txt", "-r more/base.txt\n")
+    checkout.write("more/base.txt", f"-c pins.txt\n{line}\ndice\n")
+    checkout.write("more/pins.txt", "dice==1\n")
+    write_wheel(checkout.wheels, "dice", "2")
+    write_wheel(checkout.path / "wheels", "cards", "1", label="old")
+    first = checkout.pack()
+    assert run_script(checkout.build(first), "cards")[0] == "old"
+    write_wheel(checkout.path / "wheels", "cards", "1", label="new")
+    second = checkout.pack(first.lock)
+    assert run_script(checkout.build(second), "cards")[0] == "new"
+    checkout.write("more/pins.txt", "dice==2\n")
+    assert "dice==2" in checkout.pack(second.lock).lock.lines
+
+
+@system
+@pytest.mark.parametrize("line", ["-e ./lib", "lib/", "cards @ ./lib"])
+def test_a_local_directory_is_code_whose_requirements_are_packages(checkout: Checkout, line: str) -> None:
+    checkout.write("requirements.txt", f"{line}\n")
+    write_source_package(checkout.path / "lib", "cards", "old", ["dice"])
+    first = checkout.pack()
+    write_source_package(checkout.path / "lib", "cards", "new", ["dice"])
+    old, new = checkout.build(first), checkout.build(checkout.pack(first.lock))
+    assert [run_script(tree, "cards")[0] for tree in (old, new)] == ["old", "new"]
+    assert run_script(old, "dice") == run_script(new, "dice")
+    write_source_package(checkout.path / "lib", "cards", "new", ["board"])
+    assert "board==1" in checkout.pack(first.lock).lock.lines
+
+
+@system
+@pytest.mark.parametrize("folder", [".", "python"])
+@pytest.mark.parametrize("source", ["pyproject.toml", "uv.lock", "pylock.toml"])
+def test_a_project_file_or_lock_file_installs_the_project_too(checkout: Checkout, source: str, folder: str) -> None:
+    write_source_package(checkout.path / folder, "toy", "mine", ["board"])
+    command = [uv.find_uv_bin(), "export", "-qo", "pylock.toml", "--no-index", "--find-links", checkout.wheels]
+    subprocess.run([*command, "--python", sys.executable], cwd=checkout.path / folder, check=True)
+    write_wheel(checkout.wheels, "dice", "2")
+    checkout.use(f"{folder}/{source}")
+    tree = checkout.build(checkout.pack())
+    assert run_script(tree, "toy") == ("mine", tree / folder / "src/toy/__init__.py")
+    assert run_script(tree, "dice")[0] == ("2" if source == "pyproject.toml" else "1")
+
+
+@pytest.mark.long("test-slow")
+def test_a_lock_file_of_poetry_gives_its_main_group(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
+    subprocess.run([sys.executable, "-m", "venv", tmp_path / "poetry"], check=True)
+    subprocess.run([tmp_path / "poetry/bin/pip", "install", "--quiet", "poetry>=2,<3"], check=True)
+    checkout = Checkout(tmp_path, tmp_path)
+    write_source_package(checkout.path, "toy", "mine", ["tqdm==4.66.1"])
+    with (checkout.path / "pyproject.toml").open("a") as file:
+        file.write('[tool.poetry.group.dev.dependencies]\nsix = "*"\n')
+    subprocess.run([tmp_path / "poetry/bin/poetry", "lock"], cwd=checkout.path, check=True)
+    checkout.use("poetry.lock")
+    packed = checkout.pack()
+    assert {line.partition("==")[0] for line in packed.lock.lines} == {"-e .", "tqdm", "colorama"}
+    assert run_script(checkout.build(packed), "toy")[0] == "mine"
+
+
+@system
+@pytest.mark.parametrize("text", ["torch\n", "torch==2.9+cu130\ncuda-toolkit==13\nnvidia-cublas==13\n"])
+def test_the_lock_leaves_only_the_build_of_torch_to_the_node(checkout: Checkout, text: str) -> None:
+    write_wheel(checkout.wheels, "torch", "2.9+cu130", ["cuda-toolkit==13", "nvidia-nccl", "dice"])
+    write_wheel(checkout.wheels, "cuda-toolkit", "13", ["nvidia-cublas==13"])
+    write_wheel(checkout.wheels, "booster", "1", ["nvidia-nccl"])
+    for name in ("nvidia-cublas", "nvidia-nccl", "nvidia-ml-py"):
+        write_wheel(checkout.wheels, name, "13")
+    checkout.write("requirements.txt", f"{text}booster\nnvidia-ml-py\n")
+    assert checkout.pack().lock.lines == ("booster==1", "dice==1", "nvidia-ml-py==13", "nvidia-nccl==13", "torch==2.9")
+
+
+@system
+def test_the_lock_has_the_packages_of_other_platforms_if_it_can(checkout: Checkout) -> None:
+    write_wheel(checkout.wheels, "cards", "1", ["colors ; sys_platform == 'win32'"])
+    checkout.write("requirements.txt", "cards\ndice ; sys_platform == 'aix'\n")
+    packed = checkout.pack()
+    assert packed.lock.lines == ("cards==1", "dice ; sys_platform == 'aix'")
+    assert run_script(checkout.build(packed), "cards")[0] == "1"
+    write_wheel(checkout.wheels, "colors", "1")
+    assert "colors==1 ; sys_platform == 'win32'" in checkout.pack().lock.lines
+
+
+@system
+def test_a_node_verifies_the_hashes_of_the_file(checkout: Checkout) -> None:
+    digest = hashlib.sha256((checkout.wheels / "dice-1-py3-none-any.whl").read_bytes()).hexdigest()
+    checkout.write("requirements.txt", f"Dice==1 \\\n    --hash=sha256:{digest}\n")
+    packed = checkout.pack()
+    write_wheel(checkout.wheels, "dice", "1", label="replaced")
+    with pytest.raises(BadProject, match=digest):
+        checkout.build(packed)
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+def test_a_file_reads_alike_however_it_was_saved(encoding: str, tmp_path: Path) -> None:
+    text = "# Packages\r\n-i=https://example.org/simple  # ours\r\n\r\n-r requirements.txt\r\nboard \\\r\n  ==1\r\n"
+    (tmp_path / "requirements.txt").write_bytes(text.encode(encoding))
+    file = package_files.read_requirements_file(tmp_path / "requirements.txt", tmp_path)
+    assert (file.options, file.requirements) == (["--index-url https://example.org/simple"], ["board ==1"])
+
+
+@pytest.mark.parametrize(
+    ("source", "text", "named"),
+    [
+        ("requirements.txt", "-r missing.txt", "missing.txt"),
+        ("requirements.txt", "-r ../outside.txt", "outside.txt"),
+        ("requirements.txt", "-r untracked.txt", "untracked.txt"),
+        pytest.param("requirements.txt", "-e ../lib", "../lib", marks=system),
+        pytest.param("requirements.txt", "cards", "cards", marks=system),
+        pytest.param("requirements.txt", "board=1", "board=1", marks=system),
+        pytest.param("pylock.toml", "lock-version = '1.0'", "packages", marks=system),
+        pytest.param("poetry.lock", "[[package]]\nname = 'dice'", "poetry lock", marks=system),
+    ],
+)
+def test_a_file_that_no_node_could_install_is_refused(checkout: Checkout, source: str, text: str, named: str) -> None:
+    checkout.use(source)
+    checkout.write(source, text)
+    git(checkout.path, "init", "-q")
+    git(checkout.path, "add", "-A")
+    checkout.write("untracked.txt", "dice")
+    checkout.write("../outside.txt", "dice")
+    write_source_package(checkout.path.with_name("lib"), "cards", "outside")
+    with pytest.raises(BadProject, match=named):
+        checkout.pack()
+
+
+@pytest.mark.parametrize(
+    ("packages", "other_keys"),
+    [
+        ("/srv/requirements.txt", ""),
+        ("../requirements.txt", ""),
+        ("environment.yml", ""),
+        ("Pipfile.lock", ""),
+        ("requirements.txt", "python = 'env/bin/python'"),
+        ("requirements.txt", "run = 'python3 -m venv .venv'"),
+        ("uv.lock", "run = 'uv sync'"),
+        ("poetry.lock", "run = 'poetry install'"),
+    ],
+)
+def test_a_table_that_cannot_work_is_refused(checkout: Checkout, packages: str, other_keys: str) -> None:
+    checkout.use(packages, other_keys)
+    with pytest.raises(BadProject, match="packages"):
+        manifest.load_project(checkout.path, "")
