@@ -141,6 +141,7 @@ nav:
       - internals/architecture.md
       - internals/testing.md
       - internals/consensus.md
+      - internals/environments.md
       - internals/simulation.md
       - internals/failures.md
       - internals/guarantees.md

@@ -173,7 +173,7 @@ class ProjectBuildCache:
             version_tree = await self.get_or_build_version(version, fetch, python)
             built_python = await run_in_thread_pool(self._disk, project_build.find_built_python, version, version_tree)
             arguments = (model_build.__name__, str(folder), built_python, *commands)
-            prepare = partial(model_build.prepare_model_build, folder, version, version_tree)
+            prepare = partial(model_build.prepare_model_build, folder, version, version_tree, template_python=python)
             tree = await self._build_unless_ready(name, version, model, fetch_model, prepare, arguments)
             await self._delete_surplus_model_builds()
             return tree

@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from executors.jobs import build_environment
+from executors.jobs.build_environment import BUILD_LAYER
 from executors.jobs.project_build import BuildFailed, find_built_python, list_environment_dirs, run_build_commands
 from executors.packages import layers
 from executors.storage import directory_archive
@@ -28,19 +29,25 @@ if TYPE_CHECKING:
 MODEL_VARIABLE = "RINGRIFT_MODEL"
 
 
-def prepare_model_build(folder: Path, version: ProjectVersion, version_tree: Path, model: Path) -> None:
-    """Copy the built version and the model into `folder`. Blocking. Raises OSError and TreeArchiveError."""
+def prepare_model_build(
+    folder: Path, version: ProjectVersion, version_tree: Path, model: Path, template_python: str = ""
+) -> None:
+    """Copy the built version and the model into `folder`. Blocking. Raises OSError and TreeArchiveError.
+
+    `template_python` is the jobs' interpreter, if the build creates none and it is not that of this process.
+    """
     tree, environments = folder / "tree", list_environment_dirs(find_built_python(version, version_tree), version_tree)
     try:
         copy_tree(str(version_tree), tree, environments)
     except ProgramNotInstalled as error:
         raise FileNotFoundError(f"the built version {version_tree} was deleted") from error
-    for name in environments:
-        if layers.is_virtual_environment(version_tree / name):
-            (tree / name).unlink()
+    for name in filter(lambda name: layers.is_virtual_environment(version_tree / name), environments):
+        (tree / name).unlink()
+        # The base of an empty layer may be a release of the node that an update has deleted since.
+        if name != BUILD_LAYER or layers.has_own_packages(version_tree / name):
             layers.create_layer(version_tree / name, tree / name, (version_tree, tree))
-    if not environments:
-        build_environment.create_build_layer(tree, "")
+    if not version.packages and not (tree / BUILD_LAYER).exists():
+        build_environment.create_build_layer(tree, template_python)
     # Unlike a link, a copy protects the stored model from the build, and is newer than any target of `make`.
     if not directory_archive.copy_or_unpack_directory(model, folder / "model"):
         copy_scratch_file(model, folder / "model")

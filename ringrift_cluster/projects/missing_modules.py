@@ -39,7 +39,7 @@ def advise_on_missing_module(error: str, template: Template | None, node: str = 
         return advise_on_extra(extra, node, is_remote=True) if node else advise_on_extra(extra)
     if not template.project and not template.tree:
         return ""
-    remedy = f"install the package that provides {module} with a [build] table in ringrift.toml"
+    remedy = f"list the package that provides {module} in the `packages` file of [build] in ringrift.toml"
     if not node:
         return remedy
     if template.project:
