@@ -8,7 +8,6 @@ import shutil
 import subprocess
 import sys
 import tempfile
-import zipfile
 from pathlib import Path
 
 import pytest
@@ -29,6 +28,7 @@ from tests.bench import (
 from tests.bench.gpu_feed_job import Event
 from tests.bench.gpu_feed_replay import SimulatedGpu, replay_shared_job
 from tests.bench.results import Results
+from tests.support.wheels import configure_air_gapped_machine, write_wheel
 
 
 def test_table_compares_results_and_lists_missing_measurements() -> None:
@@ -155,25 +155,12 @@ def test_disk_use_counts_a_hard_link_once_and_follows_no_symbolic_link(tmp_path:
     assert project_packages.measure_disk_bytes(measured) == pytest.approx(1_000_000, rel=0.1)
 
 
-def write_empty_wheel(directory: Path, name: str) -> None:
-    files = {
-        f"{name}/__init__.py": "",
-        f"{name}-2.13.0.dist-info/METADATA": f"Metadata-Version: 2.1\nName: {name}\nVersion: 2.13.0\n",
-        f"{name}-2.13.0.dist-info/WHEEL": "Wheel-Version: 1.0\nRoot-Is-Purelib: true\nTag: py3-none-any\n",
-        f"{name}-2.13.0.dist-info/RECORD": "",
-    }
-    with zipfile.ZipFile(directory / f"{name}-2.13.0-py3-none-any.whl", "w") as wheel:
-        for path, text in files.items():
-            wheel.writestr(path, text)
-
-
 @pytest.mark.cluster
 @pytest.mark.long("test-benchmarks")
 def test_the_packages_benchmark_runs_each_case(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    wheels = configure_air_gapped_machine(tmp_path, monkeypatch)
     for name in ("torch", "numpy", project_packages.ADDED_PACKAGE, project_packages.SECOND_PROJECT_PACKAGE):
-        write_empty_wheel(tmp_path, name)
-    monkeypatch.setenv("PIP_NO_INDEX", "1")
-    monkeypatch.setenv("PIP_FIND_LINKS", str(tmp_path))
+        write_wheel(wheels, name, "2.13.0")
     table = project_packages.main(["--systems", "current", "0.8.0", "--nodes", "1", "--edits", "1", "--rounds", "1"])
     assert all("current" in cells for cells in table.rows.values())
     assert {"Edit, new process: all nodes", "Job start"} <= {row for row in table.rows if "0.8.0" in table.rows[row]}
