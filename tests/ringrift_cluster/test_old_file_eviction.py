@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import dataclasses
 import hashlib
+import os
+import random
 import shutil
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
@@ -14,6 +17,11 @@ import pytest
 from msgspec.structs import replace
 
 from executors.agent.artifacts.eviction import FileDoesNotFit
+from executors.agent.artifacts.service import StorageService
+from executors.agent.project_builds import ProjectBuildCache
+from executors.machine.disk_floor import FreeSpaceThreshold
+from executors.machine.host import HostClock
+from executors.packages.environment_store import STORE_DIR
 from statemachine.commands.artifacts import AddHolder
 from statemachine.settings import Retention
 from statemachine.types import Needs
@@ -102,6 +110,33 @@ def test_a_filling_disk_costs_only_the_missing_room(
             assert_remaining(site, node, digests[deleted:])
 
     asyncio.run(go())
+
+
+@pytest.mark.parametrize(("is_idle", "deleted"), [(True, 0), (False, 2)])
+async def test_an_idle_environment_goes_before_the_games(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_idle: bool, deleted: int
+) -> None:
+    async with store_games(tmp_path) as (site, node, digests):
+        floor = FreeSpaceThreshold(0, 0)
+        builds = ProjectBuildCache(
+            tmp_path / "projects", disk=site.pool, clock=HostClock(), boot_id="", disk_floor=floor
+        )
+        (environment := tmp_path / STORE_DIR / ("a" * 20)).mkdir(parents=True)
+        os.utime(environment, (0, 0) if is_idle else (4e9, 4e9))
+        store = dataclasses.replace(node.store, projects=builds)
+        storage = StorageService(store, node.replica_client, HostClock(), random.Random(0))
+        await storage.inventory.reconcile()
+        simulate_disk(monkeypatch, node, 3 * FILE_BYTES)
+        measure = shutil.disk_usage
+
+        def add_freed_space(path: Path) -> SimpleNamespace:
+            usage = measure(path)
+            return SimpleNamespace(total=usage.total, free=usage.free + (0 if environment.exists() else 2 * FILE_BYTES))
+
+        monkeypatch.setattr(shutil, "disk_usage", add_freed_space)
+        await storage.evictor.evict()
+        assert environment.exists() is not is_idle
+        assert_remaining(site, node, digests[deleted:])
 
 
 def test_working_copies_of_old_games_go_before_the_games(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -22,6 +22,9 @@ log = logging.getLogger(__name__)
 Shortage = Callable[[], int]
 #: A node reports its free space rounded down by less than this factor.
 REPORT_ROUNDING = 1.125
+#: A build or environment that no job has used for this long goes before old files, which cannot be replaced. A more
+#: recent one would be installed again for the next job.
+IDLE_BUILD_S = 3_600.0
 
 
 class OldFileEvictor:
@@ -95,6 +98,9 @@ class OldFileEvictor:
             must_suffice=must_suffice,
         )
         if shortage_bytes <= 0 or not await self._cluster.read(choose):
+            return
+        if store.projects is not None and await store.projects.delete_unused_builds(IDLE_BUILD_S):
+            await self._evict(measure_shortage_bytes, must_suffice=must_suffice)
             return
         # The local state may lack a change, such as a larger window, for which training needs these files again.
         expired_digests = await self._replica.read_linearizable(choose)
