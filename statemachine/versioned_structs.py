@@ -76,9 +76,15 @@ def _omit_unset_fields(value: Struct) -> SimpleNamespace:
     """msgspec rejects UNSET as the value of an attribute, also in a nested value, but accepts a missing attribute."""
     set_fields = {name: field_value for name, field_value in asdict(value).items() if field_value is not UNSET}
     for name, field_value in set_fields.items():
-        if isinstance(field_value, Struct) and UNSET in asdict(field_value).values():
-            set_fields[name] = _omit_unset_fields(field_value)
+        if isinstance(field_value, tuple):
+            set_fields[name] = tuple(map(_omit_nested_unset_fields, field_value))
+        else:
+            set_fields[name] = _omit_nested_unset_fields(field_value)
     return SimpleNamespace(**set_fields)
+
+
+def _omit_nested_unset_fields(value: object) -> object:
+    return _omit_unset_fields(value) if isinstance(value, Struct) and UNSET in asdict(value).values() else value
 
 
 def minimum_feature_level(value: object) -> int:

@@ -13,6 +13,7 @@ from functools import partial
 from pathlib import Path
 from threading import Event
 from types import MappingProxyType
+from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
@@ -26,7 +27,6 @@ from executors.agent.interactive.stage_programs import (
     prepare_stage_program,
 )
 from executors.agent.interactive.trial import Trial, TrialError
-from executors.agent.resources import NodeResources
 from executors.engines import positions, record_text
 from executors.engines.positions import MAX_BYTES, InvalidGameRecordError, Position
 from executors.jobs.logs import LogFollower
@@ -34,6 +34,9 @@ from executors.process.log_files import StoredLog
 from statemachine.replica import ReplicaError
 from statemachine.schema.artifacts import RECORDS
 from statemachine.settings.templates import Template
+
+if TYPE_CHECKING:  # `projects update` imports this module, and starts faster without the agent.
+    from executors.agent.resources import NodeResources
 
 #: Maximum numbers of concurrent programs, pending requests and cached games.
 MAX_PROGRAMS, MAX_PENDING_REQUESTS, MAX_CACHED_RESULTS = 2, 16, 16

@@ -4,14 +4,13 @@ from __future__ import annotations
 
 from functools import partial
 from pathlib import Path
-from typing import Literal
+from typing import TYPE_CHECKING, Literal
 
 from msgspec import Struct
 from msgspec.structs import replace
 
 from executors.agent.interactive.trial_gpus import choose_trial_gpus_of_node
 from executors.agent.program_secrets import UnknownSecretError
-from executors.agent.resources import NodeResources
 from executors.jobs import cache_names, model_inputs, python_tools
 from executors.jobs.project_build import BuildFailed, point_template_at_built_code
 from executors.storage.errors import BlobError
@@ -26,6 +25,9 @@ from statemachine.settings.templates import Template
 from statemachine.state import State
 from statemachine.types import Needs
 from statemachine.work import project_versions
+
+if TYPE_CHECKING:  # `projects update` imports this module, and starts faster without the agent.
+    from executors.agent.resources import NodeResources
 
 #: The optional, interactive stages of a config.
 StageName = Literal["show", "play"]
