@@ -144,7 +144,7 @@ class ProjectBuildCache:
         and it is not the node's own. Raises BuildFailed, TreeArchiveError, OSError and any exception from `fetch`.
         """
         driver = self.read_gpu_driver()
-        name = _format_version_build_name(version, driver)
+        name = await self._choose_build_name(version, python)
         tree, store_dir = self._root / name / "tree", str(self._environments.root) if version.packages else ""
         arguments = (project_build.__name__, str(tree), version.python, python, store_dir, *driver, *version.build)
 
@@ -165,7 +165,7 @@ class ProjectBuildCache:
         if not (commands := version.model_build):
             return await self.get_or_build_version(version, fetch, python)
         commands_checksum = crc32(msgspec.json.encode(commands))
-        name = f"{_format_version_build_name(version, self.read_gpu_driver())}-{model[:16]}-{commands_checksum:08x}"
+        name = f"{await self._choose_build_name(version, python)}-{model[:16]}-{commands_checksum:08x}"
         folder = self._root / name
 
         async def build_version_and_model() -> Path:
@@ -179,6 +179,20 @@ class ProjectBuildCache:
             return tree
 
         return await self._share_build(name, build_version_and_model)
+
+    async def _choose_build_name(self, version: ProjectVersion, python: str) -> str:
+        """Return the name of a version's directory. A changed build that running jobs still use is left to them."""
+        inputs = [*version.build]
+        if version.packages:
+            inputs += self.read_gpu_driver()  # Other GPUs or another driver may need another build of torch.
+        elif python and version.build and not version.python:
+            inputs.append(python)
+        while True:
+            name = f"{version.digest[:16]}-{crc32(msgspec.json.encode(inputs)):08x}"
+            folder, build = self._root / name, self._ready.get(name)
+            if build is None or not await run_in_thread_pool(self._disk, _is_changed_but_in_use, folder, build):
+                return name
+            inputs.append(name)
 
     async def _share_build(self, name: str, build: Callable[[], Coroutine[Any, Any, Path]]) -> Path:
         """Wait for a build, and start it unless it is running. The build continues if the caller is cancelled."""
@@ -394,17 +408,15 @@ class ProjectBuildCache:
         await asyncio.gather(*build_tasks, return_exceptions=True)
 
 
-def _format_version_build_name(version: ProjectVersion, driver: GpuDriver) -> str:
-    # With other GPUs or another driver, the packages may need another build of torch.
-    inputs = (*version.build, *driver) if version.packages else version.build
-    return f"{version.digest[:16]}-{crc32(msgspec.json.encode(inputs)):08x}"
-
-
 def _is_unchanged(folder: Path, build: CompletedBuildMarker) -> bool:
     """Return whether a completed build still exists with the same packages. Blocking."""
     if not (folder / "ready").exists():
         return False
     return not build.environment or layers.fingerprint_packages(folder / "tree" / build.environment) == build.packages
+
+
+def _is_changed_but_in_use(folder: Path, build: CompletedBuildMarker) -> bool:
+    return not _is_unchanged(folder, build) and build_damage.is_build_used_by_process(folder)
 
 
 def _mask_secrets(text: str, secrets: Mapping[str, str]) -> str:

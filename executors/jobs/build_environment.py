@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-import subprocess
+import sys
 from collections.abc import Sequence
 from pathlib import Path
 
@@ -12,20 +12,12 @@ from executors.packages import layers, uv_runner
 
 #: The layer for a build without `packages`, relative to the tree. It leaves the name `.venv` to the build's commands.
 BUILD_LAYER = ".venv-build"
-_PRINT_INTERPRETER = "import sys; print(sys.executable, 'python%d.%d' % sys.version_info[:2], sep='\\n')"
 
 
 def create_build_layer(tree: Path, python: str) -> None:
     """Create the `BUILD_LAYER` on the interpreter `python`, or on the node's own if that one is empty or missing."""
-    layer = tree / BUILD_LAYER
-    if not python or not os.access(python, os.X_OK):  # The job reports a missing interpreter.
-        layers.create_layer_on_own_interpreter(layer)
-    elif layers.is_virtual_environment(base := Path(python).parent.parent):
-        layers.create_layer(base, layer)
-    else:
-        output = subprocess.run([python, "-c", _PRINT_INTERPRETER], capture_output=True, text=True, check=False).stdout
-        executable, name = output.splitlines() or (python, "python3")
-        layers.create_layer_on_installation(Path(executable), layer, layer / "lib" / name / "site-packages")
+    # A project whose stages are compiled programs runs without its interpreter.
+    layers.create_layer_on_interpreter(python if os.access(python, os.X_OK) else sys.executable, tree / BUILD_LAYER)
 
 
 def find_built_python(declared_python: str, commands: Sequence[str], tree: Path) -> str:

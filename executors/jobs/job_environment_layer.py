@@ -12,6 +12,7 @@ from executors.jobs.environment import PYTHON_VARIABLE
 from executors.packages import layers
 from executors.packages.layers import JOB_LAYER
 from executors.process.shim_client import ShimJobSpec
+from executors.process.short_tmpdir import ShortTmpdir
 
 #: The modules of built-in programs, which install nothing and whose errors name the node's interpreter.
 _BUILT_IN_PREFIX = "executors."
@@ -20,34 +21,42 @@ _BUILT_IN_PREFIX = "executors."
 def move_job_to_own_layer(job_dir: Path, order: ShimJobSpec) -> ShimJobSpec:
     """Create the layer, and return the order with the layer's paths. Blocking. Raises OSError."""
     python = Path(order.env.get(PYTHON_VARIABLE) or sys.executable)
-    base, is_node_python = python.parent.parent, python == Path(sys.executable)
+    base, layer = python.parent.parent, job_dir / JOB_LAYER
     search_path = order.env.get("PATH", "").split(os.pathsep)
-    layer = job_dir / JOB_LAYER
-    if is_node_python:
-        is_reachable = str(python.parent) in search_path or any(str(python) in text for text in order.argv)
-        if not is_reachable or any(text.startswith(_BUILT_IN_PREFIX) for text in order.argv):
-            return order
-        layers.create_layer_on_own_interpreter(layer)
-    elif not python.is_absolute() or not layers.is_virtual_environment(base):
+    is_reachable = str(python.parent) in search_path or any(str(python) in text for text in order.argv)
+    if not is_reachable or not python.is_absolute() or any(text.startswith(_BUILT_IN_PREFIX) for text in order.argv):
         return order
-    elif tree := _find_tree_linked_by_job(job_dir, base):
+    if not layers.is_virtual_environment(base):
+        return _forbid_installations(order, base)
+    if tree := _find_tree_linked_by_job(job_dir, base):
         layer = job_dir / "tree" / base.relative_to(tree)
         layer.unlink()
-        layers.create_layer(base, layer, (tree, job_dir / "tree"))
-    else:
-        layers.create_layer(base, layer)
+    layers.create_layer(base, layer, (tree, job_dir / "tree") if tree else None)
 
     def move_paths(text: str) -> str:
         return text.replace(str(python), str(layer / "bin" / python.name))
 
     env = {name: move_paths(value) for name, value in order.env.items()}
     if str(python.parent) in search_path:
-        search_path.insert(search_path.index(str(python.parent)), str(layer / "bin"))
+        # The ID of a job may contain the separator of PATH.
+        alias = ShortTmpdir(str(layer)).create_link() if os.pathsep in str(layer) else ""
+        search_path.insert(search_path.index(str(python.parent)), f"{alias or layer}/bin")
         env["PATH"] = os.pathsep.join(search_path)
-    if env.get("VIRTUAL_ENV", env.get("CONDA_PREFIX")) == str(base):
+    if env.get("VIRTUAL_ENV") == str(base):
         env["VIRTUAL_ENV"] = str(layer)
     argv, result = tuple(map(move_paths, order.argv)), tuple(map(move_paths, order.result))
     return replace(order, argv=argv, result=result, env=env)
+
+
+def _forbid_installations(order: ShimJobSpec, prefix: Path) -> ShimJobSpec:
+    """Make pip and uv refuse to install outside a virtual environment.
+
+    The interpreter of the system or of conda gets no layer, because programs look for libraries under its prefix.
+    """
+    env = {"PIP_REQUIRE_VIRTUALENV": "1", **order.env}
+    if env.get("CONDA_PREFIX") == str(prefix):
+        env["CONDA_DEFAULT_ENV"] = "base"  # uv installs into any other active conda environment.
+    return replace(order, env=env)
 
 
 def _find_tree_linked_by_job(job_dir: Path, environment: Path) -> Path | None:

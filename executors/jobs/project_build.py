@@ -15,6 +15,7 @@ from typing import IO, TYPE_CHECKING
 
 from executors.jobs import build_environment, build_errors, python_tools
 from executors.jobs.build_environment import BUILD_LAYER
+from executors.packages import layers
 from executors.packages.environment_store import EnvironmentStore
 from executors.packages.torch_installation import GpuDriver
 from executors.packages.uv_runner import PackageError
@@ -110,6 +111,12 @@ def run_version_build(
         if commands:
             variables = build_environment.build_activation_variables(tree, built_python, commands)
             run_build_commands(tree, commands, log, variables)
+        is_python_missing = template_python and not built_python and not os.access(template_python, os.X_OK)
+        if is_python_missing and layers.has_own_packages(tree / BUILD_LAYER):
+            raise BuildFailed(
+                f"the build installs packages for the interpreter {template_python}, which this machine lacks; "
+                "install it, or list the packages with `packages` in [build]"
+            )
     except PackageError as error:
         raise BuildFailed(f"cannot install the packages: {error}") from error
 

@@ -25,15 +25,16 @@ REDIRECTING_VARIABLES = frozenset(
     | {"PIP_FORCE_REINSTALL", "PIP_IGNORE_INSTALLED", "PIP_UPGRADE"}
 )
 #: These variables make the packages of another environment look installed, or make it look active.
-_FOREIGN_ENVIRONMENT_VARIABLES = frozenset(
-    {"CONDA_DEFAULT_ENV", "CONDA_PREFIX", "PYTHONHOME", "PYTHONPATH", "VIRTUAL_ENV"}
-)
+_FOREIGN_ENVIRONMENT_VARIABLE = re.compile(r"CONDA_(?:DEFAULT_ENV|PREFIX.*|SHLVL)|PYTHONHOME|PYTHONPATH|VIRTUAL_ENV")
 
 
 def remove_foreign_settings(variables: Mapping[str, str]) -> dict[str, str]:
     """Return the variables without those that refer to another environment than the one being installed."""
-    ignored_names = REDIRECTING_VARIABLES | _FOREIGN_ENVIRONMENT_VARIABLES
-    return {name: value for name, value in variables.items() if name.upper() not in ignored_names}
+    return {
+        name: value
+        for name, value in variables.items()
+        if name.upper() not in REDIRECTING_VARIABLES and not _FOREIGN_ENVIRONMENT_VARIABLE.fullmatch(name)
+    }
 
 
 def build_pip_variables(python: str, variables: Mapping[str, str], run_command: Callable[..., str]) -> dict[str, str]:

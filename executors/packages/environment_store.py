@@ -4,7 +4,7 @@
     ROOT/KEY/ready      written last; its mtime is the time of last use
     ROOT/KEY/users/     a link to each source tree that uses the environment, which is kept while one of them exists
     ROOT/cache          uv's downloads
-    ROOT/source-cache   uv's builds of projects' own directories, apart from the large cache because they are frequent
+    ROOT/source-cache   the tools that build projects' own directories; syncing the large cache would delay each edit
     ROOT/lock           held during each use of uv and each deletion
     ROOT/size           the bytes of all of the above
 
@@ -70,17 +70,21 @@ class EnvironmentStore:
             if not _is_unchanged(folder):
                 withdraw_marker(folder / "ready")
                 remove_tree(folder / "venv")
-                with uv_runner.use_cache(self.root / "cache", cwd, variables, lock.option_lines) as runner:
-                    _create_empty_environment(runner, folder / "venv", lock)
-                    python = folder / "venv/bin/python"
-                    torch_installation.install_requirements(runner, python, lock.shared_lines, build)
-                self._finish_environment(folder)
+                try:
+                    with uv_runner.use_cache(self.root / "cache", cwd, variables, lock.option_lines) as runner:
+                        _create_empty_environment(runner, folder / "venv", lock)
+                        torch_installation.install_requirements(runner, folder / "venv", lock, build)
+                    self._finish_environment(folder)
+                finally:
+                    self._record_size()
             _record_user(folder, tree)
             layers.create_layer(folder / "venv", tree / PROJECT_ENVIRONMENT)
             if lock.source_lines:
                 with uv_runner.use_cache(self.root / "source-cache", cwd, variables, lock.option_lines) as runner:
                     arguments = ("--python", str(tree / PROJECT_ENVIRONMENT / "bin/python"), "--no-deps", "-r", "-")
                     runner.run("pip", "install", *arguments, stdin="\n".join(lock.option_lines + lock.source_lines))
+                    # Only the build tools are of use to the next version.
+                    runner.run("cache", "clean", *lock.own_packages)
 
     def _finish_environment(self, folder: Path) -> None:
         """Compile the bytecode, make the files read-only, and mark the environment as ready."""
@@ -88,14 +92,17 @@ class EnvironmentStore:
         for other_marker in sorted(self.root.glob("*/ready"), key=os.path.getmtime)[-_BYTECODE_SOURCES:]:
             _link_bytecode_of_shared_files(other_marker.parent / "venv", environment)
         # Without this, each job of a machine that sets PYTHONDONTWRITEBYTECODE would compile torch.
-        command = [f"{environment}/bin/python", "-I", "-m", "compileall", "-qq", "-j0", f"{environment}/lib"]
-        subprocess.run(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL, check=False)
+        # Packages with linked bytecode are skipped, because passing torch's files to the workers takes seconds.
+        entries = (entry for entry in environment.glob("lib/*/site-packages/*") if entry.suffix != ".dist-info")
+        if paths := [str(entry) for entry in entries if not any(entry.glob("__pycache__/__init__.*"))]:
+            options = ("-qq", "-j0", "-x", "site-packages/.*/tests/")
+            command = [f"{environment}/bin/python", "-I", "-m", "compileall", *options, *paths]
+            subprocess.run(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL, check=False)
         for path, status in _iter_regular_files(environment):
             if status.st_mode & 0o222:  # A write would reach every environment that links to the file.
                 path.chmod(stat.S_IMODE(status.st_mode) & ~0o222)
         content = f"{layers.fingerprint_packages(environment)} {_measure_bytes(environment)}"
         publish_directory(folder, marker=folder / "ready", content=content.encode())
-        self._record_size()
 
     def withdraw_base_if_damaged(self, layer: Path) -> bool:
         """Return whether the shared environment of a layer has lost data, and make its next use install it again."""

@@ -3,7 +3,7 @@
 pip and uv never remove or overwrite a package outside the environment that they install into. A layer therefore
 protects its base even from root, whom file permissions do not stop. It has only a few small files.
 
-    LAYER/base                              a link to the base environment
+    LAYER/base                              a link to the base, if that is a virtual environment
     LAYER/bin                               the base's scripts, changed to run the layer's interpreter
     LAYER/lib/python3.N/site-packages       new packages, and the file that adds the base's packages after them
 
@@ -14,8 +14,10 @@ from __future__ import annotations
 
 import hashlib
 import importlib.util
+import json
 import os
-import sys
+import re
+import subprocess
 from collections.abc import Sequence
 from pathlib import Path
 
@@ -27,7 +29,20 @@ JOB_LAYER = ".venv-job"
 _PATH_FILE = "~base.pth"
 #: Installers write data files into these directories, so a link to a whole directory would expose the base.
 _DATA_DIRS = ("etc", "include", "share")
-_PIP_SCRIPT = b'#!/bin/sh\nexec "$(dirname "$0")/python" -m pip "$@"\n'
+#: The start of a Python script that runs the interpreter beside it. A path in the first line could not have spaces.
+_LAUNCHER = b"""#!/bin/sh\n\'\'\'exec' "${0%/*}/python" "$0" "$@"\n' \'\'\'\n"""
+#: Matches the forms with which installers bind a script to one interpreter.
+_ANY_LAUNCHER = re.compile(
+    rb"#! ?/(?!usr/bin/env )[^\n]*/python[\d.t]*(?: [^\n/]*)?\n|#!/bin/sh\n\'\'\'exec' .*\n' \'\'\'.*\n"
+)
+_MAX_LAUNCHER_BYTES = 4096
+_PIP_PROGRAM = b"import runpy\nrunpy.run_module('pip', run_name='__main__', alter_sys=True)\n"
+_DESCRIBE_INTERPRETER = """
+import json, os, sys, sysconfig
+directories = [path for path in sys.path if os.path.basename(path) in ("site-packages", "dist-packages")]
+executable = os.path.realpath(getattr(sys, "_base_executable", sys.executable))
+print(json.dumps([os.path.basename(sysconfig.get_path("stdlib")), executable, *directories]))
+"""
 _PACKAGE_RECORDS = (".dist-info", ".egg-info", ".egg-link", ".pth")
 
 
@@ -48,7 +63,8 @@ def create_layer(base: Path, layer: Path, moved_tree: tuple[Path, Path] | None =
     """
     base_packages = _find_site_packages(base)
     packages = layer / base_packages.relative_to(base)
-    _create_empty_layer(base, layer, packages, [str(base_packages)])
+    _create_directories(layer, packages, [base_packages])
+    (layer / BASE_LINK).symlink_to(base)
     (layer / "pyvenv.cfg").write_bytes((base / "pyvenv.cfg").read_bytes())
     for entry in (*base.iterdir(), *(base / "lib").iterdir()):
         target = layer / entry.relative_to(base)
@@ -56,47 +72,47 @@ def create_layer(base: Path, layer: Path, moved_tree: tuple[Path, Path] | None =
             _link_each_file(entry, target)
         elif entry.name != ".lock" and not os.path.lexists(target):
             target.symlink_to("lib" if entry.name == "lib64" else entry)
-    _copy_scripts(base, layer)
-    _add_pip_scripts(layer, packages)
+    _copy_programs(base, layer)
     if moved_tree is not None:
         old_path, new_path = (os.fsencode(tree.resolve()) for tree in moved_tree)
+        old_prefix = re.compile(re.escape(old_path) + rb"""(?![^/'"\n])""")
         for path in (*base_packages.glob("*.pth"), *base_packages.glob("*editable*.py")):
-            if path.name != _PATH_FILE and old_path in (text := path.read_bytes()):
-                (packages / path.name).write_bytes(text.replace(old_path, new_path))
+            if path.name != _PATH_FILE and old_prefix.search(text := path.read_bytes()):
+                (packages / path.name).write_bytes(old_prefix.sub(lambda _: new_path, text))
 
 
-def create_layer_on_own_interpreter(layer: Path) -> None:
-    """Create a layer on the packages of this process, whose interpreter need not be in a virtual environment."""
-    prefix = Path(sys.prefix)
-    if is_virtual_environment(prefix):
-        create_layer(prefix, layer)
-        return
-    packages = layer / f"lib/python{sys.version_info.major}.{sys.version_info.minor}/site-packages"
-    create_layer_on_installation(Path(sys.executable), layer, packages)
+def create_layer_on_interpreter(python: str, layer: Path) -> None:
+    """Create a layer on all packages of an interpreter, which need not be in a virtual environment."""
+    result = subprocess.run([python, "-E", "-c", _DESCRIBE_INTERPRETER], capture_output=True, text=True, check=False)
+    if result.returncode:
+        raise OSError(f"the interpreter {python} does not start: {result.stderr.strip()}")
+    name, executable, *package_dirs = json.loads(result.stdout.splitlines()[-1])
+    base_dirs = [Path(path) for path in package_dirs]
+    _create_directories(layer, layer / "lib" / name / "site-packages", base_dirs)
+    (layer / "pyvenv.cfg").write_text(f"home = {Path(executable).parent}\ninclude-system-site-packages = false\n")
+    for link_name in ("python", "python3", name):
+        (layer / "bin" / link_name).symlink_to(executable)
+    for packages in base_dirs:
+        _copy_programs(packages.parents[2], layer)
 
 
-def create_layer_on_installation(python: Path, layer: Path, packages: Path) -> None:
-    """Create a layer on an interpreter outside a virtual environment, such as the system's or conda's."""
-    python = python.resolve()
-    _create_empty_layer(python.parent.parent, layer, packages, [])
-    (layer / "pyvenv.cfg").write_text(f"home = {python.parent}\ninclude-system-site-packages = true\n")
-    for name in {"python", "python3", packages.parent.name}:
-        (layer / "bin" / name).symlink_to(python)
-    _add_pip_scripts(layer, packages)
-
-
-def _create_empty_layer(base: Path, layer: Path, packages: Path, base_dirs: Sequence[str]) -> None:
+def _create_directories(layer: Path, packages: Path, base_dirs: Sequence[Path]) -> None:
+    """Create a layer that has the packages of `base_dirs`, and pip."""
     (layer / "bin").mkdir(parents=True)
     packages.mkdir(parents=True)
-    (layer / BASE_LINK).symlink_to(base)
     # Libraries that search `site.getsitepackages()` for CUDA find the base through PREFIXES.
-    lines = [f"import site; site.addsitedir({path!a}); site.PREFIXES.append({str(base)!a})" for path in base_dirs]
+    lines = [
+        f"import site; site.addsitedir({str(path)!a}); site.PREFIXES.append({str(path.parents[2])!a})"
+        for path in base_dirs
+    ]
     # Without pip in the layer, the command `pip` would be the node's, and would install into the node's environment.
     if (pip := importlib.util.find_spec("pip")) is not None and pip.origin:
         (packages.parent / "fallback").mkdir()
         (packages.parent / "fallback/pip").symlink_to(Path(pip.origin).parent)
         lines.append("../fallback")
     (packages / _PATH_FILE).write_text("".join(f"{line}\n" for line in lines))
+    for name in {"pip", "pip3", packages.parent.name.replace("python", "pip")}:
+        _write_script(layer / "bin" / name, _LAUNCHER + _PIP_PROGRAM)
 
 
 def _link_each_file(source: Path, target: Path) -> None:
@@ -107,25 +123,26 @@ def _link_each_file(source: Path, target: Path) -> None:
             (target_folder / name).symlink_to(Path(folder, name))
 
 
-def _copy_scripts(base: Path, layer: Path) -> None:
-    """Copy the scripts, which name their environment, and link the other programs."""
-    for entry in list(os.scandir(base / "bin")):
-        target = layer / "bin" / entry.name
-        if entry.is_file(follow_symlinks=False):
-            with Path(entry).open("rb") as file:
-                if entry.name.startswith("activate") or file.peek(2).startswith(b"#!"):
-                    target.write_bytes(file.read().replace(os.fsencode(base), os.fsencode(layer)))
-                    target.chmod(0o755)
-                    continue
-        # Python finds its environment by the path that it was started with, but its library by the end of the links.
-        target.symlink_to(os.path.realpath(entry))
+def _copy_programs(prefix: Path, layer: Path) -> None:
+    """Copy the Python scripts of an installation, and link its other programs unless they are the system's."""
+    is_environment = is_virtual_environment(prefix) or (prefix / "conda-meta").is_dir()
+    for path in prefix.glob("bin/*"):
+        target = layer / "bin" / path.name
+        if os.path.lexists(target) or not path.is_file() or not os.access(path, os.R_OK):
+            continue
+        with path.open("rb") as file:
+            if launcher := _ANY_LAUNCHER.match(head := file.read(_MAX_LAUNCHER_BYTES)):
+                _write_script(target, _LAUNCHER + head[launcher.end() :] + file.read())
+            elif is_environment and path.name.lower().startswith("activate"):
+                target.write_bytes((head + file.read()).replace(os.fsencode(prefix), os.fsencode(layer)))
+            elif is_environment:
+                # Python finds its environment by the path that it was started with, not by the target of the link.
+                target.symlink_to(path.resolve())
 
 
-def _add_pip_scripts(layer: Path, packages: Path) -> None:
-    for name in ("pip", "pip3", packages.parent.name.replace("python", "pip")):
-        if not os.path.lexists(script := layer / "bin" / name):
-            script.write_bytes(_PIP_SCRIPT)
-            script.chmod(0o755)
+def _write_script(path: Path, text: bytes) -> None:
+    path.write_bytes(text)
+    path.chmod(0o755)
 
 
 def _list_package_records(environment: Path) -> list[Path]:

@@ -26,6 +26,8 @@ class PackageLock(NamedTuple):
     python: str
     #: The index options and the requirements. Paths are relative to `find_working_dir(source)`.
     lines: tuple[str, ...]
+    #: The names of the packages in `source_lines`. A package of an index must never take their place.
+    own_packages: tuple[str, ...] = ()
 
     @property
     def shared_lines(self) -> list[str]:
@@ -68,9 +70,10 @@ def is_source_directory(line: str) -> bool:
 
 def format_lock(lock: PackageLock) -> str:
     header = (f"# source: {lock.source}", f"# inputs: {lock.inputs}", f"# python: {lock.python}")
-    return "".join(f"{line}\n" for line in (*header, *lock.lines))
+    return "".join(f"{line}\n" for line in (*header, f"# own: {' '.join(lock.own_packages)}", *lock.lines))
 
 
 def parse_lock(text: str) -> PackageLock:
-    source, inputs, python, *lines = text.splitlines()
-    return PackageLock(source.partition(": ")[2], inputs.partition(": ")[2], python.partition(": ")[2], tuple(lines))
+    lines = text.splitlines()
+    source, inputs, python, own_packages = (line.partition(": ")[2] for line in lines[:4])
+    return PackageLock(source, inputs, python, tuple(lines[4:]), tuple(own_packages.split()))

@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 from executors.machine import torch_builds
 from executors.machine.torch_builds import DriverQueryError, NoTorchBuildError, TorchBuild
-from executors.packages.lock_file import TORCH_PACKAGES
+from executors.packages.lock_file import TORCH_PACKAGES, PackageLock
 from executors.packages.uv_runner import PackageError, UvRunner
 
 #: Matches a pinned package of the torch family that leaves the choice of its build to the node.
@@ -45,11 +45,14 @@ def choose_build(lines: Sequence[str], driver: GpuDriver | None) -> TorchBuild |
         raise PackageError(str(error)) from error
 
 
-def install_requirements(runner: UvRunner, python: Path, lines: Sequence[str], build: TorchBuild | None) -> None:
-    """Install the lines of a requirements file. Raises PackageError and OSError."""
+def install_requirements(runner: UvRunner, environment: Path, lock: PackageLock, build: TorchBuild | None) -> None:
+    """Install the shared packages of a lock. Raises PackageError and OSError."""
+    lines, excluded_names = lock.shared_lines, environment / "excluded.txt"
+    excluded_names.write_text("\n".join(lock.own_packages))
 
     def install(requirements: Sequence[str], *options: str) -> None:
-        runner.run("pip", "install", "--python", str(python), "-r", "-", *options, stdin="\n".join(requirements))
+        options += ("--python", f"{environment}/bin/python", "--excludes", excluded_names.as_uri())
+        runner.run("pip", "install", "-r", "-", *options, stdin="\n".join(requirements))
 
     if build is None:
         install(lines)
@@ -58,17 +61,17 @@ def install_requirements(runner: UvRunner, python: Path, lines: Sequence[str], b
     with contextlib.suppress(PackageError):
         install([_TORCH_PIN.sub(rf"\g<0>+{build.name}", line) for line in lines])
         return
-    if not runner.is_offline:
+    if runner.can_use_indexes:
         with contextlib.suppress(PackageError):
             install(lines, "--torch-backend", build.name)
             return
     # PyPI's build runs on any CPU, but not with a driver that is older than its CUDA libraries. With ===, a version
     # does not match other builds.
     too_new = [major for major in torch_builds.MINIMUM_DRIVER if major > build.cuda_major > 0]
-    constraints = python.parent.parent / "constraints.txt"
+    constraints = environment / "constraints.txt"
     constraints.write_text("".join(f"nvidia-cudnn-cu{major}<0\n" for major in too_new))
     try:
-        install([_TORCH_PIN.sub(r"\1\2===\3", line) for line in lines], "--constraints", str(constraints))
+        install([_TORCH_PIN.sub(r"\1\2===\3", line) for line in lines], "--constraints", constraints.as_uri())
     except PackageError as error:
         if not re.search("torch|nvidia", str(error)):
             raise

@@ -69,6 +69,10 @@ def _convert_pip_settings(variables: Mapping[str, str], own_options: Sequence[st
     settings = {"UV_INDEX_STRATEGY": "unsafe-first-match", **settings, **variables}
     for pip_name, names in _GENERAL_VARIABLES_BY_PIP_VARIABLE.items():
         settings |= dict.fromkeys(names, variables[pip_name]) if variables.get(pip_name) else {}
+    if "--pre" in own_options:
+        settings["UV_PRERELEASE"] = "allow"
+    if hosts := [option.split()[-1] for option in own_options if option.startswith("--trusted-host ")]:
+        settings["UV_INSECURE_HOST"] = " ".join([*hosts, *settings.get("UV_INSECURE_HOST", "").split()])
     if any(option.startswith("--index-url") for option in own_options):
         # As with pip, the project's index replaces the machine's.
         settings = {name: value for name, value in settings.items() if name not in ("UV_INDEX_URL", "UV_DEFAULT_INDEX")}
@@ -91,8 +95,9 @@ class UvRunner:
         }
         has_no_index = installer_variables.get("PIP_NO_INDEX", "").lower() in _TRUE_WORDS
         self._index_options = ("--no-index",) if has_no_index else ()
-        #: Whether the machine or the project forbids the use of package indexes.
-        self.is_offline = has_no_index or "--no-index" in own_options
+        #: Whether uv may use only its cache and local files.
+        self.is_offline = variables.get("UV_OFFLINE", "").lower() in _TRUE_WORDS
+        self.can_use_indexes = not (self.is_offline or has_no_index or "--no-index" in own_options)
 
     def run(self, *arguments: str, stdin: str = "") -> str:
         """Return the output of a uv command. Raises PackageError and OSError."""

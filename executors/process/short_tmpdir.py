@@ -51,14 +51,13 @@ class ShortTmpdir:
 
     def create_link_if_needed(self) -> bool:
         """Create the link unless the real path is short enough. Return False if no directory can hold the link."""
-        if len(os.fsencode(f"{self._job_dir}/tmp")) <= MAX_TMPDIR_BYTES:
-            return True
-        for link_dir in list_link_dirs():
-            link = f"{link_dir}/{os.urandom(4).hex()}"
-            if self._create_link(link):
-                self._link = link
-                return True
-        return False
+        return len(os.fsencode(f"{self._job_dir}/tmp")) <= MAX_TMPDIR_BYTES or bool(self.create_link())
+
+    def create_link(self) -> str:
+        """Create the link and return its path, or an empty string if no directory can hold it."""
+        links = (f"{link_dir}/{os.urandom(4).hex()}" for link_dir in list_link_dirs())
+        self._link = next(filter(self._create_link, links), "")
+        return self._link
 
     def restore_link(self) -> None:
         """Create the link again if it is gone. Many systems delete the entries of /tmp after some days."""

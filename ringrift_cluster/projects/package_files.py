@@ -9,13 +9,19 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
+from packaging.requirements import Requirement
+from packaging.utils import canonicalize_name
+
 from executors.text import files as text_files
 from executors.text.files import InvalidTextError
 from ringrift_cluster.projects.manifest import BadProject
 
 _OPTION = re.compile(r"(--[\w-]+|-\w)[ =]*(.*)")
 _LONG_OPTIONS = {"-r": "--requirement", "-c": "--constraint", "-i": "--index-url", "-f": "--find-links"}
-_INDEX_OPTIONS = ("--index-url", "--extra-index-url", "--find-links", "--no-index", "--no-binary", "--only-binary")
+_INDEX_OPTIONS = (
+    *("--index-url", "--extra-index-url", "--find-links", "--no-index", "--trusted-host"),
+    *("--no-binary", "--only-binary", "--pre"),
+)
 
 
 @dataclass
@@ -87,6 +93,24 @@ def list_index_options(pyproject: Mapping[str, Any]) -> list[str]:
         for index in indexes
         if "url" in index and not index.get("default")  # uv reads its default index from the file.
     ]
+
+
+def has_static_requirements(directory: Path) -> bool:
+    """Return whether a source directory lists its requirements in pyproject.toml, and not in files that code reads."""
+    file = directory / "pyproject.toml"
+    project = read_toml(file).get("project") if file.is_file() else None
+    return project is not None and {"dependencies", "optional-dependencies"}.isdisjoint(project.get("dynamic", ()))
+
+
+def require_current_lock_file(file: Path, pyproject: Mapping[str, Any]) -> None:
+    """Refuse a uv.lock or poetry.lock that lacks a dependency. uv's own check would reject another machine's mirror."""
+    packages = read_toml(file).get("package", ())
+    for requirement in map(Requirement, pyproject.get("project", {}).get("dependencies", ())):
+        name = canonicalize_name(requirement.name)
+        versions = [package.get("version") for package in packages if canonicalize_name(package["name"]) == name]
+        is_locked = any(not version or requirement.specifier.contains(version, True) for version in versions)
+        if not is_locked and (requirement.marker is None or requirement.marker.evaluate()):
+            raise BadProject(f"{file.name} lacks {requirement} of pyproject.toml; run `{file.stem} lock`")
 
 
 def iter_pylock_requirements(lock: Mapping[str, Any]) -> Iterator[str]:

@@ -3,13 +3,17 @@
 from __future__ import annotations
 
 import hashlib
+import itertools
 import os
 import re
+import sys
 import tarfile
 import tempfile
 from collections.abc import Collection, Iterator, Sequence
 from pathlib import Path
 from urllib.parse import unquote
+
+from packaging.specifiers import SpecifierSet
 
 from executors.packages import lock_file
 from executors.packages.environment_store import STORE_DIR, EnvironmentStore
@@ -22,11 +26,11 @@ from ringrift_cluster.projects.manifest import BadProject
 #: The oldest Python of a node.
 _OLDEST_PYTHON_MINOR = 11
 #: The files that declare the requirements of a source directory.
-_METADATA_FILE = re.compile(r"pyproject\.toml|uv\.toml|setup\.py|setup\.cfg|requirements.*\.(?:txt|in)")
+_METADATA_FILE = re.compile(r"pyproject\.toml|uv\.toml|setup\.py|setup\.cfg")
 _PIN = re.compile(r"([\w.-]+)(?:\[[^\]]*\])? *== *([^\s;]+)")
 #: The packages that belong to a build of torch, if torch requires them.
 _CUDA_PACKAGE = re.compile(r"nvidia-|cuda-|(?:pytorch-)?triton")
-_TORCH_BUILD_LABEL = re.compile(rf"^((?:{'|'.join(TORCH_PACKAGES)})(?:\[[^\]]*\])?==[^\s+;]+)\+(?:cpu|cu\d+)(?!\S)")
+_TORCH_BUILD_LABEL = re.compile(rf"^((?:{'|'.join(TORCH_PACKAGES)})(?:\[[^\]]*\])?==[^\s+;]+)\+(cpu|cu\d+)(?!\S)")
 
 
 def open_local_store() -> EnvironmentStore:
@@ -48,22 +52,29 @@ def lock_packages(root: Path, source: str, packed_paths: Collection[str], previo
 
     The result is `previous` while its inputs are unchanged. Otherwise it keeps the previous versions where it can.
     """
-    if previous and previous.source == source:
+    if previous and previous.source == source and _depends_only_on_known_files(root, previous):
         paths = _list_input_paths(root, source, previous.lines, packed_paths)
         if paths <= set(packed_paths) and _fingerprint_files(root, paths) == previous.inputs:
             return previous
     _require_packed_files(root, _list_input_paths(root, source, (), packed_paths), packed_paths)
     try:
-        python, lines = _resolve_source(root, source, previous.lines if previous else ())
+        python, lines, own_packages = _resolve_source(root, source, previous.lines if previous else ())
     except PackageError as error:
         raise BadProject(f"cannot resolve the packages in {source}: {error}".rstrip(".")) from error
-    except (KeyError, TypeError, AttributeError) as error:
+    except (KeyError, TypeError, AttributeError, ValueError) as error:
         raise BadProject(
             f"cannot read {source}, which has a missing or invalid key ({error}); create it again"
         ) from error
     paths = _list_input_paths(root, source, lines, packed_paths)
     _require_packed_files(root, paths, packed_paths)
-    return PackageLock(source, _fingerprint_files(root, paths), python, tuple(lines))
+    return PackageLock(source, _fingerprint_files(root, paths), python, tuple(lines), own_packages)
+
+
+def _depends_only_on_known_files(root: Path, lock: PackageLock) -> bool:
+    paths = [lock_file.find_local_path(line) for line in lock.source_lines]
+    paths += ["."] if Path(lock.source).name == "pyproject.toml" else []
+    cwd = lock_file.find_working_dir(root, lock.source)
+    return all(package_files.has_static_requirements(cwd / path) for path in paths)
 
 
 def _list_input_paths(root: Path, source: str, lines: Sequence[str], packed_paths: Collection[str]) -> set[str]:
@@ -106,8 +117,8 @@ def _fingerprint_files(root: Path, paths: Collection[str]) -> str:
     return hashlib.sha256(repr([(path, sha256_of(root / path)) for path in sorted(paths)]).encode()).hexdigest()
 
 
-def _resolve_source(root: Path, source: str, preferred_lines: Sequence[str]) -> tuple[str, list[str]]:
-    """Return the accepted Python versions and the lines of the lock."""
+def _resolve_source(root: Path, source: str, preferred_lines: Sequence[str]) -> tuple[str, list[str], tuple[str, ...]]:
+    """Return the accepted Python versions, the lines of the lock, and the names of the project's own packages."""
     file, cwd = root / source, lock_file.find_working_dir(root, source)
     if lock_file.is_toml_source(source):
         pyproject_file = file.with_name("pyproject.toml")
@@ -116,6 +127,10 @@ def _resolve_source(root: Path, source: str, preferred_lines: Sequence[str]) -> 
     else:
         requirements_file = package_files.read_requirements_file(file, root)
         pyproject, options, requirements = {}, requirements_file.options, requirements_file.requirements
+    if file.name in ("uv.lock", "poetry.lock"):
+        package_files.require_current_lock_file(file, pyproject)
+    elif file.name == "pyproject.toml" and "project" not in pyproject:
+        raise BadProject(f"{source} has no [project] table; name poetry.lock or a requirements file in `packages`")
     python = pyproject.get("project", {}).get("requires-python", "")
     with tempfile.TemporaryDirectory() as folder, open_local_store().use_uv(cwd, options) as runner:
         inputs = [str(file)]
@@ -128,8 +143,19 @@ def _resolve_source(root: Path, source: str, preferred_lines: Sequence[str]) -> 
             inputs.append(_write_lines(Path(folder, "project.txt"), ["-e ."]))
         output = _write_lines(Path(folder, "result.txt"), [line for line in preferred_lines if _PIN.match(line)])
         lines = _compile_requirements(runner, [*inputs, "--output-file", output], python, requirements)
-    lines = [_make_path_relative(line, cwd) for line in _remove_torch_build(lines)]
-    return python, [*dict.fromkeys(options), *dict.fromkeys(_add_hashes(lines, requirements))]
+        lines = [_make_path_relative(line, cwd) for line in _remove_torch_build(lines)]
+        own_packages = _read_package_names(runner, options, [*filter(lock_file.is_source_directory, lines)])
+    return python, [*dict.fromkeys(options), *dict.fromkeys(_add_hashes(lines, requirements))], own_packages
+
+
+def _read_package_names(runner: UvRunner, options: Sequence[str], source_lines: Sequence[str]) -> tuple[str, ...]:
+    """A requirements file names a directory only by its path, but the format of pylock.toml has its package's name."""
+    if not source_lines:
+        return ()
+    requirements = "\n".join([*options, *(line.partition(" ;")[0] for line in source_lines)])
+    with tempfile.TemporaryDirectory() as folder:
+        runner.run("pip", "compile", "-", "--no-deps", "-o", f"{folder}/pylock.toml", stdin=requirements)
+        return tuple(package["name"] for package in package_files.read_toml(Path(folder, "pylock.toml"))["packages"])
 
 
 def _is_package(pyproject: dict[str, dict[str, dict[str, bool]]]) -> bool:
@@ -152,21 +178,43 @@ def _list_locked_requirements(runner: UvRunner, file: Path) -> list[str]:
 
 
 def _compile_requirements(runner: UvRunner, arguments: Sequence[str], python: str, direct: Sequence[str]) -> list[str]:
-    """Return the pinned requirements, each with a comment that names the packages that require it."""
-    command = ("pip", "compile", *arguments, "--no-header", "--no-strip-extras", "--annotation-style", "line")
-    minimums = [int(minor) for minor in re.findall(r"(?:>=?|~=|==) *3\.(\d+)", python)]
-    all_platforms = ("--universal", "--fork-strategy", "fewest")
-    try:
-        runner.run(
-            *command, *all_platforms, "--python-version", f"3.{max(minimums, default=0) or _OLDEST_PYTHON_MINOR}"
-        )
-        other_platform_lines = []
-    except PackageError:
-        # A directory of wheels or the output of `pip freeze` may suit only this machine's platform and Python.
-        runner.run(*command, "--no-strip-markers")
-        other_platform_lines = [line for line in direct if ";" in line]
-    lines = Path(arguments[-1]).read_text(encoding="utf-8").splitlines()
-    return [line for line in lines if line.strip()] + other_platform_lines
+    """Return the pinned requirements, each with a comment that names the packages that require it.
+
+    `arguments` end with the output file. `direct` are the requirements that the user has written.
+    """
+    command = ["pip", "compile", *arguments, "--no-header", "--no-strip-extras", "--annotation-style", "line"]
+    if not runner.is_offline:
+        command.append("--refresh")  # uv does not notice a change of the files that a build backend reads.
+    # The output of `pip freeze` may need this machine's Python, and a directory of wheels may suit only its platform.
+    oldest_minor = _find_oldest_python_minor(python)
+    scopes = [
+        *(
+            ["--universal", "--fork-strategy", "fewest", "--python-version", f"3.{minor}"]
+            for minor in sorted({oldest_minor, max(oldest_minor, sys.version_info.minor)})
+        ),
+        ["--no-strip-markers"],
+    ]
+    # `pip freeze` names a build of torch without the index that has it.
+    labels = [match[2] for line in direct if (match := _TORCH_BUILD_LABEL.match(line)) and runner.can_use_indexes]
+    indexes = [[], *(["--torch-backend", label] for label in labels[:1])]
+    errors = []
+    for index, scope in itertools.product(indexes, scopes):
+        try:
+            runner.run(*command, *scope, *index)
+        except PackageError as error:
+            errors.append(error)
+            continue
+        lines = [line for line in Path(arguments[-1]).read_text(encoding="utf-8").splitlines() if line.strip()]
+        return lines if "--universal" in scope else lines + [line for line in direct if ";" in line]
+    raise errors[-1]
+
+
+def _find_oldest_python_minor(python: str) -> int:
+    """Return the oldest Python that a node would use. The newest packages for an older one lack wheels for nodes."""
+    accepted_versions = SpecifierSet(python)
+    minors = (*range(_OLDEST_PYTHON_MINOR, 30), *range(_OLDEST_PYTHON_MINOR, 7, -1))
+    matches = (minor for minor in minors for patch in range(30) if accepted_versions.contains(f"3.{minor}.{patch}"))
+    return next(matches, _OLDEST_PYTHON_MINOR)
 
 
 def _remove_torch_build(annotated_lines: Sequence[str]) -> Iterator[str]:
@@ -175,6 +223,8 @@ def _remove_torch_build(annotated_lines: Sequence[str]) -> Iterator[str]:
     for line in annotated_lines:
         requirement, _, users = line.partition("  # via ")
         name = pin[1] if (pin := _PIN.match(line)) else ""
+        if name == "triton" and " " in users.replace(", ", ""):
+            users = ""  # The project needs it itself, and every build of torch accepts the same version.
         # A user that starts with `-` or has a space is the project or one of its files.
         entries.append(
             (requirement.strip(), name, {user for user in users.split(", ") if re.fullmatch(r"\w\S*", user)})

@@ -221,6 +221,8 @@ def prepare_build_commands(build: BuildCommands) -> tuple[str, ...]:
         raise ValueError(
             "`run` in [build] uses {model}, but runs once for all models; move that command to the key `model`"
         )
+    if any(re.search(r"\buv +pip\b[^;&|\n]* --system(?!\S)", command) for command in _list_commands(build.run)):
+        raise ValueError("`uv pip --system` in [build] would change the machine's own Python; remove `--system`")
     return _convert_to_shell_commands(_list_commands(build.run))
 
 

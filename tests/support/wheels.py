@@ -55,11 +55,13 @@ def main():
 """
 
 
-def write_wheel(folder: Path, name: str, version: str, requires: Sequence[str] = (), label: str = "") -> Path:
+def write_wheel(
+    folder: Path, name: str, version: str, requires: Sequence[str] = (), label: str = "", python: str = ">=3"
+) -> Path:
     """Write a wheel whose script prints `label`, or else the version, and the imported file."""
     module = name.replace("-", "_")
     info, label = f"{module}-{version}.dist-info", label or version
-    needs = "".join(f"Requires-Dist: {requirement}\n" for requirement in requires)
+    needs = f"Requires-Python: {python}\n" + "".join(f"Requires-Dist: {requirement}\n" for requirement in requires)
     files = {
         f"{module}/__init__.py": _PROGRAM.format(label=label),
         f"{module}-{version}.data/data/share/{module}/notes": label,

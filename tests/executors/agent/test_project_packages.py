@@ -92,6 +92,16 @@ async def test_a_version_whose_packages_were_changed_is_built_again(node: Node, 
     assert run_script(await node.build("only", "board==1"), "board")[0] == "1"
 
 
+async def test_a_changed_version_is_left_to_its_running_jobs(node: Node) -> None:
+    tree = await node.build("only", "board==1")
+    subprocess.run([tree / ".venv/bin/pip", "install", "board==2"], check=True)
+    with subprocess.Popen([tree / ".venv/bin/python", "-c", "print(flush=True); input()"], stdin=-1, stdout=-1) as job:
+        job.stdout.readline()
+        assert run_script(await node.build("only", "board==1"), "board")[0] == "1"
+        assert run_script(tree, "board")[0] == "2"
+        job.communicate(b"\n")
+
+
 async def test_packages_that_have_lost_data_are_installed_again_after_a_restart(node: Node) -> None:
     await node.build("other", "board==1")
     _, file = run_script(await node.build("only", "board==1"), "board")

@@ -94,7 +94,9 @@ def test_pytorchs_index_is_asked_for_a_build_that_the_mirror_lacks(
     def run_with_local_backend(runner: UvRunner, *arguments: str, stdin: str = "") -> str:
         if "--torch-backend" in arguments:
             subprocess.run([sys.executable, "-m", "uv", *arguments, "--help"], check=True, stdout=subprocess.DEVNULL)
-            arguments = (*arguments[:-2], "--find-links", str(tmp_path / arguments[-1]))
+            position = arguments.index("--torch-backend")
+            backend_dir = str(tmp_path / arguments[position + 1])
+            arguments = (*arguments[:position], "--find-links", backend_dir, *arguments[position + 2 :])
         return run_uv(runner, *arguments, stdin=stdin)
 
     monkeypatch.setattr(UvRunner, "run", run_with_local_backend)

@@ -15,7 +15,7 @@ from executors.storage.file_copies import remove_tree
 from ringrift_cluster.projects import code_versions, manifest, package_files
 from ringrift_cluster.projects.code_versions import PackedCodeVersion
 from ringrift_cluster.projects.manifest import BadProject
-from ringrift_cluster.projects.package_resolution import read_packed_lock
+from ringrift_cluster.projects.package_resolution import open_local_store, read_packed_lock
 from tests.executors.packages.trees import run_script
 from tests.support.checkouts import FILE, git, write
 from tests.support.wheels import configure_air_gapped_machine, write_source_package, write_wheel
@@ -111,6 +111,59 @@ def test_a_local_directory_is_code_whose_requirements_are_packages(checkout: Che
 
 
 @system
+def test_a_package_of_the_index_never_replaces_the_projects_own(checkout: Checkout) -> None:
+    checkout.write("requirements.txt", "board\n./fork\n")
+    write_source_package(checkout.path / "fork", "dice", "fork")
+    tree = checkout.build(checkout.pack())
+    assert run_script(tree, "dice")[0] == "fork"
+    assert not list(tree.glob(".venv/base/lib/*/site-packages/dice*"))
+    assert not list(open_local_store().root.glob("source-cache/**/dice*")), "each version would leave a build"
+
+
+@system
+def test_requirements_that_a_build_backend_reads_are_resolved_for_each_version(checkout: Checkout) -> None:
+    write_source_package(checkout.path, "toy", "mine")
+    backend = (checkout.path / "backend.py").read_text()
+    checkout.write("backend.py", backend.replace('project.get("dependencies", ())', 'open("needs").read().split()'))
+    pyproject = (checkout.path / "pyproject.toml").read_text()
+    checkout.write("pyproject.toml", pyproject.replace("dependencies = []", "dynamic = ['dependencies']"))
+    checkout.write("needs", "dice")
+    checkout.use("pyproject.toml")
+    first = checkout.pack()
+    assert checkout.pack(first.lock).lock == first.lock
+    checkout.write("needs", "board")
+    assert "board==1" in checkout.pack(first.lock).lock.lines
+
+
+@system
+@pytest.mark.parametrize(("python", "version"), [(">=3.8", "2"), ("~=3.9", "2"), ("==3.10.*", "1")])
+def test_old_pythons_that_no_node_has_hold_no_package_back(checkout: Checkout, python: str, version: str) -> None:
+    write_wheel(checkout.wheels, "dice", "2", python=">=3.11")
+    checkout.write(
+        "pyproject.toml", f"[project]\nname='toy'\nversion='1'\ndependencies=['dice']\nrequires-python={python!r}"
+    )
+    checkout.use("pyproject.toml")
+    assert checkout.pack().lock.lines == (f"dice=={version}",)
+
+
+@system
+def test_a_requirements_file_can_allow_prereleases(checkout: Checkout) -> None:
+    write_wheel(checkout.wheels, "dice", "2rc1")
+    checkout.write("requirements.txt", "--pre\ndice\n")
+    assert run_script(checkout.build(checkout.pack()), "dice")[0] == "2rc1"
+
+
+@pytest.mark.parametrize("source", ["uv.lock", "poetry.lock"])
+@pytest.mark.parametrize("dependency", ["board", "Dice>=2"])
+def test_a_lock_file_that_lacks_a_dependency_is_refused(checkout: Checkout, source: str, dependency: str) -> None:
+    write_source_package(checkout.path, "toy", "mine", [dependency])
+    checkout.write(source, "[[package]]\nname = 'dice'\nversion = '1'")
+    checkout.use(source)
+    with pytest.raises(BadProject, match=dependency):
+        checkout.pack()
+
+
+@system
 @pytest.mark.parametrize("folder", [".", "python"])
 @pytest.mark.parametrize("source", ["pyproject.toml", "uv.lock", "pylock.toml"])
 def test_a_project_file_or_lock_file_installs_the_project_too(checkout: Checkout, source: str, folder: str) -> None:
@@ -143,13 +196,15 @@ def test_a_lock_file_of_poetry_gives_its_main_group(tmp_path: Path, monkeypatch:
 @system
 @pytest.mark.parametrize("text", ["torch\n", "torch==2.9+cu130\ncuda-toolkit==13\nnvidia-cublas==13\n"])
 def test_the_lock_leaves_only_the_build_of_torch_to_the_node(checkout: Checkout, text: str) -> None:
-    write_wheel(checkout.wheels, "torch", "2.9+cu130", ["cuda-toolkit==13", "nvidia-nccl", "dice"])
+    write_wheel(checkout.wheels, "torch", "2.9+cu130", ["cuda-toolkit==13", "nvidia-nccl", "dice", "triton"])
     write_wheel(checkout.wheels, "cuda-toolkit", "13", ["nvidia-cublas==13"])
     write_wheel(checkout.wheels, "booster", "1", ["nvidia-nccl"])
-    for name in ("nvidia-cublas", "nvidia-nccl", "nvidia-ml-py"):
+    for name in ("nvidia-cublas", "nvidia-nccl", "nvidia-ml-py", "triton"):
         write_wheel(checkout.wheels, name, "13")
     checkout.write("requirements.txt", f"{text}booster\nnvidia-ml-py\n")
     assert checkout.pack().lock.lines == ("booster==1", "dice==1", "nvidia-ml-py==13", "nvidia-nccl==13", "torch==2.9")
+    checkout.write("requirements.txt", f"{text}triton\n")
+    assert checkout.pack().lock.lines == ("dice==1", "torch==2.9", "triton==13")
 
 
 @system
@@ -187,6 +242,7 @@ def test_a_file_reads_alike_however_it_was_saved(encoding: str, tmp_path: Path) 
         ("requirements.txt", "-r missing.txt", "missing.txt"),
         ("requirements.txt", "-r ../outside.txt", "outside.txt"),
         ("requirements.txt", "-r untracked.txt", "untracked.txt"),
+        ("pyproject.toml", "[tool.poetry.dependencies]\ndice = '*'", "poetry.lock"),
         pytest.param("requirements.txt", "-e ../lib", "../lib", marks=system),
         pytest.param("requirements.txt", "cards", "cards", marks=system),
         pytest.param("requirements.txt", "board=1", "board=1", marks=system),

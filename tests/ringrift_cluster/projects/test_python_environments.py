@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import importlib.util
 import os
+import shutil
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
@@ -12,13 +13,15 @@ from typing import NamedTuple
 
 import msgspec
 import pytest
+import uv
 from msgspec.structs import replace
 
 from executors.agent.interactive.stage_programs import disable_source_tree_copy
 from executors.agent.interactive.trial import Trial
 from executors.jobs import model_build
 from executors.jobs.model_inputs import add_tree_to_template
-from executors.packages.layers import JOB_LAYER
+from executors.jobs.project_build import BuildFailed, run_version_build
+from executors.packages.layers import JOB_LAYER, create_layer
 from executors.storage.file_copies import remove_tree
 from ringrift_cluster.cli.commands.rerun import running
 from ringrift_cluster.projects import code_versions, manifest
@@ -76,7 +79,7 @@ def run_job(folder: Path, template: Template) -> Origin:
     output = (trial.folder.path / "stdout.log").read_text()
     assert output, (trial.folder.path / "stderr.log").read_text()
     remove_tree(folder)
-    label, file = output.split()
+    label, file = output.strip().split(" ", 1)
     return Origin(label, Path(file))
 
 
@@ -226,6 +229,71 @@ def test_an_installation_in_a_job_changes_only_that_job(
     assert read_environment(built.tree) == environment
     assert run_script(tmp_path / "next", built, "board").label == "1"
     assert importlib.util.find_spec("board") is None
+
+
+@pytest.mark.system
+@pytest.mark.parametrize("job_folder", ["my job", "sweep:lr3", "linked"])
+def test_no_path_sends_an_installation_to_the_shared_environment(job_folder: str, wheels: Path, tmp_path: Path) -> None:
+    (tmp_path / "linked").symlink_to(tmp_path / "toy/..")
+    (tmp_path / "linked/versions").mkdir()
+    write(tmp_path, "versions/toy/requirements.txt", text="board==1")
+    build = "python -m venv .venv && .venv/bin/pip install -r requirements.txt"
+    built = build_version(tmp_path / "linked/versions", "only", build, "true")
+    environment = read_environment(built.tree)
+    assert run_script(tmp_path / job_folder / "job", built, "pip install board==2 >&2; board").label == "2"
+    assert read_environment(built.tree) == environment
+
+
+@pytest.mark.system
+@pytest.mark.parametrize("installer", ["python", "uv"])
+def test_a_job_cannot_install_into_an_interpreter_without_a_virtual_environment(
+    installer: str, wheels: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    # A stand-in for a conda environment: a real interpreter with its own prefix, which has only pip.
+    prefix, library = tmp_path / "envs/lab", Path(os.__file__).parent
+    packages = prefix / "lib" / library.name / "site-packages"
+    for folder in (packages, prefix / "bin", prefix / "conda-meta"):
+        folder.mkdir(parents=True)
+    shutil.copy(Path(sys.executable).resolve(), prefix / "bin/python")
+    for entry in library.iterdir():
+        if entry.name not in ("site-packages", "EXTERNALLY-MANAGED"):
+            (packages.parent / entry.name).symlink_to(entry)
+    (packages / "pip").symlink_to(Path(importlib.util.find_spec("pip").origin).parent)
+    monkeypatch.delenv("VIRTUAL_ENV")
+    monkeypatch.setenv("PATH", os.defpath)
+    monkeypatch.setenv("CONDA_DEFAULT_ENV", "lab")
+    command = INSTALLATIONS[installer].replace("uv ", f"{uv.find_uv_bin()} ")
+    script = f"set -e; test $(python -c 'import sys; print(sys.prefix)') = {prefix}; {command} >&2 || echo refused /"
+    template = Template(argv=("sh", "-c", script), env={"RINGRIFT_PYTHON": str(prefix / "bin/python")})
+    assert run_job(tmp_path / "job", template).label == "refused"
+    assert [path.name for path in packages.iterdir()] == ["pip"]
+
+
+@pytest.mark.system
+def test_the_scripts_of_the_nodes_packages_see_the_packages_of_a_build(wheels: Path, tmp_path: Path) -> None:
+    write(tmp_path, "toy/test_board.py", text="import board\ndef test_import(): board.main()")
+    built = build_version(tmp_path, "only", "pip install -r requirements.txt", "true")
+    assert run_script(tmp_path / "job", built, "pytest -qs -p no:cacheprovider | head -1").label == "1"
+
+
+@pytest.mark.system
+def test_a_build_installs_for_no_other_interpreter_than_the_projects(wheels: Path, tmp_path: Path) -> None:
+    keys = {"built_python": "", "template_python": str(tmp_path / "missing/python"), "store": None}
+    for name in ("compiles", "installs"):
+        (tmp_path / name).mkdir()
+    run_version_build(tmp_path / "compiles", ["touch engine"], tmp_path / "log", **keys)
+    with pytest.raises(BuildFailed, match="missing/python"):
+        run_version_build(tmp_path / "installs", ["pip install board"], tmp_path / "log", **keys)
+    with pytest.raises(manifest.BadProject, match="--system"):
+        build_version(tmp_path, "only", "uv pip install --system --dry-run board", "true")
+
+
+def test_only_the_editable_packages_of_the_copied_tree_move(active_environment: Path, tmp_path: Path) -> None:
+    (packages,) = active_environment.glob("lib/*/site-packages")
+    (packages / "own.pth").write_text(f"{tmp_path}/toy\n{tmp_path}/toy/src\n{tmp_path}/toy-utils/src")
+    create_layer(active_environment, tmp_path / "layer", (tmp_path / "toy", tmp_path / "copy"))
+    (moved,) = (tmp_path / "layer").glob("lib/*/site-packages/own.pth")
+    assert moved.read_text().split() == [f"{tmp_path}/copy", f"{tmp_path}/copy/src", f"{tmp_path}/toy-utils/src"]
 
 
 @pytest.mark.system
