@@ -33,7 +33,7 @@ from msgspec.structs import replace
 from executors.agent import build_damage
 from executors.jobs import build_errors, error_summary, logs, model_build, project_build, secrets_file
 from executors.jobs.environment import select_inherited_variables
-from executors.jobs.project_build import BuildFailed, BuildFailedOnNode
+from executors.jobs.project_build import BuildFailed, BuildFailedOnNode, BuildOutOfSpace
 from executors.machine.disk_floor import FreeSpaceThreshold
 from executors.machine.host import Clock
 from executors.packages import layers
@@ -198,9 +198,21 @@ class ProjectBuildCache:
         """Wait for a build, and start it unless it is running. The build continues if the caller is cancelled."""
         build_task = self._build_tasks.get(name)
         if build_task is None:
-            build_task = self._build_tasks[name] = asyncio.create_task(build(), name=f"build of {name}")
+            build_task = self._build_tasks[name] = asyncio.create_task(
+                self._retry_with_more_space(build), name=f"build of {name}"
+            )
             build_task.add_done_callback(partial(self._on_build_done, name))
         return await asyncio.shield(build_task)
+
+    async def _retry_with_more_space(self, build: Callable[[], Coroutine[Any, Any, Path]]) -> Path:
+        """A failed build gives its space back, so the node's periodic check may never find the disk low."""
+        try:
+            return await build()
+        except BuildOutOfSpace:
+            async with self._build_lock:  # Environments are not deleted during an installation.
+                if not await self.delete_unused_builds():
+                    raise
+        return await build()
 
     def _on_build_done(self, name: str, build_task: asyncio.Task[Path]) -> None:
         del self._build_tasks[name]
@@ -319,7 +331,7 @@ class ProjectBuildCache:
         disk_problem = self._describe_disk_shortage() or build_errors.find_disk_error(message + build_log)
         failure: BuildFailed
         if disk_problem:
-            failure = BuildFailedOnNode(f"the build ran out of disk space ({disk_problem}); free up space on the node")
+            failure = BuildOutOfSpace(f"the build ran out of disk space ({disk_problem}); free up space on the node")
         elif abort_reason:
             last_lines = build_log.splitlines()[-error_summary.MAX_LINES :]
             message = "\n".join([f"the build was stopped: {abort_reason}", *last_lines])

@@ -42,6 +42,10 @@ class BuildFailedOnNode(BuildFailed):
     """A build failed for a reason that says nothing about the code, such as a full disk."""
 
 
+class BuildOutOfSpace(BuildFailedOnNode):
+    """A build has filled the disk."""
+
+
 def run_build_commands(folder: Path, commands: Sequence[str], log: Path | None, environ: Mapping[str, str]) -> None:
     """Run the shell commands in order in `folder`, and append their output to `log`, or else to stdout. Blocks.
 

@@ -42,7 +42,11 @@ def _run_command(*argv: str, env: Mapping[str, str], cwd: Path | str = "/", stdi
         argv, env=env, cwd=cwd, input=stdin, capture_output=True, encoding="utf-8", errors="replace", check=False
     )
     if result.returncode:
-        cause = " ".join(result.stderr.split()).removeprefix("error: ") or f"exit code {result.returncode}"
+        # A line of carets points into the line above it, and means nothing once the lines are joined.
+        cause = (
+            " ".join(word for word in result.stderr.split() if word.strip("^")).removeprefix("error: ")
+            or f"exit code {result.returncode}"
+        )
         if len(cause) > _MAX_ERROR_CHARS:  # The start names the package, and the end gives the reason.
             cause = f"{cause[: _MAX_ERROR_CHARS // 2]} ... {cause[-_MAX_ERROR_CHARS // 2 :]}"
         raise PackageError(cause)

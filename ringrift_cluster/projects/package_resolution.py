@@ -52,6 +52,11 @@ def lock_packages(root: Path, source: str, packed_paths: Collection[str], previo
 
     The result is `previous` while its inputs are unchanged. Otherwise it keeps the previous versions where it can.
     """
+    if not (root / source).is_file():
+        raise BadProject(
+            f"`packages` in [build] is {source!r}, which is not a file in {root}; name the file that lists the "
+            "packages, such as requirements.txt"
+        )
     if previous and previous.source == source and _depends_only_on_known_files(root, previous):
         paths = _list_input_paths(root, source, previous.lines, packed_paths)
         if paths <= set(packed_paths) and _fingerprint_files(root, paths) == previous.inputs:

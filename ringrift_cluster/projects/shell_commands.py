@@ -43,6 +43,10 @@ _OPTIONS_WITH_VALUE = frozenset(
     "--setuptools --wheel --try-first-with --index --index-url --default-index --extra-index-url --link-mode "
     "--cache-dir --python-preference --config-file --color --exclude-newer".split()
 )
+#: Matches the files of other package tools, which would be misread as requirements files.
+_OTHER_PACKAGE_FILE = re.compile(
+    r"Pipfile.*|(?:pdm|pixi)\.lock|.*\.(?:ya?ml|py|cfg)|(?!pyproject\.toml|pylock\.).*\.toml"
+)
 
 
 class ShellSyntaxError(ValueError):
@@ -292,12 +296,7 @@ def find_built_interpreter_path(build: BuildCommands) -> str:
 
 def _check_packages_key(build: BuildCommands, *, creates_environment: bool) -> None:
     path = PurePosixPath(build.packages)
-    is_other_lock = path.name in ("Pipfile", "Pipfile.lock", "pdm.lock", "pixi.lock") or path.suffix in (
-        ".yml",
-        ".yaml",
-    )
-    is_other_toml = path.suffix == ".toml" and not path.name.startswith(("pyproject.", "pylock."))
-    if path.is_absolute() or ".." in path.parts or is_other_lock or is_other_toml:
+    if path.is_absolute() or ".." in path.parts or _OTHER_PACKAGE_FILE.fullmatch(path.name):
         raise ValueError(
             f"invalid `packages` in [build]: {build.packages}; expected the relative path of a requirements file, "
             "pyproject.toml, uv.lock, poetry.lock or pylock.toml inside the project"

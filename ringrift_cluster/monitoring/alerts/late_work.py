@@ -19,6 +19,7 @@ from ringrift_cluster.projects.missing_modules import find_missing_module
 from ringrift_cluster.scheduler.aging import STARVATION_THRESHOLD_MS
 from statemachine.cluster.pinned_versions import list_pinned_templates_in_use
 from statemachine.query_results import Alarm, Reason
+from statemachine.schema.peers import PeerStatus
 from statemachine.schema.work import LIVE_WORK, Work, WorkStatus
 from statemachine.state import State
 from statemachine.work.eligibility import find_item_obstacle, find_placement_obstacle
@@ -52,7 +53,13 @@ def _find_missing_program_alerts(state: State) -> Iterator[Alarm]:
     pinned_names = [pinned.name for pinned in list_pinned_templates_in_use(state)]
     for name in (*state.templates(), *pinned_names):
         if missing := programs_missing_on_nodes(state, name):
-            needs, peers = state.needs_of_template(name), state.peers.values()
+            needs = state.needs_of_template(name)
+            # An absent node that has never built the code must not hide that all others have failed.
+            peers = (
+                peer
+                for peer in state.peers.values()
+                if peer.status is PeerStatus.ALIVE or any(code in (peer.programs or ()) for code in missing)
+            )
             obstacles = [
                 find_placement_obstacle(copy_node_as_healthy(entry), "", needs, (), state.limits, missing)
                 for entry in peers

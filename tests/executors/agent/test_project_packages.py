@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import contextlib
+import errno
 import hashlib
+import os
 import subprocess
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -11,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from executors.agent.project_builds import ProjectBuildCache
-from executors.jobs.project_build import BuildFailed
+from executors.jobs.project_build import BuildFailed, BuildFailedOnNode
 from executors.machine.disk_floor import FreeSpaceThreshold
 from executors.machine.host import HostClock
 from executors.packages import lock_file
@@ -43,14 +46,16 @@ class Node:
         self.builds.protect_builds_in_use(lambda: self.versions_in_use, frozenset)
         self.builds.load_completed_builds()
 
-    async def build(self, name: str, *lines: str) -> Path:
+    async def build(self, name: str, *lines: str, commands: tuple[str, ...] = ()) -> Path:
         async def fetch() -> Path:
             lock = lock_file.format_lock(PackageLock("requirements.txt", "", "", lines)).encode()
             with (archive := self.data_dir / "archive").open("wb") as file:
                 packed_tree.pack_source_tree(self.data_dir, [lock_file.FILE], file, {lock_file.FILE: lock})
             return archive
 
-        version = ProjectVersion(compute_digest(name), python=".venv/bin/python", packages="requirements.txt")
+        version = ProjectVersion(
+            compute_digest(name), build=commands, python=".venv/bin/python", packages="requirements.txt"
+        )
         return await self.builds.get_or_build_version(version, fetch)
 
 
@@ -81,6 +86,16 @@ async def test_an_environment_is_deleted_for_space_only_after_its_last_version(n
     assert await node.builds.delete_unused_builds() == 2
     assert not file.exists()
     assert node.builds.size_bytes < size_bytes / 10
+
+
+@pytest.mark.parametrize("is_in_use", [False, True])
+async def test_a_build_that_fills_the_disk_takes_the_space_of_unused_environments(node: Node, is_in_use: bool) -> None:
+    _, file = run_script(await node.build("old", "board==1"), "board")
+    node.versions_in_use = {compute_digest("new"), *([compute_digest("old")] if is_in_use else [])}
+    command = f"test ! -e '{file}' || {{ echo {os.strerror(errno.ENOSPC)}; exit 1; }}"
+    with pytest.raises(BuildFailedOnNode) if is_in_use else contextlib.nullcontext():
+        assert run_script(await node.build("new", "board==2", commands=(command,)), "board")[0] == "2"
+    assert file.exists() is is_in_use
 
 
 @pytest.mark.parametrize("environment", [".venv", ".venv/base"])

@@ -5,6 +5,7 @@ from __future__ import annotations
 import fcntl
 import functools
 import http.server
+import random
 import subprocess
 import threading
 from pathlib import Path
@@ -119,6 +120,20 @@ def test_only_an_unused_environment_and_its_own_downloads_are_deleted(store: Env
     remove_tree(twins[0])
     assert store.delete_unused_environments(NOW_AND_LATER_S) == 2
     assert sorted(path.name for path in store.root.iterdir()) == ["lock", "notes", "size"]
+
+
+def test_no_order_of_installations_and_deletions_harms_a_tree(store: EnvironmentStore) -> None:
+    rng, versions_by_tree, deleted_count = random.Random(1), {}, 0
+    for number in range(30):
+        if len(versions_by_tree) < rng.randint(1, 4):
+            version, other_lines = rng.choice("12"), rng.choice([(), ("dice==1",)])
+            versions_by_tree[install_tree(store, f"tree-{number}", f"board=={version}", *other_lines)] = version
+        else:
+            del versions_by_tree[tree := rng.choice(sorted(versions_by_tree))]
+            remove_tree(tree)
+            deleted_count += store.delete_unused_environments(rng.choice([0, NOW_AND_LATER_S]))
+        assert {tree: run_script(tree, "board")[0] for tree in versions_by_tree} == versions_by_tree
+    assert deleted_count
 
 
 def test_a_deletion_follows_no_link(store: EnvironmentStore, tmp_path: Path) -> None:

@@ -228,6 +228,13 @@ def test_a_node_verifies_the_hashes_of_the_file(checkout: Checkout) -> None:
         checkout.build(packed)
 
 
+@pytest.mark.parametrize("source", ["numpy", ".", "uv.lock"])
+def test_a_name_that_is_no_file_is_refused(checkout: Checkout, source: str) -> None:
+    checkout.use(source)
+    with pytest.raises(BadProject, match=r"requirements\.txt"):
+        checkout.pack()
+
+
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
 def test_a_file_reads_alike_however_it_was_saved(encoding: str, tmp_path: Path) -> None:
     text = "# Packages\r\n-i=https://example.org/simple  # ours\r\n\r\n-r requirements.txt\r\nboard \\\r\n  ==1\r\n"
@@ -269,6 +276,8 @@ def test_a_file_that_no_node_could_install_is_refused(checkout: Checkout, source
         ("../requirements.txt", ""),
         ("environment.yml", ""),
         ("Pipfile.lock", ""),
+        ("setup.py", ""),
+        ("pixi.toml", ""),
         ("requirements.txt", "python = 'env/bin/python'"),
         ("requirements.txt", "run = 'python3 -m venv .venv'"),
         ("uv.lock", "run = 'uv sync'"),

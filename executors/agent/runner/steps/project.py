@@ -7,7 +7,7 @@ from functools import partial
 from executors.agent.runner.steps.build_failures import save_build_log
 from executors.agent.runner.steps.inputs import fetch_input_file
 from executors.agent.runner.steps.step import JobContext, JobStartError, PreparedJob, release_unrunnable_job
-from executors.jobs.project_build import BuildFailed, point_template_at_built_code
+from executors.jobs.project_build import BuildFailed, BuildFailedOnNode, point_template_at_built_code
 from executors.storage.fetch import FetchFailed
 from executors.storage.tar_extraction import TreeArchiveError
 
@@ -32,7 +32,9 @@ async def fetch_and_build_project_code(runner: JobContext, prepared: PreparedJob
             )
         )
     except (FetchFailed, BuildFailed, TreeArchiveError, OSError) as error:
-        advice = "fix the project and run `ringrift-node projects update`, or roll back with `projects use previous`"
+        advice = f"repair the node, or run `ringrift-node projects update` or `projects use previous --project {name}`"
+        if isinstance(error, BuildFailedOnNode):
+            advice = "the node tries again by itself"
         if isinstance(error, FetchFailed):
             advice = "start a node that has a copy, or upload it again with `ringrift-node projects update`"
             runner.runtime.program_failures.record_fetch_failure(packed)

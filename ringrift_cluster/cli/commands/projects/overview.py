@@ -6,6 +6,7 @@ import time
 from collections.abc import Iterable
 from typing import Annotated
 
+from executors.text.plurals import format_count
 from executors.text.suggestions import known_names_hint
 from ringrift_cluster.cli.commands.projects.versions import NO_PROJECTS, build_code_version_table
 from ringrift_cluster.cli.core.context import CliContext
@@ -24,7 +25,7 @@ def _describe_state(project: ProjectView) -> str:
     """Describe whether the nodes can run the selected code version. A node builds it before its first job."""
     selected = _get_selected_version(project)
     if selected.failed:
-        return "build failed"
+        return f"build failed on {format_count(len(selected.failed), 'node')}"
     return "ready" if selected.ready else "uploaded"
 
 

@@ -20,6 +20,7 @@ from ringrift_cluster.cli.commands.projects.add import (
 )
 from ringrift_cluster.cli.commands.projects.registration_output import RegistrationResult
 from ringrift_cluster.cli.commands.projects.requirement_output import describe_lost_requirements
+from ringrift_cluster.cli.commands.projects.trial_output import start_trial_progress_printer
 from ringrift_cluster.cli.commands.projects.versions import download_selected_lock, publish_code_version
 from ringrift_cluster.cli.core.command import get_extensions
 from ringrift_cluster.cli.core.context import CliContext
@@ -57,7 +58,8 @@ def upload_project_code(
 ) -> None:
     """Upload a project's current code for new jobs.
 
-    Running jobs keep their code version, and running tests keep their conditions.
+    Running jobs keep their code version, and running tests keep their conditions. Unless you pass --no-try, changed
+    packages and the commands of [build] are first tested on this machine.
     """
     try:
         registration = update_project(call, checkout, of_project, trial=trial)
@@ -122,7 +124,9 @@ def update_project(
                 has_build = packed.version.build or packed.version.model_build or packed.lock != lock
                 if has_build and trial is None and (known is None or not known.has_same_build(packed.version)):
                     # Test the build locally, because a version that no node can build would block all new work.
-                    built_project = code_versions.unpack_project(local_project, packed, Path(temp_dir))
+                    with start_trial_progress_printer(quiet=call.as_json) as observer:
+                        observer.on_extra_trial_started("project", "the build on this machine")
+                        built_project = code_versions.unpack_project(local_project, packed, Path(temp_dir))
                     configs = setting_changes.list_project_game_configs(current_settings, name)
                     _build_with_first_champion(client, built_project, configs, Path(temp_dir))
                 is_new = publish_code_version(client, local_project, packed, current_settings)

@@ -16,6 +16,9 @@ from statemachine.commands.peers import DrainPeer, RecordHeartbeats
 from statemachine.commands.work import AddWork4, CancelWork
 from statemachine.origins import build_pipeline_origin
 from statemachine.query_results import Alarm
+from statemachine.schema.peers import PeerStatus
+from statemachine.settings.projects import ProjectVersion, ProjectVersions
+from statemachine.settings.templates import Template
 from statemachine.types import Beat, Input, Needs
 from tests.support.messages import numbers_in
 from tests.support.state_machine import (
@@ -144,6 +147,22 @@ def test_a_program_that_no_node_has_is_an_alert_at_once_with_the_cause() -> None
     assert (alarm.kind, alarm.count) == ("no_program", 1)
     assert "/opt/tree" in alarm.sentence
     assert not find_late_work_alerts(cluster.when(join_node("c")).state)
+
+
+@pytest.mark.parametrize("has_built", [False, True])
+def test_an_absent_node_hides_a_failed_build_only_if_it_has_built_the_code(has_built: bool) -> None:
+    version = ProjectVersion(digest_of("code"))
+    cluster = given(
+        change_setting("project/toy", ProjectVersions((version,), version.digest)),
+        change_setting("template/run", Template(("run",), project="toy")),
+        join_node("a"),
+        join_node("b"),
+        RecordHeartbeats((Beat("b", 1, programs={version.digest: ""} if has_built else {}),)),
+    )
+    cluster.advance_time(cluster.state.timing.suspect_after_ms + 1, beating=["a"])
+    cluster.apply_steps(RecordHeartbeats((Beat("a", 1, programs={version.digest: "no such package"}),)))
+    assert cluster.state.peers["b"].status is not PeerStatus.ALIVE
+    assert [alarm.kind for alarm in find_late_work_alerts(cluster.state)] == ([] if has_built else ["no_program"])
 
 
 def test_no_alert_for_a_work_type_with_running_jobs() -> None:
