@@ -171,6 +171,8 @@ class ProjectBuildCache:
         async def build_version_and_model() -> Path:
             # A finished build needs the version too, because it links to the version's Python environment.
             version_tree = await self.get_or_build_version(version, fetch, python)
+            if await self._has_build_changed(name):
+                await self._withdraw_build(name)
             built_python = await run_in_thread_pool(self._disk, project_build.find_built_python, version, version_tree)
             arguments = (model_build.__name__, str(folder), built_python, *commands)
             prepare = partial(model_build.prepare_model_build, folder, version, version_tree, template_python=python)
@@ -189,10 +191,17 @@ class ProjectBuildCache:
             inputs.append(python)
         while True:
             name = f"{version.digest[:16]}-{crc32(msgspec.json.encode(inputs)):08x}"
-            folder, build = self._root / name, self._ready.get(name)
-            if build is None or not await run_in_thread_pool(self._disk, _is_changed_but_in_use, folder, build):
+            if not await self._has_build_changed(name):
+                return name
+            if not await run_in_thread_pool(self._disk, build_damage.is_build_used_by_process, self._root / name):
+                await self._withdraw_build(name)
                 return name
             inputs.append(name)
+
+    async def _has_build_changed(self, name: str) -> bool:
+        """Return whether a completed build has been deleted, or has other packages than it was completed with."""
+        build = self._ready.get(name)
+        return build is not None and not await run_in_thread_pool(self._disk, _is_unchanged, self._root / name, build)
 
     async def _share_build(self, name: str, build: Callable[[], Coroutine[Any, Any, Path]]) -> Path:
         """Wait for a build, and start it unless it is running. The build continues if the caller is cancelled."""
@@ -230,9 +239,6 @@ class ProjectBuildCache:
     ) -> Path:
         """Return a build's tree. To build it, pass the fetched file to `prepare` and run `python -m ARGUMENTS`."""
         folder = self._root / name
-        if name in self._ready and not await run_in_thread_pool(self._disk, _is_unchanged, folder, self._ready[name]):
-            log.warning("event=project_build_changed version=%s", name)
-            await self._withdraw_build(name)
         if name in self._unchecked_names:
             await self._withdraw_build_if_damaged(name)
             self._unchecked_names.discard(name)
@@ -268,11 +274,11 @@ class ProjectBuildCache:
                 return
             if await run_in_thread_pool(self._disk, build_damage.is_build_used_by_process, folder):
                 return  # The build works for a job that has outlived the node process, and that job needs its files.
-        log.warning("event=project_build_damaged version=%s", name)
         await self._withdraw_build(name)
 
     async def _withdraw_build(self, name: str) -> None:
         """Mark a build as unbuilt, together with the builds with a model that were copied from it."""
+        log.warning("event=project_build_withdrawn version=%s", name)
         # The version comes last, so that the check is repeated after a crash.
         for damaged_name in sorted((other for other in self._ready if other.startswith(name)), reverse=True):
             self._ready.pop(damaged_name, None)
@@ -425,10 +431,6 @@ def _is_unchanged(folder: Path, build: CompletedBuildMarker) -> bool:
     if not (folder / "ready").exists():
         return False
     return not build.environment or layers.fingerprint_packages(folder / "tree" / build.environment) == build.packages
-
-
-def _is_changed_but_in_use(folder: Path, build: CompletedBuildMarker) -> bool:
-    return not _is_unchanged(folder, build) and build_damage.is_build_used_by_process(folder)
 
 
 def _mask_secrets(text: str, secrets: Mapping[str, str]) -> str:

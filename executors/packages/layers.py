@@ -27,6 +27,11 @@ from executors.storage.file_copies import BASE_LINK
 JOB_LAYER = ".venv-job"
 #: Python reads these files in the order of their names, and the layer's editable packages must come first.
 _PATH_FILE = "~base.pth"
+#: Python runs this line twice. Libraries that search `site.getsitepackages()` for CUDA find the base through PREFIXES.
+_ADD_BASE = (
+    "import site, sys; {packages!a} in sys.path or site.addsitedir({packages!a}, set()); "
+    "{prefix!a} in site.PREFIXES or site.PREFIXES.append({prefix!a})"
+)
 #: Installers write data files into these directories, so a link to a whole directory would expose the base.
 _DATA_DIRS = ("etc", "include", "share")
 #: The start of a Python script that runs the interpreter beside it. A path in the first line could not have spaces.
@@ -43,6 +48,8 @@ directories = [path for path in sys.path if os.path.basename(path) in ("site-pac
 executable = os.path.realpath(getattr(sys, "_base_executable", sys.executable))
 print(json.dumps([os.path.basename(sysconfig.get_path("stdlib")), executable, *directories]))
 """
+#: Stages run in sh or Bash, and each file of a layer delays the start of a job.
+_OTHER_ACTIVATION_SCRIPTS = ("activate.", "activate_this.", "deactivate.", "pydoc.bat")
 _PACKAGE_RECORDS = (".dist-info", ".egg-info", ".egg-link", ".pth")
 
 
@@ -100,11 +107,7 @@ def _create_directories(layer: Path, packages: Path, base_dirs: Sequence[Path]) 
     """Create a layer that has the packages of `base_dirs`, and pip."""
     (layer / "bin").mkdir(parents=True)
     packages.mkdir(parents=True)
-    # Libraries that search `site.getsitepackages()` for CUDA find the base through PREFIXES.
-    lines = [
-        f"import site; site.addsitedir({str(path)!a}); site.PREFIXES.append({str(path.parents[2])!a})"
-        for path in base_dirs
-    ]
+    lines = [_ADD_BASE.format(packages=str(path), prefix=str(path.parents[2])) for path in base_dirs]
     # Without pip in the layer, the command `pip` would be the node's, and would install into the node's environment.
     if (pip := importlib.util.find_spec("pip")) is not None and pip.origin:
         (packages.parent / "fallback").mkdir()
@@ -128,12 +131,14 @@ def _copy_programs(prefix: Path, layer: Path) -> None:
     is_environment = is_virtual_environment(prefix) or (prefix / "conda-meta").is_dir()
     for path in prefix.glob("bin/*"):
         target = layer / "bin" / path.name
+        if path.name.lower().startswith(_OTHER_ACTIVATION_SCRIPTS):
+            continue
         if os.path.lexists(target) or not path.is_file() or not os.access(path, os.R_OK):
             continue
         with path.open("rb") as file:
             if launcher := _ANY_LAUNCHER.match(head := file.read(_MAX_LAUNCHER_BYTES)):
                 _write_script(target, _LAUNCHER + head[launcher.end() :] + file.read())
-            elif is_environment and path.name.lower().startswith("activate"):
+            elif is_environment and path.name == "activate":
                 target.write_bytes((head + file.read()).replace(os.fsencode(prefix), os.fsencode(layer)))
             elif is_environment:
                 # Python finds its environment by the path that it was started with, not by the target of the link.
@@ -145,17 +150,20 @@ def _write_script(path: Path, text: bytes) -> None:
     path.chmod(0o755)
 
 
-def _list_package_records(environment: Path) -> list[Path]:
-    return [path for path in environment.glob("lib/*/site-packages/*") if path.name.endswith(_PACKAGE_RECORDS)]
+def _list_package_records(environment: Path) -> list[os.DirEntry[str]]:
+    directories = environment.glob("lib/*/site-packages")
+    return [entry for path in directories for entry in os.scandir(path) if entry.name.endswith(_PACKAGE_RECORDS)]
 
 
 def has_own_packages(layer: Path) -> bool:
-    return any(path.name != _PATH_FILE for path in _list_package_records(layer))
+    return any(entry.name != _PATH_FILE for entry in _list_package_records(layer))
 
 
 def fingerprint_packages(environment: Path) -> str:
     """Return a value that changes when an installer adds, replaces or removes a package, here or in a base."""
-    records = sorted((path.name, path.lstat().st_mtime_ns) for path in _list_package_records(environment))
+    records = sorted(
+        (entry.name, entry.stat(follow_symlinks=False).st_mtime_ns) for entry in _list_package_records(environment)
+    )
     base = environment / BASE_LINK
     base_fingerprint = fingerprint_packages(base) if base.is_symlink() else ""
     return hashlib.sha256(repr((records, base_fingerprint)).encode()).hexdigest()[:16]

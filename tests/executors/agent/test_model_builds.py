@@ -89,7 +89,7 @@ async def builds(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterat
 async def test_a_build_that_has_lost_data_is_repeated_once_unless_a_job_uses_it(
     builds: Builds, monkeypatch: pytest.MonkeyPatch, content: str, is_in_use: bool, rebuild_count: int
 ) -> None:
-    engine = builds.root / project_builds._format_version_build_name(VERSION) / "tree/engine"
+    engine = builds.root / await builds.cache._choose_build_name(VERSION, "") / "tree/engine"
     builds.during_build = lambda: asyncio.to_thread(engine.write_text, "code")
     await builds.build("m1")
     engine.write_text(content)

@@ -132,7 +132,8 @@ def test_jobs_that_start_together_wait_for_one_build_and_write_into_copies_of_th
         one.begin("a")
         one.begin("b")
         for work in ("a", "b"):
-            assert await one.completed(work) == {"built": "made\n", "had": "__pycache__ built.txt env play.py"}
+            names = ".venv-build __pycache__ built.txt env play.py"
+            assert await one.completed(work) == {"built": "made\n", "had": names}
         one.begin("c")
         assert (await one.completed("c"))["built"] == "made\n"
         assert one.builds == 1

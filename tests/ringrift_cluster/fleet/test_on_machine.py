@@ -144,7 +144,7 @@ def test_a_disk_without_room_is_named_before_anything_is_installed(
 ) -> None:
     (node.folder / "env" / "installed.json").unlink()
     monkeypatch.setattr(shutil, "disk_usage", lambda _: SimpleNamespace(free=3_000_000))
-    with raises_with(ServiceFailed, "3 250"):
+    with raises_with(ServiceFailed, "3 300"):
         prepare(node, wheel_of("1.0"), {"port": 1})
 
 

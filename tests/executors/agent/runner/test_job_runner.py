@@ -71,7 +71,7 @@ open("result.json", "w").write(json.dumps({"metrics": {"told": json.dumps(told, 
             "ram_bytes": 1 << 20,
             "job": "w.1", "fence": job.fence, "params": {"games": "50"}, "gpus": [], "id": "w", "seed": True,
             "RINGRIFT_FENCE": str(job.fence), "CUDA_VISIBLE_DEVICES": "", "OMP_NUM_THREADS": "1",
-            "dirs": ["checkpoint", "inputs", "out"],
+            "dirs": [".venv-job", "checkpoint", "inputs", "out"],
         }  # fmt: skip
 
 
