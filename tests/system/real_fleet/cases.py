@@ -26,12 +26,18 @@ class Case(NamedTuple):
     #: If set, the run ends early when it has this many promotions of trained models and games from every worker.
     until_promotions: int | None = None
     sizes: str = AUTOMATIC_SIZES
-    has_gpus: bool = False
+    #: The GPU of each of the first workers. If some workers have none, a second project trains on CPUs.
+    gpu_models: tuple[str, ...] = ()
     #: How many times as long the programs of each worker take.
     slowdowns: tuple[int, ...] = ()
     fault: Fault | None = None
 
+    @property
+    def has_two_projects(self) -> bool:
+        return 0 < len(self.gpu_models) < self.workers
 
+
+H100, RTX_4090, GTX_1650 = "NVIDIA H100 80GB HBM3", "NVIDIA GeForce RTX 4090", "NVIDIA GeForce GTX 1650"
 SHORT_WORKLOAD = Workload(start_ms=1_000, game_ms=50, training_ms=5_000, model_bytes=500_000, state_bytes=500_000)
 #: A generation takes about a minute, so that a short run has several before and after a fault.
 QUICK_WORKLOAD = Workload(5_000, 100, 30_000, model_bytes=20_000_000 // SCALE, state_bytes=40_000_000 // SCALE)
@@ -56,7 +62,14 @@ CASES = {
     **{name: QUICK_CASE._replace(sizes=FIXED_SIZES, fault=fault) for name, fault in FAULTS.items()},
     "slower-program": QUICK_CASE._replace(fault=Fault(Fleet.list_workers, faults.slow_down_slightly, is_local=False)),
     "broken-gpu": QUICK_CASE._replace(
-        workers=4, has_gpus=True, fault=Fault(faults.choose_last_worker, faults.break_gpus)
+        workers=4, gpu_models=(RTX_4090,) * 4, fault=Fault(faults.choose_last_worker, faults.break_gpus)
+    ),
+    "one-move-games": QUICK_CASE._replace(fault=Fault(faults.choose_player, faults.shorten_games, spoils_games=True)),
+    "fast-nonsense": QUICK_CASE._replace(fault=Fault(faults.choose_player, faults.speed_up_games, spoils_games=True)),
+    "mixed-devices": QUICK_CASE._replace(
+        workload=Workload(200, 20, 3_000, model_bytes=500_000, state_bytes=500_000),
+        gpu_models=(H100, RTX_4090, RTX_4090, GTX_1650, GTX_1650, GTX_1650),
+        slowdowns=(1, 3, 4, 50, 45, 50, 50, 50, 25, 50),
     ),
     "short": Case(10, minutes=6, workload=SHORT_WORKLOAD, until_promotions=2),
 }

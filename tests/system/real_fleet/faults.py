@@ -25,11 +25,21 @@ class Fault(NamedTuple):
     inject: Callable[[Fleet, str], None]
     #: Whether the cluster may raise alerts, and move work away from the victims.
     is_local: bool = True
+    #: Whether the victims' games must stay out of training.
+    spoils_games: bool = False
+
+
+def list_machines_in_stage(fleet: Fleet, stage: str) -> list[str]:
+    runs = parse_programs_log(fleet.programs_log.read_text())
+    return [run.machine for run in runs if run.stage == stage and run.ended_s is None]
 
 
 def choose_trainer(fleet: Fleet) -> list[str]:
-    runs = parse_programs_log(fleet.programs_log.read_text())
-    return [run.machine for run in runs if run.stage == "training" and run.ended_s is None]
+    return list_machines_in_stage(fleet, "training")
+
+
+def choose_player(fleet: Fleet) -> list[str]:
+    return list_machines_in_stage(fleet, "selfplay")[:1]
 
 
 def choose_last_worker(fleet: Fleet) -> list[str]:
@@ -52,6 +62,16 @@ def slow_down_programs(fleet: Fleet, name: str, factor: int = SLOWDOWN) -> None:
 
 def slow_down_slightly(fleet: Fleet, name: str) -> None:
     slow_down_programs(fleet, name, 5)
+
+
+def shorten_games(fleet: Fleet, name: str) -> None:
+    """The speed stays the same, so that only the length of the games reveals the fault."""
+    fleet.get_fault_file(name, "one-move").touch()
+
+
+def speed_up_games(fleet: Fleet, name: str) -> None:
+    """The lengths and the outcomes stay plausible, so that only the speed reveals the fault."""
+    fleet.get_fault_file(name, "speedup").write_text("50\n")
 
 
 def break_gpus(fleet: Fleet, name: str) -> None:

@@ -87,8 +87,8 @@ class Fleet:
         self.rentals: dict[str, Rental] = {}
         self.programs_log = cluster.folder / "programs.log"
         self.programs_log.touch()
-        #: Whether each worker that starts from now on has a simulated GPU.
-        self.has_gpus = False
+        #: The model of the simulated GPU of each worker that has one.
+        self.gpu_models: dict[str, str] = {}
         #: The machines that have a temporary fault, and that an observer therefore does not ask.
         self.faulty_machines: set[str] = set()
         self._unused_names = iter(worker_names)
@@ -122,7 +122,7 @@ class Fleet:
             cpu_slots=1,
             flags=(*(provider_flags or ("--node-id", name)), *cluster.hosts.flags),
             launcher=self.network.launcher(name),
-            environment=variables | (self._simulate_gpu(name) if self.has_gpus else {}),
+            environment=variables | (self._simulate_gpu(name) if name in self.gpu_models else {}),
             log_file=cluster.folder / f"{name}.log",
         )
         cluster.install_image(worker)
@@ -130,11 +130,19 @@ class Fleet:
         worker.start()
         return name
 
+    def start_permanent_worker(self) -> str:
+        """Start a follower that is not ephemeral, and therefore cannot use the join value."""
+        folder, name = self.cluster.folder, f"w{len(self.rentals) + 1}"
+        credentials = ("--tls-ca", str(folder / "ca.crt"), "--join-token-file", str(folder / "join"))
+        return self.start_worker(
+            ("--node-id", name, "--role", "follower", "--cluster", self.voter.cluster, *credentials)
+        )
+
     def _simulate_gpu(self, name: str) -> dict[str, str]:
         folder = self.cluster.folder
         if not (folder / "libnvidia-ml.so.1").exists():
             compile_fake_library(folder)
-        device = f'device uuid=GPU-{name} name="NVIDIA GeForce RTX 4090" total=24 used=0 busy=90'
+        device = f'device uuid=GPU-{name} name="{self.gpu_models[name]}" total=24 used=0 busy=90'
         (folder / f"{name}.nvml").write_text(f"driver version=580.95 cuda=13000\n{device}\n")
         return {"LD_LIBRARY_PATH": str(folder), "FAKE_NVML": str(folder / f"{name}.nvml")}
 
@@ -149,7 +157,10 @@ class Fleet:
         for started_count in range(0, count, STARTS_AT_ONCE):
             for _ in range(min(STARTS_AT_ONCE, count - started_count)):
                 self.start_worker()
-            wait_until(self._have_workers_joined, "the workers to join", SETUP_S, interval_s=1.0)
+            self.wait_for_workers()
+
+    def wait_for_workers(self) -> None:
+        wait_until(self._have_workers_joined, "the workers to join", SETUP_S, interval_s=1.0)
 
     def _have_workers_joined(self) -> bool:
         return set(self.list_workers()) <= {row["peer"] for row in self.voter.get("/peers")["peers"]}

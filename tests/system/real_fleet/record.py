@@ -29,6 +29,8 @@ class ProgramRun(Struct):
     games: int
     #: None if the program still runs or was killed.
     ended_s: float | None = None
+    #: The self-play jobs whose games a training program has received.
+    window: list[str] = []
 
 
 class Record(Struct, kw_only=True):
@@ -46,6 +48,13 @@ class Record(Struct, kw_only=True):
     #: When the fault of the case began, and on which machines.
     fault_s: float = 0.0
     victims: list[str] = []
+    #: When the fault ended, if it was an outage.
+    repaired_s: float = 0.0
+    #: The growth of the cluster's bill across an outage, and the true rent of that time.
+    billed_cents: float = 0.0
+    rent_cents: float = 0.0
+    #: The exit code of each `run` command that waited through an outage, or None if the command still waits.
+    exit_codes: dict[str, int | None] = {}
     #: The cluster's division of the machine time at the end, in percent.
     accounts: dict[str, float] = {}
     #: Samples of the log stream that each follower receives, without the overhead of HTTP and TLS.
@@ -64,6 +73,8 @@ def parse_programs_log(text: str) -> list[ProgramRun]:
         if kind == "start":
             machine, stage, planned_ms, games = details
             runs[job, process] = ProgramRun(job, machine, stage, float(at_s), int(planned_ms) / 1000, int(games))
+        elif kind == "read":
+            runs[job, process].window += details
         elif kind == "end":
             runs[job, process].ended_s = float(at_s)
         else:  # The machine has lost power. The line has its name in place of a job.

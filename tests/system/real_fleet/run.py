@@ -78,13 +78,17 @@ class Observer:
         self.record.programs = parse_programs_log(self._fleet.programs_log.read_text())
         return self.record
 
+    def save_results(self, folder: Path) -> None:
+        (folder / "record.json").write_bytes(msgspec.json.encode(self.record_results()))
+        (folder / "status.txt").write_text(self._fleet.run_cli("status"))
+
 
 def run_case(folder: Path, case: Case, seed: int) -> Record:
     """Run a case, and leave the nodes' logs, `status.txt` and `record.json` in `folder`, also if it is interrupted."""
     loss_count = math.ceil(60 * case.minutes / case.loss_every_s) if case.loss_every_s else 0
     scale = SCALE if case.workload else 1
     with open_fleet(folder, case.voters, case.workers + loss_count, has_bucket=case.has_bucket, scale=scale) as fleet:
-        fleet.has_gpus = case.has_gpus
+        fleet.gpu_models = {f"w{number}": model for number, model in enumerate(case.gpu_models, 1)}
         fleet.join_workers(case.workers)
         for name, factor in zip(fleet.list_workers(), case.slowdowns, strict=False):
             slow_down_programs(fleet, name, factor)
@@ -92,16 +96,18 @@ def run_case(folder: Path, case: Case, seed: int) -> Record:
             fleet.slow_down_link(fleet.list_workers()[0], case.slow_link_bytes_per_s)
         project = folder / "project"
         if case.workload:
-            write_project(project, case.workload, case.configs, case.sizes, has_gpus=case.has_gpus)
+            write_project(project, case.workload, case.configs, case.sizes, has_gpus=bool(case.gpu_models))
         else:
             fleet.run_cli("init", str(project))
         observer = Observer(fleet)
-        fleet.run_cli("projects", "add", str(project), "--no-try", *(["--gpus"] if case.has_gpus else []))
+        fleet.run_cli("projects", "add", str(project), "--no-try", *(["--gpus"] if case.gpu_models else []))
+        if case.workload and case.has_two_projects:
+            write_project(folder / "cpu-project", case.workload, case.configs, case.sizes, game="cpu-game")
+            fleet.run_cli("projects", "add", str(folder / "cpu-project"), "--no-try")
         try:
             _watch_training(fleet, observer, case, random.Random(seed))
         finally:
-            (folder / "record.json").write_bytes(msgspec.json.encode(observer.record_results()))
-            (folder / "status.txt").write_text(fleet.run_cli("status"))
+            observer.save_results(folder)
         return observer.record
 
 

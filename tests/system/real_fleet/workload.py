@@ -16,6 +16,7 @@ outputs = [{ glob = "model", kind = "model" }]
 run = "bash program.sh selfplay {out} {games} {model} {seed}"
 env = { API_KEY = "a value that each worker reads from a voter" }
 outputs = [{ glob = "games", kind = "games", count = "lines", unit = "games" }]
+summary = '(?P<moves>\d+) moves, (?P<draws>\d+) drawn, wins by seat (?P<wins_seat_1>\d+):(?P<wins_seat_2>\d+)'
 [training]
 run = "bash program.sh training {out} {state} {each:games}"
 outputs = [{ glob = "model", kind = "model" }]
@@ -61,10 +62,12 @@ class Workload(NamedTuple):
     game_bytes: int = 10_000 // SCALE
 
 
-def write_project(folder: Path, workload: Workload, config_count: int, sizes: str, *, has_gpus: bool = False) -> None:
+def write_project(
+    folder: Path, workload: Workload, config_count: int, sizes: str, *, has_gpus: bool = False, game: str = "game"
+) -> None:
     folder.mkdir()
     shutil.copy(Path(__file__).with_name("program.sh"), folder)
     (folder / "workload.sh").write_text("".join(f"{name}={value}\n" for name, value in workload._asdict().items()))
-    configs = [f"game-{number + 1}" for number in range(config_count)]
+    configs = [f"{game}-{number + 1}" for number in range(config_count)]
     stages = STAGES.replace("\nrun = ", "\nneeds = { gpus = 1 }\nrun = ") if has_gpus else STAGES
     (folder / "ringrift.toml").write_text(f"configs = {configs}{stages}{sizes}")

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from pathlib import Path
 
-from tests.system.real_fleet.fleet import Fleet
+from tests.system.real_fleet.fleet import STARTS_AT_ONCE, Fleet
 from tests.system.unattended import provider
 
 
@@ -14,9 +14,16 @@ class Cloud:
         self._fleet = fleet
         self._folder = fleet.cluster.folder / "cloud"
         self._folder.mkdir()
-        self.provider_command = ["{python}", "-I", provider.__file__, str(self._folder)]
         #: The node ID of each machine, including the destroyed ones.
         self.node_ids: dict[str, str] = {}
+
+    def build_autoscaling_setting(self, worker_count: int) -> str:
+        """Return the setting with which the autoscaler rents this many machines."""
+        budget_cents = worker_count * provider.PRICE_CENTS
+        command = ["{python}", "-I", provider.__file__, str(self._folder)]
+        # `fill_budget` spends 1/26 of the daily budget per hour.
+        budgets = {"fill_budget": True, "budget_cents": budget_cents, "day_budget_cents": 27 * budget_cents}
+        return json.dumps({"enabled": True, "provider": command, "up_at_once": STARTS_AT_ONCE, **budgets})
 
     def start_and_destroy_machines(self) -> None:
         requests = {path.stem: path for path in self._folder.glob("*.json")}

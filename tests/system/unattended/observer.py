@@ -14,9 +14,9 @@ import psutil
 
 from tests.system.real_fleet import run
 from tests.system.real_fleet.fleet import Fleet
+from tests.system.real_fleet.workstation import Workstation
 from tests.system.unattended.cloud import Cloud
 from tests.system.unattended.record import ConfigSample, Record, Sample, Usage
-from tests.system.unattended.workstation import Workstation
 
 #: A slow request must not delay the repair of a machine, or the start of a rented one, for long.
 REQUEST_TIMEOUT_S = 20

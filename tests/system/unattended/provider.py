@@ -10,7 +10,7 @@ import sys
 from pathlib import Path
 from typing import Any
 
-PRICE_CENTS = 10
+PRICE_CENTS = 300
 TYPES = [{"type": "worker", "price_per_hour": PRICE_CENTS / 100, "cpu_slots": 1, "ram_gb": 2}]
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import time
 from collections.abc import Callable
 from contextlib import suppress
@@ -16,12 +15,11 @@ from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from tests.system.power_cuts.loop_disk import mount_temporary_disk
 from tests.system.real_fleet.fleet import STARTS_AT_ONCE, Fleet, open_fleet
 from tests.system.real_fleet.workload import AUTOMATIC_SIZES, Workload, write_project
+from tests.system.real_fleet.workstation import Workstation
 from tests.system.unattended import faults
 from tests.system.unattended.cloud import Cloud
 from tests.system.unattended.observer import Observer
-from tests.system.unattended.provider import PRICE_CENTS
 from tests.system.unattended.record import Record
-from tests.system.unattended.workstation import Workstation
 
 VOTER_COUNT, CONFIG_COUNT = 3, 3
 SAMPLE_INTERVAL_S = 30
@@ -68,11 +66,8 @@ class Run:
 
     def start_training(self, project: Path) -> None:
         write_project(project, Workload(), CONFIG_COUNT, AUTOMATIC_SIZES)
-        budget_cents = self._worker_count * PRICE_CENTS
-        autoscaling = {"enabled": True, "provider": self._cloud.provider_command, "up_at_once": STARTS_AT_ONCE}
-        # `fill_budget` spends 1/26 of the daily budget per hour.
-        budgets = {"fill_budget": True, "budget_cents": budget_cents, "day_budget_cents": 27 * budget_cents}
-        self.workstation.run_command("settings", "set", "autoscaling", json.dumps(autoscaling | budgets))
+        autoscaling = self._cloud.build_autoscaling_setting(self._worker_count)
+        self.workstation.run_command("settings", "set", "autoscaling", autoscaling)
         self.workstation.run_command("projects", "add", str(project), "--no-try")
         self._wait_for("a trained model of each config", self._has_each_config_trained)
 

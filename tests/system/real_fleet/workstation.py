@@ -9,6 +9,7 @@ import sys
 
 from tests.system.real_fleet.fleet import Fleet
 
+PROGRAM = (sys.executable, "-m", "ringrift_cluster")
 TIMEOUT_S = 600
 
 
@@ -16,17 +17,28 @@ class Workstation:
     def __init__(self, fleet: Fleet) -> None:
         self._cluster = fleet.cluster
 
-    def try_command(self, *words: str) -> subprocess.CompletedProcess[str]:
+    def _build_environment(self) -> dict[str, str]:
         voters = self._cluster.voter_nodes
-        variables = {
-            "PYTHONPATH": str(self._cluster.image),
+        release = {"PYTHONPATH": str(self._cluster.image), "PYTHONSAFEPATH": "1"} if self._cluster.image else {}
+        return {
+            **os.environ,
+            **release,
             "RINGRIFT_API": ",".join(voter.url for voter in voters),
             "RINGRIFT_AUTH_TOKEN": voters[0].token,
             "RINGRIFT_TLS_CA": str(self._cluster.folder / "ca.crt"),
         }
+
+    def start_command(self, log_name: str, *words: str) -> subprocess.Popen[bytes]:
+        """Start a command as in another terminal. Its output is kept with the nodes' logs."""
+        with (self._cluster.folder / f"{log_name}.log").open("ab") as log:
+            return subprocess.Popen(
+                [*PROGRAM, *words], env=self._build_environment(), stdin=subprocess.DEVNULL, stdout=log, stderr=log
+            )
+
+    def try_command(self, *words: str) -> subprocess.CompletedProcess[str]:
         return subprocess.run(
-            [sys.executable, "-P", "-m", "ringrift_cluster", *words],
-            env=os.environ | variables,
+            [*PROGRAM, *words],
+            env=self._build_environment(),
             stdin=subprocess.DEVNULL,
             capture_output=True,
             text=True,
