@@ -385,3 +385,6 @@ SHARED_STATE_LINES = 9
 RELEASE_AFTER_RESTORE = 9
 #: A code version can have locked packages, which nodes install apart from its code.
 PROJECT_PACKAGES = 9
+#: A job that may overlap another outlasts its lease. The lost job of a node that returns is taken up again, and the
+#: first complete result of an item counts. Lost self-play without a checkpoint is not played again.
+RETURNING_JOBS = 9

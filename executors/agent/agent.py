@@ -13,7 +13,7 @@ these tasks concurrently:
 
 A pass acts only on cluster state that shows this process's own incarnation. It never acts on a lower log index than an
 earlier pass did, even across restarts. Skipping a pass is always safe, because each job has a shim (a supervisor
-process) that stops the job when its lease expires.
+process) that stops the job when its lease expires, or at its time limit if it outlasts its lease.
 """
 
 from __future__ import annotations
@@ -115,6 +115,7 @@ class Agent:
         self._adopted = asyncio.Event()
         self._ended = asyncio.Event()
         self._started = False
+        self._is_refused = False
         self._index = resources.state_db.last_acted_log_index
         self._input_recorder = InputRecorder()
         #: The inputs of the last pass. While this is None, every Raft log entry requests another pass.
@@ -162,7 +163,7 @@ class Agent:
     async def run(self) -> None:
         """Reattach to running jobs, join the cluster and run until `stop` is called.
 
-        Raises AgentRefused if the cluster rejects this process. Jobs then keep running under their shims.
+        Raises AgentRefused if the cluster rejects this process. Jobs then keep running for one more lease.
         """
         self._started = True
         try:
@@ -183,6 +184,9 @@ class Agent:
             await self.runners.reattach_to_jobs()
             self._adopted.set()
             await run_until_first_done(self._join_cluster_and_run_tasks(), self._halt.wait())
+        except AgentRefused:
+            self._is_refused = True
+            raise
         finally:
             self._halt.set()
             tasks = list(self.runners.tasks.values())
@@ -207,6 +211,10 @@ class Agent:
     def _close_resources(self) -> None:
         """Wait for the thread pools to finish, then close open files. Blocking."""
         self.heartbeat.close()
+        if self._is_refused or self._replica.status().halted:
+            # The cluster can no longer stop these jobs, or receive their results.
+            for runner in self.runners.values():
+                runner.limit_to_one_more_lease()
         self.resources.shut_down_thread_pools()
         self.gpus.close()
         self.resources.state_db.close()
@@ -340,6 +348,10 @@ class Agent:
                 newer_process = f"a newer process of {self.resources.peer} (incarnation {view.incarnation})"
                 raise AgentRefused(f"{newer_process} has joined the cluster, so this process must stop")
             # Either the join is not yet applied locally, or the next heartbeat will detect that the node was removed.
+            return
+        if view.has_awaited_jobs:
+            # The view is from the time of an outage, and lacks jobs that must not be killed.
+            self._start_limits.record_cluster_view_refresh()
             return
         assigned = {(a.job.job, a.job.fence): a for a in view.assignments}
         if not is_stale:

@@ -1,8 +1,8 @@
 """Joins the cluster, sends heartbeats with job progress and node facts, and renews the leases of running jobs.
 
 The agent measures a lease from the time at which the acknowledged heartbeat was *sent*. The cluster measures it from
-the later time at which the heartbeat was applied. A job process therefore always stops before the cluster reassigns its
-work item to another node.
+the later time at which the heartbeat was applied. A job that must not overlap another therefore always stops before
+the cluster reassigns its work item to another node.
 """
 
 from __future__ import annotations
@@ -230,7 +230,7 @@ class HeartbeatSender:
     def _renew_leases(self, runners: list[JobRunner]) -> None:
         for runner in runners:
             if not runner.stop_requests.disowned:
-                runner.renew_lease(self._runtime.last_heartbeat_s + runner.job.lease_ms / 1000)
+                runner.renew_lease()
 
 
 def _build_job_progress(runner: JobRunner) -> JobProgress:

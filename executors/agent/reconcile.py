@@ -253,6 +253,8 @@ class AgentClusterView:
     closed_reason: str = ""
     #: UUIDs of this node's drained GPUs.
     drained_gpus: frozenset[str] = frozenset()
+    #: Whether the cluster has lost jobs of this node, which the next heartbeat takes up again.
+    has_awaited_jobs: bool = False
 
 
 def build_agent_cluster_view(state: State, peer: str) -> AgentClusterView:
@@ -265,7 +267,9 @@ def build_agent_cluster_view(state: State, peer: str) -> AgentClusterView:
     closed_reason = "this node is quarantined" if node.held_until_ms else ""
     if node.draining:
         closed_reason = "this node is drained"
-    return AgentClusterView(node.incarnation, state.timing, assignments, closed_reason, drained)
+    return AgentClusterView(
+        node.incarnation, state.timing, assignments, closed_reason, drained, peer in state.index.awaited_jobs
+    )
 
 
 class JobStartLimiter:

@@ -98,7 +98,7 @@ def classify_job_outcome(
         return Failure("infrastructure", NO_EXIT_RECORD_ERROR)
     if was_program_stopped(ended, stop_cause):
         if ended.cause == "lease" and not stop_cause:
-            return Failure("infrastructure", "the job's lease expired while the cluster was unreachable", code)
+            return Failure("stopped", "the job's lease expired while the cluster was unreachable", code)
         return Failure(
             "stopped", summarize_process_failure(f"the job was asked to stop; {describe_exit(ended)}", stderr), code
         )

@@ -122,7 +122,7 @@ def determine_command_outcome(
     if ended is not None and ended.cause == "spawn":
         is_missing = f"[Errno {errno.ENOENT}]" in ended.error
         return replace(failure, exit_code=EXIT_NOT_FOUND if is_missing else EXIT_NOT_EXECUTABLE)
-    if ended is not None and ended.cause == "lease":
+    if ended is not None and ended.cause == "lease" and stop_cause != "timeout":
         return replace(failure, error_class="lost")  # The exit code is a response to the stop, not the command's own.
     if ended is not None and ended.had_pipes and work.command:
         failure = add_pipe_hint_to_command(failure, folder, work.command.argv)

@@ -43,7 +43,7 @@ function noLeaderBanner() {
   }
   return [
     h("h1", null, `No leader since ${since}: ${formatList(unreachable)} ${unreachable.length === 1 ? "is" : "are"} unreachable`),
-    h("p", null, "Running jobs continue until their leases expire. No new jobs start, and the cluster accepts no writes."),
+    h("p", null, "Most running jobs continue. No new jobs start, and the cluster accepts no writes."),
     stepList(
       `Restart ${formatList(unreachable)} with the existing data ${unreachable.length === 1 ? "directory" : "directories"}. The cluster recovers automatically once ${pluralize(missingForQuorum, "more voter is", "more voters are")} reachable.`,
       "If the voters are already running, check that they can reach each other with `ringrift-node cluster voters list`, which queries each voter.",

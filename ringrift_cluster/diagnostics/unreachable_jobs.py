@@ -5,7 +5,6 @@ from __future__ import annotations
 from ringrift_cluster.controllers.config_advice import describe_config_change
 from ringrift_cluster.controllers.health.replacement import (
     is_replaceable_item,
-    is_replacement_enabled,
     is_replacement_expected,
 )
 from ringrift_cluster.diagnostics.node_survey import is_job_on_unreachable_node
@@ -17,6 +16,7 @@ from statemachine.schema.work import Work
 from statemachine.state import State
 from statemachine.work.availability import describe_node_retirement
 from statemachine.work.gang_members import list_gang_members
+from statemachine.work.overlaps import is_pipeline_selfplay, is_replacement_enabled
 from statemachine.work.replaced_jobs import list_reinstatable_jobs
 
 
@@ -43,7 +43,8 @@ def describe_wait_for_unreachable_node(state: State, first_job: Job) -> str:
             return f"{text}the gang is replaced when its other members have stopped"
         wait_s = _count_seconds_until(state, node.heard_at_ms + state.timing.suspect_after_ms)
         return f"{text}the job is replaced within {wait_s + 1} s"
-    text += f"the item is requeued within {_count_seconds_until(state, lease_end_ms(job, state.peers))} s"
+    fate = "the job counts as lost" if item.command or is_pipeline_selfplay(item) else "the item is requeued"
+    text += f"{fate} within {_count_seconds_until(state, lease_end_ms(job, state.peers))} s"
     if advice := advise_on_enabling_replacement(state, item):
         text += f"; {advice}"
     if node.status is PeerStatus.DEAD:

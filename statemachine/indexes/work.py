@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from operator import itemgetter
 
 from msgspec import UNSET
 
@@ -72,8 +73,10 @@ class WorkIndexes(DeadlineQueue):
         self.readers: dict[str, int] = {}
         #: Reference counts of the artifacts that are retained so that kept models can be reproduced.
         self.kept: dict[str, int] = {}
-        #: The live jobs of each node, in the order in which they were assigned.
-        self.live_jobs: dict[str, dict[str, None]] = {}
+        #: The live jobs of each node and their fences, in the order in which they were assigned.
+        self.live_jobs: dict[str, dict[str, int]] = {}
+        #: (fence, job ID) of the lost jobs that are taken up again if their node returns.
+        self.awaited_jobs: dict[str, SortedTuples[tuple[int, str]]] = {}
         #: (finished_at_ms, job ID) of the finished jobs of agents.
         self.finished_jobs: SortedTuples[tuple[int, str]] = SortedTuples()
         #: The live jobs that have been replaced.
@@ -239,6 +242,10 @@ class WorkIndexes(DeadlineQueue):
             del self.classes[work_type]
 
     def _index_job(self, key: str, old: Job | None, new: Job | None) -> bool:
+        if old is not None and old.desired_on_return and not old.claim:
+            add_or_remove_sorted_entry(self.awaited_jobs, old.peer, (old.fence, key), -1)
+        if new is not None and new.desired_on_return and not new.claim:
+            add_or_remove_sorted_entry(self.awaited_jobs, new.peer, (new.fence, key), 1)
         if old is not None and new is not None and old.actual is new.actual and old.replaced is new.replaced:
             if old.desired is not new.desired:
                 self._update_stopping_job_count(old, new)
@@ -250,7 +257,7 @@ class WorkIndexes(DeadlineQueue):
         if job.desired is _STOP:
             self._update_stopping_job_count(old, new)
         if was_live != is_live:
-            add_or_remove_group_member(self.live_jobs, job.peer, key, 1 if is_live else -1)
+            self._update_live_jobs(job, is_member=is_live)
         if not job.claim:
             self._update_finished_jobs(key, old, new)
         if job.replaced is not UNSET:
@@ -263,6 +270,18 @@ class WorkIndexes(DeadlineQueue):
         if job.claim and (old is None or new is None):
             add_or_remove_group_member(self.claims, job.claim, key, 1 if old is None else -1)
         return is_live
+
+    def _update_live_jobs(self, job: Job, *, is_member: bool) -> None:
+        fences = self.live_jobs.setdefault(job.peer, {})
+        if is_member:
+            fences[job.job] = job.fence
+            if job.returned_at_ms:
+                # Transitions depend on this order, which must be the same after a snapshot is loaded.
+                self.live_jobs[job.peer] = dict(sorted(fences.items(), key=itemgetter(1)))
+            return
+        del fences[job.job]
+        if not fences:
+            del self.live_jobs[job.peer]
 
     def _update_finished_jobs(self, key: str, old: Job | None, new: Job | None) -> None:
         if old is not None and old.actual not in LIVE_JOB:

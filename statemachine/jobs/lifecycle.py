@@ -2,11 +2,11 @@
 
     pending -> starting -> running -> succeeded | failed | stopped      reported by the agent, with the job's fence
     any live state -> lost                                              when the lease expires on the cluster clock
+    lost -> starting | running                                          when its node returns (see `returns`)
 
 A work item has at most one live job, or one gang of jobs (see `gangs`), apart from the jobs that the pipeline has
 replaced (see `replacements`). While that job is live, the item is claimed, running or cancelled. Every report includes
-the job ID and fence, and repeating a report returns the same response. A report with a stale fence is refused, so
-results from a lost node are never counted.
+the job ID and fence, and repeating a report returns the same response. A report with a stale fence is refused.
 """
 
 from __future__ import annotations
@@ -39,6 +39,7 @@ from statemachine.jobs import (
     replacements,
     results,
     retries,
+    returns,
     size_results,
     start_failures,
     timings,
@@ -62,7 +63,10 @@ _STOP = Desired.STOP
 
 
 def get_job_checking_fencing_token(txn: Txn, job: str, fence: int) -> Job:
-    """Return the job if `fence` is its current fencing token and the job is not lost. Otherwise raise Refused."""
+    """Return the job if `fence` is its current fencing token and the job is not lost. Otherwise raise Refused.
+
+    An agent's report can arrive before the heartbeat with which its node returns, so it takes up an awaited job too.
+    """
     row = txn.jobs.require(job)
     if row.fence != fence:
         raise Refused(
@@ -71,6 +75,8 @@ def get_job_checking_fencing_token(txn: Txn, job: str, fence: int) -> Job:
             "discard the job's files",
         )
     if row.actual is _LOST:
+        if row.desired_on_return and not row.claim:
+            return returns.take_up_job(txn, row)
         raise Refused(
             Code.STALE_FENCE,
             f"job {job!r} was marked as lost at {row.finished_at_ms} ms ({row.reason}), so fence {fence} is no longer "
@@ -203,6 +209,8 @@ def record_program_restart(txn: Txn, cmd: RestartJob) -> str:
 @handles(CompleteJob)
 def complete_job(txn: Txn, cmd: CompleteJob) -> dict[str, object]:
     """Complete a job, recording its totals, artifacts, models and matches atomically and exactly once."""
+    if not cmd.stopped:
+        returns.take_up_job_of_external_worker(txn, cmd.job)
     job = get_job_checking_fencing_token(txn, cmd.job, cmd.fence)
     new_state = _STOPPED if cmd.stopped else _SUCCEEDED
     work = txn.work.require(job.work)
@@ -237,7 +245,9 @@ def complete_job(txn: Txn, cmd: CompleteJob) -> dict[str, object]:
     loss_reports.register_loss_file(txn, job, cmd.loss_file)
     game_count = cmd.counts.get("games", 0)
     depth_scaling.update_timing_unit(txn, job)
-    speeds.record_job_speed(txn, job, game_count)
+    # The duration of a job that has returned can include any part of the outage.
+    if not job.returned_at_ms:
+        speeds.record_job_speed(txn, job, game_count)
     usage.record_job_usage(txn, job, game_count, has_result=True)
     spending.record_job_spending(txn, job)
     if job.stop_class and not work.command:
@@ -272,7 +282,8 @@ def complete_job(txn: Txn, cmd: CompleteJob) -> dict[str, object]:
     size_results.record_success(txn, work, finished_job)
     results.add_job_result_to_totals(txn, work, cmd)
     artifact_registry.mark_imports_as_trained(txn, work)
-    timings.record_job_timing(txn, work, finished_job)
+    if not job.returned_at_ms:
+        timings.record_job_timing(txn, work, finished_job)
     game_statistics.record_game_statistics(txn, work, finished_job)
     pass_outputs_to_dependents(txn, job.work)
     if not cmd.stopped:
@@ -398,6 +409,10 @@ def revoke_unstarted_job(txn: Txn, cmd: RevokeJob) -> None:
 
 @handles(StopJob)
 def stop_job(txn: Txn, cmd: StopJob) -> bool:
+    job = txn.jobs.require(cmd.job)
+    if job.desired_on_return and job.fence == cmd.fence:
+        txn.jobs.change(job.job, desired_on_return=_STOP)
+        return job.desired_on_return is not _STOP
     job = get_job_checking_fencing_token(txn, cmd.job, cmd.fence)
     return job.actual in LIVE_JOB and request_stop(txn, job, cmd.reason, cmd.error_class)
 
@@ -415,18 +430,35 @@ def request_stop(txn: Txn, job: Job, reason: str, error_class: str = "") -> bool
 
 def mark_lost(txn: Txn, job: Job, reason: str) -> None:
     """Mark a job as lost and invalidate its fence. The job does not count against `max_attempts`."""
+    _record_loss(txn, job, reason)
+    _requeue_or_fail_item_of_ended_job(txn, job, "lost", reason)
+
+
+def _record_loss(txn: Txn, job: Job, reason: str) -> None:
     if job.gang:
         gangs.stop_gang_after_member_failure(txn, job, "lost", reason)
     txn.jobs.change(job.job, actual=_LOST, desired=_STOP, finished_at_ms=txn.now_ms, reason=reason)
     if not job.replaced:  # The replacement has been announced, and the loss changes nothing more.
         txn.emit("JobLost", job.job, peer=job.peer, reason=reason, **txn.work_event_details(job))
-    _requeue_or_fail_item_of_ended_job(txn, job, "lost", reason)
+
+
+def _handle_expired_lease(txn: Txn, job: Job) -> None:
+    reason = stored_texts.LEASE_EXPIRED.render(txn, lease_ms=job.lease_ms, node=job.peer)
+    if not returns.may_job_return(txn, job):
+        mark_lost(txn, job, reason)
+        return
+    if job.outlasts_lease and job.actual is _RUNNING:
+        reason += "; the job may still be running, and its result can count if the node returns"
+    _record_loss(txn, job, reason)
+    returns.await_lost_job(txn, job)
+    if not returns.expire_item_if_not_worth_repeating(txn, job, reason):
+        _requeue_or_fail_item_of_ended_job(txn, job, "lost", reason)
 
 
 def handle_job_deadline(txn: Txn, job: Job) -> None:
     now = txn.now_ms
     if now >= deadlines.lease_end_ms(job, txn.state.peers):
-        mark_lost(txn, job, stored_texts.LEASE_EXPIRED.render(txn, lease_ms=job.lease_ms, node=job.peer))
+        _handle_expired_lease(txn, job)
     elif job.actual is _RUNNING:
         mark_lost(
             txn,

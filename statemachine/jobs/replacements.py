@@ -6,6 +6,7 @@
     a replaced job fails       the item is not affected
 
 An item completes once, so the result of only one job counts. The `replacement` controller decides when to act.
+A lost job that returns is a replaced job too, whoever has added its item (see `returns`).
 """
 
 from __future__ import annotations
@@ -13,18 +14,13 @@ from __future__ import annotations
 from statemachine.cluster.reliability import is_node_reliable
 from statemachine.commands.jobs import ReinstateJob, ReplaceJob, ReplaceLateJob
 from statemachine.errors import Code, Refused
-from statemachine.origins import is_controller_item, was_created_by_request
 from statemachine.schema.jobs import LIVE_JOB, Actual, Desired, Job
 from statemachine.schema.work import LIVE_WORK, Work, WorkStatus
 from statemachine.transitions import handles
 from statemachine.txn import Txn
+from statemachine.work.overlaps import may_run_twice
 from statemachine.work.queue import list_live_jobs_of_item
 from statemachine.work.replaced_jobs import list_competing_jobs
-
-
-def may_run_twice(item: Work) -> bool:
-    """Return whether two jobs of an item may overlap. A user's item never runs twice at once."""
-    return is_controller_item(item) and not was_created_by_request(item)
 
 
 def require_live_job_of_agent(txn: Txn, name: str, fence: int) -> Job:

@@ -49,7 +49,7 @@ from statemachine.feature_levels import (
     SORTED_HOLDER_REMOVAL,
 )
 from statemachine.indexes.deadlines import lease_end_ms
-from statemachine.jobs import gangs, outages, quarantine
+from statemachine.jobs import gangs, outages, quarantine, returns
 from statemachine.jobs import lifecycle as job_lifecycle
 from statemachine.reasons import get_not_ready_code
 from statemachine.schema.artifacts import STORE, TRAINING_STATE, Artifact
@@ -91,6 +91,9 @@ def register_node(txn: Txn, cmd: JoinPeer) -> dict[str, int]:
         if cmd.boot_id != existing.boot_id:
             for job in txn.state.index.live_jobs_of(cmd.peer):
                 job_lifecycle.mark_lost(txn, txn.jobs.require(job), stored_texts.MACHINE_REBOOTED.render(txn))
+            returns.give_up_jobs_of_node(txn, cmd.peer)
+        else:
+            returns.take_up_jobs_of_node(txn, cmd.peer)
     # The state digest depends on the order of these fields, and on their being written twice for a new node.
     fields: dict[str, Any] = {
         "incarnation": cmd.incarnation,
@@ -176,6 +179,7 @@ def record_heartbeats(txn: Txn, cmd: RecordHeartbeats) -> dict[str, str]:
         if node.status is not PeerStatus.ALIVE:
             txn.emit("PeerRecovered", beat.peer, was=node.status)
             quarantine.record_node_reconnection(txn, node)
+            returns.take_up_jobs_of_node(txn, beat.peer)
         txn.peers.change(beat.peer, heard_at_ms=now, status=PeerStatus.ALIVE, facts=beat.facts or node.facts)
         if beat.facts is not None or beat.not_ready_code is not None:
             _record_readiness(txn, beat)
@@ -254,6 +258,7 @@ def record_node_departure(txn: Txn, cmd: LeavePeer) -> bool:
     reason = cmd.reason or stored_texts.NODE_EXITED.render(txn)
     for job in txn.state.index.live_jobs_of(node.peer):
         job_lifecycle.mark_lost(txn, txn.jobs.require(job), stored_texts.NODE_LEFT.render(txn, reason=reason))
+    returns.give_up_jobs_of_node(txn, node.peer)
     txn.peers.change(node.peer, status=PeerStatus.DEAD, left=reason)
     prices.update_node_price_history(txn, node.peer)
     txn.emit("PeerLeft", node.peer, reason=reason)
@@ -408,6 +413,7 @@ def _may_hold_valuable_last_copy(txn: Txn, node: Peer) -> bool:
 def _delete_node(txn: Txn, node: Peer, reason: str) -> None:
     for job in txn.state.index.live_jobs_of(node.peer):
         job_lifecycle.mark_lost(txn, txn.jobs.require(job), stored_texts.NODE_REMOVED.render(txn, reason=reason))
+    returns.give_up_jobs_of_node(txn, node.peer)
     for artifact in _list_held_artifacts(txn, node.peer):
         artifact_registry.remove_holder(txn, artifact, node.peer)
     txn.peers.delete(node.peer)

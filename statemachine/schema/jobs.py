@@ -18,6 +18,7 @@ from statemachine.feature_levels import (
     LOSS_CURVE_FILES,
     OUTPUT_DURATIONS,
     OUTPUT_UPLOADS,
+    RETURNING_JOBS,
     SPEED_MEASUREMENT,
     START_LEASES,
 )
@@ -41,7 +42,7 @@ class Actual(TextEnum):
     FAILED = "failed"
     #: The job was stopped on request, or released before it started.
     STOPPED = "stopped"
-    #: The job's lease expired or its machine rebooted. Agents never report this state.
+    #: The job's lease expired or its machine rebooted. The job is live again if it was only cut off and returns.
     LOST = "lost"
 
 
@@ -210,6 +211,12 @@ class Job(Struct, frozen=True, gc=False):
     output_ms: Annotated[int | UnsetType, SinceLevel(OUTPUT_DURATIONS)] = UNSET
     #: The digest of the file with the loss curves of an ended training job. The file can expire before the job.
     loss_file: Annotated[str | UnsetType, SinceLevel(LOSS_CURVE_FILES)] = UNSET
+    #: Whether the program runs until its time limit without the cluster. Otherwise it stops before the lease expires.
+    outlasts_lease: Annotated[bool | UnsetType, SinceLevel(RETURNING_JOBS)] = UNSET
+    #: Set while a lost job may still return: whether it may then continue, or only deliver a finished result.
+    desired_on_return: Annotated[Desired | UnsetType, SinceLevel(RETURNING_JOBS)] = UNSET
+    #: When the job last returned after it had been lost.
+    returned_at_ms: Annotated[int | UnsetType, SinceLevel(RETURNING_JOBS)] = UNSET
 
     @property
     def rank(self) -> int:

@@ -40,7 +40,7 @@ class WorkStatus(TextEnum):
     FAILED = "failed"
     #: A user or a controller cancelled the item.
     CANCELLED = "cancelled"
-    #: The item waited longer than its time to live.
+    #: The item waited longer than its time to live, or is self-play of the pipeline whose node was lost.
     EXPIRED = "expired"
 
 
@@ -61,6 +61,7 @@ WORK_TRANSITIONS: frozenset[tuple[WorkStatus, WorkStatus]] = frozenset(
         (WorkStatus.RUNNING, WorkStatus.PENDING),
         (WorkStatus.RUNNING, WorkStatus.FAILED),
         (WorkStatus.RUNNING, WorkStatus.CANCELLED),
+        (WorkStatus.RUNNING, WorkStatus.EXPIRED),
         (WorkStatus.FAILED, WorkStatus.PENDING),
         (WorkStatus.CANCELLED, WorkStatus.PENDING),
         (WorkStatus.EXPIRED, WorkStatus.PENDING),

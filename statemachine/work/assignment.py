@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from statemachine.accounting import speeds
 from statemachine.commands.work import ClaimWork, PlaceWork
 from statemachine.errors import Code, Refused
-from statemachine.feature_levels import GPU_JOB_CORES, JOB_REPLACEMENT, START_LEASES
+from statemachine.feature_levels import GPU_JOB_CORES, JOB_REPLACEMENT, RETURNING_JOBS, START_LEASES
 from statemachine.schema.jobs import Actual, Desired, Job
 from statemachine.schema.work import Work, WorkStatus
 from statemachine.state import State
@@ -28,6 +28,7 @@ from statemachine.work.eligibility import (
     free_gpus,
     is_worker_eligible,
 )
+from statemachine.work.overlaps import may_outlast_lease
 from statemachine.work.queue import refuse_illegal_status_change
 from statemachine.work.window import all_item_inputs
 
@@ -234,6 +235,7 @@ def create_fenced_job(
         # The agent must ask for the full lease before it starts the program. Until then, the job can be revoked.
         if start_lease_ms < lease_ms or txn.cluster.supports(JOB_REPLACEMENT):
             lease_ms, full_lease_ms = min(start_lease_ms, lease_ms), lease_ms
+    outlasts_lease = not claim and txn.cluster.supports(RETURNING_JOBS) and may_outlast_lease(txn.state, item, needs)
     job = Job(
         job=name,
         work=spec.work,
@@ -256,6 +258,7 @@ def create_fenced_job(
         sharers=sharers if sharers > 1 else UNSET,
         version=version,
         full_lease_ms=full_lease_ms,
+        outlasts_lease=outlasts_lease or UNSET,
     )
     txn.jobs.put(name, job)
     txn.work.change(spec.work, status=_CLAIMED, job=name, grants=item.grants + 1)

@@ -13,13 +13,13 @@ from msgspec import Struct
 from statemachine.cluster.reliability import is_node_reliable
 from statemachine.feature_levels import OBSOLETE_ITEM_CHECKS
 from statemachine.origins import is_pipeline_item
-from statemachine.schema.jobs import LIVE_JOB, Job
+from statemachine.schema.jobs import LIVE_JOB, Desired, Job
 from statemachine.schema.peers import SSH, Peer, PeerStatus
 from statemachine.schema.work import Work, WorkStatus
 from statemachine.settings import Limits
 from statemachine.state import State
 from statemachine.types import Gpu, GpuSharing, Needs, PeerFacts
-from statemachine.work.replaced_jobs import awaits_replacement, list_reinstatable_jobs
+from statemachine.work.replaced_jobs import awaits_replacement, list_competing_jobs, list_reinstatable_jobs
 from statemachine.work.window import all_item_inputs
 
 #: Work types of which only one item per config may run at a time.
@@ -59,8 +59,10 @@ def find_item_obstacle(
             return Obstacle("dependency_missing", f"it depends on {name!r}, which does not exist")
         if dependency.status is not WorkStatus.COMPLETED:
             return Obstacle("dependency", f"it depends on {name!r}, which is {dependency.status}")
-    for job in list_reinstatable_jobs(state, work):
-        if is_node_reliable(state.peers[job.peer]) and not awaits_replacement(state, work, job):
+    for job in list_competing_jobs(state, work):
+        # A job that has returned after its loss may be about to deliver its result, even if it must stop.
+        may_deliver = job.desired is Desired.RUN or job.returned_at_ms
+        if may_deliver and is_node_reliable(state.peers[job.peer]) and not awaits_replacement(state, work, job):
             detail = f"{job.peer} still runs" if job.late else f"{job.peer} has returned, and still runs"
             return Obstacle("job_returned", f"{detail} {job.job}")
     if spec.work_type in EXCLUSIVE_TYPES and count_live_jobs(spec.work_type, spec.config):

@@ -97,12 +97,8 @@ def explain_why_item_is_obsolete(state: State, item: Work) -> str:
     test = state.gauntlets.get(spec.gauntlet) or state.plans.get(spec.gauntlet)
     if test is not None and test.status != "running":
         return f"its test {spec.gauntlet!r} is {test.status}; start a new test"
-    if (branch := state.branches.get(spec.config)) is not None:
-        # An item that was added after the branch had ended, such as a match between its models, does not depend on it.
-        if branch.finished_at_ms and item.created_at_ms <= branch.finished_at_ms:
-            return f"its branch {spec.config} is {branch.status}; start a new branch"
-        if item.seq < branch.since:
-            return f"its branch {spec.config} has been restarted with other settings; the branch queues its own items"
+    if problem := explain_why_branch_has_moved_on(state, item):
+        return problem
     if _would_replace_newer_training_state(state, item):
         return (
             f"{spec.config} has a newer model or training state, and training would continue from this item's older "
@@ -110,6 +106,19 @@ def explain_why_item_is_obsolete(state: State, item: Work) -> str:
         )
     if _has_pipeline_trained_since_failure(state, item):
         return f"{spec.config} has trained a newer model since; the pipeline queues the next training item itself"
+    return ""
+
+
+def explain_why_branch_has_moved_on(state: State, item: Work) -> str:
+    """Return why the branch of an item has no more use for it, or an empty string."""
+    branch = state.branches.get(item.spec.config)
+    if branch is None:
+        return ""
+    # An item that was added after the branch had ended, such as a match between its models, does not depend on it.
+    if branch.finished_at_ms and item.created_at_ms <= branch.finished_at_ms:
+        return f"its branch {branch.branch} is {branch.status}; start a new branch"
+    if item.seq < branch.since:
+        return f"its branch {branch.branch} has been restarted with other settings; the branch queues its own items"
     return ""
 
 

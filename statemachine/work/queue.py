@@ -5,6 +5,8 @@ pending -> cancelled | expired
 claimed, running -> pending              the job failed and attempts remain (see `retries`)
 pending -> running | completed           a replaced job has returned (see `replacements`)
 claimed, running -> failed               no attempts remain (see `retries`)
+running -> expired                       the node of a self-play job is lost (see `returns`)
+failed, expired -> running | cancelled   the lost job with which the item ended has returned, or must not continue
 failed, cancelled, expired -> pending    an operator retried the item (see `manual_retries`)
 """
 
@@ -32,6 +34,7 @@ from statemachine.schema.work import (
     CommandLine,
     Work,
     WorkStatus,
+    get_last_job_id,
 )
 from statemachine.transitions import handles
 from statemachine.txn import Txn
@@ -279,20 +282,28 @@ def cancel_work_item(txn: Txn, cmd: CancelWork) -> str:
     item = txn.work.require(cmd.work)
     if item.status is WorkStatus.CANCELLED:
         return item.status
-    if item.status is WorkStatus.FAILED and txn.cluster.supports(CLEARED_FAILURES):
+    may_reopen = _may_lost_job_reopen_item(txn, item)
+    if item.status is WorkStatus.FAILED and txn.cluster.supports(CLEARED_FAILURES) and not may_reopen:
         raise Refused(
             Code.ILLEGAL_TRANSITION,
             f"work item {item.work!r} has already failed; to clear its alert, run "
             f"`ringrift-node jobs dismiss {item.work}`",
         )
     live = item.status in LIVE_WORK
-    refuse_illegal_status_change(item, WorkStatus.CANCELLED)
+    if not may_reopen:
+        refuse_illegal_status_change(item, WorkStatus.CANCELLED)
     reason = cmd.reason or "cancelled"
     if live:
         for job in list_live_jobs_of_item(txn, item):
             txn.jobs.change(job.job, desired=Desired.STOP, reason=reason)
     cancel_dependents(txn, _mark_cancelled(txn, replace(cmd, reason=reason)))
     return WorkStatus.CANCELLED
+
+
+def _may_lost_job_reopen_item(txn: Txn, item: Work) -> bool:
+    last_job = txn.jobs.get(get_last_job_id(item))
+    is_awaited = last_job is not None and bool(last_job.desired_on_return)
+    return is_awaited and item.status in (WorkStatus.FAILED, WorkStatus.EXPIRED)
 
 
 def list_live_jobs_of_item(txn: Txn, item: Work) -> list[Job]:

@@ -23,14 +23,23 @@ def list_competing_jobs(state: State, item: Work) -> list[Job]:
     """
     if not item.replacements or item.status not in OPEN_WORK:
         return []
-    jobs = (state.jobs[f"{item.work}.{number}"] for number in range(item.grants_before + 1, item.grants + 1))
+    jobs = map(state.jobs.__getitem__, _list_job_ids_since_manual_retry(item))
     return [job for job in jobs if job.replaced and job.actual in LIVE_JOB]
+
+
+def may_result_count(item: Work, job: Job) -> bool:
+    """Return whether an item is unfinished, and has not been retried manually since the job's assignment."""
+    return item.status in OPEN_WORK and job.job in _list_job_ids_since_manual_retry(item)
+
+
+def _list_job_ids_since_manual_retry(item: Work) -> list[str]:
+    return [f"{item.work}.{number}" for number in range(item.grants_before + 1, item.grants + 1)]
 
 
 def awaits_replacement(state: State, item: Work, job: Job) -> bool:
     """Return whether a job is late, and no replacement has failed. One that was stopped or lost has decided nothing."""
     if not job.late:
         return False
-    jobs = (state.jobs[f"{item.work}.{number}"] for number in range(item.grants, item.grants_before, -1))
+    jobs = map(state.jobs.__getitem__, reversed(_list_job_ids_since_manual_retry(item)))
     replacements = takewhile(lambda other: other.job != job.job, jobs)
     return not any(other.actual is Actual.FAILED and other.error_class not in _INTERRUPTIONS for other in replacements)

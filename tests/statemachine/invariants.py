@@ -31,14 +31,19 @@ from statemachine.work.retention import get_match_lifetime_ms
 def check_step(old: Row | None, new: Row | None) -> None:
     """Check one record update: only allowed transitions occur, and final values do not change."""
     if isinstance(old, Work) and isinstance(new, Work):
-        assert old.status is new.status or (old.status, new.status) in WORK_TRANSITIONS
+        may_be_reopened = old.status in (WorkStatus.FAILED, WorkStatus.EXPIRED) and old.error_class == "lost"
+        is_reopened = may_be_reopened and new.status is WorkStatus.RUNNING
+        is_kept_closed = old.status in (WorkStatus.FAILED, WorkStatus.EXPIRED) and new.status is WorkStatus.CANCELLED
+        is_usual = old.status is new.status or (old.status, new.status) in WORK_TRANSITIONS
+        assert is_usual or is_reopened or is_kept_closed
         assert old.status is not WorkStatus.COMPLETED, "a completed item was written again"
         got = new.spec.inputs[: len(old.spec.inputs)]  # Files from dependencies are appended after the original inputs.
         assert (old.spec, old.seq) == (replace(new.spec, inputs=got), new.seq)
         assert new.grants >= old.grants
     if isinstance(old, Job) and isinstance(new, Job):
-        assert old.actual is new.actual or (old.actual, new.actual) in JOB_TRANSITIONS
-        assert old.actual in LIVE_JOB, "a job that is over was written again"
+        assert old.actual is new.actual or (old.actual, new.actual) in JOB_TRANSITIONS or old.desired_on_return
+        assert old.actual in LIVE_JOB or old.desired_on_return, "a job that is over was written again"
+        assert not new.desired_on_return or new.actual is Actual.LOST
         assert (old.fence, old.peer, old.work) == (new.fence, new.peer, new.work)
         if new.actual in LIVE_JOB and new.times_restarted == old.times_restarted:
             # A restarted program resets its counters.
@@ -104,7 +109,8 @@ def _check_work_and_jobs(state: State) -> None:
         assert job.work in state.work, "a job outlived its item"
         if job.replaced:
             origin = state.work[job.work].origin
-            assert not origin or origin.creator == "pipeline", "the job of a user was replaced"
+            is_of_pipeline = not origin or origin.creator == "pipeline"
+            assert is_of_pipeline or job.desired is Desired.STOP, "the replaced job of a user may run"
         elif job.actual in LIVE_JOB:
             assert state.work[job.work].job == _first_job(job)
     names: Counter[str] = Counter()

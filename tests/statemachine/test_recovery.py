@@ -81,14 +81,13 @@ def test_a_job_that_was_live_is_lost_when_its_lease_lapses_and_its_item_waits_ag
 
 def test_no_fence_is_given_out_twice():
     old, new = running(), anew(running())
-    late = complete_job("w")(new)
     held = new.job("w").fence
     new.advance_time(left(new) + 2_000)
     for cluster in (old, new):
         cluster.apply_steps(join_node("gpu-2"), add_work("x"), assign_work("x", "gpu-2"))
     assert new.job("x").fence > RECOVERY_FENCE_JUMP + held
     assert new.job("x").fence != old.job("x").fence
-    new.assert_refused(late, Code.STALE_FENCE)
+    new.assert_refused(complete_job("x")(old), Code.STALE_FENCE)
 
 
 def test_each_recovery_records_the_previous_cluster_id_up_to_a_limit():

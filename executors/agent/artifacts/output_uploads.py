@@ -133,6 +133,8 @@ class OutputUploader:
 
     def _is_cancelled(self, state: State) -> bool:
         work, job = state.work.get(self._job.work), state.jobs.get(self._job.job)
+        if job is not None and job.desired_on_return:
+            return False  # The state is from the time of an outage, and the job is about to return.
         if work is not None and job is not None and job.replaced:
             return job not in list_competing_jobs(state, work)
         return work is not None and work.job == self._job.job and work.status not in LIVE_WORK

@@ -16,6 +16,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
+import threading
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
 
@@ -75,6 +76,7 @@ from executors.results.outcome import Failure
 from executors.results.output_errors import may_be_gpu_fault
 from executors.results.stopped_jobs import convert_refusal_to_stop
 from executors.storage.file_copies import remove_tree
+from executors.threads import run_in_thread_pool
 from executors.tracking.recorder import LossRecorder
 from statemachine.commands import Command
 from statemachine.commands.jobs import CompleteJob, FailJob, ReleaseJob, ReportJob
@@ -156,6 +158,8 @@ class JobRunner:
         self.error_class = ""
         #: Whether the job failed with a CUDA error that a faulty GPU could have caused.
         self.failed_with_cuda_error = False
+        #: The start of the job and a heartbeat can renew the lease at once, in different threads.
+        self._lease_lock = threading.Lock()
         self._starting_report: asyncio.Future[Result | None] | None = None
         self.switch_to_latest_job_dir()
 
@@ -229,7 +233,15 @@ class JobRunner:
         """
         if not self.runtime.last_heartbeat_s:
             return math.inf
-        return self.runtime.last_heartbeat_s + self.job.lease_ms / 1000 - self.resources.options.margin_s
+        return self._compute_shim_deadline_s() - self.resources.options.margin_s
+
+    def _compute_shim_deadline_s(self) -> float:
+        lease_end_s = self.runtime.last_heartbeat_s + self.job.lease_ms / 1000
+        if not self.job.outlasts_lease:
+            return lease_end_s
+        # The shim enforces the time limit if the agent cannot. It stops the job a grace period and a margin early.
+        time_limit_s = self.started_at_s + self.job.timeout_ms / 1000
+        return max(lease_end_s, time_limit_s + self.grace_s + self.resources.options.margin_s)
 
     @property
     def is_alive(self) -> bool:
@@ -304,10 +316,20 @@ class JobRunner:
         if not self.stop_requests.cancel_reason:
             self.restarts.permitted.set()
 
-    def renew_lease(self, ends_at_s: float) -> None:
-        """Send the new lease expiry time to the shim."""
+    def renew_lease(self) -> None:
+        """Send the deadline that follows from the last heartbeat to the shim. Blocking."""
+        self._send_deadline_to_shim(self._compute_shim_deadline_s())
+
+    def limit_to_one_more_lease(self) -> None:
+        """Let the shim stop a job that outlasts its lease, unless an agent renews the lease again. Blocking."""
+        if self.is_alive and self.job.outlasts_lease:
+            lease_end_s = self.resources.clock.boot_s() + self.job.lease_ms / 1000
+            self._send_deadline_to_shim(min(lease_end_s, self._compute_shim_deadline_s()))
+
+    def _send_deadline_to_shim(self, deadline_s: float) -> None:
         try:
-            self.resources.driver.renew_lease(self.folder.path, ends_at_s)
+            with self._lease_lock:
+                self.resources.driver.renew_lease(self.folder.path, deadline_s)
         except OSError as error:
             # The shim stops the job when the previous lease expires, as the cluster expects.
             log.warning("event=lease_not_written job=%s error=%s", self.job.job, error)
@@ -356,6 +378,9 @@ class JobRunner:
         except OSError as error:
             raise JobStartError("infrastructure", f"cannot store the job's inputs: {error}") from error
         await start_program(self, prepared)
+        if self.job.outlasts_lease and not self.stop_requests.disowned:
+            # The shim starts with the ordinary lease, so that no program starts long after the last heartbeat.
+            await run_in_thread_pool(self.resources.start_pool, self.renew_lease)
 
     async def _run_post_run_steps(self) -> JobOutcome:
         """Run the `POST_RUN_STEPS` steps and return the outcome. If a restart is scheduled, the phase becomes

@@ -328,7 +328,7 @@ def _report_outcome(status: CommandStatus, is_output_complete: bool) -> int:
     if status.status is WorkStatus.CANCELLED:
         _print_notice(f"{work_id} was cancelled: {cause}")
     else:
-        effect = "It may have run in part, so it is not repeated" if status.job else "It did not start"
+        effect = "It has started, so it is not repeated" if status.job else "It did not start"
         _print_notice(
             f"{work_id} failed on {status.node}: {cause}. {effect}; to run it again, use "
             f"`ringrift-node jobs retry {work_id}`"

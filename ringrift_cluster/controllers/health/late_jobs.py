@@ -18,7 +18,6 @@ from statemachine.accounting.speed_groups import find_own_group
 from statemachine.accounting.speeds import CPU_DEVICE, get_params_with_job_game_count
 from statemachine.cluster.reliability import is_node_reliable
 from statemachine.commands.origins import Purpose
-from statemachine.jobs.replacements import may_run_twice
 from statemachine.jobs.timings import GAMES, STEPS
 from statemachine.origins import get_item_origin
 from statemachine.schema.jobs import Desired, Job
@@ -26,6 +25,7 @@ from statemachine.schema.timings import JobSample, PipelineTimings, Timing
 from statemachine.schema.work import LIVE_WORK, Work
 from statemachine.state import State
 from statemachine.work.eligibility import find_placement_obstacle
+from statemachine.work.overlaps import may_run_twice
 from statemachine.work.project_versions import describe_build_job_waits_for, programs_missing_on_nodes
 
 #: A job is late when it has taken this multiple of its expected duration, and at least `MIN_DELAY_MS` more.

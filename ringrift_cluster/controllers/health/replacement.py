@@ -12,22 +12,21 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from executors.engines.learner_parameters import WORKLOADS
 from executors.text.units import format_readable_duration
 from ringrift_cluster.controllers.health.late_jobs import LateJob, has_node_for_replacement, iter_late_jobs
-from ringrift_cluster.projects.game_modules import is_game_module_template
 from statemachine.cluster.reliability import is_node_reliable
 from statemachine.commands import Command
 from statemachine.commands.jobs import ReinstateJob, ReplaceJob, ReplaceLateJob, RevokeJob, StopJob
 from statemachine.commands.origins import Purpose
 from statemachine.jobs.lifecycle import is_revocable
-from statemachine.jobs.replacements import may_replace_late_job, may_run_twice
+from statemachine.jobs.replacements import may_replace_late_job
 from statemachine.origins import has_purpose
 from statemachine.schema.jobs import LIVE_JOB, Actual, Desired, Job
 from statemachine.schema.peers import PeerStatus
 from statemachine.schema.work import Work
 from statemachine.state import State
 from statemachine.work.gang_members import list_gang_members
+from statemachine.work.overlaps import is_replacement_enabled, may_run_twice
 from statemachine.work.replaced_jobs import awaits_replacement, list_reinstatable_jobs
 
 #: A replaced job registers no checkpoints, so a late job gets its item back if no node has taken it within this time.
@@ -40,19 +39,8 @@ def replace_jobs_of_unreliable_nodes(state: State) -> list[Command]:
 
 
 def is_replaceable_item(item: Work) -> bool:
-    """Return whether the `replace_jobs` of its config applies to an item."""
+    """Return whether an item gets a replacement if its config has `replace_jobs`."""
     return may_run_twice(item) and not has_purpose(item, Purpose.SELFPLAY)
-
-
-def is_replacement_enabled(state: State, item: Work) -> bool:
-    config = state.config(item.spec.config)
-    if config is not None and config.replace_jobs is not None:
-        return config.replace_jobs
-    template = state.template(item.spec.template)
-    if template is None or (template.project and not is_game_module_template(template)):
-        return False
-    # The built-in programs write only to their job directories, so two of them can overlap.
-    return any(argument.startswith(f"{WORKLOADS}.") for argument in template.argv)
 
 
 def is_replacement_expected(state: State, item: Work) -> bool:

@@ -15,7 +15,7 @@ groups:
         for: 30s
         labels: {severity: page}
         annotations:
-          summary: The cluster has no leader, or Prometheus cannot scrape any voter. New requests are not accepted; running jobs continue until their leases expire.
+          summary: The cluster has no leader, or Prometheus cannot scrape any voter. New requests are not accepted; most running jobs continue.
       - alert: RingriftNotScraped
         expr: up{job=~"ringrift.*"} == 0
         for: 5m

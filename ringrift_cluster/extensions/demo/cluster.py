@@ -154,7 +154,7 @@ class NodeProcesses:
     def terminate_job_processes(self, grace_s: float = 5.0, kill_timeout_s: float = 5.0) -> int:
         """Terminate shims and workloads left behind by crashed nodes, and return the number of processes.
 
-        Call this after the nodes have stopped. Otherwise these processes keep running until their leases expire.
+        Call this after the nodes have stopped. Otherwise these processes keep running until their time limits.
         """
         signalled_pids: set[int] = set()
         for signal_number, timeout_s in ((signal.SIGTERM, grace_s), (signal.SIGKILL, kill_timeout_s)):

@@ -281,8 +281,8 @@ class NodeMaintenanceHandler(NodeInstallation):
         while any(releases in line for line in list_process_command_lines()):
             if time.monotonic() > deadline:
                 raise ServiceFailed(
-                    f"processes of the node in {self.folder} are still running, so nothing was deleted; a job stops "
-                    "when its lease expires, so try again in a few minutes"
+                    f"processes of the node in {self.folder} are still running, so nothing was deleted; start the "
+                    "node and stop it with its jobs, or end these processes, and try again"
                 )
             time.sleep(POLL_INTERVAL_S)  # Poll, because these processes are not our children.
 

@@ -214,7 +214,7 @@ class Gateway:
                 await agent.stop(stop_jobs=driver.is_reachable())
         except TimeoutError:
             log.error(
-                "event=jobs_not_stopped host=%s detail=%s", driver.name, "the jobs will stop when their leases expire"
+                "event=jobs_not_stopped host=%s detail=%s", driver.name, "the jobs can run until their time limits"
             )
             return False
         return not any(runner.phase in ACTIVE_PHASES for runner in agent.runners.values())

@@ -65,6 +65,10 @@ class Agents:
         self.start_observers: list[Callable[[Job], None]] = []
         #: Called with the machine and the result of each program that has ended, before its outputs are uploaded.
         self.finish_observers: list[Callable[[Machine, CompleteJob], None]] = []
+        #: Called with the ID, fence and time without contact of each job that its node stops during an outage.
+        self.offline_stop_observers: list[Callable[[str, int, int], None]] = []
+        #: Called with the ID and fence of each finished program whose result a node discards.
+        self.discard_observers: list[Callable[[str, int], None]] = []
         #: Called with each reported job that was killed with its node, its item before, and whether it was the cause.
         self.kill_observers: list[Callable[[Job, Work, bool], None]] = []
 
@@ -86,8 +90,10 @@ class Agents:
         """Run one step on a node that cannot reach a leader. The node collects the results when it returns."""
         silent_ms = self._world.now_ms - machine.heard_at_ms
         for name, process in list(machine.processes.items()):
-            if silent_ms >= process.lease_ms:
+            if silent_ms >= process.lease_ms and process.remaining_ms:
                 del machine.processes[name]
+                for observe in self.offline_stop_observers:
+                    observe(name, process.fence, silent_ms)
             elif not machine.is_frozen:
                 process.remaining_ms = max(process.remaining_ms - STEP_MS, 0)
 
@@ -206,6 +212,10 @@ class Agents:
 
     def _reconcile_jobs(self, machine: Machine) -> None:
         fences = {job.job: job.fence for job in self._list_live_jobs(machine)}
+        for name, process in machine.processes.items():
+            if name not in fences and not process.remaining_ms:
+                for observe in self.discard_observers:
+                    observe(name, process.fence)
         machine.processes = {name: run for name, run in machine.processes.items() if fences.get(name) == run.fence}
         machine.preparations = {name: files for name, files in machine.preparations.items() if name in fences}
         machine.uploads = {name: upload for name, upload in machine.uploads.items() if name in fences}
@@ -279,7 +289,7 @@ class Agents:
                 job.fence,
                 duration_ms,
                 remaining_ms,
-                job.full_lease_ms or job.lease_ms,
+                job.timeout_ms if job.outlasts_lease else job.full_lease_ms or job.lease_ms,
                 self._programs.runs_out_of_memory(job),
             )
             for observe in self.start_observers:

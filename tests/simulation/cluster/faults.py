@@ -19,7 +19,7 @@ from tests.simulation.cluster.world import World
 #: The durations of outages in minutes. The longest exceeds the time for which a dead node stays listed.
 OUTAGE_MINUTES = (1, 4, 20, 45, 90, 150)
 #: The durations of disconnections in minutes. The longest exceeds every lease but that of training.
-DISCONNECTION_MINUTES = (1, 2, 4, 10)
+DISCONNECTION_MINUTES = (1, 2, 4, 10, 20)
 #: The delays before a killed node restarts. The longest exceeds the lease of most jobs.
 RESTART_MINUTES = (0.5, 1.5, 6)
 #: The bandwidths of slow links. On the slowest, a model alone takes longer than a job's start limit.

@@ -39,6 +39,7 @@ from tests.simulation.cluster.oracle.leftovers import list_leftovers
 from tests.simulation.cluster.oracle.loss_files import LossFileOracle
 from tests.simulation.cluster.oracle.memory_kills import MemoryKillOracle
 from tests.simulation.cluster.oracle.old_files import OldFileOracle
+from tests.simulation.cluster.oracle.outages import OutageOracle
 from tests.simulation.cluster.oracle.pacing import PacingOracle
 from tests.simulation.cluster.oracle.pauses import PauseOracle
 from tests.simulation.cluster.oracle.pilots import PilotOracle
@@ -144,6 +145,10 @@ class Simulation:
         memory_kills = MemoryKillOracle(world)
         self.agents.start_observers.append(memory_kills.observe_start)
         self.agents.kill_observers.append(memory_kills.observe_report)
+        self._outages = OutageOracle(world)
+        self.agents.start_observers.append(self._outages.observe_start)
+        self.agents.offline_stop_observers.append(self._outages.observe_offline_stop)
+        self.agents.discard_observers.append(self._outages.observe_discarded_result)
         commands = CommandOracle(world)
         self.agents.start_observers.append(commands.observe_start)
         self.agents.finish_observers.append(self._results.observe_finish)
@@ -242,6 +247,7 @@ class Simulation:
         self._growth.check_step()
         self._recovery.check_step()
         self._replacements.check_step()
+        self._outages.check_step()
         self.pilots.check_step()
         self._stalls.observe_step()
         if world.is_due_every(minutes=5):

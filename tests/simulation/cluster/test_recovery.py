@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.simulation.cluster.directed import late_jobs, lost_machines, returns
+from tests.simulation.cluster.directed import late_jobs, long_outages, lost_machines, returns
 from tests.simulation.cluster.directed.runner import run_scenario
 
 pytestmark = pytest.mark.system
@@ -43,6 +43,10 @@ def test_work_continues_within_minutes_of_a_loss(scenario):
         returns.disconnect_trainer_of_existing_project,
         returns.restart_voters_during_training,
         returns.restart_voters_during_replacement,
+        long_outages.finish_selfplay_during_outage,
+        long_outages.train_through_outage,
+        long_outages.run_command_through_outage,
+        long_outages.finish_item_of_user_during_outage,
     ],
 )
 def test_a_disconnection_neither_duplicates_nor_discards_work(scenario):

@@ -93,9 +93,10 @@ class JobChecks:
                 if job.gang and (problem := self._gang_problem(job)):
                     self._world.fail(f"entry {index}: the gang {first_job} {problem}")
                 if job.replaced:
-                    if not is_controller_item(state.work[job.work]):
-                        self._world.fail(f"entry {index}: {name} was replaced, although it belongs to a user")
-                    self._replaced_items.add(job.work)
+                    if is_controller_item(state.work[job.work]):
+                        self._replaced_items.add(job.work)
+                    elif job.desired is Desired.RUN:
+                        self._world.fail(f"entry {index}: {name} belongs to a user, and may run beside another job")
                     continue
                 if held.setdefault(job.work, first_job) != first_job:
                     self._world.fail(f"entry {index}: {job.work} has two live jobs, {held[job.work]} and {name}")

@@ -152,14 +152,14 @@ def test_games_that_a_worker_uploads_before_it_reports_them_count():
     assert cluster.state.totals["square8_2p"].games == 50
 
 
-def test_a_late_completion_cannot_overtake_its_successor():
+def test_a_late_completion_cannot_replace_the_result_of_its_successor():
     cluster = one_job().when(start_job("w1"))
     late = complete_job("w1", games=50)(cluster)
-    cluster.advance_time(302_000, beating=("b",)).apply_steps(assign_work("w1", "b"))
+    cluster.advance_time(302_000, beating=("b",)).apply_steps(assign_work("w1", "b"), complete_job("w1", games=7))
     second = cluster.job("w1")
-    cluster.assert_refused(late, Code.STALE_FENCE, "'w1.1'", cluster.state.jobs["w1.1"].reason)
+    assert not cluster.apply_steps(late)["published"]
     assert cluster.job("w1") == second
-    assert "square8_2p" not in cluster.state.totals
+    assert cluster.state.totals["square8_2p"].games == 7
 
 
 def test_a_claimed_worker_that_never_reported_a_start_still_used_its_attempt():

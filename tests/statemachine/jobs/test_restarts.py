@@ -101,7 +101,7 @@ def test_a_restart_under_a_fence_that_is_over_is_refused() -> None:
     cluster.assert_refused(restarted(), Code.ILLEGAL_TRANSITION, "'w.1'", "failed")
     lost = running()
     lost.advance_time(400_000)
-    lost.assert_refused(restarted(), Code.STALE_FENCE)
+    assert lost.apply_steps(restarted()) == "stop"
 
 
 def test_the_clock_of_a_jobs_limit_goes_on_over_its_restarts() -> None:

@@ -275,13 +275,13 @@ def test_a_known_checkpoint_is_not_saved_again_and_never_shared_between_items() 
     cluster.assert_refused(saved("v", ONE), Code.CONFLICT)
 
 
-def test_a_job_whose_lease_lapsed_can_neither_save_nor_report() -> None:
+def test_a_job_whose_lease_lapsed_does_not_displace_the_checkpoint_of_its_item() -> None:
     cluster = running(saved("w", ONE))
     job = cluster.job("w")
     cluster.advance_time(job.lease_ms + 2_000, beating=["b"])
-    cluster.assert_refused(SaveCheckpoint(job.job, job.fence, TWO, 5), Code.STALE_FENCE)
-    cluster.assert_refused(ReportCheckpointProblem(job.job, job.fence, True, "gone"), Code.STALE_FENCE)
-    assert kept(cluster) == [ONE]
+    assert not cluster.apply_steps(SaveCheckpoint(job.job, job.fence, TWO, 5))
+    cluster.apply_steps(ReportCheckpointProblem(job.job, job.fence, True, "gone"))
+    assert (kept(cluster), cluster.status("w")) == ([ONE], "pending")
 
 
 def test_results_and_uploads_of_kind_checkpoint_are_ordinary_files() -> None:

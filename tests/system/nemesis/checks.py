@@ -83,7 +83,9 @@ def nothing_doubled(history: History, tables: Tables) -> Iterator[str]:
         if count > 1:
             yield f"{key}: {count} changes were acknowledged as version {version}"
     first = Counter(
-        op.args["work"] for op in history.acknowledged() if op.kind == "complete" and not op.output["repeat"]
+        op.args["work"]
+        for op in history.acknowledged()
+        if op.kind == "complete" and op.output["published"] and not op.output["repeat"]
     )
     for work, count in first.items():
         if count > 1:

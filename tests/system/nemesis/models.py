@@ -28,6 +28,8 @@ class Item(NamedTuple):
     fence: int = 0
     #: Lower bound on the time of the last lease renewal, in seconds.
     renewed_at: float = -math.inf
+    #: The number of the job that has completed the item. `fence` is then that job's.
+    winner: int = 0
 
 
 Queue = tuple[Item, ...]
@@ -36,7 +38,8 @@ Queue = tuple[Item, ...]
 class QueueModel:
     """Items of one class in the order in which they were added; the oldest pending one is claimed first.
 
-    A claimed item returns to the queue when its lease is over, and not before.
+    A claimed item returns to the queue when its lease is over, and not before. The first result counts, even if its
+    lease is over.
     """
 
     initial: Queue = ()
@@ -54,7 +57,7 @@ class QueueModel:
             case "renew":
                 return self._renew(state, op, seen, earliest, latest)
             case "complete":
-                return self._complete(state, op, seen, latest)
+                return self._complete(state, op, seen)
             case "read":
                 return self._read(state, op, seen or {}, latest)
         raise ValueError(f"no operation of a queue is called {op.kind}")
@@ -92,32 +95,29 @@ class QueueModel:
         if live and (seen is None or not seen["over"]):
             yield _put(state, item._replace(phase=RUNNING, renewed_at=earliest))
         if seen is None or not seen["over"]:
+            if item.phase == COMPLETED and item.winner < item.grants == op.args["job"]:
+                yield state  # The job that a late result has overtaken is asked to stop.
             return
         if not live:
             yield state
         elif self._may_lapse(item, latest):
             yield _put(state, item._replace(phase=PENDING))
 
-    def _complete(self, state: Queue, op: Op, seen: dict[str, object] | None, latest: float) -> Iterator[Queue]:
+    def _complete(self, state: Queue, op: Op, seen: dict[str, object] | None) -> Iterator[Queue]:
         item = _get(state, op)
-        if item is None:
+        if item is None or not (_same(item, op) or op.args["job"] < item.grants or item.phase == COMPLETED):
             return
-        live = _holds(item, op)
-        done = item.phase == COMPLETED and _same(item, op)
-        if seen is None:
-            yield _put(state, item._replace(phase=COMPLETED)) if live else state
-        elif "refused" in seen:
-            if seen["refused"] != "stale_fence" or done:
-                return
-            if not live:
+        if item.phase != COMPLETED:
+            is_first_response = seen is None or (seen.get("published") and (op.unsure or not seen["repeat"]))
+            if is_first_response:
+                yield _put(state, item._replace(phase=COMPLETED, winner=op.args["job"], fence=op.args["fence"]))
+        elif seen is None:
+            yield state
+        elif item.winner == op.args["job"]:
+            if seen.get("published") and seen["repeat"]:
                 yield state
-            elif self._may_lapse(item, latest):
-                yield _put(state, item._replace(phase=PENDING))
-        elif seen["published"]:
-            if live and (op.unsure or not seen["repeat"]):
-                yield _put(state, item._replace(phase=COMPLETED))
-            elif done and seen["repeat"]:
-                yield state
+        elif not seen.get("published"):
+            yield state
 
     def _read(self, state: Queue, op: Op, seen: dict[str, object], latest: float) -> Iterator[Queue]:
         item = _get(state, op)

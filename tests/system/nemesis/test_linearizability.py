@@ -104,8 +104,15 @@ GOOD_QUEUES = {
         add("x", 0, 1),
         claim("x", 1, 5, 1, 2),
         claim("x", 2, 6, 5.5, 6),
-        complete("x", 1, 5, 6, 7, refused="stale_fence"),
-        complete("x", 2, 6, 7, 8),
+        complete("x", 2, 6, 6, 7),
+        complete("x", 1, 5, 7, 8, refused="stale_fence"),
+    ],
+    "a late result is the first": [
+        add("x", 0, 1),
+        claim("x", 1, 5, 1, 2),
+        claim("x", 2, 6, 7, 8),
+        complete("x", 1, 5, 9, 10),
+        read("x", "completed", 2, 5, 10, 11),
     ],
     "a claim nobody saw holds the item for a lease": [
         add("x", 0, 1),
@@ -128,10 +135,11 @@ BAD_QUEUES = {
         claim("x", 2, 6, 6, 7),
     ],
     "a fence that comes again": [add("x", 0, 1), claim("x", 1, 5, 1, 2), claim("x", 2, 5, 7, 8)],
-    "completed under a fence that is over": [
+    "completed by two jobs": [
         add("x", 0, 1),
         claim("x", 1, 5, 1, 2),
         claim("x", 2, 6, 7, 8),
+        complete("x", 2, 6, 8, 9),
         complete("x", 1, 5, 9, 10),
     ],
     "completed twice": [

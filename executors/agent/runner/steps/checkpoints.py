@@ -19,13 +19,13 @@ from statemachine.artifacts.result_copies import get_store_node
 from statemachine.commands.checkpoints import CheckpointContents, ReportResume, SaveCheckpoint2
 from statemachine.commands.jobs import ReportCheckpointProblem
 from statemachine.errors import Done
-from statemachine.jobs.replacements import may_run_twice
 from statemachine.queries import ResolvedInput
 from statemachine.replica import ReplicaError
 from statemachine.schema.work import WorkStatus
 from statemachine.state import State
 from statemachine.work import checkpoints
 from statemachine.work.availability import lacks_reliable_copy
+from statemachine.work.overlaps import may_run_twice
 
 log = logging.getLogger(__name__)
 

@@ -19,6 +19,7 @@ from executors.agent.runner.steps.stop_requests import JobPreparationCancelled
 from executors.game_records import duplicates, importer
 from executors.jobs.input_files import STATE_DIR
 from executors.jobs.job_dir import JobDir
+from executors.process import shim_client
 from executors.results import finished_jobs, output_files, stopped_jobs
 from executors.results.finished_jobs import determine_command_outcome
 from executors.results.linked_input_errors import add_linked_inputs_advice
@@ -77,6 +78,8 @@ def determine_job_success_or_failure(runner: JobContext) -> Success | Failure:
         template = copy_template_without_outputs(template)
     run_result_command = partial(resources.driver.run_result_command, runner.folder.path, template)
     work, is_preempted = runner.assignment.work, bool(runner.runtime.preemption_notice)
+    if _has_shim_enforced_time_limit(runner):
+        runner.stop_requests.stop_cause = "timeout"
     if work.command:
         stop_cause = runner.stop_requests.stop_cause
         return determine_command_outcome(runner.folder.path, work, template, stop_cause, notice=is_preempted)
@@ -94,6 +97,15 @@ def determine_job_success_or_failure(runner: JobContext) -> Success | Failure:
     if isinstance(verdict, Failure):
         return explain_missing_gpu(verdict, runner.job.needs, runner.job.gpus)
     return verdict
+
+
+def _has_shim_enforced_time_limit(runner: JobContext) -> bool:
+    """Return whether the shim has stopped a job whose only deadline is its time limit. Blocking."""
+    elapsed_ms = 1000 * (runner.resources.clock.boot_s() - runner.started_at_s)
+    if not runner.job.outlasts_lease or elapsed_ms < runner.job.timeout_ms:
+        return False
+    exit_record = shim_client.read_exit_record(runner.folder.path)
+    return exit_record is not None and exit_record.cause == "lease"
 
 
 async def reject_duplicate_games(runner: JobContext, outcome: JobOutcome) -> None:

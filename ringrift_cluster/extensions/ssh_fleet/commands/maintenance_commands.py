@@ -51,7 +51,7 @@ def stop_running_nodes(
     ] = False,
     force: Force = False,
 ) -> None:
-    """Stop nodes over SSH, even if the cluster has no quorum. Their jobs run until their leases expire.
+    """Stop nodes over SSH, even if the cluster has no quorum. Their jobs keep running.
 
     The command refuses to stop voters that the quorum needs, unless you name every voter or pass --all or --force.
     """

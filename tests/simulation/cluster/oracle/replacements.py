@@ -44,6 +44,13 @@ def is_replacement_permitted(world: World, item: Work) -> bool:
     return is_enabled and not is_item_of_user(item) and item.spec.work_type != "selfplay"
 
 
+def may_jobs_overlap(world: World, item: Work) -> bool:
+    if item.spec.work_type != "selfplay":
+        return is_replacement_permitted(world, item)
+    config = world.state.config(item.spec.config)
+    return config is not None and config.replace_jobs is not False and not is_item_of_user(item)
+
+
 class ReplacementOracle:
     def __init__(self, world: World) -> None:
         self._world = world
@@ -177,11 +184,15 @@ class ReplacementOracle:
 
     def observe_start(self, job: Job) -> None:
         state = self._world.state
-        if is_replacement_permitted(self._world, state.work[job.work]):
+        item = state.work[job.work]
+        if may_jobs_overlap(self._world, item):
             return
-        job_ids = (name for machine in self._world.machines.values() for name in machine.processes)
+        processes = (pair for machine in self._world.machines.values() for pair in machine.processes.items())
+        job_ids = (name for name, process in processes if process.remaining_ms)
         for other in filter(None, map(state.jobs.get, job_ids)):
-            if other.work == job.work and _get_first_job_id(other) != _get_first_job_id(job):
+            # A user can retry a lost command, or disable `replace_jobs` while a job runs.
+            is_excused = other.outlasts_lease and (item.grants_before if item.command else not is_item_of_user(item))
+            if other.work == job.work and _get_first_job_id(other) != _get_first_job_id(job) and not is_excused:
                 self._report(f"{job.job} started while {other.job} was running on {other.peer}")
 
     def check_step(self) -> None:

@@ -6,7 +6,7 @@ from statemachine.jobs.retries import apply_retry_policy
 from statemachine.schema.jobs import Job
 from statemachine.schema.work import WorkStatus
 from statemachine.txn import Txn
-from tests.simulation.cluster.directed import late_jobs, lost_machines, restores, returns
+from tests.simulation.cluster.directed import late_jobs, long_outages, lost_machines, restores, returns
 from tests.simulation.cluster.findings import Rule
 from tests.simulation.cluster.reverts.revert import CONTROLLERS, Revert
 
@@ -117,6 +117,21 @@ REVERTS = {
         Rule.REPLACEMENTS,
         returns.disconnect_job_of_user,
         {"statemachine.jobs.lifecycle._extend_start_lease_to_full_duration": lambda txn, job: None},
+    ),
+    "lease-stops-every-job": Revert(
+        Rule.STOPS,
+        long_outages.run_command_through_outage,
+        {"statemachine.work.assignment.may_outlast_lease": lambda state, item, needs: False},
+    ),
+    "job-of-user-outlasts-lease": Revert(
+        Rule.REPLACEMENTS,
+        returns.disconnect_job_of_user,
+        {"statemachine.work.assignment.may_outlast_lease": lambda state, item, needs: True},
+    ),
+    "late-result-is-discarded": Revert(
+        Rule.REPLACEMENTS,
+        long_outages.finish_selfplay_during_outage,
+        {"statemachine.jobs.returns.may_job_return": lambda txn, job: False},
     ),
     "project-overlaps-without-consent": Revert(
         Rule.REPLACEMENTS,

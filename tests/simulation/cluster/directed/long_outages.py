@@ -1,0 +1,58 @@
+"""Scenarios in which a machine is cut off for longer than the leases of its jobs."""
+
+from __future__ import annotations
+
+from statemachine.commands.peers import DrainPeer
+from statemachine.commands.work import AddWork, RunCommand
+from statemachine.schema.jobs import Job
+from statemachine.types import Needs
+from tests.simulation.cluster.directed.lost_machines import (
+    start_pipeline,
+    wait_for_completion,
+    wait_for_job_with_copied_inputs,
+)
+from tests.simulation.cluster.directed.runner import DirectedRun
+from tests.simulation.cluster.units import HOUR_MS, MINUTE_MS
+from tests.simulation.cluster.users import REASON
+
+OUTAGE_MINUTES = 16
+
+
+def _require_result_after_outage(run: DirectedRun, job: Job, *, remaining_minutes: int) -> None:
+    machine = run.world.machines[job.peer]
+    process = machine.processes[job.job]
+    process.delay(remaining_minutes * MINUTE_MS - process.remaining_ms)
+    machine.is_cut_off = True
+    run.run_for(minutes=OUTAGE_MINUTES)
+    assert run.state.jobs[job.job].actual == "lost"
+    machine.is_cut_off = False
+    run.step()
+    assert wait_for_completion(run, job) == job.job
+
+
+def finish_selfplay_during_outage(run: DirectedRun) -> None:
+    """Another node is free, but must not play the same games again."""
+    start_pipeline(run)
+    _require_result_after_outage(run, run.wait_for_running_job("selfplay"), remaining_minutes=2)
+
+
+def train_through_outage(run: DirectedRun) -> None:
+    start_pipeline(run)
+    job = wait_for_job_with_copied_inputs(run)
+    other_node = "gpu-2" if job.peer == "gpu-1" else "gpu-1"
+    run.send(DrainPeer(other_node, True, REASON))
+    _require_result_after_outage(run, job, remaining_minutes=OUTAGE_MINUTES + 4)
+    run.send(DrainPeer(other_node, False))
+    run.require_new_models()
+
+
+def run_command_through_outage(run: DirectedRun) -> None:
+    run.start_cluster(gpu_nodes=2)
+    run.send(RunCommand("run-1", ("true",), HOUR_MS, needs=Needs(gpus=1)))
+    _require_result_after_outage(run, run.wait_for_running_job("command"), remaining_minutes=OUTAGE_MINUTES + 4)
+
+
+def finish_item_of_user_during_outage(run: DirectedRun) -> None:
+    run.start_cluster(gpu_nodes=1)
+    run.send(AddWork("report", "report", template="run", needs=Needs(gpus=1)))
+    _require_result_after_outage(run, run.wait_for_running_job("report"), remaining_minutes=2)
