@@ -27,6 +27,13 @@ def list_competing_jobs(state: State, item: Work) -> list[Job]:
     return [job for job in jobs if job.replaced and job.actual in LIVE_JOB]
 
 
+def list_jobs_that_may_return(state: State, item: Work) -> list[Job]:
+    """Return the reinstatable jobs of an item, and its lost jobs whose result would count if their nodes returned."""
+    jobs = map(state.jobs.__getitem__, _list_job_ids_since_manual_retry(item))
+    lost_jobs = [job for job in jobs if job.desired_on_return and not job.claim and may_result_count(item, job)]
+    return [*list_reinstatable_jobs(state, item), *lost_jobs]
+
+
 def may_result_count(item: Work, job: Job) -> bool:
     """Return whether an item is unfinished, and has not been retried manually since the job's assignment."""
     return item.status in OPEN_WORK and job.job in _list_job_ids_since_manual_retry(item)

@@ -33,7 +33,7 @@ from statemachine.schema.work import OPEN_WORK, Work, WorkStatus
 from statemachine.state import State
 from statemachine.work.eligibility import find_placement_obstacle
 from statemachine.work.project_versions import programs_missing_on_nodes
-from statemachine.work.replaced_jobs import list_reinstatable_jobs
+from statemachine.work.replaced_jobs import list_jobs_that_may_return, list_reinstatable_jobs
 from statemachine.work.window import select_training_window
 
 #: After this many cancellations, a generation waits until a node is dead, so that flapping nodes cannot starve it.
@@ -79,7 +79,7 @@ def _is_worth_waiting(state: State, chain: list[Work], missing_files: list[str])
     key = chain[0].spec.config
     run_time_ms = sum(_measure_kept_run_time_ms(state, item) for item in chain)
     has_nodes = all(_has_suitable_nodes(state, item) for item in chain)
-    has_replaced_job = any(list_reinstatable_jobs(state, item) for item in chain)
+    has_replaced_job = any(list_jobs_that_may_return(state, item) for item in chain)
 
     if not all(is_available(state, digest) for digest in missing_files):
         if run_time_ms and find_reason_training_must_wait(state, key):
@@ -102,7 +102,7 @@ def _has_alive_holder(state: State, digest: str) -> bool:
 def _measure_kept_run_time_ms(state: State, item: Work) -> int:
     """Return the run time that an item's result, its best checkpoint or its most advanced job contains."""
     run_times_ms = [record.run_ms for record in item.checkpoints or ()]
-    for job in (state.jobs.get(item.job), *list_reinstatable_jobs(state, item)):
+    for job in (state.jobs.get(item.job), *list_jobs_that_may_return(state, item)):
         if job is not None and job.started_at_ms:
             own_time_ms = (job.finished_at_ms or state.now_ms) - job.started_at_ms
             run_times_ms.append(own_time_ms + (job.resumed.run_ms if job.resumed else 0))

@@ -19,6 +19,7 @@ from statemachine.feature_levels import RETURNING_JOBS
 from statemachine.settings import Timing
 from statemachine.settings.game_configs import GameConfig
 from statemachine.types import Evidence, JobProgress
+from statemachine.work.replaced_jobs import list_jobs_that_may_return
 from tests.statemachine.invariants import check_indexes, check_rows
 from tests.support.gangs import add_gang_work, assign_gang, join_gang_node, start_gang
 from tests.support.replacements import (
@@ -130,6 +131,7 @@ def test_selfplay_with_a_checkpoint_is_requeued() -> None:
 
 def test_the_item_of_a_user_waits_until_its_returned_job_has_reported() -> None:
     cluster = lose_job(USER_ITEM)
+    assert [job.job for job in list_jobs_that_may_return(cluster.state, cluster.state.work["w"])] == ["w.1"]
     apply_and_check(cluster, RETURN)
     assert cluster.state.jobs["w.1"].desired == "stop"
     cluster.assert_refused(assign_work("w", "b"), Code.INELIGIBLE)

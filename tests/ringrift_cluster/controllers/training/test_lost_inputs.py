@@ -150,12 +150,13 @@ def test_a_long_job_on_the_holder_survives_a_short_disconnection() -> None:
     assert_cancelled_only_when_b_is_dead(cluster)
 
 
-def test_a_job_on_the_only_suitable_node_keeps_its_item() -> None:
+@pytest.mark.parametrize("outage_ms", [DEAD_MS, 2 * Timing().lease_duration_ms("training")])
+def test_a_job_on_the_only_suitable_node_keeps_its_item(outage_ms: int) -> None:
     cluster = build_cluster(replace_jobs=True)
     cluster.apply_steps(join_node("a", slots=0, incarnation=2))
     name = run_first_item_on_b(cluster)
     cut_off_b(cluster, SUSPECT_MS)
-    cut_off_b(cluster, DEAD_MS)
+    cut_off_b(cluster, outage_ms)
     cluster.apply_steps(send_heartbeats("b"))
     run_controllers(cluster)
     assert cluster.status(name) == "running"
