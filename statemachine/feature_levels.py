@@ -388,3 +388,9 @@ PROJECT_PACKAGES = 9
 #: A job that may overlap another outlasts its lease. The lost job of a node that returns is taken up again, and the
 #: first complete result of an item counts. Lost self-play without a checkpoint is not played again.
 RETURNING_JOBS = 9
+#: An item's retry limits and its backoff count only the runs since its last new checkpoint.
+RETRIES_WITHOUT_PROGRESS = 9
+#: A node reports its time limit, and an item records the runs that such a limit has stopped without progress.
+NODE_TIME_LIMITS = 9
+#: A program's failures count against a node only after the same work has succeeded on another node.
+CONFIRMED_FAILURES = 9

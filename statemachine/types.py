@@ -16,6 +16,7 @@ from statemachine.feature_levels import (
     IDLE_GPU_REPORTS,
     LEARNER_TUNING,
     LOAD_REPORTS,
+    NODE_TIME_LIMITS,
     PROGRAM_STATUS,
     REASON_CODES,
 )
@@ -432,6 +433,8 @@ class Beat(Value, frozen=True):
     missing_libraries: Annotated[
         Annotated[tuple[NamePart, ...], Meta(max_length=16)] | None, SinceLevel(LEARNER_TUNING)
     ] = None
+    #: The time until the node must stop its jobs, if it has a time limit.
+    remaining_ms: Annotated[Natural | None, SinceLevel(NODE_TIME_LIMITS)] = None
 
 
 #: A finite number as a decimal string, so that comparisons are exact and identical on every machine.

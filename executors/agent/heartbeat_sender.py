@@ -21,6 +21,7 @@ from executors.agent.clones import wait_until_node_id_is_free
 from executors.agent.resources import NodeResources
 from executors.agent.runner.job_runner import JobRunner
 from executors.agent.runtime_state import AgentRuntimeState
+from executors.agent.time_limit import compute_remaining_ms
 from executors.backoff import Backoff
 from executors.threads import run_in_thread_pool
 from statemachine.commands.peers import JoinEphemeralPeer, JoinPeer, RecordHeartbeats
@@ -138,7 +139,13 @@ class HeartbeatSender:
                 clock.wall_ms(),
             )
             # The heartbeat is in the same log entry, so that the scheduler never sees a GPU without its compute mode.
-            beat = Beat(resources.peer, self.incarnation, gpu_sharing=gpu_sharing, not_ready_code=self.not_ready_code)
+            beat = Beat(
+                resources.peer,
+                self.incarnation,
+                gpu_sharing=gpu_sharing,
+                not_ready_code=self.not_ready_code,
+                remaining_ms=await compute_remaining_ms(resources),
+            )
             try:
                 result, _ = await resources.replica.propose([command, RecordHeartbeats((beat,))])
             except ReplicaError as error:
@@ -199,7 +206,13 @@ class HeartbeatSender:
         resources = self._resources
         changed_fields = self._collect_changed_fields()
         progress = tuple(_build_job_progress(runner) for runner in reported)
-        beat = Beat(resources.peer, self.incarnation, progress=progress, **changed_fields)
+        beat = Beat(
+            resources.peer,
+            self.incarnation,
+            progress=progress,
+            remaining_ms=await compute_remaining_ms(resources),
+            **changed_fields,
+        )
         try:
             async with resources.clock.timeout(resources.options.request_timeout_s):
                 await self._send(beat)

@@ -52,7 +52,7 @@ class NodeFactsCollector:
             release=options.release,
             cpu_cores=facts.cpu_cores,
             cpu_slots=self._count_cpu_slots(facts.cpu_cores),
-            ram_bytes=facts.ram_bytes,
+            ram_bytes=self._limit_memory(facts.ram_bytes),
             disk_bytes=facts.disk_bytes,
             labels=options.labels,
             store_bytes=self._resources.store.blobs.quota_bytes,
@@ -67,6 +67,9 @@ class NodeFactsCollector:
             return options.cpu_slots
         # The cores reserved for the node count against its CPU quota.
         return max(cores - options.reserve_cpus, 1) if self._resources.cpus else cores
+
+    def _limit_memory(self, size_bytes: int) -> int:
+        return min(size_bytes, self._resources.options.ram_bytes or size_bytes)
 
     async def collect_facts(self, jobs_by_gpu: Mapping[str, Collection[str]]) -> PeerFacts:
         """Return the current node facts. Scan the GPUs if a scan is due or a GPU's memory has yet to be freed."""
@@ -125,13 +128,17 @@ class NodeFactsCollector:
         load = self._resources.driver.measure_load()
         if load is not None:
             # A cgroup's limit can change at any time, and the free memory refers to the current limit.
-            self._base = replace(self._base, ram_bytes=self._resources.driver.read_host_facts().ram_bytes)
+            self._base = replace(
+                self._base, ram_bytes=self._limit_memory(self._resources.driver.read_host_facts().ram_bytes)
+            )
             cpu_percent = round(load.cpu_busy_percent)
             step = max(self._base.ram_bytes // 20, 1)
             previous_load = self.load or MachineLoad(0, 0)
             self.load = MachineLoad(
                 round_with_hysteresis(previous_load.cpu_busy_percent, cpu_percent, CPU_STEP_PERCENT),
-                round_with_hysteresis(previous_load.ram_free_bytes, load.ram_free_bytes, step, up=False),
+                round_with_hysteresis(
+                    previous_load.ram_free_bytes, self._limit_memory(load.ram_free_bytes), step, up=False
+                ),
             )
 
     async def drain_suspect_gpus_and_delete_old_files(

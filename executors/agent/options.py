@@ -19,6 +19,8 @@ class AgentOptions:
 
     #: Number of CPU slots to offer. None means one slot per core that jobs may use.
     cpu_slots: int | None = None
+    #: Upper limit of the memory that the node offers. 0 means all memory that its processes may use.
+    ram_bytes: int = 0
     #: Number of cores that jobs may not use, so that jobs cannot delay a voter's own work.
     reserve_cpus: int = 0
     labels: tuple[str, ...] = ()
@@ -29,6 +31,8 @@ class AgentOptions:
     ephemeral: bool = False
     #: Wall-clock time from which the node accepts no new jobs because its time limit is near. 0 means no limit.
     last_start_ms: int = 0
+    #: Wall-clock time at which the node stops its jobs because of its time limit. 0 means no limit.
+    stop_jobs_at_ms: int = 0
     release: str = ""
     #: Highest feature level that this release supports.
     feature_level: int = BASE_LEVEL

@@ -54,6 +54,11 @@ class AvailabilitySchedule:
         )
         return self.describe_current_unavailability(now) or (closing_message if closes_soon else "")
 
+    def compute_remaining_ms(self, now: datetime) -> int | None:
+        """Return the time until the owner takes the machine back, or None if that never happens."""
+        minutes = (self._available[_compute_minute_of_week(now) :] + self._available).find(0)
+        return None if minutes < 0 else max(minutes * 60_000 - now.second * 1000 - now.microsecond // 1000, 0)
+
     def _format_next_availability_change(self, minute: int, availability: int) -> str:
         """Return the next day and time at which the machine becomes available (1) or unavailable (0)."""
         change_minute = (self._available[minute:] + self._available).find(availability) + minute

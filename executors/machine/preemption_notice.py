@@ -117,6 +117,10 @@ class PreemptionNoticePoller:
         """
         return self._hours.find_reason_to_refuse_jobs(self._now()) if self._hours else ""
 
+    def compute_remaining_hours_ms(self) -> int | None:
+        """Return the time until the owner's schedule stops the jobs, or None if it never does."""
+        return self._hours.compute_remaining_ms(self._now()) if self._hours else None
+
     def _record_query_error(self, source: str, name: str, reason: str) -> None:
         """Log why a source could not be queried, unless the reason is unchanged. An empty reason clears the error."""
         if reason and reason != self._last_errors.get(source):

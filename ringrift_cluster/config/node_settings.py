@@ -34,7 +34,7 @@ from executors.machine.owner_hours import AvailabilitySchedule
 from executors.text import units
 from ringrift_cluster.compat.variables import VARIABLE_ALIASES
 from ringrift_cluster.config.members import NODE_ID
-from ringrift_cluster.config.setting_values import AbsolutePath, BytesPerSecond, Gibibytes, Seconds, StoreBytes, Time
+from ringrift_cluster.config.setting_values import AbsolutePath, BytesPerSecond, Gibibytes, LargeSize, Seconds, Time
 from ringrift_cluster.protocol.unit_fields import find_quantity
 from ringrift_cluster.security.secret_text import clean_secret, clean_token
 from statemachine.quantities import Quantity
@@ -157,6 +157,12 @@ class Settings(BaseSettings):
     cpu_slots: int | None = Field(
         None, ge=0, le=1024, description="Maximum number of concurrent CPU-only jobs. Default: one per core."
     )
+    ram_bytes: LargeSize = Field(
+        0,
+        ge=0,
+        le=2**60,
+        description="Most memory that jobs may reserve, such as 32GiB. Default: 0 (that of the machine or container).",
+    )
     gpus: str = Field(
         "all", description="GPUs that jobs may use: indexes or UUIDs from nvidia-smi -L, or none. Default: all."
     )
@@ -213,7 +219,7 @@ class Settings(BaseSettings):
         "traffic is not authenticated or encrypted.",
     )
     gang_interface: str = Field("", description="Network interface of --gang-network, such as eth0.")
-    store_bytes: StoreBytes = Field(
+    store_bytes: LargeSize = Field(
         0,
         ge=0,
         le=2**60,

@@ -66,7 +66,7 @@ def reject_blank_path(path: Any) -> Any:
 
 AbsolutePath = Annotated[Path, BeforeValidator(reject_blank_path), AfterValidator(make_path_absolute)]
 _GIBIBYTES = Quantity("size", GIB, minimum=MIB, maximum=PIB)
-StoreBytes = Annotated[int, Quantity("size", minimum=MIB), build_quantity_validator(ANY_SIZE, is_integer=True)]
+LargeSize = Annotated[int, Quantity("size", minimum=MIB), build_quantity_validator(ANY_SIZE, is_integer=True)]
 BytesPerSecond = Annotated[int, Quantity("size", minimum=10 * KIB), build_quantity_validator(ANY_SIZE, is_integer=True)]
 Gibibytes = Annotated[float, _GIBIBYTES, build_quantity_validator(_GIBIBYTES)]
 Seconds = Annotated[float, SECONDS, build_quantity_validator(SECONDS)]

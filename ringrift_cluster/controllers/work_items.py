@@ -22,7 +22,7 @@ from statemachine.settings.game_configs import ParamsByGames, Stage
 from statemachine.state import State
 from statemachine.types import Input, ReasonCode, Take
 from statemachine.work import availability
-from statemachine.work.chains import list_item_and_later_stages
+from statemachine.work.chains import list_item_and_later_stages, select_outputs
 
 #: Delay before a permanently failed work item is queued again under the next number.
 RETRY_AFTER_MS = 600_000
@@ -206,13 +206,36 @@ def count_items_of_series(state: State, series: ItemSeries) -> int:
 def compute_retry_time_ms(state: State, item: Work) -> int:
     """Return when a finished work item may be replaced, or 0 if it may be replaced at once.
 
-    The delay does not apply after a restart of the item's experiment branch, or after a change that may fix a failure.
+    The delay does not apply after a cancellation, a restart of the item's experiment branch, or a change that may fix
+    a failure.
     """
     branch = state.branches.get(item.spec.config)
     branch_started_at_ms = branch.started_at_ms if branch is not None else 0
     if item.finished_at_ms <= branch_started_at_ms or _has_failed_stage_changed(state, item):
         return 0
-    return item.finished_at_ms + RETRY_AFTER_MS
+    return 0 if _was_cancelled_without_failure(state, item) else item.finished_at_ms + RETRY_AFTER_MS
+
+
+def _was_cancelled_without_failure(state: State, item: Work) -> bool:
+    """A chain is also cancelled when one of its items fails, or completes without an output for the next one."""
+    links = [*list_transitive_dependencies(state, item), *list_item_and_later_stages(state, item)]
+    cancelled_items = [link for link in links if link.status is WorkStatus.CANCELLED]
+    if not cancelled_items or any(link.status is WorkStatus.FAILED for link in links):
+        return False
+    return all(
+        get_item_reason_code(link) is ReasonCode.OTHER and not _lacks_output(state, link) for link in cancelled_items
+    )
+
+
+def _lacks_output(state: State, item: Work) -> bool:
+    """Return whether a dependency has completed without an output that the item takes from it."""
+    for take in item.takes or ():
+        producer = state.work.get(take.work)
+        if producer is None or producer.status is not WorkStatus.COMPLETED:
+            continue
+        if not select_outputs(take, state.jobs[producer.job].outputs, state.cluster.feature_level):
+            return True
+    return False
 
 
 def _has_failed_stage_changed(state: State, item: Work) -> bool:

@@ -34,6 +34,7 @@ from ringrift_cluster.diagnostics.unreachable_jobs import describe_replaced_job,
 from ringrift_cluster.scheduler.node_selection import NodeRequirements, build_node_requirements
 from ringrift_cluster.scheduler.shortfalls import Shortfall, sort_shortfalls_by_closeness
 from statemachine.commands.work import AddWork
+from statemachine.jobs.time_limits import describe_stops, find_nodes_short_of_time
 from statemachine.query_results import Reason, Why
 from statemachine.schema.jobs import Job
 from statemachine.schema.peers import SSH, Peer
@@ -95,6 +96,8 @@ class SchedulingExplainer:
         if item.status is WorkStatus.PENDING:
             explanation = self.explain_pending_item(item)
             sentence = explanation.sentence + describe_replaced_job(self.state, item)
+            if explanation.reasons and (wait := describe_stops(self.state, item)) not in sentence:
+                sentence += f"; {wait}"
             if explanation.reasons and self.is_postponed(item):
                 remaining_ms = self.forecast.next_pass.postponed_training[item.spec.config].until_ms - self.state.now_ms
                 sentence += (
@@ -248,7 +251,9 @@ class SchedulingExplainer:
     def _collect_gang_refusal(
         self, item: Work, needs: Needs, survey: NodeSurvey, restrictions: NodeRestrictions
     ) -> _Refusal:
-        short_nodes = find_nodes_short_of_shared_memory(self.state, item)
+        short_nodes = find_nodes_short_of_shared_memory(self.state, item).union(
+            find_nodes_short_of_time(self.state, item)
+        )
 
         def find_member_obstacle(peer: Peer) -> Obstacle | None:
             if peer.peer not in short_nodes and survey.is_free_after_next_pass(peer):

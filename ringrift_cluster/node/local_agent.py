@@ -36,7 +36,7 @@ from executors.types import StorageStatus
 from ringrift_cluster import __version__
 from ringrift_cluster.config.derived_config import NodeConfig
 from ringrift_cluster.node.disk_space import build_disk_floor, free_space_without_cluster, open_artifact_store
-from ringrift_cluster.node.ephemeral import compute_latest_job_start_time_ms
+from ringrift_cluster.node.ephemeral import compute_latest_job_start_time_ms, compute_shutdown_start_time_s
 from ringrift_cluster.protocol.status import AgentStatus
 from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from statemachine.replica import Replica
@@ -291,6 +291,7 @@ def _build_agent_options(config: NodeConfig, *, votes: bool) -> AgentOptions:
     default_reserved = int(votes and cgroups.count_usable_cores() >= MIN_CORES_TO_RESERVE)
     return AgentOptions(
         cpu_slots=config.cpu_slots,
+        ram_bytes=config.ram_bytes,
         gpu_grant=GpuAllowlist.from_setting_and_environment(config.gpus, os.environ),
         max_processes=config.max_processes,
         starts_per_s=config.starts_per_s,
@@ -310,6 +311,7 @@ def _build_agent_options(config: NodeConfig, *, votes: bool) -> AgentOptions:
         gang_interface=config.gang_interface,
         ephemeral=config.ephemeral,
         last_start_ms=compute_latest_job_start_time_ms(config, time.time()),
+        stop_jobs_at_ms=int(1000 * (compute_shutdown_start_time_s(config) or 0)),
         transfer_bytes_per_s=config.transfer_bytes_per_s,
         release=__version__,
         self_check_every_s=10.0,

@@ -12,13 +12,13 @@ from collections.abc import Collection, Mapping
 from typing import NamedTuple
 
 from statemachine.commands.work import AddWork
-from statemachine.jobs import late_nodes, start_failures
+from statemachine.jobs import late_nodes, program_failures, start_failures
 from statemachine.schema.peers import ANY_WORK_TYPE, Peer, StartFailures
 from statemachine.schema.work import Work
 from statemachine.state import State
 from statemachine.work.eligibility import find_placement_obstacle
 from statemachine.work.gang_members import GangNodePool, iter_gang_pools_of_node, list_failed_jobs_since_manual_retry
-from statemachine.work.project_versions import programs_missing_on_nodes
+from statemachine.work.project_versions import identify_program, programs_missing_on_nodes
 
 
 class AvoidedNodes(NamedTuple):
@@ -28,6 +28,8 @@ class AvoidedNodes(NamedTuple):
     failure_counts: Mapping[str, int]
     #: The nodes that get no such item now, each with the failures that are the reason.
     suspended: Mapping[str, StartFailures]
+    #: The nodes that get no such item now because its program keeps failing there, each with the reason.
+    failing: Mapping[str, str]
 
 
 def find_avoided_nodes(state: State, spec: AddWork, schedulable: Mapping[str, Peer]) -> AvoidedNodes:
@@ -50,7 +52,25 @@ def find_avoided_nodes(state: State, spec: AddWork, schedulable: Mapping[str, Pe
             failure_counts.setdefault(name, 1)
     if suspended and not _can_enough_other_nodes_run_item(state, spec, schedulable, suspended):
         suspended = {}
-    return AvoidedNodes(failure_counts, suspended)
+    return AvoidedNodes(failure_counts, suspended, _find_failing_nodes(state, spec, schedulable, suspended))
+
+
+def _find_failing_nodes(
+    state: State, spec: AddWork, schedulable: Mapping[str, Peer], suspended: Collection[str]
+) -> dict[str, str]:
+    if not state.index.program_failures:
+        return {}
+    series = program_failures.find_nodes_where_program_keeps_failing(state, identify_program(state, spec))
+    failing = {
+        name: f"the program's last {failures.count} jobs there have failed, most recently for {failures.work}"
+        for name, failures in series.items()
+        if name in schedulable
+    }
+    return (
+        failing
+        if failing and _can_enough_other_nodes_run_item(state, spec, schedulable, {*failing, *suspended})
+        else {}
+    )
 
 
 def find_nodes_where_item_failed(state: State, item: Work) -> set[str]:

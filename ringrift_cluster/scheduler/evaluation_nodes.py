@@ -30,9 +30,14 @@ MAX_AVOIDED_SUSPECTS = 2
 
 
 def find_suitable_nodes(
-    state: State, spec: AddWork | Stage, config: str, *, includes_suspect_nodes: bool = False
+    state: State,
+    spec: AddWork | Stage,
+    config: str,
+    work_type: str = EVALUATION,
+    *,
+    includes_suspect_nodes: bool = False,
 ) -> set[str]:
-    """Return the nodes that could run an evaluation now if they were idle.
+    """Return the nodes that could run an item now if they were idle.
 
     A suspect or disconnected node may return, so it is worth waiting for before a player is blamed for a failure.
     A disconnected voter counts until it is suspect, so that its restart does not leave a verdict to a single node.
@@ -45,7 +50,7 @@ def find_suitable_nodes(
             peer = replace(peer, disconnected=False)
         if includes_suspect_nodes and peer.status is PeerStatus.SUSPECT:
             peer = replace(peer, status=PeerStatus.ALIVE)
-        if find_placement_obstacle(peer, EVALUATION, needs, (), state.limits, missing_programs) is None:
+        if find_placement_obstacle(peer, work_type, needs, (), state.limits, missing_programs) is None:
             suitable_nodes.add(name)
     return suitable_nodes
 

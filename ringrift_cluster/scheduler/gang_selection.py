@@ -25,6 +25,7 @@ from statemachine.commands import Command
 from statemachine.commands.gangs import MemberPlacement, PlaceGang
 from statemachine.commands.work import PlaceWork
 from statemachine.evaluation.reviews import find_two_player_test, get_review
+from statemachine.jobs.time_limits import find_nodes_short_of_time
 from statemachine.schema.jobs import Job
 from statemachine.schema.peers import Peer
 from statemachine.schema.work import Work
@@ -46,7 +47,7 @@ def find_best_gang_allocation(state: State, offers: NodeOfferCache[D], demand: D
     candidates: dict[GangNodePool, list[_GangMemberCandidate]] = defaultdict(list)
     avoided = offers.get_avoided_nodes(state, item)
     excluded = {entry.node for entry in get_review(find_two_player_test(state, item.spec.gauntlet)).excluded}
-    excluded |= find_nodes_short_of_shared_memory(state, item)
+    excluded.update(find_nodes_short_of_shared_memory(state, item), find_nodes_short_of_time(state, item))
     failed_nodes = find_nodes_where_item_failed(state, item)
     for name, peer in offers.peers.items():
         if name in avoided.suspended or name in excluded:
@@ -60,7 +61,11 @@ def find_best_gang_allocation(state: State, offers: NodeOfferCache[D], demand: D
             if needs_reservation and pool.network in offers.reserved_networks:
                 continue
             failed_starts = avoided.failure_counts.get(name, 0)
-            sort_key = failed_starts, name in failed_nodes, compute_node_sort_key(state, peer, jobs, offer)
+            sort_key = (
+                failed_starts,
+                name in failed_nodes or name in avoided.failing,
+                compute_node_sort_key(state, peer, jobs, offer),
+            )
             candidates[pool].append(_GangMemberCandidate(sort_key, peer, offer))
 
     gangs: dict[GangNodePool, list[_GangMemberCandidate]] = {}

@@ -22,6 +22,7 @@ from ringrift_cluster.scheduler.node_selection import (
 )
 from statemachine.indexes.sorted_tuples import SortedTuples
 from statemachine.jobs import quarantine
+from statemachine.jobs.time_limits import find_nodes_short_of_time
 from statemachine.schema.jobs import Job
 from statemachine.schema.peers import Peer
 from statemachine.schema.work import Work
@@ -36,6 +37,7 @@ from statemachine.work.shared_memory import find_nodes_short_of_shared_memory
 
 #: Maximum number of equally suitable nodes that are compared by how many of a work item's inputs they store.
 MAX_TIED_NODES = 64
+LAST_ATTEMPT_REASON = "the item has failed there, and its last attempt is reserved for another node"
 SHARED_MEMORY_REASON = (
     "the item ran out of shared memory there; enlarge /dev/shm (`--shm-size`, or a memory emptyDir) and restart the "
     "node, or run `work cancel` and then `work retry`"
@@ -90,7 +92,7 @@ class NodeOfferCache(Generic[D]):
         self._evaluations_left = 0
         self._local_input_counts: dict[tuple[str, ...], Counter[str]] = {}
         self._avoided: dict[tuple[str, str, str, Needs | None], AvoidedNodes] = {}
-        self._suitable: dict[tuple[str, str, Needs | None, bool], set[str]] = {}
+        self._suitable: dict[tuple[str, str, str, Needs | None, bool], set[str]] = {}
 
     def begin_pass(self, *, evaluate_all_nodes: bool = False) -> None:
         """Start a scheduling pass, discarding the previous pass's plans, which have been applied or dropped by now."""
@@ -148,17 +150,25 @@ class NodeOfferCache(Generic[D]):
         spec = item.spec
 
         def get_suitable_nodes(includes_suspect_nodes: bool) -> set[str]:
-            key = spec.config, spec.template, spec.needs, includes_suspect_nodes
+            key = spec.work_type, spec.config, spec.template, spec.needs, includes_suspect_nodes
             if key not in self._suitable:
                 self._suitable[key] = find_suitable_nodes(
-                    state, spec, spec.config, includes_suspect_nodes=includes_suspect_nodes
+                    state, spec, spec.config, spec.work_type, includes_suspect_nodes=includes_suspect_nodes
                 )
             return self._suitable[key]
 
         unusable = dict.fromkeys(sorted(find_nodes_short_of_shared_memory(state, item)), SHARED_MEMORY_REASON)
         late_jobs = (job for job in list_reinstatable_jobs(state, item) if job.late)
         unusable.update((job.peer, f"it runs the late job {job.job}") for job in late_jobs)
-        return find_barred_nodes(state, item, get_suitable_nodes, unusable)
+        unusable.update(find_nodes_short_of_time(state, item))
+        avoided = self.get_avoided_nodes(state, item)
+        barred = find_barred_nodes(state, item, get_suitable_nodes, unusable)
+        # A node that fails at once is always idle, so it would get every attempt although it ranks last.
+        last_attempt_nodes = item.failed_on if item.attempts + 1 >= spec.max_attempts else ()
+        for nodes in (avoided.failing, dict.fromkeys(last_attempt_nodes, LAST_ATTEMPT_REASON)):
+            if nodes and get_suitable_nodes(False).difference(barred, nodes, avoided.suspended):
+                barred = {**nodes, **barred}
+        return barred
 
     def has_offer(self, demand: D) -> bool:
         """Return whether any node had capacity for a demand when it was last evaluated."""
@@ -172,7 +182,7 @@ class NodeOfferCache(Generic[D]):
         """Return whether a node is schedulable, and no failure gives a work item a reason to avoid the node."""
         if name not in self.peers:
             return False
-        failure_counts, _ = self.get_avoided_nodes(state, item)
+        failure_counts = self.get_avoided_nodes(state, item).failure_counts
         return (
             quarantine.node_failure_count(self.peers[name], state.now_ms, state.timing) < MIN_PENALIZED_FAILURES
             and name not in failure_counts
@@ -199,7 +209,7 @@ class NodeOfferCache(Generic[D]):
         node that stores the most inputs.
         """
         ranking = self._refresh_ranking(state, demand)
-        failure_counts, suspended = self.get_avoided_nodes(state, item)
+        failure_counts, suspended, _ = self.get_avoided_nodes(state, item)
 
         barred = {*self.get_barred_nodes(state, item), *excluded} if ranking.offers else set()
         failed_nodes = find_nodes_where_item_failed(state, item) if ranking.offers else set()

@@ -45,7 +45,6 @@ from statemachine.work.eligibility import (
 )
 from statemachine.work.gang_members import gang_network
 from statemachine.work.project_versions import programs_missing_on_nodes
-from statemachine.work.shared_memory import find_nodes_short_of_shared_memory
 from statemachine.work.training_nodes import get_work_type_that_reads_games
 
 #: Maximum number of pending training items examined per config to find a runnable item.
@@ -115,7 +114,7 @@ def reserve_resources_for_training_queues(
             demand = ReservationRequirements(work_type, needs, waits, missing_programs)
             allocation = find_best_reservation(state, offers, demand, item)
             if allocation is None:
-                if not find_nodes_short_of_shared_memory(state, item):  # Other items may use those nodes.
+                if not offers.get_barred_nodes(state, item):  # Other items may use those nodes.
                     unmet.add((needs, missing_programs))
                 continue
             if not any(job.config in owed_configs for job in allocation.jobs):

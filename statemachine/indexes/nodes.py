@@ -48,6 +48,8 @@ class PeerIndexes:
         self.lacking: dict[str, set[str]] = {}
         #: The nodes that have a record of start failures for each work type, even if the record is no longer relevant.
         self.start_failures: dict[str, set[str]] = {}
+        #: The nodes that have a record of unconfirmed failures for each program.
+        self.program_failures: dict[str, set[str]] = {}
 
     def _index_peer(self, key: str, old: Peer | None, new: Peer | None) -> bool:
         if old is None or new is None or old.facts is not new.facts:
@@ -83,6 +85,10 @@ class PeerIndexes:
             _move_node_between_index_keys(
                 self.start_failures, key, _work_types_with_start_failures(old), _work_types_with_start_failures(new)
             )
+        if (old and old.program_failures) is not (new and new.program_failures):
+            _move_node_between_index_keys(
+                self.program_failures, key, _list_failing_programs(old), _list_failing_programs(new)
+            )
         if old is not None and new is not None and old.status is new.status:
             old_deadlines = (old.drain_deadline_ms, old.held_until_ms, old.gpu_drains)
             new_deadlines = (new.drain_deadline_ms, new.held_until_ms, new.gpu_drains)
@@ -111,6 +117,10 @@ def _work_types_with_start_failures(node: Peer | None) -> list[str]:
     if node is None:
         return []
     return [failures.work_type for failures in node.start_failures or ()]
+
+
+def _list_failing_programs(node: Peer | None) -> list[str]:
+    return [failures.program for failures in (node and node.program_failures) or ()]
 
 
 def _move_node_between_index_keys(

@@ -63,6 +63,8 @@ class WorkIndexes(DeadlineQueue):
         #: (finished_at_ms, work ID) of the pipeline's finished items that have one of the `ROUTINE_PURPOSES`. Failed
         #: items are left out, because alerts and retry delays depend on them.
         self.finished_routine_items: SortedTuples[tuple[int, str]] = SortedTuples()
+        #: The pending items that a node's time limit has stopped since their last progress.
+        self.stopped_by_time_limits: set[str] = set()
         #: The unfinished items of each gauntlet or plan.
         self.gauntlet_work: dict[str, dict[str, None]] = {}
         #: (number, work ID) of the items of gauntlets and plans, by the group of their origin, until they expire.
@@ -127,6 +129,10 @@ class WorkIndexes(DeadlineQueue):
             self._update_refcounts_of_kept_artifacts(old, new)
         old_status = old.status if old is not None else None
         new_status = new.status if new is not None else None
+        if new_status is _PENDING and item.time_limit_stops is not UNSET:
+            self.stopped_by_time_limits.add(key)
+        elif old_status is _PENDING:
+            self.stopped_by_time_limits.discard(key)
         if new_status is _FAILED or old_status is _FAILED:
             self._update_failed_items(key, old, new)
         if item.origin and item.origin.creator is _PIPELINE and item.origin.purpose in ROUTINE_PURPOSES:

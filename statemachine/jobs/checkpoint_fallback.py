@@ -42,7 +42,7 @@ class Judgement(NamedTuple):
 
 def judge_program_failure(txn: Txn, culprit: Job) -> Judgement:
     """Update an item's checkpoints after its program has failed with an error of its own in the job `culprit`."""
-    job = _get_saving_job(txn, culprit)
+    job = get_saving_job(txn, culprit)
     resumed, work = job.resumed, txn.work.require(job.work)
     if not resumed or any(text in culprit.error for text in GPU_ERRORS):
         return Judgement()
@@ -122,12 +122,12 @@ def _is_one_failure_conclusive(txn: Txn, work: Work, culprit: Job) -> bool:
 
 def has_left_checkpoint_unchanged(txn: Txn, member: Job) -> bool:
     """Return whether a job, or its gang, resumed from a checkpoint and ended with the same binary files."""
-    resumed = _get_saving_job(txn, member).resumed
+    resumed = get_saving_job(txn, member).resumed
     if not resumed or resumed.final_contents is None:
         return False
     return resumed.final_contents.binary_files == resumed.initial_contents.binary_files
 
 
-def _get_saving_job(txn: Txn, member: Job) -> Job:
+def get_saving_job(txn: Txn, member: Job) -> Job:
     """Return the job that reports the checkpoints of an attempt, which in a gang is rank 0."""
     return txn.jobs.require(member.gang.first_job if member.gang else member.job)

@@ -18,7 +18,7 @@ from statemachine.commands.gangs import ReportMemberReady
 from statemachine.commands.jobs import CompleteJob
 from statemachine.errors import Code, Refused
 from statemachine.feature_levels import GANG_EXCUSES, KILLED_SHIMS, SHARED_MEMORY_FAILURES
-from statemachine.jobs import input_waits, quarantine, retries, start_failures
+from statemachine.jobs import input_waits, program_failures, retries, start_failures
 from statemachine.reasons import get_not_ready_code
 from statemachine.schema.jobs import LIVE_JOB, Actual, Desired, Job, MemberFailure, Membership
 from statemachine.schema.work import LIVE_WORK
@@ -98,7 +98,7 @@ def complete_nonzero_rank_job(txn: Txn, job: Job, cmd: CompleteJob) -> None:
     txn.jobs.change(
         job.job, actual=Actual.SUCCEEDED, desired=Desired.STOP, finished_at_ms=txn.now_ms, exit_code=cmd.exit_code
     )
-    quarantine.halve_node_failure_count(txn, job.peer)
+    program_failures.record_success(txn, job)
     handle_ended_gang_member(txn, job, "")
 
 
@@ -172,8 +172,8 @@ def handle_ended_gang_member(txn: Txn, job: Job, error_class: str) -> str:
     is_node_suspected = failure.error_class not in ("lost", "stopped", "released", "preempted")
     if failure.error_class == "infrastructure" and _is_failure_excused(txn, culprit, failure):
         is_node_suspected = False
-    if is_node_suspected and not quarantine.is_program_probably_at_fault(txn, culprit, failure.error_class):
-        quarantine.record_job_failure_against_node(txn, culprit.peer)
+    if is_node_suspected:
+        program_failures.record_failure(txn, culprit, failure.error_class)
     reason = _describe_member_failure(culprit, failure.reason)
     return retries.apply_retry_policy(txn, culprit, failure.error_class, reason, was_stop_requested=False)
 

@@ -96,6 +96,16 @@ def _compute_playing_allowance_ms(state: State, job: Job, pace: ProgressGapHisto
     return HANG_FACTOR * silence_ms
 
 
+def compute_slow_node_allowance_ms(state: State, job: Job) -> int:
+    """Return how long a job may be silent because its node may be slower than those of the earlier jobs."""
+    pace = find_progress_history(state, job)
+    if pace is not None and job.work_type == "training":
+        return _compute_training_allowance_ms(state, job, pace)
+    if pace is not None and job.work_type in ("selfplay", "evaluation", "audit"):
+        return _compute_playing_allowance_ms(state, job, pace)
+    return 0
+
+
 def compute_search_allowance_ms(state: State, job: Job) -> int:
     """Return how long self-play of a varying depth may be silent. Its concurrent games can all end with the job."""
     row = state.timings.get(job.config)
@@ -126,10 +136,7 @@ def explain_if_hung(state: State, job: Job) -> str:
     limit = hang_timeout_ms(pace, state.timing.hung_floor_ms)
     if pace is None or not limit or stalled_ms < max(limit, compute_search_allowance_ms(state, job)):
         return ""
-    if job.work_type == "training" and stalled_ms < _compute_training_allowance_ms(state, job, pace):
-        return ""
-    plays_games = job.work_type in ("selfplay", "evaluation", "audit")
-    if plays_games and stalled_ms < _compute_playing_allowance_ms(state, job, pace):
+    if stalled_ms < compute_slow_node_allowance_ms(state, job):
         return ""
     counts = ", ".join(f"{name}={n}" for name, n in sorted(job.counts.items())) or "none"
     return (

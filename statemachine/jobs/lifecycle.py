@@ -35,7 +35,7 @@ from statemachine.jobs import (
     input_waits,
     late_nodes,
     loss_reports,
-    quarantine,
+    program_failures,
     replacements,
     results,
     retries,
@@ -251,10 +251,10 @@ def complete_job(txn: Txn, cmd: CompleteJob) -> dict[str, object]:
     usage.record_job_usage(txn, job, game_count, has_result=True)
     spending.record_job_spending(txn, job)
     if job.stop_class and not work.command:
-        quarantine.record_job_failure_against_node(txn, job.peer)
+        program_failures.record_hang_with_result(txn, job)
     elif not cmd.stopped and not work.command:
         hung_jobs.record_longest_time_without_progress(txn, job)
-        quarantine.halve_node_failure_count(txn, job.peer)
+        program_failures.record_success(txn, job)
     if job.replaced:
         txn.jobs.change(job.job, actual=_STOPPED, reason="the result was discarded, because the job had been replaced")
         return {"published": False}
@@ -328,9 +328,8 @@ def fail_job(txn: Txn, cmd: FailJob) -> str:
             and not job.gang
             and not job.replaced
             and not txn.work.require(job.work).command
-            and not quarantine.is_program_probably_at_fault(txn, job, error_class)
         ):
-            quarantine.record_job_failure_against_node(txn, job.peer)
+            program_failures.record_failure(txn, job, error_class)
         txn.emit(
             "JobFailed",
             job.job,

@@ -1,6 +1,6 @@
 """Tracks decaying failure counts for each node, and quarantines nodes that fail too often.
 
-- A failed job adds one to its node's count, unless the program caused it (see `is_program_probably_at_fault`).
+- A failed job adds one to its node's count once the same work has succeeded on another node; see `program_failures`.
 - A successful job halves its node's failure count.
 - All counts are halved after each half-life.
 - A node with too many failures or reconnections is quarantined: it gets no new jobs for twice `dead_after_ms`.
@@ -42,7 +42,7 @@ def node_failure_count(peer: Peer, now_ms: int, timing: Timing) -> int:
 
 
 def is_program_probably_at_fault(txn: Txn, job: Job, error_class: str) -> bool:
-    """Return whether a failure is probably caused by the program rather than by the node.
+    """Return whether the program probably caused a failure. Used only without `CONFIRMED_FAILURES`.
 
     This is the case if unfinished items of the same work type and config have failed on `poisoned_after_peers` nodes,
     or on all nodes of a smaller fleet. Without this check, a broken job template would quarantine every node. A broken
@@ -104,17 +104,17 @@ def _count_similar_and_quarantined_nodes(txn: Txn, name: str) -> tuple[int, int]
     return 1 + len(other_nodes), sum(1 for peer in other_nodes if peer.held_until_ms)
 
 
-def record_job_failure_against_node(txn: Txn, peer: str) -> None:
-    """Count a failed job against its node, and quarantine the node if it reaches the limit."""
+def count_failures_against_node(txn: Txn, peer: str, failure_count: int = 1) -> None:
+    """Count failed jobs against their node, and quarantine the node if it reaches the limit."""
     node = txn.peers.get(peer)
     if node is None:
         return
     now, limits = txn.now_ms, txn.state.limits
-    count = node_failure_count(node, now, txn.state.timing) + 1
+    count = node_failure_count(node, now, txn.state.timing) + failure_count
     node = txn.peers.change(peer, failures=count, failures_at_ms=now)
     if count >= limits.failures_before_hold:
         # Halve the count, so that the node can fail a few more times before it is quarantined again.
-        txn.peers.change(peer, failures=count // 2)
+        txn.peers.change(peer, failures=(count if failure_count == 1 else limits.failures_before_hold) // 2)
         quarantine_node(txn, node, stored_texts.NODE_FAILING.render(txn, count=count))
 
 
@@ -135,13 +135,17 @@ def record_node_reconnection(txn: Txn, node: Peer) -> None:
         quarantine_node(txn, node, stored_texts.NODE_FLAPPING.render(txn, count=count))
 
 
+def get_quarantine_duration_ms(timing: Timing) -> int:
+    return 2 * timing.dead_after_ms
+
+
 def quarantine_node(txn: Txn, node: Peer, reason: str) -> None:
     """Quarantine a node, so that it temporarily gets no new jobs. Its running jobs continue."""
     if txn.cluster.supports(FAIR_QUARANTINE):
         class_size, quarantined_count = _count_similar_and_quarantined_nodes(txn, node.peer)
         if 2 * (quarantined_count + 1) > class_size:
             return
-    until = txn.now_ms + 2 * txn.state.timing.dead_after_ms
+    until = txn.now_ms + get_quarantine_duration_ms(txn.state.timing)
     txn.peers.change(node.peer, held_until_ms=max(until, node.held_until_ms), held_reason=reason)
     outages.record_outage(txn, node.peer, outages.WHOLE_NODE, reason, max(until, node.held_until_ms))
     txn.emit("PeerHeld", node.peer, reason=reason, until_ms=str(until))

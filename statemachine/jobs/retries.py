@@ -9,7 +9,8 @@ from statemachine import stored_texts
 from statemachine.accounting import spending, usage
 from statemachine.evaluation import reviews
 from statemachine.feature_levels import BLAMELESS_BACKOFF, FREE_EXTERNAL_KILLS, KILLED_SHIMS, SHARED_MEMORY_FAILURES
-from statemachine.jobs import checkpoint_fallback, size_results
+from statemachine.jobs import checkpoint_fallback, run_progress, size_results, time_limits
+from statemachine.jobs.run_progress import count_assignments_without_progress
 from statemachine.schema.jobs import Actual, Desired, Job
 from statemachine.schema.work import LIVE_WORK, Work, WorkStatus
 from statemachine.txn import Txn
@@ -24,7 +25,7 @@ BLAMELESS = frozenset({"infrastructure", "preempted", "lost", "stopped"})
 NO_PROGRAM_ERROR = BLAMELESS | {"released"}
 #: Error class of a work item that failed on so many nodes that the item itself must be at fault.
 POISONED = "poisoned"
-#: A work item fails after this many jobs per allowed attempt, even if none of the jobs counted as an attempt.
+#: A work item fails after this many jobs without progress per allowed attempt, even if none counted as an attempt.
 GRANTS_PER_ATTEMPT = 20
 #: Number of requeues that do not count as attempts before the backoff starts to grow with them.
 FREE_REQUEUES = 3
@@ -60,6 +61,12 @@ def apply_retry_policy(txn: Txn, job: Job, error_class: str, reason: str, *, was
         resume = checkpoint_fallback.judge_program_failure(txn, ended_job)
     # A running job has already been counted as an attempt, but a job may also fail before it is reported as running.
     attempts_used = work.attempts - 1 if work.status is WorkStatus.RUNNING else work.attempts
+    if run_progress.record_progress(txn, ended_job, error_class, was_interrupted=blameless):
+        time_limits.clear_stops(txn, work.work)
+        attempts_used = 0
+        work = txn.work.change(work.work, failed_on=())
+    elif blameless and not work.command:
+        reason = time_limits.record_interruption(txn, ended_job) or reason
     if not blameless and not is_free_kill and not resume.is_free:
         attempts_used += 1
     # After an out-of-memory kill, prefer another node. Other external kills do not indicate a problem with the node.
@@ -95,8 +102,9 @@ def apply_retry_policy(txn: Txn, job: Job, error_class: str, reason: str, *, was
             txn, count=len(set(failed_on)), errors=_format_errors_by_node(txn, work, failed_on)
         )
         txn.work.change(work.work, error_class=POISONED)
-    elif _count_own_assignments(work) >= GRANTS_PER_ATTEMPT * work.spec.max_attempts:
-        failure_reason = stored_texts.ASSIGNMENTS_EXHAUSTED.render(txn, count=work.grants, reason=reason)
+    elif count_assignments_without_progress(work) >= GRANTS_PER_ATTEMPT * work.spec.max_attempts:
+        count = count_assignments_without_progress(work) if work.progress else work.grants
+        failure_reason = stored_texts.ASSIGNMENTS_EXHAUSTED.render(txn, count=count, reason=reason)
     if failure_reason:
         _fail_permanently(txn, work, failure_reason)
     size_results.record_failure(txn, ended_job, error_class, is_program_error=not is_node_blameless)
@@ -115,11 +123,6 @@ def apply_retry_policy(txn: Txn, job: Job, error_class: str, reason: str, *, was
         "WorkReturned", work.work, reason=reason[:200], error_class=error_class, **txn.work_event_details(work.spec)
     )
     return WorkStatus.PENDING
-
-
-def _count_own_assignments(work: Work) -> int:
-    """Return an item's assignments since its last manual retry, without those that an unreliable node has caused."""
-    return work.grants - work.grants_before - (work.replacements or 0)
 
 
 def was_killed_with_node(txn: Txn, error_class: str, exit_code: int) -> bool:
@@ -156,7 +159,7 @@ def _compute_backoff_step(txn: Txn, work: Work, error_class: str, failures: int,
     step = 0 if error_class in ("stopped", "preempted", "lost") else max(failures, 1)
     unrequested_exit = not was_stop_requested and error_class in ("infrastructure", "preempted", "stopped")
     if unrequested_exit and txn.cluster.supports(BLAMELESS_BACKOFF):
-        step = max(step, _count_own_assignments(work) - failures - FREE_REQUEUES)
+        step = max(step, count_assignments_without_progress(work) - failures - FREE_REQUEUES)
     return min(step, 20)
 
 

@@ -43,13 +43,14 @@ from statemachine.feature_levels import (
     GROUPED_COMMANDS,
     IDLE_GPU_REPORTS,
     LEARNER_TUNING,
+    NODE_TIME_LIMITS,
     OLD_FILES,
     OUTDATED_NODE_REFUSAL,
     REASON_CODES,
     SORTED_HOLDER_REMOVAL,
 )
 from statemachine.indexes.deadlines import lease_end_ms
-from statemachine.jobs import gangs, outages, quarantine, returns
+from statemachine.jobs import gangs, outages, quarantine, returns, time_limits
 from statemachine.jobs import lifecycle as job_lifecycle
 from statemachine.reasons import get_not_ready_code
 from statemachine.schema.artifacts import STORE, TRAINING_STATE, Artifact
@@ -118,6 +119,8 @@ def register_node(txn: Txn, cmd: JoinPeer) -> dict[str, int]:
         txn.peers.change(cmd.peer, missing_libraries=())
     if existing is not None and existing.disconnected:
         txn.peers.change(cmd.peer, disconnected=False)
+    if existing is not None and existing.time_limit and existing.incarnation != cmd.incarnation:
+        txn.peers.put(cmd.peer, replace(txn.peers.require(cmd.peer), time_limit=UNSET))
     if existing is not None and existing.ephemeral:
         txn.peers.change(cmd.peer, ephemeral=False)
         tokens.set_whether_node_id_is_reusable(txn, cmd.peer, reclaimable=False)
@@ -195,6 +198,8 @@ def record_heartbeats(txn: Txn, cmd: RecordHeartbeats) -> dict[str, str]:
             txn.peers.change(beat.peer, gpu_sharing=beat.gpu_sharing)
         if beat.missing_libraries is not None and txn.cluster.supports(LEARNER_TUNING):
             txn.peers.change(beat.peer, missing_libraries=beat.missing_libraries)
+        if beat.remaining_ms is not None and txn.cluster.supports(NODE_TIME_LIMITS):
+            time_limits.record_remaining_time(txn, node, beat.remaining_ms)
         for progress in beat.progress:
             job_lifecycle.update_job_progress(txn, progress, peer=beat.peer)
     return refused

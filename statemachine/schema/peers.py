@@ -7,6 +7,7 @@ from typing import Annotated
 from msgspec import UNSET, Struct, UnsetType
 
 from statemachine.feature_levels import (
+    CONFIRMED_FAILURES,
     DEAD_NODE_RETENTION,
     DISCONNECTED_VOTERS,
     DRAIN_START_TIMES,
@@ -18,6 +19,7 @@ from statemachine.feature_levels import (
     LEARNER_TUNING,
     LOAD_REPORTS,
     NODE_PROBLEMS,
+    NODE_TIME_LIMITS,
     ORPHAN_REGISTRATION,
     OUTAGE_RECORDS,
     PROGRAM_STATUS,
@@ -61,6 +63,26 @@ class StartFailures(Struct, frozen=True, gc=False):
     reason: str
     #: The job's code version, if the node had not finished building it.
     awaited_version: str
+
+
+class ProgramFailures(Struct, frozen=True, gc=False):
+    """The consecutive failures of one program on a node, which no success on another node has confirmed yet."""
+
+    #: The work type, config, template and code version.
+    program: str
+    count: int
+    #: The time and the work item of the last failure.
+    at_ms: int
+    work: str
+
+
+class TimeLimit(Struct, frozen=True, gc=False):
+    """The period in which a node can run jobs: its allocation, or the hours that its owner allows."""
+
+    #: When the node stops its jobs.
+    ends_at_ms: int
+    #: The most time that the node has had left in this period.
+    length_ms: int
 
 
 class LostRaces(Struct, frozen=True, gc=False):
@@ -163,6 +185,10 @@ class Peer(Struct, frozen=True, gc=False):
     lost_races: Annotated[dict[str, LostRaces] | UnsetType, SinceLevel(LATE_JOBS)] = UNSET
     #: The current and the recent outages.
     outages: Annotated[tuple[Outage, ...] | UnsetType, SinceLevel(OUTAGE_RECORDS)] = UNSET
+    #: The failures that do not count in `failures` yet, oldest first.
+    program_failures: Annotated[tuple[ProgramFailures, ...] | UnsetType, SinceLevel(CONFIRMED_FAILURES)] = UNSET
+    #: Omitted if the node has no known time limit.
+    time_limit: Annotated[TimeLimit | UnsetType, SinceLevel(NODE_TIME_LIMITS)] = UNSET
 
     def get_gpu_sharing(self, uuid: str) -> GpuSharing:
         return self.gpu_sharing.get(uuid, DEFAULT_GPU_SHARING) if self.gpu_sharing else DEFAULT_GPU_SHARING

@@ -17,8 +17,10 @@ from statemachine.feature_levels import (
     JOB_REPLACEMENT,
     LARGE_TRAINING_WINDOWS,
     MODEL_REPRODUCTION,
+    NODE_TIME_LIMITS,
     ORIGINS,
     REASON_CODES,
+    RETRIES_WITHOUT_PROGRESS,
 )
 from statemachine.schema.checkpoints import CheckpointRecord
 from statemachine.types import ReasonCode, Take, TextEnum
@@ -112,6 +114,27 @@ class CommandLine(Struct, frozen=True, gc=False):
     python: str
 
 
+class Progress(Struct, frozen=True, gc=False):
+    """What the runs of a work item have achieved since its last manual retry."""
+
+    #: The number of assignments that no longer count against the item's limit, because progress followed them.
+    excused_assignments: int
+    #: The most run time that a checkpoint has contained.
+    run_ms: int
+
+
+class TimeLimitStops(Struct, frozen=True, gc=False):
+    """The runs of a work item that a node's time limit has stopped since the item's last progress."""
+
+    #: The work type, config, template and code version that ran.
+    program: str
+    count: int
+    #: The time that the longest run had, its node, and the whole time of that node.
+    run_ms: int
+    node: str
+    node_time_ms: int
+
+
 class Work(Struct, frozen=True, gc=False):
     """A work item: the request (`spec`) and its current status."""
 
@@ -124,7 +147,7 @@ class Work(Struct, frozen=True, gc=False):
     ready_at_ms: int
     #: When the item expires if it is still pending, or 0 if it never expires.
     expires_at_ms: int = 0
-    #: Number of jobs that actually started.
+    #: Number of jobs that count against `max_attempts`, including a running job.
     attempts: int = 0
     #: Number of assignments to a node, whether or not the job started. It is used to number the jobs.
     grants: int = 0
@@ -166,6 +189,10 @@ class Work(Struct, frozen=True, gc=False):
     reinstated_job: Annotated[str | UnsetType, SinceLevel(JOB_REPLACEMENT)] = UNSET
     #: The number of deleted input files that a completed item no longer lists.
     expired_inputs: Annotated[int | UnsetType, SinceLevel(EXPIRING_DETAILS)] = UNSET
+    #: Set once a run has saved a new checkpoint and ended without a result.
+    progress: Annotated[Progress | UnsetType, SinceLevel(RETRIES_WITHOUT_PROGRESS)] = UNSET
+    #: Set if a node's time limit has stopped a run since the last progress.
+    time_limit_stops: Annotated[TimeLimitStops | UnsetType, SinceLevel(NODE_TIME_LIMITS)] = UNSET
 
     @property
     def reads(self) -> tuple[str, ...]:

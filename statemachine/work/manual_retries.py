@@ -74,8 +74,9 @@ def retry_work_item(txn: Txn, cmd: RetryWork) -> str:
     )
     if item.replacements:
         txn.work.change(item.work, replacements=0)
-    if item.cleared or item.reason_code:
-        txn.work.put(item.work, replace(txn.work.require(item.work), cleared=UNSET, reason_code=UNSET))
+    if item.cleared or item.reason_code or item.progress or item.time_limit_stops:
+        row = txn.work.require(item.work)
+        txn.work.put(item.work, replace(row, cleared=UNSET, reason_code=UNSET, progress=UNSET, time_limit_stops=UNSET))
     checkpoints.reinstate_suspected_checkpoints(txn, item)  # The user may have fixed the program.
     txn.emit("WorkRetried", item.work, reason=cmd.reason, **txn.work_event_details(item.spec))
     return WorkStatus.PENDING

@@ -18,6 +18,7 @@ from msgspec import UNSET, UnsetType
 from msgspec.structs import replace
 
 from statemachine.cluster import pinned_versions
+from statemachine.commands.work import AddWork
 from statemachine.schema.jobs import Actual, Job
 from statemachine.settings.projects import COMMIT, MAX_COMMIT, ProjectVersion, ProjectVersions
 
@@ -87,6 +88,13 @@ def version_for_template_name(state: State, name: str, config: str) -> str | Uns
     if pinned is not None:
         return pinned.version or UNSET
     return version_for_new_job(state, state.template(name), config)
+
+
+def identify_program(state: State, spec: AddWork) -> str:
+    """Return a key for what a new job of an item runs. An edit of the template or a new code version changes it."""
+    setting = state.settings.get(f"template/{spec.template}")
+    version = version_for_template_name(state, spec.template, spec.config) or ""
+    return f"{spec.work_type} {spec.config} {spec.template} {setting.version if setting else 0} {version[:12]}"
 
 
 def programs_missing_on_nodes(state: State, template: str, config: str = "") -> tuple[str, ...]:

@@ -46,7 +46,7 @@ OPTION_GROUPS = {
     ),
     "Jobs": (
         *("reserve_cpus", "max_processes", "starts_per_s", "available", "program_env_file", "progress_every_s"),
-        *("gang_network", "gang_interface"),
+        *("ram_bytes", "gang_network", "gang_interface"),
     ),
     "Storage": (
         *("disk_floor_percent", "disk_floor_gib", "store_bytes", "transfer_bytes_per_s", "object_store"),

@@ -197,12 +197,17 @@ def build_batch_script(pilot: SlurmMachineTypeConfig, request: dict[str, Any], c
     command += ["--tls-ca", str(ca_file)] if ca_file else []
     token = request.get("join_token")
     cpu_slots = '"${SLURM_CPUS_ON_NODE:-1}"' if pilot.cpu_slots is None else pilot.cpu_slots
+    ram_mib = math.ceil(pilot.ram_gb * 1024) if pilot.ram_gb else "${granted_mib}"
+    resource_options = f'--cpu-slots {cpu_slots} --ram-bytes "{ram_mib}MiB"'
     scratch = re.sub(r"^~(?=/|$)", "$HOME", pilot.scratch).replace('"', r"\"")
     extra_options = shlex.join(split_options_into_argv(pilot.serve))
     lines = [
         "#!/bin/bash",
         # Slurm does not set the variable for a job without GPUs. The empty value hides the GPUs of other jobs.
         'granted_gpus="${CUDA_VISIBLE_DEVICES-}"',
+        # Without cgroup limits, the node would offer the memory of the whole host. Slurm sets one of these variables.
+        "granted_mib=$(( SLURM_MEM_PER_GPU * SLURM_GPUS_ON_NODE ))",
+        "(( granted_mib )) || granted_mib=${SLURM_MEM_PER_NODE:-$(( SLURM_MEM_PER_CPU * SLURM_CPUS_ON_NODE ))}",
         # The granted time can be shorter than the requested time. SLURM_JOB_END_TIME exists since Slurm 23.02.
         'ends_at="${SLURM_JOB_END_TIME:-$(SLURM_TIME_FORMAT=%s squeue -h -j "$SLURM_JOB_ID" -o %e)}"',
         f"[[ $ends_at =~ ^[0-9]+$ ]] || ends_at=$(( $(date +%s) - SECONDS + {parse_duration('time', pilot.time)} ))",
@@ -215,7 +220,7 @@ def build_batch_script(pilot: SlurmMachineTypeConfig, request: dict[str, Any], c
         'mkdir -p "$TMPDIR"',
         "set +x",
         *([f"export RINGRIFT_JOIN_TOKEN={shlex.quote(token)}"] if token else []),
-        f'exec {shlex.join(command)} --ends-at "$ends_at" --cpu-slots {cpu_slots} {extra_options}',
+        f'exec {shlex.join(command)} --ends-at "$ends_at" {resource_options} {extra_options}',
     ]
     return "\n".join(lines) + "\n"
 

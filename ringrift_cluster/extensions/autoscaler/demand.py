@@ -21,6 +21,7 @@ from ringrift_cluster.controllers.training.selfplay_limits import compute_selfpl
 from ringrift_cluster.scheduler.gpu_sharing import build_max_jobs_per_gpu_function, count_selfplay_jobs_fitting_node
 from ringrift_cluster.scheduler.selfplay_failures import find_selfplay_failures
 from ringrift_cluster.scheduler.surplus import get_usable_job_count
+from statemachine.jobs.time_limits import has_outlasted_node
 from statemachine.schema.peers import Peer, PeerStatus
 from statemachine.schema.work import WorkStatus
 from statemachine.settings import Autoscaling
@@ -96,6 +97,8 @@ def group_pending_items_into_demands(state: State) -> list[WaitingDemand]:
                 continue
             if find_item_obstacle(state, item, state.now_ms):
                 continue
+            if has_outlasted_node(state, item):
+                continue  # Another machine would reach its time limit too.
             # A rented machine is not known to be on a gang's network, so it would stay idle.
             if find_unavailable_input_obstacle(item, is_unavailable) or state.resource_needs(item.spec).nodes > 1:
                 continue

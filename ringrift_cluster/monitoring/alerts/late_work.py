@@ -10,68 +10,38 @@ from msgspec.structs import replace
 
 from ringrift_cluster.controllers.obstacles import Wait
 from ringrift_cluster.diagnostics.error_lines import advise_on_item_error, append_advice, summarize_error
-from ringrift_cluster.diagnostics.node_survey import copy_node_as_healthy
 from ringrift_cluster.diagnostics.waits import PrecedenceCheck, is_item_blocked
 from ringrift_cluster.diagnostics.why import MAX_ITEMS, SchedulingExplainer
 from ringrift_cluster.monitoring.alerts.kinds import MAX_EXPLAINED, AlertKind, format_other_configs
+from ringrift_cluster.monitoring.alerts.missing_programs import find_missing_program_alerts
 from ringrift_cluster.monitoring.alerts.progress import find_stall
+from ringrift_cluster.monitoring.alerts.silent_jobs import find_silent_job_alerts
+from ringrift_cluster.monitoring.alerts.time_limits import find_time_limit_alerts
 from ringrift_cluster.projects.missing_modules import find_missing_module
 from ringrift_cluster.scheduler.aging import STARVATION_THRESHOLD_MS
-from statemachine.cluster.pinned_versions import list_pinned_templates_in_use
 from statemachine.query_results import Alarm, Reason
-from statemachine.schema.peers import PeerStatus
 from statemachine.schema.work import LIVE_WORK, Work, WorkStatus
 from statemachine.state import State
-from statemachine.work.eligibility import find_item_obstacle, find_placement_obstacle
-from statemachine.work.project_versions import programs_missing_on_nodes
+from statemachine.work.eligibility import find_item_obstacle
 
 #: A game config is starved if its work waits for this multiple of `timing.alarm_after_ms` while other configs run.
 STARVED_FACTOR = 10
 
 
 def find_late_work_alerts(state: State) -> tuple[Alarm, ...]:
-    """Return alerts for stalled configs and work types, starved configs, and job templates that no node can run."""
+    """Return alerts for stalled and starved work, silent jobs, and programs that nodes cannot run."""
     if state.cluster.paused:
         return ()
     reasons = SchedulingExplainer(state)
+    stalled_configs = list(_find_stalled_config_alerts(state, reasons))
     return (
-        *_find_stalled_config_alerts(state, reasons),
+        *find_time_limit_alerts(state),
+        *stalled_configs,
+        *find_silent_job_alerts(state, {alert.work for alert in stalled_configs}),
         *_find_stalled_work_alerts(state, reasons),
         *_find_starved_config_alerts(state, reasons),
-        *_find_missing_program_alerts(state),
+        *find_missing_program_alerts(state),
     )
-
-
-NO_PROGRAM = AlertKind("no_program", "No node has, or can build, the program of a job template.")
-
-
-def _find_missing_program_alerts(state: State) -> Iterator[Alarm]:
-    """Yield an alert for job templates whose source tree, program or project version is not on any node."""
-    if not state.index.lacking:
-        return
-    unrunnable = []
-    pinned_names = [pinned.name for pinned in list_pinned_templates_in_use(state)]
-    for name in (*state.templates(), *pinned_names):
-        if missing := programs_missing_on_nodes(state, name):
-            needs = state.needs_of_template(name)
-            # An absent node that has never built the code must not hide that all others have failed.
-            peers = (
-                peer
-                for peer in state.peers.values()
-                if peer.status is PeerStatus.ALIVE or any(code in (peer.programs or ()) for code in missing)
-            )
-            obstacles = [
-                find_placement_obstacle(copy_node_as_healthy(entry), "", needs, (), state.limits, missing)
-                for entry in peers
-            ]
-            reason = next((entry.detail for entry in obstacles if entry is not None and entry.code == "program"), "")
-            if reason and None not in obstacles:
-                unrunnable.append((name, reason))
-    if unrunnable:
-        name, reason = unrunnable[0]
-        noun = "template" if len(unrunnable) == 1 else "templates"
-        text = f"{len(unrunnable)} job {noun} cannot run on any node, starting with {name}"
-        yield NO_PROGRAM.build_alert(len(unrunnable), text, f": {reason}")
 
 
 def _find_stalled_work_alerts(state: State, reasons: SchedulingExplainer) -> list[Alarm]:
@@ -173,7 +143,7 @@ def _find_stalled_config_alerts(state: State, reasons: SchedulingExplainer) -> I
         reason = Reason(obstacle.wait.name.lower(), 1, obstacle.cause)
         alert = STALLED.build_alert(1, text, details and f"; {details}", waited_ms=waited_ms, reasons=(reason,))
         node = state.jobs[item.job].peer if item is not None and item.status in LIVE_WORK else ""
-        yield replace(alert, config=key, faulty_node=node, missing_module=module)
+        yield replace(alert, config=key, work=obstacle.work if node else "", faulty_node=node, missing_module=module)
 
 
 def _build_stalled_work_alert(state: State, item: Work, count: int, reasons: SchedulingExplainer | None) -> Alarm:

@@ -126,14 +126,14 @@ def _find_job_progress(state: State, job: Job) -> tuple[int, str]:
     if job.output_upload:
         progress_ms, reason = job.progress_at_ms, "the upload of its output is not advancing"
     elif job.started_at_ms:
-        progress_ms = job.progress_at_ms if _is_unusually_silent(state, job) else state.now_ms
+        progress_ms = job.progress_at_ms if is_unusually_silent(state, job) else state.now_ms
         reason = "has been silent for unusually long"
     if _has_stage_failed(state, job.config, job.work_type) and not has_run_long_enough(state, job, progress_ms):
         return 0, "earlier attempts have failed"
     return progress_ms, reason
 
 
-def _is_unusually_silent(state: State, job: Job) -> bool:
+def is_unusually_silent(state: State, job: Job) -> bool:
     """Programs report at their own intervals, or never, so a fixed limit cannot show that a job is stuck."""
     history = hung_jobs.find_progress_history(state, job)
     silences_ms = history.silences_ms if history else ()

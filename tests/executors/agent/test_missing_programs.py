@@ -13,6 +13,7 @@ from executors.engines.extras import advise_on_extra
 from statemachine.schema.work import WorkStatus
 from statemachine.settings.templates import Template
 from tests.executors.agents import GAMES, build_python_template, run_agent_node
+from tests.support.node_failures import count_recorded_failures
 from tests.support.waiting import wait_until_async
 
 ABSENT = [
@@ -36,7 +37,7 @@ async def test_missing_program_costs_no_attempt_and_blocks_similar_work(
         assert (row.attempts, row.failed_on) == (0, ())
         assert missing in row.reason
         assert missing in one.cluster.state.peers["n1"].lacking["t"]
-        assert not one.cluster.state.peers["n1"].failures
+        assert not count_recorded_failures(one.cluster.state.peers["n1"])
         assert "t" in one.agent.runtime.program_failures.list_current_failures(2.0**60), "it is not tried again in vain"
         one.cluster.change_setting("template/t", build_python_template(GAMES))
         await wait_until_async(lambda: not one.cluster.state.index.lacking)

@@ -41,6 +41,7 @@ from tests.executors import sticks
 from tests.executors.agents import OPTIONS, AgentNode, run_agent_node, run_async_test
 from tests.executors.holders import Holder
 from tests.support.memory_cluster import PATIENT
+from tests.support.node_failures import count_recorded_failures
 from tests.support.waiting import wait_until_async
 
 pytestmark = pytest.mark.system
@@ -155,7 +156,7 @@ def test_a_build_that_fails_costs_no_attempt_and_the_next_version_runs(fleet: An
         assert "othello" in said
         assert "projects update" in said
         await wait_until_async(lambda: one.cluster.work("a").status is WorkStatus.PENDING)
-        assert (one.cluster.work("a").attempts, one.cluster.state.peers["n1"].failures) == (0, 0)
+        assert (one.cluster.work("a").attempts, count_recorded_failures(one.cluster.state.peers["n1"])) == (0, 0)
         one.select(*BUILD, number=2)
         one.begin("b")
         await one.completed("b")

@@ -5,11 +5,14 @@ from __future__ import annotations
 import pytest
 
 from ringrift_cluster.controllers.obstacles import Wait
-from ringrift_cluster.controllers.work_items import ItemSeries, choose_next_item_name
+from ringrift_cluster.controllers.work_items import ItemSeries, add_upstream_inputs, choose_next_item_name
+from statemachine.commands.work import CancelWork
 from statemachine.settings.projects import ProjectVersion
+from statemachine.types import Take
 from tests.support.state_machine import (
     add_work,
     assign_work,
+    complete_job,
     define_game_config,
     define_project,
     define_template,
@@ -42,3 +45,18 @@ def test_a_change_that_may_fix_a_failure_skips_the_delay(failed_item, change, ne
     assert (obstacle.wait, obstacle.work) == (Wait.RETRY, failed_item)
     cluster.apply_steps(change)
     assert choose_next_item_name(cluster.state, ItemSeries("t")) == (next_name or obstacle)
+
+
+@pytest.mark.parametrize("cancelled_item", ["t-0", "prepare"])
+def test_a_cancellation_causes_no_delay(cancelled_item):
+    cluster = given(add_work("prepare", "report"), add_work("t-0", "training", depends_on=("prepare",)))
+    cluster.apply_steps(CancelWork(cancelled_item))
+    assert choose_next_item_name(cluster.state, ItemSeries("t")) == "t-1"
+
+
+def test_a_cancellation_for_a_missing_output_is_delayed_like_a_failure():
+    training = add_upstream_inputs(add_work("t-0", "training"), Take("data", "prepare"))
+    cluster = given(join_node("a"), add_work("prepare", "report"), training)
+    cluster.apply_steps(assign_work("prepare", "a"), complete_job("prepare"))
+    assert cluster.status("t-0") == "cancelled"
+    assert choose_next_item_name(cluster.state, ItemSeries("t")).wait is Wait.RETRY

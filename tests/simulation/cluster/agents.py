@@ -21,7 +21,7 @@ from statemachine.commands.jobs import CompleteJob, FailJob, LossFile, ReleaseJo
 from statemachine.commands.peers import JoinEphemeralPeer, JoinPeer, LeavePeer, RecordHeartbeats
 from statemachine.commands.tokens import RedeemToken, SetNodeKey
 from statemachine.errors import Done
-from statemachine.feature_levels import NODE_KEYS
+from statemachine.feature_levels import NODE_KEYS, NODE_TIME_LIMITS
 from statemachine.schema.artifacts import Artifact
 from statemachine.schema.jobs import LIVE_JOB, Actual, Desired, Job
 from statemachine.schema.work import Work
@@ -189,7 +189,13 @@ class Agents:
             facts=facts if facts != peer.facts else None,
             programs=lacking if lacking != (peer.programs or {}) else None,
             gpu_sharing=gpu_sharing if gpu_sharing != peer.gpu_sharing else None,
+            remaining_ms=self._compute_remaining_ms(machine),
         )
+
+    def _compute_remaining_ms(self, machine: Machine) -> int | None:
+        if machine.ends_at_ms is None or not self._world.state.cluster.supports(NODE_TIME_LIMITS):
+            return None
+        return max(machine.ends_at_ms - self._world.now_ms, 0)
 
     def _drain_suspect_gpus(self, machine: Machine) -> None:
         state, suspects = self._world.state, machine.gpu_suspects

@@ -22,6 +22,8 @@ OUTAGE_MINUTES = (1, 4, 20, 45, 90, 150)
 DISCONNECTION_MINUTES = (1, 2, 4, 10, 20)
 #: The delays before a killed node restarts. The longest exceeds the lease of most jobs.
 RESTART_MINUTES = (0.5, 1.5, 6)
+#: A pod with a shorter life knows its end, like a pilot.
+MAX_PILOT_MINUTES = 20
 #: The bandwidths of slow links. On the slowest, a model alone takes longer than a job's start limit.
 LINK_BYTES_PER_S = (100_000, 500_000, 2_500_000)
 #: The longest delay of a program, which may have to finish after the faults have ended.
@@ -101,10 +103,14 @@ class Faults:
         pod.stops_before_joining = self._rng.random() < 0.1
         self._world.add_machines(pod)
         self._world.record_event("pod", name)
-        self._world.schedule(self._rng.uniform(2, 60), partial(self._end_pod, pod))
+        minutes = self._rng.uniform(2, 60)
+        if minutes < MAX_PILOT_MINUTES:
+            pod.ends_at_ms = self._world.now_ms + int(minutes * MINUTE_MS)
+            self._world.record_event("time limit", name)
+        self._world.schedule(minutes, partial(self._end_pod, pod))
 
     def _end_pod(self, pod: Machine) -> None:
-        if self._rng.random() < 0.5:
+        if self._rng.random() < 0.5 or pod.ends_at_ms is not None:
             self._world.record_event("handover", pod.name)
             self._agents.hand_over(pod)
         else:

@@ -60,7 +60,7 @@ class Rule(StrEnum):
     AGES = "ages"
     #: A job gets the GPU that it requires, and corrected requirements reach the pipeline's items.
     REQUIREMENTS = "requirements"
-    #: An item neither returns to a node that lacks the shared memory for it, nor loses an attempt there.
+    #: An item loses no attempt to an unsuitable node or despite progress, and a broken program quarantines no node.
     RETRIES = "retries"
     #: A deleted config stays deleted, takes nothing else with it, and starts over from nothing.
     DELETION = "deletion"

@@ -97,6 +97,8 @@ class Machine:
     role: str = "follower"
     is_ephemeral: bool = False
     is_rented: bool = False
+    #: When the node hands over its work because of its time limit, or None if it has none.
+    ends_at_ms: int | None = None
     defect: Defect | None = None
     #: The speed relative to other machines with the same GPU model, for example because of the CPU.
     speed_factor: float = 1

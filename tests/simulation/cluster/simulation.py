@@ -50,8 +50,10 @@ from tests.simulation.cluster.oracle.replacements import ReplacementOracle
 from tests.simulation.cluster.oracle.requirements import RequirementsOracle
 from tests.simulation.cluster.oracle.results import ResultOracle
 from tests.simulation.cluster.oracle.retries import RetriesOracle
+from tests.simulation.cluster.oracle.retry_limits import RetryLimitOracle
 from tests.simulation.cluster.oracle.search_depth import DepthOracle
 from tests.simulation.cluster.oracle.second_copies import SecondCopyOracle
+from tests.simulation.cluster.oracle.silent_jobs import check_silent_jobs
 from tests.simulation.cluster.oracle.sizes import SizeOracle
 from tests.simulation.cluster.oracle.spending import SpendingOracle
 from tests.simulation.cluster.oracle.stalls import StallOracle, is_config_stall
@@ -142,6 +144,7 @@ class Simulation:
         self.agents.start_observers.append(self._replacements.observe_start)
         retries = RetriesOracle(world)
         self.agents.start_observers.append(retries.observe_start)
+        retry_limits = RetryLimitOracle(world)
         memory_kills = MemoryKillOracle(world)
         self.agents.start_observers.append(memory_kills.observe_start)
         self.agents.kill_observers.append(memory_kills.observe_report)
@@ -175,6 +178,7 @@ class Simulation:
             self._learning.observe_restore,
             unread_games.observe_restore,
             sizes.observe_restore,
+            retry_limits.observe_restore,
             depths.observe_restore,
             self._stalls.observe_restore,
             self._transfers.observe_restore,
@@ -264,6 +268,7 @@ class Simulation:
 
     def _handle_alerts(self, alerts: tuple[Alarm, ...]) -> None:
         self._stalls.check_alerts(alerts)
+        check_silent_jobs(self.world, alerts)
         # Every stop raises this alert, so it would excuse even a deadlock of the controllers.
         alerts = tuple(alert for alert in alerts if not is_config_stall(alert))
         for alert in alerts:

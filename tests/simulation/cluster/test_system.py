@@ -27,7 +27,7 @@ pytestmark = pytest.mark.system
 
 #: The faults, commands and alerts that a few seeds must include, or a feature has dropped out of the simulation.
 COVERAGE = {
-    "shutdown",
+    *("shutdown", "time limit"),
     *("outage", "lost disk", "failover", "restore", "reclaim", "handover", "pod lost", "launch", "termination"),
     *("slow link", "full disk", "rented outage", "refused copy", "ReportInputTransfer"),
     *("StartOutputUpload", "slow output", "fetched output", "interrupted upload", "spare copy"),

@@ -36,6 +36,7 @@ from tests.support.gangs import (
     report_member_ready,
     start_gang,
 )
+from tests.support.node_failures import count_recorded_failures
 from tests.support.state_machine import (
     CONFIG,
     StateMachineCluster,
@@ -88,7 +89,7 @@ def desired_states(cluster: StateMachineCluster) -> list[str]:
 
 
 def blamed_nodes(cluster: StateMachineCluster) -> set[str]:
-    return {name for name, peer in cluster.state.peers.items() if peer.failures}
+    return {name for name, peer in cluster.state.peers.items() if count_recorded_failures(peer)}
 
 
 def test_each_member_has_its_own_job_fence_and_short_lease() -> None:
@@ -182,7 +183,7 @@ def test_a_preempted_member_is_not_a_failure_of_its_node(error_class: str, failu
     cluster, first, second = running()
     cluster.apply_steps(fails(second, error_class), fails(first, "stopped"))
     assert cluster.status("w") == "pending"
-    assert [cluster.state.peers[name].failures for name in "ab"] == [0, failures]
+    assert [count_recorded_failures(cluster.state.peers[name]) for name in "ab"] == [0, failures]
 
 
 def test_only_the_first_of_two_silent_nodes_is_the_cause_of_the_stop() -> None:

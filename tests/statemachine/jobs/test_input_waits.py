@@ -18,6 +18,7 @@ from statemachine.settings.templates import Template
 from statemachine.types import Input
 from tests.statemachine.invariants import check_indexes
 from tests.support.gangs import add_gang_work, assign_gang, join_gang_node, latest_members, report_member_ready
+from tests.support.node_failures import count_recorded_failures
 from tests.support.state_machine import (
     CONFIG,
     StateMachineCluster,
@@ -62,7 +63,7 @@ def report_upload(done_bytes: int = 250, job: str = "w.1", by: str = "holder") -
 
 def get_penalties(cluster: StateMachineCluster) -> tuple[bool, int]:
     node = cluster.state.peers["reader"]
-    return bool(node.start_failures), node.failures
+    return bool(node.start_failures), count_recorded_failures(node)
 
 
 @pytest.mark.parametrize("reporter", ["holder", "reader"])
@@ -150,7 +151,7 @@ def test_a_member_is_judged_by_the_holders_at_the_time_of_its_failure(
     cluster = cluster.copy_via_snapshot()
     cluster.apply_steps(ReleaseJob(first.job, first.fence, "stopped"))
     assert cluster.state.work["w"].status == "pending"
-    assert cluster.state.peers["reader"].failures == failure_count
+    assert count_recorded_failures(cluster.state.peers["reader"]) == failure_count
 
 
 @pytest.mark.parametrize(

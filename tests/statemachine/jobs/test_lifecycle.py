@@ -22,6 +22,7 @@ from statemachine.schema.jobs import Actual, Desired
 from statemachine.settings import Timing
 from statemachine.types import Beat, JobProgress
 from tests.support.messages import mentions
+from tests.support.node_failures import count_recorded_failures
 from tests.support.state_machine import (
     CONFIG,
     StateMachineCluster,
@@ -253,7 +254,7 @@ def test_a_repeated_failure_is_answered_and_not_counted_again():
     report = fail_job("w1")(cluster)
     assert cluster.apply_steps(report) == "pending"
     assert cluster.apply_steps(report) == "pending"
-    assert cluster.state.peers["a"].failures == 1
+    assert count_recorded_failures(cluster.state.peers["a"]) == 1
     assert cluster.state.work["w1"].failed_on == ("a",)
 
 
@@ -261,15 +262,15 @@ def test_failures_count_against_their_node_and_fade_with_time():
     cluster = given(change_setting("timing", Timing(failure_half_life_ms=10_000)), join_node("a"))
     for n in range(3):
         cluster.apply_steps(add_work(f"w{n}"), assign_work(f"w{n}", "a"), fail_job(f"w{n}"))
-    assert cluster.state.peers["a"].failures == 3
+    assert count_recorded_failures(cluster.state.peers["a"]) == 3
     cluster.advance_time(10_000).apply_steps(add_work("w9"), assign_work("w9", "a"), fail_job("w9"))
-    assert cluster.state.peers["a"].failures == 2
+    assert count_recorded_failures(cluster.state.peers["a"]) == 2
 
 
 def test_a_stop_does_not_count_as_a_failure():
     cluster = one_job().when(start_job("w1"), fail_job("w1", "stopped", "the node shuts down"))
     assert cluster.state.jobs["w1.1"].actual is Actual.STOPPED
-    assert cluster.state.peers["a"].failures == 0
+    assert count_recorded_failures(cluster.state.peers["a"]) == 0
     assert cluster.events("JobFailed") == []
 
 
@@ -340,7 +341,7 @@ def test_heartbeats_carry_the_leases_of_an_agents_jobs():
     cluster.advance_time(1_000)
     assert cluster.status("w1") == "pending"
     assert mentions(cluster.state.jobs["w1.1"].reason, 300_000)
-    assert (cluster.state.work["w1"].attempts, cluster.state.peers["a"].failures) == (0, 0)
+    assert (cluster.state.work["w1"].attempts, count_recorded_failures(cluster.state.peers["a"])) == (0, 0)
 
 
 def test_training_has_a_longer_lease_than_selfplay():

@@ -13,6 +13,7 @@ from tests.support.state_machine import (
     add_work,
     assign_work,
     change_setting,
+    complete_job,
     define_template,
     fail_job,
     given,
@@ -62,7 +63,8 @@ def test_the_history_is_bounded_by_count_and_age() -> None:
 def test_a_quarantine_is_an_outage(level: int) -> None:
     limits = change_setting("limits", Limits(failures_before_hold=1))
     failure = add_work("w"), assign_work("w", "a"), fail_job("w")
-    cluster = given(define_template(), limits, join_node("a"), join_node("b"), *failure, level=level)
+    success = add_work("x"), assign_work("x", "b"), complete_job("x")
+    cluster = given(define_template(), limits, join_node("a"), join_node("b"), *failure, *success, level=level)
     assert cluster.state.peers["a"].held_until_ms
     assert is_out_of_service(cluster, WHOLE_NODE) == (level >= OUTAGE_RECORDS)
     assert not is_out_of_service(cluster.when(DrainPeer("a", False)), WHOLE_NODE)

@@ -9,12 +9,13 @@ from statemachine.commands.jobs import CompleteJob, FailJob, StopJob
 from statemachine.commands.peers import DrainPeer, LeavePeer, RemovePeer
 from statemachine.commands.work import ClaimWork
 from statemachine.errors import Code
-from statemachine.feature_levels import FAIR_QUARANTINE, SUPPORTED_FEATURE_LEVEL
+from statemachine.feature_levels import CONFIRMED_FAILURES, FAIR_QUARANTINE, SUPPORTED_FEATURE_LEVEL
 from statemachine.jobs import quarantine
 from statemachine.schema.jobs import Actual
 from statemachine.schema.peers import PeerStatus
 from statemachine.settings import Limits, Timing
 from tests.support.messages import integers_in, mentions
+from tests.support.node_failures import count_recorded_failures
 from tests.support.state_machine import (
     add_work,
     assign_work,
@@ -38,10 +39,17 @@ def test_a_count_halves_with_each_half_life(count, half_lives, left):
     assert quarantine.decayed_count(count, 5_000, 5_000 + int(half_lives * 1_000), timing) == left
 
 
+def succeed_elsewhere(cluster, **spec):
+    """Let an external worker complete the same work, which confirms the failures on the nodes."""
+    work = f"proof-{cluster.index}"
+    cluster.apply_steps(add_work(work, priority=99, **spec), claim_work(work, "stranger"), complete_job(work))
+
+
 def test_a_success_forgives_half_of_the_failures():
     cluster = given(join_node("a"))
     for n in range(4):
         cluster.apply_steps(add_work(f"w{n}"), assign_work(f"w{n}", "a"), fail_job(f"w{n}"))
+    succeed_elsewhere(cluster)
     cluster.apply_steps(add_work("w9"), assign_work("w9", "a"), complete_job("w9"))
     assert cluster.state.peers["a"].failures == 2
 
@@ -50,6 +58,7 @@ def test_a_peer_on_which_everything_fails_is_held_back_and_tries_again_when_the_
     cluster = given(change_setting("limits", Limits(failures_before_hold=3)), join_node("a"), join_node("b"))
     for n in range(3):
         cluster.apply_steps(add_work(f"w{n}", max_attempts=1), assign_work(f"w{n}", "a"), fail_job(f"w{n}"))
+    succeed_elsewhere(cluster)
     assert cluster.events("PeerHeld") == ["a"]
     cluster.apply_steps(add_work("next"), LeavePeer("b", 1), RemovePeer("b"))
     cluster.assert_placement_refused(assign_work("next", "a"), "held", 3)
@@ -61,7 +70,7 @@ def test_a_peer_on_which_everything_fails_is_held_back_and_tries_again_when_the_
     cluster.apply_steps(assign_work("next", "a"))
 
 
-@pytest.mark.parametrize("level", [FAIR_QUARANTINE - 1, SUPPORTED_FEATURE_LEVEL])
+@pytest.mark.parametrize("level", [FAIR_QUARANTINE - 1, CONFIRMED_FAILURES - 1, SUPPORTED_FEATURE_LEVEL])
 def test_a_broken_template_dead_letters_its_items_and_holds_no_node_back(level):
     peers = ("a", "b", "c")
     cluster = given(
@@ -79,7 +88,7 @@ def test_a_broken_template_dead_letters_its_items_and_holds_no_node_back(level):
     assert cluster.events("PeerHeld") == []
 
 
-@pytest.mark.parametrize("level", [FAIR_QUARANTINE - 1, SUPPORTED_FEATURE_LEVEL])
+@pytest.mark.parametrize("level", [FAIR_QUARANTINE - 1, CONFIRMED_FAILURES - 1])
 def test_both_of_two_nodes_may_fail_at_a_program_but_one_alone_is_held_back(level):
     cluster = given(
         change_setting("limits", Limits(failures_before_hold=3)), join_node("a"), join_node("b"), level=level
@@ -140,6 +149,7 @@ def test_a_node_on_which_all_fails_is_held_back_while_others_do_the_same_work():
     cluster = fleet(*(join_node(name) for name in "abc"), failures_before_hold=3)
     for n in range(3):
         cluster.apply_steps(add_work(f"w{n}"), assign_work(f"w{n}", "a"), fail_job(f"w{n}", "infrastructure"))
+    succeed_elsewhere(cluster)
     assert cluster.events("PeerHeld") == ["a"]
 
 
@@ -149,11 +159,11 @@ def test_at_most_half_of_the_nodes_of_a_sort_are_held_back():
     cluster = fleet(*gpu_nodes, *others, join_node("v", slots=0), failures_before_hold=2)
     for peer in ("g1", "g2", "a", "b", "c"):
         for n in range(6):
-            # Each item has a different config, so failures cannot be compared between nodes.
             work = f"{peer}-{n}"
             cluster.apply_steps(add_work(work, config=work, max_attempts=1))
             if not cluster.state.peers[peer].held_until_ms:
                 cluster.apply_steps(assign_work(work, peer), fail_job(work))
+                succeed_elsewhere(cluster, config=work)
     assert cluster.events("PeerHeld") == ["g1", "a"]
 
 
@@ -164,6 +174,7 @@ def test_the_only_node_is_never_held_back_nor_is_the_only_one_with_gpus():
     ):
         cluster = fleet(*fleet_of, failures_before_hold=1, flaps_before_hold=1)
         cluster.apply_steps(add_work("w"), assign_work("w", "a"), fail_job("w"))
+        succeed_elsewhere(cluster)
         cluster.advance_time(50_000, beating=("b",)).apply_steps(send_heartbeats("a"))
         assert (cluster.state.peers["a"].flaps, cluster.events("PeerHeld")) == (1, [])
 
@@ -173,12 +184,13 @@ def test_by_default_the_tenth_failure_quarantines_a_node():
     for number in range(10):
         assert cluster.events("PeerHeld") == []
         cluster.apply_steps(add_work(f"w{number}"), assign_work(f"w{number}", "a"), fail_job(f"w{number}"))
+        succeed_elsewhere(cluster)
     assert cluster.events("PeerHeld") == ["a"]
 
 
 def test_a_job_without_a_process_does_not_count_against_its_node():
     cluster = given(join_node("a"), add_work("w1"), assign_work("w1", "a"), start_job("w1"), fail_job("w1", "lost"))
-    assert (cluster.state.peers["a"].failures, cluster.state.work["w1"].attempts) == (0, 0)
+    assert (count_recorded_failures(cluster.state.peers["a"]), cluster.state.work["w1"].attempts) == (0, 0)
     assert cluster.status("w1") == "pending"
 
 
@@ -250,15 +262,16 @@ def test_a_job_that_is_stopped_because_it_hangs_ends_as_a_failure_with_the_evide
     job = cluster.state.jobs["w1.1"]
     assert (job.actual, job.error_class) == (Actual.FAILED, "hung")
     assert mentions(job.error, job.reason, "SIGTERM")
-    assert cluster.state.peers["a"].failures == 1
+    assert count_recorded_failures(cluster.state.peers["a"]) == 1
     assert cluster.state.work["w1"].failed_on == ("a",)
     assert cluster.apply_steps(FailJob("w1.1", 1, "stopped", "SIGTERM")) == "pending"
 
 
-def test_what_a_hung_job_had_made_counts_and_its_node_is_blamed_all_the_same():
-    cluster = given(join_node("a"), add_work("w1"), assign_work("w1", "a"), start_job("w1"))
+@pytest.mark.parametrize("level", [CONFIRMED_FAILURES - 1, SUPPORTED_FEATURE_LEVEL])
+def test_what_a_hung_job_had_made_counts_and_its_node_is_blamed_all_the_same(level):
+    cluster = given(join_node("a"), add_work("w1"), assign_work("w1", "a"), start_job("w1"), level=level)
     cluster.apply_steps(StopJob("w1.1", 1, "no progress", "hung"))
     cluster.apply_steps(CompleteJob("w1.1", 1, counts={"games": 3}, outputs=(games_file("x", 3),), stopped=True))
     assert cluster.status("w1") == "completed"
     assert "no progress" in cluster.state.work["w1"].reason
-    assert cluster.state.peers["a"].failures == 1
+    assert count_recorded_failures(cluster.state.peers["a"]) == 1

@@ -33,6 +33,7 @@ from statemachine.work.availability import lacks_reliable_copy
 from statemachine.work.checkpoints import list_digests_to_restore
 from tests.statemachine.invariants import check_indexes, check_rows
 from tests.support.gangs import add_gang_work, assign_gang, start_gang
+from tests.support.node_failures import count_recorded_failures
 from tests.support.replacements import (
     NODES,
     START_ON_A,
@@ -111,7 +112,7 @@ def test_the_end_of_a_replaced_job_without_a_full_result_leaves_the_item_alone(e
         cluster.apply_steps(ending)
     assert not cluster.state.index.replaced_jobs
     assert not cluster.events("JobLost")
-    assert (cluster.state.work["w"], cluster.state.peers["a"].failures) == (item, 0)
+    assert (cluster.state.work["w"], count_recorded_failures(cluster.state.peers["a"])) == (item, 0)
     assert list_digests_to_restore(cluster.state, item) == [digest_of("saved")]
 
 

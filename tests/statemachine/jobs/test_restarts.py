@@ -17,6 +17,7 @@ from statemachine.settings import codec as settings_codec
 from statemachine.settings.templates import Restart, Template
 from statemachine.types import Beat, JobProgress
 from tests.support.messages import mentions
+from tests.support.node_failures import count_recorded_failures
 from tests.support.state_machine import (
     StateMachineCluster,
     add_work,
@@ -49,7 +50,7 @@ def test_a_restart_records_the_error_and_consumes_no_attempt() -> None:
     assert job.restarts == Restarts(1, cluster.now_ms, "cuda", "CUDA error: lost")
     assert (job.actual, job.times_restarted, cluster.state.work["w"].attempts) == (Actual.RUNNING, 1, 1)
     assert cluster.events("JobRestarting") == ["w.1"]
-    assert not cluster.state.peers["a"].failures, "a failure that was healed speaks against nobody"
+    assert not count_recorded_failures(cluster.state.peers["a"]), "a failure that was healed speaks against nobody"
     cluster.apply_steps(restarted(2, "infrastructure", "killed"))
     assert cluster.job("w").times_restarted == 2
     assert cluster.apply_steps(complete_job("w"))["published"]

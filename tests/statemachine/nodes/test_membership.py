@@ -16,6 +16,7 @@ from statemachine.schema.jobs import Actual, Desired
 from statemachine.schema.peers import PeerStatus
 from statemachine.settings import Limits, Retention
 from statemachine.types import Beat, MachineLoad, VoterInfo
+from tests.support.node_failures import count_recorded_failures
 from tests.support.state_machine import (
     add_work,
     assign_work,
@@ -94,7 +95,7 @@ def test_a_rebooted_machine_has_lost_its_jobs_at_once_and_nobody_is_to_blame():
     assert (cluster.status("w1"), cluster.status("w2")) == ("pending", "pending")
     assert cluster.state.jobs["w1.1"].actual == "lost"
     assert cluster.state.work["w1"].attempts == 0
-    assert cluster.state.peers["a"].failures == 0
+    assert count_recorded_failures(cluster.state.peers["a"]) == 0
     cluster.apply_steps(assign_work("w1", "a"))
 
 

@@ -20,6 +20,7 @@ from statemachine.settings.projects import ProjectVersion
 from statemachine.settings.templates import OutputRule
 from statemachine.types import Needs, VoterInfo
 from statemachine.work.command_runs import BATCH_INTERVAL_MS
+from tests.support.node_failures import count_recorded_failures
 from tests.support.state_machine import (
     TEMPLATE,
     StateMachineCluster,
@@ -189,7 +190,7 @@ def test_failing_commands_raise_no_alert_and_count_against_no_node():
     start_command(cluster)
     job = cluster.job("r")
     cluster.apply_steps(StopJob(job.job, job.fence, "it hangs", "hung"), complete_job("r", counts={}))
-    assert (cluster.state.peers["a"].failures, cluster.state.peers["a"].held_until_ms) == (0, 0)
+    assert (count_recorded_failures(cluster.state.peers["a"]), cluster.state.peers["a"].held_until_ms) == (0, 0)
     assert find_state_alerts(cluster.state) == ()
 
 

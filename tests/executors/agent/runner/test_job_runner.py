@@ -26,6 +26,7 @@ from tests.executors.agents import (
     list_job_pids,
     run_agent_node,
 )
+from tests.support.node_failures import count_recorded_failures
 from tests.support.waiting import wait_until_async
 
 pytestmark = pytest.mark.system
@@ -164,7 +165,7 @@ async def test_a_match_at_its_time_limit_counts_the_pairs_before_the_signal(tmp_
         await wait_until_async(lambda: one.cluster.work("w").status is WorkStatus.COMPLETED)
         counts = one.cluster.work("w").counts
         assert (counts["games"], counts["crashes_b"]) == (2, 0)
-        assert one.cluster.state.peers["n1"].failures == 0
+        assert count_recorded_failures(one.cluster.state.peers["n1"]) == 0
 
 
 async def test_a_job_that_was_taken_away_is_killed_and_forgotten(tmp_path: Path) -> None:

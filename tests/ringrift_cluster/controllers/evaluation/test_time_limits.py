@@ -15,6 +15,7 @@ from statemachine.commands.work import AddWork
 from statemachine.evaluation.plans import MEETING
 from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL, TEST_CONDITIONS
 from statemachine.types import Format, MatchResult, Tally
+from tests.support.node_failures import count_recorded_failures
 from tests.support.state_machine import (
     CONFIG,
     StateMachineCluster,
@@ -88,7 +89,7 @@ def test_a_job_at_its_limit_shortens_only_jobs_under_the_same_conditions(
     item = build_next_item(cluster, pairing)
     assert (item.params["groups"], item.params["games"]) == ("15", "30")
     assert count_next_groups(cluster, other) == 100
-    assert cluster.state.peers["a"].failures == 0
+    assert count_recorded_failures(cluster.state.peers["a"]) == 0
 
 
 def test_a_new_gating_match_is_sized_from_the_jobs_of_its_config() -> None:

@@ -11,6 +11,7 @@ from typing import Any
 
 import pytest
 
+from ringrift_cluster.config.node_settings import Settings
 from ringrift_cluster.deploy.providers import slurm
 
 REQUEST = {"name": "rented-c-1", "type": "t", "cluster": ["a=127.0.0.1:1/2"], "join_token": "s3cret", "tls_ca": "A\nB"}
@@ -121,6 +122,25 @@ def test_the_script_passes_on_the_grant_even_if_the_setup_changes_it(commands, m
     assert environment == f"[{grant or ''}] s3cret {commands}/a b"
     assert "--ends-at 99 " in arguments
     assert "s3cret" not in arguments + result.stderr
+
+
+@pytest.mark.parametrize(
+    ("grant", "ram_gb", "offered_mib"),
+    [
+        ({"SLURM_MEM_PER_NODE": "2048"}, None, 2048),
+        ({"SLURM_MEM_PER_CPU": "500", "SLURM_CPUS_ON_NODE": "4"}, None, 2000),
+        ({"SLURM_MEM_PER_GPU": "1000", "SLURM_GPUS_ON_NODE": "3"}, None, 3000),
+        ({"SLURM_MEM_PER_NODE": "2048"}, 1.5, 1536),
+        ({"SLURM_MEM_PER_NODE": "0"}, None, 0),
+        ({}, None, 0),
+    ],
+)
+def test_the_script_passes_on_the_granted_memory(commands, monkeypatch, grant, ram_gb, offered_mib):
+    monkeypatch.setattr(sys, "executable", "/bin/echo")
+    script = slurm.build_batch_script(slurm.SlurmMachineTypeConfig("1h", ram_gb=ram_gb), REQUEST)
+    variables = {"SLURM_JOB_END_TIME": "99", **grant}
+    words = subprocess.check_output(["bash", "-c", script], env=variables, text=True).split()
+    assert Settings(ram_bytes=words[words.index("--ram-bytes") + 1]).ram_bytes == offered_mib * 2**20
 
 
 def test_only_an_explicit_refusal_is_reported_as_sold_out(commands):

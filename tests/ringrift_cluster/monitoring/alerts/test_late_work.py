@@ -162,7 +162,27 @@ def test_an_absent_node_hides_a_failed_build_only_if_it_has_built_the_code(has_b
     cluster.advance_time(cluster.state.timing.suspect_after_ms + 1, beating=["a"])
     cluster.apply_steps(RecordHeartbeats((Beat("a", 1, programs={version.digest: "no such package"}),)))
     assert cluster.state.peers["b"].status is not PeerStatus.ALIVE
-    assert [alarm.kind for alarm in find_late_work_alerts(cluster.state)] == ([] if has_built else ["no_program"])
+    assert [alarm.kind for alarm in find_late_work_alerts(cluster.state)] == [
+        "build_failing" if has_built else "no_program"
+    ]
+
+
+def test_an_alert_names_the_nodes_in_service_that_cannot_build_the_selected_code() -> None:
+    version, old_version = ProjectVersion(digest_of("code")), ProjectVersion(digest_of("old code"))
+    cluster = given(
+        change_setting("project/toy", ProjectVersions((version, old_version), version.digest)),
+        change_setting("template/run", Template(("run",), project="toy")),
+        change_setting("template/local", Template(("local",))),
+        *map(join_node, "abcd"),
+        RecordHeartbeats((Beat("d", 1, programs={old_version.digest: "no compiler", "local": "no such file"}),)),
+    )
+    assert find_late_work_alerts(cluster.state) == ()
+    cluster.apply_steps(RecordHeartbeats(tuple(Beat(name, 1, programs={version.digest: "no cc"}) for name in "ab")))
+    (alert,) = find_late_work_alerts(cluster.state)
+    assert (alert.kind, alert.count, alert.faulty_node) == ("build_failing", 2, "a")
+    assert "no cc" in alert.sentence
+    cluster.apply_steps(DrainPeer("a", True), RecordHeartbeats((Beat("b", 1, programs={version.digest: ""}),)))
+    assert find_late_work_alerts(cluster.state) == ()
 
 
 def test_no_alert_for_a_work_type_with_running_jobs() -> None:

@@ -7,11 +7,14 @@ from collections.abc import Iterable
 from itertools import dropwhile, takewhile
 
 from ringrift_cluster.controllers.training.validation import explain_baseline_check_failure
+from statemachine.jobs.program_failures import find_nodes_where_program_keeps_failing
 from statemachine.jobs.start_failures import list_active_start_failures, node_backoff_end_ms
+from statemachine.jobs.time_limits import find_nodes_short_of_time
 from statemachine.query_results import Alarm
 from statemachine.schema.models import Model, ModelStatus
 from statemachine.schema.peers import ANY_WORK_TYPE
 from statemachine.schema.work import Work
+from statemachine.work.project_versions import identify_program
 from statemachine.work.shared_memory import find_nodes_short_of_shared_memory
 from tests.simulation.cluster.inputs import FETCH_FAILURE
 from tests.simulation.cluster.machines import GANG_NETWORK
@@ -92,6 +95,10 @@ def can_nodes_run_item(world: World, nodes: Iterable[str], item: Work) -> bool:
     """Return whether enough of these healthy GPU nodes have the memory, disk space and network for an item."""
     needs = world.state.resource_needs(item.spec)
     avoided_nodes = find_nodes_short_of_shared_memory(world.state, item)
+    avoided_nodes.update(find_nodes_short_of_time(world.state, item))
+    avoided_nodes.update(find_nodes_where_program_keeps_failing(world.state, identify_program(world.state, item.spec)))
+    if item.attempts + 1 >= item.spec.max_attempts:
+        avoided_nodes.update(item.failed_on)
     machines = [world.machines[name] for name in nodes if name not in avoided_nodes]
     machines = [machine for machine in machines if machine.disk.capacity_bytes is None]
     machines = [machine for machine in machines if machine.facts.gpus[0].memory_bytes >= needs.vram_bytes]

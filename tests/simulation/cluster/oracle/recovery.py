@@ -7,15 +7,13 @@ from typing import NamedTuple
 
 from ringrift_cluster.diagnostics.node_survey import SchedulingForecast
 from statemachine.commands import Command
-from statemachine.commands.jobs import CompleteJob, FailJob, ReportInputTransfer
+from statemachine.commands.jobs import FailJob, ReportInputTransfer
 from statemachine.commands.orphans import RegisterOrphan
-from statemachine.commands.work import CancelWork
 from statemachine.evaluation import reviews
 from statemachine.origins import is_pipeline_item, is_stage_item
 from statemachine.schema.artifacts import TRAINING_STATE
 from statemachine.schema.jobs import Job
 from statemachine.schema.work import Work, WorkStatus
-from statemachine.work import chains
 from statemachine.work.gang_members import list_gang_members
 from tests.simulation.cluster.findings import Rule
 from tests.simulation.cluster.machines import Defect
@@ -36,7 +34,7 @@ from tests.support.extensions import collect_all_alerts
 MAX_REPLACEMENT_MS = 2 * MINUTE_MS
 #: The longest stop for any other cause. It includes the 3 minutes after which a node is dead and alerts begin.
 MAX_STOP_MS = 5 * MINUTE_MS
-#: The documented delay before the pipeline repeats an item that has failed, or that a user has cancelled.
+#: The documented delay before the pipeline repeats an item that has failed.
 RETRY_DELAY_MS = 10 * MINUTE_MS
 #: The documented time for which a verdict waits for games from a busy node.
 MAX_HOLD_MS = 60 * MINUTE_MS
@@ -54,10 +52,8 @@ class RecoveryOracle:
         self._world = world
         self._progress = progress
         self._waiting_since_ms: dict[Wait, int] = {}
-        #: Until when a failed program or a user's cancellation may delay each config.
+        #: Until when a failed program may delay each config.
         self._delayed_until_ms: dict[str, int] = {}
-        #: The items that a user has cancelled, and the later stages that were cancelled with them.
-        self._cancelled_by_users: set[str] = set()
         #: When a transfer last advanced for a job of each config.
         self._transferred_at_ms: dict[str, int] = {}
         world.cluster.observers.append(self._observe_command)
@@ -70,20 +66,8 @@ class RecoveryOracle:
     def _observe_command(self, command: Command) -> None:
         state, now_ms = self._world.state, self._world.now_ms
         match command:
-            case CancelWork(work=name) if self._world.is_serving_user:
-                stages = chains.list_item_and_later_stages(state, state.work[name])
-                self._cancelled_by_users.update(stage.work for stage in stages)
-                self._delayed_until_ms[state.work[name].spec.config] = now_ms + RETRY_DELAY_MS
             case FailJob(job=name, error_class=error_class) if error_class not in ("lost", "stopped", "infrastructure"):
                 self._delayed_until_ms[state.jobs[name].config] = now_ms + RETRY_DELAY_MS
-            case CompleteJob(job=name) if state.jobs[name].work_type == "training":
-                # A user who retries a cancelled training item may leave the stage after that item cancelled.
-                stages = chains.list_item_and_later_stages(state, state.work[state.jobs[name].work])
-                if any(
-                    stage.status is WorkStatus.CANCELLED and stage.work in self._cancelled_by_users
-                    for stage in stages[1:]
-                ):
-                    self._delayed_until_ms[state.jobs[name].config] = now_ms + RETRY_DELAY_MS
             case RegisterOrphan(config=key, artifact_kind=kind) if kind == TRAINING_STATE:
                 # The config has needed an operator until now, but the alert is gone when the wait is judged.
                 self._waiting_since_ms = {

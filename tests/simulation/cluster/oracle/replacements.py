@@ -27,6 +27,7 @@ from tests.simulation.cluster.machines import Process
 from tests.simulation.cluster.programs import is_from_user
 from tests.simulation.cluster.units import MINUTE_MS
 from tests.simulation.cluster.world import World
+from tests.support.node_failures import count_recorded_failures
 
 #: The longest time for which a replaced program may run on a reachable machine, unless it is reinstated.
 MAX_OVERLAP_MS = 3 * MINUTE_MS
@@ -118,7 +119,7 @@ class ReplacementOracle:
             return  # The revocation has ended a gang, whose other member may have failed.
         if _count_failures(item) > _count_failures(earlier_item):
             self._report(f"the replacement of {job.job} counts as a failure of its item")
-        if state.peers[job.peer].failures > earlier_node.failures:
+        if count_recorded_failures(state.peers[job.peer]) > count_recorded_failures(earlier_node):
             self._report(f"the replaced job {job.job} counts towards a quarantine of {job.peer}")
 
     def _check_result(self, result: CompleteJob) -> None:

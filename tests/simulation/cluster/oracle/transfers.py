@@ -15,6 +15,7 @@ from tests.simulation.cluster.machines import STORAGE
 from tests.simulation.cluster.network import Flow, Network
 from tests.simulation.cluster.units import STEP_MS
 from tests.simulation.cluster.world import World
+from tests.support.node_failures import count_recorded_failures
 
 
 @dataclass
@@ -136,7 +137,7 @@ class TransferOracle:
             return  # The node may be at fault.
         if set(node.start_failures or ()) - set(wait.node.start_failures or ()):
             self._report(f"{job.peer} is avoided because {job.job} waited for another node: {node.start_failures}")
-        if node.failures > wait.node.failures:
+        if count_recorded_failures(node) > count_recorded_failures(wait.node):
             self._report(f"{job.job} counts towards a quarantine of {job.peer}, although it waited for another node")
 
     def _update_waits(self) -> None:

@@ -14,6 +14,7 @@ from tests.simulation.cluster.reverts import (
     matches,
     old_files,
     recovery,
+    retries,
     training,
     upgrades,
 )
@@ -26,6 +27,7 @@ REVERTS = (
     | matches.REVERTS
     | old_files.REVERTS
     | recovery.REVERTS
+    | retries.REVERTS
     | training.REVERTS
     | upgrades.REVERTS
 )

@@ -14,6 +14,7 @@ from statemachine.types import Input, PeerFacts
 from tests.executors.agents import GAMES, OPTIONS, build_python_template, run_agent_node, run_async_test
 from tests.executors.holders import Holder
 from tests.support.memory_cluster import MemoryCluster
+from tests.support.node_failures import count_recorded_failures
 from tests.support.waiting import wait_until_async
 
 
@@ -93,7 +94,7 @@ async def test_a_loopback_holder_of_another_machine_is_not_contacted_and_the_nod
             assert not holder.ranges
             assert holder.address not in one.cluster.state.jobs[job.job].error
             node = one.cluster.state.peers["n1"]
-            assert not node.failures
+            assert not count_recorded_failures(node)
             assert not node.start_failures
     finally:
         holder.close()

@@ -33,6 +33,7 @@ from tests.executors.flaky_programs import (
     skip_restart_delay,
 )
 from tests.executors.machine.gpu.test_nvml import FilledByProgram, ScriptedGpus
+from tests.support.node_failures import count_recorded_failures
 from tests.support.waiting import wait_until_async
 
 pytestmark = pytest.mark.system
@@ -58,7 +59,7 @@ async def test_program_that_succeeds_after_two_restarts_counts_once(tmp_path: Pa
         assert work.metrics == {"steps": "123"}, "and from the checkpoint of the one before"
         # The output folders are deleted after the report is acknowledged.
         await wait_until_async(lambda: not any((tmp_path / "jobs" / name / "out").exists() for name in folders))
-        assert one.cluster.state.peers["n1"].failures == 0
+        assert count_recorded_failures(one.cluster.state.peers["n1"]) == 0
         status = one.agent.status()
         assert (status.started, status.restarted, status.completed, status.failed) == (1, 2, 1, 0)
         assert JobLogReader(tmp_path).tail("w.1") == "start 3\n"
@@ -79,7 +80,7 @@ async def test_persistent_failure_is_reported_once_with_the_last_error(
         assert "start 3 was in vain" in row.error
         assert len(list_start_dirs(tmp_path)) == 3
         assert (one.cluster.work("w").attempts, one.cluster.work("w").failed_on) == (1, ("n1",))
-        assert one.cluster.state.peers["n1"].failures == 1, "one attempt, one failure"
+        assert count_recorded_failures(one.cluster.state.peers["n1"]) == 1, "one attempt, one failure"
         assert one.agent.status().failed == 1
 
 
