@@ -394,3 +394,5 @@ RETRIES_WITHOUT_PROGRESS = 9
 NODE_TIME_LIMITS = 9
 #: A program's failures count against a node only after the same work has succeeded on another node.
 CONFIRMED_FAILURES = 9
+#: A games file records its node. A node whose games deviate from those of other nodes can be excluded from self-play.
+DEVIATING_GAMES = 9

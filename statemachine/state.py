@@ -45,6 +45,7 @@ from statemachine.schema.plans import Plan
 from statemachine.schema.populations import Population
 from statemachine.schema.prices import PriceHistory
 from statemachine.schema.searches import OptionSearch, Search
+from statemachine.schema.selfplay_nodes import SelfplaySamples, SelfplayVerdict
 from statemachine.schema.timings import PipelineTimings
 from statemachine.schema.tokens import Token
 from statemachine.schema.training_lines import TrainingLines
@@ -103,6 +104,8 @@ class State:
         self.champion_periods = cast(dict[str, ChampionPeriod], self.tables["champion_periods"])
         self.pinned_templates = cast(dict[str, PinnedTemplate], self.tables["pinned_templates"])
         self.game_statistics = cast(dict[str, GameStatistics], self.tables["game_statistics"])
+        self.selfplay_samples = cast(dict[str, SelfplaySamples], self.tables["selfplay_samples"])
+        self.selfplay_verdicts = cast(dict[str, SelfplayVerdict], self.tables["selfplay_verdicts"])
         self.config_controls = cast(dict[str, ConfigControl], self.tables["config_controls"])
         #: The paused configs and their running branches. `config` and `configs` return them with `enabled` false.
         self.paused_configs: set[str] = set()

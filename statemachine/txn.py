@@ -35,6 +35,7 @@ from statemachine.schema.plans import Plan
 from statemachine.schema.populations import Population
 from statemachine.schema.prices import PriceHistory
 from statemachine.schema.searches import OptionSearch, Search
+from statemachine.schema.selfplay_nodes import SelfplaySamples, SelfplayVerdict
 from statemachine.schema.timings import PipelineTimings
 from statemachine.schema.tokens import Token
 from statemachine.schema.training_lines import TrainingLines
@@ -148,6 +149,8 @@ class Txn:
         self.settings: TransactionTable[Setting] = TransactionTable(self, "settings", "setting")
         self.settings.update_indexes = self._apply_setting
         self.game_statistics: TransactionTable[GameStatistics] = TransactionTable(self, "game_statistics", "config")
+        self.selfplay_samples: TransactionTable[SelfplaySamples] = TransactionTable(self, "selfplay_samples", "node")
+        self.selfplay_verdicts: TransactionTable[SelfplayVerdict] = TransactionTable(self, "selfplay_verdicts", "node")
         self.config_controls: TransactionTable[ConfigControl] = TransactionTable(self, "config_controls", "config")
         self.config_controls.update_indexes = self._refresh_config
         self.requests: TransactionTable[Request] = TransactionTable(self, "requests", "request")

@@ -88,6 +88,8 @@ SENTENCES: Mapping[str, str] = {
     "MatchForfeited": "A match of {subject} was forfeited[ by {player}][: {reason}]",
     "PlanEnded": "{subject} ended[: {status}][, won by {winner}][; {reason}]",
     "NodeExcluded": "{subject}[ ({config})] excluded the games of node[ {peer}][: {reason}]",
+    "SelfplayNodeExcluded": "Node {subject} was excluded from self-play[ of {config}][: {reason}]",
+    "SelfplayNodeReadmitted": "Node {subject} was readmitted to self-play[ of {config}]",
     "VerdictWithdrawn": "{subject}[ ({config})] withdrew its verdict[: {verdict}]",
     "SearchStarted": "Search {subject} started",
     "SearchGenerationBegun": "Search {subject} started generation[ {generation}][ (best: {best})]",

@@ -92,6 +92,7 @@ _COMMANDS: tuple[tuple[object, object], ...] = (
     (gauntlets.GauntletCancel("g-0", "the wrong opponent"), "abandoned"),
     (peers.Drain(node_id="gpu-1", reason="new disk", deadline_seconds=600.0), True),
     (peers.Undrain(node_id="gpu-1"), False),
+    (peers.Readmission(node_id="gpu-1"), False),
     (peers.Removal(node_id="gpu-1", reason="sold"), True),
     (admin.Pause(True, "power work"), True),
     (voters.Raise(2), 2),

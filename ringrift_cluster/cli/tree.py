@@ -86,6 +86,7 @@ SUBCOMMANDS = {
     "tournament ssh": FROM_EXTENSION,
     "nodes drain": ("nodes", "drain_node"),
     "nodes undrain": ("nodes", "undrain_node"),
+    "nodes readmit": ("nodes", "readmit_node"),
     "nodes restart": ("node_shutdown", "restart_node"),
     "nodes shutdown": ("node_shutdown", "shut_down_node"),
     "nodes retire": ("nodes", "retire_node"),

@@ -27,6 +27,7 @@ from ringrift_cluster.controllers.experiments.growth import grow_stalled_network
 from ringrift_cluster.controllers.experiments.populations import advance_population_rounds
 from ringrift_cluster.controllers.garbage_collection import expire_artifacts
 from ringrift_cluster.controllers.health import suspect_probes
+from ringrift_cluster.controllers.health.deviating_games import exclude_deviating_nodes
 from ringrift_cluster.controllers.health.faults import stop_hung_jobs
 from ringrift_cluster.controllers.health.heartbeat_batches import split_into_batches
 from ringrift_cluster.controllers.health.replacement import replace_jobs_of_unreliable_nodes
@@ -71,6 +72,7 @@ POLICIES: Mapping[str, tuple[Policy, float]] = {
     "plans": (advance_match_plans, 5.0),
     "retention": (expire_artifacts, 60.0),
     "hung": (stop_hung_jobs, 10.0),
+    "deviations": (exclude_deviating_nodes, 10.0),
     "replacement": (replace_jobs_of_unreliable_nodes, 1.0),
     "audits": (queue_evaluation_spot_checks, 30.0),
     "branches": (end_over_budget_or_failing_branches, 5.0),

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from itertools import islice
 
+from ringrift_cluster.diagnostics.excluded_nodes import explain_exclusions_from_selfplay
 from ringrift_cluster.diagnostics.node_survey import (
     SURPLUS_TEXT,
     append_node_remedy,
@@ -39,7 +40,8 @@ def explain_node(explainer: SchedulingExplainer, peer: Peer) -> Why:
             "which starts when the running jobs finish"
         )
         return build_explanation(peer.status, text, [Obstacle("room_kept", text)])
-    obstacles = [*explain_tests_that_avoid_node(state, name), *explain_sprt_tests_at_game_limit(state)]
+    obstacles = explain_exclusions_from_selfplay(state, name)
+    obstacles += [*explain_tests_that_avoid_node(state, name), *explain_sprt_tests_at_game_limit(state)]
     if name in forecast.next_pass.surplus.positions:
         obstacles.insert(0, Obstacle("surplus", f"{name} {SURPLUS_TEXT}"))
     if pending_items := list(_pick_pending_item_per_queue(explainer)):

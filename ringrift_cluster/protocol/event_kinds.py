@@ -75,6 +75,8 @@ KINDS: Mapping[str, str] = {
     "MatchForfeited": "A player forfeited a tournament match that could not be played.",
     "PlanEnded": "A tournament or an A/B test ended.",
     "NodeExcluded": "A node's results deviated, so it was excluded from a test and its games in that test were voided.",
+    "SelfplayNodeExcluded": "A node's games deviated, so it left a config's self-play and its games left training.",
+    "SelfplayNodeReadmitted": "An operator ended a node's exclusion from a config's self-play.",
     "VerdictWithdrawn": "The verdict of a test was withdrawn, because games that supported it were voided.",
     "SearchStarted": "A parameter search started.",
     "SearchGenerationBegun": "A parameter search started its next generation.",

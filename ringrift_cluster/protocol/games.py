@@ -41,6 +41,10 @@ class GamesFile(Struct, frozen=True):
     duplicate_games: int = 0
     #: The part of `duplicate_games` that the config's total does not include.
     deducted_games: int = 0
+    #: The node that played the games. Empty for an import, and for a file from before nodes were recorded.
+    node_id: str = ""
+    #: Whether training omits the file, because its node was excluded from self-play.
+    excluded: bool = False
 
 
 class GamesFiles(Struct, frozen=True):

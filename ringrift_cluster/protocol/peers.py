@@ -132,6 +132,14 @@ class Undrain(DeduplicatedRequest, frozen=True, kw_only=True):
     reason: Short = ""
 
 
+class Readmission(DeduplicatedRequest, frozen=True, kw_only=True):
+    """A request to let a node play again that was excluded from self-play."""
+
+    node_id: Id
+    #: Also return the node's excluded games to training, and never exclude it from the same configs again.
+    trust: bool = False
+
+
 class Removal(DeduplicatedRequest, frozen=True, kw_only=True):
     """A request to remove a node from the cluster."""
 

@@ -23,16 +23,16 @@ MIN_SPAN_GAMES = 100
 
 def record_game_statistics(txn: Txn, work: Work, job: Job) -> None:
     """Record the statistics of a self-play job whose games have just been added to its config's total."""
-    if not txn.cluster.supports(GAME_STATISTICS) or not _is_representative(txn, work, job):
+    if not txn.cluster.supports(GAME_STATISTICS) or not is_whole_pipeline_job(work, job):
         return
-    span = _read_span(job.counts, config_totals(txn, job.config).champion_game_count)
-    if span.moves.games or span.draws.games or span.cut_off_games.games:
+    span = read_job_span(txn, work, job)
+    if span and (span.moves.games or span.draws.games or span.cut_off_games.games):
         row = txn.game_statistics.get(job.config) or GameStatistics(job.config)
         txn.game_statistics.put(job.config, GameStatistics(job.config, _append_span(row.spans, span)))
 
 
-def _is_representative(txn: Txn, work: Work, job: Job) -> bool:
-    """Return whether a job's counts describe an unbiased sample of the pipeline's games."""
+def is_whole_pipeline_job(work: Work, job: Job) -> bool:
+    """Return whether a job has played an unbiased sample of the pipeline's games."""
     # An item of a user can have any engine and settings.
     if not has_purpose(work, Purpose.SELFPLAY):
         return False
@@ -40,11 +40,16 @@ def _is_representative(txn: Txn, work: Work, job: Job) -> bool:
     if job.actual is Actual.STOPPED:
         return False
     # A program that has started again may count fewer games than its files contain.
-    if job.restarts or job.resumed:
-        return False
+    return not job.restarts and not job.resumed
+
+
+def read_job_span(txn: Txn, work: Work, job: Job) -> GameSpan | None:
+    """Return the statistics of a job, or None if its counts do not refer to its number of games."""
     # With `distinct`, the count `games` omits duplicates, which the program's own counts include.
     template = txn.state.template(work.spec.template)
-    return template is not None and not any(rule.distinct for rule in template.outputs)
+    if template is None or any(rule.distinct for rule in template.outputs):
+        return None
+    return _read_span(job.counts, config_totals(txn, job.config).champion_game_count)
 
 
 def _read_span(counts: Mapping[str, int], end_games: int) -> GameSpan:

@@ -79,6 +79,17 @@ def forget_departed_nodes(state: State, row: PipelineTimings) -> PipelineTimings
     return _replace_groups(row, groups) if groups else row
 
 
+def forget_node(row: PipelineTimings, node: str) -> PipelineTimings:
+    """Remove a node from its groups, so that no job is sized by a timing that only this node has produced."""
+    if not row.speed_groups:
+        return row
+    groups = {
+        device: {name: group for name, group in group_by_node.items() if name != node}
+        for device, group_by_node in row.speed_groups.items()
+    }
+    return _replace_groups(row, {device: group_by_node for device, group_by_node in groups.items() if group_by_node})
+
+
 def _replace_groups(row: PipelineTimings, groups: dict[str, dict[str, str]]) -> PipelineTimings:
     """Store new groups, and delete the timings of the groups that have lost their last node."""
     empty_groups = _collect_group_names(row.speed_groups or {}) - _collect_group_names(groups)

@@ -12,7 +12,7 @@ from statemachine.settings import codec as settings_codec
 from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
 from statemachine.work.availability import is_artifact_unavailable
-from statemachine.work.window import is_from_collapsed_model, totals_with_shared_games, trainable_game_files
+from statemachine.work.window import is_unfit_for_training, totals_with_shared_games, trainable_game_files
 from statemachine.work.window_size import count_games_to_retain
 
 
@@ -73,8 +73,8 @@ def _count_retained_games(state: State, key: str, config: GameConfig) -> int:
 def _iter_newest_game_files(state: State, files: Iterable[GamesEntry], limit: int) -> Iterator[str]:
     """Yield those of the files that contain the newest `limit` played games. Imported games never expire.
 
-    Files that no node can serve or that would leave with their node, and those of a collapsed model, displace nothing,
-    because training may have to read older files.
+    Files that no node can serve or that would leave with their node, and those that are unfit for training, displace
+    nothing, because training may have to read older files.
     """
     durability = Durability(state)
     is_served_by: dict[str, bool] = {}
@@ -88,5 +88,5 @@ def _iter_newest_game_files(state: State, files: Iterable[GamesEntry], limit: in
         if holders not in is_served_by:
             is_safe = durability.has_remaining_copy(state.artifacts[digest])
             is_served_by[holders] = is_safe and not is_artifact_unavailable(state, digest)
-        if is_served_by[holders] and not is_from_collapsed_model(state, digest):
+        if is_served_by[holders] and not is_unfit_for_training(state, digest):
             newer_games += games

@@ -34,6 +34,7 @@ from statemachine.commands.origins import Purpose
 from statemachine.errors import Code, Refused
 from statemachine.feature_levels import (
     CODE_VERSIONS,
+    DEVIATING_GAMES,
     DUPLICATE_GAME_COUNTS,
     GAME_RECORDS,
     IMPORT_QUEUES,
@@ -46,7 +47,7 @@ from statemachine.feature_levels import (
 )
 from statemachine.models import lineage
 from statemachine.models import registry as model_registry
-from statemachine.origins import has_purpose
+from statemachine.origins import get_artifact_origin, has_purpose
 from statemachine.query_results import File, Manifest, Share
 from statemachine.schema.artifacts import (
     DEDUCTED_GAMES,
@@ -106,8 +107,15 @@ def register_output(txn: Txn, output: Output, work: Work, job: Job) -> None:
                 origin=work.origin,
             ),
         )
+    _record_node_of_games(txn, txn.artifacts.require(output.digest), job)
     if is_candidate:
         _register_model(txn, output.digest, work, job)
+
+
+def _record_node_of_games(txn: Txn, file: Artifact, job: Job) -> None:
+    """Store the node with the file, because the job's row expires much earlier."""
+    if file.kind in ("games", RECORDS) and file.job == job.job and txn.cluster.supports(DEVIATING_GAMES):
+        txn.artifacts.change(file.digest, origin=replace(get_artifact_origin(file), node=job.peer))
 
 
 def _add_duplicate_games_to_file(txn: Txn, output: Output, work: Work, job: Job) -> None:

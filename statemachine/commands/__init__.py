@@ -40,6 +40,7 @@ from statemachine.commands import (  # noqa: F401
     populations,
     reviews,
     searches,
+    selfplay_nodes,
     tokens,
     trends,
     work,

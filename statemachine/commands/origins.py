@@ -2,7 +2,11 @@
 
 from __future__ import annotations
 
+from typing import Annotated
+
+from statemachine.feature_levels import DEVIATING_GAMES
 from statemachine.types import Natural, Short, TextEnum, Value
+from statemachine.versioned_structs import SinceLevel
 
 
 class Creator(TextEnum):
@@ -78,3 +82,5 @@ class RowOrigin(Value, frozen=True):
     generation: Natural = 0
     #: The name of a stage before or after training.
     stage: Short = ""
+    #: The node or external worker that played the games of a file.
+    node: Annotated[Short, SinceLevel(DEVIATING_GAMES)] = ""

@@ -111,6 +111,8 @@ def delete_config_rows(txn: Txn, rows: ConfigRows) -> None:
         txn.timings,
         txn.sizes,
         txn.game_statistics,
+        txn.selfplay_samples,
+        txn.selfplay_verdicts,
         txn.totals,
         txn.paces,
         txn.speeds,

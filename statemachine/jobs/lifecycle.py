@@ -40,6 +40,7 @@ from statemachine.jobs import (
     results,
     retries,
     returns,
+    selfplay_exclusions,
     size_results,
     start_failures,
     timings,
@@ -285,6 +286,7 @@ def complete_job(txn: Txn, cmd: CompleteJob) -> dict[str, object]:
     if not job.returned_at_ms:
         timings.record_job_timing(txn, work, finished_job)
     game_statistics.record_game_statistics(txn, work, finished_job)
+    selfplay_exclusions.review_selfplay_result(txn, work, finished_job)
     pass_outputs_to_dependents(txn, job.work)
     if not cmd.stopped:
         failures.clear_failures_after_success(txn, work)

@@ -122,7 +122,10 @@ def _discard_untrained_games(txn: Txn, key: str, players: set[str]) -> None:
     for _, digest, _, games, _, _ in reversed(txn.state.index.games.get(key, ())):
         if remaining_games <= 0:
             break
-        if txn.artifacts.require(digest).parent in players:
+        file = txn.artifacts.require(digest)
+        if file.is_excluded:
+            continue
+        if file.parent in players:
             discarded_games += min(games, remaining_games)
         remaining_games -= games
     txn.totals.put(key, replace(totals, games_at_training=totals.games_at_training + discarded_games))

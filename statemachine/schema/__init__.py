@@ -36,6 +36,8 @@
     game_statistics  config              GameStatistics      completed self-play jobs of the pipeline
     job_times   hour needs config node   JobTime             the early deletion of finished jobs
     upgrades    previous feature level   OldClusterUpgrade   the upgrade of a cluster below the minimum level
+    selfplay_samples  config node        SelfplaySamples     completed self-play jobs of the pipeline
+    selfplay_verdicts  config node       SelfplayVerdict     the controller of deviating games, operators
 
 Rows contain only strings, integers and tuples, are never modified in place, and have no reference cycles (hence
 `gc=False`). Times are in milliseconds on the replicated cluster clock, unless the field name contains `wall`.
@@ -52,6 +54,7 @@ from msgspec import Struct
 from statemachine.feature_levels import (
     CHAMPION_PERIODS,
     CONFIG_CONTROLS,
+    DEVIATING_GAMES,
     EXPERIMENT_BRANCHES,
     GAME_STATISTICS,
     INDEPENDENT_STAGES,
@@ -97,6 +100,7 @@ from statemachine.schema.plans import Plan
 from statemachine.schema.populations import Population
 from statemachine.schema.prices import PriceHistory
 from statemachine.schema.searches import OptionSearch, Search
+from statemachine.schema.selfplay_nodes import SelfplaySamples, SelfplayVerdict, selfplay_node_key
 from statemachine.schema.timings import PipelineTimings
 from statemachine.schema.tokens import Token
 from statemachine.schema.training_lines import TrainingLines
@@ -142,6 +146,8 @@ TABLES: dict[str, type[Struct]] = {
     "game_statistics": GameStatistics,
     "job_times": JobTime,
     "upgrades": OldClusterUpgrade,
+    "selfplay_samples": SelfplaySamples,
+    "selfplay_verdicts": SelfplayVerdict,
 }
 
 #: The feature level of each table that was added after level 1.
@@ -165,6 +171,8 @@ TABLE_LEVELS: dict[str, int] = {
     "game_statistics": GAME_STATISTICS,
     "job_times": JOB_TIME_SUMS,
     "upgrades": OLD_CLUSTER_UPGRADES,
+    "selfplay_samples": DEVIATING_GAMES,
+    "selfplay_verdicts": DEVIATING_GAMES,
 }
 
 #: Table name to the function that computes a row's key. Keys are derived from rows, so they are not stored twice.
@@ -204,4 +212,6 @@ KEYS: dict[str, Callable[[Any], str]] = {
     "game_statistics": attrgetter("config"),
     "job_times": attrgetter("key"),
     "upgrades": lambda row: str(row.from_level),
+    "selfplay_samples": lambda row: selfplay_node_key(row.config, row.node),
+    "selfplay_verdicts": lambda row: selfplay_node_key(row.config, row.node),
 }

@@ -37,6 +37,9 @@ DUPLICATE_GAMES = "duplicate_games"
 #: The part of that count which other self-play jobs wrote, and which the config's total therefore does not include.
 DEDUCTED_GAMES = "deducted_games"
 
+#: The count that marks a games file whose node was excluded from self-play. Training does not read such a file.
+EXCLUDED_GAMES = "excluded_games"
+
 
 class Artifact(Struct, frozen=True, gc=False):
     """A file that the cluster stores and replicates, identified by its digest."""
@@ -65,6 +68,15 @@ class Artifact(Struct, frozen=True, gc=False):
     version: Annotated[str | UnsetType, SinceLevel(CODE_VERSIONS)] = UNSET
     #: Who created the file, and why. Omitted before feature level 6.
     origin: Annotated[RowOrigin | UnsetType, SinceLevel(ORIGINS)] = UNSET
+
+    @property
+    def node(self) -> str:
+        """The node that played the games of this file, or empty if that was not recorded."""
+        return self.origin.node if self.origin else ""
+
+    @property
+    def is_excluded(self) -> bool:
+        return EXCLUDED_GAMES in self.counts
 
     @property
     def awaits_training(self) -> bool | None:

@@ -60,7 +60,7 @@ def select_training_window(
     for _, digest, _, count, _, holders in trainable_game_files(state, config):
         if holders not in usable_by_holders:
             usable_by_holders[holders] = not (only_available and lacks_reliable_copy(state, digest))
-        if not usable_by_holders[holders] or is_from_collapsed_model(state, digest):
+        if not usable_by_holders[holders] or is_unfit_for_training(state, digest):
             continue
         if 0 < max_games < count or (omissions and is_omitted(omissions, state.artifacts[digest])):
             continue
@@ -78,9 +78,10 @@ def has_collapsed(state: State, model: str) -> bool:
     return lineage is not None and bool(lineage.collapsed)
 
 
-def is_from_collapsed_model(state: State, digest: str) -> bool:
-    """Return whether a games file was played by a model whose training had collapsed."""
-    return has_collapsed(state, state.artifacts[digest].parent)
+def is_unfit_for_training(state: State, digest: str) -> bool:
+    """Return whether a games file was played on an excluded node, or by a model whose training had collapsed."""
+    file = state.artifacts[digest]
+    return file.is_excluded or has_collapsed(state, file.parent)
 
 
 def trainable_game_files(state: State, config: str) -> Iterator[GamesEntry]:

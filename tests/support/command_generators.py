@@ -116,6 +116,7 @@ from statemachine.commands.searches import (
     StartSearch2,
     TellCandidate,
 )
+from statemachine.commands.selfplay_nodes import ExcludeFromSelfplay, ReadmitToSelfplay
 from statemachine.commands.tokens import (
     CreateEphemeralJoinToken,
     CreateToken,
@@ -140,6 +141,7 @@ from statemachine.feature_levels import (
     CLEARED_FAILURES,
     CLOCK_GAPS,
     CONFIG_CONTROLS,
+    DEVIATING_GAMES,
     DISCONNECTED_VOTERS,
     FAILING_TASKS,
     GAME_STATISTICS,
@@ -723,6 +725,16 @@ def _reviews(state: State, rng: random.Random) -> Iterator[Command]:
     yield RecheckVerdict(test, rng.choice((0, 2)), withdraw=rng.random() < 0.5)
 
 
+def _selfplay_exclusions(state: State, rng: random.Random) -> Iterator[Command]:
+    if not state.cluster.supports(DEVIATING_GAMES):
+        return
+    config, node = rng.choice([*state.configs(), "unknown"]), rng.choice(PEERS)
+    if state.selfplay_samples:
+        config, node = rng.choice(sorted((row.config, row.node) for row in state.selfplay_samples.values()))
+    yield ExcludeFromSelfplay(config, node, "its games deviate", rng.choice((0, state.now_ms // 2)))
+    yield ReadmitToSelfplay(rng.choice(PEERS), trust=rng.random() < 0.3)
+
+
 def _config_controls(state: State, rng: random.Random) -> Iterator[Command]:
     if not state.cluster.supports(CONFIG_CONTROLS):
         return
@@ -803,6 +815,7 @@ LEVEL_4_MAKERS = (
     _resumptions,
     _row_origins,
     _reviews,
+    _selfplay_exclusions,
     _trends,
     _uncertain_losses,
     _wall_times,

@@ -28,7 +28,7 @@ from ringrift_cluster.protocol.admin import (
     StaleJobs,
 )
 from ringrift_cluster.protocol.base import Outcome, View
-from ringrift_cluster.protocol.peers import Drain, Removal, Undrain
+from ringrift_cluster.protocol.peers import Drain, Readmission, Removal, Undrain
 from ringrift_cluster.protocol.problems import Problem
 from ringrift_cluster.protocol.status import NotReady
 from ringrift_cluster.protocol.voters import FeatureLevel, Raise, Transfer, Transferred
@@ -37,6 +37,7 @@ from statemachine.cluster.control import nodes_below_feature_level
 from statemachine.cluster.reliability import is_node_reliable
 from statemachine.commands.cluster import PauseCluster, RaiseFeatureLevel
 from statemachine.commands.peers import DrainPeer, RemovePeer
+from statemachine.commands.selfplay_nodes import ReadmitToSelfplay
 from statemachine.errors import Code
 from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from statemachine.indexes.deadlines import lease_end_ms
@@ -131,6 +132,15 @@ async def undrain_node(call: CurrentCall, body: Body[Undrain]) -> Outcome:
     """Resume scheduling work on a drained node."""
     peer = body.node_id or call.services.replica.status().node_id
     return await commit_deduplicated(call, DrainPeer(peer=peer, drain=False, reason=body.reason), body.request_id)
+
+
+@router.post("/admin/readmit", dependencies=[ADMIN])
+async def readmit_node(call: CurrentCall, body: Body[Readmission]) -> Outcome:
+    """Let a node play again that was excluded from self-play because its games deviated.
+
+    The result lists the `configs` from which the node was excluded, and the number of `restored_games`.
+    """
+    return await commit_deduplicated(call, ReadmitToSelfplay(body.node_id, body.trust), body.request_id)
 
 
 @router.post("/admin/peers/remove", dependencies=[ADMIN])

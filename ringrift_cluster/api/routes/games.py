@@ -71,6 +71,8 @@ def list_game_files(state: CurrentState, query: Query[GamesFilter]) -> GamesFile
             artifact.kind,
             artifact.counts.get(DUPLICATE_GAMES, 0),
             artifact.counts.get(DEDUCTED_GAMES, 0),
+            artifact.node,
+            artifact.is_excluded,
         )
         for artifact in artifacts
     ]

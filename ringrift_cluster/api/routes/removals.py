@@ -34,9 +34,14 @@ async def remove_artifacts(call: CurrentCall, body: Body[FileRemoval]) -> Outcom
     if any of the artifacts is needed for another purpose. The result lists the digests in `removed` and the affected
     work items in `cancelled`.
     """
+    if bool(body.files) == bool(body.node_id) or (body.max_age_seconds and not body.node_id):
+        raise Problem(Code.INVALID, "invalid selection: expected either `files`, or `node_id` with an optional age")
     view = View(consistency=Consistency.LINEARIZABLE)
-    artifacts = await read_state(call, lambda state: _list_removal_candidates(state, body), view)
-    digests = tuple(dict.fromkeys(_resolve_digests(artifacts, body)))
+    if body.node_id:
+        digests = await read_state(call, lambda state: _list_digests_of_node(state, body), view)
+    else:
+        artifacts = await read_state(call, lambda state: _list_removal_candidates(state, body), view)
+        digests = tuple(dict.fromkeys(_resolve_digests(artifacts, body)))
     reason = body.reason or "removed by an operator"
     # The name of a large import stands for more files than one command holds.
     *earlier_commands, last_command = (
@@ -55,6 +60,21 @@ def _list_removal_candidates(state: State, body: FileRemoval) -> list[Artifact]:
         for artifact in state.artifacts.values()
         if body.kind in ("", artifact.kind) and body.config in ("", artifact.config)
     ]
+
+
+def _list_digests_of_node(state: State, body: FileRemoval) -> tuple[str, ...]:
+    since_ms = state.clock.find_earliest_time_ms(round(body.max_age_seconds * 1000)) if body.max_age_seconds else 0
+    files = _list_removal_candidates(state, body)
+    digests = tuple(file.digest for file in files if file.node == body.node_id and file.created_at_ms >= since_ms)
+    if not digests:
+        scope = f" of {body.config}" if body.config else ""
+        age = f" in the last {body.max_age_seconds:g} s" if body.max_age_seconds else ""
+        raise Problem(
+            Code.NOT_FOUND,
+            f"no stored game file{scope} was played on {body.node_id!r}{age}; `ringrift-node games list` shows the "
+            "node of each file",
+        )
+    return digests
 
 
 def _resolve_digests(artifacts: list[Artifact], body: FileRemoval) -> tuple[str, ...]:

@@ -55,9 +55,13 @@ def list_game_files(
         note = f"more files are available; continue with --after {page.next}" if page.next else ""
     else:
         page, note = _fetch_newest_files_of_all_configs(call.client, limit, kind)
-    cells: Cells = {"digest": lambda row: row.file[:12]}
-    columns = f"digest {'+config' if config else 'config'} games model name created=created_at_ms:ago kind"
+    cells: Cells = {"digest": lambda row: row.file[:12], "node": _format_node}
+    columns = f"digest {'+config' if config else 'config'} games model node name created=created_at_ms:ago kind"
     call.emit_list(page, columns, cells, note=note, config=config)
+
+
+def _format_node(file: GamesFile) -> str:
+    return f"{file.node_id} (excluded)" if file.excluded else file.node_id
 
 
 def _fetch_newest_files_of_all_configs(client: Client, limit: int, kind: GamesKind | None) -> tuple[GamesFiles, str]:

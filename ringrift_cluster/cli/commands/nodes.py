@@ -182,6 +182,24 @@ def undrain_node(call: CliContext, node_id: Node) -> None:
     call.emit(call.client.undrain(node_id), make_outcome_renderer(f"{node_id} accepts jobs again"))
 
 
+def readmit_node(
+    call: CliContext,
+    node_id: Node,
+    trust: Annotated[
+        bool, Option(help="The node's games were sound: return them to training, and do not exclude it again.")
+    ] = False,
+) -> None:
+    """Let a node play again after its games deviated.
+
+    Repair the node first. Its excluded games stay out of training, and its new games are compared like any others.
+    """
+    outcome = call.client.readmit(node_id, trust=trust)
+    message = f"{node_id} plays the self-play games of {', '.join(outcome.result['configs'])} again"
+    if trust:
+        message += f"; {format_count(outcome.result['restored_games'], 'game')} returned to training"
+    call.emit(outcome, make_outcome_renderer(message))
+
+
 def retire_node(
     call: CliContext,
     node_id: Node,

@@ -6,7 +6,9 @@ from collections.abc import Iterable
 from typing import Annotated
 
 from ringrift_cluster.cli.core.context import CliContext
-from ringrift_cluster.cli.core.parameters import Argument
+from ringrift_cluster.cli.core.durations import parse_duration_seconds
+from ringrift_cluster.cli.core.exit_codes import EXIT_USAGE, fail
+from ringrift_cluster.cli.core.parameters import Argument, Option
 from ringrift_cluster.cli.core.shared_options import Config, Reason
 from ringrift_cluster.protocol.base import Outcome
 
@@ -14,15 +16,28 @@ from ringrift_cluster.protocol.base import Outcome
 def remove_games(
     call: CliContext,
     config: Config,
-    files: Annotated[list[str], Argument(help="Digests from `games list`, or the names of added files.")],
+    files: Annotated[list[str] | None, Argument(help="Digests from `games list`, or the names of added files.")] = None,
+    node: Annotated[str, Option(help="Remove all files that this node has played, instead.", excludes="FILES")] = "",
+    since: Annotated[
+        str, Option(help="With --node, remove only files newer than this age: 90s, 30m, 12h or 7d.", requires="--node")
+    ] = "",
     reason: Reason = "",
 ) -> None:
     """Permanently remove game files.
 
     Use this command for a file that training cannot read, for example. A training job that uses a removed file restarts
-    without it. The nodes delete the files, which cannot be undone. One command removes at most 1,000 files.
+    without it. The nodes delete the files, which cannot be undone. One command names at most 1,000 files.
     """
-    call.emit(call.client.remove_games(config, *files, reason=reason), _format_removal_result)
+    if files:
+        outcome = call.client.remove_games(config, *files, reason=reason)
+    elif node:
+        max_age_s = parse_duration_seconds(since, "--since") if since else 0
+        if since and not max_age_s:
+            raise fail(f"invalid --since {since!r}: expected a positive age; omit it to remove all files.", EXIT_USAGE)
+        outcome = call.client.remove_node_games(config, node, max_age_s=max_age_s, reason=reason)
+    else:
+        raise fail("specify either files or --node.", EXIT_USAGE)
+    call.emit(outcome, _format_removal_result)
 
 
 def remove_artifacts(

@@ -23,6 +23,7 @@ from ringrift_cluster.protocol.peers import (
     PeerFilter,
     PeerList,
     PeerView,
+    Readmission,
     Removal,
     Undrain,
     UndrainedGpu,
@@ -67,6 +68,11 @@ class NodeOperations(OperationGroup):
     def undrain(self, node_id: str) -> Flow[Outcome]:
         """Resume scheduling jobs on a drained node."""
         return self.session.send_command("/admin/undrain", Undrain(node_id=node_id))
+
+    @operation
+    def readmit(self, node_id: str, *, trust: bool = False) -> Flow[Outcome]:
+        """End a node's exclusion from self-play. `trust` also restores its games, and prevents a new exclusion."""
+        return self.session.send_command("/admin/readmit", Readmission(node_id=node_id, trust=trust))
 
     @operation
     def remove_peer(self, node_id: str, reason: str = "", *, force: bool = False) -> Flow[Outcome]:

@@ -21,7 +21,7 @@ from statemachine.schema.program_limits import OmittedGames
 from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
 from statemachine.work.availability import lacks_reliable_copy
-from statemachine.work.window import is_from_collapsed_model, trainable_game_files
+from statemachine.work.window import is_unfit_for_training, trainable_game_files
 from statemachine.work.window_size import count_games_of_largest_generation, count_window_games
 
 #: The most game files that a training item lists as inputs. `AddWork` allows 1,024 inputs.
@@ -118,10 +118,10 @@ def add_fading_imports(state: State, key: str, window: list[Artifact], window_ga
 
 def _count_games_since(state: State, key: str, since_seq: int, enough_games: int) -> int:
     games = 0
-    for seq, _, _, count, is_imported, _ in trainable_game_files(state, key):
+    for seq, digest, _, count, is_imported, _ in trainable_game_files(state, key):
         if games >= enough_games or (seq <= since_seq and not is_imported):
             return games
-        games += count if seq > since_seq else 0
+        games += count if seq > since_seq and not state.artifacts[digest].is_excluded else 0
     # Imports outlive played games. No older played file remains, so some of the newer ones may be gone too.
     totals = state.totals[key]
     return max(games, totals.games - (totals.imported_games or 0))
@@ -130,4 +130,4 @@ def _count_games_since(state: State, key: str, since_seq: int, enough_games: int
 def _is_usable(state: State, digest: str, omissions: list[OmittedGames]) -> bool:
     if is_omitted(omissions, state.artifacts[digest]):
         return False
-    return not lacks_reliable_copy(state, digest) and not is_from_collapsed_model(state, digest)
+    return not lacks_reliable_copy(state, digest) and not is_unfit_for_training(state, digest)

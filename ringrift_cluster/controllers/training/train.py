@@ -34,6 +34,7 @@ from ringrift_cluster.controllers.obstacles import (
     get_commands,
 )
 from ringrift_cluster.controllers.training import failed_generations, imported_games
+from ringrift_cluster.controllers.training.excluded_games import cancel_training_on_excluded_games
 from ringrift_cluster.controllers.training.lost_inputs import cancel_chain_with_lost_inputs
 from ringrift_cluster.controllers.training.promotion import list_untested_candidates
 from ringrift_cluster.controllers.work_items import (
@@ -162,6 +163,7 @@ def repair_unfinished_training(state: State, config: GameConfig, item: Work) -> 
     return (
         _cancel_training_if_blocked(state, item)
         or _cancel_training_if_outdated(state, item)
+        or cancel_training_on_excluded_games(state, item)
         or failed_generations.cancel_oversized_training(state, item)
         or _build_missing_post_training_items(state, config, item)
     )

@@ -36,6 +36,7 @@ def find_state_alerts(state: State) -> tuple[Alarm, ...]:
     alerts += champions.find_rollback_alerts(state)
     alerts += failing_selfplay.find_failing_selfplay_alerts(state)
     alerts += learning.find_training_progress_alerts(state)
+    alerts += deviations.find_selfplay_deviation_alerts(state)
     alerts += deviations.find_match_deviation_alerts(state)
     alerts += verdicts.find_doubtful_verdict_alerts(state)
     alerts += failed_work.find_missing_template_alerts(state)

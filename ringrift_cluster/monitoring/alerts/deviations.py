@@ -12,13 +12,16 @@ import math
 from collections.abc import Iterable, Iterator, Sequence
 from functools import lru_cache
 from itertools import islice
-from operator import itemgetter
+from operator import attrgetter, itemgetter
 
-from ringrift_cluster.monitoring.alerts.kinds import AlertKind
+from executors.text.plurals import format_count
+from ringrift_cluster.diagnostics.excluded_nodes import describe_readmission
+from ringrift_cluster.monitoring.alerts.kinds import AlertKind, format_other_nodes
 from statemachine.evaluation.equal_time import is_equal_time_pairing
 from statemachine.query_results import Alarm, Deviation, Repeated
 from statemachine.state import State
 from statemachine.tallies import score_histogram, sum_histograms
+from statemachine.work.excluded_nodes import list_exclusions
 
 #: Number of most recent player pairs that are compared.
 LATEST_PAIRS = 64
@@ -176,10 +179,32 @@ def compare_repeated_evaluations(state: State) -> Iterator[Repeated]:
         yield Repeated(name, first.peer, second.peer, first.config, verdict)
 
 
-DEVIATING_NODES = AlertKind("deviating_nodes", "The match results of some nodes are statistical outliers.")
+DEVIATING_NODES = AlertKind(
+    "deviating_nodes",
+    "The match results of some nodes are statistical outliers, or a node was excluded from self-play for its games.",
+)
 DIFFERING_AUDITS = AlertKind(
     "differing_audits", "An evaluation gave a different result when it was repeated on another node."
 )
+
+
+def find_selfplay_deviation_alerts(state: State) -> Iterator[Alarm]:
+    """Report the nodes that are excluded from self-play, until an operator readmits, drains or removes them."""
+    exclusions = [row for row in list_exclusions(state) if _is_available(state, row.node)]
+    if not exclusions:
+        return
+    latest = max(exclusions, key=attrgetter("at_ms", "config", "node"))
+    other_nodes = sorted({row.node for row in exclusions} - {latest.node})
+    text = f"{latest.node} is excluded from the self-play of {latest.config}, because {latest.reason}"
+    details = f"; training omits {format_count(latest.games, 'game')} of that node{format_other_nodes(other_nodes)}"
+    advice = f"; {describe_readmission(latest.node)}"
+    count = 1 + len(other_nodes)
+    yield DEVIATING_NODES.build_alert(count, text, details + advice, work_type="selfplay", faulty_node=latest.node)
+
+
+def _is_available(state: State, node: str) -> bool:
+    peer = state.peers.get(node)
+    return node in state.latest_claims if peer is None else not peer.left and not peer.draining
 
 
 def find_match_deviation_alerts(state: State) -> Iterator[Alarm]:

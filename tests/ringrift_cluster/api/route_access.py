@@ -68,7 +68,8 @@ ROUTES_BY_ROW = {
             "POST",
             """
             /admin/doctor /admin/drain /admin/election/start /admin/feature-level /admin/gpus/drain /admin/gpus/undrain
-            /admin/pause /admin/peers/remove /admin/restart /admin/shutdown /admin/sync/trigger /admin/undrain
+            /admin/pause /admin/peers/remove /admin/readmit
+            /admin/restart /admin/shutdown /admin/sync/trigger /admin/undrain
             /admin/voters/add /admin/voters/remove /artifacts/remove /branches/end /branches/population /branches/start
             /branches/take-back /branches/take-over /cmaes/apply /commands /configs/create /configs/delete
             /configs/pause /configs/resume /configs/set /elo/void /fleet/machines /gauntlet/cancel /matches/void

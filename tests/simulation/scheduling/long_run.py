@@ -15,7 +15,7 @@ from ringrift_cluster.controllers.garbage_collection import expire_artifacts
 from statemachine.artifacts.needs import FileNeeds
 from statemachine.artifacts.old_files import list_old_files
 from statemachine.schema.jobs import Job
-from statemachine.work.window import is_from_collapsed_model
+from statemachine.work.window import is_unfit_for_training
 from statemachine.work.window_size import compute_window_size_in_games
 from tests.simulation.scheduling.simulation import Simulation, read
 
@@ -82,7 +82,7 @@ class LongRun(Simulation):
         games = sum(state.artifacts[digest].counts["games"] for digest in files)
         played = int(state.work[job.work.removesuffix("-export")].spec.params["games_seen"])
         entries = state.index.games[job.config]
-        omitted = sum(count for _, digest, _, count, _, _ in entries if is_from_collapsed_model(state, digest))
+        omitted = sum(count for _, digest, _, count, _, _ in entries if is_unfit_for_training(state, digest))
         wanted = min(played - omitted, self.window(job.config, played))
         assert games >= wanted, f"{job.work} reads {games} games, but its window has {wanted}"
         self.last_read[job.config] = wanted, games, len(files)

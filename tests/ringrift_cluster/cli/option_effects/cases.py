@@ -171,7 +171,7 @@ CASES = {
         SOLO, f"{SOLO} --out=-", stubs={f"{_CLIENT}.download_games": build_example(Downloaded, missing=[])}
     ),
     "games play": Case(C4),
-    "games remove": Case(f"{SOLO} games.jsonl"),
+    "games remove": Case(f"{SOLO} games.jsonl", undelivered=[f"{SOLO} --node=node-0"]),
     "games add": Case(f"{SOLO} more.txt --games=2"),
     "games list": Case("", SOLO, samples=f"--after={GAMES_DIGEST}"),
     "games show": Case(C4),
@@ -276,6 +276,7 @@ CASES = {
         stubs={f"{_COMMANDS}.nodes:watch_drain": [DrainProgress("a", (), 0)]},
     ),
     "nodes undrain": Case("node-0"),
+    "nodes readmit": Case(undelivered=["node-0"]),
     "nodes restart": Case("", "a", stubs=_QUORUM_STUBS),
     "nodes shutdown": Case("", "a", stubs=_QUORUM_STUBS),
     "nodes retire": Case(undelivered=["node-0"]),

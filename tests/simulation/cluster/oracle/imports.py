@@ -11,7 +11,7 @@ from statemachine.commands.jobs import CompleteJob
 from statemachine.commands.work import AddWork
 from statemachine.schema.work import Work
 from statemachine.work.availability import lacks_reliable_copy
-from statemachine.work.window import is_from_collapsed_model
+from statemachine.work.window import is_unfit_for_training
 from tests.simulation.cluster.findings import Rule
 from tests.simulation.cluster.programs import is_from_user
 from tests.simulation.cluster.world import World
@@ -76,4 +76,4 @@ class ImportOracle:
         state = self._world.state
         if digest not in state.artifacts:
             return False
-        return not lacks_reliable_copy(state, digest) and not is_from_collapsed_model(state, digest)
+        return not lacks_reliable_copy(state, digest) and not is_unfit_for_training(state, digest)

@@ -144,6 +144,6 @@ REVERTS = {
         },
     ),
     "collapsed-games-are-trained-on": Revert(
-        Rule.PACING, pacing.collapse_training, {"statemachine.work.window.is_from_collapsed_model": lambda *_: False}
+        Rule.PACING, pacing.collapse_training, {"statemachine.work.window.is_unfit_for_training": lambda *_: False}
     ),
 }

@@ -1,0 +1,108 @@
+"""Excludes a node from a config's self-play if its games deviate grossly from those of other nodes.
+
+Every other node that has played the same model has one vote, however many games it has played. `game_criteria` has the
+measures. docs/reference/diagnostics.md states the rules.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterator, Sequence
+from itertools import takewhile
+from operator import attrgetter
+
+from ringrift_cluster.controllers.health.game_criteria import LENGTH, OUTCOMES, Criterion, Jobs, Speed, Witness
+from statemachine.commands import Command
+from statemachine.commands.selfplay_nodes import ExcludeFromSelfplay
+from statemachine.feature_levels import DEVIATING_GAMES
+from statemachine.schema.selfplay_nodes import NodeStanding, SelfplaySample, SelfplaySamples, selfplay_node_key
+from statemachine.state import State
+
+#: Only the nodes that have finished a job of a config most recently are compared, so the cost of a run is bounded.
+MAX_COMPARED_NODES = 16
+#: A config is examined for this long after each of its results.
+RECENT_MS = 60_000
+#: A node must deviate in this many consecutive jobs, with this many games.
+MIN_JOBS, MIN_GAMES = 3, 32
+#: A job up to this severity shows that its node still worked.
+NORMAL_SEVERITY = 0.5
+
+
+def exclude_deviating_nodes(state: State) -> list[Command]:
+    """Exclude at most one node per config, because that node's votes no longer count afterwards."""
+    if not state.cluster.supports(DEVIATING_GAMES):
+        return []
+    rows_by_config: dict[str, list[SelfplaySamples]] = defaultdict(list)
+    for row in state.selfplay_samples.values():
+        rows_by_config[row.config].append(row)
+    commands: list[Command] = []
+    for rows in rows_by_config.values():
+        panel = sorted(rows, key=attrgetter("at_ms", "node"), reverse=True)[:MAX_COMPARED_NODES]
+        if state.now_ms < panel[0].at_ms + RECENT_MS and (command := next(_iter_exclusions(state, panel), None)):
+            commands.append(command)
+    return commands
+
+
+def _iter_exclusions(state: State, panel: Sequence[SelfplaySamples]) -> Iterator[ExcludeFromSelfplay]:
+    witnesses = [Witness.from_row(row) for row in panel]
+    for criterion in (LENGTH, Speed(state.clock), OUTCOMES):
+        for row in panel:
+            verdict = state.selfplay_verdicts.get(selfplay_node_key(row.config, row.node))
+            if verdict is not None and verdict.standing is NodeStanding.TRUSTED:
+                continue
+            others = [witness for witness in witnesses if witness.row is not row]
+            if command := judge_node(criterion, row, others):
+                yield command
+
+
+def judge_node(criterion: Criterion, row: SelfplaySamples, others: Sequence[Witness]) -> ExcludeFromSelfplay | None:
+    """Return the exclusion of a node if the other nodes' votes and the number of games support it."""
+    accusers: list[Witness] = []
+    deviating_jobs: dict[int, SelfplaySample] = {}
+    defender_count = 0
+    for witness in others:
+        if criterion.defends(row.samples[-1], witness):
+            defender_count += 1
+            if defender_count * criterion.accusers_per_defender > len(others) - defender_count:
+                return None
+            continue
+        streak = [job for job, _ in takewhile(lambda pair: pair[1] >= 1, _rate_jobs(criterion, row, witness))]
+        if _is_enough(streak):
+            accusers.append(witness)
+            deviating_jobs |= {id(job): job for job in streak}
+    if not accusers or len(accusers) < criterion.accusers_per_defender * defender_count:
+        return None
+    jobs = list(deviating_jobs.values())
+    if len(accusers) == 1 and not criterion.suffices_alone(row, jobs, accusers[0]):
+        return None
+    reason = criterion.describe_deviation(jobs, accusers)
+    if not reason:
+        return None
+    after_ms = min(_find_end_of_normal_games_ms(criterion, row, witness) for witness in _prefer_earliest(accusers))
+    return ExcludeFromSelfplay(row.config, row.node, reason, after_ms)
+
+
+def _prefer_earliest(accusers: Sequence[Witness]) -> Sequence[Witness]:
+    """Return the two nodes that have played longest. A node that has just joined knows none of the earlier models."""
+    return sorted(accusers, key=lambda witness: witness.row.first_at_ms)[:2]
+
+
+def _rate_jobs(criterion: Criterion, row: SelfplaySamples, witness: Witness) -> Iterator[tuple[SelfplaySample, float]]:
+    """Yield the node's jobs that can be compared with those of a witness, newest first, each with its severity."""
+    for job in reversed(row.samples):
+        if job.task in witness.jobs_by_task and (severity := criterion.rate_job(job, row, witness)) is not None:
+            yield job, severity
+
+
+def _find_end_of_normal_games_ms(criterion: Criterion, row: SelfplaySamples, witness: Witness) -> int:
+    """Return when the node last played like a witness, or 0. That needs as much evidence as an exclusion."""
+    normal_jobs: list[SelfplaySample] = []
+    for job, severity in _rate_jobs(criterion, row, witness):
+        normal_jobs = [*normal_jobs, job] if severity <= NORMAL_SEVERITY else []
+        if _is_enough(normal_jobs):
+            return normal_jobs[0].finished_at_ms
+    return 0
+
+
+def _is_enough(jobs: Jobs) -> bool:
+    return len(jobs) >= MIN_JOBS and sum(job.games for job in jobs) >= MIN_GAMES

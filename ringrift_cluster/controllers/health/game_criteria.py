@@ -1,0 +1,277 @@
+"""The three ways in which a node's self-play games can deviate: their length, their outcomes and their speed.
+
+A criterion rates a job against another node, the witness. A severity of 0 means that they are alike, and a severity of
+1 or more is a gross deviation.
+"""
+
+from __future__ import annotations
+
+import math
+from abc import ABC, abstractmethod
+from collections.abc import Sequence
+from dataclasses import dataclass
+from statistics import median
+
+from executors.text.plurals import format_count
+from statemachine.clock import ClusterClock
+from statemachine.jobs.selfplay_samples import measure_cautious_run_ms, measure_duration_ms
+from statemachine.schema.selfplay_nodes import SelfplaySample, SelfplaySamples
+
+Jobs = Sequence[SelfplaySample]
+
+#: The ratio of two mean lengths that is gross.
+LENGTH_RATIO = 3
+#: No game is this short on average, so one other node suffices to show which of the two is wrong.
+DEGENERATE_MOVES = 2
+#: The share of games with another outcome that is gross. An engine may search deeper on another kind of device.
+OUTCOME_SHIFT, OUTCOME_SHIFT_ACROSS_DEVICES = 0.4, 0.7
+#: The log-likelihood ratio from which a difference is no accident. Chance reaches it about once in e^25 comparisons.
+MIN_EVIDENCE = 25
+#: The other nodes must have played this many games together.
+MIN_OTHER_GAMES = 32
+#: The ratio of two speeds that is gross, and the same against a single other node.
+SPEED_RATIO, LONE_SPEED_RATIO = 15, 20
+#: A node that has more cores, or fewer jobs on its GPU, may be faster by this multiple of its advantage.
+ADVANTAGE_FACTOR = 3
+#: The time before a job's start counts beyond this limit, because the report of the start may have been delayed.
+MAX_PREPARATION_MS = 3_000
+
+
+@dataclass(frozen=True, slots=True)
+class Witness:
+    """The jobs of a node with which another node is compared."""
+
+    row: SelfplaySamples
+    jobs_by_task: dict[int, list[SelfplaySample]]
+
+    @classmethod
+    def from_row(cls, row: SelfplaySamples) -> Witness:
+        jobs_by_task: dict[int, list[SelfplaySample]] = {}
+        for job in row.samples:
+            jobs_by_task.setdefault(job.task, []).append(job)
+        return cls(row, jobs_by_task)
+
+
+class Criterion(ABC):
+    #: The votes against a node that outweigh one vote for it.
+    accusers_per_defender: int
+
+    @abstractmethod
+    def defends(self, latest_job: SelfplaySample, witness: Witness) -> bool:
+        """Return whether a witness plays as a node does now."""
+
+    @abstractmethod
+    def rate_job(self, job: SelfplaySample, row: SelfplaySamples, witness: Witness) -> float | None:
+        """Return the severity of a job whose task the witness has played, or None if they cannot be compared."""
+
+    @abstractmethod
+    def suffices_alone(self, row: SelfplaySamples, jobs: Jobs, witness: Witness) -> bool:
+        """Return whether it is clear which of two nodes is wrong."""
+
+    @abstractmethod
+    def describe_deviation(self, jobs: Jobs, accusers: Sequence[Witness]) -> str:
+        """Return the figures of the deviation, or "" if chance could explain it."""
+
+
+class _GameProperty(Criterion):
+    """A property of the games themselves, which depends on the model and varies from game to game."""
+
+    accusers_per_defender = 3
+
+    @abstractmethod
+    def _rate(self, jobs: Jobs, others: Jobs) -> float | None:
+        """Return the severity of some jobs, or None if a job lacks the counts."""
+
+    @abstractmethod
+    def _compute_log_likelihood(self, jobs: Jobs) -> float:
+        """Return the log-likelihood of the games under the distribution that fits them best."""
+
+    @abstractmethod
+    def _format_figures(self, jobs: Jobs, others: Jobs, nodes: str) -> str: ...
+
+    def defends(self, latest_job: SelfplaySample, witness: Witness) -> bool:
+        others = witness.jobs_by_task.get(latest_job.task) or witness.jobs_by_task[witness.row.samples[-1].task]
+        severity = self._rate([latest_job], others)
+        return severity is not None and severity < 1
+
+    def rate_job(self, job: SelfplaySample, row: SelfplaySamples, witness: Witness) -> float | None:
+        return self._rate([job], witness.jobs_by_task[job.task])
+
+    def describe_deviation(self, jobs: Jobs, accusers: Sequence[Witness]) -> str:
+        tasks = sorted({job.task for job in jobs})
+        groups = [witness.jobs_by_task.get(task, []) for witness in accusers for task in tasks]
+        groups = [group for group in groups if group and self._rate(jobs, group) is not None]
+        others = [job for group in groups for job in group]
+        if _count_games(others) < MIN_OTHER_GAMES or (self._rate(jobs, others) or 0) < 1:
+            return ""
+        if self._measure_difference([jobs, others]) < MIN_EVIDENCE * self._estimate_dispersion(groups):
+            return ""
+        return self._format_figures(jobs, others, _format_other_nodes(accusers))
+
+    def _measure_difference(self, groups: Sequence[Jobs]) -> float:
+        """Return the log-likelihood ratio of a distribution for each group against one distribution for all."""
+        pooled = [job for group in groups for job in group]
+        return sum(map(self._compute_log_likelihood, groups)) - self._compute_log_likelihood(pooled)
+
+    def _estimate_dispersion(self, groups: Sequence[Jobs]) -> float:
+        """Return how much more the jobs of one node and model vary than independent games would, at least 1.
+
+        The games of a job can share an opening, and then count for less than their number.
+        """
+        freedom = sum(len(group) - 1 for group in groups)
+        differences = sum(self._measure_difference([[job] for job in group]) for group in groups)
+        return max(2 * differences / max(freedom, 1), 1)
+
+
+class _Length(_GameProperty):
+    def _rate(self, jobs: Jobs, others: Jobs) -> float | None:
+        if not all(job.moves for job in (*jobs, *others)):
+            return None
+        return abs(math.log(_compute_mean_moves(jobs) / _compute_mean_moves(others), LENGTH_RATIO))
+
+    def _compute_log_likelihood(self, jobs: Jobs) -> float:
+        # Lengths are taken to be exponential, which overstates the variance of most games.
+        return -_count_games(jobs) * math.log(_compute_mean_moves(jobs))
+
+    def suffices_alone(self, row: SelfplaySamples, jobs: Jobs, witness: Witness) -> bool:
+        return _compute_mean_moves(jobs) <= DEGENERATE_MOVES
+
+    def _format_figures(self, jobs: Jobs, others: Jobs, nodes: str) -> str:
+        own_moves, other_moves = _compute_mean_moves(jobs), _compute_mean_moves(others)
+        return f"its games last {own_moves:.1f} moves, against {other_moves:.1f} on {nodes}"
+
+
+class _Outcomes(_GameProperty):
+    def _rate(self, jobs: Jobs, others: Jobs) -> float | None:
+        if not jobs[0].outcomes or any(len(job.outcomes) != len(jobs[0].outcomes) for job in (*jobs, *others)):
+            return None
+        shares = zip(_compute_outcome_shares(jobs), _compute_outcome_shares(others), strict=True)
+        shift = sum(abs(own_share - other_share) for own_share, other_share in shares) / 2
+        is_same_device = any(other.device == jobs[0].device for other in others)
+        return shift / (OUTCOME_SHIFT if is_same_device else OUTCOME_SHIFT_ACROSS_DEVICES)
+
+    def _compute_log_likelihood(self, jobs: Jobs) -> float:
+        return _count_games(jobs) * sum(share * math.log(share) for share in _compute_outcome_shares(jobs) if share)
+
+    def suffices_alone(self, row: SelfplaySamples, jobs: Jobs, witness: Witness) -> bool:
+        return False
+
+    def _format_figures(self, jobs: Jobs, others: Jobs, nodes: str) -> str:
+        own_shares, other_shares = _compute_outcome_shares(jobs), _compute_outcome_shares(others)
+        seats = range(1, len(own_shares) - 1)
+        wins = [f"are won by seat {seat}" for seat in seats] if len(seats) > 1 else ["have a winner"]
+        outcomes = zip(["are cut off", "are drawn", *wins], own_shares, other_shares, strict=True)
+        name, own_share, other_share = max(outcomes, key=lambda outcome: outcome[1] - outcome[2])
+        return f"{own_share:.0%} of its games {name}, against {other_share:.0%} on {nodes}"
+
+
+LENGTH, OUTCOMES = _Length(), _Outcomes()
+
+
+class Speed(Criterion):
+    """Only a fast node deviates. Every doubt about a duration is resolved in its favor."""
+
+    #: In a small fleet, two fast nodes are more likely to be good machines than to be broken in the same way.
+    accusers_per_defender = 9
+
+    def __init__(self, clock: ClusterClock) -> None:
+        self._clock = clock
+
+    def defends(self, latest_job: SelfplaySample, witness: Witness) -> bool:
+        speed = self._measure_least_speed(latest_job)
+        return any(
+            speed < _compute_gross_ratio(latest_job, other) * self._measure_speed(other)
+            for other in reversed(witness.row.samples)
+            if _have_comparable_speeds(latest_job, other)
+        )
+
+    def rate_job(self, job: SelfplaySample, row: SelfplaySamples, witness: Witness) -> float | None:
+        others = _list_jobs_with_comparable_speed(job, witness.row)
+        others = [other for other in others if other.started_at_ms - other.granted_at_ms <= self._measure_run_ms(other)]
+        # A node's first jobs fill its caches.
+        if not others or others[-1].granted_at_ms < witness.row.first_at_ms:
+            return None
+        other_speed = self._estimate_best_speed(others, _list_jobs_with_comparable_speed(job, row))
+        if other_speed is None:
+            return None
+        gross_ratio = max(_compute_gross_ratio(job, other) for other in others)
+        return math.log(self._measure_least_speed(job) / other_speed, gross_ratio)
+
+    def suffices_alone(self, row: SelfplaySamples, jobs: Jobs, witness: Witness) -> bool:
+        # If the slow node has joined later, it may be the broken one, such as a GPU node that computes on its CPU.
+        has_played_earlier = witness.row.first_at_ms < row.first_at_ms
+        return has_played_earlier and self._measure_ratio(jobs, [witness]) >= LONE_SPEED_RATIO
+
+    def describe_deviation(self, jobs: Jobs, accusers: Sequence[Witness]) -> str:
+        ratio, nodes = self._measure_ratio(jobs, accusers), _format_other_nodes(accusers)
+        game_s = 1 / median(map(self._measure_least_speed, jobs))
+        return (
+            f"it plays {ratio:.0f} times as fast as {nodes} with the same kind of device: "
+            f"{game_s:.3g} s per game, against {game_s * ratio:.3g} s"
+        )
+
+    def _measure_ratio(self, jobs: Jobs, accusers: Sequence[Witness]) -> float:
+        kinds = {(job.setup, job.device) for job in jobs}
+        other_speeds = [
+            max(self._measure_speed(other) for other in witness.row.samples if (other.setup, other.device) in kinds)
+            for witness in accusers
+        ]
+        return median(map(self._measure_least_speed, jobs)) / median(other_speeds)
+
+    def _estimate_best_speed(self, jobs: Jobs, accused_jobs: Jobs) -> float | None:
+        """Return the games per second that a witness reaches without start-up, or None if its jobs do not show that."""
+        speed = max(map(self._measure_speed, jobs))
+        small_job = min(jobs, key=lambda job: (job.games, self._measure_run_ms(job)))
+        large_job = max(jobs, key=lambda job: (job.games, -self._measure_run_ms(job)))
+        small_ms, large_ms = self._measure_run_ms(small_job), self._measure_run_ms(large_job)
+        size_ratio = large_job.games / small_job.games
+        if size_ratio < 2:
+            # The start-up on this kind of device is at most as long as the shortest job there.
+            return speed if large_ms >= 2 * min(map(self._measure_run_ms, accused_jobs)) else None
+        if large_ms < min(0.75 * size_ratio, 2) * small_ms:
+            return None  # These jobs are mostly start-up.
+        return max(speed, 1_000 * (large_job.games - small_job.games) / (large_ms - small_ms))
+
+    def _measure_run_ms(self, job: SelfplaySample) -> int:
+        return measure_duration_ms(self._clock, job, job.started_at_ms)
+
+    def _measure_speed(self, job: SelfplaySample) -> float:
+        """Return the games per second of a witness."""
+        return 1_000 * job.games / measure_cautious_run_ms(self._clock, job)
+
+    def _measure_least_speed(self, job: SelfplaySample) -> float:
+        """Return the games per second of the node that is judged."""
+        longest_ms = measure_duration_ms(self._clock, job, job.granted_at_ms) - MAX_PREPARATION_MS
+        return 1_000 * job.games / max(self._measure_run_ms(job), longest_ms)
+
+
+def _have_comparable_speeds(job: SelfplaySample, other: SelfplaySample) -> bool:
+    return job.setup == other.setup and job.device == other.device
+
+
+def _list_jobs_with_comparable_speed(job: SelfplaySample, row: SelfplaySamples) -> Jobs:
+    return [other for other in row.samples if _have_comparable_speeds(job, other)]
+
+
+def _compute_gross_ratio(job: SelfplaySample, other: SelfplaySample) -> float:
+    """A program may use all cores of its node, or those of its slot."""
+    core_ratio = job.cores / other.cores
+    advantage = max(core_ratio, core_ratio * other.slots / job.slots, other.sharers / job.sharers)
+    return max(SPEED_RATIO, ADVANTAGE_FACTOR * advantage)
+
+
+def _count_games(jobs: Jobs) -> int:
+    return sum(job.games for job in jobs)
+
+
+def _compute_mean_moves(jobs: Jobs) -> float:
+    return sum(job.moves for job in jobs) / _count_games(jobs)
+
+
+def _compute_outcome_shares(jobs: Jobs) -> list[float]:
+    counts = [sum(column) for column in zip(*(job.outcomes for job in jobs), strict=True)]
+    return [count / sum(counts) for count in counts]
+
+
+def _format_other_nodes(accusers: Sequence[Witness]) -> str:
+    return format_count(len(accusers), "other node")

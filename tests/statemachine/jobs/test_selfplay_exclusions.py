@@ -1,0 +1,226 @@
+"""The samples of a node's self-play, its exclusion, and its readmission."""
+
+from __future__ import annotations
+
+import pytest
+from msgspec.structs import replace
+
+from statemachine.accounting import speed_groups
+from statemachine.artifacts.game_needs import collect_needed_games_by_role
+from statemachine.commands.origins import Purpose
+from statemachine.commands.selfplay_nodes import ExcludeFromSelfplay, ReadmitToSelfplay
+from statemachine.errors import Code
+from statemachine.feature_levels import DEVIATING_GAMES
+from statemachine.jobs.selfplay_samples import JOBS_PER_TASK, MAX_OLDER_JOBS, MAX_RECENT_JOBS, MIN_RECENT_JOBS
+from statemachine.schema.selfplay_nodes import SelfplaySample
+from statemachine.schema.timings import PipelineTimings
+from statemachine.work.window import select_training_window
+from tests.support.playing_nodes import PlayingCluster
+from tests.support.state_machine import (
+    CONFIG,
+    add_claimable_work,
+    add_work,
+    assign_work,
+    claim_work,
+    complete_job,
+    define_game_config,
+    define_template,
+    games_file,
+)
+from tests.support.training_lines import BRANCH
+
+EXCLUDE = ExcludeFromSelfplay(CONFIG, "bad", "its games are short")
+
+
+@pytest.fixture
+def cluster() -> PlayingCluster:
+    cluster = PlayingCluster()
+    cluster.add_players("good", "bad")
+    cluster.advance_time(1_000)
+    return cluster
+
+
+def list_window(cluster: PlayingCluster, config: str = CONFIG) -> list[str]:
+    return [file.digest for file in select_training_window(cluster.copy_via_snapshot().state, config, 10**9)]
+
+
+def get_samples(cluster: PlayingCluster, node: str = "bad") -> tuple[SelfplaySample, ...]:
+    return cluster.state.selfplay_samples[f"{CONFIG} {node}"].samples
+
+
+def get_totals(cluster: PlayingCluster, config: str = CONFIG) -> tuple[int, int]:
+    totals = cluster.state.totals[config]
+    return totals.games, totals.untrained_game_count
+
+
+@pytest.mark.parametrize(("level", "node"), [(DEVIATING_GAMES - 1, ""), (DEVIATING_GAMES, "a")])
+def test_file_records_the_node_that_played_it_first(level: int, node: str) -> None:
+    cluster = PlayingCluster(level=level)
+    cluster.add_players("other")
+    for player in ("a", "other"):
+        cluster.apply_steps(complete_job(cluster.start_selfplay(player), outputs=(games_file("same", 10),)))
+    assert cluster.state.artifacts[games_file("same", 10).digest].node == node
+
+
+def test_excluded_games_stay_stored_but_leave_the_window_and_the_totals(cluster: PlayingCluster) -> None:
+    read_files = [cluster.play("bad", 1), cluster.play("good", 2)]
+    cluster.train("g1")
+    unread_files = [cluster.play("bad", 10), cluster.play("good", 20)]
+    assert cluster.apply_steps(EXCLUDE) is True
+    assert list_window(cluster) == [read_files[1], unread_files[1]]
+    assert get_totals(cluster) == (22, 20)
+    assert {*read_files, *unread_files} <= cluster.state.artifacts.keys()
+    assert cluster.apply_steps(EXCLUDE) is False
+    assert get_totals(cluster) == (22, 20)
+
+
+def test_games_of_a_second_node_are_subtracted_from_the_remaining_unread_games(cluster: PlayingCluster) -> None:
+    cluster.play("a", 10)
+    cluster.play("bad", 100)
+    cluster.apply_steps(EXCLUDE, replace(EXCLUDE, peer="a"))
+    assert get_totals(cluster) == (0, 0)
+
+
+def test_games_up_to_the_given_time_remain(cluster: PlayingCluster) -> None:
+    sound_file, sound_at_ms = cluster.play("bad"), cluster.now_ms
+    cluster.advance_time(1_000)
+    cluster.play("bad")
+    cluster.apply_steps(replace(EXCLUDE, after_ms=sound_at_ms))
+    assert list_window(cluster) == [sound_file]
+
+
+def test_branch_keeps_its_total_but_the_games_are_no_longer_unread(cluster: PlayingCluster) -> None:
+    cluster.start_branch()
+    good_file = cluster.play("good", 5, BRANCH)
+    cluster.play("bad", 10, BRANCH)
+    cluster.apply_steps(replace(EXCLUDE, config=BRANCH))
+    assert get_totals(cluster, BRANCH) == (15, 5)
+    assert list_window(cluster, BRANCH) == [good_file]
+
+
+def test_excluded_games_displace_no_needed_games(cluster: PlayingCluster) -> None:
+    cluster.apply_steps(define_game_config(window_games=10))
+    good_file = cluster.play("good")
+    bad_file = cluster.play("bad", 100_000)
+    cluster.apply_steps(EXCLUDE)
+    assert {good_file, bad_file} <= set().union(*collect_needed_games_by_role(cluster.state, CONFIG).values())
+
+
+def test_excluded_node_loses_only_the_self_play_of_that_config(cluster: PlayingCluster) -> None:
+    cluster.play("a")
+    cluster.apply_steps(define_game_config("other"))
+    own_item, other_item = cluster.start_selfplay("a"), cluster.start_selfplay("a", "other")
+    cluster.apply_steps(replace(EXCLUDE, peer="a"), add_work("more"), add_work("match", "evaluation"))
+    assert [cluster.state.work[name].status for name in (own_item, other_item)] == ["cancelled", "running"]
+    cluster.assert_refused(assign_work("more", "a"), Code.INELIGIBLE, "a", CONFIG)
+    cluster.apply_steps(assign_work("match", "a"), assign_work("more", "good"))
+
+
+def test_external_worker_is_excluded_too(cluster: PlayingCluster) -> None:
+    for name in ("first", "second"):
+        cluster.queue_for_pipeline(add_claimable_work(name), Purpose.SELFPLAY)
+    cluster.apply_steps(claim_work("c1"))
+    cluster.finish_selfplay("first")
+    cluster.apply_steps(replace(EXCLUDE, peer="worker"))
+    assert list_window(cluster) == []
+    assert cluster.apply_steps(claim_work("c2")) == []
+    assert len(cluster.apply_steps(claim_work("c3", "other-worker"))) == 1
+
+
+def test_result_that_arrives_after_the_exclusion_is_excluded_too(cluster: PlayingCluster) -> None:
+    good_file = cluster.play("good", 5)
+    cluster.play("bad")
+    cluster.apply_steps(add_work("mine"), assign_work("mine", "bad"), EXCLUDE)
+    late_file = cluster.finish_selfplay("mine", 7)
+    assert late_file in cluster.state.artifacts
+    assert list_window(cluster) == [good_file]
+    assert get_totals(cluster) == (5, 5)
+    assert cluster.state.selfplay_verdicts[f"{CONFIG} bad"].games == 17
+
+
+def test_speeds_of_an_excluded_node_size_no_job(cluster: PlayingCluster) -> None:
+    cluster.apply_steps(define_game_config("other"))
+    for node, config, seconds in (("bad", CONFIG, 1), ("good", CONFIG, 20), ("good", "other", 1)):
+        work = cluster.start_selfplay(node, config)
+        cluster.advance_time(seconds * 1_000, beating=["a", "good", "bad"])
+        cluster.finish_selfplay(work)
+    cluster.apply_steps(add_work("match", "training"), assign_work("match", "a"))
+    cluster.apply_steps(EXCLUDE)
+    timings = cluster.state.timings[CONFIG]
+    assert [timing.smallest.run_ms for timing in timings.selfplay.values()] == [20_000]
+    assert speed_groups.find_group(timings, "cpu", "new") in timings.selfplay
+    assert [row.config for row in cluster.state.speeds.values()] == ["other"]
+    assert speed_groups.forget_node(PipelineTimings(CONFIG), "bad") == PipelineTimings(CONFIG)
+
+
+def test_node_without_samples_cannot_be_excluded_or_readmitted(cluster: PlayingCluster) -> None:
+    cluster.assert_refused(EXCLUDE, Code.CONFLICT, "bad", CONFIG)
+    cluster.assert_refused(ReadmitToSelfplay("bad"), Code.NOT_FOUND, "bad")
+
+
+def test_repaired_node_plays_again_without_its_earlier_games(cluster: PlayingCluster) -> None:
+    cluster.play("bad")
+    cluster.apply_steps(EXCLUDE)
+    assert cluster.apply_steps(ReadmitToSelfplay("bad")) == {"configs": [CONFIG], "restored_games": 0}
+    new_file = cluster.play("bad")
+    assert list_window(cluster) == [new_file]
+    assert len(get_samples(cluster)) == 1
+
+
+def test_trust_restores_only_the_games_of_the_latest_exclusion(cluster: PlayingCluster) -> None:
+    cluster.play("bad", 3)
+    cluster.apply_steps(EXCLUDE, ReadmitToSelfplay("bad"))
+    cluster.advance_time(1_000)
+    sound_file = cluster.play("bad", 10)
+    cluster.apply_steps(EXCLUDE)
+    for restored_games in (10, 0):
+        assert cluster.apply_steps(ReadmitToSelfplay("bad", trust=True))["restored_games"] == restored_games
+    assert list_window(cluster) == [sound_file]
+    assert get_totals(cluster) == (10, 0)
+    cluster.play("bad")
+    assert cluster.apply_steps(EXCLUDE) is False
+
+
+@pytest.mark.parametrize(
+    ("counts", "moves", "outcomes"),
+    [
+        ({}, 0, ()),
+        ({"moves": 90, "draws": 2}, 90, (0, 2, 8)),
+        ({"draws": 2, "cut_off_games": 1, "wins_seat_1": 4, "wins_seat_2": 3}, 0, (1, 2, 4, 3)),
+    ],
+)
+def test_sample_has_the_counts_that_the_program_reports(
+    cluster: PlayingCluster, counts: dict[str, int], moves: int, outcomes: tuple[int, ...]
+) -> None:
+    cluster.play("bad", 10, **counts)
+    (sample,) = get_samples(cluster)
+    assert (sample.games, sample.moves, sample.outcomes) == (10, moves, outcomes)
+
+
+def test_stopped_job_and_job_of_an_earlier_template_are_not_sampled(cluster: PlayingCluster) -> None:
+    cluster.apply_steps(complete_job(cluster.start_selfplay("bad"), stopped=True))
+    work = cluster.start_selfplay("bad")
+    cluster.advance_time(1_000)
+    cluster.apply_steps(define_template(nice=3))
+    cluster.finish_selfplay(work)
+    assert not cluster.state.selfplay_samples
+
+
+@pytest.mark.parametrize(("games", "recent_jobs"), [(1, MAX_RECENT_JOBS), (1_000, MIN_RECENT_JOBS)])
+def test_flood_of_jobs_leaves_samples_of_earlier_models(cluster: PlayingCluster, games: int, recent_jobs: int) -> None:
+    cluster.play("bad", games)
+    (first_sample,) = get_samples(cluster)
+    cluster.switch_model()
+    for _ in range(50):
+        cluster.play("bad", games)
+    assert get_samples(cluster)[0] == first_sample
+    assert len(get_samples(cluster)) == recent_jobs + JOBS_PER_TASK + 1
+
+
+def test_samples_are_bounded_but_include_the_fastest_job(cluster: PlayingCluster) -> None:
+    cluster.play("bad", 5_000)
+    for _ in range(30):
+        cluster.switch_model()
+        cluster.play("bad", 1_000)
+    assert get_samples(cluster)[0].games == 5_000
+    assert len(get_samples(cluster)) == MIN_RECENT_JOBS + MAX_OLDER_JOBS + 1
