@@ -396,3 +396,11 @@ NODE_TIME_LIMITS = 9
 CONFIRMED_FAILURES = 9
 #: A games file records its node. A node whose games deviate from those of other nodes can be excluded from self-play.
 DEVIATING_GAMES = 9
+#: Costs include the gaps of the cluster clock. A job records how long it has run during them.
+REAL_TIME_COSTS = 9
+#: The setting `autoscaling` has no `failed_checks`, and its `min_nodes` is 0 by default.
+IDLE_MACHINE_RETURN = 9
+#: A silent ephemeral node keeps its row and its token for as long as any other dead node.
+SILENT_EPHEMERAL_NODES = 9
+#: Two machines cannot join with the same incarnation, and a process that another has displaced can report that.
+DISPLACED_PROCESSES = 9

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from statemachine import settings as st
 from statemachine.clock import ClusterClock
 from statemachine.commands.work import AddWork, ClaimWork
-from statemachine.feature_levels import MINIMUM_FEATURE_LEVEL, STRICT_DEPENDENCIES
+from statemachine.feature_levels import MINIMUM_FEATURE_LEVEL, REAL_TIME_COSTS, STRICT_DEPENDENCIES
 from statemachine.indexes import Indexes, deadlines
 from statemachine.schema import KEYS, TABLES, Row
 from statemachine.schema.artifacts import Artifact
@@ -152,6 +152,11 @@ class State:
         """The cluster clock with its recorded gaps, for ages in real time."""
         cluster = self.cluster
         return ClusterClock(cluster.clock_ms, cluster.wall_clock.gaps if cluster.wall_clock else ())
+
+    @property
+    def cost_clock(self) -> ClusterClock:
+        """The cluster clock with the gaps that costs include."""
+        return self.clock if self.cluster.supports(REAL_TIME_COSTS) else ClusterClock(self.now_ms)
 
     @property
     def is_created(self) -> bool:

@@ -13,11 +13,13 @@ from statemachine.errors import Code, Refused
 from statemachine.feature_levels import (
     CHAMPION_PERIODS,
     PRICE_HISTORY,
+    REAL_TIME_COSTS,
     REGISTRATION_DEADLINES,
     TRAINING_LINES,
     VOTER_SECRETS,
 )
 from statemachine.models.line_storage import store_inferred_lines
+from statemachine.nodes.rental_hours import move_rent_to_real_hours
 from statemachine.schema.cluster import OldClusterUpgrade
 from statemachine.schema.peers import PeerStatus
 from statemachine.transitions import handles
@@ -32,6 +34,7 @@ _CONVERSIONS = (
     (CHAMPION_PERIODS, store_inferred_periods),
     (TRAINING_LINES, store_inferred_lines),
     (VOTER_SECRETS, secrets.conceal_stored_values),
+    (REAL_TIME_COSTS, move_rent_to_real_hours),
 )
 
 

@@ -30,7 +30,7 @@ from msgspec.structs import replace
 
 from executors.agent.artifacts.service import StorageService
 from executors.agent.artifacts.ssh_host_storage import SshHostStorage
-from executors.agent.clones import guard_against_cloned_data_directory
+from executors.agent.clones import guard_against_cloned_data_directory, report_displacement
 from executors.agent.concurrency import run_until_first_done
 from executors.agent.departure import NodeShutdownCoordinator
 from executors.agent.events import AgentEvents
@@ -175,7 +175,6 @@ class Agent:
             if refusal and not facts.not_ready:
                 self.heartbeat.not_ready_code = refusal_code
             self.heartbeat.gpu_sharing = self.gpu_monitor.gpu_sharing
-            self.heartbeat.incarnation = self.resources.state_db.next_incarnation(self._clock.wall_ms())
             if not await self._list_dirs_of_unreported_jobs():
                 self._adopted.set()  # Without jobs, a stop need not wait for the check for clones.
             await run_until_first_done(guard_against_cloned_data_directory(self.resources), self._halt.wait())
@@ -186,6 +185,8 @@ class Agent:
             await run_until_first_done(self._join_cluster_and_run_tasks(), self._halt.wait())
         except AgentRefused:
             self._is_refused = True
+            if self.heartbeat.joined:
+                await report_displacement(self.resources, self.heartbeat.incarnation, self.heartbeat.facts.hostname)
             raise
         finally:
             self._halt.set()

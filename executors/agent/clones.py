@@ -7,12 +7,14 @@ keeps sending heartbeats.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 from pathlib import Path
 
 from executors.agent.resources import NodeResources
+from statemachine.commands.peers import ReportDisplacement
 from statemachine.replica import ReplicaError
-from statemachine.schema.peers import Peer, PeerStatus
+from statemachine.schema.peers import SSH, Peer, PeerStatus
 from statemachine.state import State
 
 log = logging.getLogger(__name__)
@@ -63,6 +65,26 @@ async def wait_until_node_id_is_free(resources: NodeResources, *, exempt_only_vo
                 "--data-dir and its own credentials, and leave the data directory out of machine images"
             )
         await asyncio.sleep(min(POLL_S, heartbeat_ms / 1000))
+
+
+async def choose_incarnation(resources: NodeResources) -> int:
+    """Return a number above that of every earlier process with this node ID. Raises ReplicaError."""
+
+    def read_latest_incarnation(state: State) -> int:
+        node = state.peers.get(resources.peer)
+        # The cluster clock keeps the numbers increasing when a node's row has been removed.
+        return max(node.incarnation if node else 0, state.now_ms)
+
+    replicated = await resources.replica.read_linearizable(read_latest_incarnation)
+    return resources.state_db.next_incarnation(max(replicated, resources.driver.get_claiming_incarnation()))
+
+
+async def report_displacement(resources: NodeResources, incarnation: int, hostname: str) -> None:
+    """Tell the cluster that this machine no longer runs a node. An SSH host, however, changes its agent routinely."""
+    if resources.identity.role != SSH:
+        command = ReportDisplacement(resources.peer, incarnation, hostname, resources.identity.address)
+        with contextlib.suppress(ReplicaError):
+            await resources.replica.propose([command])
 
 
 async def guard_against_cloned_data_directory(resources: NodeResources) -> None:

@@ -17,7 +17,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from executors.agent.clones import AgentRefused as AgentRefused
-from executors.agent.clones import wait_until_node_id_is_free
+from executors.agent.clones import choose_incarnation, wait_until_node_id_is_free
 from executors.agent.resources import NodeResources
 from executors.agent.runner.job_runner import JobRunner
 from executors.agent.runtime_state import AgentRuntimeState
@@ -128,6 +128,13 @@ class HeartbeatSender:
         resources, clock = self._resources, self._resources.clock
         join_command = JoinEphemeralPeer if resources.options.ephemeral else JoinPeer
         for pause_s in Backoff(0.1, 5.0).retry_delays():
+            try:
+                if not self.joined:
+                    self.incarnation = await choose_incarnation(resources)
+            except ReplicaError as error:
+                log.info("event=join_waits peer=%s retry_s=%.1f error=%s", resources.peer, pause_s, error)
+                await asyncio.sleep(pause_s)
+                continue
             sent_s, facts, gpu_sharing = clock.boot_s(), self.facts, self.gpu_sharing
             command = join_command(
                 resources.peer,

@@ -150,9 +150,9 @@ class StateDb:
             self._execute_write("insert or replace into meta values ('cluster', ?)", cluster_id)
             self._execute_write("delete from meta where name = ?", "index")
 
-    def next_incarnation(self, wall_ms: int) -> int:
-        """Return an incarnation number greater than all earlier ones, even if the wall clock has gone backwards."""
-        incarnation = max(self._read_meta_value("incarnation") + 1, wall_ms)
+    def next_incarnation(self, known_incarnation: int) -> int:
+        """Return an incarnation number above `known_incarnation` and above all earlier results."""
+        incarnation = max(self._read_meta_value("incarnation"), known_incarnation) + 1
         self._execute_write("insert or replace into meta values ('incarnation', ?)", incarnation)
         return incarnation
 

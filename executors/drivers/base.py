@@ -55,6 +55,10 @@ class Driver(Protocol):
         """Return the machine's load since the last call, or None if it is unknown."""
         ...
 
+    def get_claiming_incarnation(self) -> int:
+        """Return the incarnation that had claimed the machine before this agent, or 0 if the machine records none."""
+        ...
+
     async def claim_machine(self, incarnation: int, held: Collection[Path]) -> None:
         """Take exclusive ownership of the machine, and kill all jobs except those in `held`.
 

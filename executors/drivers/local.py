@@ -54,6 +54,9 @@ class LocalDriver:
     def measure_load(self) -> host.HostLoad:
         return host.measure_machine_load()
 
+    def get_claiming_incarnation(self) -> int:
+        return 0
+
     async def claim_machine(self, incarnation: int, held: Collection[Path]) -> None:
         """Make the job directories private, and check abandoned saves. No other agent shares this data directory."""
         process_control.ensure_private_dir(self._data_dir / "jobs")

@@ -48,7 +48,7 @@ class Clock(Protocol):
         ...
 
     def wall_ms(self) -> int:
-        """Return Unix time in milliseconds, used for display and for choosing the node's incarnation number."""
+        """Return Unix time in milliseconds, which may be wrong and must not order events."""
         ...
 
     def monotonic_s(self) -> float:

@@ -17,7 +17,7 @@ from ringrift_cluster.protocol.problems import Problem
 from ringrift_cluster.protocol.setting_fields import find_parent_object
 from ringrift_cluster.protocol.wire import FEATURE_LEVEL_HEADER, drop_unknown_fields
 from statemachine.errors import Code
-from statemachine.feature_levels import BASE_LEVEL, SUPPORTED_FEATURE_LEVEL
+from statemachine.feature_levels import BASE_LEVEL, IDLE_MACHINE_RETURN, SUPPORTED_FEATURE_LEVEL
 from statemachine.replica import Consistency
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.game_configs import GameConfig
@@ -79,6 +79,8 @@ def hide_later_overrides(overrides: Mapping[str, str], config_json: str, level: 
 async def restore_hidden_fields(call: RequestContext, name: str, text: str) -> str:
     """Return the new JSON value of a setting with the stored fields that the client could not see."""
     level = read_client_level(call)
+    if level < IDLE_MACHINE_RETURN and isinstance(decode_untyped_json(text.encode()), dict):
+        text = settings_codec.drop_removed_fields(name, text)  # Such a client sends its defaults of these fields.
     if not _has_refused_fields(settings_codec.GROUPS.get(name.partition("/")[0]), level):
         return text
     # A stale replica would restore the fields of an older version.

@@ -18,7 +18,7 @@ const MAX_FILES = 20;
 const LIVE_POLL_INTERVAL_MS = 2_000;
 
 const isActive = (job) => ACTIVE_JOBS.split(",").includes(job.actual);
-const duration = (job) => (job.started_at_ms ? formatDuration((job.finished_at_ms || store.status.clock_ms) - job.started_at_ms) : "");
+const duration = (job) => (job.started_at_ms ? formatDuration((job.finished_at_ms || store.status.clock_ms) - job.started_at_ms + (job.gap_ms ?? 0)) : "");
 
 /** Render a job's metrics. A validation value is shown beside its training value. */
 function metricsTable(metrics) {

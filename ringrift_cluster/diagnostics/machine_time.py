@@ -1,6 +1,7 @@
 """Divides the recent time of each GPU, or of each CPU slot of a node without GPUs, among six accounts.
 
-Running jobs count, because a job that waits indefinitely never finishes.
+Running jobs count, because a job that waits indefinitely never finishes. The accounts are in real time: a gap of the
+cluster clock belongs to the programs for as long as they ran, and is otherwise idle.
 """
 
 from __future__ import annotations
@@ -13,6 +14,8 @@ from typing import NamedTuple
 from weakref import WeakKeyDictionary
 
 from ringrift_cluster.protocol.machine_time import MachineTimeAccounts
+from statemachine.accounting.gap_time import measure_run_time_in_gaps
+from statemachine.clock import ClusterClock, TimeRange
 from statemachine.cluster.reliability import is_node_reliable
 from statemachine.jobs.outages import WHOLE_NODE
 from statemachine.schema.jobs import Actual, Job
@@ -68,8 +71,7 @@ class MachineTime(NamedTuple):
 
 
 class FleetTime(NamedTuple):
-    since_ms: int
-    at_ms: int
+    period: TimeRange
     #: The reliable nodes that have had a job or an outage. Leaving out the others keeps polled pages from a scan.
     by_node: Mapping[str, MachineTime]
     #: Those of these nodes that have GPUs or, if there are none, all of them.
@@ -83,14 +85,14 @@ class FleetTime(NamedTuple):
         account_ms = list(sum_machine_time(filter(None, (self.by_node.get(node.peer) for node in nodes))).account_ms)
         for node in nodes:
             if node.peer not in self.by_node:
-                account_ms[Account.IDLE] += _count_slots(node) * max(
-                    self.at_ms - _find_start_ms(node, self.since_ms), 0
-                )
+                account_ms[Account.IDLE] += _count_slots(node) * _measure_membership_ms(node, self.period)
         total_ms = sum(account_ms)
         return MachineTimeAccounts(*(round(100 * ms / total_ms, 1) for ms in account_ms)) if total_ms else None
 
 
 class _Span(NamedTuple):
+    """A part of a job or an outage, in real time since the cluster's start."""
+
     account: Account
     is_faulty: bool
     start_ms: int
@@ -103,27 +105,28 @@ _caches: WeakKeyDictionary[State, FleetTime] = WeakKeyDictionary()
 def get_fleet_time(state: State) -> FleetTime:
     """Return the accounts of the last `PERIOD_MS`. In a large or busy cluster, they can be some seconds old."""
     cached = _caches.get(state.unwrap())
-    if cached is not None and 0 <= state.now_ms - cached.at_ms < CACHE_MS:
+    if cached is not None and 0 <= state.now_ms - cached.period.end_ms < CACHE_MS:
         return cached
-    jobs, since_ms = _list_recent_jobs(state)
-    fleet_time = _measure_fleet(state, jobs, since_ms)
+    jobs, period = _list_recent_jobs(state)
+    fleet_time = _measure_fleet(state, jobs, period)
     if len(jobs) >= MIN_CACHED_ROWS:
         _caches[state.unwrap()] = fleet_time
     return fleet_time
 
 
-def _list_recent_jobs(state: State) -> tuple[list[Job], int]:
-    """Return all jobs that were live since some time, and that time."""
-    since_ms = state.now_ms - min(PERIOD_MS, compute_job_history_ms(state))
-    recent_entries = takewhile(lambda entry: entry[0] > since_ms, reversed(state.index.finished_jobs))
+def _list_recent_jobs(state: State) -> tuple[list[Job], TimeRange]:
+    """Return all jobs that were live in a recent period, and that period."""
+    period = state.cost_clock.select_recent_period(min(PERIOD_MS, compute_job_history_ms(state)))
+    recent_entries = takewhile(lambda entry: entry[0] > period.start_ms, reversed(state.index.finished_jobs))
     entries = list(islice(recent_entries, MAX_FINISHED_JOBS))
     if len(entries) == MAX_FINISHED_JOBS:
-        since_ms, _ = entries[-1]
+        start_ms, _ = entries[-1]
+        period = TimeRange(start_ms, period.clock)
     names = [name for _, name in entries] + [name for names in state.index.live_jobs.values() for name in names]
-    return [state.jobs[name] for name in names], since_ms
+    return [state.jobs[name] for name in names], period
 
 
-def _measure_fleet(state: State, jobs: Iterable[Job], since_ms: int) -> FleetTime:
+def _measure_fleet(state: State, jobs: Iterable[Job], period: TimeRange) -> FleetTime:
     jobs_by_node = defaultdict(list)
     for job in jobs:
         if not job.claim:
@@ -132,11 +135,11 @@ def _measure_fleet(state: State, jobs: Iterable[Job], since_ms: int) -> FleetTim
     nodes = list(filter(_has_accounts, filter(None, map(state.peers.get, names))))
     by_node, wasteful_nodes = {}, []
     for node in nodes:
-        time = by_node[node.peer] = _measure_node(state, node, jobs_by_node[node.peer], _find_start_ms(node, since_ms))
+        time = by_node[node.peer] = _measure_node(state, node, jobs_by_node[node.peer], period)
         if 2 * sum(time.faulty_ms) > _count_slots(node) * PERIOD_MS and not node.draining:
             wasteful_nodes.append(node.peer)
     total = sum_machine_time(by_node[node.peer] for node in _prefer_gpu_nodes(nodes))
-    return FleetTime(since_ms, state.now_ms, by_node, total, wasteful_nodes)
+    return FleetTime(period, by_node, total, wasteful_nodes)
 
 
 def _count_slots(node: Peer) -> int:
@@ -147,8 +150,9 @@ def _has_accounts(node: Peer) -> bool:
     return is_node_reliable(node) and _count_slots(node) > 0
 
 
-def _find_start_ms(node: Peer, since_ms: int) -> int:
-    return max(since_ms, node.joined_at_ms)
+def _measure_membership_ms(node: Peer, period: TimeRange) -> int:
+    """Return the real time for which a node's current process has been in the cluster during a period."""
+    return max(period.clock.compute_age_ms(max(period.start_ms, node.joined_at_ms)), 0)
 
 
 def _prefer_gpu_nodes(nodes: Iterable[Peer]) -> list[Peer]:
@@ -166,39 +170,49 @@ def sum_machine_time(times: Iterable[MachineTime]) -> MachineTime:
     return MachineTime(account_ms, faulty_ms)
 
 
-def _measure_node(state: State, node: Peer, jobs: Sequence[Job], since_ms: int) -> MachineTime:
+def _measure_node(state: State, node: Peer, jobs: Sequence[Job], period: TimeRange) -> MachineTime:
+    clock = state.cost_clock
+    now_ms = clock.convert_to_real_ms(state.now_ms)
+    since_ms = now_ms - _measure_membership_ms(node, period)
     gpus = [gpu.uuid for gpu in node.facts.gpus]
     capacity = 1 if gpus else node.facts.cpu_slots
     spans_by_device: dict[str, list[tuple[_Span, int]]] = {device: [] for device in gpus or [WHOLE_NODE]}
     setup_jobs = _find_setup_jobs(state, node, jobs)
     for job in jobs:
         slots = 1 if gpus else job.needs.cpu_slots
-        spans = [(span, slots) for span in _divide_job(state, job, is_setup=job.job in setup_jobs)]
+        spans = [(span, slots) for span in _divide_job(state, clock, job, is_setup=job.job in setup_jobs)]
         for device in spans_by_device.keys() & (job.gpus if gpus else [WHOLE_NODE]):
             spans_by_device[device] += spans
     for outage in node.outages or ():
-        span = _Span(Account.OUT_OF_SERVICE, True, outage.started_at_ms, outage.until_ms or state.now_ms)
+        start_ms, end_ms = map(clock.convert_to_real_ms, (outage.started_at_ms, outage.until_ms or state.now_ms))
+        span = _Span(Account.OUT_OF_SERVICE, True, start_ms, end_ms)
         for device, spans in spans_by_device.items():
             if outage.gpu in (device, WHOLE_NODE):
                 spans.append((span, capacity))
-    return sum_machine_time(_fill_slots(spans, capacity, since_ms, state.now_ms) for spans in spans_by_device.values())
+    return sum_machine_time(_fill_slots(spans, capacity, since_ms, now_ms) for spans in spans_by_device.values())
 
 
-def _divide_job(state: State, job: Job, *, is_setup: bool) -> Iterator[_Span]:
+def _divide_job(state: State, clock: ClusterClock, job: Job, *, is_setup: bool) -> Iterator[_Span]:
     end_ms = job.finished_at_ms or state.now_ms
     has_result = job.actual is Actual.SUCCEEDED
     # The result of a very short job can arrive before the report that it runs.
     start_ms = job.started_at_ms or (job.granted_at_ms if has_result else end_ms)
     upload_start_ms = job.output_upload.started_at_ms if job.output_upload else end_ms
-    exit_ms = max(min(end_ms - (job.output_ms or 0), upload_start_ms), start_ms)
-    is_slow_start = start_ms - job.granted_at_ms >= MIN_FAULTY_WAIT_MS
-    yield _Span(Account.INPUTS, is_slow_start and not is_setup, job.granted_at_ms, start_ms)
+    run_gap_ms = measure_run_time_in_gaps(state, job)
+    # The reported time since the program's exit includes any wait for a leader.
+    idle_gap_ms = max(clock.sum_gaps_ms(start_ms, end_ms) - run_gap_ms, 0)
+    reported_output_ms = max((job.output_ms or 0) - idle_gap_ms, 0)
+    output_ms = min(max(reported_output_ms, end_ms - upload_start_ms), end_ms - start_ms)
+    input_ms, run_ms = start_ms - job.granted_at_ms, end_ms - start_ms - output_ms + run_gap_ms
+    start_ms, end_ms = clock.convert_to_real_ms(start_ms), clock.convert_to_real_ms(end_ms)
+    exit_ms = start_ms + run_ms
+    yield _Span(Account.INPUTS, input_ms >= MIN_FAULTY_WAIT_MS and not is_setup, start_ms - input_ms, start_ms)
     if _is_discarded(state, job):
         # A node is not at fault if it was merely second, either as the replacement or after its return.
         yield _Span(Account.DISCARDED, bool(job.late) or not job.replaced, start_ms, exit_ms)
     else:
         yield _Span(Account.PROGRAMS, False, start_ms, exit_ms)
-    yield _Span(Account.OUTPUTS, end_ms - exit_ms >= MIN_FAULTY_WAIT_MS, exit_ms, end_ms)
+    yield _Span(Account.OUTPUTS, output_ms >= MIN_FAULTY_WAIT_MS, end_ms - output_ms, end_ms)
 
 
 def _find_setup_jobs(state: State, node: Peer, jobs: Sequence[Job]) -> set[str]:

@@ -9,6 +9,7 @@ from msgspec.structs import astuple, replace
 
 from ringrift_cluster.protocol.costs import NodeCost
 from statemachine.accounting import costs, prices
+from statemachine.clock import TimeRange
 from statemachine.schema.job_times import JobTime
 from statemachine.schema.jobs import Actual, Desired, Job
 from statemachine.schema.models import Cost
@@ -30,9 +31,9 @@ class JobCharge(NamedTuple):
     jobs: int = 1
 
 
-def compute_job_charge(state: State, job: Job, since_ms: int, end_ms: int) -> JobCharge:
+def compute_job_charge(state: State, job: Job, time_range: TimeRange) -> JobCharge:
     """Return the cost of a job within a time range."""
-    cost = costs.job_cost(state, job, since_ms, end_ms)
+    cost = costs.job_cost(state, job, time_range)
     periods = prices.price_periods(state, job.peer)
     if not periods:
         return JobCharge(job.config, job.peer, cost, cost, cost)
@@ -40,7 +41,10 @@ def compute_job_charge(state: State, job: Job, since_ms: int, end_ms: int) -> Jo
     has_gpus = any(period.gpus for period in periods)
     # `Cost.machine_ms` counts the run time of a job without a GPU once, however many slots the job uses.
     units = int(bool(job.gpus)) if has_gpus else max(job.needs.cpu_slots, 1)
-    unmetered = costs.job_cost(state, job, since_ms, first.since_ms) if job.granted_at_ms < first.since_ms else Cost()
+    unmetered = Cost()
+    if job.granted_at_ms < first.since_ms:
+        earlier_range = TimeRange(time_range.start_ms, time_range.clock._replace(now_ms=first.since_ms))
+        unmetered = costs.job_cost(state, job, earlier_range)
     return JobCharge(
         job.config,
         job.peer,
@@ -50,7 +54,7 @@ def compute_job_charge(state: State, job: Job, since_ms: int, end_ms: int) -> Jo
     )
 
 
-def compute_charge_of_deleted_jobs(state: State, row: JobTime, since_ms: int, end_ms: int) -> JobCharge:
+def compute_charge_of_deleted_jobs(state: State, row: JobTime, time_range: TimeRange) -> JobCharge:
     """Return the cost of summed jobs within a time range, as if their time were spread evenly over the row's period."""
     job = replace(
         _SUMMED_JOB,
@@ -62,12 +66,12 @@ def compute_charge_of_deleted_jobs(state: State, row: JobTime, since_ms: int, en
         gpus=("",) * row.gpus,
         sharers=row.sharers,
     )
-    charge, period_ms = compute_job_charge(state, job, since_ms, end_ms), max(row.end_ms - row.start_ms, 1)
+    charge, period_ms = compute_job_charge(state, job, time_range), max(row.end_ms - row.start_ms, 1)
 
     def scale_cost(cost: Cost) -> Cost:
         return Cost(*(amount * row.run_ms // period_ms for amount in astuple(cost)))
 
-    earlier_jobs = min(round(row.jobs * max(since_ms - row.start_ms, 0) / period_ms), row.jobs - 1)
+    earlier_jobs = min(round(row.jobs * max(time_range.start_ms - row.start_ms, 0) / period_ms), row.jobs - 1)
     cost, used, unmetered = map(scale_cost, (charge.cost, charge.used, charge.unmetered))
     return JobCharge(row.config, row.peer, cost, used, unmetered, row.jobs - earlier_jobs)
 
@@ -76,10 +80,10 @@ def _multiply_machine_time_by_slots(cost: Cost, units: int) -> Cost:
     return cost if units == 1 else Cost(cost.machine_ms * units, cost.cent_ms, cost.unpriced_ms * units)
 
 
-def compute_node_bill(state: State, name: str, charges: Sequence[JobCharge], since_ms: int, end_ms: int) -> NodeCost:
+def compute_node_bill(state: State, name: str, charges: Sequence[JobCharge], time_range: TimeRange) -> NodeCost:
     """Return a machine's bill within a time range. `charges` are those of its jobs in the same range."""
     bill = costs.sum_costs(
-        [_compute_machine_uptime_cost(state, name, since_ms, end_ms), *(charge.unmetered for charge in charges)]
+        [_compute_machine_uptime_cost(state, name, time_range), *(charge.unmetered for charge in charges)]
     )
     used = costs.sum_costs(charge.used for charge in charges)
     # Jobs that share a GPU can be charged more than the GPU costs, because a job's share is fixed when it starts.
@@ -97,14 +101,19 @@ def get_hourly_price_cents(state: State, name: str) -> float | None:
     return None if microcents is None else microcents / prices.MICROCENTS_PER_CENT
 
 
-def _compute_machine_uptime_cost(state: State, name: str, since_ms: int, end_ms: int) -> Cost:
+def _compute_machine_uptime_cost(state: State, name: str, time_range: TimeRange) -> Cost:
     periods = prices.price_periods(state, name)
     if not periods:
         return Cost()
     parts = []
-    for period, duration_ms in prices.iter_periods_in_time_range(periods, max(since_ms, periods[0].since_ms), end_ms):
+    start_ms = max(time_range.start_ms, periods[0].since_ms)
+    for period, since_ms, until_ms in prices.iter_periods_in_time_range(periods, start_ms, time_range.end_ms):
         if not period.billed:
             continue
+        gap_ms = time_range.clock.sum_gaps_ms(since_ms, until_ms)
+        if period.is_unconfirmed:
+            gap_ms = min(gap_ms, state.clock.omit_long_gaps().sum_gaps_ms(since_ms, until_ms))
+        duration_ms = until_ms - since_ms + gap_ms
         machine_ms = duration_ms * (period.gpus or period.cpu_slots)
         if period.microcents is None:
             parts.append(Cost(machine_ms, unpriced_ms=machine_ms))

@@ -130,6 +130,11 @@ def decode_written_setting(name: str, text: str, stored: Struct | None = None) -
     value = (
         decode_untyped_json(text.encode()) if settings_codec.nesting_depth(text) <= settings_codec.MAX_DEPTH else None
     )
+    if isinstance(value, dict) and settings_codec.drop_removed_fields(name, text) != text:
+        raise ValueError(
+            f"setting {name}: `failed_checks` no longer exists, because idle machines are returned after `idle_ms`; "
+            "omit the field, and set `min_nodes` to keep machines"
+        )
     try:
         converted = parse_units(value, get_setting_type(name), stored=stored)
     except ValueError as error:

@@ -8,7 +8,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from statemachine.accounting import prices, usage
+from statemachine.accounting import gap_time, prices, usage
+from statemachine.clock import TimeRange
 from statemachine.schema.jobs import Actual, Job
 from statemachine.schema.models import Cost
 from statemachine.schema.prices import PricePeriod
@@ -25,23 +26,32 @@ def hourly_price_cents(state: State, peer: str) -> int | None:
     return None if microcents is None else -(-microcents // prices.MICROCENTS_PER_CENT)
 
 
-def job_cost(state: State, job: Job, since_ms: int = 0, until_ms: int = MAX_TOTAL) -> Cost:
+def job_cost(state: State, job: Job, time_range: TimeRange | None = None) -> Cost:
     """Return the machine time and cost of a job within a time range. A running job is counted until now.
 
     As in `usage`, lost jobs are not counted.
     """
     if job.actual is Actual.LOST:
         return Cost()
-    start_ms = max(job.granted_at_ms, since_ms)
-    end_ms = min(job.finished_at_ms or state.now_ms, until_ms)
+    start_ms, end_ms = job.granted_at_ms, job.finished_at_ms or state.now_ms
+    gap_ms = gap_time.measure_run_time_in_gaps(state, job)
+    if time_range is not None:
+        all_gaps_ms = state.cost_clock.sum_gaps_ms(start_ms, end_ms) if gap_ms else 0
+        start_ms, end_ms = max(start_ms, time_range.start_ms), min(end_ms, time_range.end_ms)
+        if gap_ms:
+            gap_ms -= all_gaps_ms - time_range.clock.sum_gaps_ms(start_ms, end_ms)
     periods = prices.price_periods(state, job.peer) or _UNKNOWN_MACHINE
     if job.peer not in state.prices:
         # Each period is rounded separately. Below level 4, the stored cost must be exactly that of earlier releases.
         periods = periods[:1]
-    return sum_costs(
-        _job_cost_in_price_period(job, *overlap)
-        for overlap in prices.iter_periods_in_time_range(periods, start_ms, end_ms)
-    )
+    overlaps = [
+        (period, until_ms - since_ms)
+        for period, since_ms, until_ms in prices.iter_periods_in_time_range(periods, start_ms, end_ms)
+    ]
+    if overlaps and gap_ms > 0:
+        last_period, _ = overlaps[-1]
+        overlaps.append((last_period, gap_ms))
+    return sum_costs(_job_cost_in_price_period(job, *overlap) for overlap in overlaps)
 
 
 def _job_cost_in_price_period(job: Job, period: PricePeriod, duration_ms: int) -> Cost:

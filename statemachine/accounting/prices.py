@@ -14,7 +14,7 @@ from operator import attrgetter
 
 from msgspec.structs import replace
 
-from statemachine.feature_levels import PRICE_HISTORY
+from statemachine.feature_levels import PRICE_HISTORY, REAL_TIME_COSTS
 from statemachine.schema.peers import Peer, PeerStatus
 from statemachine.schema.prices import PriceHistory, PricePeriod
 from statemachine.settings import Machine, Rental, Rentals
@@ -76,12 +76,12 @@ def price_periods(state: State, name: str) -> tuple[PricePeriod, ...]:
 
 def iter_periods_in_time_range(
     periods: tuple[PricePeriod, ...], start_ms: int, end_ms: int
-) -> Iterator[tuple[PricePeriod, int]]:
-    """Yield each period within a time range, with its duration there. The first period extends back to `start_ms`."""
+) -> Iterator[tuple[PricePeriod, int, int]]:
+    """Yield each period within a time range, with its start and end there. The first extends back to `start_ms`."""
     index = max(bisect_right(periods, start_ms, key=_START) - 1, 0)
     while start_ms < end_ms:
         until_ms = min(periods[index + 1].since_ms, end_ms) if index + 1 < len(periods) else end_ms
-        yield periods[index], until_ms - start_ms
+        yield periods[index], start_ms, until_ms
         start_ms, index = until_ms, index + 1
 
 
@@ -97,6 +97,21 @@ def update_node_price_history(txn: Txn, name: str) -> None:
     """Update a machine's history after its node has joined, died, recovered or changed its size."""
     if txn.cluster.supports(PRICE_HISTORY):
         _append_price_period_if_changed(txn, name, txn.state.machines().get(name), txn.state.rentals.machines.get(name))
+
+
+def mark_time_since_last_contact_unconfirmed(txn: Txn, name: str) -> None:
+    """Record that a machine, which has ended or rebooted, may not have run since it was last known to exist."""
+    history, peer, rental = txn.prices.get(name), txn.peers.get(name), txn.state.rentals.machines.get(name)
+    if history is None or not txn.cluster.supports(REAL_TIME_COSTS):
+        return
+    last = history.periods[-1]
+    listed_ms = rental.billed_ms if rental is not None and not rental.gone else 0
+    since_ms = max(last.since_ms, peer.heard_at_ms if peer is not None else 0, listed_ms)
+    # The latest gap may not be recorded yet. It then precedes the current term.
+    term_start_ms = txn.now_ms - txn.cluster.clock_elapsed_ms
+    if last.billed and (since_ms <= term_start_ms or txn.state.clock.sum_gaps_ms(since_ms, txn.now_ms)):
+        periods = (*history.periods, replace(last, since_ms=since_ms, is_unconfirmed=True))
+        txn.prices.change(name, periods=periods)
 
 
 def update_histories_after_setting_change(txn: Txn, name: str, value: str) -> None:
@@ -120,9 +135,11 @@ def update_histories_after_setting_change(txn: Txn, name: str, value: str) -> No
 
 def _append_price_period_if_changed(txn: Txn, name: str, machine: Machine | None, rental: Rental | None) -> None:
     """Append a period to a machine's history if its price, size or uptime status has changed."""
+    period = _build_current_price_period(txn.now_ms, txn.peers.get(name), machine, rental)
+    if not period.billed:
+        mark_time_since_last_contact_unconfirmed(txn, name)
     history = txn.prices.get(name)
     periods = history.periods if history is not None else ()
-    period = _build_current_price_period(txn.now_ms, txn.peers.get(name), machine, rental)
     if not periods and not period.billed:
         return
     if periods and period == replace(periods[-1], since_ms=txn.now_ms):

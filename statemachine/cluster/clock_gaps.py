@@ -1,4 +1,4 @@
-"""Records the gaps of the cluster clock from the leader's wall clock. No other rule reads the gaps.
+"""Records the gaps of the cluster clock from the leader's wall clock.
 
 While the cluster clock runs, its offset from the wall clock is constant. A larger offset therefore reveals a gap, and a
 smaller offset reveals a wall clock that was wrong before or is wrong now.
@@ -8,14 +8,12 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from statemachine.clock import ClockGap, ClusterClock
+from statemachine.clock import MIN_GAP_MS, ClockGap, ClusterClock
 from statemachine.commands.cluster import RecordWallTime
 from statemachine.schema.cluster import WallClock
 from statemachine.transitions import handles
 from statemachine.txn import Txn
 
-#: A smaller change of the offset, such as an election, is not recorded until several changes add up to this value.
-MIN_GAP_MS = 5_000
 #: Maximum number of stored gaps. The cluster row is hashed with every entry, so it must stay small.
 MAX_GAPS = 32
 _PARTS_PER_MILLION = 1_000_000

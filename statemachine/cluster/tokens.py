@@ -19,8 +19,13 @@ from statemachine.commands.tokens import (
     SetNodeKey,
 )
 from statemachine.errors import Code, Refused
-from statemachine.feature_levels import MACHINE_TOKEN_EVICTION, REGISTRATION_DEADLINES, SORTED_TOKEN_REVOCATION
-from statemachine.schema.peers import PeerStatus
+from statemachine.feature_levels import (
+    MACHINE_TOKEN_EVICTION,
+    REGISTRATION_DEADLINES,
+    SILENT_EPHEMERAL_NODES,
+    SORTED_TOKEN_REVOCATION,
+)
+from statemachine.schema.peers import EPHEMERAL_RETENTION_MS, PeerStatus
 from statemachine.schema.tokens import Token
 from statemachine.state import State
 from statemachine.transitions import handles
@@ -35,6 +40,7 @@ NODE_EXPIRED = "its ephemeral node was unreachable and has been removed"
 NODE_LEFT = "its node left the cluster"
 #: Why a token from a join token ends if its node never registers. The node may then join again.
 NODE_NOT_REGISTERED = "its node did not register in time"
+_ID_RECLAIMED = "another machine reclaimed the node ID"
 #: The time from obtaining a token to registering, in which a node must also download the cluster state.
 REGISTRATION_MS = 15 * 60_000
 #: The permissions that each scope grants.
@@ -191,7 +197,11 @@ def redeem_join_token(txn: Txn, cmd: RedeemToken) -> dict[str, str | int]:
         # A node that never registered may be permanent, and then no other machine may reclaim its ID once it runs.
         ephemeral = join_token.ephemeral if node_token.ended == NODE_NOT_REGISTERED else True
         return _store_token(txn, replace(row, ephemeral=ephemeral))
-    _refuse_node_id_in_use(txn, join_token, cmd.peer)
+    if _is_silent_ephemeral_node(txn, cmd.peer):
+        # The replacement of a vanished machine can have the same name and a newer join token.
+        invalidate_ephemeral_node_token(txn, cmd.peer, _ID_RECLAIMED)
+    else:
+        _refuse_node_id_in_use(txn, join_token, cmd.peer)
     if join_token.uses and join_token.used >= join_token.uses:
         raise Refused(
             Code.ILLEGAL_TRANSITION,
@@ -213,7 +223,7 @@ def _free_ephemeral_node_id_for_reuse(txn: Txn, node_token: Token) -> None:
             f"the ephemeral node {node_token.peer!r} may still be running; its ID is free once it has left or is dead",
         )
     if not node_token.ended:
-        _invalidate_token(txn, node_token, "another machine reclaimed the node ID")
+        _invalidate_token(txn, node_token, _ID_RECLAIMED)
 
 
 def _has_node_registered_with_token(txn: Txn, node_token: Token) -> bool:
@@ -235,6 +245,16 @@ def set_expiry_on_unused_ephemeral_tokens(txn: Txn) -> None:
             and not _has_node_registered_with_token(txn, token)
         ):
             txn.tokens.change(name, expires_at_ms=txn.now_ms + REGISTRATION_MS)
+
+
+def _is_silent_ephemeral_node(txn: Txn, node: str) -> bool:
+    """Return whether an ephemeral node has been dead for so long that any join token may take its ID."""
+    peer, token = txn.peers.get(node), find_valid_node_token(txn.state, node)
+    if peer is None or not peer.ephemeral or not txn.cluster.supports(SILENT_EPHEMERAL_NODES):
+        return False
+    # A token that is newer than the last heartbeat belongs to a successor that is still starting.
+    active_at_ms = max(peer.heard_at_ms, peer.vouched_at_ms, token.created_at_ms if token else 0)
+    return txn.now_ms - active_at_ms >= txn.state.timing.dead_after_ms + EPHEMERAL_RETENTION_MS
 
 
 def _refuse_node_id_in_use(txn: Txn, join_token: Token, node: str) -> None:

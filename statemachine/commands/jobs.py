@@ -16,6 +16,7 @@ from statemachine.feature_levels import (
     LOSS_CURVE_FILES,
     OUTPUT_DURATIONS,
     OUTPUT_UPLOADS,
+    REAL_TIME_COSTS,
 )
 from statemachine.types import (
     Counts,
@@ -140,6 +141,8 @@ class CompleteJob(BaseCommand, frozen=True, tag="job.complete"):
     output_ms: Annotated[Natural, SinceLevel(OUTPUT_DURATIONS)] = 0
     #: For a training job, the file with its loss curves.
     loss_file: Annotated[LossFile | None, SinceLevel(LOSS_CURVE_FILES)] = None
+    #: How long the program ran, on the sender's monotonic clock, or 0 if that is unknown.
+    run_ms: Annotated[Natural, SinceLevel(REAL_TIME_COSTS)] = 0
 
 
 class FailJob(BaseCommand, frozen=True, tag="job.fail"):
@@ -159,6 +162,8 @@ class FailJob(BaseCommand, frozen=True, tag="job.fail"):
     at_ms: Natural = 0
     #: For a training job, the file with its loss curves.
     loss_file: Annotated[LossFile | None, SinceLevel(LOSS_CURVE_FILES)] = None
+    #: How long the program ran, on the sender's monotonic clock, or 0 if that is unknown.
+    run_ms: Annotated[Natural, SinceLevel(REAL_TIME_COSTS)] = 0
 
 
 class RestartJob(BaseCommand, frozen=True, tag="job.restart"):

@@ -10,6 +10,7 @@ from statemachine.commands.base import BaseCommand
 from statemachine.feature_levels import (
     BASE_LEVEL,
     DISCONNECTED_VOTERS,
+    DISPLACED_PROCESSES,
     EPHEMERAL_NODES,
     FAILING_TASKS,
     NODE_PROBLEMS,
@@ -50,6 +51,19 @@ class RecordHeartbeats(BaseCommand, frozen=True, tag="peer.heartbeats"):
     required_scope = Scope.NODE
 
     beats: Annotated[tuple[Beat, ...], Meta(max_length=4096)]
+
+
+class ReportDisplacement(BaseCommand, frozen=True, tag="peer.displaced"):
+    """Report that a running process must stop, because another process has joined with its node ID."""
+
+    required_level = DISPLACED_PROCESSES
+    required_scope = Scope.NODE
+
+    peer: Id
+    #: The incarnation, host name and address of the displaced process.
+    incarnation: Natural
+    hostname: Short
+    address: Short
 
 
 class ReportNodeProblems(BaseCommand, frozen=True, tag="peer.problems"):

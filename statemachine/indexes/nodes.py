@@ -42,6 +42,8 @@ class PeerIndexes:
         self.with_problems: set[str] = set()
         #: Nodes whose late jobs have lost against their replacements, however long ago.
         self.with_lost_races: set[str] = set()
+        #: Nodes that have displaced a running process, however long ago.
+        self.with_displaced_process: set[str] = set()
         #: Nodes that have a record of an outage, however long ago.
         self.with_outages: set[str] = set()
         #: The nodes that cannot run each job template or code version, regardless of their status.
@@ -73,6 +75,7 @@ class PeerIndexes:
             (self.with_orphans, new is not None and bool(new.orphans)),
             (self.with_problems, new is not None and bool(new.problems or new.failing_tasks)),
             (self.with_lost_races, new is not None and bool(new.lost_races)),
+            (self.with_displaced_process, new is not None and bool(new.displaced)),
             (self.with_outages, new is not None and bool(new.outages)),
         ):
             if belongs:
@@ -90,8 +93,8 @@ class PeerIndexes:
                 self.program_failures, key, _list_failing_programs(old), _list_failing_programs(new)
             )
         if old is not None and new is not None and old.status is new.status:
-            old_deadlines = (old.drain_deadline_ms, old.held_until_ms, old.gpu_drains)
-            new_deadlines = (new.drain_deadline_ms, new.held_until_ms, new.gpu_drains)
+            old_deadlines = (old.drain_deadline_ms, old.held_until_ms, old.gpu_drains, old.remove_at_ms)
+            new_deadlines = (new.drain_deadline_ms, new.held_until_ms, new.gpu_drains, new.remove_at_ms)
             return old_deadlines != new_deadlines
         if old is not None:
             self.peers_by_status[old.status] -= 1

@@ -12,7 +12,7 @@ the job ID and fence, and repeating a report returns the same response. A report
 from __future__ import annotations
 
 from statemachine import stored_texts
-from statemachine.accounting import depth_scaling, game_statistics, speeds, spending, usage
+from statemachine.accounting import depth_scaling, game_statistics, gap_time, speeds, spending, usage
 from statemachine.artifacts import registry as artifact_registry
 from statemachine.artifacts import result_copies
 from statemachine.commands.gangs import ReportMemberReady
@@ -230,6 +230,7 @@ def complete_job(txn: Txn, cmd: CompleteJob) -> dict[str, object]:
         job, work = txn.jobs.require(job.job), txn.work.require(job.work)
     if not job.replaced:
         checkpoints.delete_item_checkpoints(txn, work)
+    job = gap_time.record_run_time_in_gaps(txn, job, cmd.run_ms)
     now = txn.now_ms
     finished_job = txn.jobs.change(
         job.job,
@@ -306,6 +307,7 @@ def fail_job(txn: Txn, cmd: FailJob) -> str:
     if job.actual is new_state:
         return txn.work.require(job.work).status
     refuse_illegal_status_change(job, new_state)
+    job = gap_time.record_run_time_in_gaps(txn, job, cmd.run_ms)
     failed_to_start = error_class == "infrastructure" and job.actual is not _RUNNING and job.desired is not _STOP
     is_excused = error_class == "infrastructure" and input_waits.may_be_delayed_by_another_node(txn, job)
     if failed_to_start and not is_excused and not missing_input_error(txn.state, txn.work.require(job.work)):

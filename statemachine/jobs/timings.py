@@ -71,7 +71,8 @@ def _measure_jobs(jobs: list[Job], size: int) -> JobSample:
     # The result of a very short job can arrive before the report that it runs.
     run_ms = sum(job.finished_at_ms - (job.started_at_ms or job.granted_at_ms) for job in jobs)
     total_ms = sum(job.finished_at_ms - job.granted_at_ms for job in jobs)
-    return JobSample(max(size, 1), total_ms - run_ms, run_ms)
+    gap_ms = sum(job.gap_ms or 0 for job in jobs)
+    return JobSample(max(size, 1), total_ms - run_ms, run_ms + gap_ms)
 
 
 def _charge_job(txn: Txn, account: TimeAccount, job: Job, sample: JobSample, start_ms: int, count: int) -> TimeAccount:

@@ -3,7 +3,7 @@
     alive -> suspect -> dead       after timeouts on the cluster clock
     suspect, dead -> alive         on a heartbeat from the current incarnation, or on a join
     any -> dead                    when the node leaves
-    dead -> removed                after `retention.dead_peer_ms`; an ephemeral node after `EPHEMERAL_RETENTION_MS`
+    dead -> removed                after `retention.dead_peer_ms`, or sooner if an ephemeral node has left
 
 Only Raft log entries change a node's status, so all replicas agree on which nodes are alive. No node is declared dead
 while there is no leader to advance the clock.
@@ -30,6 +30,7 @@ from statemachine.commands.peers import (
     LeavePeer,
     RecordHeartbeats,
     RemovePeer,
+    ReportDisplacement,
     ReportNodeProblems,
     ReportPeerConnection,
     VouchForPeer,
@@ -38,6 +39,7 @@ from statemachine.errors import Code, Refused
 from statemachine.feature_levels import (
     CLONE_REJECTION,
     DEAD_NODE_RETENTION,
+    DISPLACED_PROCESSES,
     DRAIN_START_TIMES,
     GPU_SHARING_REPORTS,
     GROUPED_COMMANDS,
@@ -47,6 +49,7 @@ from statemachine.feature_levels import (
     OLD_FILES,
     OUTDATED_NODE_REFUSAL,
     REASON_CODES,
+    SILENT_EPHEMERAL_NODES,
     SORTED_HOLDER_REMOVAL,
 )
 from statemachine.indexes.deadlines import lease_end_ms
@@ -54,15 +57,13 @@ from statemachine.jobs import gangs, outages, quarantine, returns, time_limits
 from statemachine.jobs import lifecycle as job_lifecycle
 from statemachine.reasons import get_not_ready_code
 from statemachine.schema.artifacts import STORE, TRAINING_STATE, Artifact
-from statemachine.schema.peers import SSH, Peer, PeerStatus
+from statemachine.schema.peers import EPHEMERAL_RETENTION_MS, SSH, DisplacedProcess, Peer, PeerStatus
 from statemachine.transitions import handles
 from statemachine.txn import Txn
 from statemachine.types import Beat, GpuDrain, NotReadyCode
 
 #: Maximum number of drained GPUs per node, equal to the maximum number of GPUs that a node can have.
 MAX_GPU_DRAINS = 64
-#: How long an ephemeral node stays listed after it has left or died.
-EPHEMERAL_RETENTION_MS = 300_000
 #: How often a dead node with the last copy of a model or a training state is checked again. Removing the node would
 #: make training continue without that file, although the node's disk may be intact.
 RETAINED_NODE_CHECK_MS = 3_600_000
@@ -90,9 +91,17 @@ def register_node(txn: Txn, cmd: JoinPeer) -> dict[str, int]:
                 "this process has been replaced and must stop",
             )
         if cmd.boot_id != existing.boot_id:
+            if cmd.incarnation == existing.incarnation and txn.cluster.supports(DISPLACED_PROCESSES):
+                raise Refused(
+                    Code.STALE_INCARNATION,
+                    f"another machine has joined as node {cmd.peer!r} with the same incarnation {cmd.incarnation}; "
+                    "give this node a different --node-id",
+                )
             for job in txn.state.index.live_jobs_of(cmd.peer):
                 job_lifecycle.mark_lost(txn, txn.jobs.require(job), stored_texts.MACHINE_REBOOTED.render(txn))
             returns.give_up_jobs_of_node(txn, cmd.peer)
+            if cmd.peer not in txn.state.rentals.machines:  # A provider also charges for a machine that is down.
+                prices.mark_time_since_last_contact_unconfirmed(txn, cmd.peer)
         else:
             returns.take_up_jobs_of_node(txn, cmd.peer)
     # The state digest depends on the order of these fields, and on their being written twice for a new node.
@@ -117,6 +126,8 @@ def register_node(txn: Txn, cmd: JoinPeer) -> dict[str, int]:
         txn.peers.change(cmd.peer, idle_gpus=())
     if existing is not None and existing.missing_libraries:
         txn.peers.change(cmd.peer, missing_libraries=())
+    if existing is not None and existing.displaced:
+        txn.peers.put(cmd.peer, replace(txn.peers.require(cmd.peer), displaced=UNSET))
     if existing is not None and existing.disconnected:
         txn.peers.change(cmd.peer, disconnected=False)
     if existing is not None and existing.time_limit and existing.incarnation != cmd.incarnation:
@@ -254,6 +265,14 @@ def record_connection_to_leader(txn: Txn, cmd: ReportPeerConnection) -> None:
     txn.peers.change(cmd.peer, disconnected=cmd.disconnected)
 
 
+@handles(ReportDisplacement)
+def record_displaced_process(txn: Txn, cmd: ReportDisplacement) -> None:
+    node = txn.peers.require(cmd.peer)
+    if node.incarnation == cmd.incarnation:
+        raise Refused(Code.CONFLICT, f"incarnation {cmd.incarnation} of node {cmd.peer!r} has not been displaced")
+    txn.peers.change(cmd.peer, displaced=DisplacedProcess(cmd.hostname, cmd.address, txn.now_ms))
+
+
 @handles(LeavePeer)
 def record_node_departure(txn: Txn, cmd: LeavePeer) -> bool:
     """Record that a node has left, and mark its jobs as lost without waiting for their leases to expire."""
@@ -268,7 +287,7 @@ def record_node_departure(txn: Txn, cmd: LeavePeer) -> bool:
     prices.update_node_price_history(txn, node.peer)
     txn.emit("PeerLeft", node.peer, reason=reason)
     if node.ephemeral:
-        if node.status is not PeerStatus.DEAD:
+        if node.status is not PeerStatus.DEAD or txn.cluster.supports(SILENT_EPHEMERAL_NODES):
             _schedule_ephemeral_node_removal(txn, node)
         tokens.invalidate_ephemeral_node_token(txn, node.peer, tokens.NODE_LEFT)
     return True
@@ -386,12 +405,22 @@ def handle_node_deadline(txn: Txn, node: Peer) -> None:
         if node.ephemeral:
             _schedule_ephemeral_node_removal(txn, node)
     elif node.ephemeral:
-        tokens.invalidate_ephemeral_node_token(txn, node.peer, tokens.NODE_EXPIRED)
-        _delete_node(txn, node, "the ephemeral node is gone")
+        _give_up_ephemeral_node(txn, node)
     elif txn.cluster.supports(DEAD_NODE_RETENTION) and _may_hold_valuable_last_copy(txn, node):
         txn.peers.change(node.peer, retained_until_ms=now + RETAINED_NODE_CHECK_MS)
     else:
         _delete_node(txn, node, stored_texts.NODE_RETENTION_EXPIRED.render(txn))
+
+
+def _give_up_ephemeral_node(txn: Txn, node: Peer) -> None:
+    """Remove a dead ephemeral node or, while it may still return, only stop counting on its disk."""
+    expires_at_ms = node.heard_at_ms + txn.state.retention.dead_peer_ms
+    if txn.cluster.supports(SILENT_EPHEMERAL_NODES) and not node.left and txn.now_ms < expires_at_ms:
+        _remove_node_from_holders(txn, node.peer)
+        txn.peers.change(node.peer, remove_at_ms=expires_at_ms)
+    else:
+        tokens.invalidate_ephemeral_node_token(txn, node.peer, tokens.NODE_EXPIRED)
+        _delete_node(txn, node, "the ephemeral node is gone")
 
 
 def _may_hold_valuable_last_copy(txn: Txn, node: Peer) -> bool:
@@ -419,11 +448,15 @@ def _delete_node(txn: Txn, node: Peer, reason: str) -> None:
     for job in txn.state.index.live_jobs_of(node.peer):
         job_lifecycle.mark_lost(txn, txn.jobs.require(job), stored_texts.NODE_REMOVED.render(txn, reason=reason))
     returns.give_up_jobs_of_node(txn, node.peer)
-    for artifact in _list_held_artifacts(txn, node.peer):
-        artifact_registry.remove_holder(txn, artifact, node.peer)
+    _remove_node_from_holders(txn, node.peer)
     txn.peers.delete(node.peer)
     prices.update_node_price_history(txn, node.peer)
     txn.emit("PeerRemoved", node.peer, reason=reason)
+
+
+def _remove_node_from_holders(txn: Txn, peer: str) -> None:
+    for artifact in _list_held_artifacts(txn, peer):
+        artifact_registry.remove_holder(txn, artifact, peer)
 
 
 def _list_held_artifacts(txn: Txn, peer: str) -> list[Artifact]:

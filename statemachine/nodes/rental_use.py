@@ -54,6 +54,6 @@ def time_since_useful_job_ms(state: State, name: str, rented: Rented, rental: Re
     return min(state.now_ms - since_ms, state.retention.work_ms)
 
 
-def rental_cost_cents(rental: Rental, duration_ms: int) -> int:
-    """Return the cost of a machine for a duration, rounded up."""
-    return -(-rental.cents * duration_ms // HOUR_MS)
+def compute_recent_cost_cents(state: State, rental: Rental, duration_ms: int) -> int:
+    """Return the cost of a machine in the last `duration_ms` of the cluster clock and its gaps, rounded up."""
+    return -(-rental.cents * state.cost_clock.compute_age_ms(state.now_ms - duration_ms) // HOUR_MS)

@@ -18,6 +18,7 @@ from statemachine.feature_levels import (
     LOSS_CURVE_FILES,
     OUTPUT_DURATIONS,
     OUTPUT_UPLOADS,
+    REAL_TIME_COSTS,
     RETURNING_JOBS,
     SPEED_MEASUREMENT,
     START_LEASES,
@@ -217,6 +218,8 @@ class Job(Struct, frozen=True, gc=False):
     desired_on_return: Annotated[Desired | UnsetType, SinceLevel(RETURNING_JOBS)] = UNSET
     #: When the job last returned after it had been lost.
     returned_at_ms: Annotated[int | UnsetType, SinceLevel(RETURNING_JOBS)] = UNSET
+    #: The time for which the program of an ended job ran while the cluster clock stood still. It adds to the duration.
+    gap_ms: Annotated[int | UnsetType, SinceLevel(REAL_TIME_COSTS)] = UNSET
 
     @property
     def rank(self) -> int:

@@ -10,6 +10,7 @@ from statemachine.feature_levels import (
     CONFIRMED_FAILURES,
     DEAD_NODE_RETENTION,
     DISCONNECTED_VOTERS,
+    DISPLACED_PROCESSES,
     DRAIN_START_TIMES,
     EPHEMERAL_NODES,
     FAILING_TASKS,
@@ -41,6 +42,8 @@ STOPPING = "the node process is stopping"
 #: The `work_type` of the start failures that count the jobs of all work types.
 ANY_WORK_TYPE = ""
 DEFAULT_GPU_SHARING = GpuSharing()
+#: How long the cluster counts on the disk of a dead ephemeral node. A node that has left is then removed.
+EPHEMERAL_RETENTION_MS = 300_000
 
 
 class PeerStatus(TextEnum):
@@ -107,6 +110,15 @@ class Outage(Struct, frozen=True, gc=False):
         return not self.until_ms or self.until_ms > time_ms
 
 
+class DisplacedProcess(Struct, frozen=True, gc=False):
+    """A running process that had to stop, because another process had taken its node ID."""
+
+    hostname: str
+    address: str
+    #: When the process reported this.
+    at_ms: int
+
+
 class Peer(Struct, frozen=True, gc=False):
     """A node of the cluster."""
 
@@ -163,7 +175,7 @@ class Peer(Struct, frozen=True, gc=False):
     orphans: Annotated[dict[str, int] | UnsetType, SinceLevel(ORPHAN_REGISTRATION)] = UNSET
     #: Whether the node's disk may disappear at any time. The absence of such a node is not a fault.
     ephemeral: Annotated[bool | UnsetType, SinceLevel(EPHEMERAL_NODES)] = UNSET
-    #: When an ephemeral node is removed. It applies only while the node is dead.
+    #: When an ephemeral node loses its copies or is removed. It applies only while the node is dead.
     remove_at_ms: Annotated[int | UnsetType, SinceLevel(EPHEMERAL_NODES)] = UNSET
     #: A dead node is not removed before this time, because it had the last copy of a model or a training state.
     retained_until_ms: Annotated[int | UnsetType, SinceLevel(DEAD_NODE_RETENTION)] = UNSET
@@ -189,6 +201,8 @@ class Peer(Struct, frozen=True, gc=False):
     program_failures: Annotated[tuple[ProgramFailures, ...] | UnsetType, SinceLevel(CONFIRMED_FAILURES)] = UNSET
     #: Omitted if the node has no known time limit.
     time_limit: Annotated[TimeLimit | UnsetType, SinceLevel(NODE_TIME_LIMITS)] = UNSET
+    #: The latest process that found this node's ID taken.
+    displaced: Annotated[DisplacedProcess | UnsetType, SinceLevel(DISPLACED_PROCESSES)] = UNSET
 
     def get_gpu_sharing(self, uuid: str) -> GpuSharing:
         return self.gpu_sharing.get(uuid, DEFAULT_GPU_SHARING) if self.gpu_sharing else DEFAULT_GPU_SHARING

@@ -2,7 +2,12 @@
 
 from __future__ import annotations
 
-from msgspec import Struct
+from typing import Annotated
+
+from msgspec import UNSET, Struct, UnsetType
+
+from statemachine.feature_levels import REAL_TIME_COSTS
+from statemachine.versioned_structs import SinceLevel
 
 
 class PricePeriod(Struct, frozen=True, gc=False):
@@ -15,6 +20,8 @@ class PricePeriod(Struct, frozen=True, gc=False):
     billed: bool
     gpus: int
     cpu_slots: int
+    #: Set if the machine ended or rebooted at an unknown time in the period, so that long gaps are not charged.
+    is_unconfirmed: Annotated[bool | UnsetType, SinceLevel(REAL_TIME_COSTS)] = UNSET
 
 
 class PriceHistory(Struct, frozen=True, gc=False):

@@ -35,7 +35,7 @@ class Autoscaling(Struct, frozen=True, forbid_unknown_fields=True):
     #: The provider's machine types that may be rented. If empty, all types are allowed.
     types: Annotated[tuple[Short, ...], Meta(max_length=64)] = ()
     #: The autoscaler keeps idle machines while the cluster has at most this many nodes. It rents none to reach it.
-    min_nodes: Count = 2
+    min_nodes: Count = 0
     #: The autoscaler rents no machine while the cluster has this many nodes.
     max_nodes: Count = 50
     #: Maximum hourly cost of all rented machines combined. If 0, only free machines are launched.
@@ -52,15 +52,20 @@ class Autoscaling(Struct, frozen=True, forbid_unknown_fields=True):
     up_at_once: Annotated[int, Meta(ge=1, le=100)] = 3
     #: Minimum time between two launch steps.
     up_pause_ms: Annotated[Span, DURATION] = 60_000
-    #: A machine is terminated once it has been idle this long and has also missed `failed_checks` heartbeats in a row.
+    #: A machine is terminated once it has had no job for this long.
     idle_ms: Annotated[Span, LONG_DURATION] = 3_600_000
-    #: Number of consecutive heartbeats that a silent machine must miss before it is terminated.
-    failed_checks: Count = 5
     #: Minimum time between two terminations. A queued pilot is cancelled after it has been unneeded for this long.
     down_pause_ms: Annotated[Span, DURATION] = 300_000
     #: A machine is considered gone after being absent from the provider's listings for this long. The value must exceed
     #: the maximum staleness of those listings.
     late_ms: Annotated[Span, DURATION, SinceLevel(RENTAL_RECORDS)] = 300_000
+
+
+class EarlierAutoscaling(Autoscaling, frozen=True, forbid_unknown_fields=True):
+    """The setting as the levels before `IDLE_MACHINE_RETURN` validate and store it."""
+
+    min_nodes: Count = 2
+    failed_checks: Count = 5
 
 
 class Rental(Struct, frozen=True, forbid_unknown_fields=True):
@@ -162,8 +167,8 @@ class Rentals(Struct, frozen=True, forbid_unknown_fields=True):
 
     #: The rented machines, by name.
     machines: dict[Short, Rental] = {}
-    #: The cost accrued in each hour of the cluster clock, up to each machine's `billed_ms`: the sum of the hourly
-    #: prices multiplied by the milliseconds that the machines ran.
+    #: The cost accrued in each hour since the cluster's start, up to each machine's `billed_ms`: the sum of the
+    #: hourly prices multiplied by the milliseconds that the machines ran.
     cent_ms: dict[Natural, Natural] = {}
     #: For each machine type, the number of most recent machines that failed to join. Unlisted types are still untested.
     failures: dict[Short, Natural] = {}

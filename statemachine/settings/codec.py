@@ -13,12 +13,13 @@ from statemachine.feature_levels import (
     CODE_VERSIONS,
     CONTROLLER_SETTING_REMOVAL,
     FAIR_SHARE_SETTINGS,
+    IDLE_MACHINE_RETURN,
     MACHINE_INVENTORY,
     NEWEST,
     PRICE_HISTORY,
     RENTAL_RECORDS,
 )
-from statemachine.settings.autoscaling import Autoscaling, Rentals
+from statemachine.settings.autoscaling import Autoscaling, EarlierAutoscaling, Rentals
 from statemachine.settings.cluster import Artifacts, Billing, Controller, Limits, Retention, Schedule, Timing
 from statemachine.settings.game_configs import GameConfig, Gate
 from statemachine.settings.machines import Host, Machine
@@ -72,6 +73,11 @@ def describe_setting_names(level: int) -> str:
     return ", ".join(f"{group}/NAME" if group in KEYED else group for group in setting_groups_at_level(level))
 
 
+def get_setting_type_at_level(group: str, level: int) -> type[Struct]:
+    """Return the type of a group with the fields that later levels have removed."""
+    return EarlierAutoscaling if group == "autoscaling" and level < IDLE_MACHINE_RETURN else GROUPS[group]
+
+
 def decode_setting_json(name: str, value: str, level: int = NEWEST) -> Struct:
     """Decode a setting's JSON text, accepting only the fields that exist at the feature level.
 
@@ -80,7 +86,7 @@ def decode_setting_json(name: str, value: str, level: int = NEWEST) -> Struct:
     group, _, key = name.partition("/")
     if group not in setting_groups_at_level(level) or (group in KEYED) != bool(key):
         raise ValueError(f"unknown setting {name!r}; valid settings are {describe_setting_names(level)}")
-    kind = GROUPS[group]
+    kind = get_setting_type_at_level(group, level)
     if len(key) > MAX_KEY and kind is not Machine:
         raise ValueError(
             f"setting {name!r}: {key!r} is longer than {MAX_KEY} characters, the limit for names used in work item IDs"
@@ -89,6 +95,8 @@ def decode_setting_json(name: str, value: str, level: int = NEWEST) -> Struct:
     if nesting_depth(value) > MAX_DEPTH:
         raise ValueError(f"setting {name}: the value is nested more than {MAX_DEPTH} levels deep")
     try:
+        if kind is Autoscaling:
+            value = drop_removed_fields(name, value)
         if (older := struct_type_at_level(kind, level)) is not kind:
             msgspec.json.decode(value, type=older)
         decoded = msgspec.json.decode(value, type=kind)
@@ -98,6 +106,14 @@ def decode_setting_json(name: str, value: str, level: int = NEWEST) -> Struct:
     if problem:
         raise ValueError(f"setting {name}: {problem}")
     return decoded
+
+
+def drop_removed_fields(name: str, value: str) -> str:
+    """Return a setting's JSON text without the fields that only earlier releases have. Raises a msgspec error."""
+    if name != "autoscaling":
+        return value
+    fields = msgspec.json.decode(value, type=dict[str, msgspec.Raw])
+    return value if fields.pop("failed_checks", None) is None else msgspec.json.encode(fields).decode()
 
 
 def is_removable(name: str, level: int = NEWEST) -> bool:

@@ -88,6 +88,7 @@ from statemachine.commands.peers import (
     LeavePeer,
     RecordHeartbeats,
     RemovePeer,
+    ReportDisplacement,
     ReportNodeProblems,
     ReportPeerConnection,
     VouchForPeer,
@@ -143,6 +144,7 @@ from statemachine.feature_levels import (
     CONFIG_CONTROLS,
     DEVIATING_GAMES,
     DISCONNECTED_VOTERS,
+    DISPLACED_PROCESSES,
     FAILING_TASKS,
     GAME_STATISTICS,
     INDEPENDENT_STAGES,
@@ -676,6 +678,8 @@ def _node_problems(state: State, rng: random.Random) -> Iterator[Command]:
     problems = tuple(NodeProblem(code, "a problem") for code in codes)
     has_failing_task = state.cluster.supports(FAILING_TASKS) and len(codes) == 1
     yield ReportNodeProblems(rng.choice(PEERS), problems, (("training", "a crash"),) if has_failing_task else ())
+    if state.cluster.supports(DISPLACED_PROCESSES):
+        yield ReportDisplacement(rng.choice(PEERS), rng.randrange(3), "original", "http://original:1")
 
 
 def _orphans(state: State, rng: random.Random) -> Iterator[Command]:

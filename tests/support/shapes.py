@@ -26,10 +26,11 @@ def build_shapes(level: int) -> Shapes:
     """Return all schemas of a feature level."""
     effects = {commands.command_wire_name(kind): kind for kind in get_args(commands.Effect)}
     levels = {name: kind.required_level for name, kind in effects.items()}
+    groups = {name: settings_codec.get_setting_type_at_level(name, level) for name in settings_codec.GROUPS}
     known = {
         "commands": (effects, levels),
         "rows": (schema.TABLES, schema.TABLE_LEVELS),
-        "settings": (settings_codec.GROUPS, settings_codec.GROUP_LEVELS),
+        "settings": (groups, settings_codec.GROUP_LEVELS),
     }
     return {
         what: {

@@ -62,6 +62,7 @@ from executors.agent.runner.steps.results import (
     set_job_outcome,
     upload_outputs_before_reporting,
 )
+from executors.agent.runner.steps.run_time import attach_run_time
 from executors.agent.runner.steps.secrets import resolve_job_secrets
 from executors.agent.runner.steps.speed import measure_machine_speed
 from executors.agent.runner.steps.start_lease import acquire_full_job_lease, extend_lease_during_downloads
@@ -450,7 +451,7 @@ class JobRunner:
         outputs = [output.digest for output in command.outputs] if isinstance(command, CompleteJob) else []
         loss_files: list[str] = []
         if isinstance(command, CompleteJob | FailJob) and self.started_at_s and not self.stop_requests.disowned:
-            command = await attach_loss_file(self, command)
+            command = await attach_loss_file(self, await attach_run_time(self, command))
             loss_files = [command.loss_file.digest] if command.loss_file else []
         with resources.store.blobs.pin_files(outputs + loss_files):
             result = None

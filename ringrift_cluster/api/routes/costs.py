@@ -55,13 +55,13 @@ async def get_cost_report(call: CurrentCall, query: Query[CostQuery]) -> CostTab
 
 
 async def _build_cost_report(call: RequestContext, query: CostQuery) -> CostTable:
-    history_ms, currency = await read_state(
-        call, lambda state: (compute_job_history_ms(state), state.billing.currency), query
+    history_ms, currency, clock = await read_state(
+        call, lambda state: (compute_job_history_ms(state), state.billing.currency, state.cost_clock), query
     )
     period_ms = min(round(query.hours * 3_600_000), history_ms)
     # Use one end time for all reads, so that jobs and idle time add up to the bill.
-    end_ms = call.services.replica.status().clock_ms
-    since_ms = end_ms - period_ms
+    time_range = clock.select_recent_period(period_ms)
+    since_ms = time_range.start_ms
 
     def list_recent_job_chunks(state: State) -> list[Sequence[Job | JobTime]]:
         # One read selects both kinds of rows, because a job can move into a sum between two reads.
@@ -71,9 +71,9 @@ async def _build_cost_report(call: RequestContext, query: CostQuery) -> CostTabl
 
     def compute_job_charges(state: State, rows: Iterable[Job | JobTime]) -> list[JobCharge]:
         return [
-            compute_job_charge(state, row, since_ms, end_ms)
+            compute_job_charge(state, row, time_range)
             if isinstance(row, Job)
-            else compute_charge_of_deleted_jobs(state, row, since_ms, end_ms)
+            else compute_charge_of_deleted_jobs(state, row, time_range)
             for row in rows
         ]
 
@@ -93,7 +93,7 @@ async def _build_cost_report(call: RequestContext, query: CostQuery) -> CostTabl
         return split_into_chunks([*{*state.peers, *state.prices, *charges_by_node}], ROWS_PER_READ)
 
     def compute_node_bills(state: State, names: Iterable[str]) -> list[NodeCost]:
-        return [compute_node_bill(state, name, charges_by_node.get(name, ()), since_ms, end_ms) for name in names]
+        return [compute_node_bill(state, name, charges_by_node.get(name, ()), time_range) for name in names]
 
     bills = await read_state_per_key(call, list_node_name_chunks, compute_node_bills, query)
     nodes = [node for chunk in bills for node in chunk if node.bill.machine_ms]
@@ -109,7 +109,7 @@ async def _build_cost_report(call: RequestContext, query: CostQuery) -> CostTabl
         idle=costs.sum_costs(node.idle for node in nodes),
         nodes=nodes,
         configs=_sum_costs_by_config(rows),
-        at_ms=end_ms,
+        at_ms=time_range.end_ms,
         rollbacks=rollbacks,
     )
 

@@ -155,7 +155,7 @@ def collect_cluster_metrics(overview: ClusterOverview, alerts: Collection[Alarm]
 
 def collect_machine_time_metrics(fleet_time: FleetTime) -> Iterator[Metric]:
     """The idle time is left out, because it would need a scan of the nodes."""
-    period_ms = max(fleet_time.at_ms - fleet_time.since_ms, 1)
+    period_ms = max(fleet_time.period.duration_ms, 1)
     yield build_labelled_gauge(
         "cluster_slots_used",
         "Mean number of GPUs, or else of CPU slots, in each account of machine time during the last ten minutes",

@@ -90,7 +90,9 @@ async def search_jobs(call: CurrentCall, query: Query[JobSearch]) -> JobTable:
         )
 
     def job_duration_ms(job: Job) -> int:
-        return max((job.finished_at_ms or now_ms) - job.started_at_ms, 0) if job.started_at_ms else 0
+        return (
+            max((job.finished_at_ms or now_ms) - job.started_at_ms, 0) + (job.gap_ms or 0) if job.started_at_ms else 0
+        )
 
     def searchable_text(job: Job) -> str:
         return f"{job.job} {job.work_type} {job.config} {job.peer} {job.error_class} {job.error}"

@@ -104,4 +104,4 @@ def _format_job_progress(job: Job) -> str:
 
 def _format_job_duration(job: Job, clock_ms: int) -> str:
     end_ms = job.finished_at_ms or clock_ms
-    return format_duration(end_ms - job.started_at_ms) if job.started_at_ms and end_ms else ""
+    return format_duration(end_ms - job.started_at_ms + (job.gap_ms or 0)) if job.started_at_ms and end_ms else ""

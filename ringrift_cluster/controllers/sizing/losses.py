@@ -17,7 +17,7 @@ MIN_LOST_NODES = 3
 def estimate_run_ms_per_loss(state: State) -> float:
     """Return the time for which self-play runs per lost job, or infinity if losses are rare.
 
-    The estimate uses the rows of jobs, because the row of a lost ephemeral node is removed within minutes.
+    The estimate uses the rows of jobs, because the row of a preempted ephemeral node is removed within minutes.
     """
     live_count = sum(map(len, state.index.live_jobs.values()))
     examined_count = min(max(JOBS_PER_LIVE_JOB * live_count, MIN_EXAMINED_JOBS), MAX_EXAMINED_JOBS)

@@ -9,8 +9,8 @@ from ringrift_cluster.monitoring.alerts.kinds import AlertKind
 from statemachine.artifacts import last_copies
 from statemachine.nodes.rental_use import (
     HOUR_MS,
+    compute_recent_cost_cents,
     iter_jobs_that_failed_early,
-    rental_cost_cents,
     time_since_useful_job_ms,
 )
 from statemachine.nodes.rentals import (
@@ -214,9 +214,10 @@ def _find_idle_machine_alerts(state: State) -> Iterator[Alarm]:
             idle.append((waited_ms, name, rental))
     if not idle:
         return
-    waited_ms, name, _ = max(idle, key=lambda entry: entry[:2])
+    longest_ms, name, _ = max(idle, key=lambda entry: entry[:2])
+    waited_ms = state.cost_clock.compute_age_ms(state.now_ms - longest_ms)
     subject = "machine has" if len(idle) == 1 else "machines have"
-    spent_cents = sum(rental_cost_cents(rental, duration_ms) for duration_ms, _, rental in idle)
+    spent_cents = sum(compute_recent_cost_cents(state, rental, duration_ms) for duration_ms, _, rental in idle)
     hourly_cents = sum(rental.cents for _, _, rental in idle)
     text = (
         f"{len(idle)} rented {subject} run no job for up to {waited_ms // 60_000} min, which has cost "
@@ -226,10 +227,6 @@ def _find_idle_machine_alerts(state: State) -> Iterator[Alarm]:
         f"; run `ringrift-node fleet scaling` to see the autoscaler's decision, or terminate the machine that has been "
         f"unused the longest with `ringrift-node fleet terminate {name}`"
     )
-    if state.autoscaling.enabled and state.autoscaling.failed_checks:
-        advice += (
-            "; to return idle machines automatically, run `ringrift-node settings change autoscaling failed_checks=0`"
-        )
     yield IDLE_MACHINES.build_alert(len(idle), text, advice, waited_ms=waited_ms)
 
 
@@ -250,5 +247,4 @@ def _is_machine_awaiting_scale_down(
     # Machines are terminated one at a time, so a machine may wait for all that have existed since its last job.
     machine_count = len(last_seen_ms) - bisect_right(last_seen_ms, since_ms)
     turn_ms = UNUSED_TIMEOUT_MS + policy.down_pause_ms * machine_count
-    is_awaiting_turn = not policy.failed_checks and waited_ms < turn_ms
-    return bool(rental.ending_ms) or is_awaiting_turn
+    return bool(rental.ending_ms) or (policy.enabled and not policy.dry_run and waited_ms < turn_ms)

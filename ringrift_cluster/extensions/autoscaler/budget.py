@@ -21,7 +21,7 @@ class BudgetChecker:
     def __init__(self, state: State, policy: Autoscaling, rented: Mapping[str, Rented], rentals: Rentals) -> None:
         default_records = {name: Rental(rental.type, rental.cents, state.now_ms) for name, rental in rented.items()}
         machines = default_records | dict(rentals.machines)
-        totals = compute_rental_costs(replace(rentals, machines=machines), state.now_ms)
+        totals = compute_rental_costs(replace(rentals, machines=machines), state.cost_clock)
         #: The committed hourly cost. It includes queued pilots, because they can start at any time.
         self.committed_hourly_cents = sum(rental.cents for rental in machines.values() if not rental.gone)
         #: Hourly price of each machine, in cents.

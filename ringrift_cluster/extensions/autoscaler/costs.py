@@ -2,7 +2,8 @@
 
 The setting is recomputed on every poll. Its records outlive the machines, so that the daily and monthly budgets can be
 enforced, a machine that reappears is recognized, and a machine type whose nodes never join is no longer launched.
-Totals are rounded up.
+Totals are rounded up. Rent accrues in real time. A long gap of the cluster clock is charged once the machine is seen
+again, because the machine may have ended during the gap.
 
 A pilot is a machine that is a job of a batch scheduler. While it is queued, it costs nothing and has no join deadline.
 A pilot that the provider keeps reporting as failed counts as a machine whose node never joined.
@@ -16,6 +17,7 @@ from collections.abc import Collection, Iterable, Mapping
 from msgspec import Struct
 from msgspec.structs import replace
 
+from statemachine.clock import ClusterClock
 from statemachine.nodes.rentals import (
     MAX_TRIAL_MACHINES,
     machine_name_prefix,
@@ -43,14 +45,19 @@ class RentalCosts(Struct, frozen=True):
     month: int
 
 
-def compute_rental_costs(rentals: Rentals, now_ms: int) -> RentalCosts:
+def compute_rental_costs(rentals: Rentals, clock: ClusterClock) -> RentalCosts:
     """Return the current hourly rate and the recent total costs of the rented machines."""
     live = [rental for rental in rentals.machines.values() if not rental.gone and not rental.is_queued]
 
     def sum_cents_in_period(period_ms: int) -> int:
-        start_ms = now_ms - period_ms
+        start_ms = clock.convert_to_real_ms(clock.now_ms) - period_ms
         billed_cent_ms = sum(cost for hour, cost in rentals.cent_ms.items() if (hour + 1) * HOUR_MS > start_ms)
-        unbilled_cent_ms = sum(rental.cents * (now_ms - max(rental.billed_ms, start_ms)) for rental in live)
+        unbilled_cent_ms = sum(
+            rental.cents * (end_ms - max(since_ms, start_ms))
+            for rental in live
+            for since_ms, end_ms in _list_unbilled_spans(rental, clock, is_confirmed=False)
+            if end_ms > start_ms
+        )
         total_cent_ms = billed_cent_ms + unbilled_cent_ms
         return -(-total_cent_ms // HOUR_MS)
 
@@ -93,7 +100,9 @@ def update_rentals(
 ) -> Rentals:
     """Return the `rentals` setting, updated from the current state and the provider's report."""
     now_ms, inventory = state.now_ms, state.machines()
-    hours = Counter({hour: cents for hour, cents in previous.cent_ms.items() if hour * HOUR_MS > now_ms - MONTH_MS})
+    clock = state.cost_clock
+    oldest_ms = clock.convert_to_real_ms(now_ms) - MONTH_MS
+    hours = Counter({hour: cents for hour, cents in previous.cent_ms.items() if hour * HOUR_MS > oldest_ms})
     failures = dict(previous.failures)
     machines = {}
     earlier_prefixes = machine_name_prefixes_before_restore(state, cluster_id)
@@ -119,8 +128,10 @@ def update_rentals(
             has_new_price = new is not None and _get_current_hourly_cost_cents(new) != _get_current_hourly_cost_cents(
                 old
             )
-            if has_ended or has_new_price:
-                _accrue_machine_cost(hours, old, now_ms)
+            has_outlasted_gap = _has_outlasted_long_gap(name, old, state, report)
+            if has_ended or has_new_price or has_outlasted_gap:
+                spans = _list_unbilled_spans(old, clock, is_confirmed=has_outlasted_gap)
+                _accrue_machine_cost(hours, _get_current_hourly_cost_cents(old), spans, oldest_ms)
                 if new is not None:
                     new = replace(new, billed_ms=now_ms)
         if new is None:
@@ -269,12 +280,34 @@ def count_launches_allowed_before_first_join(
     return max(MAX_TRIAL_MACHINES - (failures or 0) - starting_count, 0)
 
 
-def _accrue_machine_cost(hours: Counter[int], rental: Rental, now_ms: int) -> None:
-    """Add a machine's cost since it was last billed to the hourly totals in `hours`."""
-    if not _get_current_hourly_cost_cents(rental):
+def _has_outlasted_long_gap(name: str, rental: Rental, state: State, report: ProviderMachineListing) -> bool:
+    """Check whether the provider or the machine's node shows that it still exists after a long, unbilled gap."""
+    gaps = [gap for gap in state.cost_clock.gaps if gap.at_ms >= rental.billed_ms and gap.is_long]
+    if not gaps:
+        return False
+    peer = state.peers.get(name)
+    return name in report.copies or (peer is not None and peer.heard_at_ms > gaps[-1].at_ms)
+
+
+def _list_unbilled_spans(rental: Rental, clock: ClusterClock, *, is_confirmed: bool) -> list[tuple[int, int]]:
+    """Return the start and end, in real time, of each period to charge. Long gaps count only with `is_confirmed`."""
+    spans = []
+    start_ms = clock.convert_to_real_ms(rental.billed_ms)
+    for gap in clock.gaps:
+        if gap.at_ms >= rental.billed_ms and gap.is_long and not is_confirmed:
+            gap_start_ms = clock.convert_to_real_ms(gap.at_ms)
+            spans.append((start_ms, gap_start_ms))
+            start_ms = gap_start_ms + gap.duration_ms
+    return [*spans, (start_ms, max(start_ms, clock.convert_to_real_ms(clock.now_ms)))]
+
+
+def _accrue_machine_cost(hours: Counter[int], cents: int, spans: Iterable[tuple[int, int]], oldest_ms: int) -> None:
+    """Add the cost of some periods at an hourly price to the totals in `hours`, apart from time before `oldest_ms`."""
+    if not cents:
         return
-    start_ms = max(rental.billed_ms, now_ms - MONTH_MS)
-    for hour in range(start_ms // HOUR_MS, now_ms // HOUR_MS + 1):
-        ran_ms = min(now_ms, (hour + 1) * HOUR_MS) - max(start_ms, hour * HOUR_MS)
-        if ran_ms > 0:
-            hours[hour] += rental.cents * ran_ms
+    for since_ms, end_ms in spans:
+        start_ms = max(since_ms, oldest_ms)
+        for hour in range(start_ms // HOUR_MS, end_ms // HOUR_MS + 1):
+            ran_ms = min(end_ms, (hour + 1) * HOUR_MS) - max(start_ms, hour * HOUR_MS)
+            if ran_ms > 0:
+                hours[hour] += cents * ran_ms

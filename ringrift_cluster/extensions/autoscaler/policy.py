@@ -1,7 +1,7 @@
 """Decides which machines to launch for the pending work, and which rented machines to terminate.
 
-Scaling down is conservative. A machine is terminated only after it has been idle for a long time and has also missed
-heartbeats. Machines are terminated one at a time, never below `min_nodes`, and never if they are voters. A machine with
+A machine is terminated once it has been idle for `idle_ms` in real time, whether or not its node is reachable. Machines
+are terminated one at a time, never below `min_nodes`, and never if they are voters. A machine with
 the last copy of a file is drained and terminated after the file has been copied; if its node is unreachable, the
 machine is kept. These delays do not apply to machines whose node never joins, to unfit machines (see `trials`), to
 machines that the budget no longer covers, or to queued pilots. A machine that was launched under an earlier cluster ID
@@ -11,6 +11,7 @@ is never terminated. `autoscaler.execution` executes the decision.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
+from itertools import islice
 
 from msgspec import Struct
 
@@ -32,6 +33,9 @@ from statemachine.schema.artifacts import LOSS_CURVES, Artifact
 from statemachine.schema.peers import SSH, Peer, PeerStatus
 from statemachine.settings import Autoscaling, Rentals, Rented
 from statemachine.state import State
+
+#: After a gap of the cluster clock, nodes get this time to reconnect and to receive the work that has waited for them.
+RECOVERY_MS = 60_000
 
 
 class InMemoryScalingState(Struct, frozen=True):
@@ -101,9 +105,9 @@ def decide_scaling(
         )
         if to_launch and is_fleet_waiting_for_files(get_fleet_time(state), len(nodes)):
             to_launch, reason = (), "most nodes wait for the transfer of files, and more machines would wait too"
-        if not to_launch and not to_terminate:
-            to_terminate = _choose_idle_machine_to_terminate(state, policy, rented, expected, nodes, memory)
-        reason = next(iter(to_terminate.values()), reason)
+    if not to_launch and not to_terminate:
+        to_terminate = _choose_idle_machine_to_terminate(state, policy, rented, expected, nodes, memory)
+    reason = next(iter(to_terminate.values()), reason)
     return ScalingDecision(
         to_launch, to_terminate, len(nodes), len(starting), capacity.items, reason, unneeded_since_ms=unneeded_since_ms
     )
@@ -161,29 +165,22 @@ def _choose_idle_machine_to_terminate(
     memory: InMemoryScalingState,
 ) -> dict[str, str]:
     """Return the longest-idle machine that may be terminated, as {name: reason}, or an empty dictionary."""
-    if state.now_ms - memory.ended_at_ms < policy.down_pause_ms:
+    is_recovering = state.clock.sum_gaps_ms(state.now_ms - RECOVERY_MS, state.now_ms + 1) > 0
+    if is_recovering or state.now_ms - memory.ended_at_ms < policy.down_pause_ms:
         return {}
     idle = []
     over_budget = is_over_budget(state, policy, rented, memory.rentals)
     for name, rental in rented.items():
-        idle_ms = state.now_ms - memory.idle_since_ms.get(name, state.now_ms)
+        idle_ms = state.clock.compute_age_ms(memory.idle_since_ms.get(name, state.now_ms))
         if rental.ending or name in expected or name.startswith(memory.earlier_prefixes) or idle_ms < policy.idle_ms:
             continue
-        peer = state.peers.get(name)
-        node_status = "its node was removed"
-        if peer is not None:
-            missed_count = (state.now_ms - peer.heard_at_ms) // state.timing.heartbeat_ms
-            if missed_count < policy.failed_checks:
-                continue
-            noun = "heartbeat" if missed_count == 1 else "heartbeats"
-            node_status = f"missed {missed_count} {noun}"
         remaining_nodes = sum(node.status is PeerStatus.ALIVE and node.peer != name for node in nodes)
         # Terminating the machine of a dead node does not reduce the number of schedulable nodes.
         counts_as_capacity = any(node.peer == name for node in nodes)
         if counts_as_capacity and remaining_nodes < policy.min_nodes:
             continue
         if not _must_keep_machine(state, name, over_budget=over_budget and rental.cents > 0):
-            idle.append((idle_ms, name, f"{name} has been idle for {idle_ms // 60_000} min and {node_status}"))
+            idle.append((idle_ms, name, f"{name} has been idle for {idle_ms // 60_000} min"))
     if not idle:
         return {}
     _, name, reason = max(idle)
@@ -220,8 +217,14 @@ def compute_idle_start_times(
         if state.index.live_jobs_of(name):
             idle_since_ms[name] = state.now_ms
         else:
-            idle_since_ms[name] = previous.get(name, last_active_ms[name])
+            idle_since_ms[name] = max(previous.get(name, last_active_ms[name]), _find_last_job_end_ms(state, name))
     return idle_since_ms
+
+
+def _find_last_job_end_ms(state: State, name: str) -> int:
+    """Return when a rented machine's last job ended, which can have started and ended between two polls."""
+    groups = state.index.useful_jobs.get(name, ()), state.index.wasted_jobs.get(name, ())
+    return max((end_ms for jobs in groups for end_ms, _ in islice(reversed(jobs), 1)), default=0)
 
 
 def list_artifacts_blocking_termination(

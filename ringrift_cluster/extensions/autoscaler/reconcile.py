@@ -178,7 +178,7 @@ def build_scaling_plan(
             )
         )
     return ScalingPlan(
-        decision=replace(decision, spent=rentals.compute_rental_costs(new_rentals, state.now_ms)),
+        decision=replace(decision, spent=rentals.compute_rental_costs(new_rentals, state.cost_clock)),
         leader_state=LeaderScalingState(new_rentals, missing, hidden, idle_since_ms, decision.unneeded_since_ms),
         rented=rented,
         reappeared=rentals.find_reappeared_machines(new_rentals, state, present),

@@ -23,10 +23,10 @@ from ringrift_cluster.scheduler.shortfalls import describe_shortfall
 from statemachine.indexes.rented_jobs import MIN_USEFUL_RUN_MS
 from statemachine.jobs.outages import find_current_outage
 from statemachine.nodes.rental_use import (
+    compute_recent_cost_cents,
     find_last_use_ms,
     iter_jobs_that_failed_early,
     list_live_jobs,
-    rental_cost_cents,
     time_since_useful_job_ms,
 )
 from statemachine.nodes.rentals import STEM
@@ -252,7 +252,9 @@ class _RentedMachineAssessor:
 
     def _build_unfit_verdict(self, reason: str, programs: Collection[JobProgramIdentity]) -> UnfitMachineVerdict:
         return UnfitMachineVerdict(
-            reason[:MAX_REASON_CHARS], tuple(sorted(programs)), rental_cost_cents(self._rental, self._unused_ms)
+            reason[:MAX_REASON_CHARS],
+            tuple(sorted(programs)),
+            compute_recent_cost_cents(self._state, self._rental, self._unused_ms),
         )
 
 

@@ -233,6 +233,9 @@ class SshDriver:
     def close(self) -> None:
         """Do nothing, because there are no resources to release."""
 
+    def get_claiming_incarnation(self) -> int:
+        return max(int(self._connection.hello["owner"]), 0)
+
     async def claim_machine(self, incarnation: int, held: Collection[Path]) -> None:
         self._connection.incarnation = incarnation
         await self._connection.call(

@@ -6,6 +6,7 @@ from ringrift_cluster.monitoring.alerts import (
     champions,
     copies,
     deviations,
+    displaced_nodes,
     failed_work,
     failing_selfplay,
     gpus,
@@ -30,6 +31,7 @@ def find_state_alerts(state: State) -> tuple[Alarm, ...]:
     alerts += copies.find_replication_alerts(state)
     alerts += node_problems.find_unready_node_alerts(state)
     alerts += node_problems.find_node_problem_alerts(state)
+    alerts += displaced_nodes.find_displaced_node_alerts(state)
     alerts += gpus.find_gpu_fault_alerts(state)
     alerts += orphans.find_orphaned_file_alerts(state)
     alerts += champions.find_failed_gating_alerts(state)

@@ -113,3 +113,26 @@ async def test_any_other_moved_node_waits_but_can_be_stopped(
     await wait_until_async(stop.done)
     assert not moved.agent.status().joined
     assert len(cluster.commands) == command_count
+
+
+async def test_a_node_with_an_empty_disk_follows_an_incarnation_from_a_clock_that_was_ahead(tmp_path: Path) -> None:
+    cluster = MemoryCluster()
+    ahead_ms = cluster.clock.wall_ms() + 7 * 3_600_000
+    cluster.apply_commands(JoinPeer("n1", ahead_ms, "boot", "follower", "http://n1:1", PeerFacts()))
+    node = AgentNode(cluster, tmp_path, boot_id="boot")
+    await node.wait_until_joined()
+    assert cluster.state.peers["n1"].incarnation == ahead_ms + 1
+    await node.agent.stop()
+
+
+async def test_a_displaced_node_reports_itself_before_it_stops(tmp_path: Path) -> None:
+    cluster = MemoryCluster()
+    original = AgentNode(cluster, tmp_path, boot_id="boot")
+    await original.wait_until_joined()
+    row = cluster.state.peers["n1"]
+    cluster.apply_commands(JoinPeer("n1", row.incarnation + 1, "boot", "follower", "http://clone:1", PeerFacts()))
+    with pytest.raises(AgentRefused):
+        await original.task
+    displaced = cluster.state.peers["n1"].displaced
+    assert displaced
+    assert displaced.address == row.address

@@ -55,7 +55,7 @@ def test_index_is_reset_in_another_cluster(tmp_path: Path) -> None:
 
 def test_an_incarnation_is_larger_than_the_last_one_also_when_the_clock_went_back(tmp_path: Path) -> None:
     state_db = StateDb(tmp_path / "l")
-    assert state_db.next_incarnation(1000) == 1000
+    assert state_db.next_incarnation(999) == 1000
     assert state_db.next_incarnation(10) == 1001
     state_db.close()
 

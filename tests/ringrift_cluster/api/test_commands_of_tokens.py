@@ -47,6 +47,7 @@ from statemachine.commands.peers import (
     JoinPeer,
     LeavePeer,
     RecordHeartbeats,
+    ReportDisplacement,
     ReportNodeProblems,
     VouchForPeer,
 )
@@ -80,6 +81,7 @@ OTHERS: list[Command] = [
     SetNodeKey("gpu-2", "ab" * 32),
     SetNodeKey("gpu-1", "ab" * 32),  # The sender has another token than `node:gpu-1`.
     ReportNodeProblems("gpu-2", ()),
+    ReportDisplacement("gpu-2", 1, "host", "http://x:1"),
     ReportOrphans("gpu-2", {"gpu-2": 1}),
     ReportOrphanedStates("gpu-2"),
     RecordHeartbeats((Beat("gpu-1", 1), Beat("gpu-2", 1))),

@@ -16,6 +16,7 @@ from ringrift_cluster.protocol.wire import FEATURE_LEVEL_HEADER
 from statemachine.feature_levels import (
     BASE_LEVEL,
     GANGS,
+    IDLE_MACHINE_RETURN,
     MACHINE_DETAILS,
     NEWEST,
     STDIO_FILES,
@@ -142,3 +143,10 @@ async def test_an_invalid_level_is_refused_before_the_write(client, header):
     )
     assert response.json()["code"] == "invalid"
     assert "template/new" not in await list_settings(client, NEWEST)
+
+
+async def test_only_an_older_client_may_send_a_removed_field(client):
+    await write_setting(client, "autoscaling", {"failed_checks": 5, "max_nodes": 7}, IDLE_MACHINE_RETURN - 1)
+    assert (await read_setting(client, "autoscaling"))["max_nodes"] == 7
+    response = await client.put("/settings/autoscaling", json={"value": {"failed_checks": 5}})
+    assert response.json()["code"] == "invalid"

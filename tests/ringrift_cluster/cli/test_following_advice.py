@@ -638,11 +638,11 @@ def test_fixed_sizes(connect: Connect, kind: str, sizes: str, costs: ProgramCost
 
 
 def test_idle_rented_machines_are_returned_after_the_advice_of_their_alert(connect: Connect) -> None:
-    fleet = RentedFleet(ProgramCosts(2, 1, 0.1), [L4], failed_checks=5, min_nodes=1)
+    fleet = RentedFleet(ProgramCosts(2, 1, 0.1), [L4], min_nodes=3)
     fleet.add_rented_machines(2, L4)
-    fleet.run(3_700)
+    fleet.run(4_300)
     (alert,) = (alert for alert in collect_all_alerts(fleet.state) if alert.kind == "idle_machines")
-    connect(fleet).follow(alert.sentence, choice="settings")
+    connect(fleet).follow(alert.sentence, choice="fleet terminate")
     fleet.run_until(lambda: len(fleet.cloud.machines) == 1, max_s=900)
 
 

@@ -28,6 +28,7 @@ from statemachine.settings.projects import ProjectVersion, ProjectVersions
 from statemachine.settings.templates import Template
 from statemachine.types import Needs
 from tests.support.messages import mentions
+from tests.support.outages import pass_outage
 from tests.support.replacements import TRAINING, address_job
 from tests.support.state_machine import (
     CONFIG,
@@ -224,3 +225,18 @@ def test_a_fleet_waits_for_files_if_most_of_its_nodes_do(nodes: str, waiting: st
     jobs = (step for name in waiting for step in (add_work(name), assign_work(name, name)))
     fleet_time = get_fleet_time(live_through(*jobs, 9, nodes=nodes).state)
     assert is_fleet_waiting_for_files(fleet_time, len(nodes)) == is_waiting
+
+
+@pytest.mark.parametrize(("run_minutes", "accounts"), [(2, {"idle": 100}), (11, {"programs": 40, "idle": 60})])
+def test_an_outage_is_idle_time_once_the_program_has_ended(run_minutes: int, accounts: dict[str, int]) -> None:
+    cluster = live_through(*ASSIGN, start_job("w"), 1)
+    pass_outage(cluster, 16 * MINUTE_MS)
+    cluster.apply_steps(complete_job("w", run_ms=run_minutes * MINUTE_MS, output_ms=(17 - run_minutes) * MINUTE_MS))
+    assert read_accounts(cluster) == accounts
+    assert not list(find_lost_time_alerts(cluster.state))
+
+
+def test_a_job_that_outlasts_an_outage_has_worked_during_it() -> None:
+    cluster = live_through(*ASSIGN, start_job("w"), 1)
+    pass_outage(cluster, 16 * MINUTE_MS)
+    assert read_accounts(cluster.advance_time(2_000, beating=["a"])) == {"programs": 100}

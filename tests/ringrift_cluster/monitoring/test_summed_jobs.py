@@ -9,6 +9,7 @@ from msgspec.structs import asdict, astuple
 
 from ringrift_cluster.monitoring.bill import compute_charge_of_deleted_jobs, compute_job_charge, compute_node_bill
 from statemachine.accounting.costs import sum_costs
+from statemachine.clock import TimeRange
 from statemachine.commands.origins import Purpose
 from statemachine.commands.work import AddWork4, CancelWork
 from statemachine.origins import build_pipeline_origin
@@ -29,11 +30,11 @@ from tests.support.state_machine import (
 
 
 def read_totals(state: State, since_ms: int) -> list[int]:
-    period = since_ms, state.now_ms
-    charges = [compute_job_charge(state, job, *period) for job in state.jobs.values() if job.finished_at_ms > since_ms]
+    period = TimeRange(since_ms, state.clock)
+    charges = [compute_job_charge(state, job, period) for job in state.jobs.values() if job.finished_at_ms > since_ms]
     rows = (row for row in state.job_times.values() if row.end_ms > since_ms)
-    charges += (compute_charge_of_deleted_jobs(state, row, *period) for row in rows)
-    node = compute_node_bill(state, "a", charges, *period)
+    charges += (compute_charge_of_deleted_jobs(state, row, period) for row in rows)
+    node = compute_node_bill(state, "a", charges, period)
     job_cost = sum_costs(charge.cost for charge in charges)
     return [sum(charge.jobs for charge in charges), *astuple(job_cost), *astuple(node.bill), *astuple(node.idle)]
 

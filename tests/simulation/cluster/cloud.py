@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Callable, Collection, Sequence
-from dataclasses import dataclass
+from collections.abc import Callable, Collection, Iterable, Sequence
+from dataclasses import dataclass, field
 from functools import partial
 from types import SimpleNamespace
-from typing import Any
+from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 
@@ -19,8 +19,10 @@ from ringrift_cluster.extensions.autoscaler.provider import LaunchRequest, Provi
 from ringrift_cluster.extensions.autoscaler.runner import Autoscaler
 from ringrift_cluster.security.secret_text import hash_secret
 from ringrift_cluster.supervise import CommandRejected, TaskReport
+from statemachine.clock import MAX_SHORT_GAP_MS
 from statemachine.commands import decode_command
 from statemachine.commands.cluster import ChangeSetting
+from statemachine.feature_levels import REAL_TIME_COSTS
 from statemachine.replica import NoLeader, ReplicaError
 from statemachine.state import State
 from tests.simulation.cluster.batch_queue import BatchQueue, has_batch_queue
@@ -34,6 +36,18 @@ OFFER = MachineOffer("l4", 100, build_facts("offer", gpus=1, gpu_gib=OFFERED_GIB
 BOOT_MINUTES = 2
 
 
+class Charge(NamedTuple):
+    """A period in which a machine was billed, in true time."""
+
+    start_ms: int
+    end_ms: int
+    is_outage: bool = False
+
+
+def sum_cents(charges: Iterable[Charge], since_ms: int = 0) -> float:
+    return OFFER.cents * sum(max(charge.end_ms - max(charge.start_ms, since_ms), 0) for charge in charges) / HOUR_MS
+
+
 @dataclass
 class Invoice:
     """What the provider charges for one machine."""
@@ -42,7 +56,16 @@ class Invoice:
     #: The ID of the cluster that launched the machine.
     cluster_id: str
     launched_at_ms: int
-    cents: float = 0
+    #: The charges that the cluster must count.
+    charges: list[Charge] = field(default_factory=list)
+    #: The long outages after which the machine has not been listed yet.
+    unconfirmed_charges: list[Charge] = field(default_factory=list)
+    #: The outages at a feature level that does not count them.
+    optional_charges: list[Charge] = field(default_factory=list)
+
+    @property
+    def all_charges(self) -> list[Charge]:
+        return [*self.charges, *self.unconfirmed_charges, *self.optional_charges]
 
 
 class Provider:
@@ -62,15 +85,34 @@ class Provider:
         self.is_behind_nat = False
         #: Called with each machine before the autoscaler terminates it.
         self.termination_observers: list[Callable[[Machine], None]] = []
+        world.cluster.outage_observers.append(self._charge_outage)
 
     def list_machines(self) -> list[Machine]:
         return [machine for machine in self._world.machines.values() if machine.is_rented]
 
+    def _iter_open_invoices(self) -> Iterable[Invoice]:
+        # The cluster learns of a pilot's start only from a listing, so the boot of a pilot is not charged.
+        return (self.invoices[machine.name] for machine in self.list_machines() if machine.is_on or not self.has_queue)
+
     def charge_step(self) -> None:
-        for machine in self.list_machines():
-            # The cluster learns of a pilot's start only from a listing, so the boot of a pilot is not charged.
-            if machine.is_on or not self.has_queue:
-                self.invoices[machine.name].cents += OFFER.cents * STEP_MS / HOUR_MS
+        wall_ms = self._world.cluster.wall_ms
+        for invoice in self._iter_open_invoices():
+            last = invoice.charges[-1] if invoice.charges else None
+            if last is not None and not last.is_outage and last.end_ms == wall_ms - STEP_MS:
+                invoice.charges[-1] = Charge(last.start_ms, wall_ms)
+            else:
+                invoice.charges.append(Charge(wall_ms - STEP_MS, wall_ms))
+
+    def _charge_outage(self, outage_ms: int) -> None:
+        cluster = self._world.cluster
+        charge = Charge(cluster.wall_ms - outage_ms, cluster.wall_ms, is_outage=True)
+        for invoice in self._iter_open_invoices():
+            if not cluster.state.cluster.supports(REAL_TIME_COSTS):
+                invoice.optional_charges.append(charge)
+            elif outage_ms > MAX_SHORT_GAP_MS:
+                invoice.unconfirmed_charges.append(charge)
+            else:
+                invoice.charges.append(charge)
 
     async def types(self) -> list[MachineOffer]:
         return [replace(OFFER, max_queued=3) if self.has_queue else OFFER]
@@ -79,6 +121,10 @@ class Provider:
         self._fail_at_random()
         for pilot in self.queue.pop_due_pilots():
             self._start_machine(pilot.request, pilot.cluster_id)
+        if not self._world.cluster.has_just_elected:
+            for invoice in self._iter_open_invoices():
+                invoice.charges += invoice.unconfirmed_charges
+                invoice.unconfirmed_charges.clear()
         running = [ProviderInstance(machine.name, machine.name) for machine in self.list_machines()]
         return [*running, *self.queue.list_instances()]
 

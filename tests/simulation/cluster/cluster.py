@@ -54,6 +54,8 @@ class SimulatedCluster(Fleet):
         self.decision_observers: list[Callable[[str, list[Command]], None]] = []
         #: Called with the results of those commands, unless a failover has interrupted them.
         self.result_observers: list[Callable[[str, list[tuple[Command, Result]]], None]] = []
+        #: Called with the length of each period without a leader, at its end.
+        self.outage_observers: list[Callable[[int], None]] = []
         #: The controllers that are enabled, but never reach a decision.
         self.crashing_controllers: set[str] = set()
         #: The settings that the autoscaler fails to change.
@@ -154,18 +156,21 @@ class SimulatedCluster(Fleet):
         self._elect_leader()
         return True
 
-    def _elect_leader(self) -> None:
+    def _elect_leader(self, outage_ms: int = 0) -> None:
         self.proposals_until_failover = None
         self.term += 1
-        self.wall_ms += OUTAGES_MS[self.term % len(OUTAGES_MS)]
+        outage_ms = outage_ms or OUTAGES_MS[self.term % len(OUTAGES_MS)]
+        self.wall_ms += outage_ms
+        for observe in self.outage_observers:
+            observe(outage_ms)
         self.has_just_elected = True
         self.elapsed_ms = 0
         self.apply()
 
-    def restart_voters(self) -> None:
+    def restart_voters(self, outage_ms: int = 0) -> None:
         """Load the state from disk, and elect a leader. The cluster clock has stood still in the meantime."""
         self.machine = restore_from_snapshot(self.machine)
-        self._elect_leader()
+        self._elect_leader(outage_ms)
 
     def restart_follower(self) -> None:
         """Replace the second replica with one that loads a snapshot of the leader's state."""

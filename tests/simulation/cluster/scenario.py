@@ -157,12 +157,11 @@ class Scenario:
         autoscaling = st.Autoscaling(
             enabled=True,
             provider=("provider", f"{SECRET_MARK}-of-cloud"),
-            min_nodes=1,
+            min_nodes=st.Autoscaling().max_nodes if self.keeps_live_machines else 1,
             budget_cents=3 * OFFER.cents,
             day_budget_cents=30 * OFFER.cents,
             fill_budget=self.fills_budget,
             idle_ms=20 * MINUTE_MS,
-            failed_checks=5 if self.keeps_live_machines else 0,
         )
         return [
             *build_tokens_and_templates(),

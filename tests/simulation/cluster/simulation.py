@@ -37,6 +37,7 @@ from tests.simulation.cluster.oracle.imports import ImportOracle
 from tests.simulation.cluster.oracle.learning import LearningOracle
 from tests.simulation.cluster.oracle.leftovers import list_leftovers
 from tests.simulation.cluster.oracle.loss_files import LossFileOracle
+from tests.simulation.cluster.oracle.membership import MembershipOracle
 from tests.simulation.cluster.oracle.memory_kills import MemoryKillOracle
 from tests.simulation.cluster.oracle.old_files import OldFileOracle
 from tests.simulation.cluster.oracle.outages import OutageOracle
@@ -115,6 +116,7 @@ class Simulation:
         self.progress = ProgressOracle(world, training)
         self._recovery = RecoveryOracle(world, self.progress)
         self._replacements = ReplacementOracle(world)
+        self._membership = MembershipOracle(world)
         self._spending = SpendingOracle(world, self.provider)
         self._conditions = ConditionsOracle(world)
         self._champions = ChampionOracle(world)
@@ -279,6 +281,7 @@ class Simulation:
         self._idleness.check_alerts(alerts)
         self._learning.check_alerts(alerts)
         self._spending.check_alerts(alerts)
+        self._membership.check_tokens()
         self.pilots.check_alerts(alerts)
         self._copies.check_alerts(alerts)
         self._second_copies.check_alerts(alerts)

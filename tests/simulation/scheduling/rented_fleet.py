@@ -42,7 +42,7 @@ class RentedFleet(ThroughputSimulation):
             provider=lambda command: self.cloud,  # type: ignore[arg-type, return-value]
             fresh_name=lambda: str(next(self._numbers)),
         )
-        defaults = {"budget_cents": 10**5, "day_budget_cents": 10**7, "failed_checks": 0}
+        defaults = {"budget_cents": 10**5, "day_budget_cents": 10**7, "min_nodes": 2}
         self.apply(change_setting("autoscaling", Autoscaling(enabled=True, provider=("x",), **(defaults | policy))))
 
     def add_rented_machines(self, machine_count: int, offer: MachineOffer) -> None:

@@ -56,7 +56,7 @@ def test_surplus_machines_are_returned_and_rented_again_only_for_a_faster_traine
 
 @pytest.mark.long("simulate-scheduling")
 def test_the_recommended_search_uses_the_surplus_for_as_many_games() -> None:
-    fleet = start_project(failed_checks=5)
+    fleet = start_project(min_nodes=50)
     # These programs report no progress, so the first jobs that take four times as long would count as hung.
     del fleet.policies["hung"]
     fleet.run(HOUR_S)

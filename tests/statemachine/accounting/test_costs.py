@@ -6,6 +6,7 @@ import pytest
 
 from statemachine import settings as st
 from statemachine.accounting import costs
+from statemachine.clock import TimeRange
 from statemachine.commands.peers import RemovePeer
 from statemachine.feature_levels import PRICE_HISTORY, SUPPORTED_FEATURE_LEVEL
 from statemachine.schema.models import Cost
@@ -67,8 +68,10 @@ def test_the_provider_price_takes_precedence_over_the_setting(steps, cents):
 def test_only_the_time_since_a_moment_counts_and_a_lost_job_counts_nothing():
     cluster = an_hour_on({"slots": 1}, Needs(), (), machine(cents=10))
     job, end = cluster.job("w"), cluster.now_ms
-    assert costs.job_cost(cluster.state, job, end - HOUR // 4) == Cost(HOUR // 4, 10 * HOUR // 4)
-    assert costs.job_cost(cluster.state, job, end + 1) == Cost()
+    assert costs.job_cost(cluster.state, job, TimeRange(end - HOUR // 4, cluster.state.clock)) == Cost(
+        HOUR // 4, 10 * HOUR // 4
+    )
+    assert costs.job_cost(cluster.state, job, TimeRange(end + 1, cluster.state.clock)) == Cost()
     cluster.apply_steps(add_work("lost"), assign_work("lost", "a"), start_job("lost"))
     cluster.advance_time(HOUR)
     lost = cluster.state.jobs["lost.1"]

@@ -7,8 +7,8 @@ from itertools import pairwise
 
 import pytest
 
-from statemachine.clock import ClockGap, ClusterClock
-from statemachine.cluster.clock_gaps import MAX_GAPS, MIN_GAP_MS
+from statemachine.clock import MIN_GAP_MS, ClockGap, ClusterClock
+from statemachine.cluster.clock_gaps import MAX_GAPS
 from statemachine.commands.cluster import RecordWallTime
 from statemachine.types import VoterInfo
 from tests.support.state_machine import StateMachineCluster

@@ -12,7 +12,6 @@ from statemachine.commands.peers import JoinEphemeralPeer, LeavePeer, RemovePeer
 from statemachine.commands.tokens import CreateEphemeralJoinToken, CreateToken, RedeemToken, RevokeToken
 from statemachine.errors import Code
 from statemachine.feature_levels import REGISTRATION_DEADLINES, SUPPORTED_FEATURE_LEVEL
-from statemachine.nodes.membership import EPHEMERAL_RETENTION_MS
 from statemachine.types import Scope, VoterInfo
 from tests.support.state_machine import StateMachineCluster, Step, change_setting, digest_of, given, join_node
 
@@ -57,7 +56,7 @@ def test_no_token_is_left_after_an_interruption_at_any_step(steps: int):
     cluster.apply_steps(RevokeToken("value"))
     twin = cluster.copy_via_snapshot()
     for replica in (cluster, twin):
-        replica.advance_time(max(REGISTRATION_MS, DEAD_MS + EPHEMERAL_RETENTION_MS) + 64_000)
+        replica.advance_time(replica.state.retention.dead_peer_ms + 64_000)
         assert (replica.state.tokens, replica.state.peers) == ({}, {})
     assert twin.machine.chain == cluster.machine.chain
 

@@ -21,8 +21,8 @@ from statemachine.commands.tokens import (
     RevokeToken,
 )
 from statemachine.errors import Code
-from statemachine.nodes.membership import EPHEMERAL_RETENTION_MS
-from statemachine.schema.peers import PREEMPTED, STOPPING
+from statemachine.feature_levels import SILENT_EPHEMERAL_NODES
+from statemachine.schema.peers import EPHEMERAL_RETENTION_MS, PREEMPTED, STOPPING
 from statemachine.types import Scope, VoterInfo
 from tests.support.state_machine import (
     StateMachineCluster,
@@ -33,6 +33,7 @@ from tests.support.state_machine import (
     digest_of,
     given,
     join_node,
+    send_heartbeats,
     start_job,
 )
 
@@ -68,8 +69,8 @@ def test_a_node_that_leaves_loses_its_token_and_is_removed_soon():
     assert "pod" not in cluster.advance_time(4_000).state.peers
 
 
-def test_a_silent_node_is_removed_only_after_its_leases_have_expired():
-    cluster = with_pod()
+def test_the_previous_level_removes_a_silent_node_when_its_leases_have_expired():
+    cluster = given(join_value(), redeem("first"), ephemeral(join_node("pod")), level=SILENT_EPHEMERAL_NODES - 1)
     cluster.apply_steps(add_work("w", "training"), assign_work("w", "pod"), start_job("w"))
     lease_ms = cluster.job("w").lease_ms
     assert lease_ms > DEAD_MS + EPHEMERAL_RETENTION_MS
@@ -79,8 +80,34 @@ def test_a_silent_node_is_removed_only_after_its_leases_have_expired():
     assert cluster.status("w") == "pending"
 
 
-def test_the_removal_of_a_silent_node_ends_its_token():
+def test_a_silent_node_loses_its_copies_but_returns_after_an_hour_with_an_expired_join_value():
+    cluster = with_pod(replace(join_value(), expires_in_ms=60_000))
+    cluster.apply_steps(RegisterArtifact(digest_of("f"), 1, "file", "", "pod"))
+    assert not cluster.advance_time(DEAD_MS + EPHEMERAL_RETENTION_MS).state.index.digests_by_holder.get("pod")
+    assert cluster.advance_time(3_600_000).apply_steps(send_heartbeats("pod")) == {}
+    assert (cluster.state.peers["pod"].status, cluster.state.tokens["node:pod"].ended) == ("alive", "")
+
+
+def test_a_silent_node_that_leaves_is_removed_soon():
     cluster = with_pod().advance_time(DEAD_MS + EPHEMERAL_RETENTION_MS)
+    cluster.apply_steps(LeavePeer("pod", 1))
+    assert "pod" not in cluster.advance_time(EPHEMERAL_RETENTION_MS).state.peers
+
+
+def test_another_join_token_gets_the_id_of_a_node_that_has_been_dead_for_minutes():
+    cluster = with_pod().advance_time(DEAD_MS)
+    cluster.apply_steps(join_value("other"), join_value("third"))
+    cluster.assert_refused(redeem("second", join="other"), Code.INELIGIBLE, "'pod'")
+    cluster.advance_time(EPHEMERAL_RETENTION_MS).apply_steps(redeem("second", join="other"))
+    assert digest_of("first") not in cluster.state.index.tokens
+    cluster.assert_refused(redeem("last", join="third"), Code.INELIGIBLE, "'pod'")
+
+
+def test_the_removal_of_a_silent_node_ends_its_token():
+    cluster = with_pod()
+    cluster.apply_steps(change_setting("retention", st.Retention(dead_peer_ms=600_000)))
+    assert "pod" in cluster.advance_time(598_000).state.peers
+    cluster.advance_time(2_000)
     assert (cluster.state.peers.get("pod"), cluster.state.tokens["node:pod"].ended) == (None, NODE_EXPIRED)
 
 

@@ -79,7 +79,7 @@ class RemoteAgentDirectory:
     def claim(self, incarnation: int) -> None:
         """Take exclusive ownership of the host. Raises HostClaimedByOtherAgent if a newer agent has claimed it."""
         with self.hold_file_lock("owner"):
-            owner = self._read_owner_incarnation()
+            owner = self.read_owner_incarnation()
             if owner > incarnation:
                 raise HostClaimedByOtherAgent(
                     f"this host is claimed by agent incarnation {owner}, which is newer than {incarnation}"
@@ -91,11 +91,11 @@ class RemoteAgentDirectory:
     def hold_ownership_lock(self) -> Iterator[None]:
         """Keep other agents from claiming the host during the block. Raises HostClaimedByOtherAgent if one has."""
         with self.hold_file_lock("owner"):
-            if self._read_owner_incarnation() != self._incarnation:
+            if self.read_owner_incarnation() != self._incarnation:
                 raise HostClaimedByOtherAgent("another agent has claimed this host")
             yield
 
-    def _read_owner_incarnation(self) -> int:
+    def read_owner_incarnation(self) -> int:
         owner = shim_files.read_json_record(str(self.path / "owner")) or {}
         return int(owner.get("incarnation", -1))
 

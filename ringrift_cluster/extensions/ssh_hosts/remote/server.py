@@ -124,6 +124,7 @@ class HostServer:
             "boot_id": self._boot_id,
             "boot_s": boot_clock.seconds_since_boot(),
             "root": str(self.root.path),
+            "owner": self.root.read_owner_incarnation(),
             "python": sys.executable,
             "version": platform.python_version(),
             "hostname": platform.node(),

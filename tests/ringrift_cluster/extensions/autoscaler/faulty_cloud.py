@@ -56,7 +56,6 @@ POLICY = Autoscaling(
     max_nodes=12,
     pending_per_node=2,
     idle_ms=20 * 60_000,
-    failed_checks=0,
     late_ms=900_000,
 )
 #: Timeouts scaled to the simulation step.
@@ -318,7 +317,7 @@ class Site:
         if len(running) > self.policy.max_nodes + len(unknown):
             raise InvariantError(f"{len(running)} machines run, and {self.policy.max_nodes} are allowed")
         if self.world.rng.random() < 0.05:
-            self._check_costs(compute_rental_costs(state.rentals, state.now_ms))
+            self._check_costs(compute_rental_costs(state.rentals, state.cost_clock))
         names = [one.name for one in running]
         if len(set(names)) < len(names):
             raise InvariantError("a machine was made twice")

@@ -12,6 +12,7 @@ from ringrift_cluster.controllers.training.selfplay import queue_selfplay
 from ringrift_cluster.extensions.autoscaler.budget import compute_sustainable_hourly_cost, is_budget_nearly_exhausted
 from ringrift_cluster.extensions.autoscaler.costs import HOUR_MS
 from ringrift_cluster.scheduler.placement import place_work
+from statemachine.clock import ClusterClock
 from statemachine.commands.artifacts import AddHolder
 from statemachine.commands.cluster import PauseCluster
 from statemachine.commands.models import PromoteModel
@@ -117,7 +118,8 @@ def test_new_machines_get_selfplay_and_scaling_continues():
 def test_machines_at_the_sustainable_rate_never_exhaust_a_budget(budget, offset_ms):
     policy = Autoscaling(fill_budget=True, budget_cents=1_000, **budget)
     rate, _ = compute_sustainable_hourly_cost(policy)
-    state: Any = SimpleNamespace(now_ms=800 * HOUR_MS + offset_ms)
+    clock = ClusterClock(800 * HOUR_MS + offset_ms)
+    state: Any = SimpleNamespace(now_ms=clock.now_ms, cost_clock=clock)
     rentals = Rentals({"r": Rental("big", rate, 800 * HOUR_MS)}, dict.fromkeys(range(800), rate * HOUR_MS))
     assert rate == 100
     assert not is_budget_nearly_exhausted(state, policy, {}, rentals)

@@ -29,6 +29,7 @@ from ringrift_cluster.extensions.autoscaler.instances import (
 )
 from ringrift_cluster.fleet.inventory import mark_for_termination
 from statemachine.artifacts.last_copies import COPY_MS, find_last_copy_digests
+from statemachine.clock import ClusterClock
 from statemachine.commands.artifacts import AddHolder, RegisterArtifact
 from statemachine.commands.cluster import ConfigureVoters
 from statemachine.commands.peers import DrainPeer, JoinEphemeralPeer, LeavePeer, RemovePeer
@@ -126,9 +127,9 @@ def test_cost_is_independent_of_polling_frequency(minutes, cents):
     gone = update_rentals(rentals, state, Autoscaling(), "c", ProviderMachineListing({}, {"r"}, {}))
     exact = -(-cents * sum(minutes) // 60)
     assert gone.machines["r"].gone
-    assert compute_rental_costs(rentals, state.now_ms) == RentalCosts(cents, exact, exact)
-    assert compute_rental_costs(gone, state.now_ms) == RentalCosts(0, exact, exact)
-    assert compute_rental_costs(gone, state.now_ms + 2 * DAY_MS) == RentalCosts(0, 0, exact)
+    assert compute_rental_costs(rentals, ClusterClock(state.now_ms)) == RentalCosts(cents, exact, exact)
+    assert compute_rental_costs(gone, ClusterClock(state.now_ms)) == RentalCosts(0, exact, exact)
+    assert compute_rental_costs(gone, ClusterClock(state.now_ms + 2 * DAY_MS)) == RentalCosts(0, 0, exact)
 
 
 def test_a_price_that_rises_counts_from_then_on():
@@ -142,7 +143,7 @@ def test_a_price_that_rises_counts_from_then_on():
             rentals, cluster.state, Autoscaling(), "c", ProviderMachineListing({"r": 1}, (), {"small": price})
         )
     cluster.advance_time(HOUR_MS)
-    assert compute_rental_costs(rentals, cluster.now_ms).day == 40
+    assert compute_rental_costs(rentals, ClusterClock(cluster.now_ms)).day == 40
     assert rentals.machines["r"] == Rental("small", 30, HOUR_MS + 1_000, "failed")
 
 

@@ -133,25 +133,28 @@ def silent(*more: Any, nodes: int = 3) -> StateMachineCluster:
     return cluster.advance_time(75_000, beating=[f"n{n}" for n in range(nodes)])
 
 
-def test_a_machine_ends_after_an_hour_without_a_job_and_five_missed_heartbeats():
+def test_a_machine_ends_after_an_hour_without_a_job_whether_or_not_it_is_reachable():
     cluster = silent()
-    assert ending(decided(cluster, idle_ms=HOUR_MS)) == {"r": {60, 5}}
+    assert ending(decided(cluster, idle_ms=HOUR_MS)) == {"r": {60}}
     assert not decided(cluster, idle_ms=HOUR_MS - 1).end
     assert not decided(cluster, idle_ms=HOUR_MS, ended_ms=299_999).end
     cluster.apply_steps(join_node("r", incarnation=2))
-    assert not decided(cluster, idle_ms=HOUR_MS).end
-    assert decided(cluster, replace(POLICY, failed_checks=0), idle_ms=HOUR_MS).end
+    assert decided(cluster, idle_ms=HOUR_MS).end
+
+
+@pytest.mark.parametrize(("policy", "ends"), [(POLICY, True), (replace(POLICY, min_nodes=1), False)])
+def test_the_only_worker_is_kept_only_on_request(policy, ends):
+    assert bool(decided(site(0, None, rented(), join_node("r"), nodes=0), policy, idle_ms=HOUR_MS).end) == ends
 
 
 @pytest.mark.parametrize(
     "kept",
     [
-        silent(nodes=1),
         silent(ConfigureVoters((VoterInfo("r", "r:1"),))),
         silent(RegisterArtifact(digest_of("x"), 1, "data", "", "r")),
         silent(change_setting("machine/r", Machine())),
     ],
-    ids=["the last ones", "a voter", "the only holder of a file", "not rented"],
+    ids=["a voter", "the only holder of a file", "not rented"],
 )
 def test_protected_machines_are_never_terminated(kept):
     assert not decided(kept, idle_ms=10 * HOUR_MS).end
@@ -167,7 +170,7 @@ def test_a_machine_ends_when_no_node_joined_whatever_else_holds():
 
 def test_a_dead_machine_ends_though_few_nodes_are_left_and_so_does_one_whose_node_was_removed():
     cluster = site(0, None, rented(), join_node("r"), nodes=1).advance_time(HOUR_MS, beating=["n0"])
-    assert ending(decided(cluster, idle_ms=HOUR_MS)) == {"r": {60, 240}}
+    assert ending(decided(cluster, replace(POLICY, min_nodes=2), idle_ms=HOUR_MS)) == {"r": {60}}
     cluster.apply_steps(RemovePeer("r"))
     joined = replace(PROVEN, machines={"r": Rental("cpu", 5, 0, "joined")})
     found = decided(cluster, idle_ms=HOUR_MS, rentals=joined)

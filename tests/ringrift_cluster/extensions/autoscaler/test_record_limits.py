@@ -16,6 +16,7 @@ from ringrift_cluster.extensions.autoscaler.record_limits import MIN_DEPARTED_RE
 from ringrift_cluster.extensions.autoscaler.runner import Autoscaler
 from ringrift_cluster.fleet.inventory import mark_for_termination
 from ringrift_cluster.supervise import PERSISTENT_FAILURE_COUNT, CommandRejected
+from statemachine.clock import ClusterClock
 from statemachine.cluster import control
 from statemachine.commands.artifacts import RegisterArtifact
 from statemachine.commands.cluster import MAX_SETTING_CHARS
@@ -53,7 +54,8 @@ def test_only_the_oldest_records_of_departed_machines_are_dropped() -> None:
     rentals = Rentals(existing | departed, MONTH_OF_COSTS)
     kept = drop_excess_records(rentals, {in_inventory})
     assert kept.machines.keys() == {*existing, in_inventory, *list(departed)[-MIN_DEPARTED_RECORDS:]}
-    assert compute_rental_costs(kept, YEAR_MS + HOUR_MS) == compute_rental_costs(rentals, YEAR_MS + HOUR_MS)
+    clock = ClusterClock(YEAR_MS + HOUR_MS)
+    assert compute_rental_costs(kept, clock) == compute_rental_costs(rentals, clock)
     assert len(drop_excess_records(rentals, (), max_nodes=150).machines) == 50 + 300
 
 
@@ -143,7 +145,7 @@ async def test_a_budget_holds_while_records_cannot_be_saved() -> None:
     site.replica.frozen_settings = ()
     await site.run_minutes(1)
     assert not site.report.persistent_error
-    assert compute_rental_costs(site.state.rentals, site.state.now_ms).day >= site.cents_of_last_day
+    assert compute_rental_costs(site.state.rentals, site.state.cost_clock).day >= site.cents_of_last_day
 
 
 @pytest.mark.parametrize("rejects_records", [True, False])

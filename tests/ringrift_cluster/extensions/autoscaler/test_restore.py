@@ -36,7 +36,7 @@ def restore(site: Site, recorded_id: str = EARLIER_ID) -> None:
 @pytest.mark.parametrize("in_backup", [False, True])
 @pytest.mark.parametrize("is_silent", [False, True])
 async def test_machines_of_an_earlier_id_are_reported_billed_and_kept(in_backup, is_silent):
-    site = RentedSite(Behavior(), failed_checks=0, idle_ms=5 * MINUTE_MS)
+    site = RentedSite(Behavior(), idle_ms=5 * MINUTE_MS)
     set_cluster_id(site, EARLIER_ID)
     site.add_items(int(in_backup))
     await site.wait(3)
@@ -59,7 +59,7 @@ async def test_machines_of_an_earlier_id_are_reported_billed_and_kept(in_backup,
 
 
 async def test_the_price_history_of_a_terminated_machine_reveals_an_earlier_id_that_was_not_recorded():
-    site = RentedSite(Behavior(), failed_checks=0, idle_ms=MINUTE_MS)
+    site = RentedSite(Behavior(), idle_ms=MINUTE_MS)
     set_cluster_id(site, EARLIER_ID)
     site.add_items()
     await site.wait(20)

@@ -207,7 +207,7 @@ async def test_a_machine_that_comes_back_after_it_was_gone_is_ours_again():
 
 
 async def test_a_machine_that_takes_longer_than_the_idle_time_is_waited_for():
-    site = Site(idle_ms=MINUTE_MS, failed_checks=0)
+    site = Site(idle_ms=MINUTE_MS)
     await site.poll()
     await site.poll(times=50, each_ms=MINUTE_MS)
     assert len(site.cloud.created) == 1

@@ -63,7 +63,7 @@ async def test_a_type_that_is_smaller_than_its_offer_costs_two_machines(behavior
     assert {22, *amounts} <= numbers_in(sentence)
 
 
-@pytest.mark.parametrize(("items", "policy"), [(1, {}), (60, {}), (1, {"failed_checks": 0, "idle_ms": MINUTE_MS})])
+@pytest.mark.parametrize(("items", "policy"), [(1, {}), (60, {}), (1, {"idle_ms": MINUTE_MS})])
 @pytest.mark.parametrize("behavior", [REAL_L4, NOT_READY, NO_PROGRAM, Behavior(is_silent=True)])
 async def test_nodes_that_cannot_accept_the_work_cost_two_machines(behavior, items, policy):
     site = RentedSite(behavior, **policy)
@@ -100,7 +100,7 @@ async def test_a_broken_machine_is_terminated_although_a_good_one_takes_over_its
 async def test_a_machine_is_returned_if_all_its_gpus_stay_out_of_service(
     drained_gpus, is_automatic, drain_minute, is_kept
 ):
-    site = RentedSite(reporting(gpus=tuple(Gpu(f"gpu{number}", "L4", 24 * GIB) for number in "01")))
+    site = RentedSite(reporting(gpus=tuple(Gpu(f"gpu{number}", "L4", 24 * GIB) for number in "01")), min_nodes=2)
     site.add_items()
     await site.wait(4 + drain_minute)
     (name,) = site.cloud.machines
@@ -113,7 +113,7 @@ async def test_a_machine_is_returned_if_all_its_gpus_stay_out_of_service(
 
 
 async def test_failures_that_have_ceased_do_not_count_against_a_machine():
-    site = RentedSite(Behavior(jobs="fail"))
+    site = RentedSite(Behavior(jobs="fail"), min_nodes=2)
     site.add_items()
     await site.wait(15)
     site.replica.commit_commands(CancelWork("item0"))
@@ -146,14 +146,14 @@ async def test_failing_jobs_are_not_overlooked_because_larger_work_waits():
     assert (len(site.cloud.created), site.cloud.machines) == (2, {})
 
 
-@pytest.mark.parametrize("failed_checks", [0, 5])
-async def test_machines_that_the_scheduler_never_uses_are_bounded_and_reported(failed_checks):
-    site = RentedSite(Behavior(), failed_checks=failed_checks)
+@pytest.mark.parametrize("min_nodes", [0, 5])
+async def test_machines_that_the_scheduler_never_uses_are_bounded_and_reported(min_nodes):
+    site = RentedSite(Behavior(), min_nodes=min_nodes)
     site.replica.commit_commands(change_setting("controller/scheduler", Controller(enabled=False)))
     site.add_items(60)
     await site.wait(90)
     assert len(site.cloud.created) == 2
-    assert ("idle_machines" if failed_checks else "unsuitable_machines") in site.alerts()
+    assert ("idle_machines" if min_nodes else "unsuitable_machines") in site.alerts()
 
 
 @pytest.mark.parametrize("behavior", [reporting(gpus=()), NOT_READY, NO_PROGRAM])
@@ -195,7 +195,7 @@ async def test_sizes_are_learned_from_working_machines_and_a_larger_type_is_chos
 
 @pytest.mark.parametrize("broken", [reporting(gpus=()), NOT_READY, NO_PROGRAM, Behavior(jobs="hang")])
 async def test_one_broken_machine_is_replaced_and_its_type_stays_in_use(broken):
-    site = RentedSite(lambda number: Behavior() if number else broken, failed_checks=0)
+    site = RentedSite(lambda number: Behavior() if number else broken)
     site.add_items()
     await site.wait(75)
     assert completed_items(site) == 1
@@ -258,7 +258,7 @@ async def test_a_machine_with_a_long_job_is_kept_although_larger_work_waits(beha
 
 @pytest.mark.parametrize("guard", ["voter", "drained", "paused", "dry run", "last copy", "unreachable last copy"])
 async def test_an_unfit_machine_is_not_terminated_against_a_guard(guard):
-    site = RentedSite(NOT_READY, max_nodes=2)
+    site = RentedSite(NOT_READY, min_nodes=2, max_nodes=2)
     site.add_items()
     await site.wait(2)
     (name,) = site.machines
@@ -272,9 +272,10 @@ async def test_an_unfit_machine_is_not_terminated_against_a_guard(guard):
     site.replica.commit_commands(command)
     if guard == "unreachable last copy":
         site.behaviors[name] = replace(NOT_READY, is_silent=True)
-    await site.wait(62)
+    # A drained node does not count towards `min_nodes`, so its machine is returned after an idle hour.
+    await site.wait(55 if guard == "drained" else 67)
     assert name in site.cloud.machines
-    assert "idle_machines" in site.alerts()
+    assert guard == "drained" or "idle_machines" in site.alerts()
     if guard == "last copy":
         site.replica.commit_commands(AddHolder(model, "n"))
         await site.wait(2)
@@ -285,7 +286,7 @@ async def test_an_unfit_machine_is_not_terminated_against_a_guard(guard):
     ("reason", "minutes", "is_kept"), [("full", 5, True), (STOPPING, 15, True), ("full", 15, False)]
 )
 async def test_a_machine_that_has_worked_is_terminated_only_for_a_lasting_fault(reason, minutes, is_kept):
-    site = RentedSite(Behavior(), max_nodes=2)
+    site = RentedSite(Behavior(), min_nodes=2, max_nodes=2)
     site.add_items()
     await site.wait(65)
     (name,) = site.machines
@@ -296,7 +297,7 @@ async def test_a_machine_that_has_worked_is_terminated_only_for_a_lasting_fault(
 
 
 async def test_normal_scaling_down_raises_no_alert():
-    site = RentedSite(Behavior(), failed_checks=0)
+    site = RentedSite(Behavior())
     site.add_items(60)
     await site.wait(120)
     assert len(site.cloud.created) > 2

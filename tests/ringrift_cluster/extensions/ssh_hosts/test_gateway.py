@@ -71,7 +71,6 @@ async def test_disconnected_gateway_does_not_reclaim_a_host(
             return agent not in (None, before) and agent._adopted.is_set()
 
         await wait_until_async(anew)
-        assert one.gateway.hosts["h1"].agent.heartbeat.incarnation > other
         assert owner(one) == other
         one.cluster.is_disconnected = False
         await wait_until_async(lambda: owner(one) > other)

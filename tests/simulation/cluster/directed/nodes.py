@@ -36,7 +36,6 @@ def start_autoscaling_cluster(run: DirectedRun) -> None:
         min_nodes=1,
         budget_cents=3 * OFFER.cents,
         idle_ms=5 * MINUTE_MS,
-        failed_checks=0,
     )
     run.send(change_setting("autoscaling", autoscaling))
 

@@ -59,7 +59,7 @@ def spend_budget_on_deeper_search(run: DirectedRun) -> None:
     run.start_cluster(gpu_nodes=1)
     _add_config(run)
     run.wait_for_models(2)
-    _enable_autoscaler(run, fill_budget=True, failed_checks=0)
+    _enable_autoscaler(run, fill_budget=True)
     for minutes in (20, 90):
         run.run_for(minutes=minutes)
         machine_count, depth = len(run.provider.invoices), _read_depth(run)

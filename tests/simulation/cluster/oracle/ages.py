@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from statemachine.cluster.clock_gaps import MAX_GAPS, MIN_GAP_MS
+from statemachine.clock import MIN_GAP_MS
+from statemachine.cluster.clock_gaps import MAX_GAPS
 from tests.simulation.cluster.findings import Rule
 from tests.simulation.cluster.world import World
 

@@ -137,7 +137,7 @@ class FileOracle:
     def _is_daily_budget_exhausted(self) -> bool:
         """Return whether the daily budget may not cover another hour. No machine is then kept for its games."""
         state = self._world.state
-        policy, spent_cents = state.autoscaling, compute_rental_costs(state.rentals, state.now_ms).day
+        policy, spent_cents = state.autoscaling, compute_rental_costs(state.rentals, state.cost_clock).day
         return policy.day_budget_cents is not None and spent_cents + policy.budget_cents > policy.day_budget_cents
 
     def _observe_command(self, command: Command) -> None:

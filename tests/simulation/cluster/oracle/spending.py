@@ -1,12 +1,13 @@
-"""Asserts that the provider's bill stays within the budgets, and that machines which run nothing are reported."""
+"""Asserts that the provider's bill stays within the budgets and is counted, and that idle machines are reported."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 
 from ringrift_cluster.extensions.autoscaler.costs import compute_rental_costs
+from statemachine.feature_levels import REAL_TIME_COSTS
 from statemachine.query_results import Alarm
-from tests.simulation.cluster.cloud import OFFER, Invoice, Provider
+from tests.simulation.cluster.cloud import OFFER, Invoice, Provider, sum_cents
 from tests.simulation.cluster.findings import Rule
 from tests.simulation.cluster.machines import Machine
 from tests.simulation.cluster.units import HOUR_MS, MINUTE_MS
@@ -70,7 +71,7 @@ class SpendingOracle:
         recent = [invoice for invoice in invoices if invoice.launched_at_ms >= self._restored_at_ms]
         last = recent[-MAX_USELESS_LAUNCHES - 1 :]
         if len(last) > MAX_USELESS_LAUNCHES and all(invoice.machine.worked_at_ms is None for invoice in last):
-            cents = sum(invoice.cents for invoice in last)
+            cents = sum_cents(charge for invoice in last for charge in invoice.all_charges)
             self._report(f"{len(last)} machines were launched in a row for {cents:.0f} cents, and none ran a program")
 
     def _check_budgets(self) -> None:
@@ -79,14 +80,22 @@ class SpendingOracle:
         hourly_cents = OFFER.cents * len(self._provider.list_machines())
         if hourly_cents > policy.budget_cents:
             self._report(f"machines cost {hourly_cents} cents per hour, but the budget is {policy.budget_cents}")
-        if self._restored_at_ms or self._world.now_ms > 24 * HOUR_MS:
-            return  # A backup lacks the spending after it, and the cluster's totals cover one day.
-        billed_cents = sum(invoice.cents for invoice in invoices.values())
-        if policy.day_budget_cents is not None and billed_cents > policy.day_budget_cents:
-            self._report(f"the bill is {billed_cents:.0f} cents, but the daily budget is {policy.day_budget_cents}")
-        counted_cents = compute_rental_costs(state.rentals, state.now_ms).day
+        cluster = self._world.cluster
+        if self._restored_at_ms or cluster.has_just_elected:
+            return  # A backup lacks the spending after it, and a new leader has yet to record the outage.
+        day_start_ms = cluster.wall_ms - 24 * HOUR_MS
+        charges = [charge for invoice in invoices.values() for charge in invoice.charges]
+        # Without a leader, nothing can terminate a machine. Its rent during an outage may therefore exceed the budget.
+        controlled_cents = sum_cents((charge for charge in charges if not charge.is_outage), day_start_ms)
+        if policy.day_budget_cents is not None and controlled_cents > policy.day_budget_cents:
+            self._report(f"the bill is {controlled_cents:.0f} cents, but the daily budget is {policy.day_budget_cents}")
+        billed_cents = sum_cents(charges, day_start_ms)
+        # The cluster counts whole hours. At earlier levels, its day does not advance during an outage.
+        oldest_ms = day_start_ms - HOUR_MS if cluster.first_level >= REAL_TIME_COSTS else 0
+        max_cents = sum(sum_cents(invoice.all_charges, oldest_ms) for invoice in invoices.values())
+        counted_cents = compute_rental_costs(state.rentals, state.cost_clock).day
         launches = len(invoices.keys() | state.rentals.machines.keys())
-        if not billed_cents - launches <= counted_cents <= billed_cents + LATE_CENTS * launches:
+        if not billed_cents - launches <= counted_cents <= max_cents + LATE_CENTS * launches:
             self._report(f"the cluster counts {counted_cents} cents, but the bill is {billed_cents:.0f}")
 
     def _report(self, description: str) -> None:

@@ -14,6 +14,7 @@ from tests.simulation.cluster.reverts import (
     matches,
     old_files,
     recovery,
+    rent,
     retries,
     training,
     upgrades,
@@ -28,6 +29,7 @@ REVERTS = (
     | old_files.REVERTS
     | recovery.REVERTS
     | retries.REVERTS
+    | rent.REVERTS
     | training.REVERTS
     | upgrades.REVERTS
 )
