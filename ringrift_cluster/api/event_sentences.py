@@ -61,6 +61,7 @@ SENTENCES: Mapping[str, str] = {
     "JobReleased": "{subject}[ ({config})] did not start[ on {peer}][: {reason}]",
     "JobFailed": "{subject}[ ({config})] failed[ on {peer}][: {error}]",
     "JobLost": "{subject}[ ({config})] was lost[ on {peer}][: {reason}]",
+    "JobReturned": "{subject}[ ({config})] has returned[ on {peer}]",
     "JobReplaced": "{subject}[ ({config})] is replaced[, because {peer} does not respond]",
     "JobLate": "{subject}[ ({config})] gets a replacement[, because {reason}]",
     "JobReinstated": "{subject}[ ({config})] continues[ on {peer}]",

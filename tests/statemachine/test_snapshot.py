@@ -7,6 +7,7 @@ import io
 
 import msgspec
 import pytest
+from msgspec.structs import replace
 
 from statemachine import snapshot_format
 from statemachine.commands import IdempotentCommand
@@ -21,6 +22,7 @@ from statemachine.commands.origins import Purpose
 from statemachine.commands.plans import PinTemplate, StartPlan
 from statemachine.commands.populations import StartPopulation
 from statemachine.commands.searches import StartOptionSearch, StartSearch
+from statemachine.commands.selfplay_nodes import ExcludeFromSelfplay, ReadmitToSelfplay
 from statemachine.commands.tokens import CreateToken
 from statemachine.commands.work import CancelWork
 from statemachine.deletion.resources import plan_deletion
@@ -127,7 +129,9 @@ def test_every_table_comes_back_with_its_rows_in_their_order():
     selfplay = add_item_origin(add_work("s", config="new"), build_pipeline_origin(Purpose.SELFPLAY))
     cluster.apply_steps(define_game_config("new", pacing="independent"), ResizeConfig("new", Sizes(job_ms=9)))
     cluster.apply_steps(selfplay, assign_work("s", "a"), start_job("s"))
-    cluster.apply_steps(complete_job("s", counts={"games": 10, "moves": 90}))
+    cluster.apply_steps(complete_job("s", counts={"games": 10, "moves": 90}), ExcludeFromSelfplay("new", "a", "fast"))
+    cluster.apply_steps(ReadmitToSelfplay("a"), replace(selfplay, work="s2"), assign_work("s2", "a"), start_job("s2"))
+    cluster.apply_steps(complete_job("s2", games=10))
     cluster.state.load({"job_times": build_cluster_with_expired_details().state.job_times.values()})
     cluster.state.load({"upgrades": [OldClusterUpgrade(from_level=1, seq=2, at_ms=3)]})
     assert all(cluster.state.tables.values()), "the sample leaves a table empty"

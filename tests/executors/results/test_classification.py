@@ -79,7 +79,7 @@ FAILURES = [
     ("a stop without a result is stopped", by_signal(9, "stop"), None, "asked", "", "stopped", ""),
     ("a stop with a bad result is stopped", code(143, "stop"), b"{", "asked", "", "stopped", ""),
     ("a stop with exit 0 and no result is stopped", code(0, "stop"), None, "asked", "", "stopped", ""),
-    ("a lapsed lease is infrastructure", by_signal(15, "lease"), None, "", "", "infrastructure", ""),
+    ("a lapsed lease is a stop", by_signal(15, "lease"), None, "", "", "stopped", ""),
     ("a timeout is a timeout, also with a result", code(0, "stop"), result(), "timeout", "", "timeout", ""),
 ]  # fmt: skip
 

@@ -35,7 +35,7 @@ STOPS = [
     ("asked", "stop", "stopped"),
     ("timeout", "stop", "timeout"),
     ("", "stop", "stopped"),
-    ("", "lease", "infrastructure"),
+    ("", "lease", "stopped"),
 ]
 
 

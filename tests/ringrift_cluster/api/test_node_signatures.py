@@ -113,7 +113,7 @@ async def test_a_signature_ends_with_its_token(
     elif ending == "ephemeral node left":
         replica.commit_commands(LeavePeer("n", 1))
     else:
-        replica.advance_time(3_600_000)
+        replica.advance_time(replica.machine.state.retention.dead_peer_ms + 3_600_000)
     assert (await auth_client.get(PATH, headers=headers)).json()["code"] == "token_over"
 
 

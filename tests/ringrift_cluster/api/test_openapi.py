@@ -45,6 +45,7 @@ EXPECTED = {
     "GET /jobs/{job_id}/losses": 404,
     "GET /peers/{peer_id}/gpus": 502,
     "POST /admin/doctor": 502,
+    "POST /admin/readmit": 404,
     "PUT /artifacts/{digest}": 422,
     "PUT /artifacts/batch/contents": 400,
     "PUT /settings/{name}": 400,

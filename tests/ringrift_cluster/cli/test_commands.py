@@ -301,6 +301,7 @@ def test_all_commands_are_called_by_some_test() -> None:
         ("settings", "remove"),  # test_settings.py
         *(("artifacts", name) for name in ("orphans", "register", "purge", "claim-bucket")),  # test_orphans.py
         ("work", "get"), ("games", "get"), ("tests", "games"),  # test_downloads.py
+        ("nodes", "readmit"),  # test_excluded_nodes.py
         ("init",),  # test_init.py
         ("train",),  # test_train.py
         ("configs", "create"),  # test_create_config.py

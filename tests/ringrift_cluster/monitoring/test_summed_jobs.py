@@ -11,7 +11,7 @@ from ringrift_cluster.monitoring.bill import compute_charge_of_deleted_jobs, com
 from statemachine.accounting.costs import sum_costs
 from statemachine.clock import TimeRange
 from statemachine.commands.origins import Purpose
-from statemachine.commands.work import AddWork4, CancelWork
+from statemachine.commands.work import AddWork4
 from statemachine.origins import build_pipeline_origin
 from statemachine.settings import Machine, Retention, Timing
 from statemachine.state import State
@@ -52,7 +52,8 @@ def test_sums_cost_as_much_as_their_jobs_also_at_a_price_that_is_set_later(gpus:
         cluster.apply_steps(assign_work(name, "a", ("gpu0", "gpu1")[: min(size, gpus)]), start_job(name))
         is_lost = number == 50
         skip_time(cluster, cluster.job(name).lease_ms if is_lost else rng.randrange(150_000, 250_000))
-        cluster.apply_steps(CancelWork(name) if is_lost else complete_job(name))
+        # After a reboot, the lost job cannot return.
+        cluster.apply_steps(join_node("a", gpus=gpus, incarnation=2, boot="2") if is_lost else complete_job(name))
     control = cluster.copy_via_snapshot()
     cluster.apply_steps(change_setting("retention", Retention(pipeline_items=1)))
     for run in (cluster, control):

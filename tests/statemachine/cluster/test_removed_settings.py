@@ -7,7 +7,7 @@ import pytest
 from ringrift_cluster.protocol.decoding import decode_written_setting
 from statemachine.commands.cluster import ChangeSetting, RaiseFeatureLevel
 from statemachine.errors import Code
-from statemachine.feature_levels import IDLE_MACHINE_RETURN
+from statemachine.feature_levels import IDLE_MACHINE_RETURN, SUPPORTED_FEATURE_LEVEL
 from statemachine.settings import Autoscaling
 from tests.support.state_machine import given
 
@@ -16,7 +16,7 @@ STORED = '{"failed_checks":5,"max_nodes":7,"min_nodes":2}'
 
 def test_a_stored_setting_keeps_its_other_fields() -> None:
     cluster = given(ChangeSetting("autoscaling", STORED), level=IDLE_MACHINE_RETURN - 1)
-    cluster.apply_steps(RaiseFeatureLevel(IDLE_MACHINE_RETURN))
+    cluster.apply_steps(RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL))
     assert cluster.copy_via_snapshot().state.autoscaling == Autoscaling(min_nodes=2, max_nodes=7)
 
 

@@ -10,7 +10,7 @@ from statemachine.artifacts.game_needs import collect_needed_games_by_role
 from statemachine.commands.origins import Purpose
 from statemachine.commands.selfplay_nodes import ExcludeFromSelfplay, ReadmitToSelfplay
 from statemachine.errors import Code
-from statemachine.feature_levels import DEVIATING_GAMES
+from statemachine.feature_levels import DEVIATING_GAMES, SUPPORTED_FEATURE_LEVEL
 from statemachine.jobs.selfplay_samples import JOBS_PER_TASK, MAX_OLDER_JOBS, MAX_RECENT_JOBS, MIN_RECENT_JOBS
 from statemachine.schema.selfplay_nodes import SelfplaySample
 from statemachine.schema.timings import PipelineTimings
@@ -53,7 +53,7 @@ def get_totals(cluster: PlayingCluster, config: str = CONFIG) -> tuple[int, int]
     return totals.games, totals.untrained_game_count
 
 
-@pytest.mark.parametrize(("level", "node"), [(DEVIATING_GAMES - 1, ""), (DEVIATING_GAMES, "a")])
+@pytest.mark.parametrize(("level", "node"), [(DEVIATING_GAMES - 1, ""), (SUPPORTED_FEATURE_LEVEL, "a")])
 def test_file_records_the_node_that_played_it_first(level: int, node: str) -> None:
     cluster = PlayingCluster(level=level)
     cluster.add_players("other")

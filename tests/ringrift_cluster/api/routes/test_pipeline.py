@@ -13,7 +13,6 @@ from ringrift_cluster.diagnostics.why import SchedulingExplainer
 from statemachine.commands.artifacts import AddHolder, RegisterArtifact
 from statemachine.commands.cluster import PauseCluster
 from statemachine.commands.models import PromoteModel
-from statemachine.commands.work import CancelWork
 from statemachine.settings.game_configs import GameConfig, Step
 from statemachine.types import Evidence
 from tests.ringrift_cluster.api.refusals import assert_mentions
@@ -27,6 +26,7 @@ from tests.support.state_machine import (
     define_game_config,
     define_template,
     digest_of,
+    fail_job,
     games_file,
     given,
     join_node,
@@ -94,8 +94,12 @@ def test_an_export_runs_and_the_training_waits_for_it() -> None:
 
 def test_a_stage_whose_item_ended_says_why_it_waits() -> None:
     cluster = exporting()
-    cluster.apply_steps(CancelWork(EXPORT, "bad-input\nTraceback"), CancelWork(TRAINING, "no"))
-    assert_mentions(states(cluster)["export"], EXPORT, "cancelled", "bad-input")
+    failure = fail_job(EXPORT, "user", "bad-input\nTraceback")
+    while cluster.apply_steps(failure).status(EXPORT) == "pending":
+        cluster.advance_time(60_000, beating=("a",)).apply_steps(
+            claim_work(f"e{cluster.state.now_ms}", "a", work_types=("export",))
+        )
+    assert_mentions(states(cluster)["export"], EXPORT, "failed", "bad-input")
     assert "Traceback" not in states(cluster)["export"]
     cluster.apply_steps(PauseCluster(True, "power"))
     assert "power" in states(cluster)["training"]

@@ -17,7 +17,6 @@ from statemachine import queries
 from statemachine.accounting import spending
 from statemachine.commands.branches import BranchSpec, EndBranch, StartBranches, TakeBackBranch, TakeOverBranch
 from statemachine.commands.jobs import FailJob, ReportJob
-from statemachine.commands.work import CancelWork
 from statemachine.models.registry import participant_model_digest
 from statemachine.schema.branches import BranchStatus
 from tests.statemachine.experiments import test_branches as branch_tests
@@ -146,7 +145,9 @@ def test_a_restarted_branch_trains_without_the_failure_backoff():
     cluster = populations.population()
     cluster.advance_time(5)
     keys = (populations.WEAK, populations.STRONG)
-    cluster.apply_steps(*(add_work(f"{key}-0", "training", key) for key in keys), CancelWork(f"{keys[1]}-0", "no"))
+    cluster.apply_steps(add_work(f"{keys[1]}-0", "training", keys[1], max_attempts=1))
+    cluster.apply_steps(claim_work("c", work_types=("training",)), fail_job(f"{keys[1]}-0"))
+    cluster.apply_steps(add_work(f"{keys[0]}-0", "training", keys[0]))
     assert [choose_next_item_name(cluster.state, ItemSeries(key)).wait for key in keys] == [Wait.WORK, Wait.RETRY]
     cluster.apply_steps(populations.restart())
     assert choose_next_item_name(cluster.state, ItemSeries(keys[0])) == f"{keys[0]}-1"
