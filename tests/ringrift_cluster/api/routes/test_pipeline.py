@@ -95,10 +95,9 @@ def test_an_export_runs_and_the_training_waits_for_it() -> None:
 def test_a_stage_whose_item_ended_says_why_it_waits() -> None:
     cluster = exporting()
     failure = fail_job(EXPORT, "user", "bad-input\nTraceback")
-    while cluster.apply_steps(failure).status(EXPORT) == "pending":
-        cluster.advance_time(60_000, beating=("a",)).apply_steps(
-            claim_work(f"e{cluster.state.now_ms}", "a", work_types=("export",))
-        )
+    while cluster.apply_steps(failure) == "pending":
+        cluster.advance_time(60_000, beating=("a",))
+        cluster.apply_steps(claim_work(f"e{cluster.state.now_ms}", "a", work_types=("export",)))
     assert_mentions(states(cluster)["export"], EXPORT, "failed", "bad-input")
     assert "Traceback" not in states(cluster)["export"]
     cluster.apply_steps(PauseCluster(True, "power"))
