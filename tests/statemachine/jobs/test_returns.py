@@ -18,7 +18,10 @@ from statemachine.errors import Code, Done
 from statemachine.feature_levels import RETURNING_JOBS
 from statemachine.settings import Timing
 from statemachine.settings.game_configs import GameConfig
-from statemachine.types import Evidence, JobProgress
+from statemachine.settings.templates import Template
+from statemachine.types import Evidence, JobProgress, Needs
+from statemachine.work.overlaps import may_outlast_lease
+from statemachine.work.project_versions import BUILT_IN
 from statemachine.work.replaced_jobs import list_jobs_that_may_return
 from tests.statemachine.invariants import check_indexes, check_rows
 from tests.support.gangs import add_gang_work, assign_gang, join_gang_node, start_gang
@@ -100,6 +103,15 @@ def apply_and_check(cluster: StateMachineCluster, *steps: Step) -> Any:
 def test_only_a_job_that_must_not_overlap_stops_with_its_lease(item, replace_jobs, outlasts_lease) -> None:
     cluster = create_cluster(*permit_overlaps(is_permitted=replace_jobs), item, assign_work("w", "a"))
     assert bool(cluster.job("w").outlasts_lease) is outlasts_lease
+
+
+def test_the_training_of_a_project_outlasts_its_lease_only_with_consent() -> None:
+    cluster = create_cluster(*permit_overlaps(is_permitted=None), TRAINING)
+    item = cluster.state.work["w"]
+    template = Template(argv=(f"{BUILT_IN}training",))
+    for project, outlasts_lease in (("", True), ("mine", False)):
+        cluster.apply_steps(change_setting(f"template/{item.spec.template}", replace(template, project=project)))
+        assert may_outlast_lease(cluster.state, item, Needs()) is outlasts_lease
 
 
 @pytest.mark.parametrize("item", [SELFPLAY, COMMAND, USER_ITEM, MATCH])

@@ -130,6 +130,14 @@ def test_an_own_machine_is_charged_for_a_long_outage_unless_it_has_rebooted(
     assert read_bill(cluster) == pytest.approx(1 + charged_minutes, abs=0.1)
 
 
+def test_a_rented_machine_is_charged_for_a_long_outage_although_it_has_rebooted() -> None:
+    cluster = rent_machine(given())
+    pass_outage(cluster, 180 * MINUTE_MS)
+    cluster.advance_time(MINUTE_MS).apply_steps(join_node("r", incarnation=2, boot="boot2"))
+    poll_provider(cluster)
+    assert_cost(cluster, 182)
+
+
 @pytest.mark.parametrize("earlier_outage_ms", [0, 40 * DAY_MS])
 def test_an_upgrade_keeps_the_rent_of_the_last_day(earlier_outage_ms: int) -> None:
     cluster = given(level=REAL_TIME_COSTS - 1)
