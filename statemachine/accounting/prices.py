@@ -12,6 +12,7 @@ from fractions import Fraction
 from itertools import takewhile
 from operator import attrgetter
 
+from msgspec import UNSET
 from msgspec.structs import replace
 
 from statemachine.feature_levels import PRICE_HISTORY, REAL_TIME_COSTS
@@ -112,6 +113,17 @@ def mark_time_since_last_contact_unconfirmed(txn: Txn, name: str) -> None:
     if last.billed and (since_ms <= term_start_ms or txn.state.clock.sum_gaps_ms(since_ms, txn.now_ms)):
         periods = (*history.periods, replace(last, since_ms=since_ms, is_unconfirmed=True))
         txn.prices.change(name, periods=periods)
+
+
+def charge_time_since_last_contact(txn: Txn, node: Peer) -> None:
+    """Charge the silence of a dead node whose process has returned, because its machine has run all along."""
+    history = txn.prices.get(node.peer)
+    if history is not None and txn.cluster.supports(REAL_TIME_COSTS):
+        periods = (
+            replace(period, billed=True, is_unconfirmed=UNSET) if period.since_ms >= node.heard_at_ms else period
+            for period in history.periods
+        )
+        txn.prices.change(node.peer, periods=tuple(periods))
 
 
 def update_histories_after_setting_change(txn: Txn, name: str, value: str) -> None:

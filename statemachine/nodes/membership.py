@@ -197,6 +197,8 @@ def record_heartbeats(txn: Txn, cmd: RecordHeartbeats) -> dict[str, str]:
         txn.peers.change(beat.peer, heard_at_ms=now, status=PeerStatus.ALIVE, facts=beat.facts or node.facts)
         if beat.facts is not None or beat.not_ready_code is not None:
             _record_readiness(txn, beat)
+        if node.status is PeerStatus.DEAD:
+            prices.charge_time_since_last_contact(txn, node)
         if beat.facts is not None or node.status is PeerStatus.DEAD:
             prices.update_node_price_history(txn, beat.peer)
         if beat.load is not None:

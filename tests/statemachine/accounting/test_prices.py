@@ -65,7 +65,7 @@ def test_the_history_starts_at_level_4_with_the_current_price():
 def test_a_machine_is_billed_while_its_node_is_up_or_its_provider_lists_it():
     cluster = given(machine(cents=1), machine("absent", cents=1), join_node("a"), join_node("a"))
     cluster.advance_time(10 * MINUTE)
-    cluster.advance_time(MINUTE, beating=("a",))
+    cluster.apply_steps(join_node("a", incarnation=2, boot="boot2"))
     assert billed_flags(cluster) == [True, False, True]
     cluster.apply_steps(change_setting("rentals", st.Rentals({"a": st.Rental("l4", 1, 0)})))
     cluster.advance_time(10 * MINUTE)

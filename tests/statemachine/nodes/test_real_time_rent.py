@@ -21,7 +21,7 @@ from statemachine.commands.peers import LeavePeer
 from statemachine.feature_levels import REAL_TIME_COSTS, SUPPORTED_FEATURE_LEVEL
 from statemachine.settings import Autoscaling, Machine, Rented, Timing
 from tests.support.outages import pass_outage
-from tests.support.state_machine import StateMachineCluster, change_setting, given, join_node
+from tests.support.state_machine import StateMachineCluster, Step, change_setting, given, join_node, send_heartbeats
 
 MINUTE_MS = 60_000
 #: A machine costs one cent per minute.
@@ -128,6 +128,25 @@ def test_an_own_machine_is_charged_for_a_long_outage_unless_it_has_rebooted(
     pass_outage(cluster, minutes * MINUTE_MS, *([join] if is_early else []))
     cluster.advance_time(2_000).apply_steps(join, LeavePeer("r", 2))
     assert read_bill(cluster) == pytest.approx(1 + charged_minutes, abs=0.1)
+
+
+@pytest.mark.parametrize(
+    ("level", "contact", "charged_minutes"),
+    [
+        (SUPPORTED_FEATURE_LEVEL, send_heartbeats("r"), 16),
+        (SUPPORTED_FEATURE_LEVEL, join_node("r", incarnation=2, boot="boot2"), 2),
+        (REAL_TIME_COSTS - 1, send_heartbeats("r"), 2),
+    ],
+)
+def test_a_silence_is_charged_if_the_node_process_has_outlasted_it(
+    level: int, contact: Step, charged_minutes: int
+) -> None:
+    timing = change_setting("timing", Timing(dead_after_ms=2 * MINUTE_MS))
+    cluster = given(timing, change_setting("machine/r", Machine(cents=CENTS)), join_node("r"), level=level)
+    for _ in range(16):
+        cluster.advance_time(MINUTE_MS)
+    cluster.apply_steps(contact)
+    assert read_bill(cluster) == pytest.approx(charged_minutes, abs=0.1)
 
 
 def test_a_rented_machine_is_charged_for_a_long_outage_although_it_has_rebooted() -> None:
