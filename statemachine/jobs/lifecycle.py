@@ -287,7 +287,7 @@ def complete_job(txn: Txn, cmd: CompleteJob) -> dict[str, object]:
     if not job.returned_at_ms:
         timings.record_job_timing(txn, work, finished_job)
     game_statistics.record_game_statistics(txn, work, finished_job)
-    selfplay_exclusions.review_selfplay_result(txn, work, finished_job)
+    selfplay_exclusions.review_selfplay_result(txn, work, finished_job, cmd.run_ms)
     pass_outputs_to_dependents(txn, job.work)
     if not cmd.stopped:
         failures.clear_failures_after_success(txn, work)

@@ -35,6 +35,7 @@ from statemachine.transitions import handles
 from statemachine.txn import Txn
 from statemachine.types import MatchResult
 from statemachine.work import chains
+from statemachine.work.excluded_nodes import count_games_excluded_since_queueing
 from statemachine.work.retention import count_expired_matches
 
 #: The parameter of an audit evaluation that identifies the match it replays.
@@ -88,8 +89,8 @@ def add_job_result_to_totals(txn: Txn, work: Work, cmd: CompleteJob) -> None:
         games_seen = spec.params.get("games_seen", "")
         games = int(games_seen) if games_seen.isdecimal() and len(games_seen) < 18 else totals.games
         if txn.cluster.supports(ARTIFACT_REMOVAL) and spec.config not in txn.branches.rows:
-            # Imported games may have been removed from the total while the training job was running.
-            games = min(games, totals.games)
+            # Imported and excluded games may have left the total while the training job was running.
+            games = min(max(games - count_games_excluded_since_queueing(txn.state, work), 0), totals.games)
         totals = replace(totals, training_jobs=totals.training_jobs + 1, games_at_training=games)
     else:
         assert cmd.match is not None

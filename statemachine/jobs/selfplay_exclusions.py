@@ -6,7 +6,7 @@ stored, but they are marked, and the config's totals no longer include their gam
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 
 from msgspec.structs import replace
 
@@ -25,7 +25,7 @@ from statemachine.schema.work import LIVE_WORK, Work
 from statemachine.transitions import handles
 from statemachine.txn import Txn
 from statemachine.types import ReasonCode
-from statemachine.work.excluded_nodes import find_exclusion
+from statemachine.work.excluded_nodes import find_exclusion, iter_files_of_verdict
 from statemachine.work.queue import cancel_work_item
 
 
@@ -45,7 +45,7 @@ def exclude_node_from_selfplay(txn: Txn, cmd: ExcludeFromSelfplay) -> bool:
     # The games from before a repair belong to the previous verdict, so trusting the node must not restore them.
     after_ms = max(cmd.after_ms, previous.at_ms if previous else 0)
     verdict = SelfplayVerdict(cmd.config, cmd.peer, NodeStanding.EXCLUDED, cmd.reason, after_ms, 0, txn.now_ms)
-    games = _exclude_files(txn, verdict, list(_iter_files_of_verdict(txn, verdict)))
+    games = _exclude_files(txn, verdict, list(iter_files_of_verdict(txn.state, verdict)))
     txn.selfplay_samples.delete(key)
     _forget_device_speeds(txn, verdict)
     for name in sorted(txn.state.index.live_jobs_of(cmd.peer)):
@@ -58,13 +58,13 @@ def exclude_node_from_selfplay(txn: Txn, cmd: ExcludeFromSelfplay) -> bool:
     return True
 
 
-def review_selfplay_result(txn: Txn, work: Work, job: Job) -> None:
+def review_selfplay_result(txn: Txn, work: Work, job: Job, run_ms: int) -> None:
     """Sample an accepted result, or take its games out of training if it has arrived after its node's exclusion."""
     if not txn.cluster.supports(DEVIATING_GAMES):
         return
     verdict = find_exclusion(txn.state, job.work_type, job.config, job.peer)
     if verdict is None:
-        selfplay_samples.record_selfplay_sample(txn, work, job)
+        selfplay_samples.record_selfplay_sample(txn, work, job, run_ms)
         return
     files = map(txn.artifacts.require, dict.fromkeys(output.digest for output in job.outputs))
     new_files = [file for file in files if file.kind == "games" and file.job == job.job]
@@ -93,15 +93,6 @@ def readmit_node_to_selfplay(txn: Txn, cmd: ReadmitToSelfplay) -> dict[str, obje
     return {"configs": configs, "restored_games": restored_games}
 
 
-def _iter_files_of_verdict(txn: Txn, verdict: SelfplayVerdict) -> Iterator[Artifact]:
-    for _, digest, *_ in reversed(txn.state.index.games.get(verdict.config, ())):
-        file = txn.artifacts.require(digest)
-        if file.created_at_ms <= verdict.after_ms:
-            return
-        if file.node == verdict.node:
-            yield file
-
-
 def _exclude_files(txn: Txn, verdict: SelfplayVerdict, files: list[Artifact], unread_games: int | None = None) -> int:
     """Mark the files, subtract them from the totals, and store the verdict. Return the number of their games."""
     files = [file for file in files if not file.is_excluded]
@@ -122,7 +113,7 @@ def _exclude_files(txn: Txn, verdict: SelfplayVerdict, files: list[Artifact], un
 
 def _restore_files(txn: Txn, verdict: SelfplayVerdict) -> int:
     """Return the files to the training window. They are old by now, so they do not make a training job due."""
-    files = [file for file in _iter_files_of_verdict(txn, verdict) if file.is_excluded]
+    files = [file for file in iter_files_of_verdict(txn.state, verdict) if file.is_excluded]
     for file in files:
         counts = {name: count for name, count in file.counts.items() if name != EXCLUDED_GAMES}
         txn.artifacts.change(file.digest, counts=counts)

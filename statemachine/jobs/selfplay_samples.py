@@ -12,7 +12,6 @@ from zlib import crc32
 import msgspec
 
 from statemachine.accounting import game_statistics, speeds
-from statemachine.clock import ClusterClock
 from statemachine.schema.game_statistics import GameSpan
 from statemachine.schema.jobs import Job
 from statemachine.schema.selfplay_nodes import SelfplaySample, SelfplaySamples, selfplay_node_key
@@ -21,44 +20,44 @@ from statemachine.state import State
 from statemachine.txn import Txn
 from statemachine.types import PeerFacts
 from statemachine.work.eligibility import count_node_cores
+from statemachine.work.excluded_nodes import is_node_in_service
 
 #: A row keeps its newest jobs until they have `RECENT_GAMES` games, but within these limits.
 MIN_RECENT_JOBS, MAX_RECENT_JOBS, RECENT_GAMES = 6, 32, 256
 #: It also keeps this many older jobs, with at most `JOBS_PER_TASK` for one model.
 MAX_OLDER_JOBS, JOBS_PER_TASK = 15, 3
-#: A job lasts at least this long, because its reports are delayed by about as much.
-MIN_DURATION_MS = 500
+#: A job counts as at least this long, because a shorter run time is mostly noise.
+MIN_RUN_MS = 500
+#: The row of a node that has left is kept for this long, because slower nodes may not have played its models yet.
+DEPARTED_NODE_MS = 2 * speeds.HOUR_MS
 
 
-def record_selfplay_sample(txn: Txn, work: Work, job: Job) -> None:
+def record_selfplay_sample(txn: Txn, work: Work, job: Job, run_ms: int) -> None:
     """Sample a self-play job whose result has just been accepted."""
     template = txn.settings.get(f"template/{work.spec.template}")
-    # Nothing records when the program of a returned job ended, or which program a template had before its change.
-    is_uncertain = job.returned_at_ms or (template and template.at_ms > job.granted_at_ms)
-    if is_uncertain or not game_statistics.is_whole_pipeline_job(work, job):
+    # Nothing records which program a template had before its change.
+    is_program_unknown = template is not None and template.at_ms > job.granted_at_ms
+    if is_program_unknown or not game_statistics.is_whole_pipeline_job(work, job):
         return
-    sample = _build_sample(txn, work, job, template.value if template else "")
+    sample = _build_sample(txn, work, job, run_ms, template.value if template else "")
     key = selfplay_node_key(job.config, job.peer)
     row = txn.selfplay_samples.get(key)
     if row is None:
+        _delete_rows_of_departed_nodes(txn)
         speeds.evict_oldest_row_if_table_full(txn.selfplay_samples)
         txn.selfplay_samples.put(key, SelfplaySamples(job.config, job.peer, (sample,), txn.now_ms, txn.now_ms))
     else:
-        txn.selfplay_samples.change(key, samples=_thin_out(txn.state.clock, (*row.samples, sample)), at_ms=txn.now_ms)
+        txn.selfplay_samples.change(key, samples=_thin_out((*row.samples, sample)), at_ms=txn.now_ms)
 
 
-def measure_duration_ms(clock: ClusterClock, sample: SelfplaySample, start_ms: int) -> int:
-    """Return the real time from `start_ms` to the exit of a job's program, which runs on while the voters are away."""
-    duration_ms = clock.compute_age_ms(start_ms) - clock.compute_age_ms(sample.finished_at_ms) - sample.output_ms
-    return max(duration_ms, MIN_DURATION_MS)
+def _delete_rows_of_departed_nodes(txn: Txn) -> None:
+    rows, cutoff_ms = txn.selfplay_samples.rows, txn.now_ms - DEPARTED_NODE_MS
+    for key in sorted(key for key, row in rows.items() if row.at_ms < cutoff_ms):
+        if not is_node_in_service(txn.state, rows[key].node):
+            txn.selfplay_samples.delete(key)
 
 
-def measure_cautious_run_ms(clock: ClusterClock, sample: SelfplaySample) -> int:
-    """Return at least half of a job's true run time, even if the report of its start was delayed until its end."""
-    return max(measure_duration_ms(clock, sample, sample.started_at_ms), sample.started_at_ms - sample.granted_at_ms)
-
-
-def _build_sample(txn: Txn, work: Work, job: Job, template: str) -> SelfplaySample:
+def _build_sample(txn: Txn, work: Work, job: Job, run_ms: int, template: str) -> SelfplaySample:
     state, spec = txn.state, work.spec
     params = sorted(item for item in spec.params.items() if item[0] not in ("games", "seed"))
     model = state.artifacts.get(spec.model)
@@ -74,9 +73,8 @@ def _build_sample(txn: Txn, work: Work, job: Job, template: str) -> SelfplaySamp
         slots=max(len(facts.gpus) if job.gpus else facts.cpu_slots, 1),
         sharers=max(job.sharers or 1, speeds.count_jobs_sharing_gpus(txn, job.peer, job.gpus, job.job)),
         granted_at_ms=job.granted_at_ms,
-        started_at_ms=job.started_at_ms or job.granted_at_ms,
         finished_at_ms=job.finished_at_ms,
-        output_ms=txn.jobs.require(job.job).output_ms or 0,
+        run_ms=run_ms and max(run_ms, MIN_RUN_MS),
         games=job.counts["games"],
         moves=span.moves.total if span else 0,
         outcomes=_count_outcomes(span) if span and span.draws.games else (),
@@ -101,11 +99,11 @@ def _count_outcomes(span: GameSpan) -> tuple[int, ...]:
     return cut_off_games, draws, *(wins or [span.games - cut_off_games - draws])
 
 
-def _thin_out(clock: ClusterClock, samples: tuple[SelfplaySample, ...]) -> tuple[SelfplaySample, ...]:
+def _thin_out(samples: tuple[SelfplaySample, ...]) -> tuple[SelfplaySample, ...]:
     # The fastest job shows what the node can do, however long it has been overloaded since.
     fastest = max(
         (sample for sample in reversed(samples) if sample.setup == samples[-1].setup),
-        key=lambda sample: sample.games * speeds.HOUR_MS // measure_cautious_run_ms(clock, sample),
+        key=lambda sample: sample.run_ms and sample.games * speeds.HOUR_MS // sample.run_ms,
     )
     kept: list[SelfplaySample] = []
     older_jobs: Counter[int] = Counter()

@@ -21,10 +21,9 @@ class SelfplaySample(Struct, frozen=True, gc=False, array_like=True):
     slots: int
     sharers: int
     granted_at_ms: int
-    started_at_ms: int
     finished_at_ms: int
-    #: The real time between the program's exit and `finished_at_ms`, as far as the node has reported it.
-    output_ms: int
+    #: How long the program ran, as its node has measured it, or 0 if that is unknown.
+    run_ms: int
     games: int
     #: The moves of all games, or 0 if the program has reported none.
     moves: int

@@ -2,7 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+
+from statemachine.schema.artifacts import Artifact
+from statemachine.schema.peers import PeerStatus
 from statemachine.schema.selfplay_nodes import NodeStanding, SelfplayVerdict, selfplay_node_key
+from statemachine.schema.work import Work
 from statemachine.state import State
 
 
@@ -14,3 +19,32 @@ def find_exclusion(state: State, work_type: str, config: str, node: str) -> Self
     """Return the verdict that keeps this work off a node, if any."""
     row = state.selfplay_verdicts.get(selfplay_node_key(config, node)) if work_type == "selfplay" else None
     return row if row is not None and row.standing is NodeStanding.EXCLUDED else None
+
+
+def is_node_in_service(state: State, node: str) -> bool:
+    """Return whether a node or an external worker would get self-play unless it is excluded."""
+    peer = state.peers.get(node)
+    if peer is None:
+        return node in state.latest_claims
+    return peer.status is not PeerStatus.DEAD and not peer.left and not peer.draining
+
+
+def iter_files_of_verdict(state: State, verdict: SelfplayVerdict) -> Iterator[Artifact]:
+    """Yield the game files to which a verdict applies, newest first."""
+    for _, digest, *_ in reversed(state.index.games.get(verdict.config, ())):
+        file = state.artifacts[digest]
+        if file.created_at_ms <= verdict.after_ms:
+            return
+        if file.node == verdict.node:
+            yield file
+
+
+def count_games_excluded_since_queueing(state: State, training: Work) -> int:
+    """Return the games that the `games_seen` of a training item includes, but its config's total no longer does."""
+    return sum(
+        file.counts.get("games", 0)
+        for verdict in list_exclusions(state)
+        if verdict.config == training.spec.config and verdict.at_ms > training.created_at_ms
+        for file in iter_files_of_verdict(state, verdict)
+        if file.seq < training.seq
+    )

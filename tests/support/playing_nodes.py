@@ -64,6 +64,7 @@ class Player:
 class _RunningJob:
     node: str
     remaining_s: float
+    run_ms: int
     counts: dict[str, int]
 
 
@@ -111,10 +112,10 @@ class PlayingCluster(LineCluster):
         self.apply_steps(assign_work(work, node, gpus), start_job(work))
         return work
 
-    def finish_selfplay(self, work: str, games: int = 10, **counts: int) -> str:
+    def finish_selfplay(self, work: str, games: int = 10, run_ms: int = 0, **counts: int) -> str:
         """Complete a job, and return the digest of its file."""
         file = games_file(work, games)
-        self.apply_steps(complete_job(work, counts={"games": games, **counts}, outputs=(file,)))
+        self.apply_steps(complete_job(work, counts={"games": games, **counts}, outputs=(file,), run_ms=run_ms))
         return file.digest
 
     def play(self, node: str, games: int = 10, config: str = CONFIG, **counts: int) -> str:
@@ -138,7 +139,8 @@ class PlayingCluster(LineCluster):
         work_s = sum(max(moves / 40, 0.02) for moves, _ in games) * player.game_s
         needs = Needs(gpus=1, vram_bytes=2**30) if player.facts.gpus else None
         work = self.start_selfplay(node, needs=needs, params={"seed": str(self.state.cluster.seq), **player.params})
-        self._jobs[work] = _RunningJob(node, (player.start_s + work_s) * self.rng.uniform(0.8, 1.25), counts)
+        run_s = (player.start_s + work_s) * self.rng.uniform(0.8, 1.25)
+        self._jobs[work] = _RunningJob(node, run_s, round(1_000 * run_s), counts)
 
     def _report_finished_jobs(self) -> bool:
         finished = [
@@ -147,5 +149,6 @@ class PlayingCluster(LineCluster):
             if (job.remaining_s <= 0 or self.job(work).desired is Desired.STOP) and self.players[job.node].is_connected
         ]
         for work in finished:
-            self.finish_selfplay(work, **self._jobs.pop(work).counts)
+            job = self._jobs.pop(work)
+            self.finish_selfplay(work, run_ms=job.run_ms, **job.counts)
         return bool(finished)

@@ -11,12 +11,13 @@ from collections.abc import Iterator, Sequence
 from itertools import takewhile
 from operator import attrgetter
 
-from ringrift_cluster.controllers.health.game_criteria import LENGTH, OUTCOMES, Criterion, Jobs, Speed, Witness
+from ringrift_cluster.controllers.health.game_criteria import CRITERIA, Criterion, Jobs, Player
 from statemachine.commands import Command
 from statemachine.commands.selfplay_nodes import ExcludeFromSelfplay
 from statemachine.feature_levels import DEVIATING_GAMES
 from statemachine.schema.selfplay_nodes import NodeStanding, SelfplaySample, SelfplaySamples, selfplay_node_key
 from statemachine.state import State
+from statemachine.work.excluded_nodes import is_node_in_service, list_exclusions
 
 #: Only the nodes that have finished a job of a config most recently are compared, so the cost of a run is bounded.
 MAX_COMPARED_NODES = 16
@@ -29,7 +30,7 @@ NORMAL_SEVERITY = 0.5
 
 
 def exclude_deviating_nodes(state: State) -> list[Command]:
-    """Exclude at most one node per config, because that node's votes no longer count afterwards."""
+    """Exclude a node from a config's self-play if its games deviate grossly from those of other nodes."""
     if not state.cluster.supports(DEVIATING_GAMES):
         return []
     rows_by_config: dict[str, list[SelfplaySamples]] = defaultdict(list)
@@ -38,66 +39,85 @@ def exclude_deviating_nodes(state: State) -> list[Command]:
     commands: list[Command] = []
     for rows in rows_by_config.values():
         panel = sorted(rows, key=attrgetter("at_ms", "node"), reverse=True)[:MAX_COMPARED_NODES]
+        # One exclusion per run is the limit, because the votes of that node no longer count afterwards.
         if state.now_ms < panel[0].at_ms + RECENT_MS and (command := next(_iter_exclusions(state, panel), None)):
             commands.append(command)
     return commands
 
 
 def _iter_exclusions(state: State, panel: Sequence[SelfplaySamples]) -> Iterator[ExcludeFromSelfplay]:
-    witnesses = [Witness.from_row(row) for row in panel]
-    for criterion in (LENGTH, Speed(state.clock), OUTCOMES):
-        for row in panel:
-            verdict = state.selfplay_verdicts.get(selfplay_node_key(row.config, row.node))
+    players = [Player.from_row(row) for row in panel]
+    for criterion in CRITERIA:
+        for accused in players:
+            verdict = state.selfplay_verdicts.get(selfplay_node_key(accused.row.config, accused.row.node))
             if verdict is not None and verdict.standing is NodeStanding.TRUSTED:
                 continue
-            others = [witness for witness in witnesses if witness.row is not row]
-            if command := judge_node(criterion, row, others):
+            if command := _judge_node(state, criterion, accused, [other for other in players if other is not accused]):
                 yield command
 
 
-def judge_node(criterion: Criterion, row: SelfplaySamples, others: Sequence[Witness]) -> ExcludeFromSelfplay | None:
+def _judge_node(
+    state: State, criterion: Criterion, accused: Player, witnesses: Sequence[Player]
+) -> ExcludeFromSelfplay | None:
     """Return the exclusion of a node if the other nodes' votes and the number of games support it."""
-    accusers: list[Witness] = []
-    deviating_jobs: dict[int, SelfplaySample] = {}
+    row = accused.row
+    differing_witnesses: list[Player] = []
     defender_count = 0
-    for witness in others:
-        if criterion.defends(row.samples[-1], witness):
+    for witness in witnesses:
+        is_alike = criterion.resembles(row.samples[-1], witness)
+        if is_alike:
             defender_count += 1
-            if defender_count * criterion.accusers_per_defender > len(others) - defender_count:
+            if defender_count * criterion.accusers_per_defender > len(witnesses) - defender_count:
                 return None
-            continue
-        streak = [job for job, _ in takewhile(lambda pair: pair[1] >= 1, _rate_jobs(criterion, row, witness))]
+        elif is_alike is not None:
+            differing_witnesses.append(witness)
+    accusers: list[Player] = []
+    deviating_jobs: dict[int, SelfplaySample] = {}
+    for witness in differing_witnesses:
+        streak = [job for job, _ in takewhile(lambda pair: pair[1] >= 1, _rate_jobs(criterion, accused, witness))]
         if _is_enough(streak):
             accusers.append(witness)
             deviating_jobs |= {id(job): job for job in streak}
     if not accusers or len(accusers) < criterion.accusers_per_defender * defender_count:
         return None
+    if not _outnumber_excluded_nodes(state, row.config, accusers):
+        return None
     jobs = list(deviating_jobs.values())
-    if len(accusers) == 1 and not criterion.suffices_alone(row, jobs, accusers[0]):
+    if len(accusers) == 1 and not criterion.suffices_alone(jobs, accused, accusers[0]):
         return None
     reason = criterion.describe_deviation(jobs, accusers)
     if not reason:
         return None
-    after_ms = min(_find_end_of_normal_games_ms(criterion, row, witness) for witness in _prefer_earliest(accusers))
+    after_ms = min(_find_end_of_normal_games_ms(criterion, accused, witness) for witness in _prefer_earliest(accusers))
     return ExcludeFromSelfplay(row.config, row.node, reason, after_ms)
 
 
-def _prefer_earliest(accusers: Sequence[Witness]) -> Sequence[Witness]:
+def _outnumber_excluded_nodes(state: State, config: str, accusers: Sequence[Player]) -> bool:
+    """Return whether the accusers that still play outnumber the excluded nodes, so that half of the fleet remains.
+
+    A change that reaches the nodes one by one, such as a faster library, would otherwise exclude each of them in turn.
+    """
+    excluded_nodes = (verdict.node for verdict in list_exclusions(state) if verdict.config == config)
+    playing_count = sum(is_node_in_service(state, witness.row.node) for witness in accusers)
+    return playing_count > sum(is_node_in_service(state, node) for node in excluded_nodes)
+
+
+def _prefer_earliest(accusers: Sequence[Player]) -> Sequence[Player]:
     """Return the two nodes that have played longest. A node that has just joined knows none of the earlier models."""
     return sorted(accusers, key=lambda witness: witness.row.first_at_ms)[:2]
 
 
-def _rate_jobs(criterion: Criterion, row: SelfplaySamples, witness: Witness) -> Iterator[tuple[SelfplaySample, float]]:
+def _rate_jobs(criterion: Criterion, accused: Player, witness: Player) -> Iterator[tuple[SelfplaySample, float]]:
     """Yield the node's jobs that can be compared with those of a witness, newest first, each with its severity."""
-    for job in reversed(row.samples):
-        if job.task in witness.jobs_by_task and (severity := criterion.rate_job(job, row, witness)) is not None:
+    for job in reversed(accused.row.samples):
+        if job.task in witness.jobs_by_task and (severity := criterion.rate_job(job, accused, witness)) is not None:
             yield job, severity
 
 
-def _find_end_of_normal_games_ms(criterion: Criterion, row: SelfplaySamples, witness: Witness) -> int:
+def _find_end_of_normal_games_ms(criterion: Criterion, accused: Player, witness: Player) -> int:
     """Return when the node last played like a witness, or 0. That needs as much evidence as an exclusion."""
     normal_jobs: list[SelfplaySample] = []
-    for job, severity in _rate_jobs(criterion, row, witness):
+    for job, severity in _rate_jobs(criterion, accused, witness):
         normal_jobs = [*normal_jobs, job] if severity <= NORMAL_SEVERITY else []
         if _is_enough(normal_jobs):
             return normal_jobs[0].finished_at_ms

@@ -13,8 +13,6 @@ from dataclasses import dataclass
 from statistics import median
 
 from executors.text.plurals import format_count
-from statemachine.clock import ClusterClock
-from statemachine.jobs.selfplay_samples import measure_cautious_run_ms, measure_duration_ms
 from statemachine.schema.selfplay_nodes import SelfplaySample, SelfplaySamples
 
 Jobs = Sequence[SelfplaySample]
@@ -33,23 +31,28 @@ MIN_OTHER_GAMES = 32
 SPEED_RATIO, LONE_SPEED_RATIO = 15, 20
 #: A node that has more cores, or fewer jobs on its GPU, may be faster by this multiple of its advantage.
 ADVANTAGE_FACTOR = 3
-#: The time before a job's start counts beyond this limit, because the report of the start may have been delayed.
-MAX_PREPARATION_MS = 3_000
 
 
 @dataclass(frozen=True, slots=True)
-class Witness:
-    """The jobs of a node with which another node is compared."""
+class Player:
+    """The sampled jobs of a node, grouped by what makes them comparable."""
 
     row: SelfplaySamples
     jobs_by_task: dict[int, list[SelfplaySample]]
+    #: The jobs with a known run time, by setup and device.
+    timed_jobs: dict[tuple[int, int], list[SelfplaySample]]
 
     @classmethod
-    def from_row(cls, row: SelfplaySamples) -> Witness:
-        jobs_by_task: dict[int, list[SelfplaySample]] = {}
+    def from_row(cls, row: SelfplaySamples) -> Player:
+        player = cls(row, {}, {})
         for job in row.samples:
-            jobs_by_task.setdefault(job.task, []).append(job)
-        return cls(row, jobs_by_task)
+            player.jobs_by_task.setdefault(job.task, []).append(job)
+            if job.run_ms:
+                player.timed_jobs.setdefault((job.setup, job.device), []).append(job)
+        return player
+
+    def list_jobs_with_comparable_speed(self, job: SelfplaySample) -> Jobs:
+        return self.timed_jobs.get((job.setup, job.device), ()) if job.run_ms else ()
 
 
 class Criterion(ABC):
@@ -57,19 +60,19 @@ class Criterion(ABC):
     accusers_per_defender: int
 
     @abstractmethod
-    def defends(self, latest_job: SelfplaySample, witness: Witness) -> bool:
-        """Return whether a witness plays as a node does now."""
+    def resembles(self, latest_job: SelfplaySample, witness: Player) -> bool | None:
+        """Return whether a node now plays as a witness does, or None if they cannot be compared."""
 
     @abstractmethod
-    def rate_job(self, job: SelfplaySample, row: SelfplaySamples, witness: Witness) -> float | None:
+    def rate_job(self, job: SelfplaySample, accused: Player, witness: Player) -> float | None:
         """Return the severity of a job whose task the witness has played, or None if they cannot be compared."""
 
     @abstractmethod
-    def suffices_alone(self, row: SelfplaySamples, jobs: Jobs, witness: Witness) -> bool:
+    def suffices_alone(self, jobs: Jobs, accused: Player, witness: Player) -> bool:
         """Return whether it is clear which of two nodes is wrong."""
 
     @abstractmethod
-    def describe_deviation(self, jobs: Jobs, accusers: Sequence[Witness]) -> str:
+    def describe_deviation(self, jobs: Jobs, accusers: Sequence[Player]) -> str:
         """Return the figures of the deviation, or "" if chance could explain it."""
 
 
@@ -89,15 +92,15 @@ class _GameProperty(Criterion):
     @abstractmethod
     def _format_figures(self, jobs: Jobs, others: Jobs, nodes: str) -> str: ...
 
-    def defends(self, latest_job: SelfplaySample, witness: Witness) -> bool:
+    def resembles(self, latest_job: SelfplaySample, witness: Player) -> bool | None:
         others = witness.jobs_by_task.get(latest_job.task) or witness.jobs_by_task[witness.row.samples[-1].task]
         severity = self._rate([latest_job], others)
-        return severity is not None and severity < 1
+        return None if severity is None else severity < 1
 
-    def rate_job(self, job: SelfplaySample, row: SelfplaySamples, witness: Witness) -> float | None:
+    def rate_job(self, job: SelfplaySample, accused: Player, witness: Player) -> float | None:
         return self._rate([job], witness.jobs_by_task[job.task])
 
-    def describe_deviation(self, jobs: Jobs, accusers: Sequence[Witness]) -> str:
+    def describe_deviation(self, jobs: Jobs, accusers: Sequence[Player]) -> str:
         tasks = sorted({job.task for job in jobs})
         groups = [witness.jobs_by_task.get(task, []) for witness in accusers for task in tasks]
         groups = [group for group in groups if group and self._rate(jobs, group) is not None]
@@ -133,7 +136,7 @@ class _Length(_GameProperty):
         # Lengths are taken to be exponential, which overstates the variance of most games.
         return -_count_games(jobs) * math.log(_compute_mean_moves(jobs))
 
-    def suffices_alone(self, row: SelfplaySamples, jobs: Jobs, witness: Witness) -> bool:
+    def suffices_alone(self, jobs: Jobs, accused: Player, witness: Player) -> bool:
         return _compute_mean_moves(jobs) <= DEGENERATE_MOVES
 
     def _format_figures(self, jobs: Jobs, others: Jobs, nodes: str) -> str:
@@ -153,7 +156,7 @@ class _Outcomes(_GameProperty):
     def _compute_log_likelihood(self, jobs: Jobs) -> float:
         return _count_games(jobs) * sum(share * math.log(share) for share in _compute_outcome_shares(jobs) if share)
 
-    def suffices_alone(self, row: SelfplaySamples, jobs: Jobs, witness: Witness) -> bool:
+    def suffices_alone(self, jobs: Jobs, accused: Player, witness: Player) -> bool:
         return False
 
     def _format_figures(self, jobs: Jobs, others: Jobs, nodes: str) -> str:
@@ -165,92 +168,72 @@ class _Outcomes(_GameProperty):
         return f"{own_share:.0%} of its games {name}, against {other_share:.0%} on {nodes}"
 
 
-LENGTH, OUTCOMES = _Length(), _Outcomes()
-
-
-class Speed(Criterion):
-    """Only a fast node deviates. Every doubt about a duration is resolved in its favor."""
+class _Speed(Criterion):
+    """Only a fast node deviates. The witnesses count with their fastest jobs."""
 
     #: In a small fleet, two fast nodes are more likely to be good machines than to be broken in the same way.
     accusers_per_defender = 9
 
-    def __init__(self, clock: ClusterClock) -> None:
-        self._clock = clock
+    def resembles(self, latest_job: SelfplaySample, witness: Player) -> bool | None:
+        others = witness.list_jobs_with_comparable_speed(latest_job)
+        if not others:
+            return None
+        speed = _compute_speed(latest_job)
+        return any(speed < _compute_gross_ratio(latest_job, other) * _compute_speed(other) for other in others)
 
-    def defends(self, latest_job: SelfplaySample, witness: Witness) -> bool:
-        speed = self._measure_least_speed(latest_job)
-        return any(
-            speed < _compute_gross_ratio(latest_job, other) * self._measure_speed(other)
-            for other in reversed(witness.row.samples)
-            if _have_comparable_speeds(latest_job, other)
-        )
-
-    def rate_job(self, job: SelfplaySample, row: SelfplaySamples, witness: Witness) -> float | None:
-        others = _list_jobs_with_comparable_speed(job, witness.row)
-        others = [other for other in others if other.started_at_ms - other.granted_at_ms <= self._measure_run_ms(other)]
+    def rate_job(self, job: SelfplaySample, accused: Player, witness: Player) -> float | None:
+        others = witness.list_jobs_with_comparable_speed(job)
         # A node's first jobs fill its caches.
         if not others or others[-1].granted_at_ms < witness.row.first_at_ms:
             return None
-        other_speed = self._estimate_best_speed(others, _list_jobs_with_comparable_speed(job, row))
+        other_speed = _estimate_best_speed(others, accused.list_jobs_with_comparable_speed(job))
         if other_speed is None:
             return None
         gross_ratio = max(_compute_gross_ratio(job, other) for other in others)
-        return math.log(self._measure_least_speed(job) / other_speed, gross_ratio)
+        return math.log(_compute_speed(job) / other_speed, gross_ratio)
 
-    def suffices_alone(self, row: SelfplaySamples, jobs: Jobs, witness: Witness) -> bool:
+    def suffices_alone(self, jobs: Jobs, accused: Player, witness: Player) -> bool:
         # If the slow node has joined later, it may be the broken one, such as a GPU node that computes on its CPU.
-        has_played_earlier = witness.row.first_at_ms < row.first_at_ms
-        return has_played_earlier and self._measure_ratio(jobs, [witness]) >= LONE_SPEED_RATIO
+        has_played_earlier = witness.row.first_at_ms < accused.row.first_at_ms
+        return has_played_earlier and _compute_speed_ratio(jobs, [witness]) >= LONE_SPEED_RATIO
 
-    def describe_deviation(self, jobs: Jobs, accusers: Sequence[Witness]) -> str:
-        ratio, nodes = self._measure_ratio(jobs, accusers), _format_other_nodes(accusers)
-        game_s = 1 / median(map(self._measure_least_speed, jobs))
+    def describe_deviation(self, jobs: Jobs, accusers: Sequence[Player]) -> str:
+        ratio, nodes = _compute_speed_ratio(jobs, accusers), _format_other_nodes(accusers)
+        game_s = 1 / median(map(_compute_speed, jobs))
         return (
             f"it plays {ratio:.0f} times as fast as {nodes} with the same kind of device: "
             f"{game_s:.3g} s per game, against {game_s * ratio:.3g} s"
         )
 
-    def _measure_ratio(self, jobs: Jobs, accusers: Sequence[Witness]) -> float:
-        kinds = {(job.setup, job.device) for job in jobs}
-        other_speeds = [
-            max(self._measure_speed(other) for other in witness.row.samples if (other.setup, other.device) in kinds)
-            for witness in accusers
-        ]
-        return median(map(self._measure_least_speed, jobs)) / median(other_speeds)
 
-    def _estimate_best_speed(self, jobs: Jobs, accused_jobs: Jobs) -> float | None:
-        """Return the games per second that a witness reaches without start-up, or None if its jobs do not show that."""
-        speed = max(map(self._measure_speed, jobs))
-        small_job = min(jobs, key=lambda job: (job.games, self._measure_run_ms(job)))
-        large_job = max(jobs, key=lambda job: (job.games, -self._measure_run_ms(job)))
-        small_ms, large_ms = self._measure_run_ms(small_job), self._measure_run_ms(large_job)
-        size_ratio = large_job.games / small_job.games
-        if size_ratio < 2:
-            # The start-up on this kind of device is at most as long as the shortest job there.
-            return speed if large_ms >= 2 * min(map(self._measure_run_ms, accused_jobs)) else None
-        if large_ms < min(0.75 * size_ratio, 2) * small_ms:
-            return None  # These jobs are mostly start-up.
-        return max(speed, 1_000 * (large_job.games - small_job.games) / (large_ms - small_ms))
-
-    def _measure_run_ms(self, job: SelfplaySample) -> int:
-        return measure_duration_ms(self._clock, job, job.started_at_ms)
-
-    def _measure_speed(self, job: SelfplaySample) -> float:
-        """Return the games per second of a witness."""
-        return 1_000 * job.games / measure_cautious_run_ms(self._clock, job)
-
-    def _measure_least_speed(self, job: SelfplaySample) -> float:
-        """Return the games per second of the node that is judged."""
-        longest_ms = measure_duration_ms(self._clock, job, job.granted_at_ms) - MAX_PREPARATION_MS
-        return 1_000 * job.games / max(self._measure_run_ms(job), longest_ms)
+CRITERIA = (_Length(), _Speed(), _Outcomes())
 
 
-def _have_comparable_speeds(job: SelfplaySample, other: SelfplaySample) -> bool:
-    return job.setup == other.setup and job.device == other.device
+def _compute_speed(job: SelfplaySample) -> float:
+    """Return the games per second."""
+    return 1_000 * job.games / job.run_ms
 
 
-def _list_jobs_with_comparable_speed(job: SelfplaySample, row: SelfplaySamples) -> Jobs:
-    return [other for other in row.samples if _have_comparable_speeds(job, other)]
+def _compute_speed_ratio(jobs: Jobs, accusers: Sequence[Player]) -> float:
+    other_speeds = [
+        max(_compute_speed(other) for job in jobs for other in witness.list_jobs_with_comparable_speed(job))
+        for witness in accusers
+    ]
+    return median(map(_compute_speed, jobs)) / median(other_speeds)
+
+
+def _estimate_best_speed(jobs: Jobs, accused_jobs: Jobs) -> float | None:
+    """Return the games per second that a witness reaches without start-up, or None if its jobs do not show that."""
+    speed = max(map(_compute_speed, jobs))
+    small_job = min(jobs, key=lambda job: (job.games, job.run_ms))
+    large_job = max(jobs, key=lambda job: (job.games, -job.run_ms))
+    size_ratio = large_job.games / small_job.games
+    if size_ratio < 2:
+        # The start-up on this kind of device is at most as long as the shortest job there.
+        return speed if large_job.run_ms >= 2 * min(job.run_ms for job in accused_jobs) else None
+    if large_job.run_ms < min(0.75 * size_ratio, 2) * small_job.run_ms:
+        return None  # These jobs are mostly start-up.
+    return max(speed, 1_000 * (large_job.games - small_job.games) / (large_job.run_ms - small_job.run_ms))
 
 
 def _compute_gross_ratio(job: SelfplaySample, other: SelfplaySample) -> float:
@@ -273,5 +256,5 @@ def _compute_outcome_shares(jobs: Jobs) -> list[float]:
     return [count / sum(counts) for count in counts]
 
 
-def _format_other_nodes(accusers: Sequence[Witness]) -> str:
+def _format_other_nodes(accusers: Sequence[Player]) -> str:
     return format_count(len(accusers), "other node")

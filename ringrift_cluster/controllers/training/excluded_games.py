@@ -28,7 +28,7 @@ def cancel_training_on_excluded_games(state: State, training: Work) -> list[Comm
     if not excluded_files:
         return []
     games, excluded_games = (sum(file.counts.get("games", 0) for file in part) for part in (files, excluded_files))
-    if any(item.attempts for item in chain) and excluded_games < TOLERATED_SHARE * games:
+    if any(item.grants for item in chain) and excluded_games < TOLERATED_SHARE * games:
         return []
     cancellations = (CancelWork(item.work, REASON) for item in chain if item.status in OPEN_WORK)
     return [add_reason_code(command, ReasonCode.OUTDATED_INPUT) for command in cancellations]

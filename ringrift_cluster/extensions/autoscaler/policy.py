@@ -33,6 +33,7 @@ from statemachine.schema.artifacts import LOSS_CURVES, Artifact
 from statemachine.schema.peers import SSH, Peer, PeerStatus
 from statemachine.settings import Autoscaling, Rentals, Rented
 from statemachine.state import State
+from statemachine.work.excluded_nodes import list_exclusions
 
 #: After a gap of the cluster clock, nodes get this time to reconnect and to receive the work that has waited for them.
 RECOVERY_MS = 60_000
@@ -79,7 +80,9 @@ def decide_scaling(
     """Return the scaling decision for this state. The result is the same in dry-run mode."""
     rented = {name: machine.rented for name, machine in state.machines().items() if machine.rented is not None}
     offers = [cap_offer_at_reported_resources(offer, memory.rentals.types.get(offer.type)) for offer in offers]
-    nodes = [peer for peer in state.peers.values() if _does_node_count_as_capacity(peer)]
+    # An idle node that is excluded from self-play must neither prevent its replacement nor stay for `min_nodes`.
+    unusable = {row.node for row in list_exclusions(state) if not state.index.live_jobs_of(row.node)}
+    nodes = [peer for peer in state.peers.values() if _does_node_count_as_capacity(peer) and peer.peer not in unusable]
     expected = find_machines_yet_to_join(memory.rentals, state, rented)
     own = {name: rental for name, rental in rented.items() if not name.startswith(memory.earlier_prefixes)}
     starting = {name: rental for name, rental in own.items() if name in expected and not rental.ending}

@@ -21,7 +21,7 @@ from statemachine.evaluation.equal_time import is_equal_time_pairing
 from statemachine.query_results import Alarm, Deviation, Repeated
 from statemachine.state import State
 from statemachine.tallies import score_histogram, sum_histograms
-from statemachine.work.excluded_nodes import list_exclusions
+from statemachine.work.excluded_nodes import is_node_in_service, list_exclusions
 
 #: Number of most recent player pairs that are compared.
 LATEST_PAIRS = 64
@@ -189,8 +189,8 @@ DIFFERING_AUDITS = AlertKind(
 
 
 def find_selfplay_deviation_alerts(state: State) -> Iterator[Alarm]:
-    """Report the nodes that are excluded from self-play, until an operator readmits, drains or removes them."""
-    exclusions = [row for row in list_exclusions(state) if _is_available(state, row.node)]
+    """Report the nodes that are excluded from self-play, unless they are drained or gone."""
+    exclusions = [row for row in list_exclusions(state) if is_node_in_service(state, row.node)]
     if not exclusions:
         return
     latest = max(exclusions, key=attrgetter("at_ms", "config", "node"))
@@ -200,11 +200,6 @@ def find_selfplay_deviation_alerts(state: State) -> Iterator[Alarm]:
     advice = f"; {describe_readmission(latest.node)}"
     count = 1 + len(other_nodes)
     yield DEVIATING_NODES.build_alert(count, text, details + advice, work_type="selfplay", faulty_node=latest.node)
-
-
-def _is_available(state: State, node: str) -> bool:
-    peer = state.peers.get(node)
-    return node in state.latest_claims if peer is None else not peer.left and not peer.draining
 
 
 def find_match_deviation_alerts(state: State) -> Iterator[Alarm]:

@@ -8,10 +8,17 @@ from msgspec.structs import replace
 from statemachine.accounting import speed_groups
 from statemachine.artifacts.game_needs import collect_needed_games_by_role
 from statemachine.commands.origins import Purpose
+from statemachine.commands.peers import LeavePeer, RemovePeer
 from statemachine.commands.selfplay_nodes import ExcludeFromSelfplay, ReadmitToSelfplay
 from statemachine.errors import Code
 from statemachine.feature_levels import DEVIATING_GAMES, SUPPORTED_FEATURE_LEVEL
-from statemachine.jobs.selfplay_samples import JOBS_PER_TASK, MAX_OLDER_JOBS, MAX_RECENT_JOBS, MIN_RECENT_JOBS
+from statemachine.jobs.selfplay_samples import (
+    DEPARTED_NODE_MS,
+    JOBS_PER_TASK,
+    MAX_OLDER_JOBS,
+    MAX_RECENT_JOBS,
+    MIN_RECENT_JOBS,
+)
 from statemachine.schema.selfplay_nodes import SelfplaySample
 from statemachine.schema.timings import PipelineTimings
 from statemachine.work.window import select_training_window
@@ -79,6 +86,25 @@ def test_games_of_a_second_node_are_subtracted_from_the_remaining_unread_games(c
     cluster.play("bad", 100)
     cluster.apply_steps(EXCLUDE, replace(EXCLUDE, peer="a"))
     assert get_totals(cluster) == (0, 0)
+
+
+def test_games_that_arrive_during_training_stay_new_after_an_exclusion(cluster: PlayingCluster) -> None:
+    cluster.play("good", 100)
+    cluster.play("bad", 4)
+    training = cluster.queue_training(params={"games_seen": "104"})
+    cluster.advance_time(1_000)
+    cluster.play("bad", 50)
+    cluster.play("good", 10)
+    cluster.apply_steps(EXCLUDE)
+    cluster.finish_training(training, "g1")
+    assert get_totals(cluster) == (110, 10)
+
+
+def test_exclusion_outlasts_the_removal_of_its_node(cluster: PlayingCluster) -> None:
+    cluster.play("bad")
+    cluster.apply_steps(EXCLUDE, LeavePeer("bad", 1), RemovePeer("bad"), add_work("more"))
+    cluster.add_players("bad")
+    cluster.assert_refused(assign_work("more", "bad"), Code.INELIGIBLE, "bad", CONFIG)
 
 
 def test_games_up_to_the_given_time_remain(cluster: PlayingCluster) -> None:
@@ -217,10 +243,19 @@ def test_flood_of_jobs_leaves_samples_of_earlier_models(cluster: PlayingCluster,
     assert len(get_samples(cluster)) == recent_jobs + JOBS_PER_TASK + 1
 
 
+def test_samples_of_departed_nodes_do_not_accumulate(cluster: PlayingCluster) -> None:
+    cluster.play("good")
+    cluster.play("bad")
+    cluster.apply_steps(LeavePeer("bad", 1))
+    cluster.advance_time(DEPARTED_NODE_MS + 1, beating=["a", "good"])
+    cluster.play("a")
+    assert {row.node for row in cluster.state.selfplay_samples.values()} == {"a", "good"}
+
+
 def test_samples_are_bounded_but_include_the_fastest_job(cluster: PlayingCluster) -> None:
-    cluster.play("bad", 5_000)
+    cluster.play("bad", 5_000, run_ms=1_000)
     for _ in range(30):
         cluster.switch_model()
-        cluster.play("bad", 1_000)
+        cluster.play("bad", 1_000, run_ms=1_000)
     assert get_samples(cluster)[0].games == 5_000
     assert len(get_samples(cluster)) == MIN_RECENT_JOBS + MAX_OLDER_JOBS + 1

@@ -8,7 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from ringrift_cluster.controllers.health.deviating_games import MAX_COMPARED_NODES, exclude_deviating_nodes
-from statemachine.commands.cluster import RecordWallTime
+from statemachine.commands.peers import DrainPeer
 from statemachine.commands.selfplay_nodes import ReadmitToSelfplay
 from statemachine.feature_levels import DEVIATING_GAMES
 from statemachine.types import Gpu, PeerFacts
@@ -82,6 +82,43 @@ def test_two_nodes_with_short_games_do_not_shield_each_other() -> None:
     cluster.add_players("bad1", "bad2", draw_game=draw_one_move_game)
     cluster.run(30)
     assert cluster.excluded_nodes == ["bad1", "bad2"]
+
+
+@pytest.mark.parametrize("change", [{"game_s": 0.02}, {"draw_game": draw_endless_game, "game_s": 0.2}])
+def test_change_that_reaches_the_nodes_one_by_one_leaves_half_of_them_playing(change: dict[str, object]) -> None:
+    names = [f"h{number}" for number in range(6)]
+    cluster = start_cluster(*names)
+    for name in names:
+        vars(cluster.players[name]).update(change)
+        cluster.run(90)
+    assert cluster.excluded_nodes == names[:3]
+
+
+def test_excluded_nodes_that_are_out_of_service_shield_no_other_node() -> None:
+    cluster = start_cluster("good")
+    for name in ("bad1", "bad2"):
+        cluster.add_players(name, draw_game=draw_one_move_game)
+        cluster.run(10)
+        cluster.apply_steps(DrainPeer(name, True))
+    assert cluster.excluded_nodes == ["bad1", "bad2"]
+
+
+def test_nodes_that_are_gone_do_not_exclude_the_last_node() -> None:
+    cluster = start_cluster()
+    for name in HEALTHY:
+        cluster.players[name].is_playing = False
+        cluster.apply_steps(DrainPeer(name, True))
+    cluster.add_players("new", game_s=0.02)
+    cluster.run(20)
+    assert cluster.excluded_nodes == []
+
+
+def test_jobs_without_a_run_time_have_no_speed() -> None:
+    cluster = start_cluster()
+    cluster.add_players("unknown", is_playing=False)
+    for _ in range(5):
+        cluster.finish_selfplay(cluster.start_selfplay("unknown"), games=1_000)
+    assert exclude_deviating_nodes(cluster.state) == []
 
 
 def test_node_is_found_in_a_fleet_that_is_larger_than_the_comparison() -> None:
@@ -171,13 +208,11 @@ def test_late_first_results_do_not_make_the_other_nodes_look_slow() -> None:
 
 def test_jobs_that_ran_during_an_outage_of_the_voters_are_not_fast() -> None:
     cluster = start_cluster(facts=replace(build_peer_facts(slots=1), cpu_cores=4))
-    cluster.apply_steps(RecordWallTime(cluster.now_ms, 0))
     cluster.add_players("good", facts=build_peer_facts(slots=4), job_games=(100,))
     cluster.run(1)
     for name in HEALTHY:
         cluster.players[name].is_connected = False
-    cluster.advance_programs(600)
-    cluster.apply_steps(RecordWallTime(cluster.now_ms + 600_000, cluster.now_ms))
+    cluster.advance_programs(600)  # The results can arrive before the leader has recorded the outage.
     cluster.run(3)
     assert len(cluster.state.selfplay_samples[f"{CONFIG} good"].samples) == 4
     assert cluster.excluded_nodes == []
