@@ -17,6 +17,7 @@ from statemachine.commands.artifacts import RegisterArtifact, RemoveArtifacts
 from statemachine.commands.branches import EndBranch
 from statemachine.commands.models import PromoteModel, RollbackModel
 from statemachine.commands.peers import DrainPeer, RemovePeer
+from statemachine.commands.selfplay_nodes import ReadmitToSelfplay
 from statemachine.machine import StateMachine
 from statemachine.nodes.rentals import untracked_machines
 from statemachine.query_results import Alarm
@@ -26,6 +27,7 @@ from statemachine.settings import Machine
 from statemachine.settings.projects import ProjectVersion, ProjectVersions
 from statemachine.types import Evidence
 from statemachine.work import project_versions
+from statemachine.work.excluded_nodes import list_exclusions
 from tests.simulation.cluster.oracle.spending import SpendingOracle
 from tests.simulation.cluster.programs import GROWING_CONFIG, Programs
 from tests.simulation.cluster.scenario import CONFIGS, PROJECT
@@ -62,6 +64,7 @@ class Administrator:
             "no_program": self._upload_lost_code,
             "unknown_machines": self._terminate_unknown_machines,
             "idle_machines": self._terminate_idle_machines,
+            "deviating_nodes": self._repair_excluded_nodes,
             "upgrade_held": partial(set_upgrade_hold, world, is_held=False),
         }
 
@@ -136,6 +139,12 @@ class Administrator:
                 del self._waiting_since_ms[kind]
                 self._world.record_event("response", kind)
                 respond()
+
+    def _repair_excluded_nodes(self) -> None:
+        for name in sorted({verdict.node for verdict in list_exclusions(self._world.state)}):
+            if machine := self._world.machines.get(name):
+                machine.game_defect = None
+                self._send(ReadmitToSelfplay(name))
 
     def _retire_destroyed_nodes(self) -> None:
         for name in sorted(self._world.state.peers.keys() - self._world.machines.keys()):

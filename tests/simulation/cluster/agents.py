@@ -297,6 +297,7 @@ class Agents:
                 remaining_ms,
                 job.timeout_ms if job.outlasts_lease else job.full_lease_ms or job.lease_ms,
                 self._programs.runs_out_of_memory(job),
+                machine.game_defect,
             )
             for observe in self.start_observers:
                 observe(job)

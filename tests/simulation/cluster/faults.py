@@ -9,7 +9,7 @@ from statemachine.schema.work import OPEN_WORK
 from statemachine.work.shared_memory import find_nodes_short_of_shared_memory
 from tests.simulation.cluster.agents import Agents
 from tests.simulation.cluster.disks import MARGIN_BYTES, Disks
-from tests.simulation.cluster.machines import GANG_NETWORK, GPU_SPEEDS, Disk, Machine, build_facts
+from tests.simulation.cluster.machines import GANG_NETWORK, GPU_SPEEDS, Disk, GameDefect, Machine, build_facts
 from tests.simulation.cluster.memory_kills import kill_node_with_jobs, restart_killed_node
 from tests.simulation.cluster.programs import BREAKABLE_STAGES
 from tests.simulation.cluster.scenario import CONFIGS, POD_JOIN_TOKEN
@@ -60,6 +60,7 @@ class Faults:
             (self._start_notebook, 300),
             (self._break_stage, 360),
             (self._kill_node_with_jobs, 180),
+            (self._spoil_games, 240),
         )
 
     def inject_at_random(self) -> None:
@@ -75,6 +76,7 @@ class Faults:
             _repair_link(machine)
             _free_disk(machine)
             _repair_gpus(machine)
+            machine.game_defect = None
             if machine.is_permanent:
                 _end_outage(machine)
         self._enlarge_shared_memory()
@@ -94,6 +96,16 @@ class Faults:
         self._world.record_event("bug", stage)
         self._agents.broken_stages.add(stage)
         self._world.schedule(self._rng.uniform(15, 45), partial(self._agents.broken_stages.discard, stage))
+
+    def _spoil_games(self) -> None:
+        """Break the self-play of one machine per run, until the administrator responds to the alert."""
+        world = self._world
+        jobs = (world.state.jobs.get(name) for machine in world.machines.values() for name in machine.processes)
+        nodes = [job.peer for job in jobs if job and job.work_type == "selfplay"]
+        if nodes and not any(world.event_counts[defect] for defect in GameDefect):
+            machine = world.machines[self._rng.choice(nodes)]
+            machine.game_defect = self._rng.choice(list(GameDefect))
+            world.record_event(machine.game_defect, machine.name)
 
     def _start_pod(self) -> None:
         name = f"pod-{self._world.next_serial()}"

@@ -54,6 +54,8 @@ class Rule(StrEnum):
     CONDITIONS = "conditions"
     #: Neither a bad node nor voided games decide a test.
     VERDICTS = "verdicts"
+    #: A node that plays worthless games leaves self-play and the training window, and a sound node never does.
+    DEVIATIONS = "deviations"
     #: The stored periods as champion are the ones that happened.
     HISTORY = "history"
     #: Ages are real time, although the cluster clock stands still in elections, stops and restores.

@@ -40,6 +40,14 @@ class Defect(StrEnum):
     PLAYER_CANNOT_START = "cannot start a player"
 
 
+class GameDefect(StrEnum):
+    """The ways in which a node's self-play succeeds with worthless games. Both are 50 times as fast as sound games."""
+
+    ONE_MOVE = "one-move games"
+    #: The games have the usual length.
+    NONSENSE = "fast nonsense"
+
+
 @dataclass
 class Disk:
     """A node's artifact store."""
@@ -71,6 +79,7 @@ class Process:
     #: The time without an acknowledged heartbeat after which the program is killed.
     lease_ms: int
     lacks_memory: bool = False
+    game_defect: GameDefect | None = None
 
     def delay(self, extra_ms: int) -> None:
         self.total_ms += extra_ms
@@ -100,6 +109,7 @@ class Machine:
     #: When the node hands over its work because of its time limit, or None if it has none.
     ends_at_ms: int | None = None
     defect: Defect | None = None
+    game_defect: GameDefect | None = None
     #: The speed relative to other machines with the same GPU model, for example because of the CPU.
     speed_factor: float = 1
     gpu_environment: GpuEnvironment = field(default_factory=GpuEnvironment)

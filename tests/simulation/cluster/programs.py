@@ -9,13 +9,14 @@ from msgspec.structs import replace
 
 from statemachine.artifacts.removals import list_training_and_preprocessing_items
 from statemachine.commands.jobs import CompleteJob
+from statemachine.feature_levels import REAL_TIME_COSTS
 from statemachine.schema.artifacts import RECORDS, TRAINING_STATE, Artifact
 from statemachine.schema.jobs import Job
 from statemachine.schema.work import Work
 from statemachine.types import MatchResult, Output, Tally
 from statemachine.work import chains
 from statemachine.work.gang_members import list_gang_members
-from tests.simulation.cluster.machines import Defect
+from tests.simulation.cluster.machines import Defect, GameDefect
 from tests.simulation.cluster.strengths import BASELINE_ELO, LearningCurve, Weights, compute_expected_score
 from tests.simulation.cluster.trainers import POSITIONS_PER_GAME, USUAL_MINUTES, Trainer, count_usual_steps
 from tests.simulation.cluster.units import MIB, MINUTE_MS
@@ -35,6 +36,8 @@ USUAL_SIZES, START_SHARE = {"selfplay": 50, "evaluation": 20}, 0.05
 USUAL_DEPTH = 8
 #: The sizes of the kinds of outputs that take time on a slow link.
 OUTPUT_BYTES = {"model": 32 * MIB, "rows": 64 * MIB, TRAINING_STATE: 256 * MIB}
+#: How much faster than the fastest sound machine with its GPU model a machine plays worthless games.
+DEFECT_SPEEDUP = 50
 #: The advantage that a biased node gives the weaker player, whatever the real difference is.
 BIASED_ELO = 500
 #: The shares of a job's games in which a player crashes on the bad node. The cluster treats a majority differently.
@@ -74,7 +77,11 @@ class Programs:
         size = usual_size = USUAL_SIZES[job.work_type]
         if config is not None and config.training.is_independent:
             size = job.games or int(work.spec.params.get("groups", usual_size))
-        speed = self._world.machines[job.peer].speed * (USUAL_DEPTH / read_depth(work))
+        machine = self._world.machines[job.peer]
+        speed = machine.speed * (USUAL_DEPTH / read_depth(work))
+        if machine.game_defect and job.work_type == "selfplay":
+            minutes /= DEFECT_SPEEDUP
+            speed *= max(other.speed_factor for other in self._world.machines.values()) / machine.speed_factor
         return minutes * (START_SHARE + (1 - START_SHARE) * size / usual_size / speed)
 
     def _compute_training_minutes(self, job: Job, work: Work) -> float:
@@ -159,9 +166,10 @@ class Programs:
         games = int(self._world.cluster.result(job).counts["games"] * share)
         counts = {"games": max(games, 1)}
         output = _build_output(job, "games", counts)
-        return CompleteJob(
-            job.job, job.fence, counts=counts | {"moves": POSITIONS_PER_GAME * counts["games"]}, outputs=(output,)
-        )
+        process = self._world.machines[job.peer].processes[job.job]
+        moves = counts["games"] * (1 if process.game_defect is GameDefect.ONE_MOVE else POSITIONS_PER_GAME)
+        run_ms = int(process.total_ms * share) if self._world.state.cluster.supports(REAL_TIME_COSTS) else 0
+        return CompleteJob(job.job, job.fence, counts=counts | {"moves": moves}, outputs=(output,), run_ms=run_ms)
 
     def _train(self, job: Job, work: Work) -> CompleteJob:
         model, state = _build_output(job, "model"), _build_output(job, TRAINING_STATE)

@@ -28,6 +28,7 @@ from tests.simulation.cluster.oracle.command_runs import CommandOracle
 from tests.simulation.cluster.oracle.conditions import ConditionsOracle
 from tests.simulation.cluster.oracle.copies import CopiesOracle
 from tests.simulation.cluster.oracle.deletions import DeletionOracle
+from tests.simulation.cluster.oracle.deviations import DeviationOracle
 from tests.simulation.cluster.oracle.expiry import ExpiryOracle
 from tests.simulation.cluster.oracle.files import FileOracle
 from tests.simulation.cluster.oracle.finished_work import FinishedWorkOracle
@@ -154,6 +155,8 @@ class Simulation:
         self.agents.start_observers.append(self._outages.observe_start)
         self.agents.offline_stop_observers.append(self._outages.observe_offline_stop)
         self.agents.discard_observers.append(self._outages.observe_discarded_result)
+        self._deviations = DeviationOracle(world)
+        self.agents.start_observers.append(self._deviations.observe_start)
         commands = CommandOracle(world)
         self.agents.start_observers.append(commands.observe_start)
         self.agents.finish_observers.append(self._results.observe_finish)
@@ -188,6 +191,7 @@ class Simulation:
             self._recovery.observe_restore,
             self._replacements.observe_restore,
             self._upgrades.observe_restore,
+            self._deviations.observe_restore,
             self.pilots.restart_deadlines,
         ]
 
@@ -254,6 +258,7 @@ class Simulation:
         self._recovery.check_step()
         self._replacements.check_step()
         self._outages.check_step()
+        self._deviations.check_step()
         self.pilots.check_step()
         self._stalls.observe_step()
         if world.is_due_every(minutes=5):
@@ -280,6 +285,7 @@ class Simulation:
         self._alerts.check_alerts(alerts)
         self._idleness.check_alerts(alerts)
         self._learning.check_alerts(alerts)
+        self._deviations.check_alerts(alerts)
         self._spending.check_alerts(alerts)
         self._membership.check_tokens()
         self.pilots.check_alerts(alerts)

@@ -48,6 +48,7 @@ COVERAGE = {
     *("StartGrowth", "SwitchNetwork", "prefetch"),
     *("stalled config", "withheld promotion", "manual promotion", "mature gate"),
     *("VoidNodeMatches", "withdrawal", "ExcludeNode", "HoldVerdict", "alert nodes_failing_tests"),
+    *("one-move games", "fast nonsense", "ExcludeFromSelfplay", "ReadmitToSelfplay"),
     *("UpgradeOldCluster", "node upgrade", "automatic raise", "alert upgrade_held", "alert upgrade_blocked"),
 }
 

@@ -14,6 +14,7 @@ from statemachine.query_results import Alarm
 from statemachine.schema.models import Model, ModelStatus
 from statemachine.schema.peers import ANY_WORK_TYPE
 from statemachine.schema.work import Work
+from statemachine.work.excluded_nodes import list_exclusions
 from statemachine.work.project_versions import identify_program
 from statemachine.work.shared_memory import find_nodes_short_of_shared_memory
 from tests.simulation.cluster.inputs import FETCH_FAILURE
@@ -69,6 +70,8 @@ def is_healthy_gpu_node(world: World, name: str) -> bool:
     if machine is None or not machine.is_reachable or machine.defect or machine.gpu_environment.notebook_bytes:
         return False
     if machine.has_broken_gpus or machine.disk.is_low or _is_suspended_with_full_disk(world, name):
+        return False
+    if any(verdict.node == name for verdict in list_exclusions(world.state)):
         return False
     is_available = peer.status == "alive" and not (peer.draining or peer.held_until_ms or peer.programs)
     return is_available and len(peer.facts.gpus) > len(peer.gpu_drains)

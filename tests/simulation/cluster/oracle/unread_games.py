@@ -11,6 +11,7 @@ from statemachine.commands.artifacts import AddGames, QueueGames, RemoveArtifact
 from statemachine.commands.branches import TakeOverBranch
 from statemachine.commands.deletions import DeleteResource
 from statemachine.commands.jobs import CompleteJob, FailJob
+from statemachine.commands.selfplay_nodes import ExcludeFromSelfplay
 from statemachine.commands.work import AddWork
 from statemachine.work import chains
 from statemachine.work.availability import lacks_reliable_copy
@@ -86,10 +87,16 @@ class UnreadGamesOracle:
                         self._forget_oldest_games(removed_import.config, removed_import.games)
                 for files in self._files.values():
                     files[:] = [file for file in files if file.digest not in digests]
+            case ExcludeFromSelfplay(config=key):
+                self._files[key] = [file for file in self._files[key] if not self._is_excluded(file.digest)]
             case TakeOverBranch(branch=key):
                 self._promotion_seqs[state.branches[key].spec.parent] = state.cluster.seq
             case DeleteResource(resource=resource):
                 self._forget_all_games(resource.removeprefix("config/"))
+
+    def _is_excluded(self, digest: str) -> bool:
+        file = self._world.state.artifacts.get(digest)
+        return file is not None and file.is_excluded
 
     def _observe_failed_generation(self, key: str) -> None:
         self._failed_generations[key] += 1
@@ -115,7 +122,7 @@ class UnreadGamesOracle:
         if is_from_user(item) or key in state.branches:
             return
         for output in job.outputs:
-            if output.kind == "games" and (file := state.artifacts.get(output.digest)):
+            if output.kind == "games" and (file := state.artifacts.get(output.digest)) and not file.is_excluded:
                 self._files[key].append(UnreadFile(file.digest, output.counts["games"], item.spec.model, file.seq))
             elif output.digest in state.models:
                 training = chains.find_originating_training_item(state, item)

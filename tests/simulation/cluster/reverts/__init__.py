@@ -8,6 +8,7 @@ from unittest.mock import patch
 
 from tests.simulation.cluster.reverts import (
     configs,
+    deviations,
     files,
     long_runs,
     machines,
@@ -22,6 +23,7 @@ from tests.simulation.cluster.reverts import (
 
 REVERTS = (
     configs.REVERTS
+    | deviations.REVERTS
     | files.REVERTS
     | long_runs.REVERTS
     | machines.REVERTS
