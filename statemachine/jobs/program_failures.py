@@ -44,7 +44,7 @@ def _extend_failure_series(txn: Txn, job: Job) -> None:
         return
     program = identify_program(txn.state, txn.work.require(job.work).spec)
     previous = _find_failures(node, program)
-    count = _count_after_decay(txn.state, previous) + 1 if previous else 1
+    count = _count_after_decay(txn, previous) + 1 if previous else 1
     records = (*_list_other_failures(node, program), ProgramFailures(program, count, txn.now_ms, job.work))
     txn.peers.change(node.peer, program_failures=records[-MAX_RECORDS:])
 
@@ -71,7 +71,7 @@ def record_success(txn: Txn, job: Job) -> None:
         assert failures is not None
         if name in tried_nodes or _is_same_work(item, state.work.get(failures.work)):
             _delete_failures(txn, name, program)
-            quarantine.count_failures_against_node(txn, name, _count_after_decay(state, failures))
+            quarantine.count_failures_against_node(txn, name, _count_after_decay(txn, failures))
 
 
 def find_nodes_where_program_keeps_failing(state: State, program: str) -> dict[str, ProgramFailures]:
@@ -95,8 +95,8 @@ def _is_same_work(item: Work, other: Work | None) -> bool:
     return {**item.spec.params, "seed": ""} == {**other.spec.params, "seed": ""}
 
 
-def _count_after_decay(state: State, failures: ProgramFailures) -> int:
-    return quarantine.decayed_count(failures.count, failures.at_ms, state.now_ms, state.timing)
+def _count_after_decay(txn: Txn, failures: ProgramFailures) -> int:
+    return quarantine.decayed_count(failures.count, failures.at_ms, txn.now_ms, txn.state.timing)
 
 
 def _find_failures(node: Peer, program: str) -> ProgramFailures | None:

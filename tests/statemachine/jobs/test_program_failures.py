@@ -6,6 +6,7 @@ import pytest
 
 from ringrift_cluster.scheduler.placement import place_work
 from statemachine.commands.work import PlaceWork
+from statemachine.errors import Done
 from statemachine.jobs.program_failures import MAX_RECORDS
 from statemachine.settings import Limits
 from statemachine.types import Input
@@ -51,6 +52,18 @@ def occupy(cluster: StateMachineCluster, *nodes: str) -> None:
 
 def plan_placements(cluster: StateMachineCluster) -> dict[str, str]:
     return {command.work: command.peer for command in place_work(cluster.state) if isinstance(command, PlaceWork)}
+
+
+def test_reports_that_share_a_log_entry_all_count():
+    """Within an entry, the state still has the time of the previous entry."""
+    limits = change_setting("limits", Limits(failures_before_hold=2))
+    cluster = given(limits, define_template(), *(join_node(name, 2) for name in NODES))
+    for work, node in zip("xyz", "aab", strict=True):
+        cluster.apply_steps(add_work(work, "sweep", ""), assign_work(work, node))
+    cluster.elapsed_ms += 1
+    results = cluster.apply(*(report(cluster) for report in (fail_job("x"), fail_job("y"), complete_job("z"))))
+    assert all(isinstance(result, Done) for result in results)
+    assert cluster.state.peers["a"].held_until_ms
 
 
 def test_failures_quarantine_a_node_once_the_same_work_succeeds_elsewhere():
