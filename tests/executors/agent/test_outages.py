@@ -10,6 +10,7 @@ import pytest
 from msgspec.structs import replace
 
 from executors.agent.heartbeat_sender import AgentRefused
+from executors.agent.runner import job_runner
 from executors.process import boot_clock, shim_files
 from statemachine.commands.peers import JoinPeer
 from statemachine.commands.work import CancelWork, RunCommand
@@ -65,6 +66,22 @@ async def test_a_command_runs_through_an_outage_and_completes(tmp_path: Path, re
         (node.folder(job.job) / "go").touch()
         await wait_until_async(lambda: node.cluster.work("w").finished_at_ms)
         assert node.cluster.work("w").status == "completed"
+
+
+async def test_a_command_starts_if_the_cluster_permits_it_before_the_first_heartbeat_after_an_outage(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def age_last_heartbeat(runner: job_runner.JobRunner, _: object) -> None:
+        runner.runtime.last_heartbeat_s -= 2 * LEASE_S
+
+    monkeypatch.setattr(job_runner, "PRE_RUN_STEPS", (*job_runner.PRE_RUN_STEPS, age_last_heartbeat))
+    monkeypatch.setattr(job_runner.JobRunner, "renew_lease", lambda _: None)  # The shim can be faster than a renewal.
+    async with run_agent_node(tmp_path, TIMING) as node:
+        node.cluster.apply_commands(RunCommand("w", (sys.executable, "-c", UNTIL_GO), TIME_LIMIT_S * 1000))
+        job = node.cluster.place_work("w", "n1")
+        await wait_until_async(lambda: node.agent.status().started)
+        (node.folder(job.job) / "go").touch()
+        assert read_stop_time_s(node, job) > node.cluster.clock.boot_s()
 
 
 async def test_the_games_that_a_job_has_finished_during_an_outage_count(tmp_path: Path) -> None:

@@ -116,7 +116,9 @@ async def start_program(runner: JobContext, prepared: PreparedJob) -> None:
     resources, driver, path = runner.resources, runner.resources.driver, runner.folder.path
     assert prepared.order is not None  # Set by `create_job_dir`.
     start_s = resources.clock.boot_s()
-    lease_ends_s = runner.runtime.last_heartbeat_s + runner.job.lease_ms / 1000
+    # The cluster has just permitted a command's only start, which after an outage can precede the first heartbeat.
+    is_permitted = runner.assignment.work.command and runner.job.outlasts_lease
+    lease_ends_s = (start_s if is_permitted else runner.runtime.last_heartbeat_s) + runner.job.lease_ms / 1000
     assignment = msgspec.msgpack.encode(runner.assignment)
     start_record = (*runner.key, assignment, str(path), resources.boot_id, start_s)
     try:
