@@ -19,7 +19,7 @@ def record_time_of_deleted_job(txn: Txn, job: Job) -> None:
         start_ms=job.granted_at_ms,
         end_ms=job.finished_at_ms,
         jobs=1,
-        run_ms=0 if job.actual is Actual.LOST else job.finished_at_ms - job.granted_at_ms + (job.gap_ms or 0),
+        run_ms=0 if job.actual is Actual.LOST else job.measure_assigned_ms(txn.now_ms),
     )
     if earlier := txn.job_times.get(row.key):
         row = replace(

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from statemachine.accounting import costs, speeds
 from statemachine.accounting.usage import config_totals
-from statemachine.feature_levels import SPENDING_ACCOUNTING, SPENDING_REQUIRES_CONFIG
+from statemachine.feature_levels import REAL_TIME_COSTS, SPENDING_ACCOUNTING, SPENDING_REQUIRES_CONFIG
 from statemachine.schema.figures import Spent
 from statemachine.schema.jobs import Job
 from statemachine.state import State
@@ -74,6 +74,8 @@ def record_job_spending(txn: Txn, job: Job) -> None:
         return
     if not txn.cluster.supports(SPENDING_ACCOUNTING):
         return
+    if not txn.cluster.supports(REAL_TIME_COSTS):
+        job = replace(job, finished_at_ms=0)  # The earlier levels charge a job only until the previous log entry.
     totals = config_totals(txn, job.config)
     job_spending = compute_job_spending(txn.state, job)
     txn.totals.put(job.config, replace(totals, spent=sum_spending(totals.spent or Spent(), job_spending)))

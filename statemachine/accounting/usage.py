@@ -49,7 +49,7 @@ def record_job_usage(txn: Txn, job: Job, games: int = 0, *, has_result: bool = F
     if not txn.cluster.supports(USAGE_ACCOUNTING):
         return
     now = txn.now_ms
-    cost = job_machine_ms(job, now + (job.gap_ms or 0))
+    cost = job_machine_ms(job, job.granted_at_ms + job.measure_assigned_ms(now))
     on_gpu = bool(job.gpus)
     key = usage_key(job.work_type, job.config, on_gpu)
     row = txn.usage.get(key)

@@ -13,7 +13,6 @@ from __future__ import annotations
 from msgspec import UNSET
 from msgspec.structs import replace
 
-from statemachine.accounting import spending, usage
 from statemachine.commands.gangs import ReportMemberReady
 from statemachine.commands.jobs import CompleteJob
 from statemachine.errors import Code, Refused
@@ -159,9 +158,7 @@ def find_unready_members(txn: Txn, job: Job) -> list[Job]:
 
 def handle_ended_gang_member(txn: Txn, job: Job, error_class: str) -> str:
     """Charge a member that has just ended. If it was the last, requeue or fail the item. Return the item's status."""
-    if error_class != "lost":
-        usage.record_job_usage(txn, job)
-        spending.record_job_spending(txn, job)
+    retries.charge_job_without_result(txn, job.job, error_class)
     work = txn.work.require(job.work)
     all_members = list_gang_members(txn.jobs.rows, job)
     if job.replaced or work.status not in LIVE_WORK or any(member.actual in LIVE_JOB for member in all_members):

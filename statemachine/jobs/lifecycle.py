@@ -231,27 +231,27 @@ def complete_job(txn: Txn, cmd: CompleteJob) -> dict[str, object]:
     if not job.replaced:
         checkpoints.delete_item_checkpoints(txn, work)
     job = gap_time.record_run_time_in_gaps(txn, job, cmd.run_ms)
-    now = txn.now_ms
+    now, end_ms = txn.now_ms, gap_time.find_end_ms(txn, job, cmd.run_ms)
     finished_job = txn.jobs.change(
         job.job,
         actual=new_state,
         desired=_STOP,
-        finished_at_ms=now,
+        finished_at_ms=end_ms,
         counts=cmd.counts,
         metrics=cmd.metrics,
         outputs=job.outputs if job.replaced else cmd.outputs,  # The item may still need a replaced job's checkpoints.
         exit_code=cmd.exit_code,
     )
-    if cmd.output_ms:
+    if cmd.output_ms and end_ms == now:  # The other jobs have waited for the cluster, not for their outputs.
         txn.jobs.change(job.job, output_ms=cmd.output_ms)
     loss_reports.register_loss_file(txn, job, cmd.loss_file)
     game_count = cmd.counts.get("games", 0)
     depth_scaling.update_timing_unit(txn, job)
-    # The duration of a job that has returned can include any part of the outage.
+    # Nothing records which jobs shared the machine with a job while it was lost.
     if not job.returned_at_ms:
         speeds.record_job_speed(txn, job, game_count)
-    usage.record_job_usage(txn, job, game_count, has_result=True)
-    spending.record_job_spending(txn, job)
+    usage.record_job_usage(txn, finished_job, game_count, has_result=True)
+    spending.record_job_spending(txn, finished_job)
     if job.stop_class and not work.command:
         program_failures.record_hang_with_result(txn, job)
     elif not cmd.stopped and not work.command:
@@ -318,7 +318,7 @@ def fail_job(txn: Txn, cmd: FailJob) -> str:
         job.job,
         actual=new_state,
         desired=_STOP,
-        finished_at_ms=txn.now_ms,
+        finished_at_ms=gap_time.find_end_ms(txn, job, cmd.run_ms),
         exit_code=cmd.exit_code,
         error_class=error_class,
         error=error,
@@ -381,7 +381,8 @@ def release_unstarted_job(txn: Txn, cmd: ReleaseJob) -> str:
         start_failures.record_failed_start(txn, job, cmd.reason)
     if job.gang:
         gangs.stop_gang_after_member_failure(txn, job, "released", cmd.reason)
-    txn.jobs.change(job.job, actual=_STOPPED, desired=_STOP, finished_at_ms=txn.now_ms, reason=cmd.reason)
+    end_ms = gap_time.find_end_ms(txn, job)
+    txn.jobs.change(job.job, actual=_STOPPED, desired=_STOP, finished_at_ms=end_ms, reason=cmd.reason)
     txn.emit("JobReleased", job.job, peer=job.peer, reason=cmd.reason, **txn.work_event_details(job))
     return _requeue_or_fail_item_of_ended_job(txn, job, "released", cmd.reason)
 

@@ -40,13 +40,18 @@ KILLED_EXIT_CODE = 137
 
 def requeue_or_fail_item(txn: Txn, job: Job, error_class: str, reason: str) -> str:
     """Charge a job that ended without a result, and requeue or fail its work item. Return the item's new status."""
-    if error_class != "lost":
-        usage.record_job_usage(txn, job)
-        spending.record_job_spending(txn, job)
+    charge_job_without_result(txn, job.job, error_class)
     work = txn.work.require(job.work)
     if work.status not in LIVE_WORK or job.replaced:
         return work.status
     return apply_retry_policy(txn, job, error_class, reason, was_stop_requested=job.desired is Desired.STOP)
+
+
+def charge_job_without_result(txn: Txn, name: str, error_class: str) -> None:
+    if error_class != "lost":
+        ended_job = txn.jobs.require(name)
+        usage.record_job_usage(txn, ended_job)
+        spending.record_job_spending(txn, ended_job)
 
 
 def apply_retry_policy(txn: Txn, job: Job, error_class: str, reason: str, *, was_stop_requested: bool) -> str:

@@ -81,6 +81,11 @@ def give_up_jobs_of_node(txn: Txn, peer: str) -> None:
         txn.jobs.put(job.job, replace(job, desired_on_return=UNSET))
 
 
+def stop_jobs_of_node_on_return(txn: Txn, peer: str) -> None:
+    for job in _list_awaited_jobs(txn, peer):
+        txn.jobs.change(job.job, desired_on_return=Desired.STOP)
+
+
 def _list_awaited_jobs(txn: Txn, peer: str) -> list[Job]:
     jobs = (txn.jobs.require(name) for _, name in txn.state.index.awaited_jobs.get(peer, ()))
     # The index is updated only after the command, which can have two heartbeats of one node.
@@ -104,6 +109,8 @@ def take_up_job(txn: Txn, lost_job: Job) -> Job:
             returned_at_ms=txn.now_ms,
             progress_at_ms=txn.now_ms,
             finished_at_ms=0,
+            # The targets may have deleted their copies while the job was lost.
+            output_upload=replace(upload, copies={}) if (upload := lost_job.output_upload) else UNSET,
             reason="the job's lease expired before its node returned",
         ),
     )

@@ -58,7 +58,7 @@ def record_success(txn: Txn, work: Work, job: Job) -> None:
 def _add_completed_stage(state: State, limits: ProgramLimits, work: Work, job: Job) -> ProgramLimits:
     if job.work_type == "training":
         window_games = _count_window_games(state, work)
-        elapsed_ms = min(job.finished_at_ms - limits.peak_at_ms, MAX_DECAY_STEP_MS)
+        elapsed_ms = min(max(job.finished_at_ms - limits.peak_at_ms, 0), MAX_DECAY_STEP_MS)
         peak_games = limits.peak_window_games * (PEAK_DECAY_MS - elapsed_ms) // PEAK_DECAY_MS
         totals = state.totals.get(job.config)
         new_games = _parse_count(work.spec.params.get("games_seen", "")) - (totals.games_at_training if totals else 0)

@@ -122,7 +122,8 @@ def _add_training(txn: Txn, row: PipelineTimings, config: GameConfig, work: Work
     jobs = [state.jobs[item.job] for item in items if item.job in state.jobs]
     sample = _measure_jobs(jobs, size)
     # The upload of a model takes equally long however many games the model has learned from.
-    upload_ms = sum(job.finished_at_ms - job.output_upload.started_at_ms for job in jobs if job.output_upload)
+    uploads_ms = (job.finished_at_ms - job.output_upload.started_at_ms for job in jobs if job.output_upload)
+    upload_ms = sum(max(duration_ms, 0) for duration_ms in uploads_ms)  # A lost job can end before its upload begins.
     sample = replace(sample, prepare_ms=sample.prepare_ms + upload_ms, run_ms=sample.run_ms - upload_ms)
     job = state.jobs[training.job]
     if unit == STEPS and txn.cluster.supports(TRAINING_OVERHEAD):

@@ -385,6 +385,7 @@ def handle_node_deadline(txn: Txn, node: Peer) -> None:
         for job in txn.state.index.live_jobs_of(node.peer):
             live_job = txn.jobs.require(job)
             job_lifecycle.request_stop(txn, live_job, "the node is being drained")
+        returns.stop_jobs_of_node_on_return(txn, node.peer)
         txn.peers.change(node.peer, drain_deadline_ms=0)
         return
     expired_drains = [d for d in node.gpu_drains if 0 < d.until_ms <= now]

@@ -226,6 +226,17 @@ class Job(Struct, frozen=True, gc=False):
         """The job's rank in its gang, or 0 if it has no gang. Only rank 0 reports results and checkpoints."""
         return self.gang.rank if self.gang else 0
 
+    def measure_run_ms(self, now_ms: int) -> int:
+        """Return the time from the job's start to its end, or to `now_ms` if it is live. 0 if it has not started."""
+        return self._measure_time_since_ms(self.started_at_ms, now_ms) if self.started_at_ms else 0
+
+    def measure_assigned_ms(self, now_ms: int) -> int:
+        """Return the time from the job's assignment to its end, or to `now_ms` if it is live."""
+        return self._measure_time_since_ms(self.granted_at_ms, now_ms)
+
+    def _measure_time_since_ms(self, start_ms: int, now_ms: int) -> int:
+        return max((self.finished_at_ms or now_ms) - start_ms, 0) + (self.gap_ms or 0)
+
     @property
     def times_restarted(self) -> int:
         return self.restarts.count if self.restarts else 0

@@ -89,11 +89,6 @@ async def search_jobs(call: CurrentCall, query: Query[JobSearch]) -> JobTable:
             and query.config in ("", job.config)
         )
 
-    def job_duration_ms(job: Job) -> int:
-        return (
-            max((job.finished_at_ms or now_ms) - job.started_at_ms, 0) + (job.gap_ms or 0) if job.started_at_ms else 0
-        )
-
     def searchable_text(job: Job) -> str:
         return f"{job.job} {job.work_type} {job.config} {job.peer} {job.error_class} {job.error}"
 
@@ -103,7 +98,7 @@ async def search_jobs(call: CurrentCall, query: Query[JobSearch]) -> JobTable:
         "config": lambda job: job.config,
         "node": lambda job: natural_sort_key(job.peer),
         "status": lambda job: job.actual,
-        "duration": job_duration_ms,
+        "duration": lambda job: job.measure_run_ms(now_ms),
     }
     page, total = await asyncio.to_thread(
         _filter_sort_and_paginate_rows, candidates, query, matches_filters, searchable_text, sort_keys.get(query.sort)
@@ -119,7 +114,7 @@ async def search_jobs(call: CurrentCall, query: Query[JobSearch]) -> JobTable:
             node_alive=job.peer in live_nodes,
             status=job.actual,
             granted_at_ms=job.granted_at_ms,
-            duration_ms=job_duration_ms(job),
+            duration_ms=job.measure_run_ms(now_ms),
             counts=job.counts,
             total=job.total,
             error=_truncate_to_first_line(job.error),

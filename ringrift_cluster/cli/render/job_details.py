@@ -103,5 +103,5 @@ def _format_job_progress(job: Job) -> str:
 
 
 def _format_job_duration(job: Job, clock_ms: int) -> str:
-    end_ms = job.finished_at_ms or clock_ms
-    return format_duration(end_ms - job.started_at_ms + (job.gap_ms or 0)) if job.started_at_ms and end_ms else ""
+    is_known = job.started_at_ms and (job.finished_at_ms or clock_ms)
+    return format_duration(job.measure_run_ms(clock_ms)) if is_known else ""

@@ -84,7 +84,7 @@ def _measure_recent_jobs(state: State, key: str, test: str, group_games: int) ->
         if not played_groups or not requested_groups.isdecimal():
             continue
         # No game counts after the time limit, so the grace period and the upload are not playing time.
-        duration_ms = min(job.finished_at_ms - job.started_at_ms + (job.gap_ms or 0), job.timeout_ms)
+        duration_ms = min(job.measure_run_ms(state.now_ms), job.timeout_ms)
         has_succeeded = job.actual is Actual.SUCCEEDED
         was_shortened = bool(item.failed_on) and played_groups < int(requested_groups)
         has_ended_early = was_shortened or not has_succeeded

@@ -14,6 +14,7 @@ from tests.support.outages import pass_outage
 from tests.support.state_machine import (
     CONFIG,
     StateMachineCluster,
+    Step,
     add_work,
     assign_work,
     change_setting,
@@ -85,6 +86,15 @@ def test_the_previous_level_charges_no_gap() -> None:
     assert measure_spent_minutes(cluster.advance_time(MINUTE_MS, beating=["a"])) == 2
     cluster.apply_steps(complete_job("w"))
     assert measure_spent_minutes(cluster) == 2
+
+
+@pytest.mark.parametrize(("level", "extra_ms"), [(REAL_TIME_COSTS - 1, 0), (REAL_TIME_COSTS, 500)])
+@pytest.mark.parametrize("report", [complete_job("w"), fail_job("w")])
+def test_the_previous_level_charges_a_job_until_the_previous_entry(report: Step, level: int, extra_ms: int) -> None:
+    cluster = run_job_for_a_minute(level)
+    cluster.elapsed_ms += 500
+    cluster.apply_steps(report)
+    assert cluster.state.totals[CONFIG].spent.machine_ms == MINUTE_MS + extra_ms
 
 
 @pytest.mark.parametrize(("period_minutes", "minutes"), [(60, 7), (12, 2), (5, 0)])

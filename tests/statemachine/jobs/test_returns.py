@@ -9,10 +9,20 @@ import pytest
 from msgspec.structs import replace
 
 from statemachine.commands.branches import BranchSpec, EndBranch, StartBranches
-from statemachine.commands.jobs import CompleteJob, FailJob, RenewJobs, ReplaceJob, ReportJob, SaveCheckpoint, StopJob
+from statemachine.commands.jobs import (
+    CompleteJob,
+    FailJob,
+    RenewJobs,
+    ReplaceJob,
+    ReportJob,
+    ReportOutputUpload,
+    SaveCheckpoint,
+    StartOutputUpload,
+    StopJob,
+)
 from statemachine.commands.models import PromoteModel
 from statemachine.commands.origins import Purpose
-from statemachine.commands.peers import LeavePeer, RemovePeer
+from statemachine.commands.peers import DrainPeer, LeavePeer, RemovePeer
 from statemachine.commands.work import CancelWork, RetryWork, RunCommand
 from statemachine.errors import Code, Done
 from statemachine.feature_levels import RETURNING_JOBS
@@ -188,6 +198,27 @@ def test_a_request_to_stop_a_lost_job_applies_when_it_returns() -> None:
     assert cluster.job("w").desired == "stop"
     apply_and_check(cluster, address_job(FailJob, "w.1", "stopped", "as requested"))
     assert cluster.status("w") == "failed"
+
+
+@pytest.mark.parametrize(("deadline_ms", "desired"), [(0, "run"), (1_000, "stop")])
+def test_a_drain_that_stops_the_jobs_also_stops_those_that_return_later(deadline_ms: int, desired: str) -> None:
+    cluster = lose_job(COMMAND)
+    cluster.apply_steps(DrainPeer("a", True, deadline_ms=deadline_ms))
+    silence_nodes(cluster, "a", ms=2_000)
+    apply_and_check(cluster, RETURN)
+    assert cluster.job("w").desired == desired
+
+
+def test_a_copy_that_was_uploaded_before_the_loss_does_not_count() -> None:
+    """The target deletes the files of a job that has ended."""
+    model = model_file("m")
+    upload = (
+        address_job(StartOutputUpload, "w.1", model.digest, model.size_bytes, "b", False),
+        ReportOutputUpload("a", "w.1", model.digest, "b", 0, True),
+    )
+    cluster = lose_job(TRAINING, *upload)
+    assert apply_and_check(cluster, RETURN, report_result("w.1", outputs=(model,)))["published"]
+    assert cluster.state.artifacts[model.digest].holders == ("a",)
 
 
 def test_a_command_that_had_not_started_does_not_start_when_its_node_returns() -> None:
