@@ -7,8 +7,8 @@
     ENDED      determine the outcome, store the outputs and report the result until the cluster responds
     REPORTED   keep the job until the local cluster state shows it as finished
 
-`PRE_RUN_STEPS` and `POST_RUN_STEPS` list the steps that run before and after the job process. `reconcile` decides
-whether a job runs on this node, and `restart_policy` decides whether a failed process is restarted.
+`step_order` lists the steps that run before and after the job process. `reconcile` decides whether a job runs on this
+node, and `restart_policy` decides whether a failed process is restarted.
 """
 
 from __future__ import annotations
@@ -17,56 +17,26 @@ import asyncio
 import logging
 import math
 import threading
-from collections.abc import Awaitable, Callable
-from dataclasses import replace
 
 import msgspec
 
 from executors.agent.events import AgentEvents
 from executors.agent.reconcile import LocalJob, LocalJobPhase
 from executors.agent.resources import NodeResources
-from executors.agent.runner.restart_policy import add_restart_count_to_error
-from executors.agent.runner.steps.caches import discard_cache_after_repeated_failures
+from executors.agent.runner.step_order import POST_RUN_STEPS, PRE_RUN_STEPS
 from executors.agent.runner.steps.checkpoint_replication import replicate_checkpoints_in_background
 from executors.agent.runner.steps.checkpoints import (
     has_item_completed,
-    report_resumption,
-    restore_checkpoint,
     save_checkpoint,
-    save_checkpoint_after_failure,
 )
-from executors.agent.runner.steps.command_runs import (
-    announce_command_start,
-    end_logs_of_unstarted_command,
-    set_command_line,
-)
-from executors.agent.runner.steps.gang import (
-    adjust_gang_member_outcome,
-    delay_report_of_peer_error,
-    discard_local_checkpoint,
-    wait_at_gang_start_barrier,
-)
-from executors.agent.runner.steps.inputs import fetch_inputs
-from executors.agent.runner.steps.killed_shims import attribute_killed_shim
-from executors.agent.runner.steps.losses import attach_loss_file, exclude_inherited_training_losses, record_losses
-from executors.agent.runner.steps.players import build_player_directories, prepare_version_match_engines
-from executors.agent.runner.steps.program import create_job_dir, fail_if_job_template_missing, start_program
+from executors.agent.runner.steps.failure_reports import build_failure_command, prepare_report_of_unstarted_job
+from executors.agent.runner.steps.losses import attach_loss_file
+from executors.agent.runner.steps.program import start_program
 from executors.agent.runner.steps.progress import JobProgressTracker
-from executors.agent.runner.steps.project import fetch_and_build_project_code
-from executors.agent.runner.steps.recurring_errors import charge_recurring_machine_error
-from executors.agent.runner.steps.restarts import confirm_restart_with_cluster, schedule_local_restart, wait_for_restart
-from executors.agent.runner.steps.results import (
-    collect_job_outputs,
-    publish_job_result,
-    reject_duplicate_games,
-    set_job_outcome,
-    upload_outputs_before_reporting,
-)
+from executors.agent.runner.steps.restarts import wait_for_restart
 from executors.agent.runner.steps.run_time import attach_run_time
-from executors.agent.runner.steps.secrets import resolve_job_secrets
-from executors.agent.runner.steps.speed import measure_machine_speed
-from executors.agent.runner.steps.start_lease import acquire_full_job_lease, extend_lease_during_downloads
-from executors.agent.runner.steps.step import JobContext, JobOutcome, JobStartError, LocalRestartState, PreparedJob
+from executors.agent.runner.steps.start_lease import extend_lease_during_downloads
+from executors.agent.runner.steps.step import JobOutcome, JobStartError, LocalRestartState, PreparedJob
 from executors.agent.runner.steps.stop_requests import JobPreparationCancelled, JobStopRequests
 from executors.agent.runtime_state import AgentRuntimeState
 from executors.agent.state_db import JobRecord, suppress_state_db_errors
@@ -76,11 +46,10 @@ from executors.process.control import ProcessIdentity
 from executors.results.outcome import Failure
 from executors.results.output_errors import may_be_gpu_fault
 from executors.results.stopped_jobs import convert_refusal_to_stop
-from executors.storage.file_copies import remove_tree
 from executors.threads import run_in_thread_pool
 from executors.tracking.recorder import LossRecorder
 from statemachine.commands import Command
-from statemachine.commands.jobs import CompleteJob, FailJob, ReleaseJob, ReportJob
+from statemachine.commands.jobs import CompleteJob, FailJob, ReportJob
 from statemachine.errors import Code, Done, Rejected, Result
 from statemachine.queries import Assignment
 from statemachine.replica import ReplicaError
@@ -91,49 +60,8 @@ log = logging.getLogger(__name__)
 #: Rejection codes after which there is nothing more to report about a job.
 _SETTLED = frozenset({Code.STALE_FENCE, Code.NOT_FOUND, Code.ILLEGAL_TRANSITION})
 
-#: Maximum length of the reason given when a job is released back to the cluster.
-MAX_REASON = 256
-
 _decode_assignment = msgspec.msgpack.Decoder(Assignment).decode
 _decode_failure = msgspec.msgpack.Decoder(Failure).decode
-
-#: Steps that run in order before the job process starts. Each may raise JobPreparationCancelled, JobStartError or
-#: OSError.
-PRE_RUN_STEPS: tuple[Callable[[JobContext, PreparedJob], Awaitable[None]], ...] = (
-    fail_if_job_template_missing,
-    resolve_job_secrets,
-    fetch_inputs,
-    fetch_and_build_project_code,
-    prepare_version_match_engines,
-    discard_local_checkpoint,
-    build_player_directories,
-    restore_checkpoint,
-    measure_machine_speed,
-    wait_at_gang_start_barrier,
-    confirm_restart_with_cluster,
-    acquire_full_job_lease,
-    create_job_dir,
-    report_resumption,
-    exclude_inherited_training_losses,
-    set_command_line,
-    announce_command_start,
-)
-#: Steps that run in order after the job process has exited.
-POST_RUN_STEPS: tuple[Callable[[JobContext, JobOutcome], Awaitable[None]], ...] = (
-    collect_job_outputs,
-    record_losses,
-    set_job_outcome,
-    attribute_killed_shim,
-    adjust_gang_member_outcome,
-    discard_cache_after_repeated_failures,
-    schedule_local_restart,
-    charge_recurring_machine_error,
-    reject_duplicate_games,
-    publish_job_result,
-    save_checkpoint_after_failure,
-    upload_outputs_before_reporting,
-    delay_report_of_peer_error,
-)
 
 
 class JobRunner:
@@ -347,14 +275,15 @@ class JobRunner:
                     with self.resources.store.blobs.pin_files(self._list_input_and_checkpoint_digests()):
                         await self._prepare_and_start_process()
                 except (JobPreparationCancelled, JobStartError) as reason:
-                    await self._release_or_fail_unstarted_job(reason)
+                    self.phase = LocalJobPhase.ENDED
+                    await self.report_result_and_clean_up(await prepare_report_of_unstarted_job(self, reason))
                     return
             if self.is_alive:
                 await self._wait_for_process_exit()
             outcome = await self._run_post_run_steps()
             if self.phase is not LocalJobPhase.WAITING:
                 await self.report_result_and_clean_up(
-                    self._build_failure_command(outcome.failure) if outcome.failure else outcome.report
+                    build_failure_command(self, outcome.failure) if outcome.failure else outcome.report
                 )
                 return
 
@@ -405,33 +334,6 @@ class JobRunner:
             command = ReportJob(*self.key, Actual.STARTING, self.resources.clock.wall_ms())
             self._starting_report = asyncio.ensure_future(self.report_to_cluster(command))
 
-    async def _release_or_fail_unstarted_job(self, reason: JobPreparationCancelled | JobStartError) -> None:
-        """Release a job that never ran. If the job ran before or could not be started, report it as failed."""
-        self.phase = LocalJobPhase.ENDED
-        if self.restarts.failure is not None and not self.stop_requests.disowned:
-            await save_checkpoint(self)
-        is_announced = bool(self.assignment.work.command) and self.job.actual is Actual.RUNNING
-        if is_announced:
-            await end_logs_of_unstarted_command(self)
-        if isinstance(reason, JobStartError):
-            # The inputs may have filled the disk, and a voter with a full disk cannot record the failure.
-            await self.resources.run_in_disk_pool(remove_tree, self.folder.path / "inputs")
-            await self.report_result_and_clean_up(self._build_failure_command(reason.failure))
-        elif is_announced:
-            # The cluster considers the command to be running, so it would refuse a release.
-            failure = Failure("stopped", f"the command was not started: {reason}")
-            await self.report_result_and_clean_up(self._build_failure_command(failure))
-        elif self.restarts.failure is None:
-            await self.report_result_and_clean_up(ReleaseJob(*self.key, self.stop_requests.cancel_reason[:MAX_REASON]))
-        else:
-            restart_count = self.restarts.started_restart_count
-            log.info("event=job_not_restarted job=%s fence=%d restarts=%d reason=%s", *self.key, restart_count, reason)
-            message = f"the job was not restarted ({reason}): {self.restarts.failure.error}"
-            failure = replace(self.restarts.failure, error=add_restart_count_to_error(restart_count, message))
-            await self.report_result_and_clean_up(
-                failure.build_fail_job_command(self.job, self.resources.clock.wall_ms())
-            )
-
     async def _wait_for_process_exit(self) -> None:
         """Report the job as running, and wait for its shim to exit."""
         if self.restarts.failure is None and not self.stop_requests.disowned:
@@ -466,7 +368,7 @@ class JobRunner:
                 if command.stopped:
                     failure = convert_refusal_to_stop(failure, self.stop_requests.stop_cause)
                     await save_checkpoint(self)
-                await self.report_result_and_clean_up(self._build_failure_command(failure))
+                await self.report_result_and_clean_up(build_failure_command(self, failure))
                 return
             published = _is_result_accepted(command, result)
             succeeded = published or (self.job.rank > 0 and isinstance(command, CompleteJob))
@@ -504,11 +406,6 @@ class JobRunner:
                 self.kill_unassigned_job()
             return result
         return None
-
-    def _build_failure_command(self, failure: Failure) -> FailJob:
-        """Build the command that reports a failure, including the number of preceding restarts."""
-        failure = replace(failure, error=add_restart_count_to_error(self.restarts.count, failure.error))
-        return failure.build_fail_job_command(self.job, self.resources.clock.wall_ms())
 
 
 def _is_result_accepted(command: Command | None, result: Result | None) -> bool:
