@@ -1,9 +1,9 @@
 """The driver that runs jobs on an agentless SSH host.
 
 Jobs use the same shim as on a node, and their directories are mirrored locally. All job state is on the host: the shim
-runs in its own session, and the lease is a file. A job therefore keeps running until its lease expires, even if the
-connection, this driver or the gateway node fails. The driver polls the host to renew leases, forward signals, and fetch
-new log and progress output.
+runs in its own session, and the lease is a file. A job therefore keeps running even if the connection, this driver or
+the gateway node fails. The driver polls the host to renew leases, forward signals, and fetch new log and progress
+output.
 """
 
 from __future__ import annotations

@@ -193,9 +193,7 @@ class Gateway:
         incarnation = entry.agent.status().incarnation
         if not await self._stop_host_jobs(entry):
             # When a host leaves, its work is rescheduled immediately, so none of its jobs may still be running.
-            log.warning(
-                "event=host_release_failed host=%s error=%s", name, "jobs may keep running until their leases expire"
-            )
+            log.warning("event=host_release_failed host=%s error=%s", name, "the jobs can run until their time limits")
             return
         try:
             command = LeavePeer(name, incarnation, "the SSH host was disabled")

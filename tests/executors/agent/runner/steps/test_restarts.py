@@ -15,7 +15,7 @@ from executors.jobs.logs import JobLogReader
 from executors.machine import host
 from executors.process import control as process_control
 from statemachine.commands.cluster import ChangeSetting
-from statemachine.commands.jobs import FailJob, RestartJob, StopJob
+from statemachine.commands.jobs import CompleteJob, FailJob, RestartJob, StopJob
 from statemachine.commands.peers import DrainGpu, DrainPeer, JoinPeer
 from statemachine.commands.work import CancelWork
 from statemachine.schema.jobs import Actual, Job
@@ -154,13 +154,16 @@ async def test_a_program_whose_gpu_is_drained_goes_on_elsewhere(tmp_path: Path) 
 
 
 def fail_others(one: AgentNode, job: Job) -> None:
-    """Fail enough jobs on the node that it is put on hold."""
+    """Fail work on the node that succeeds elsewhere, so that the node is put on hold."""
     # At most half of the similar nodes are put on hold.
     one.cluster.apply_commands(JoinPeer("n2", 1, "boot", "worker", "http://n2:1", one.cluster.state.peers["n1"].facts))
     one.cluster.apply_commands(ChangeSetting("limits", '{"failures_before_hold":1}'))
     one.cluster.add_work("other", "t")
     other = one.cluster.place_work("other", "n1")
     one.cluster.apply_commands(FailJob(other.job, other.fence, "oom", "a test"))
+    one.cluster.add_work("same", "t")
+    same = one.cluster.place_work("same", "n2")
+    one.cluster.apply_commands(CompleteJob(same.job, same.fence))
 
 
 ENDS = [
