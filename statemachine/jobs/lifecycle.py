@@ -257,7 +257,8 @@ def complete_job(txn: Txn, cmd: CompleteJob) -> dict[str, object]:
     elif not cmd.stopped and not work.command:
         hung_jobs.record_longest_time_without_progress(txn, job)
         program_failures.record_success(txn, job)
-    if job.replaced:
+    # A returned job counts as replaced even if its item was cancelled instead.
+    if job.replaced and not (job.returned_at_ms and work.status is WorkStatus.CANCELLED):
         txn.jobs.change(job.job, actual=_STOPPED, reason="the result was discarded, because the job had been replaced")
         return {"published": False}
     if work.status not in LIVE_WORK:

@@ -327,6 +327,12 @@ def _report_outcome(status: CommandStatus, is_output_complete: bool) -> int:
         return EXIT_TIMED_OUT
     if status.status is WorkStatus.CANCELLED:
         _print_notice(f"{work_id} was cancelled: {cause}")
+    elif status.job and status.error_class == "lost":
+        # The command may have succeeded, or may still be running, so a retry could run it twice.
+        _print_notice(
+            f"{work_id} was lost on {status.node}: {cause}. Check its outcome with `ringrift-node jobs show {work_id}` "
+            f"before you run it a second time with `ringrift-node jobs retry {work_id}`"
+        )
     else:
         effect = "It has started, so it is not repeated" if status.job else "It did not start"
         _print_notice(

@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
+from statemachine import stored_texts
 from statemachine.commands.branches import BranchSpec, EndBranch, StartBranches
 from statemachine.commands.jobs import (
     CompleteJob,
@@ -179,6 +180,7 @@ def test_a_cancelled_item_stays_cancelled(item: Step, is_cancelled_first: bool) 
     assert cluster.state.jobs["w.1"].desired == "stop"
     assert not apply_and_check(cluster, report_result("w.1"))["published"]
     assert cluster.status("w") == "cancelled"
+    assert cluster.state.jobs["w.1"].reason == stored_texts.RESULT_DISCARDED.current
 
 
 def test_a_job_from_before_a_manual_retry_is_stopped_and_does_not_count() -> None:

@@ -75,6 +75,16 @@ def test_both_streams_and_the_exit_code_arrive(
     assert command.argv == ("prog", "--json", "{x}")
 
 
+@pytest.mark.parametrize(("error_class", "is_outcome_unknown"), [("lost", True), ("preempted", False)])
+def test_a_command_whose_outcome_is_unknown_is_checked_before_a_retry(
+    voter: FakeVoter, url: str, tmp_path: Path, monkeypatch: Any, error_class: str, is_outcome_unknown: bool
+):
+    act_after_submission(monkeypatch, lambda: execute(voter, tmp_path, error_class, 0))
+    earlier_advice, retry_command, _ = invoke(url, "prog").stderr.partition("jobs retry r")
+    assert retry_command
+    assert ("jobs show r" in earlier_advice) is is_outcome_unknown
+
+
 def test_the_hint_about_pipes_is_printed(voter: FakeVoter, url: str, tmp_path: Path, monkeypatch: Any):
     act_after_submission(monkeypatch, lambda: execute(voter, tmp_path, "user", 1, f"it failed ({COMMAND_HINT})"))
     result = invoke(url, "--", "prog")
