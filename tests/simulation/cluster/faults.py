@@ -100,10 +100,10 @@ class Faults:
     def _spoil_games(self) -> None:
         """Break the self-play of one machine per run, until the administrator responds to the alert."""
         world = self._world
-        jobs = (world.state.jobs.get(name) for machine in world.machines.values() for name in machine.processes)
-        nodes = [job.peer for job in jobs if job and job.work_type == "selfplay"]
-        if nodes and not any(world.event_counts[defect] for defect in GameDefect):
-            machine = world.machines[self._rng.choice(nodes)]
+        machines = [machine for machine in world.machines.values() if machine.facts.gpus and not machine.defect]
+        if not any(world.event_counts[defect] for defect in GameDefect):
+            # Most pods would end before other nodes have played their models.
+            machine = self._rng.choice([machine for machine in machines if machine.is_permanent or machine.is_rented])
             machine.game_defect = self._rng.choice(list(GameDefect))
             world.record_event(machine.game_defect, machine.name)
 

@@ -166,9 +166,10 @@ class Programs:
         games = int(self._world.cluster.result(job).counts["games"] * share)
         counts = {"games": max(games, 1)}
         output = _build_output(job, "games", counts)
-        process = self._world.machines[job.peer].processes[job.job]
-        moves = counts["games"] * (1 if process.game_defect is GameDefect.ONE_MOVE else POSITIONS_PER_GAME)
-        run_ms = int(process.total_ms * share) if self._world.state.cluster.supports(REAL_TIME_COSTS) else 0
+        # The jobs in the scripted history of an old cluster have no process.
+        process = self._world.machines[job.peer].processes.get(job.job)
+        moves = counts["games"] * (1 if process and process.game_defect is GameDefect.ONE_MOVE else POSITIONS_PER_GAME)
+        run_ms = int(process.total_ms * share) if process and self._world.state.cluster.supports(REAL_TIME_COSTS) else 0
         return CompleteJob(job.job, job.fence, counts=counts | {"moves": moves}, outputs=(output,), run_ms=run_ms)
 
     def _train(self, job: Job, work: Work) -> CompleteJob:

@@ -21,6 +21,7 @@ from statemachine.jobs.selfplay_samples import (
 )
 from statemachine.schema.selfplay_nodes import SelfplaySample
 from statemachine.schema.timings import PipelineTimings
+from statemachine.work.excluded_nodes import is_node_in_service
 from statemachine.work.window import select_training_window
 from tests.support.playing_nodes import PlayingCluster
 from tests.support.state_machine import (
@@ -33,6 +34,7 @@ from tests.support.state_machine import (
     define_game_config,
     define_template,
     games_file,
+    start_job,
 )
 from tests.support.training_lines import BRANCH
 
@@ -147,6 +149,7 @@ def test_external_worker_is_excluded_too(cluster: PlayingCluster) -> None:
         cluster.queue_for_pipeline(add_claimable_work(name), Purpose.SELFPLAY)
     cluster.apply_steps(claim_work("c1"))
     cluster.finish_selfplay("first")
+    assert [is_node_in_service(cluster.state, name) for name in ("worker", "unknown")] == [True, False]
     cluster.apply_steps(replace(EXCLUDE, peer="worker"))
     assert list_window(cluster) == []
     assert cluster.apply_steps(claim_work("c2")) == []
@@ -164,18 +167,33 @@ def test_result_that_arrives_after_the_exclusion_is_excluded_too(cluster: Playin
     assert cluster.state.selfplay_verdicts[f"{CONFIG} bad"].games == 17
 
 
+def test_job_that_returns_after_an_outage_is_sampled_with_its_own_run_time(cluster: PlayingCluster) -> None:
+    work = cluster.start_selfplay("bad")
+    job = cluster.job(work)
+    cluster.advance_time(2 * job.lease_ms, beating=["a", "good"])
+    assert cluster.state.jobs[job.job].actual == "lost"
+    cluster.advance_time(1_000, beating=["a", "good", "bad"])
+    cluster.finish_selfplay(work, run_ms=7_000)
+    assert [sample.run_ms for sample in get_samples(cluster)] == [7_000]
+    cluster.apply_steps(EXCLUDE)
+    assert list_window(cluster) == []
+
+
 def test_speeds_of_an_excluded_node_size_no_job(cluster: PlayingCluster) -> None:
     cluster.apply_steps(define_game_config("other"))
     for node, config, seconds in (("bad", CONFIG, 1), ("good", CONFIG, 20), ("good", "other", 1)):
         work = cluster.start_selfplay(node, config)
         cluster.advance_time(seconds * 1_000, beating=["a", "good", "bad"])
         cluster.finish_selfplay(work)
-    cluster.apply_steps(add_work("match", "training"), assign_work("match", "a"))
+    cluster.apply_steps(add_work("audit", "audit"), assign_work("audit", "good"), start_job("audit"))
+    cluster.advance_time(1_000)
+    cluster.apply_steps(complete_job("audit"))
     cluster.apply_steps(EXCLUDE)
     timings = cluster.state.timings[CONFIG]
     assert [timing.smallest.run_ms for timing in timings.selfplay.values()] == [20_000]
     assert speed_groups.find_group(timings, "cpu", "new") in timings.selfplay
-    assert [row.config for row in cluster.state.speeds.values()] == ["other"]
+    kept_speeds = {(row.config, row.work_type) for row in cluster.state.speeds.values()}
+    assert kept_speeds == {("other", "selfplay"), (CONFIG, "audit")}
     assert speed_groups.forget_node(PipelineTimings(CONFIG), "bad") == PipelineTimings(CONFIG)
 
 

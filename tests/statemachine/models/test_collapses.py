@@ -13,6 +13,7 @@ from statemachine.commands.branches import BranchSpec, StartBranches
 from statemachine.commands.gauntlets import ConcludeGauntlet2, ConcludeGauntlet3, StartGauntlet
 from statemachine.commands.models import RefuseModel, RollbackModel, SkipCandidate
 from statemachine.commands.origins import Purpose
+from statemachine.commands.selfplay_nodes import ExcludeFromSelfplay
 from statemachine.feature_levels import SOUND_MODELS, SUPPORTED_FEATURE_LEVEL
 from statemachine.models import collapses, line_storage
 from statemachine.models.gate_role import is_gate_required
@@ -21,6 +22,7 @@ from statemachine.origins import build_pipeline_origin
 from statemachine.settings.cluster import Retention
 from statemachine.types import Evidence, ReasonCode
 from statemachine.work.window import select_training_window
+from tests.support.playing_nodes import PlayingCluster
 from tests.support.state_machine import (
     CONFIG,
     add_work,
@@ -28,6 +30,7 @@ from tests.support.state_machine import (
     build_pair_result,
     change_setting,
     complete_job,
+    define_game_config,
     digest_of,
     participant,
     play_games,
@@ -210,6 +213,21 @@ def test_the_gate_is_routine_only_while_nothing_depends_on_it() -> None:
     assert is_gate_required(with_branch.state, CONFIG, newest)
     lose_match(cluster, "g2", ReasonCode.CLEAR_LOSS)
     assert is_gate_required(cluster.state, CONFIG, newest)
+
+
+def test_a_collapse_does_not_discard_the_games_of_an_excluded_node_again() -> None:
+    cluster = PlayingCluster()
+    cluster.apply_steps(define_game_config(pacing="independent"))
+    cluster.add_players("bad")
+    cluster.switch_model()
+    collapsed_model, cluster.model = cluster.model, "g0"
+    cluster.play("a", 5)
+    cluster.model = collapsed_model
+    cluster.play("a", 10)
+    cluster.play("bad", 100)
+    cluster.apply_steps(ExcludeFromSelfplay(CONFIG, "bad", "its games are short"))
+    lose_match(cluster, collapsed_model, ReasonCode.CLEAR_LOSS)
+    assert cluster.state.totals[CONFIG].untrained_game_count == 5
 
 
 def test_the_games_of_a_collapsed_model_no_longer_make_training_due() -> None:
