@@ -2,18 +2,22 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import sys
 from pathlib import Path
+from unittest.mock import AsyncMock
 
 import pytest
 from msgspec.structs import replace
 
 from executors.agent.heartbeat_sender import AgentRefused
+from executors.agent.replica_client import ReplicaClient
 from executors.agent.runner import job_runner
 from executors.process import boot_clock, shim_files
 from statemachine.commands.peers import JoinPeer
 from statemachine.commands.work import CancelWork, RunCommand
+from statemachine.replica import NoLeader
 from statemachine.schema.jobs import Job
 from tests.executors.agents import GAMES, UNTIL_GO, AgentNode, run_agent_node
 from tests.support.memory_cluster import QUICK
@@ -130,3 +134,23 @@ async def test_the_shim_enforces_the_time_limit_without_the_node_process(tmp_pat
         await node.restart_agent()
         await wait_until_async(lambda: node.cluster.work("w").finished_at_ms)
         assert node.cluster.work("w").error_class == "timeout"
+
+
+async def test_a_node_that_cannot_join_adopts_and_stops_its_jobs(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with run_agent_node(tmp_path, TIMING) as node:
+        job = await start_command(node)
+        await node.crash()
+        node.cluster.is_disconnected = True
+        monkeypatch.setattr(ReplicaClient, "read_linearizable", AsyncMock(side_effect=NoLeader("a test")))
+        await node.restart_agent()
+        await wait_until_async(lambda: node.agent.status().running)
+        stopping = asyncio.create_task(node.agent.stop(stop_jobs=True))
+
+        def advance_clock_and_check_exit() -> bool:
+            node.cluster.advance_clock(1)
+            return stopping.done() and (node.folder(job.job) / "exit.json").exists()
+
+        await wait_until_async(advance_clock_and_check_exit)
+        assert not node.agent.status().joined
