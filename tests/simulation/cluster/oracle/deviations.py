@@ -161,10 +161,9 @@ def _is_selfplay(item: Work) -> bool:
 def _reveals_defect(sound_results: list[Result], spoiled: Result) -> bool:
     results = [result for result in sound_results if result.program == spoiled.program]
     recent_results = (result for result in sound_results[-2 * MIN_JOBS :] if result in results)
-    if not any(result.model == spoiled.model and result.games >= MIN_GAMES for result in recent_results):
-        return False
-    if spoiled.defect is GameDefect.ONE_MOVE:
-        return True
+    evidence = [result for result in recent_results if result.model == spoiled.model and result.games >= MIN_GAMES]
+    if not evidence or spoiled.defect is GameDefect.ONE_MOVE:
+        return bool(evidence)
     game_ms = [result.run_ms / result.games for result in results]
-    has_warm_caches = results[-1].granted_at_ms >= sound_results[0].finished_at_ms
+    has_warm_caches = evidence[-1].granted_at_ms >= sound_results[0].finished_at_ms
     return has_warm_caches and max(game_ms) <= MAX_SPEED_SPREAD * min(game_ms)
