@@ -23,6 +23,7 @@ from ringrift_cluster.controllers.training.train import find_unfinished_training
 from ringrift_cluster.diagnostics.lost_time import describe_obstacle_to_more_machines
 from ringrift_cluster.diagnostics.machine_time import get_fleet_time
 from ringrift_cluster.diagnostics.pipeline import PipelineInspector
+from ringrift_cluster.diagnostics.silent_jobs import iter_silent_jobs
 from ringrift_cluster.diagnostics.size_limits import STEPS_PATH, WINDOW_PATH, describe_size_limits
 from ringrift_cluster.diagnostics.training_advice import (
     advise_on_automatic_depth,
@@ -77,6 +78,7 @@ class BottleneckFinder:
         replaced_jobs = map(state.jobs.__getitem__, sorted(state.index.replaced_jobs))
         self._racing_jobs = {job.config: job for job in replaced_jobs if job.late and job.desired is Desired.RUN}
         self._loss = describe_obstacle_to_more_machines(get_fleet_time(state))
+        self._silent_configs = {job.config for job in iter_silent_jobs(state)}
         self._idle_slots: dict[Needs, int] = {}
 
     def find_bottleneck(self, key: str, config: GameConfig) -> Bottleneck | None:
@@ -109,6 +111,8 @@ class BottleneckFinder:
         if limit is None and (job := self._racing_jobs.get(key)):
             summary = f"its late {job.work_type} job on {job.peer}"
             limit = BottleneckKind.TRAINING, summary, "the job gets a replacement, and the first result counts"
+        if limit is None and key in self._silent_configs:
+            return None  # The measures below have only finished jobs, and an alert names the job that may hang.
         if not config.training.is_independent:
             limit = limit or _describe_lockstep(state, key, config, idle_text, machine_time)
         else:

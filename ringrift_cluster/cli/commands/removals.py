@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Annotated
 
+from ringrift_cluster.cli.core.confirmation import require_confirmation
 from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.core.durations import parse_duration_seconds
 from ringrift_cluster.cli.core.exit_codes import EXIT_USAGE, fail
@@ -22,6 +23,9 @@ def remove_games(
         str, Option(help="With --node, remove only files newer than this age: 90s, 30m, 12h or 7d.", requires="--node")
     ] = "",
     reason: Reason = "",
+    yes: Annotated[
+        bool, Option("--yes", "-y", help="With --node, do not ask for confirmation.", requires="--node")
+    ] = False,
 ) -> None:
     """Permanently remove game files.
 
@@ -34,6 +38,9 @@ def remove_games(
         max_age_s = parse_duration_seconds(since, "--since") if since else 0
         if since and not max_age_s:
             raise fail(f"invalid --since {since!r}: expected a positive age; omit it to remove all files.", EXIT_USAGE)
+        period = f" in the last {since}" if since else ""
+        question = f"Permanently delete all games of {config} that {node} has played{period}"
+        require_confirmation(question, yes=yes, as_json=call.as_json)
         outcome = call.client.remove_node_games(config, node, max_age_s=max_age_s, reason=reason)
     else:
         raise fail("specify either files or --node.", EXIT_USAGE)

@@ -42,6 +42,9 @@ DEGRADING_KINDS = frozenset(
         "lease_wait",
         "lost_time",
         "gpu_faults",
+        "build_failing",
+        "deviating_nodes",
+        "silent_job",
         *NodeProblemCode,
     }
 )

@@ -9,11 +9,11 @@ from itertools import islice
 from ringrift_cluster.controllers.obstacles import StageObstacle, Wait
 from ringrift_cluster.diagnostics.node_survey import is_job_on_unreachable_node
 from ringrift_cluster.diagnostics.pipeline import PipelineInspector
+from ringrift_cluster.diagnostics.silent_jobs import is_unusually_silent
 from ringrift_cluster.diagnostics.waits import has_idle_node, is_item_blocked
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
 from statemachine import queries
 from statemachine.accounting.usage import has_run_long_enough
-from statemachine.jobs import hung_jobs
 from statemachine.origins import is_pipeline_item
 from statemachine.schema.gauntlets import GauntletStatus
 from statemachine.schema.jobs import Job
@@ -131,13 +131,3 @@ def _find_job_progress(state: State, job: Job) -> tuple[int, str]:
     if _has_stage_failed(state, job.config, job.work_type) and not has_run_long_enough(state, job, progress_ms):
         return 0, "earlier attempts have failed"
     return progress_ms, reason
-
-
-def is_unusually_silent(state: State, job: Job) -> bool:
-    """Programs report at their own intervals, or never, so a fixed limit cannot show that a job is stuck."""
-    history = hung_jobs.find_progress_history(state, job)
-    silences_ms = history.silences_ms if history else ()
-    max_silence_ms = hung_jobs.HANG_FACTOR * max([job.silence_ms, *silences_ms])
-    if len(silences_ms) < hung_jobs.MIN_GAP_SAMPLES:
-        max_silence_ms = max(max_silence_ms, state.timing.hung_floor_ms)
-    return state.now_ms - job.progress_at_ms > max(max_silence_ms, hung_jobs.compute_search_allowance_ms(state, job))

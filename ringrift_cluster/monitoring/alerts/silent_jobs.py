@@ -6,12 +6,10 @@ from collections.abc import Collection, Iterator
 
 from msgspec.structs import replace
 
-from ringrift_cluster.diagnostics.node_survey import is_job_on_unreachable_node
+from ringrift_cluster.diagnostics.silent_jobs import iter_silent_jobs
 from ringrift_cluster.monitoring.alerts.kinds import AlertKind
-from ringrift_cluster.monitoring.alerts.progress import is_unusually_silent
-from statemachine.jobs import hung_jobs
 from statemachine.query_results import Alarm
-from statemachine.schema.jobs import Actual, Job
+from statemachine.schema.jobs import Job
 from statemachine.state import State
 
 SILENT_JOB = AlertKind("silent_job", "A running job of a config has reported no progress for unusually long.")
@@ -19,12 +17,10 @@ SILENT_JOB = AlertKind("silent_job", "A running job of a config has reported no 
 
 def find_silent_job_alerts(state: State, reported_items: Collection[str]) -> Iterator[Alarm]:
     """Yield an alert for each stage with silent jobs, apart from the items that other alerts already name."""
-    cutoff_ms = state.now_ms - state.timing.alarm_after_ms
     jobs_by_stage: dict[tuple[str, str], list[Job]] = {}
-    for names in state.index.live_jobs.values():
-        for job in map(state.jobs.__getitem__, names):
-            if job.progress_at_ms <= cutoff_ms and job.work not in reported_items and _is_silent(state, job):
-                jobs_by_stage.setdefault((job.config, job.work_type), []).append(job)
+    for job in iter_silent_jobs(state):
+        if job.work not in reported_items:
+            jobs_by_stage.setdefault((job.config, job.work_type), []).append(job)
     for (key, stage), jobs in sorted(jobs_by_stage.items()):
         job = min(jobs, key=lambda job: (job.progress_at_ms, job.job))
         silence_ms = state.now_ms - job.progress_at_ms
@@ -38,12 +34,3 @@ def find_silent_job_alerts(state: State, reported_items: Collection[str]) -> Ite
             details += "; if it is working, set `progress` in its template or raise timing.hung_floor_ms"
         alert = SILENT_JOB.build_alert(len(jobs), headline, details, work_type=stage, waited_ms=silence_ms)
         yield replace(alert, config=key, work=job.work)
-
-
-def _is_silent(state: State, job: Job) -> bool:
-    # Only rank 0 of a gang reports progress. Other alerts report uploads and unreachable nodes.
-    if job.actual is not Actual.RUNNING or job.rank or job.output_upload or is_job_on_unreachable_node(state, job):
-        return False
-    if state.config(job.config) is None or not is_unusually_silent(state, job):
-        return False
-    return state.now_ms - job.progress_at_ms > hung_jobs.compute_slow_node_allowance_ms(state, job)

@@ -61,18 +61,24 @@ def test_trust_restores_the_games(cli: Any, files: dict[str, str]) -> None:
 
 
 def test_games_are_removed_by_node_and_age(cli: Any, files: dict[str, str]) -> None:
-    cli("games", "remove", CONFIG, "--node", "bad", "--since", "1m")
+    cli("games", "remove", CONFIG, "--node", "bad", "--since", "1m", "--yes")
     assert list_files(cli).keys() == {files["old"], files["good"]}
-    cli("games", "remove", CONFIG, "--node", "bad", "--since", "1m", code=5)
-    cli("games", "remove", CONFIG, "--node", "bad")
+    cli("games", "remove", CONFIG, "--node", "bad", "--since", "1m", "--yes", code=5)
+    cli("games", "remove", CONFIG, "--node", "bad", "--yes")
     assert list_files(cli).keys() == {files["good"]}
 
 
 def test_unclear_selection_removes_nothing(cli: Any, url: str, files: dict[str, str]) -> None:
-    for words in ([], [files["good"], "--node", "bad"], ["--since", "1m"], ["--node", "bad", "--since", "0s"]):
+    for words in (
+        [],
+        ["--node", "bad"],
+        [files["good"], "--node", "bad"],
+        ["--since", "1m"],
+        ["--node", "bad", "--since", "0s"],
+    ):
         cli("games", "remove", CONFIG, *words, code=2)
     for words in ([CONFIG, "--node", "unknown"], ["other", "--node", "bad"]):
-        cli("games", "remove", *words, code=5)
+        cli("games", "remove", *words, "--yes", code=5)
     for body in ({}, {"files": [files["good"]], "node_id": "bad"}, {"files": [files["good"]], "max_age_seconds": 1}):
         assert httpx.post(f"{url}/artifacts/remove", json=body).status_code == 400
     assert len(list_files(cli)) == 3

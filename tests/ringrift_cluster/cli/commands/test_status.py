@@ -16,6 +16,10 @@ from ringrift_cluster.cli.commands.history import parse_day_to_time_range
 from ringrift_cluster.cli.render.status import format_cluster_status
 from ringrift_cluster.client import Client, Problem, Unavailable
 from ringrift_cluster.monitoring.alerts.champions import UNSERVED_CHAMPION
+from ringrift_cluster.monitoring.alerts.deviations import DEVIATING_NODES
+from ringrift_cluster.monitoring.alerts.kinds import AlertKind
+from ringrift_cluster.monitoring.alerts.missing_programs import BUILD_FAILING
+from ringrift_cluster.monitoring.alerts.silent_jobs import SILENT_JOB
 from ringrift_cluster.protocol.event_kinds import KINDS
 from ringrift_cluster.protocol.overview import ConfigOverview, ConfigState, Overview
 from ringrift_cluster.protocol.status import Status
@@ -80,10 +84,9 @@ def test_an_event_says_how_long_ago_it_was() -> None:
     assert format_event_line(event, 60_000).split()[1] == "now"
 
 
-def test_a_cluster_without_the_file_of_its_champion_is_degraded() -> None:
-    status = replace(
-        build_example_response(Status, ()), halted=None, alarms=(UNSERVED_CHAMPION.build_alert(1, "", ""),)
-    )
+@pytest.mark.parametrize("kind", [UNSERVED_CHAMPION, BUILD_FAILING, DEVIATING_NODES, SILENT_JOB])
+def test_a_cluster_with_a_faulty_node_job_or_champion_is_degraded(kind: AlertKind) -> None:
+    status = replace(build_example_response(Status, ()), halted=None, alarms=(kind.build_alert(1, "", ""),))
     headline, *_ = format_cluster_status(status, Overview(configs=[]), "http://a:1")
     assert "degraded" in next(iter(headline.render_lines()))
 

@@ -171,7 +171,7 @@ CASES = {
         SOLO, f"{SOLO} --out=-", stubs={f"{_CLIENT}.download_games": build_example(Downloaded, missing=[])}
     ),
     "games play": Case(C4),
-    "games remove": Case(f"{SOLO} games.jsonl", undelivered=[f"{SOLO} --node=node-0"]),
+    "games remove": Case(f"{SOLO} games.jsonl", undelivered=[f"{SOLO} --node=node-0 --yes"]),
     "games add": Case(f"{SOLO} more.txt --games=2"),
     "games list": Case("", SOLO, samples=f"--after={GAMES_DIGEST}"),
     "games show": Case(C4),

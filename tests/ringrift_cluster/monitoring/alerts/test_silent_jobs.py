@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
+from ringrift_cluster.diagnostics.bottlenecks import BottleneckFinder
 from ringrift_cluster.monitoring.alerts.late_work import find_late_work_alerts
 from statemachine.commands.jobs import ReportJob
 from statemachine.schema.jobs import Job
@@ -52,3 +53,18 @@ def test_a_match_that_keeps_the_only_slot_from_the_other_stages_is_named_until_i
     assert count_alerts_after(fleet, job, 2 * LIMIT_MS) == 1
     report_steps(fleet, job, 1, 10)
     assert count_alerts_after(fleet, job, TICK_MS) == 0
+
+
+def test_no_bottleneck_is_inferred_from_finished_jobs_while_a_job_is_silent() -> None:
+    fleet = build_fleet_with_one_config("connect4_2p", slots=1)
+    for _ in range(60):
+        fleet.run_round()
+
+    def has_bottleneck() -> bool:
+        config = fleet.state.configs()["connect4_2p"]
+        return BottleneckFinder(fleet.state).find_bottleneck("connect4_2p", config) is not None
+
+    job = start_first_job(fleet, "evaluation")
+    assert has_bottleneck()
+    assert count_alerts_after(fleet, job, 2 * LIMIT_MS) == 1
+    assert not has_bottleneck()
