@@ -24,5 +24,6 @@ class MembershipOracle:
             if (silent_ms := token.ended_at_ms - heard_at_ms) < state.retention.dead_peer_ms:
                 self._world.findings.report(Rule.RECOVERY, f"{name} lost its token after {silent_ms} ms of silence")
         self._checked_at_ms = state.now_ms
-        if state.cluster.supports(SILENT_EPHEMERAL_NODES):
-            self._heard_at_ms = {name: node.heard_at_ms for name, node in state.peers.items() if not node.left}
+        # A restore can return the cluster to the earlier level.
+        nodes = state.peers.values() if state.cluster.supports(SILENT_EPHEMERAL_NODES) else ()
+        self._heard_at_ms = {node.peer: node.heard_at_ms for node in nodes if not node.left}
