@@ -45,8 +45,6 @@ EXIT_NOT_RUN = 125
 POLL_INTERVAL_S = 0.2
 #: How long a command waits before the reason is printed, and the minimum interval between two reasons.
 FIRST_NOTICE_S, NOTICE_INTERVAL_S = 2.0, 10.0
-#: How long `run` waits for a cluster that does not respond.
-OUTAGE_LIMIT_S = 300.0
 
 
 def run_command(
@@ -257,25 +255,21 @@ def _follow_command(
     client: Client, work_id: str, output: CommandOutput, should_stop: Callable[[], bool]
 ) -> CommandStatus | None:
     """Return the status of a command when it has finished, or None as soon as `should_stop` returns True."""
-    responded_at_s = time.monotonic()
-    notice_due_s, last_reason = responded_at_s + FIRST_NOTICE_S, ""
+    notice_due_s, last_reason = time.monotonic() + FIRST_NOTICE_S, ""
     while not should_stop():
         try:
             status = client.command_status(work_id)
         except (Unreachable, Unavailable):
-            if time.monotonic() - responded_at_s > OUTAGE_LIMIT_S:
-                _print_notice(f"{work_id} may still be running; check it with `ringrift-node jobs show {work_id}`")
-                raise
+            reason = "the cluster does not respond; a command that has started keeps running"
         else:
-            responded_at_s = time.monotonic()
             if status.job:
                 output.start(status.job)
             if status.finished:
                 return status
             reason = _describe_wait(status, output)
-            if reason and reason != last_reason and responded_at_s >= notice_due_s:
-                _print_notice(f"{work_id} is waiting: {replace_ids_with_names(client, reason)}")
-                notice_due_s, last_reason = responded_at_s + NOTICE_INTERVAL_S, reason
+        if reason and reason != last_reason and time.monotonic() >= notice_due_s:
+            _print_notice(f"{work_id} is waiting: {replace_ids_with_names(client, reason)}")
+            notice_due_s, last_reason = time.monotonic() + NOTICE_INTERVAL_S, reason
         time.sleep(POLL_INTERVAL_S)  # The API has no request that waits for a status change.
     return None
 

@@ -8,6 +8,7 @@ import subprocess
 import sys
 from collections.abc import Callable
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import httpx
@@ -185,3 +186,20 @@ def test_input_for_the_command_is_refused_and_input_of_the_caller_is_left_alone(
     command = ["bash", "-c", script.format(run=f"{sys.executable} -m ringrift_cluster run --detach --api {url}")]
     result = subprocess.run(command, cwd=tmp_path, stdin=subprocess.DEVNULL, timeout=60, check=False)
     assert (result.returncode, tuple(sorted(voter.machine.state.work))) == (exit_code, queued_ids)
+
+
+def test_run_waits_through_an_outage_of_any_length(voter: FakeVoter, url: str, tmp_path: Path, monkeypatch: Any):
+    read_status, outage_hours = Client.command_status, [0]
+
+    def read_status_after_outage(client: Client, work_id: str) -> Any:
+        if outage_hours[0] < 3:
+            outage_hours[0] += 1
+            raise Unreachable(Problem("unreachable", "no voter responds"))
+        return read_status(client, work_id)
+
+    monkeypatch.setattr(Client, "command_status", read_status_after_outage)
+    monkeypatch.setattr(run, "time", SimpleNamespace(monotonic=lambda: 3600 * outage_hours[0], sleep=lambda _: None))
+    act_after_submission(monkeypatch, lambda: execute(voter, tmp_path, "user", 3))
+    result = invoke(url, "--", "prog")
+    assert (result.exit_code, result.stdout_bytes) == (3, STDOUT)
+    assert result.stderr.count("ringrift-node:") == 1
