@@ -154,3 +154,12 @@ async def test_a_node_that_cannot_join_adopts_and_stops_its_jobs(
 
         await wait_until_async(advance_clock_and_check_exit)
         assert not node.agent.status().joined
+
+
+async def test_transfers_are_retried_as_soon_as_an_outage_ends(tmp_path: Path) -> None:
+    async with run_agent_node(tmp_path, TIMING) as node:
+        backoff = node.agent.resources.store.transfers.backoff
+        await cut_off_until_job_is_lost(node, await start_command(node))
+        backoff.record_failure("voter")
+        await reconnect(node)
+        await wait_until_async(lambda: not backoff.has_failed("voter"))
