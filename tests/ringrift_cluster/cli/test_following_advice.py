@@ -392,8 +392,8 @@ def test_an_unsuccessful_stage_of_a_chain(staged: Operator, stage: str, outcome:
             lambda: all(staged.state.work[name].finished_at_ms for name in staged.state.work[work].spec.depends_on)
         )
         staged.fail_permanently(work)
-    staged.run_rounds()
-    staged.follow(staged.read_stage("training"))
+        staged.run_rounds()
+        staged.follow(staged.read_stage("training"))
     staged.train_next_model()
 
 

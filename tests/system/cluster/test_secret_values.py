@@ -157,7 +157,8 @@ def test_raising_the_level_removes_the_values_of_0_8_0_from_the_feed_and_a_follo
         def has_raised_level() -> bool:
             return voter.post("/admin/feature-level", {"level": VOTER_SECRETS}).is_success
 
-        wait_until(has_raised_level, "the nodes to report their release")
+        # The data is from another boot, so the voter registers only after its recorded process has become suspect.
+        wait_until(has_raised_level, "the nodes to report their release", timeout_s=180)
         wait_until(lambda: follower.get("/status")["feature_level"] == VOTER_SECRETS, "the follower to catch up")
         assert b"secret-of" not in (follower.folder / "feed" / "follower.snap").read_bytes()
         assert b"secret-of" not in download_feed(voter, {})

@@ -251,7 +251,7 @@ async def test_settings_show_the_fields_of_the_cluster_level(client: httpx.Async
         known = build_shapes(level)["settings"]
         for name, value in (await shown()).items():
             fields = {path for path in known[name.partition("/")[0]] if path and not set(path) & set(".[{")}
-            assert set(value) == fields, name
+            assert set(value) == fields - {"failed_checks"}, name  # No level shows a field that has been removed.
             assert (await client.put(f"/settings/{name}", json={"value": value})).is_success
 
 

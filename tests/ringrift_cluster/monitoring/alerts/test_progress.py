@@ -15,7 +15,7 @@ from ringrift_cluster.diagnostics import node_survey
 from ringrift_cluster.diagnostics.idle_nodes import explain_node
 from ringrift_cluster.diagnostics.waits import has_idle_node
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
-from ringrift_cluster.monitoring.alerts.late_work import find_late_work_alerts
+from ringrift_cluster.monitoring.alerts.late_work import STALLED, find_late_work_alerts
 from ringrift_cluster.monitoring.alerts.summary import AlertSummaryCache
 from ringrift_cluster.monitoring.alerts.webhook import format_alert_name
 from ringrift_cluster.protocol.overview import ConfigState
@@ -50,7 +50,8 @@ def fleet(request: pytest.FixtureRequest) -> Fleet:
 
 
 def find_alert(fleet: Fleet) -> Alarm | None:
-    return next((alert for alert in find_late_work_alerts(fleet.state) if alert.config == CONFIG), None)
+    alerts = (alert for alert in find_late_work_alerts(fleet.state) if alert.kind == STALLED.name)
+    return next((alert for alert in alerts if alert.config == CONFIG), None)
 
 
 def run_for(fleet: Fleet, minutes: int, handle_training: Callable[[Job], object] = lambda job: None) -> set[str]:
