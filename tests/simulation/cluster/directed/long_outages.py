@@ -12,6 +12,7 @@ from tests.simulation.cluster.directed.lost_machines import (
     wait_for_job_with_copied_inputs,
 )
 from tests.simulation.cluster.directed.runner import DirectedRun
+from tests.simulation.cluster.findings import Rule
 from tests.simulation.cluster.units import HOUR_MS, MINUTE_MS
 from tests.simulation.cluster.users import REASON
 
@@ -26,6 +27,9 @@ def _require_result_after_outage(run: DirectedRun, job: Job, *, remaining_minute
     run.run_for(minutes=OUTAGE_MINUTES)
     assert run.state.jobs[job.job].actual == "lost"
     machine.is_cut_off = False
+    run.step()
+    if run.state.jobs[job.job].actual == "lost":
+        run.world.findings.report(Rule.REPLACEMENTS, f"{job.job} stays lost, although its node has returned")
     run.step()
     assert wait_for_completion(run, job) == job.job
 

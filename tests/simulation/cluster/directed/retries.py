@@ -7,6 +7,7 @@ from statemachine.commands.work import AddWork, CancelWork
 from statemachine.jobs.retries import GRANTS_PER_ATTEMPT
 from statemachine.types import Needs
 from tests.simulation.cluster.directed.runner import DirectedRun
+from tests.simulation.cluster.findings import Rule
 from tests.simulation.cluster.machines import Machine, build_facts
 from tests.simulation.cluster.units import HOUR_MS, MINUTE_MS
 
@@ -67,6 +68,9 @@ def cancel_training(run: DirectedRun) -> None:
     run.start_cluster()
     run.add_config()
     run.send(CancelWork(run.wait_for_running_job("training").work))
+    run.run_for(minutes=2)
+    if not any(item.spec.work_type == "training" and item.status != "cancelled" for item in run.state.work.values()):
+        run.world.findings.report(Rule.RECOVERY, "no training is queued two minutes after a cancellation")
     run.require_new_models()
 
 

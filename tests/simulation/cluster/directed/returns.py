@@ -138,6 +138,8 @@ def disconnect_gang_member(run: DirectedRun) -> None:
 
 def _require_wait_for_lease(run: DirectedRun, work_type: str) -> None:
     job, _ = _cut_off_node(run, work_type)
+    # A program that ended by itself before its lease would hide an overlap.
+    _get_process(run, job).delay(2 * job.lease_ms)
     assert wait_for_replacement(run, job).granted_at_ms >= job.started_at_ms + job.lease_ms
 
 

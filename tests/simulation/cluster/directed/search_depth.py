@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
+from statemachine.commands.peers import DrainPeer
 from statemachine.settings import Autoscaling
 from statemachine.settings.search_depth import read_config_depth
 from tests.simulation.cluster.cloud import OFFER
@@ -41,7 +42,7 @@ def _read_depth(run: DirectedRun) -> int:
 
 
 def lose_machines_of_deep_search(run: DirectedRun) -> None:
-    """The items of the lost machines wait for the remaining machines."""
+    """The items of drained and rebooted machines wait for the remaining ones. Those of silent machines expire."""
     run.start_cluster(gpu_nodes=12)
     _add_config(run)
     run.wait_until(lambda: _read_depth(run) > 2 * USUAL_DEPTH)
@@ -49,7 +50,9 @@ def lose_machines_of_deep_search(run: DirectedRun) -> None:
     _enable_autoscaler(run, pending_per_node=2)
     gpu_nodes = [name for name, peer in run.state.peers.items() if peer.facts.gpus]
     for name in gpu_nodes[2:]:
+        run.send(DrainPeer(peer=name, drain=True))
         run.world.machines[name].power_off()
+        run.world.machines[name].power_on()
     run.run_for(minutes=30)
     if run.provider.invoices:
         run.world.findings.report(Rule.SPENDING, "a machine was rented because spare machines had deepened the search")

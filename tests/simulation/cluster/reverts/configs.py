@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from ringrift_cluster.controllers.obstacles import NO_FIRST_MODEL
+from ringrift_cluster.controllers.obstacles import NO_FIRST_MODEL, StageObstacle, Wait
 from ringrift_cluster.controllers.training import lost_inputs
+from statemachine.state import State
 from tests.simulation.cluster.directed import (
     configs,
     jobs,
@@ -16,6 +17,11 @@ from tests.simulation.cluster.findings import Rule
 from tests.simulation.cluster.reverts.revert import CONTROLLERS, NEVER, Revert
 
 _sample_unreadable_files = lost_inputs._sample_unreadable_files
+
+
+def _stop_with_disabled_controller(state: State, name: str) -> StageObstacle | None:
+    return None if state.controller(name).enabled else StageObstacle(Wait.PERSON, f"{name} is disabled")
+
 
 REVERTS = {
     "recovered-state-expires": Revert(
@@ -102,6 +108,8 @@ REVERTS = {
         {"ringrift_cluster.monitoring.alerts.progress._find_job_progress": lambda state, job: (job.granted_at_ms, "")},
     ),
     "manual-promotions-stop-training": Revert(
-        Rule.RECOVERY, stops.promote_manually, {f"{CONTROLLERS}.obstacles.MANUAL_PROMOTIONS": NEVER}
+        Rule.RECOVERY,
+        stops.promote_manually,
+        {f"{CONTROLLERS}.training.promotion.find_disabled_controller": _stop_with_disabled_controller},
     ),
 }

@@ -91,7 +91,7 @@ REVERTS = {
     "returned-job-gets-replacement": Revert(
         Rule.REPLACEMENTS,
         returns.return_before_replacement_is_placed,
-        {f"{_ELIGIBILITY}.list_reinstatable_jobs": lambda state, item: []},
+        {f"{_ELIGIBILITY}.list_competing_jobs": lambda state, item: []},
     ),
     "late-job-gets-second-replacement": Revert(
         Rule.REPLACEMENTS,
