@@ -1,7 +1,8 @@
 # Start with make demo or make test. Every target installs what it needs into .venv, without root.
 # Simulations, fault injection and tests with outside software are in tests/long_checks.mk.
 
-PYTHON ?= python3
+# onnxruntime, which the built-in learner needs, has no build for a later version.
+PYTHON ?= python$(file <.python-version)
 VENV := .venv
 BIN := $(VENV)/bin
 DEMO := $(VENV)/.demo

@@ -4,12 +4,10 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Coroutine, Iterable
-from typing import Any, TypeVar
-
-T = TypeVar("T")
+from typing import Any
 
 
-async def gather_and_cancel_on_error(coroutines: Iterable[Coroutine[Any, Any, T]]) -> list[T]:
+async def gather_and_cancel_on_error[T](coroutines: Iterable[Coroutine[Any, Any, T]]) -> list[T]:
     """Like `asyncio.gather`, but the first exception cancels the other coroutines."""
     tasks = [asyncio.create_task(coroutine) for coroutine in coroutines]
     try:

@@ -6,12 +6,10 @@ import asyncio
 from collections.abc import Callable
 from concurrent.futures import Executor
 from functools import partial
-from typing import ParamSpec, TypeVar
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 
-async def run_in_thread_pool(threads: Executor | None, call: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
+async def run_in_thread_pool[**P, T](
+    threads: Executor | None, call: Callable[P, T], *args: P.args, **kwargs: P.kwargs
+) -> T:
     """Run a call in the given thread pool and await its result. If `threads` is None, use the default pool."""
     return await asyncio.get_running_loop().run_in_executor(threads, partial(call, *args, **kwargs))

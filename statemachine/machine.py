@@ -257,7 +257,7 @@ class StateMachine:
             txn.rollback()
             self._refusals += 1
             return Rejected(refused.code, refused.detail)
-        except (MemoryError, OSError):
+        except MemoryError, OSError:
             raise
         except Exception as error:  # noqa: BLE001 - roll back and count the failure, so that later entries still apply
             txn.rollback()

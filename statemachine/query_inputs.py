@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 from weakref import ref
 
 from statemachine.indexes import Indexes
@@ -23,8 +23,6 @@ from statemachine.indexes.rented_jobs import RentedMachineJobIndexes
 from statemachine.indexes.work import WorkIndexes
 from statemachine.schema import TABLES
 from statemachine.state import EVERY_ENTRY, State
-
-T = TypeVar("T")
 
 #: Every entry advances the cluster clock. For a query that reads the clock, a shorter advance is not a change.
 CLOCK_RESOLUTION_MS = 500
@@ -130,7 +128,7 @@ class InputRecorder:
     def __init__(self) -> None:
         self._recording_state: _RecordingState | None = None
 
-    def run_query(self, query: Callable[[State], T], state: State) -> tuple[T, QueryInputs]:
+    def run_query[T](self, query: Callable[[State], T], state: State) -> tuple[T, QueryInputs]:
         """Return the result of `query` and the inputs that it depends on."""
         recording_state = self._get_recording_state(state)
         recorders = recording_state, cast(_RecordingIndexes, recording_state.index)

@@ -9,7 +9,7 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from enum import StrEnum
-from typing import TYPE_CHECKING, Generic, Protocol, TypeVar
+from typing import TYPE_CHECKING, Protocol
 
 from msgspec import Struct
 
@@ -20,8 +20,6 @@ from statemachine.types import VoterInfo
 
 if TYPE_CHECKING:
     from statemachine.state import State
-
-T = TypeVar("T")
 
 
 #: The Authorization header of the request that the current task serves. A follower forwards it with each proposal, so
@@ -87,7 +85,7 @@ class CommittedProposal(Struct, frozen=True):
 
 
 @dataclass(frozen=True, slots=True)
-class ReadResult(Generic[T]):
+class ReadResult[T]:
     """A query's value and the applied index it was computed at."""
 
     value: T
@@ -189,7 +187,7 @@ class Replica(Protocol):
         """Commit encoded commands together and in order, and return one result per command. Raises ReplicaError."""
         ...
 
-    async def read(
+    async def read[T](
         self,
         query: Callable[[State], T],
         *,

@@ -80,7 +80,10 @@ class SharedValues:
             owners = list(filter(None, map(attrgetter(parent), rows))) if parent else rows
             values = list(map(attrgetter(name), owners))
             # A snapshot has millions of these values, so the loop runs in C.
-            deque(map(force_setattr, owners, repeat(name), map(self._values.setdefault, values, values)), maxlen=0)
+            deque(
+                map(force_setattr, owners, repeat(name), map(self._values.setdefault, values, values, strict=False)),
+                maxlen=0,
+            )
         for name in _COMMON_UNHASHABLE_VALUES.get(table, ()):
             for row in rows:
                 if (value := getattr(row, name)) is not msgspec.UNSET:

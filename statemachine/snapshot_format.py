@@ -21,7 +21,7 @@ import hashlib
 from collections.abc import Collection, Iterable, Iterator
 from itertools import chain, islice
 from operator import itemgetter
-from typing import Any, BinaryIO, TypeVar
+from typing import Any, BinaryIO
 
 import msgspec
 from msgspec import Struct
@@ -55,7 +55,6 @@ CARRIER_TABLE, CARRIER_FIELD = "cluster", "format_4_section"
 #: The name of a table and its encoded rows, or END and the encoded number of rows.
 Section = tuple[str, msgspec.Raw]
 
-T = TypeVar("T")
 
 _encoder = msgspec.msgpack.Encoder()
 
@@ -204,7 +203,7 @@ def read_sections(src: BinaryIO) -> tuple[SnapshotHeader, Iterator[Section]]:
     return _decode_header(next(frames, b"")), _decode_sections(frames)
 
 
-def iter_table_rows(src: BinaryIO, table: str, row_type: type[T]) -> Iterator[T]:
+def iter_table_rows[T](src: BinaryIO, table: str, row_type: type[T]) -> Iterator[T]:
     """Yield one table's rows as `row_type`, which may omit fields. `src` must be seekable. Raises SnapshotDamaged."""
     decoder = msgspec.msgpack.Decoder(list[row_type])  # type: ignore[valid-type]
     _, sections = read_sections(src)
@@ -331,7 +330,7 @@ def _decode_header(body: bytes) -> SnapshotHeader:
     return head
 
 
-def _decode_or_raise_damaged(decoder: msgspec.msgpack.Decoder[T], data: bytes | msgspec.Raw, description: str) -> T:
+def _decode_or_raise_damaged[T](decoder: msgspec.msgpack.Decoder[T], data: bytes | msgspec.Raw, description: str) -> T:
     try:
         return decoder.decode(data)
     except UNDECODABLE as error:

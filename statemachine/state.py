@@ -6,7 +6,7 @@ Commands change the state through `statemachine.txn`. All other code only reads 
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from typing import TypeVar, cast
+from typing import cast
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -60,8 +60,6 @@ from statemachine.settings.search_depth import apply_depth
 from statemachine.settings.templates import Template
 from statemachine.table_copies import SnapshotTableCopies
 from statemachine.types import Needs
-
-S = TypeVar("S", bound=Struct)
 
 #: The default resource requirements, if neither the item nor its template specifies any.
 ONE_SLOT = Needs()
@@ -189,7 +187,7 @@ class State:
         """Return the game configs by key, sorted by key."""
         return self._settings_in_group("config/", GameConfig)
 
-    def _settings_in_group(self, prefix: str, kind: type[S]) -> Mapping[str, S]:
+    def _settings_in_group[S: Struct](self, prefix: str, kind: type[S]) -> Mapping[str, S]:
         """Return the settings of one group by key, sorted by key. The result is cached until a setting is written."""
         # Read the cache reference first, so that a result that another thread computes from old settings is discarded.
         cache = self._group_cache

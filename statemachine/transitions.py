@@ -3,19 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection
-from typing import Any, TypeVar
+from typing import Any
 
 from statemachine.commands.base import CommandStruct
 from statemachine.txn import Txn
 
 Handler = Callable[[Txn, Any], Any]
-H = TypeVar("H", bound=Handler)
 
 #: The transition of each command type. It is complete once `statemachine.machine` has been imported.
 HANDLERS: dict[type[CommandStruct], Handler] = {}
 
 
-def handles(command_type: type[CommandStruct]) -> Callable[[H], H]:
+def handles[H: Handler](command_type: type[CommandStruct]) -> Callable[[H], H]:
     """Return a decorator that registers a function as the transition of `command_type`, but not of its subclasses.
 
     The decorator raises TypeError if the command already has a transition.

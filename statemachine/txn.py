@@ -6,7 +6,7 @@ Only `StateMachine` has a Txn. All other code only reads the state.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Generic, TypeVar, cast
+from typing import Any, cast
 
 from msgspec import UNSET, Struct, UnsetType
 from msgspec.structs import replace
@@ -43,10 +43,8 @@ from statemachine.schema.work import Work
 from statemachine.shared_values import HISTORY_TABLES, SharedValues
 from statemachine.state import EVERY_ENTRY, State
 
-R = TypeVar("R", bound=Struct)
 
-
-class TransactionTable(Generic[R]):
+class TransactionTable[R: Struct]:
     """A table within a transaction. It records every write, for rollback and for the digest."""
 
     __slots__ = ("_noun", "_undoes", "_writes", "due", "get", "name", "rows", "update_indexes")

@@ -4,15 +4,13 @@ from __future__ import annotations
 
 from functools import cache
 from types import SimpleNamespace, UnionType
-from typing import Any, NamedTuple, TypeVar, Union, get_args, get_origin, get_type_hints
+from typing import Any, NamedTuple, Union, get_args, get_origin, get_type_hints
 
 import msgspec
 from msgspec import NODEFAULT, UNSET, Struct, field
 from msgspec.structs import FieldInfo, asdict, fields
 
 from statemachine.feature_levels import BASE_LEVEL
-
-S = TypeVar("S", bound=Struct)
 
 
 class SinceLevel(NamedTuple):
@@ -65,7 +63,7 @@ def convert_to_feature_level(value: Struct, level: int) -> Struct:
     return convert_struct_to_type(value, struct_type_at_level(type(value), level))
 
 
-def convert_struct_to_type(value: Struct, kind: type[S]) -> S:
+def convert_struct_to_type[S: Struct](value: Struct, kind: type[S]) -> S:
     """Convert a value between the types of two feature levels."""
     if type(value) is kind:
         return value
@@ -155,7 +153,7 @@ def _compute_level_of_field(versioned: _VersionedField, value: object) -> int:
     return level
 
 
-def reset_later_fields(value: S, level: int) -> S:
+def reset_later_fields[S: Struct](value: S, level: int) -> S:
     """Return a value in which the fields that a feature level lacks have their defaults."""
     return convert_struct_to_type(convert_to_feature_level(value, level), type(value))
 

@@ -8,12 +8,9 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Collection
 from dataclasses import dataclass, field
-from typing import Generic, ParamSpec
-
-P = ParamSpec("P")
 
 
-class EventEmitter(Generic[P]):
+class EventEmitter[**P]:
     """Calls its subscribers synchronously, in the order in which they subscribed."""
 
     def __init__(self) -> None:

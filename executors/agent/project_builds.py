@@ -253,7 +253,7 @@ class ProjectBuildCache:
                     self._ready[name] = await run_in_thread_pool(
                         self._disk, _validate_build_and_mark_ready, folder, version, model
                     )
-                except (BuildFailed, TreeArchiveError, OSError):
+                except BuildFailed, TreeArchiveError, OSError:
                     # Keep a version's build log until the next attempt. Failed builds of models would accumulate.
                     await run_in_thread_pool(self._disk, remove_tree, folder if model else folder / "tree")
                     raise

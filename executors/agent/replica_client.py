@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import TypeVar
 
 from statemachine import queries
 from statemachine.commands import Command, encode_command
@@ -11,8 +10,6 @@ from statemachine.errors import Result
 from statemachine.queries import ResolvedInput
 from statemachine.replica import Consistency, Replica, ReplicaStatus
 from statemachine.state import State
-
-T = TypeVar("T")
 
 #: Maximum number of commands in one proposal.
 MAX_PROPOSAL_COMMANDS = 200
@@ -34,16 +31,16 @@ class ReplicaClient:
         """Return the local cluster state without waiting. See `Replica.live_state`."""
         return self._replica.live_state()
 
-    async def read(self, query: Callable[[State], T]) -> T:
+    async def read[T](self, query: Callable[[State], T]) -> T:
         """Run a query on the local cluster state, which may lag behind the leader, and return its value."""
         return (await self._replica.read(query)).value
 
-    async def read_with_index(self, query: Callable[[State], T]) -> tuple[T, int]:
+    async def read_with_index[T](self, query: Callable[[State], T]) -> tuple[T, int]:
         """Like `read`, but also return the index of the last applied log entry."""
         result = await self._replica.read(query)
         return result.value, result.index
 
-    async def read_linearizable(self, query: Callable[[State], T]) -> T:
+    async def read_linearizable[T](self, query: Callable[[State], T]) -> T:
         """Run a query on a state that includes every command that was committed before the call."""
         return (await self._replica.read(query, consistency=Consistency.LINEARIZABLE)).value
 

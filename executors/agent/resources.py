@@ -6,7 +6,6 @@ from collections.abc import Callable
 from concurrent.futures import Executor, ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
-from typing import ParamSpec, TypeVar
 
 import httpx
 
@@ -30,9 +29,6 @@ from executors.storage.node_watch import NodeWatch
 from executors.storage.ownership import StoreOwnership
 from executors.storage.store import BlobStore
 from statemachine.replica import STALE_VIEW_MS, Replica
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,7 +75,7 @@ class NodeResources:
     def boot_id(self) -> str:
         return self.driver.boot_id
 
-    async def run_in_disk_pool(self, call: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
+    async def run_in_disk_pool[**P, T](self, call: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
         return await self.store.run_in_disk_pool(call, *args, **kwargs)
 
     def shut_down_thread_pools(self) -> None:

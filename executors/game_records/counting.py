@@ -117,7 +117,7 @@ def _is_unfinished_json_object(line: bytes) -> bool:
         return not line.endswith(b"}")  # Only the ends of such a line have been kept.
     try:
         json.loads(line.decode(errors="replace"))
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return True
     return False
 
@@ -188,7 +188,7 @@ def _parse_npy_shape(head: bytes) -> tuple[int, ...]:
     text = head[8 + width : 8 + width + length].decode("latin-1")
     try:
         shape = ast.literal_eval(text.strip()).get("shape")
-    except (RecursionError, MemoryError, TypeError, AttributeError):  # Deep nesting causes MemoryError.
+    except RecursionError, MemoryError, TypeError, AttributeError:  # Deep nesting causes MemoryError.
         raise ValueError("the array header is not a plain dictionary") from None
     if not isinstance(shape, tuple) or not all(isinstance(n, int) and n >= 0 for n in shape):
         raise ValueError("the array header has no valid shape")

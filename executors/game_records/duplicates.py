@@ -67,7 +67,7 @@ def quote_identifier(name: str) -> str:
 def _parse_json_if_valid(text: Any) -> Any:
     try:
         return json.loads(text)
-    except (TypeError, ValueError, RecursionError):
+    except TypeError, ValueError, RecursionError:
         return text
 
 

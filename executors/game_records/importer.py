@@ -260,7 +260,7 @@ def _reject_json_that_is_not_jsonl(path: Path, first_line: str, value: object, d
 def _parse_game_json_line(line: str) -> dict[str, Any] | list[Any] | None:
     try:
         value = json.loads(line)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None
     return value if value and isinstance(value, dict | list) else None
 

@@ -176,7 +176,7 @@ class LogFollower:
         with StoredLog(str(folder), stream) as log:
             self._offset = offset if offset <= log.end else max(0, log.end - REPEAT_BYTES)
 
-    def read_new_chunks(self) -> Generator[bytes, None, None]:
+    def read_new_chunks(self) -> Generator[bytes]:
         with StoredLog(str(self._folder), self._stream) as log:
             if log.end < self._offset:
                 self._offset = 0  # A log that the program writes directly can be truncated.

@@ -54,7 +54,7 @@ def read_output_since(
     return b"".join([*parts, unfinished_line[:redrawn_bytes]]), position - len(unfinished_line) + redrawn_bytes
 
 
-def iter_output_newest_first(folder: Path, stream: str, keywords: Iterable[str]) -> Generator[bytes, None, None]:
+def iter_output_newest_first(folder: Path, stream: str, keywords: Iterable[str]) -> Generator[bytes]:
     """Yield a finished job's output in blocks of whole lines, from the last block to the first.
 
     All stored lines are yielded, and of discarded output the last lines with each keyword. No line is yielded if a

@@ -3,14 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import TypeVar
 
 import msgspec
 from msgspec import Struct
 
 from statemachine.commands.searches import StartOptionSearch, StartSearch
-
-T = TypeVar("T", bound=Struct)
 
 #: Maximum number of characters in one parameter or metric.
 CHUNK_CHARS = 4_000
@@ -45,7 +42,7 @@ def encode_message_chunks(value: Struct) -> dict[str, str]:
     }
 
 
-def decode_message_chunks(chunks: Mapping[str, str], kind: type[T]) -> T:
+def decode_message_chunks[T: Struct](chunks: Mapping[str, str], kind: type[T]) -> T:
     """Decode a message from its chunks. Raises msgspec.MsgspecError."""
     text = "".join(text for name, text in sorted(chunks.items()) if name.startswith("part-"))
     try:

@@ -197,7 +197,7 @@ class PreemptionNoticePoller:
             except httpx.HTTPError as error:
                 reason = str(error) or type(error).__name__
             # httpx parses the URL during the request, and URL errors are not subclasses of HTTPError.
-            except (httpx.InvalidURL, UnicodeError):
+            except httpx.InvalidURL, UnicodeError:
                 # Do not log the text of URL errors, because it quotes the URL, which may contain a password or key.
                 reason = "invalid URL"
         self._record_query_error("url", _redact_url(self._url), reason)
@@ -286,7 +286,7 @@ def _seconds_until_preemption(notice: Any, now: datetime) -> float | None:
         else:
             return 0.0 if notice.get("EventStatus") == "Started" else None
         return max((end.astimezone(UTC) - now).total_seconds(), 0.0)
-    except (TypeError, ValueError, OverflowError):
+    except TypeError, ValueError, OverflowError:
         return None
 
 

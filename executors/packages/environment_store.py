@@ -124,7 +124,7 @@ class EnvironmentStore:
     def read_size_bytes(self) -> int:
         try:
             return int((self.root / "size").read_text())
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return 0
 
     def _record_size(self) -> None:

@@ -40,7 +40,7 @@ def describe_damaged_output(path: Path, kind: str) -> str:
     return ""
 
 
-def _iter_compressed_files(output: Path) -> Generator[tuple[str, Path], None, None]:
+def _iter_compressed_files(output: Path) -> Generator[tuple[str, Path]]:
     """Yield the name and a readable path of each file of an output whose name says that it is compressed."""
     if output.is_dir():
         for path in output.rglob("*"):

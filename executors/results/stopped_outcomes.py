@@ -93,7 +93,7 @@ def _iter_results_of_stopped_match(folder: JobDir, template: Template, ended: Ex
             rules = tuple(msgspec.structs.replace(rule, optional=True) for rule in template.outputs if rule.partial)
             try:
                 outputs = add_files_to_result(folder.path, rules, ResultFile(), completed=False).outputs
-            except (NoUsableResult, OSError):
+            except NoUsableResult, OSError:
                 return
         # The counts of the files are ignored, because the files may contain later games than the summary line.
         yield msgspec.json.encode(merge_summary_values(ResultFile(outputs=outputs, stopped=True), values))

@@ -58,7 +58,7 @@ async def _upload_batch(
 ) -> frozenset[str]:
     body = msgspec.msgpack.encode(await transfers.blobs.run_in_thread(read_batch, transfers.blobs, sizes))
 
-    async def iter_pieces(content: bytes) -> AsyncGenerator[bytes, None]:
+    async def iter_pieces(content: bytes) -> AsyncGenerator[bytes]:
         for start in range(0, len(content), PIECE_BYTES):
             piece = content[start : start + PIECE_BYTES]
             await transfers.limiter.wait_for_bandwidth(len(piece))

@@ -119,7 +119,7 @@ async def relay_small_files(
                 contents |= await _request_batch(transfers, holder, sizes)
         except HolderBusyError:
             continue
-        except (httpx.HTTPError, httpx.InvalidURL, BlobError, TimeoutError):
+        except httpx.HTTPError, httpx.InvalidURL, BlobError, TimeoutError:
             transfers.no_batches_until_s[holder[0]] = transfers.clock_s() + FALLBACK_S
     return await transfers.blobs.run_in_thread(_select_intact_files, contents)
 

@@ -5,19 +5,14 @@ from __future__ import annotations
 import bz2
 import gzip
 import lzma
-import sys
 import zlib
 from collections.abc import Callable, Iterator
+from compression import zstd as zstd
 from dataclasses import dataclass
 from functools import partial
 from io import BufferedIOBase
 from pathlib import Path
 from typing import Any, Protocol
-
-if sys.version_info >= (3, 14):
-    from compression import zstd as zstd
-else:
-    from backports import zstd as zstd
 
 #: The number of bytes that `detect_compression` needs.
 SIGNATURE_BYTES = 6

@@ -410,7 +410,7 @@ class ArtifactDownloader:
         try:
             async with self.node_watch.abort_if_lost(name):
                 await download.fetch(digest, partial(self._open_source_and_record_positions, digest, name, source))
-        except (FileTooLarge, WrongDigest):
+        except FileTooLarge, WrongDigest:
             self.record_corrupt_copy(digest, name)
             raise
         await self.blobs.run_in_thread(self.blobs.add_verified_file, download.path, digest)
@@ -424,7 +424,7 @@ class ArtifactDownloader:
     ) -> AsyncIterator[OffsetStream]:
         waiting_jobs = self.blobs.waiting_jobs
 
-        async def iter_chunks(done_bytes: int, chunks: AsyncIterator[bytes]) -> AsyncGenerator[bytes, None]:
+        async def iter_chunks(done_bytes: int, chunks: AsyncIterator[bytes]) -> AsyncGenerator[bytes]:
             async for chunk in chunks:
                 done_bytes += len(chunk)
                 self.node_watch.record_chunk(name)

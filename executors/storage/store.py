@@ -29,7 +29,6 @@ from contextlib import asynccontextmanager, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from threading import Lock
-from typing import ParamSpec, TypeVar
 from weakref import WeakValueDictionary
 
 from executors.storage import verified_marks
@@ -43,9 +42,6 @@ from executors.storage.waiting_jobs import WaitingJobs
 from executors.storage.working_copies import WORKING_COPIES_DIR, WorkingCopies
 from executors.storage.writers import BlobWriter
 from executors.threads import run_in_thread_pool
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 #: How long corrupt copies are kept in quarantine.
 QUARANTINE_RETENTION_S = 7 * 86_400.0
@@ -134,7 +130,7 @@ class BlobStore:
         unreserved_bytes = self.reservations.measure_room_bytes() + self.reservations.measure_min_free_bytes()
         return unreserved_bytes + self.working_copies.measure_reserved_bytes()
 
-    async def run_in_thread(self, call: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
+    async def run_in_thread[**P, T](self, call: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
         """Run a blocking call on the store's threads."""
         return await run_in_thread_pool(self.pool, call, *args, **kwargs)
 

@@ -172,7 +172,7 @@ class Uploader:
         """
         try:
             response = await self._put_chunk(path, url, chunk, upload)
-        except (httpx.NetworkError, httpx.RemoteProtocolError):
+        except httpx.NetworkError, httpx.RemoteProtocolError:
             pause_s = cursor.record_failure(NO_RESPONSE, "")
             if pause_s is None:
                 raise
@@ -215,7 +215,7 @@ class Uploader:
         except UNDECODABLE as error:
             raise UploadFailed(f"{url} returned HTTP {response.status_code} with an invalid body: {error}") from error
 
-    async def _read_range(self, path: Path, start: int, end: int, upload: ActiveUpload) -> AsyncGenerator[bytes, None]:
+    async def _read_range(self, path: Path, start: int, end: int, upload: ActiveUpload) -> AsyncGenerator[bytes]:
         limiter = self._transfers.limiter
         piece_bytes = limiter.choose_piece_bytes(READ_BYTES)
 

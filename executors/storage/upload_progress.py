@@ -36,7 +36,7 @@ async def query_incoming_bytes(http: httpx.AsyncClient, addresses: Mapping[str, 
         try:
             response = await http.head(url, headers={TARGET_HEADER: node}, timeout=PROGRESS_TIMEOUT_S)
             return int(response.headers.get(FETCHED_BYTES_HEADER, "0"))
-        except (httpx.HTTPError, httpx.InvalidURL, ValueError):
+        except httpx.HTTPError, httpx.InvalidURL, ValueError:
             return 0
 
     return max(await asyncio.gather(*map(query_node, addresses)), default=0)

@@ -9,7 +9,7 @@ from __future__ import annotations
 import json
 import math
 from collections.abc import Callable, Mapping
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -17,15 +17,13 @@ from executors.text import files as text_files
 from executors.text import numbers
 from statemachine.errors import UNDECODABLE
 
-T = TypeVar("T")
-
 #: The field in which whole floats such as 3.0 are not converted to integers.
 METRICS = "metrics"
 #: The fields in which numeric strings are converted to integers.
 COUNTS = ("counts", "total")
 
 
-def create_lenient_decoder(kind: type[T]) -> Callable[[bytes], T]:
+def create_lenient_decoder[T](kind: type[T]) -> Callable[[bytes], T]:
     """Return a function that decodes lenient JSON into `kind`. The function raises msgspec errors (`UNDECODABLE`)."""
     decode = msgspec.json.Decoder(kind).decode
 
@@ -35,7 +33,7 @@ def create_lenient_decoder(kind: type[T]) -> Callable[[bytes], T]:
         except UNDECODABLE:
             try:
                 value = json.loads(text_files.decode_text(data, "surrogatepass"))
-            except (ValueError, RecursionError):
+            except ValueError, RecursionError:
                 value = None
             if value is None:
                 raise  # The data is not JSON at all, and msgspec's error gives the position.

@@ -299,5 +299,5 @@ def parse_loss_value(value: object) -> float | None:
             return None
         # A loss of 1,234 more likely has a decimal comma than a thousands separator.
         return float(parsed.alternative or parsed.exact_value)
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         return None

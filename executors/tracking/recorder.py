@@ -23,7 +23,6 @@ from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from threading import Lock
-from typing import TypeVar
 
 import msgspec
 import regex
@@ -47,8 +46,6 @@ from statemachine.generated_ids import shorten_training_id
 from statemachine.queries import Assignment
 from statemachine.settings.templates import Template
 from statemachine.types import MAX_COUNT
-
-T = TypeVar("T")
 
 #: The number of reports with the same loss names that are kept before downsampling starts.
 DOWNSAMPLE_AFTER_REPORTS = 512
@@ -443,7 +440,7 @@ def _downsample_output_lines(lines: Sequence[str]) -> Sequence[str]:
     return _downsample_each_record_kind(lines, lambda line: _VARYING_TEXT.sub("#", line))
 
 
-def _downsample_each_record_kind(lines: Sequence[T], kind_of: Callable[[T], object]) -> Sequence[T]:
+def _downsample_each_record_kind[T](lines: Sequence[T], kind_of: Callable[[T], object]) -> Sequence[T]:
     """Sample each kind of line or record separately, so that rare ones such as validation results are kept."""
     if len(lines) <= MAX_LINES_PER_POLL:
         return lines
@@ -455,7 +452,7 @@ def _downsample_each_record_kind(lines: Sequence[T], kind_of: Callable[[T], obje
     return [lines[number] for number in _sample_evenly(sample, MAX_LINES_PER_POLL)]
 
 
-def _sample_evenly(lines: Sequence[T], max_lines: int) -> Sequence[T]:
+def _sample_evenly[T](lines: Sequence[T], max_lines: int) -> Sequence[T]:
     """Return an evenly spaced sample of limited size from `lines`, always including the last line."""
     if len(lines) <= max_lines:
         return lines

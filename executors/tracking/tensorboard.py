@@ -225,7 +225,7 @@ def _decode_point(event: bytes) -> ScalarPoint | None:
                 values[parts[_TAG].decode()] = scalar
         at_s = struct.unpack("<d", fields[_AT])[0] if _AT in fields else 0.0
         step = int.from_bytes(fields.get(_STEP, b""), "little")
-    except (ValueError, IndexError, struct.error):
+    except ValueError, IndexError, struct.error:
         return None  # The event was written by another program or release.
     return ScalarPoint(step, at_s, values) if values else None
 

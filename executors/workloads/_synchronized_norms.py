@@ -43,7 +43,7 @@ def _apply_synchronized_batch_norm(norm: nn.BatchNorm2d, features: Tensor) -> Te
     local_variance, local_mean = (value.double() for value in torch.var_mean(features, (0, 2, 3), correction=0))
     moments = torch.stack([torch.ones_like(local_mean), local_mean, local_variance + local_mean**2])
     local_count = features.numel() // features.shape[1]
-    count, total, squares = _SumAcrossProcesses.apply(moments * local_count)  # type: ignore[no-untyped-call]
+    count, total, squares = _SumAcrossProcesses.apply(moments * local_count)
     mean = total / count
     variance = squares / count - mean**2
     assert norm.running_mean is not None

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Generic, Protocol, TypeVar, cast
+from typing import Protocol, cast
 
 import numpy as np
 
 from executors.engines.names import BASELINES, ENGINES
 from executors.workloads.contract import WorkloadError
 from executors.workloads.evaluator import Evaluator, Network
-from executors.workloads.games.base import Array, Game, LineGame, S, State
+from executors.workloads.games.base import Array, Game, LineGame, State
 from executors.workloads.search import GumbelSearch, softmax
 
 NAMES = (*BASELINES, *ENGINES)
@@ -41,10 +41,7 @@ class Decision:
         )
 
 
-T = TypeVar("T", bound=State, contravariant=True)
-
-
-class Engine(Protocol[T]):
+class Engine[T: State](Protocol):
     """Chooses actions for a batch of positions whose games are not over."""
 
     def decide(self, state: T) -> Decision: ...
@@ -58,7 +55,7 @@ def sample(weights: Array, generator: np.random.Generator) -> Array:
     return actions
 
 
-class Random(Generic[S]):
+class Random[S: State]:
     """An engine that picks uniformly at random among the legal actions."""
 
     def __init__(self, game: Game[S], generator: np.random.Generator) -> None:
@@ -82,7 +79,7 @@ class Weights:
     block: float = 0.0
 
 
-class Heuristic(Generic[S]):
+class Heuristic[S: State]:
     """An engine that wins immediately if possible, avoids immediate losses, and otherwise samples by weight."""
 
     def __init__(self, game: Game[S], generator: np.random.Generator, weights: Weights = Weights()) -> None:
@@ -122,7 +119,7 @@ class Heuristic(Generic[S]):
         return action_weights
 
 
-class PolicyOnly(Generic[S]):
+class PolicyOnly[S: State]:
     """An engine that samples from the network's policy without search. A low temperature favors the best actions."""
 
     def __init__(self, game: Game[S], network: Network, generator: np.random.Generator, temperature: float) -> None:
@@ -135,7 +132,7 @@ class PolicyOnly(Generic[S]):
         return Decision(sample(policy, self.generator), policy)
 
 
-class GumbelMcts(Generic[S]):
+class GumbelMcts[S: State]:
     """An engine that uses Gumbel MCTS. It explores if given a random generator, and otherwise plays greedily.
 
     With ``foresight``, every position that the search reaches is also checked for an immediate win.

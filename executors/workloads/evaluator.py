@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
-from typing import Generic, Protocol, runtime_checkable
+from typing import Protocol, runtime_checkable
 
 import numpy as np
 
 from executors.workloads._search.cache import Leaves, NetworkCache
-from executors.workloads.games.base import Array, Game, HashedObservationGame, S
+from executors.workloads.games.base import Array, Game, HashedObservationGame, State
 
 IMPOSSIBLE = np.float32(-1e9)
 #: Maximum size of the logits in an evaluator's cache.
@@ -39,7 +39,7 @@ class Evaluation:
     scores: Array
 
 
-class Evaluator(Generic[S]):
+class Evaluator[S: State]:
     """Evaluates positions, using the game rules if the outcome is certain and the network otherwise.
 
     With ``foresight``, a player who can win immediately is assumed to do so, and all other actions are masked. This

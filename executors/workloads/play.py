@@ -12,7 +12,6 @@ import time
 from collections.abc import Callable, Sequence
 from contextlib import redirect_stdout
 from pathlib import Path
-from typing import Generic
 
 import msgspec
 import numpy as np
@@ -22,7 +21,7 @@ from executors.engines.protocol import BadMove, Turn
 from executors.workloads import games, players
 from executors.workloads.contract import WorkloadError
 from executors.workloads.evaluator import Evaluator, Network
-from executors.workloads.games.base import Array, Game, S
+from executors.workloads.games.base import Array, Game, State
 from executors.workloads.games.dropk import Drop, DropK
 from executors.workloads.games.grid import LEAST_SHARE, Grid, shares
 from executors.workloads.games.openspiel import OpenSpielGame, OpenSpielState
@@ -39,7 +38,7 @@ TRIALS = 3
 ROUND_S = 0.8
 
 
-class TimedSearch(Generic[S]):
+class TimedSearch[S: State]:
     """Searches single positions with as many simulations as fit into the time budget."""
 
     def __init__(self, game: Game[S], network: Network, clock: Callable[[], float] = time.perf_counter) -> None:

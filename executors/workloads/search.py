@@ -15,7 +15,7 @@ from collections.abc import Callable, Generator, Iterator
 from dataclasses import dataclass
 from functools import partial
 from itertools import groupby, zip_longest
-from typing import Generic, cast
+from typing import cast
 
 import numpy as np
 
@@ -25,7 +25,7 @@ from executors.workloads._search.positions import GamePositions, OpenSpielPositi
 from executors.workloads._search.state_sizes import measure_state_bytes
 from executors.workloads._search.trees import TreeBatch
 from executors.workloads.evaluator import Evaluation, Evaluator
-from executors.workloads.games.base import Array, Game, S
+from executors.workloads.games.base import Array, Game, State
 from executors.workloads.games.openspiel import OpenSpielGame, OpenSpielState
 
 #: Weight of search scores relative to the logits before any action has been visited.
@@ -75,7 +75,7 @@ def halving_schedule(considered: int, simulations: int) -> list[int]:
     return schedule[:simulations]
 
 
-class GumbelSearch(Generic[S]):
+class GumbelSearch[S: State]:
     """Runs ``simulations`` simulations from every position in a batch.
 
     Sequential halving starts with ``considered`` root actions. A search score q is added to the logits as

@@ -81,7 +81,7 @@ def split_games(games: int, processes: int) -> list[range]:
 
 def run_search_processes(
     game: AnyGame, network: Network | None, arguments: Sequence[str], shares: Sequence[range], stop: StopSignal
-) -> Generator[tuple[int, Message], None, None]:
+) -> Generator[tuple[int, Message]]:
     """Run one process for each share of the games, and yield each report with the index of its process.
 
     `arguments` is the command line of the job, and `network` is None if its engine needs none. If one process is

@@ -14,7 +14,7 @@ import time
 from collections.abc import Callable, Sequence
 from functools import cached_property, partial
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import numpy as np
 import torch
@@ -69,8 +69,6 @@ REVIVED_BY = 256  # Number of positions sampled to detect dead units.
 READ_LOSSES_EVERY = 20
 EXAMINED = 1024  # Number of positions used to compute diagnostics after training.
 _INT8 = "its int8 graph, so it plays more slowly on CPUs"
-
-_T = TypeVar("_T")
 
 
 class Trainer:
@@ -258,7 +256,7 @@ def _quantize_on_window(game: AnyGame, window: Window, graph: bytes) -> bytes:
     return quantization.quantize_graph(game, graph, observations, legal[:, :-1])
 
 
-def _run_optional_step(subject: str, fallback: _T, step: Callable[..., _T], *arguments: object) -> _T:
+def _run_optional_step[T](subject: str, fallback: T, step: Callable[..., T], *arguments: object) -> T:
     """Return the result of a step after training, or `fallback` if the step fails, so that the model is not lost."""
     try:
         return step(*arguments)
@@ -404,7 +402,7 @@ def _load_checkpoint(path: Path) -> dict[str, Any]:
     """Load a file written by `Trainer.checkpoint`. Return an empty dict if the file is unreadable."""
     try:
         content = torch.load(path, map_location="cpu", weights_only=True)
-    except (pickle.UnpicklingError, OSError, RuntimeError, EOFError, ValueError, KeyError):
+    except pickle.UnpicklingError, OSError, RuntimeError, EOFError, ValueError, KeyError:
         return {}
     return content if isinstance(content, dict) else {}
 

@@ -62,7 +62,7 @@ def build_compressible_stream(
 
 async def _gzip_stream_chunks(parts: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
     compressor = zlib.compressobj(COMPRESSION_LEVEL, wbits=_GZIP_FORMAT)
-    async with aclosing(cast(AsyncGenerator[bytes, None], parts)):
+    async with aclosing(cast(AsyncGenerator[bytes], parts)):
         async for part in parts:
             if compressed := compressor.compress(part):
                 yield compressed

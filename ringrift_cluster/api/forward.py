@@ -110,7 +110,7 @@ class NodeResponse:
     """
 
     head: ResponseHead
-    pieces: AsyncGenerator[bytes, None]
+    pieces: AsyncGenerator[bytes]
     leave: Callable[[], Awaitable[None]]
 
 
@@ -306,7 +306,7 @@ async def _send_via_voter(
         raise
 
 
-async def _read_frame_payloads(response: httpx.Response) -> AsyncGenerator[bytes, None]:
+async def _read_frame_payloads(response: httpx.Response) -> AsyncGenerator[bytes]:
     """Yield the payloads of a framed response. Raises HTTPError or BrokenFrame."""
     frames = ChannelDecoder()
     async for data in response.aiter_raw():
@@ -316,7 +316,7 @@ async def _read_frame_payloads(response: httpx.Response) -> AsyncGenerator[bytes
         raise BrokenFrame("the response ended in the middle of a frame")
 
 
-async def _translate_stream_errors(pieces: AsyncGenerator[bytes, None]) -> AsyncGenerator[bytes, None]:
+async def _translate_stream_errors(pieces: AsyncGenerator[bytes]) -> AsyncGenerator[bytes]:
     """Yield the chunks of `pieces`, converting transport errors to StreamInterrupted."""
     try:
         async with aclosing(pieces):
@@ -368,7 +368,7 @@ async def read_bounded_body(response: NodeResponse, max_bytes: int, timeout_s: f
 
 
 def _build_response_from_bytes(head: ResponseHead, body: bytes) -> NodeResponse:
-    async def yield_whole_body() -> AsyncGenerator[bytes, None]:
+    async def yield_whole_body() -> AsyncGenerator[bytes]:
         yield body
 
     async def do_nothing() -> None:
@@ -385,7 +385,7 @@ class ForwardedResponse(StreamingResponse):
 
     def __init__(
         self,
-        pieces: AsyncGenerator[bytes, None],
+        pieces: AsyncGenerator[bytes],
         leave: Callable[[], Awaitable[None]],
         media_type: str,
         status: int = 200,
@@ -407,7 +407,7 @@ def to_streaming_response(answer: NodeResponse) -> ForwardedResponse:
 def encode_response_as_frames(answer: NodeResponse) -> ForwardedResponse:
     """Return the response in frames, so that the forwarding node can detect a truncated or stalled response."""
 
-    async def encode_response_frames() -> AsyncGenerator[bytes, None]:
+    async def encode_response_frames() -> AsyncGenerator[bytes]:
         yield encode_message(answer.head)
         async with aclosing(answer.pieces) as pieces:
             async for piece in pieces:
@@ -421,7 +421,7 @@ def limit_response_duration(answer: NodeResponse, seconds: float) -> NodeRespons
     clock = asyncio.get_running_loop().time
     deadline_s = clock() + seconds
 
-    async def stream_until_deadline() -> AsyncGenerator[bytes, None]:
+    async def stream_until_deadline() -> AsyncGenerator[bytes]:
         async with aclosing(answer.pieces) as parts:
             while True:
                 try:

@@ -14,7 +14,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncGenerator, Awaitable, Callable
-from typing import TypeVar
 
 import httpx
 from msgspec import Struct
@@ -35,8 +34,6 @@ from ringrift_cluster.protocol.wire import FEATURE_LEVEL_HEADER, decode_response
 from statemachine.errors import UNDECODABLE
 from statemachine.replica import NoLeader
 
-T = TypeVar("T")
-
 #: The number of nodes that have relayed a request. The limit ends a loop between nodes that disagree on the leader.
 HOPS_HEADER = b"ringrift-hops"
 MAX_HOPS = 2
@@ -46,7 +43,7 @@ READ_TIMEOUT_S, WRITE_TIMEOUT_S = 5.0, 45.0
 STREAM_TIMEOUT_S = 120.0
 
 
-async def serve_on_leader(
+async def serve_on_leader[T](
     call: RequestContext, serve: Callable[[], Awaitable[T]], response_type: type[T], body: Struct | None = None
 ) -> T:
     """Return the result of `serve` if this node is the leader. Otherwise relay the request and return the response.
@@ -88,7 +85,7 @@ async def stream_from_voter(call: RequestContext) -> ForwardedResponse:
     raise Problem("no_leader", f"cannot relay the request to a voter ({reason}); retry, or send the request to a voter")
 
 
-async def _read_chunks(response: httpx.Response) -> AsyncGenerator[bytes, None]:
+async def _read_chunks(response: httpx.Response) -> AsyncGenerator[bytes]:
     try:
         async for chunk in response.aiter_bytes():
             yield chunk
@@ -96,7 +93,7 @@ async def _read_chunks(response: httpx.Response) -> AsyncGenerator[bytes, None]:
         raise StreamInterrupted(describe_error(error)) from error
 
 
-async def _cancel_on_disconnect(call: RequestContext, relay: Awaitable[T]) -> T:
+async def _cancel_on_disconnect[T](call: RequestContext, relay: Awaitable[T]) -> T:
     """Await the relay while the client waits, so that an abandoned change is not sent to further voters."""
     relay_task = asyncio.ensure_future(relay)
     disconnect_task = asyncio.create_task(_wait_for_disconnect(call))
@@ -115,7 +112,7 @@ async def _wait_for_disconnect(call: RequestContext) -> None:
         pass
 
 
-async def _relay_request(call: RequestContext, response_type: type[T], body: Struct | None) -> T:
+async def _relay_request[T](call: RequestContext, response_type: type[T], body: Struct | None) -> T:
     """Try voters until one acts on the request. Raises Problem, which is the first voter's if none of them acts."""
     hops_text = call.header(HOPS_HEADER) or "0"
     hops = int(hops_text) if hops_text in map(str, range(MAX_HOPS)) else MAX_HOPS
@@ -146,7 +143,7 @@ def _list_relay_targets(call: RequestContext, hops: int) -> list[tuple[str, str]
     return [(voter, urls[voter]) for voter in voters]
 
 
-async def _send_to_voter(
+async def _send_to_voter[T](
     call: RequestContext, voter: str, url: str, hops: int, response_type: type[T], body: Struct | None
 ) -> T:
     http = call.services.links.http

@@ -7,7 +7,6 @@ from collections.abc import Callable, Iterable, Sequence
 from enum import StrEnum
 from functools import partial
 from itertools import islice
-from typing import TypeVar
 
 from msgspec import Struct
 
@@ -19,17 +18,13 @@ from statemachine.errors import Code
 from statemachine.settings.codec import decode_setting_json
 from statemachine.state import State
 
-T = TypeVar("T")
-K = TypeVar("K")
-R = TypeVar("R")
-
 #: Maximum number of rows that one page examines, so that a read does not block the state machine's thread for long.
 MAX_SCANNED_ROWS = 5_000
 #: Maximum time that one query of `read_state_per_key` spends on the state machine's thread.
 SLICE_S = 0.01
 
 
-async def read_state(call: RequestContext, query: Callable[[State], T], view: View = View()) -> T:
+async def read_state[T](call: RequestContext, query: Callable[[State], T], view: View = View()) -> T:
     """Run a short, pure query on the cluster state at the consistency that `view` specifies.
 
     The query may run on the thread that applies Raft log entries. A Problem that it raises propagates to the caller.
@@ -50,7 +45,7 @@ async def read_state(call: RequestContext, query: Callable[[State], T], view: Vi
     return read.value
 
 
-async def read_state_per_key(
+async def read_state_per_key[K, T](
     call: RequestContext, list_keys: Callable[[State], Sequence[K]], query: Callable[[State, K], T], view: View = View()
 ) -> list[T]:
     """Run `query` for each key that `list_keys` returns, splitting the work into several reads if it is slow.
@@ -80,7 +75,7 @@ async def read_state_per_key(
     return results
 
 
-def split_into_chunks(keys: Sequence[K], size: int) -> list[Sequence[K]]:
+def split_into_chunks[K](keys: Sequence[K], size: int) -> list[Sequence[K]]:
     """Group keys for `read_state_per_key`, if a query for each single key would be too slow."""
     return [keys[first : first + size] for first in range(0, len(keys), size)]
 
@@ -110,7 +105,7 @@ def validate_status_filter(status: str, known: type[StrEnum]) -> None:
         raise Problem(Code.INVALID, f"unknown status {status!r}; expected one of {', '.join(known)}")
 
 
-def paginate(rows: dict[str, R], cursor: Cursor, keep: Callable[[R], bool]) -> tuple[list[R], str]:
+def paginate[R](rows: dict[str, R], cursor: Cursor, keep: Callable[[R], bool]) -> tuple[list[R], str]:
     """Return a page of the rows that satisfy `keep`, newest first, and the next cursor (empty after the last page).
 
     A page may be short or empty even if more rows follow, because the scan stops after `MAX_SCANNED_ROWS` rows.

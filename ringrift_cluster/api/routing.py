@@ -244,9 +244,7 @@ class ApiRoute(APIRoute):
             else:
                 result = await self.endpoint(call, **arguments)
             if isinstance(result, StreamingResponse):
-                result.body_iterator = stream_while_authorized(
-                    call, cast(AsyncGenerator[Any, None], result.body_iterator)
-                )
+                result.body_iterator = stream_while_authorized(call, cast(AsyncGenerator[Any], result.body_iterator))
                 await result(scope, call.receive, send)
                 return
             if isinstance(result, Response):
@@ -292,7 +290,7 @@ def _create_periodic_token_check(call: RequestContext) -> Callable[[], bool]:
     return is_token_valid
 
 
-async def stream_while_authorized(call: RequestContext, parts: AsyncGenerator[Any, None]) -> AsyncIterator[Any]:
+async def stream_while_authorized(call: RequestContext, parts: AsyncGenerator[Any]) -> AsyncIterator[Any]:
     """Yield the chunks of a stream for as long as the caller's token remains valid."""
     is_token_valid = _create_periodic_token_check(call)
     async with aclosing(parts):

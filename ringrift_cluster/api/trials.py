@@ -61,7 +61,7 @@ class TemplateTrial:
 
     async def stream_event_lines(
         self, closing: Callable[[], bool], keepalive_s: float = KEEPALIVE_INTERVAL_S
-    ) -> AsyncGenerator[bytes, None]:
+    ) -> AsyncGenerator[bytes]:
         """Yield one JSON line per trial event, and empty lines as keep-alives while the process runs."""
         idle_s = 0.0
         while not closing():

@@ -7,7 +7,7 @@ execute the steps, so both clients behave identically.
 from __future__ import annotations
 
 from collections.abc import Generator, Mapping
-from typing import Any, Generic, TypeVar
+from typing import Any, TypeVar
 
 from msgspec import Struct
 
@@ -41,7 +41,7 @@ class Wait(Struct, frozen=True):
     seconds: float
 
 
-class EmitValueStep(Struct, Generic[T], frozen=True):
+class EmitValueStep[T](Struct, frozen=True):
     """A step that yields one value to the caller of a streaming method. The reply is None."""
 
     value: T
@@ -64,4 +64,4 @@ Step = Send | Open | Next | Wait | EmitValueStep[Any]
 #: An API request as a generator, which yields steps, receives their replies and returns the result.
 Flow = Generator[Step, Any, T]
 #: A streaming API request, which emits its results incrementally.
-StreamFlow = Generator[Send | Open | Next | Wait | EmitValueStep[T], Any, None]
+StreamFlow = Generator[Send | Open | Next | Wait | EmitValueStep[T], Any]

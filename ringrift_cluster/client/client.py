@@ -9,7 +9,7 @@ from functools import update_wrapper
 from inspect import signature
 from pathlib import Path
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Self
 
 from ringrift_cluster.client.operations import Operations
 from ringrift_cluster.client.operations.operation import AsyncClientMarker, BlockingClientMarker
@@ -35,7 +35,6 @@ if TYPE_CHECKING:
     from ringrift_cluster.client.sockets import SocketResponse
     from ringrift_cluster.client.through_httpx import AsyncResponse, CustomTransportSender, Response
 
-T = TypeVar("T")
 
 #: Read timeout for streams. It is long because a job log can be idle for a while, and the server closes streams itself.
 QUIET_S = 90.0
@@ -62,7 +61,7 @@ def _create_tls_context(addresses: str | Sequence[str], ca: Path | None) -> ssl.
     return create_ssl_context()
 
 
-def _create_request_generator(flow: Callable[..., T], client: Client | AsyncClient, *args: Any, **kwargs: Any) -> T:
+def _create_request_generator[T](flow: Callable[..., T], client: Client | AsyncClient, *args: Any, **kwargs: Any) -> T:
     """Call a flow function. For an unknown keyword argument, raise a TypeError that suggests valid parameters."""
     try:
         return flow(client, *args, **kwargs)
@@ -143,7 +142,7 @@ class Client(Operations, BlockingClientMarker):
 
     stream_method = staticmethod(_make_streaming_client_method)
 
-    def run(self, flow: Flow[T]) -> T:
+    def run[T](self, flow: Flow[T]) -> T:
         """Execute the steps of a request flow and return its result."""
         try:
             step = next(flow)
@@ -166,7 +165,7 @@ class Client(Operations, BlockingClientMarker):
                 return None
         raise TypeError(f"{type(step).__name__} steps are valid only in streaming flows")
 
-    def stream(self, flow: StreamFlow[T]) -> Iterator[T]:
+    def stream[T](self, flow: StreamFlow[T]) -> Iterator[T]:
         """Execute the steps of a streaming flow and yield the values that it emits."""
         response: SocketResponse | Response | None = None
         chunks: Iterator[bytes] = iter(())
@@ -245,7 +244,7 @@ class AsyncClient(Operations, AsyncClientMarker):
 
     stream_method = staticmethod(_make_streaming_client_method)
 
-    async def run(self, flow: Flow[T]) -> T:
+    async def run[T](self, flow: Flow[T]) -> T:
         """Execute the steps of a request flow and return its result."""
         try:
             step = next(flow)
@@ -272,7 +271,7 @@ class AsyncClient(Operations, AsyncClientMarker):
                 return None
         raise TypeError(f"{type(step).__name__} steps are valid only in streaming flows")
 
-    async def stream(self, flow: StreamFlow[T]) -> AsyncIterator[T]:
+    async def stream[T](self, flow: StreamFlow[T]) -> AsyncIterator[T]:
         """Execute the steps of a streaming flow and yield the values that it emits."""
         response: AsyncResponse | None = None
         chunks: AsyncIterator[bytes] | None = None

@@ -7,7 +7,7 @@ import time
 import uuid
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 from urllib.parse import urlsplit
 
 from msgspec import Struct
@@ -54,7 +54,6 @@ __all__ = [
     "parse_base_url",
 ]
 
-T = TypeVar("T")
 
 #: HTTP status codes after which a request is retried.
 _RETRYABLE_STATUSES = frozenset({429, 502, 503, 504})
@@ -122,7 +121,7 @@ class Session:
 
     # Requests
 
-    def get(self, path: str, kind: type[T], query: Struct | None = None, **params: object) -> Flow[T]:
+    def get[T](self, path: str, kind: type[T], query: Struct | None = None, **params: object) -> Flow[T]:
         """Read from the node that responded last. The response reflects this session's earlier writes.
 
         For a list, fetch further pages until the requested limit is reached, because a node may return a short page
@@ -137,7 +136,9 @@ class Session:
             result = merge_pages(result, (yield from self._fetch_one_page(path, kind, next_query, params)))
         return cast(T, result)
 
-    def _fetch_one_page(self, path: str, kind: type[T], query: Struct | None, params: Mapping[str, object]) -> Flow[T]:
+    def _fetch_one_page[T](
+        self, path: str, kind: type[T], query: Struct | None, params: Mapping[str, object]
+    ) -> Flow[T]:
         query_params = build_query_params(query, params)
         wait_s = float(getattr(query, "wait", 0.0))
         if isinstance(query, View) and self.written > query.index:
@@ -146,7 +147,7 @@ class Session:
         response = yield from self.send_request("GET", path, params=query_params, timeout_s=wait_s)
         return _decode_reply(response, kind)
 
-    def get_from_leader(self, path: str, kind: type[T]) -> Flow[T]:
+    def get_from_leader[T](self, path: str, kind: type[T]) -> Flow[T]:
         """Send a read request that the leader serves. Other nodes relay it."""
         yield from self._find_leader()
         return _decode_reply((yield from self.send_request("GET", path, at_leader=True)), kind)
@@ -155,7 +156,7 @@ class Session:
         """Send a write whose response contains only an Outcome."""
         return self.send_write(path, Outcome, body)
 
-    def send_write(
+    def send_write[T](
         self, path: str, kind: type[T], body: object, *, method: str = "POST", request_id: str = "", retry: bool = True
     ) -> Flow[T]:
         """Send a write to the leader, if known. Retries reuse the request ID, so the write is applied at most once."""
@@ -425,7 +426,7 @@ def _parse_leader_address_from_error(body: bytes) -> str | None:
     return leader.address if leader else None
 
 
-def _decode_reply(response: HttpReply, kind: type[T]) -> T:
+def _decode_reply[T](response: HttpReply, kind: type[T]) -> T:
     try:
         return decode_response(response.body, kind)
     except UNDECODABLE as error:

@@ -41,7 +41,7 @@ def parse_time(value: Any) -> datetime:
         if re.fullmatch(r"[0-9]+(\.[0-9]+)?", text):
             return datetime.fromtimestamp(float(text), UTC)
         return datetime.fromisoformat(text.upper()).astimezone(UTC)
-    except (ValueError, OverflowError, OSError):
+    except ValueError, OverflowError, OSError:
         raise ValueError("expected Unix seconds, or a time such as 2030-01-31T18:00:00Z") from None
 
 

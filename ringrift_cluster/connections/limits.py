@@ -226,7 +226,7 @@ class LimitedHttpConnection(HttpToolsProtocol):
         self.tracker.remove_connection(self)
         super().connection_lost(exc)
 
-    def data_received(self, data: bytes) -> None:
+    def data_received(self, data: bytes | memoryview) -> None:
         if self._linger_until is not None or self._pending_rejection is not None:
             self._enforce_discarded_bytes_limit(len(data))
             return

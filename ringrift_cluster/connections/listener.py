@@ -20,7 +20,7 @@ from collections import Counter
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from ipaddress import IPv6Address, ip_address
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 from ringrift_cluster.connections.limits import build_raw_rejection_response
 from ringrift_cluster.connections.tcp import limit_unsent_bytes, select_congestion_control
@@ -42,9 +42,6 @@ class ProtocolWithTransport(Protocol):
 
     @property
     def transport(self) -> asyncio.Transport | None: ...
-
-
-P = TypeVar("P", bound=ProtocolWithTransport)
 
 
 @dataclass(eq=False, slots=True)
@@ -133,7 +130,7 @@ async def accept_connections(
             await asyncio.sleep(0)
 
 
-async def create_server_transport(
+async def create_server_transport[P: ProtocolWithTransport](
     client_socket: socket.socket,
     protocol: Callable[[], P],
     tls: ssl.SSLContext | None,

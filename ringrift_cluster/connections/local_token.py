@@ -42,6 +42,6 @@ def find_local_authorization(host: str) -> str:
 
     try:
         token = Path(LOCAL_TOKEN_FILE).expanduser().read_text(encoding="ascii", errors="ignore").strip()
-    except (OSError, RuntimeError):
+    except OSError, RuntimeError:
         return ""
     return f"Bearer {token}" if token and is_loopback(host) else ""

@@ -107,7 +107,7 @@ def _find_server_user_among_processes(client_address: Endpoint, server_address: 
     own_user_id = os.geteuid()
     try:
         psutil.Process().net_connections("tcp")
-    except (psutil.Error, FileNotFoundError):
+    except psutil.Error, FileNotFoundError:
         return own_user_id  # This system shows no sockets at all. A refusal would leave the owner without a client.
     listening_addresses = (server_address, ("0.0.0.0", server_address[1]), ("::", server_address[1]))  # noqa: S104
     server_sockets = {(server_address, client_address), *((address, ()) for address in listening_addresses)}

@@ -14,5 +14,5 @@ async def is_node_reachable(http: httpx.AsyncClient, peer: str, address: str) ->
     try:
         response = await http.get(f"{address}/health", headers={TARGET_HEADER: peer}, timeout=PROBE_TIMEOUT_S)
         return response.is_success and response.json().get("node_id") == peer
-    except (httpx.HTTPError, httpx.InvalidURL, ValueError, AttributeError):
+    except httpx.HTTPError, httpx.InvalidURL, ValueError, AttributeError:
         return False

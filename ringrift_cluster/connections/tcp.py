@@ -53,7 +53,7 @@ def limit_unsent_bytes(tcp_socket: socket.socket) -> None:
 def _try_set_option(tcp_socket: socket.socket, name: str, value: bytes) -> bool:
     try:
         tcp_socket.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
-    except (AttributeError, OSError):
+    except AttributeError, OSError:
         return False
     return True
 

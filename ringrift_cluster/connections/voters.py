@@ -14,7 +14,7 @@ import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from itertools import chain
-from typing import Any, TypeVar
+from typing import Any
 
 import httpx
 import msgspec
@@ -27,8 +27,6 @@ from ringrift_cluster.protocol.voters import Transferred
 from statemachine import replica as rp
 from statemachine.errors import UNDECODABLE, Code, Refused
 from statemachine.types import Beat
-
-T = TypeVar("T")
 
 PROPOSE, HEARTBEAT = "/propose", "/heartbeat"
 MSGPACK = "application/msgpack"
@@ -200,7 +198,7 @@ class VoterConnection:
             await self._request_with_failover(self._list_voters_leader_first, send_request, TOTAL_TRANSFER_TIMEOUT_S)
         ).leader_id
 
-    async def _request_with_failover(
+    async def _request_with_failover[T](
         self,
         voters: Callable[[], list[str]],
         send_request: Callable[[str, float], Awaitable[T]],
@@ -229,7 +227,7 @@ class VoterConnection:
                     last_error = error
         raise last_error
 
-    async def _post_to_voter(
+    async def _post_to_voter[T](
         self,
         voter: str,
         path: str,

@@ -355,5 +355,5 @@ class ControllerManager:
         try:
             response = await self._http.get(url, headers={TARGET_HEADER: helper}, timeout=INDIRECT_TIMEOUT_S)
             return response.is_success and response.json().get("answers") is True
-        except (httpx.HTTPError, httpx.InvalidURL, ValueError, AttributeError):
+        except httpx.HTTPError, httpx.InvalidURL, ValueError, AttributeError:
             return False

@@ -10,7 +10,7 @@ import math
 from collections.abc import Callable, Iterable, Sequence
 from functools import cached_property
 from itertools import islice
-from typing import Generic, NamedTuple, TypeVar
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
@@ -43,8 +43,6 @@ REMEDIES = {
     "disk": "free disk space on the node",
 }
 SURPLUS_TEXT = "is surplus, because the other nodes play all the games that training can use"
-
-T = TypeVar("T")
 
 
 class SchedulingForecast:
@@ -101,7 +99,7 @@ def find_suspended_nodes(state: State, item: Work) -> dict[str, Obstacle]:
     return obstacles
 
 
-class _CachedByNode(Generic[T]):
+class _CachedByNode[T]:
     """Wraps a function of a node, so that it is called at most once for each node."""
 
     def __init__(self, compute: Callable[[Peer], T]) -> None:
@@ -239,7 +237,7 @@ def list_active_jobs_on_node(state: State, node: str) -> list[Job]:
     return [state.jobs[job] for job in state.index.live_jobs_of(node)]
 
 
-def sample_evenly(values: Sequence[T]) -> Iterable[T]:
+def sample_evenly[T](values: Sequence[T]) -> Iterable[T]:
     """Return all the values, or an evenly spaced sample if there are more than `MAX_SAMPLE_SIZE`."""
     step = max(math.ceil(len(values) / MAX_SAMPLE_SIZE), 1)
     return islice(values, 0, None, step)

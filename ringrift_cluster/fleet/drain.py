@@ -44,7 +44,7 @@ def watch_drain(
     while True:
         try:
             view = client.peer(node)
-        except (Unavailable, Unreachable):
+        except Unavailable, Unreachable:
             sleep(POLL_INTERVAL_S)  # The leader is briefly unavailable; the drain continues regardless.
             continue
         running_jobs = {job.job for job in view.jobs}

@@ -55,7 +55,7 @@ def fetch_inventory_or_saved_copy(cluster: ClusterAccess) -> tuple[Fleet, bool]:
     with cluster.connect(retry_s=OPTIONAL_RETRY_S) as client:
         try:
             fleet = client.fleet()
-        except (Unreachable, Unavailable):
+        except Unreachable, Unavailable:
             return read_saved_inventory(cluster.saved_cluster), False
     save_inventory(cluster.saved_cluster, fleet)
     return fleet, True

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Generic, TypeVar
 
 from statemachine.state import State
 
@@ -12,10 +11,8 @@ MAX_UNCACHED_NODES = 20
 #: Base time to live (TTL) of a cached result, and the additional TTL for each node above `MAX_UNCACHED_NODES`.
 BASE_TTL_MS, TTL_PER_NODE_MS = 2_000, 25
 
-T = TypeVar("T")
 
-
-class TtlCache(Generic[T]):
+class TtlCache[T]:
     """Caches the latest result for each key, with a time to live (TTL) measured on the cluster clock.
 
     `ttl_factor` is a multiplier for the default TTL, which is the TTL used for alerts.

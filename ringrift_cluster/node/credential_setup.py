@@ -62,7 +62,7 @@ def _is_voter_trusted(context: ssl.SSLContext, voter: Member) -> bool | None:
         return None  # A port forwarder accepts and closes connections while its target is down.
     except ssl.SSLError:
         return False
-    except (OSError, UnicodeError):
+    except OSError, UnicodeError:
         return None
 
 

@@ -96,7 +96,7 @@ class NodeAuth(httpx.Auth):
         """Use `own` as the node's token for all later requests."""
         self._own_token = own
 
-    def auth_flow(self, request: httpx.Request) -> Generator[httpx.Request, httpx.Response, None]:
+    def auth_flow(self, request: httpx.Request) -> Generator[httpx.Request, httpx.Response]:
         token = self._own_token or self._configured_token
         if self._requires_tls and token:
             # The target node may still be listed with an http URL. Switching to https is safe: the node would reject a

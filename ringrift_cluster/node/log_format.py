@@ -94,7 +94,7 @@ class TerminalFilter(logging.Filter):
     def filter(self, record: logging.LogRecord) -> bool:
         if record.levelno > logging.INFO:
             return True
-        values = dict(PAIR.findall(_format_event_message(record)))
+        values: dict[str, str] = dict(PAIR.findall(_format_event_message(record)))
         if values["event"] != "join_waits":
             return values["event"] in TERMINAL_SENTENCES
         previous_wait, self._last_wait = self._last_wait, values.get("reason") or values.get("error", "")

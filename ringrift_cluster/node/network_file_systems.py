@@ -20,7 +20,7 @@ def check_data_dir_mount(data_dir: Path, *, is_voter: bool) -> None:
     try:
         fs_type, _ = find_mount(data_dir)
         is_new_voter = is_voter and not DataDir(data_dir).journal_file.exists()
-    except (OSError, RuntimeError):
+    except OSError, RuntimeError:
         return  # Opening the data directory reports the cause.
     risk = describe_network_risk(fs_type)
     if not risk:

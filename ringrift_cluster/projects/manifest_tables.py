@@ -12,7 +12,7 @@ To add a key, add a field with a `#:` comment, which becomes its description:
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Annotated, Any, TypeVar
+from typing import Annotated, Any
 
 import msgspec
 from msgspec import Meta, Struct
@@ -22,8 +22,6 @@ from ringrift_cluster.protocol.decoding import describe_error
 from ringrift_cluster.protocol.unit_fields import parse_units
 from statemachine.settings.templates import Template
 from statemachine.types import NAME
-
-T = TypeVar("T")
 
 #: Values that a program receives as text.
 Values = dict[str, str | int | float | bool]
@@ -118,7 +116,7 @@ def stringify_values(values: Values) -> dict[str, str]:
     return {name: str(value).lower() if isinstance(value, bool) else str(value) for name, value in values.items()}
 
 
-def convert_toml_table_to_struct(table: Mapping[str, Any], kind: type[T], name: str) -> T:
+def convert_toml_table_to_struct[T](table: Mapping[str, Any], kind: type[T], name: str) -> T:
     """Convert the TOML table `name` to `kind`. Raises ValueError with the path of the invalid key."""
 
     def convert(data: Any) -> T:

@@ -114,7 +114,7 @@ def run_stage_trials(
         try:
             trial = Trial(work_dir, program, params, inputs, config=key, gpus=stage.trial_gpus, cache=cache)
             report = trial.run(interrupted=interrupted)
-        except (TrialError, OSError):
+        except TrialError, OSError:
             return None
         return report.seconds if report.verdict == "completed" else None
 

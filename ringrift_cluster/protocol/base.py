@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Any, TypeVar
+from typing import Annotated, Any
 
 import msgspec
 from msgspec import Meta, Struct
 
 from statemachine.replica import Consistency
 from statemachine.types import PlayerCount, Short
-
-T = TypeVar("T", bound=Struct)
 
 MAX_PAGE_SIZE = 1_000
 #: The `limit` with which the client reads every page of a list.
@@ -22,7 +20,7 @@ def to_plain_data(value: Any) -> Any:
     return msgspec.json.decode(msgspec.json.encode(value))
 
 
-def build_struct_from_attributes(kind: type[T], *sources: object, **others: Any) -> T:
+def build_struct_from_attributes[T: Struct](kind: type[T], *sources: object, **others: Any) -> T:
     """Build a Struct from `others`, copying each remaining field from the first source that has that attribute."""
     fields = (name for name in kind.__struct_fields__ if name not in others)
     return kind(

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Iterable, Iterator
 from types import UnionType
-from typing import Any, TypeVar, get_args
+from typing import Any, get_args
 
 import msgspec
 from msgspec import Struct, inspect
@@ -17,8 +17,6 @@ from ringrift_cluster.compat.names import FIELDS
 from ringrift_cluster.protocol.unit_fields import get_setting_type, has_unit_fields, parse_units
 from statemachine.errors import UNDECODABLE
 from statemachine.settings import codec as settings_codec
-
-T = TypeVar("T")
 
 #: Maximum number of field aliases that are resolved in one request.
 MAX_RENAMED = 8
@@ -34,7 +32,7 @@ class RequestDecodeError(ValueError):
     """A request cannot be decoded. The message gives the reason and, if a field is unknown, the valid fields."""
 
 
-def decode_json(decode: Callable[[bytes], T], raw: bytes, kind: Any) -> T:
+def decode_json[T](decode: Callable[[bytes], T], raw: bytes, kind: Any) -> T:
     """Decode JSON of type `kind` with `decode`, resolving field aliases. Raises RequestDecodeError."""
     try:
         return _decode_with_aliases(decode, raw, kind, msgspec.json.decode, msgspec.json.encode)
@@ -52,12 +50,12 @@ def decode_json(decode: Callable[[bytes], T], raw: bytes, kind: Any) -> T:
         raise
 
 
-def decode_msgpack(decode: Callable[[bytes], T], raw: bytes, kind: Any) -> T:
+def decode_msgpack[T](decode: Callable[[bytes], T], raw: bytes, kind: Any) -> T:
     """Decode msgpack of type `kind` with `decode`, resolving field aliases. Raises RequestDecodeError."""
     return _decode_with_aliases(decode, raw, kind, msgspec.msgpack.decode, msgspec.msgpack.encode)
 
 
-def wrap_decoder_with_units(decode: Callable[[bytes], T], kind: Any, codec: Any) -> Callable[[bytes], T]:
+def wrap_decoder_with_units[T](decode: Callable[[bytes], T], kind: Any, codec: Any) -> Callable[[bytes], T]:
     """Return a decoder that accepts units in durations and sizes, and checks the range of numbers without a unit.
 
     `codec` is the module of msgspec for the format. The decoder raises the errors of msgspec.
@@ -95,7 +93,7 @@ def decode_untyped_json(raw: bytes) -> Any:
         return None
 
 
-def coerce_values_to_type(values: Any, kind: type[T]) -> T:
+def coerce_values_to_type[T](values: Any, kind: type[T]) -> T:
     """Convert values that may be strings, such as query parameters or saved JSON tables. Raises RequestDecodeError."""
     return _decode_with_aliases(
         lambda data: msgspec.convert(data, kind, strict=False), values, kind, _return_unchanged, _return_unchanged
@@ -161,7 +159,7 @@ def _return_unchanged(data: Any) -> Any:
     return data
 
 
-def _decode_with_aliases(
+def _decode_with_aliases[T](
     decode: Callable[[Any], T], payload: Any, kind: Any, read: Callable[[Any], Any], write: Callable[[Any], Any]
 ) -> T:
     for _ in range(MAX_RENAMED):

@@ -10,15 +10,13 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from functools import cache
 from types import UnionType
-from typing import Annotated, Any, NamedTuple, TypeVar, Union, cast, get_args, get_origin, get_type_hints
+from typing import Annotated, Any, NamedTuple, Union, cast, get_args, get_origin, get_type_hints
 
 from msgspec import Struct, structs
 
 from executors.text import units
 from statemachine.quantities import Quantity
 from statemachine.settings import codec as settings_codec
-
-T = TypeVar("T")
 
 
 class UnitField(NamedTuple):
@@ -75,7 +73,7 @@ def list_unit_fields(value: Any, kind: Any, path: str = "") -> list[UnitField]:
     return unit_fields
 
 
-def parse_units(value: T, kind: Any, path: str = "", *, stored: object = None) -> T:
+def parse_units[T](value: T, kind: Any, path: str = "", *, stored: object = None) -> T:
     """Return a value that a user has written, with its durations and sizes as numbers.
 
     Raises ValueError for an invalid or ambiguous spelling, and for a number that is outside its range unless the value
@@ -94,7 +92,7 @@ def parse_units(value: T, kind: Any, path: str = "", *, stored: object = None) -
     return cast(T, _convert_fields(value, _find_layout(kind), path, parse_field))
 
 
-def add_units_to_unusual_numbers(value: T, kind: Any) -> T:
+def add_units_to_unusual_numbers[T](value: T, kind: Any) -> T:
     """Return a value that has passed `parse_units` in a form that passes it again, for sending it to a node.
 
     Each number outside its range becomes text with a unit, also in a Struct, which is then fit only for encoding.

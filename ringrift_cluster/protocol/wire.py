@@ -7,15 +7,13 @@ must not refuse a field of a later release in a response, or send an unused fiel
 from __future__ import annotations
 
 from functools import cache
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 from msgspec import UNSET, Raw, Struct, inspect
 
 from statemachine.feature_levels import NEWEST
 from statemachine.versioned_structs import read_field_default, struct_type_at_level
-
-T = TypeVar("T")
 
 #: The request header in which a client states the newest feature level whose fields it knows.
 FEATURE_LEVEL_HEADER = "ringrift-feature-level"
@@ -49,7 +47,7 @@ def _list_field_defaults(kind: type[Struct]) -> list[tuple[str, str, object]]:
     return [(info.name, info.encode_name, read_field_default(info)) for info in msgspec.structs.fields(kind)]
 
 
-def decode_response(body: bytes | str | Raw, kind: type[T]) -> T:
+def decode_response[T](body: bytes | str | Raw, kind: type[T]) -> T:
     """Decode a response or a setting's value from it, ignoring unknown fields. Raises a msgspec error.
 
     Writing such a setting back loses nothing, because a node keeps the fields that are newer than the client.

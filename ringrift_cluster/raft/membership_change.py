@@ -17,7 +17,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TYPE_CHECKING
 
 from ringrift_cluster.raft.pysyncobj_adapter import LEADER
 from ringrift_cluster.raft.voter_list import apply_voter_configuration
@@ -35,7 +35,7 @@ from statemachine.types import VoterInfo
 if TYPE_CHECKING:
     from ringrift_cluster.raft.voter import Voter
 
-Outcome: TypeAlias = VoterConfiguration | ReplicaError
+type Outcome = VoterConfiguration | ReplicaError
 Done = Callable[[Outcome], None]
 
 #: Delay after an election before the leader adds the log IDs that it has learned to the configuration.

@@ -224,7 +224,7 @@ def _stage_new_cluster(
     shutil.rmtree(staging.root, ignore_errors=True)
     try:
         return _write_new_cluster_files(staging, voter, machine, term, old_cluster_id, reason, first_commands)
-    except (RaftError, OSError):
+    except RaftError, OSError:
         shutil.rmtree(staging.root, ignore_errors=True)
         raise
 

@@ -346,7 +346,7 @@ class VoterTransport:
             tls = self._security.client_tls() if self._security.client_tls else None
             try:
                 transport, protocol = await self._open_outgoing_connection(*split_address(address), tls)
-            except (OSError, TimeoutError):
+            except OSError, TimeoutError:
                 established = False
             else:
                 established = await self._handshake_and_read_until_closed(protocol, transport, peer)

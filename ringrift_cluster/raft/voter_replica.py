@@ -14,7 +14,7 @@ import threading
 from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from executors.storage.disk_errors import DiskError
 from ringrift_cluster.raft import leadership_transfer, membership_change, snapshots
@@ -40,9 +40,6 @@ from statemachine.replica import (
 )
 from statemachine.state import State
 from statemachine.types import NodeProblem, NodeProblemCode, VoterInfo
-
-T = TypeVar("T")
-A = TypeVar("A")
 
 
 class _QueryFailure(NamedTuple):
@@ -78,7 +75,7 @@ class RaftReplica:
             raise Busy("the consensus thread is overloaded; retry shortly")
         return await self._run_on_consensus_thread(partial(self._voter.submit, commands, timeout_s))
 
-    async def _run_on_consensus_thread(self, operation: Callable[[Callable[[A | ReplicaError], None]], None]) -> A:
+    async def _run_on_consensus_thread[A](self, operation: Callable[[Callable[[A | ReplicaError], None]], None]) -> A:
         """Run an operation on the consensus thread, and return the value that it passes to its `done` callback.
 
         If that value is a ReplicaError, raise it. Raises Halted if the voter has stopped.
@@ -93,7 +90,7 @@ class RaftReplica:
             raise type(result)(*result.args)
         return result
 
-    async def read(
+    async def read[T](
         self,
         query: Callable[[State], T],
         *,

@@ -63,7 +63,7 @@ class AsgiRequest:
         headers = {name.lower(): value for name, value in start["headers"]}
         return ResponseHead(start["status"], headers.get(b"content-type", b"").decode("latin-1"))
 
-    async def stream_body_chunks(self) -> AsyncGenerator[bytes, None]:
+    async def stream_body_chunks(self) -> AsyncGenerator[bytes]:
         """Yield the body in chunks of bounded size, or an empty chunk after an idle interval.
 
         Raises IncompleteResponse.

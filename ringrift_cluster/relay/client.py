@@ -215,7 +215,7 @@ class TunnelClient:
         await self._send_response_frames(request, url, encode_message(head) + encode_frame(body))
 
     async def _send_response_frames(
-        self, request: TunnelRequest, url: str, frames: AsyncGenerator[bytes, None] | bytes
+        self, request: TunnelRequest, url: str, frames: AsyncGenerator[bytes] | bytes
     ) -> None:
         try:
             response = await self._http.post(
@@ -232,7 +232,7 @@ class TunnelClient:
             log.info("event=relay_answer_unwanted path=%s status=%d", request.path, response.status_code)
 
 
-async def _stream_response_frames(local_request: AsgiRequest) -> AsyncGenerator[bytes, None]:
+async def _stream_response_frames(local_request: AsgiRequest) -> AsyncGenerator[bytes]:
     """Yield the frames of one response, with keepalives until its header is available. Raises IncompleteResponse."""
     head: ResponseHead | None = None
     while head is None:

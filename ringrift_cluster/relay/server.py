@@ -81,7 +81,7 @@ class RelayedResponse:
     reads the whole body.
     """
 
-    def __init__(self, head: ResponseHead, pieces: AsyncGenerator[bytes, None], done: asyncio.Event) -> None:
+    def __init__(self, head: ResponseHead, pieces: AsyncGenerator[bytes], done: asyncio.Event) -> None:
         self.head = head
         self.pieces = pieces
         self._done = done
@@ -144,7 +144,7 @@ class TunnelServer:
             channel.close()
         return channel
 
-    async def stream_channel_frames(self, channel: TunnelChannel) -> AsyncGenerator[bytes, None]:
+    async def stream_channel_frames(self, channel: TunnelChannel) -> AsyncGenerator[bytes]:
         """Yield the frames to send through a channel until it is closed."""
         # Send a keepalive immediately to confirm to the follower that the channel is open.
         yield KEEPALIVE_FRAME
@@ -237,7 +237,7 @@ class TunnelServer:
         return True
 
 
-async def _read_response_header(chunks: AsyncGenerator[bytes, None], pending: PendingResponse) -> ResponseHead | None:
+async def _read_response_header(chunks: AsyncGenerator[bytes], pending: PendingResponse) -> ResponseHead | None:
     """Return the response header, skipping keepalives, or None if the caller has stopped waiting.
 
     Raises NoTunnelResponse or BrokenFrame.
@@ -253,7 +253,7 @@ async def _read_response_header(chunks: AsyncGenerator[bytes, None], pending: Pe
 
 async def _read_frame_payloads(
     receive: Callable[[], Awaitable[Any]], token_valid: Callable[[], bool]
-) -> AsyncGenerator[bytes, None]:
+) -> AsyncGenerator[bytes]:
     """Yield the payload of each frame in a body, with b"" for a keepalive. Raises NoTunnelResponse or BrokenFrame."""
     decoder = ChannelDecoder()
     while True:

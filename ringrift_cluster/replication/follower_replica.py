@@ -12,7 +12,7 @@ import random
 import time
 from collections.abc import Callable, Collection, Coroutine, Sequence
 from contextlib import aclosing
-from typing import Any, Self, TypeVar
+from typing import Any, Self
 
 import httpx
 
@@ -35,7 +35,6 @@ from statemachine.types import Beat, VoterInfo
 
 log = logging.getLogger(__name__)
 
-T = TypeVar("T")
 
 #: Number of consecutive failed replication attempts after which a warning is logged.
 WARN_AFTER_FAILURES = 5
@@ -230,7 +229,7 @@ class FollowerReplica:
         await applier.wait_until(lambda: applier.applied >= proposed.index, deadline - self._clock())
         return proposed
 
-    async def read(
+    async def read[T](
         self,
         query: Callable[[State], T],
         *,
@@ -243,7 +242,7 @@ class FollowerReplica:
             lambda: self._wait_for_consistency_and_read(query, consistency, at_least, wait_s)
         )
 
-    async def _wait_for_consistency_and_read(
+    async def _wait_for_consistency_and_read[T](
         self, query: Callable[[State], T], consistency: Consistency, at_least: int, wait_s: float
     ) -> ReadResult[T]:
         applier = self.applier
@@ -373,7 +372,7 @@ class FollowerReplica:
             await applier.snapshot.save(applier.machine, applier.cluster_id, self.status().voters)
         applier.halt(applier.halted or f"{self.config.node_id} was stopped")
 
-    async def _run_on_replica_loop(self, make_coroutine: Callable[[], Coroutine[Any, Any, T]]) -> T:
+    async def _run_on_replica_loop[T](self, make_coroutine: Callable[[], Coroutine[Any, Any, T]]) -> T:
         """Run a coroutine on the event loop that owns the state, regardless of the caller's event loop."""
         loop = self._loop
         if loop is None or loop is asyncio.get_running_loop():

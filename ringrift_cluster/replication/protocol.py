@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import Annotated, Protocol, TypeVar
+from typing import Annotated, Protocol
 
 import msgspec
 from msgspec import Meta, Struct
@@ -14,8 +14,6 @@ from ringrift_cluster.raft.entry_buffer import AppliedEntry
 from statemachine.entries import MAX_ENTRY_BYTES
 from statemachine.replica import Consistency, ReadResult, ReplicaStatus
 from statemachine.state import State
-
-T = TypeVar("T")
 
 
 class SnapshotFileProtocol(Protocol):
@@ -44,7 +42,9 @@ class ReplicationSource(Protocol):
         """
         ...
 
-    async def read(self, query: Callable[[State], T], *, consistency: Consistency = Consistency.LOCAL) -> ReadResult[T]:
+    async def read[T](
+        self, query: Callable[[State], T], *, consistency: Consistency = Consistency.LOCAL
+    ) -> ReadResult[T]:
         """Run a query on the cluster state at the given consistency level. Raises ReplicaError."""
         ...
 

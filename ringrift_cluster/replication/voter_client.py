@@ -65,7 +65,7 @@ class VoterClient(VoterConnection):
 
     async def stream_entries(
         self, cluster: str, after: int, chain: bytes, seconds: float
-    ) -> AsyncGenerator[ReceivedBatch, None]:
+    ) -> AsyncGenerator[ReceivedBatch]:
         """Yield the current voter's entries after a log position for `seconds`. Close the generator to stop early.
 
         Raises VoterFailed (including when the voter closes the stream early), LogPositionRefused or TokenNoLongerValid.
@@ -102,7 +102,7 @@ class VoterClient(VoterConnection):
 
     async def _read_batches(
         self, response: httpx.Response, voter: str, requested_at: float
-    ) -> AsyncGenerator[ReceivedBatch, None]:
+    ) -> AsyncGenerator[ReceivedBatch]:
         decoder = protocol.MessageDecoder()
         complete_at, first_clock_ms = requested_at, None
         async for chunk in response.aiter_raw():
@@ -135,7 +135,7 @@ class VoterClient(VoterConnection):
         voter, etag = self.current_voter, ""
 
         @asynccontextmanager
-        async def request_remainder(offset: int) -> AsyncGenerator[OffsetStream, None]:
+        async def request_remainder(offset: int) -> AsyncGenerator[OffsetStream]:
             nonlocal etag
             headers = build_resume_headers(offset) | {"if-range": etag} if etag else build_resume_headers(0)
             headers["accept"] = f"{compressed_snapshots.MEDIA_TYPE}, */*"

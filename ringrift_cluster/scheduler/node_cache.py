@@ -191,7 +191,9 @@ class NodeCache:
     def _refresh_shares_and_gpu_preferences(self, state: State) -> None:
         """Recompute config shares and GPU preferences if the settings have changed or the cache has expired."""
         settings = state.limits, state.timing, state.configs()
-        are_settings_same = len(self._settings) == len(settings) and all(map(operator.is_, settings, self._settings))
+        are_settings_same = len(self._settings) == len(settings) and all(
+            map(operator.is_, settings, self._settings, strict=False)
+        )
         weights = _collect_gpu_config_weights(state)
         gpu_ranges = assign_gpu_ranges_to_board_sizes(weights or DEFAULT_WEIGHTS, self._gpu_count_by_power)
         has_changed = not are_settings_same or gpu_ranges != self._gpu_ranges

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Callable, Hashable, Sequence
 from dataclasses import dataclass
-from typing import NamedTuple, Protocol, TypeVar
+from typing import NamedTuple, Protocol
 
 from ringrift_cluster.scheduler.gpu_affinity import GpuPowerRange, infer_board_size_class
 from ringrift_cluster.scheduler.gpu_performance import rate_gpus_of_node
@@ -111,9 +111,8 @@ class Demand(Hashable, Protocol):
     def needs(self) -> Needs: ...
 
 
-D = TypeVar("D", bound=Demand)
 #: A function that returns a node's offer for a demand, given the node's current jobs.
-OfferFunction = Callable[[State, D, Peer, Sequence[Job]], NodeOffer | None]
+type OfferFunction[D: Demand] = Callable[[State, D, Peer, Sequence[Job]], NodeOffer | None]
 #: A node's sort key: (whether it fails often, offer cost), negated free slots, failure count and name.
 NodeRank = tuple[tuple[int, ...], int, int, str]
 

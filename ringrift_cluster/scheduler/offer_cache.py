@@ -7,14 +7,13 @@ from collections import Counter, OrderedDict
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import islice
-from typing import Generic
 
 from ringrift_cluster.scheduler.avoided_nodes import AvoidedNodes, find_avoided_nodes, find_nodes_where_item_failed
 from ringrift_cluster.scheduler.evaluation_nodes import find_barred_nodes, find_suitable_nodes
 from ringrift_cluster.scheduler.node_selection import (
     MIN_PENALIZED_FAILURES,
     Allocation,
-    D,
+    Demand,
     NodeOffer,
     NodeRank,
     OfferFunction,
@@ -74,7 +73,7 @@ class _SortedNodeOffers:
         return next(iter(self.changed.values()), False)
 
 
-class NodeOfferCache(Generic[D]):
+class NodeOfferCache[D: Demand]:
     """Caches each node's offer for each demand. An offer is recomputed only after its node has changed."""
 
     def __init__(self, compute_offer: OfferFunction[D], *, requires_all_nodes: bool = False) -> None:

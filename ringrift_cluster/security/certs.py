@@ -216,7 +216,7 @@ def find_certificate_problem(cert: bytes, authorities: bytes, now: dt.datetime) 
 def _is_signed_by(cert: x509.Certificate, signer: x509.Certificate) -> bool:
     try:
         cert.verify_directly_issued_by(signer)
-    except (ValueError, TypeError, InvalidSignature):
+    except ValueError, TypeError, InvalidSignature:
         return False
     return True
 

@@ -56,6 +56,6 @@ def is_signature_valid(public_key: str, signature: str, request: SignedRequest) 
     try:
         key = Ed25519PublicKey.from_public_bytes(bytes.fromhex(public_key))
         key.verify(bytes.fromhex(signature), msgspec.msgpack.encode(request))
-    except (InvalidSignature, ValueError):
+    except InvalidSignature, ValueError:
         return False
     return True

@@ -100,7 +100,7 @@ def _append_span(spans: tuple[GameSpan, ...], span: GameSpan) -> tuple[GameSpan,
 
 def merge_spans(earlier: GameSpan, later: GameSpan) -> GameSpan:
     if len(earlier.seat_points) == len(later.seat_points):
-        seat_points = tuple(map(_add_means, earlier.seat_points, later.seat_points))
+        seat_points = tuple(map(_add_means, earlier.seat_points, later.seat_points, strict=False))
     else:
         # Points for different numbers of seats cannot be added.
         seat_points = later.seat_points or earlier.seat_points

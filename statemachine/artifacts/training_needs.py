@@ -101,7 +101,7 @@ def _iter_states_to_retain(state: State, durability: Durability, line: Line, new
         counts = [min(count_copies(row, holders), enough) for holders, enough in holder_sets]
         if any(count > best_count for count, best_count in zip(counts, best_counts, strict=True)):
             yield from (newer.digest for newer in rows[max(position - 1, 0) : position + 1])
-            best_counts = list(map(max, counts, best_counts))
+            best_counts = list(map(max, counts, best_counts, strict=False))
         elif fetchable_count < newest_count or (position == len(rows) - 1 and best_counts[-1] < required_copies):
             yield row.digest
         fetchable_count += _has_responding_holder(state, row)

@@ -15,7 +15,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from functools import reduce
 from operator import or_
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 import msgspec
 
@@ -50,8 +50,6 @@ from statemachine.commands.origins import RowOrigin
 from statemachine.feature_levels import ORIGINS
 from statemachine.types import Id, Natural, Short
 from statemachine.versioned_structs import minimum_feature_level
-
-T = TypeVar("T")
 
 
 class IdempotentCommand(CommandStruct, frozen=True, tag="once"):
@@ -129,7 +127,7 @@ def decode_command(data: bytes) -> Command:
     return decode_msgpack_or_raise(_decoder, data)
 
 
-def decode_msgpack_or_raise(decoder: msgspec.msgpack.Decoder[T], data: bytes) -> T:
+def decode_msgpack_or_raise[T](decoder: msgspec.msgpack.Decoder[T], data: bytes) -> T:
     """Decode bytes, raising a msgspec error for any kind of invalid input."""
     try:
         return decoder.decode(data)

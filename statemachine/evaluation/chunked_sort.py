@@ -5,14 +5,12 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from heapq import merge
 from itertools import islice
-from typing import Any, TypeVar
-
-T = TypeVar("T")
+from typing import Any
 
 CHUNK_SIZE = 8_000
 
 
-def sort_in_chunks(values: Iterable[T], key: Callable[[T], Any] = lambda value: value) -> list[T]:
+def sort_in_chunks[T](values: Iterable[T], key: Callable[[T], Any] = lambda value: value) -> list[T]:
     """Return the same list as `sorted`."""
     remaining = iter(values)
     chunks = []

@@ -11,7 +11,7 @@ loaded a snapshot or replayed the log.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from typing import Any, TypeVar
+from typing import Any
 
 from statemachine.feature_levels import BASE_LEVEL, STOP_BEFORE_REQUEUE
 from statemachine.schema import Row
@@ -20,8 +20,6 @@ from statemachine.schema.peers import Peer, PeerStatus
 from statemachine.schema.tokens import Token
 from statemachine.schema.work import LIVE_WORK, Work, WorkStatus
 from statemachine.settings import Retention, Timing
-
-T = TypeVar("T", Timing, Retention)
 
 #: Aliases for speed: each lookup of an enum member on its class costs a Python call.
 _PENDING, _RUNNING = WorkStatus.PENDING, Actual.RUNNING
@@ -38,7 +36,7 @@ TABLE_BY_DURATION: Mapping[str, str] = {
 }
 
 
-def tables_with_shortened_deadlines(before: T, after: T) -> list[str]:
+def tables_with_shortened_deadlines[T: (Timing, Retention)](before: T, after: T) -> list[str]:
     """Return the tables whose deadlines may have moved earlier after a settings change."""
     shorter = (table for span, table in TABLE_BY_DURATION.items() if getattr(after, span, 0) < getattr(before, span, 0))
     return sorted(set(shorter))

@@ -2,15 +2,12 @@
 
 from __future__ import annotations
 
-from typing import Any, TypeVar
+from typing import Any
 
 from statemachine.indexes.sorted_tuples import SortedTuples
 
-K = TypeVar("K")
-P = TypeVar("P", bound=tuple[object, ...])
 
-
-def adjust_count(counter: dict[K, int], key: K, by: int) -> None:
+def adjust_count[K](counter: dict[K, int], key: K, by: int) -> None:
     """Add `by` to a key's count, and remove the key if the count reaches 0."""
     total = counter.get(key, 0) + by
     if total:
@@ -42,7 +39,9 @@ def update_row_in_index_by_config(groups: dict[str, dict[str, Any]], key: str, o
     return False
 
 
-def add_or_remove_sorted_entry(groups: dict[K, SortedTuples[P]], name: K, entry: P, by: int) -> None:
+def add_or_remove_sorted_entry[K, P: tuple[object, ...]](
+    groups: dict[K, SortedTuples[P]], name: K, entry: P, by: int
+) -> None:
     """Add an entry to the named sorted group (1) or remove it (-1). An empty group is removed."""
     group = groups.get(name)
     if group is None:

@@ -3,12 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import TypeVar
 
 from statemachine.schema.artifacts import STORE
 from statemachine.schema.peers import SSH, Peer, PeerStatus
-
-K = TypeVar("K")
 
 
 class PeerIndexes:
@@ -126,7 +123,7 @@ def _list_failing_programs(node: Peer | None) -> list[str]:
     return [failures.program for failures in (node and node.program_failures) or ()]
 
 
-def _move_node_between_index_keys(
+def _move_node_between_index_keys[K](
     index: dict[K, set[str]], node: str, old_groups: Iterable[K], new_groups: Iterable[K]
 ) -> None:
     """Remove a node from some groups of an index and add it to others."""

@@ -4,14 +4,11 @@ from __future__ import annotations
 
 from bisect import bisect_left, bisect_right, insort
 from collections.abc import Iterator
-from typing import Generic, TypeVar
-
-Key = TypeVar("Key", bound=tuple[object, ...])
 
 _MAX_BLOCK_SIZE = 1024
 
 
-class SortedTuples(Generic[Key]):
+class SortedTuples[Key: tuple[object, ...]]:
     """Distinct tuples in ascending order. Adding or discarding a tuple takes O(log n + block size) time."""
 
     __slots__ = ("_blocks", "_firsts", "_size")

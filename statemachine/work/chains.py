@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from string import ascii_letters, digits
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from statemachine.feature_levels import MULTIPLE_OUTPUT_INPUTS, NEWEST, STAGES_AFTER_TRAINING
 from statemachine.origins import was_created_by_request
@@ -36,10 +36,7 @@ class NamedOutput(Protocol):
     def kind(self) -> str: ...
 
 
-T = TypeVar("T", bound=NamedOutput)
-
-
-def select_outputs(take: Take, outputs: Sequence[T], level: int = NEWEST) -> dict[str, T]:
+def select_outputs[T: NamedOutput](take: Take, outputs: Sequence[T], level: int = NEWEST) -> dict[str, T]:
     """Return the outputs that a `Take` selects, by input name. Several are numbered, as in `data-0000-train.json`."""
     candidates = outputs
     supports_wildcard = level >= MULTIPLE_OUTPUT_INPUTS

@@ -18,7 +18,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import Any, TypeVar
+from typing import Any
 
 import httpx
 
@@ -39,7 +39,6 @@ from tests.support.extensions import ALL_POLICIES, EXTENSION_PARTS
 from tests.support.large_states import ClusterSize, build_large_state, list_config_keys
 from tests.support.memory_replica import MemoryReplica
 
-T = TypeVar("T")
 TIMES = 5
 
 #: The routes that an open dashboard and Prometheus request.
@@ -80,7 +79,7 @@ class Measured(MemoryReplica):
 
     held_s = 0.0
 
-    async def read(self, query: Callable[[State], T], **options: Any) -> ReadResult[T]:
+    async def read[T](self, query: Callable[[State], T], **options: Any) -> ReadResult[T]:
         def timed(state: State) -> T:
             began = time.thread_time()
             try:

@@ -12,7 +12,7 @@ from collections.abc import Callable, Mapping
 from contextlib import AbstractContextManager, suppress
 from functools import partial
 from pathlib import Path
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 import httpx
 
@@ -24,8 +24,6 @@ from statemachine.types import Input, Needs
 from tests.bench.releases import Release
 from tests.support.node_processes import NodeProcess, TestCluster
 from tests.support.waiting import wait_until
-
-T = TypeVar("T")
 
 JOB_PROGRAM = Path(__file__).with_name("large_files_job.py")
 TIMEOUT_S = 600.0
@@ -196,5 +194,5 @@ def _get_stored_path(node: NodeProcess, digest: str) -> Path:
     return BlobStore(node.folder / "artifacts").path_for_digest(digest)
 
 
-def _poll(condition: Callable[[], T], description: str) -> T:
+def _poll[T](condition: Callable[[], T], description: str) -> T:
     return wait_until(condition, description, TIMEOUT_S, interval_s=POLL_S)

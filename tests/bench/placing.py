@@ -16,7 +16,7 @@ import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 import httpx
 from msgspec.structs import replace
@@ -40,7 +40,6 @@ from tests.support.memory_replica import MemoryReplica
 from tests.support.node_processes import NodeProcess, TestCluster
 from tests.support.waiting import wait_until
 
-T = TypeVar("T")
 GPUS = 4
 NEEDS = Needs(gpus=1, vram_bytes=8 * GIB, ram_bytes=4 * GIB)
 BATCH = 250
@@ -125,7 +124,7 @@ class Timed(MemoryReplica):
         self._free_at = 0.0
         self.longest_s = 0.0
 
-    async def _take(self, work: Callable[[], T], wait_s: float = 0.0) -> T:
+    async def _take[T](self, work: Callable[[], T], wait_s: float = 0.0) -> T:
         began = time.thread_time()
         found = work()
         took = time.thread_time() - began
@@ -134,7 +133,7 @@ class Timed(MemoryReplica):
         await asyncio.sleep(self._free_at - self._world.now + wait_s)
         return found
 
-    async def read(self, query: Callable[[State], T], **options: Any) -> ReadResult[T]:
+    async def read[T](self, query: Callable[[State], T], **options: Any) -> ReadResult[T]:
         return await self._take(lambda: ReadResult(query(self.machine.state), self.machine.index))
 
     async def propose(self, commands: Sequence[bytes], *, timeout_s: float = 10.0) -> CommittedProposal:

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 import httpx
 import psutil
@@ -19,8 +19,6 @@ from tests.support.node_processes import NodeProcess, TestCluster
 from tests.support.waiting import wait_until
 
 BASELINE_COMMIT = "8a3e49f"
-
-T = TypeVar("T")
 
 
 class Release(NamedTuple):
@@ -50,7 +48,7 @@ def unpack_baseline() -> Iterator[Release]:
         yield Release("0.4.0", unpack(BASELINE_COMMIT, Path(directory, "tree")))
 
 
-def alternate(releases: Sequence[T], rounds: int) -> Iterator[T]:
+def alternate[T](releases: Sequence[T], rounds: int) -> Iterator[T]:
     """Yield each release once per round. The order is reversed after each round, so that no release is always first."""
     for number in range(rounds):
         yield from reversed(releases) if number % 2 else releases

@@ -79,7 +79,7 @@ def processor() -> str:
     try:
         with Path("/proc/cpuinfo").open() as lines:
             return next(line.partition(":")[2].strip() for line in lines if line.startswith("model name"))
-    except (OSError, StopIteration):
+    except OSError, StopIteration:
         return platform.processor() or "unknown processor"
 
 

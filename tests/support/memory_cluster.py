@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 from msgspec.structs import replace
 
@@ -30,8 +30,6 @@ from statemachine.types import Beat, Input, Needs
 from tests.support.manual_clock import ManualClock
 from tests.support.memory_replica import MemoryReplica
 from tests.support.waiting import wait_until_async
-
-T = TypeVar("T")
 
 QUICK = Timing(
     heartbeat_ms=100,
@@ -159,7 +157,7 @@ class MemoryCluster(MemoryReplica):
 
     # --- the protocol ---------------------------------------------------------------------------------
 
-    async def read(self, query: Callable[[State], T], **_: Any) -> ReadResult[T]:
+    async def read[T](self, query: Callable[[State], T], **_: Any) -> ReadResult[T]:
         """Read at any consistency level without an entry, so that simulated faults affect only proposals."""
         return ReadResult(query(self.state), self.machine.index)
 

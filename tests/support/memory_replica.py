@@ -8,7 +8,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import replace
-from typing import TypeVar
 
 from statemachine.commands import Command, encode_command
 from statemachine.commands.cluster import RaiseFeatureLevel
@@ -29,8 +28,6 @@ from statemachine.replica import (
 )
 from statemachine.state import State
 from statemachine.types import VoterInfo
-
-T = TypeVar("T")
 
 
 class MemoryReplica:
@@ -112,7 +109,7 @@ class MemoryReplica:
     async def read_secrets(self, ids: Collection[str], *, timeout_s: float = 10.0) -> dict[str, str]:
         return (await self.read(lambda state: state.secrets.get_values(ids))).value
 
-    async def read(
+    async def read[T](
         self,
         query: Callable[[State], T],
         *,

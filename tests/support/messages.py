@@ -5,11 +5,8 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import TypeVar
 
 import pytest
-
-Error = TypeVar("Error", bound=BaseException)
 
 
 def numbers_in(message: str) -> set[float]:
@@ -45,7 +42,9 @@ def mentions(message: object, *values: object) -> bool:
 
 
 @contextmanager
-def raises_with(error_type: type[Error], *values: object) -> Iterator[pytest.ExceptionInfo[Error]]:
+def raises_with[Error: BaseException](
+    error_type: type[Error], *values: object
+) -> Iterator[pytest.ExceptionInfo[Error]]:
     """Expect an exception whose message mentions these values."""
     with pytest.raises(error_type, match=build_mention_pattern(*values)) as caught:
         yield caught

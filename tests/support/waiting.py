@@ -6,17 +6,14 @@ import asyncio
 import os
 import time
 from collections.abc import Callable
-from typing import TypeVar
 
 import httpx
-
-T = TypeVar("T")
 
 #: A multiplier for the timeouts of tests with real processes, for slow or busy machines.
 TIMEOUT_SCALE = float(os.environ.get("RINGRIFT_TEST_TIMEOUT_SCALE", "1"))
 
 
-def wait_until(
+def wait_until[T](
     condition: Callable[[], T | None],
     description: str = "the condition",
     timeout_s: float = 30.0,

@@ -10,7 +10,6 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
-from typing import TypeVar
 
 from executors.agent.artifacts.cluster_files import ClusterArtifactQueries
 from executors.agent.artifacts.inventory import read_artifact_digests
@@ -29,8 +28,6 @@ from statemachine.state import State
 from statemachine.work import availability
 
 log = logging.getLogger(__name__)
-T = TypeVar("T")
-R = TypeVar("R")
 
 #: Age at which an object is deleted if this cluster stored it but the cluster state does not list it.
 UNKNOWN_OBJECT_AGE_S = 86_400.0
@@ -191,7 +188,7 @@ class BucketAudit:
         self._store.transfers.backoff.record_success(self.name)
 
 
-async def _send_concurrent_requests(request: Callable[[T], Awaitable[R]], items: Sequence[T]) -> list[R]:
+async def _send_concurrent_requests[T, R](request: Callable[[T], Awaitable[R]], items: Sequence[T]) -> list[R]:
     """Send one request per item, in concurrent batches. Raise the first error."""
     results: list[R] = []
     for start in range(0, len(items), CONCURRENT_REQUESTS):

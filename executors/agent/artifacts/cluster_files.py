@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Collection, Sequence
 from functools import partial
-from typing import TypeVar
 
 from msgspec import UNSET
 from msgspec.structs import replace
@@ -24,8 +23,6 @@ from statemachine.schema.artifacts import TRAINING_STATE, Artifact
 from statemachine.schema.jobs import Job
 from statemachine.state import State
 from statemachine.types import Output
-
-T = TypeVar("T")
 
 #: Maximum number of files per query, which keeps each read of the cluster state short.
 READ_BATCH = 2000
@@ -68,7 +65,7 @@ class ClusterArtifactQueries:
         self._contact_timeout_s = contact_timeout_s
         self.cluster_id = cluster_id or self._replica.status().cluster_id
 
-    async def read(self, query: Callable[[State], T]) -> T:
+    async def read[T](self, query: Callable[[State], T]) -> T:
         """Run a query on the local state, provided that it is still the state of this cluster."""
         value = await self._replica.read(query)
         current_id = self._replica.status().cluster_id

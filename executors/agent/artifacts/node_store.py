@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable
 from concurrent.futures import Executor
 from dataclasses import dataclass, field
-from typing import ParamSpec, TypeVar
 
 from executors.agent.artifacts.cache_usage import JobCacheUsage
 from executors.agent.artifacts.copy_queue import CopyQueue
@@ -15,9 +14,6 @@ from executors.agent.project_builds import ProjectBuildCache
 from executors.storage.fetch import ArtifactDownloader
 from executors.storage.store import BlobStore
 from executors.threads import run_in_thread_pool
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,5 +35,5 @@ class NodeStore:
     copy_queue: CopyQueue = field(default_factory=CopyQueue)
     upload_history: UploadHistory = field(default_factory=UploadHistory)
 
-    async def run_in_disk_pool(self, call: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
+    async def run_in_disk_pool[**P, T](self, call: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
         return await run_in_thread_pool(self.disk_pool, call, *args, **kwargs)

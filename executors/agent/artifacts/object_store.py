@@ -203,7 +203,7 @@ class S3ObjectStore:
                     have = 0  # The object does not match the partial download, so read it from the start.
                 options: GetOptions = {"range": {"offset": have}} if have else {}
                 response = await obstore.get_async(self._store, key, options=options)
-            except (FileNotFoundError, NotFoundError):
+            except FileNotFoundError, NotFoundError:
                 raise NotInObjectStore(f"{self.name} does not contain the file") from None
             yield have, response.stream(min_chunk_size=CHUNK_BYTES)
 

@@ -352,7 +352,7 @@ class StorageService:
                 await self.replicator.continue_backlog(rules)
                 if self._check_requested.is_set() or self._clock.boot_s() >= next_check_s:
                     break
-        except (ReplicaError, BlobError, OSError):
+        except ReplicaError, BlobError, OSError:
             self._urgent |= is_forced  # Retry the requested sync in full.
             raise
         if not self.replicator.has_backlog:

@@ -123,7 +123,7 @@ def _read_raw_game_as_fallback(file: Path, number: int, error: str) -> Position 
     """Return the text of a game with the last line of the show program's error, or None if there is no text."""
     try:
         record = record_text.read_game_as_text(file, number)
-    except (InvalidGameRecordError, OSError):
+    except InvalidGameRecordError, OSError:
         return None
     if record is None:
         return None

@@ -4,13 +4,10 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Coroutine
-from typing import Any, Generic, TypeVar
-
-K = TypeVar("K")
-V = TypeVar("V")
+from typing import Any
 
 
-class SingleFlightCache(Generic[K, V]):
+class SingleFlightCache[K, V]:
     """Deduplicates concurrent computations and caches recent results. Use it from a single event loop."""
 
     def __init__(self, max_cached: int) -> None:

@@ -86,7 +86,7 @@ def query_gpu_uuids_in_cuda_order() -> list[str]:
         listing = subprocess.run(
             command, env=environment, capture_output=True, text=True, timeout=CUDA_TIMEOUT_S, check=True
         )
-    except (OSError, subprocess.SubprocessError):
+    except OSError, subprocess.SubprocessError:
         return []
     return listing.stdout.split()
 

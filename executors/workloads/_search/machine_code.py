@@ -19,7 +19,7 @@ import time
 from collections.abc import Callable, Iterator
 from functools import cache
 from pathlib import Path
-from typing import Any, NamedTuple, TypeVar, cast, get_type_hints
+from typing import Any, NamedTuple, cast, get_type_hints
 
 import numpy as np
 
@@ -34,8 +34,6 @@ _CHECKSUM_BYTES = hashlib.sha256().digest_size
 _LOCK_WAIT_S, _LOCK_POLL_S = 60, 0.1
 #: A second engine would replace the first in the cache of `_create_engine`, and free code that is running.
 _ENGINE_LOCK = threading.Lock()
-
-_Kernel = TypeVar("_Kernel", bound=Callable[..., int])
 
 
 class Parameter(NamedTuple):
@@ -62,7 +60,7 @@ def is_compiled() -> bool:
 
 
 @cache
-def bind_kernel(kernel: _Kernel) -> _Kernel:
+def bind_kernel[Kernel: Callable[..., int]](kernel: Kernel) -> Kernel:
     """Return the compiled kernel. Without Numba, the result runs the same code in the interpreter."""
     engine = _load_machine_code()
     if engine is None:
@@ -86,7 +84,7 @@ def bind_kernel(kernel: _Kernel) -> _Kernel:
         result: int = entry_point(*arguments)
         return result
 
-    return cast(_Kernel, call_kernel)
+    return cast(Kernel, call_kernel)
 
 
 def create_target_machine() -> Any:

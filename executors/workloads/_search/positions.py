@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from typing import Any, Generic
+from typing import Any
 
 import numpy as np
 
@@ -12,7 +12,7 @@ from executors.workloads._search import position_kernels
 from executors.workloads._search.cache import Leaves, NetworkCache, validate_moves
 from executors.workloads._search.machine_code import bind_kernel
 from executors.workloads.evaluator import IMPOSSIBLE, Evaluation
-from executors.workloads.games.base import Array, Game, S
+from executors.workloads.games.base import Array, Game, State
 from executors.workloads.games.openspiel import OpenSpielGame, OpenSpielState, _convert_returns_to_scores
 
 #: The tensors that are read before they are converted. They stay in the processor's cache.
@@ -22,7 +22,7 @@ PendingLeaves = Callable[[], Leaves]
 _ListActions = Callable[[Any], list[int]]
 
 
-class GamePositions(Generic[S]):
+class GamePositions[S: State]:
     """The positions of any `Game`, with any evaluation function."""
 
     def __init__(self, game: Game[S], submit: Callable[[S], Callable[[], Evaluation]], roots: S, capacity: int) -> None:
@@ -69,7 +69,9 @@ class OpenSpielPositions:
         return self._submit_states(iter(roots.states), lambda _: next(choices), roots.passed, roots.ply)
 
     def submit_children(self, parents: Array, actions: Array) -> PendingLeaves:
-        states = map(self._state_type.child, map(self._states.__getitem__, parents.tolist()), actions.tolist())
+        states = map(
+            self._state_type.child, map(self._states.__getitem__, parents.tolist()), actions.tolist(), strict=False
+        )
         has_passed = actions >= self._game.cells
         return self._submit_states(states, self._state_type.legal_actions, has_passed, self._plies[parents] + 1)
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Any, Protocol, Self, TypeVar, runtime_checkable
+from typing import Any, Protocol, Self, runtime_checkable
 
 import numpy as np
 from numpy.typing import NDArray
@@ -43,10 +43,7 @@ class Symmetry:
     actions: Array
 
 
-S = TypeVar("S", bound=State)
-
-
-class Game(Protocol[S]):
+class Game[S: State](Protocol):
     """The rules of a game, applied to a batch of positions at a time.
 
     Seats are numbered from 0. A player may move several times in a row.

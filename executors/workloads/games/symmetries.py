@@ -12,7 +12,7 @@ import numpy as np
 
 from executors.game_rules.openspiel_defects import BoardLayout
 from executors.game_rules.openspiel_rules import MAX_PLIES
-from executors.workloads.games.base import Array, Game, S, Symmetry
+from executors.workloads.games.base import Array, Game, State, Symmetry
 
 #: Number of random games. Large boards get fewer, because each of their games tests more moves.
 MOST_GAMES, FEWEST_GAMES, CELLS_IN_ALL_GAMES = 16, 4, 1024
@@ -21,7 +21,7 @@ COMPARE_EVERY = 7
 UNKNOWN = -1
 
 
-class CellActionGame(Game[S], Protocol[S]):
+class CellActionGame[S: State](Game[S], Protocol):
     """A game whose observations are [batch, planes, height, width], and whose first actions are grouped by cell."""
 
     @property
@@ -45,7 +45,7 @@ class CellActionGame(Game[S], Protocol[S]):
         ...
 
 
-def discover_symmetries(game: CellActionGame[S]) -> tuple[Symmetry, ...]:
+def discover_symmetries[S: State](game: CellActionGame[S]) -> tuple[Symmetry, ...]:
     """Return the rotations and reflections that preserve the initial position and the rules."""
     if not game.actions_per_cell or game.board.depth > 1:
         return ()
@@ -57,7 +57,7 @@ def discover_symmetries(game: CellActionGame[S]) -> tuple[Symmetry, ...]:
     return tuple(symmetry for symmetry in candidates if symmetry is not None)
 
 
-def _build_symmetry_if_valid(game: CellActionGame[S], cells: Array) -> Symmetry | None:
+def _build_symmetry_if_valid[S: State](game: CellActionGame[S], cells: Array) -> Symmetry | None:
     """Return the symmetry with the cell permutation ``cells``, or None if a mirrored game contradicts it."""
     generator = np.random.default_rng(0)
     # The image of each of a cell's actions. For example, a reflection exchanges the moves to the left and to the right.
@@ -91,7 +91,9 @@ def _build_symmetry_if_valid(game: CellActionGame[S], cells: Array) -> Symmetry 
     return None
 
 
-def _find_mirrored_action(game: CellActionGame[S], cells: Array, state: S, mirrored: S, action: int) -> int | None:
+def _find_mirrored_action[S: State](
+    game: CellActionGame[S], cells: Array, state: S, mirrored: S, action: int
+) -> int | None:
     """Return the action on the mirrored cell that has the same effect as ``action``, or None if there is none."""
     options = np.flatnonzero(game.legal(mirrored)[0])
     options = options[options // game.actions_per_cell == np.argsort(cells)[action // game.actions_per_cell]]
@@ -101,14 +103,14 @@ def _find_mirrored_action(game: CellActionGame[S], cells: Array, state: S, mirro
     return int(matches[0]) if len(matches) == 1 else None
 
 
-def _build_action_permutation(game: CellActionGame[S], cells: Array, kinds: Array) -> Array:
+def _build_action_permutation[S: State](game: CellActionGame[S], cells: Array, kinds: Array) -> Array:
     """Return the image of each action. Kinds that never occurred and actions without a cell map to themselves."""
     kinds = np.where(kinds == UNKNOWN, np.arange(len(kinds)), kinds)
     on_board = (np.argsort(cells)[:, None] * len(kinds) + kinds).ravel()
     return np.concatenate([on_board, np.arange(len(on_board), game.actions)])
 
 
-def _check_mirrored_observations_match(game: CellActionGame[S], cells: Array, state: S, mirrored: S) -> Array:
+def _check_mirrored_observations_match[S: State](game: CellActionGame[S], cells: Array, state: S, mirrored: S) -> Array:
     """Return whether each mirrored position shows the transformed observation, bool [batch]."""
     original, image = (game.observe(batch).reshape(-1, game.planes, game.cells) for batch in (state, mirrored))
     matches: Array = (original[:, :, cells] == image).all((1, 2)) & (game.done(state) == game.done(mirrored))

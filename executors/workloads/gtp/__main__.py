@@ -41,5 +41,5 @@ if __name__ == "__main__":
         main(sys.argv[1:])
     except WorkloadError as error:
         sys.exit(str(error))
-    except (BrokenPipeError, KeyboardInterrupt):
+    except BrokenPipeError, KeyboardInterrupt:
         sys.exit(1)

@@ -169,7 +169,7 @@ def untrained(game: AnyGame, spec: NetSpec, seed: int) -> ResidualNet:
     with torch.random.fork_rng(devices=[]):
         torch.manual_seed(seed)
         net = Net(game, spec) if isinstance(game, LineGame) else GeneralNet(cast(OpenSpielGame, game), spec)
-    return net.eval().to(memory_format=torch.channels_last)  # type: ignore[call-overload, no-any-return]
+    return net.eval().to(memory_format=torch.channels_last)
 
 
 def prepare(threads: int, device: str) -> torch.device:

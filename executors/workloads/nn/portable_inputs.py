@@ -79,7 +79,7 @@ class OpenSpielInputs:
             legal[:, : game.cells] = planes[:, game.tensor_planes]
             last_action[planes[:, game.tensor_planes + 1, 0] > 0] = game.cells
         movers = planes[:, -game.players :, 0].argmax(1)
-        inputs = {
+        inputs: dict[str, Array] = {
             "observation_tensor": planes[:, : game.tensor_planes].reshape(count, -1),
             "legal_actions_mask": legal,
             "current_player": movers,

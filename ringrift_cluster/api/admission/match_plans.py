@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
-from typing import TypeVar
 
 from msgspec import Struct, structs
 
@@ -35,8 +34,6 @@ from statemachine.schema.plans import Plan, PlanStatus
 from statemachine.schema.work import LIVE_WORK
 from statemachine.state import State
 from statemachine.types import AB_TEST_FORMATS, Format, MatchResult, Tally
-
-T = TypeVar("T", Gauntlet, Plan)
 
 MAX_PLAYERS = 256
 
@@ -124,7 +121,7 @@ def is_ab_test(row: Plan) -> bool:
     return row.spec.format in AB_TEST_FORMATS
 
 
-def paginate_gauntlets_or_plans(
+def paginate_gauntlets_or_plans[T: (Gauntlet, Plan)](
     rows: dict[str, T], query: PlanFilter, keep: Callable[[T], bool] = lambda row: True
 ) -> tuple[list[T], str]:
     """Return a page of the gauntlets or plans that match the query, newest first, and the cursor of the next page."""

@@ -43,7 +43,7 @@ async def run_node_diagnostics(call: CurrentCall, body: Body[DoctorRequest]) -> 
         raise Problem(Code.NOT_FOUND, "cannot run the checks: this node does not run an agent")
     examination = asyncio.ensure_future(services.doctor(node_id))
 
-    async def stream_report_with_keepalives() -> AsyncGenerator[bytes, None]:
+    async def stream_report_with_keepalives() -> AsyncGenerator[bytes]:
         # Whitespace is valid before a JSON document, and it prevents read timeouts in clients and proxies.
         while not (await asyncio.wait([examination], timeout=KEEPALIVE_INTERVAL_S))[0]:
             yield b"\n"

@@ -306,7 +306,7 @@ async def stream_log_from_other_node(
     if not follow or current_response.head.status != 200:
         return to_streaming_response(current_response)
 
-    async def stream_log_chunks() -> AsyncGenerator[bytes, None]:
+    async def stream_log_chunks() -> AsyncGenerator[bytes]:
         nonlocal current_response
         position = LogPosition(offset)
         while True:

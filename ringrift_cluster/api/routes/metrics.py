@@ -388,7 +388,7 @@ async def _collect_state_metrics(call: RequestContext) -> tuple[Metric, ...]:
             overview, alerts, sources, training_metrics, fleet_time = await read_state(
                 call, read_metric_sources, View()
             )
-    except (ReplicaError, TimeoutError):
+    except ReplicaError, TimeoutError:
         return ()
     ratings = {
         source.config: (await call.services.ratings.get_ratings(source)).get_own_champion_ranking()

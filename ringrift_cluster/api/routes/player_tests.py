@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from enum import StrEnum
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from fastapi import APIRouter
 from msgspec.structs import replace
@@ -44,8 +44,6 @@ from statemachine.schema.gauntlets import Gauntlet
 from statemachine.state import State
 
 router = APIRouter(tags=["tests"], route_class=ApiRoute)
-
-T = TypeVar("T")
 
 
 class _Snapshot(NamedTuple):
@@ -126,7 +124,7 @@ def _validate_choice(field: str, value: str, choices: type[StrEnum]) -> None:
         raise Problem(Code.INVALID, f"unknown {field} {value!r}; expected one of {', '.join(choices)}")
 
 
-async def _read_with_names(call: RequestContext, query: Callable[[State, PlayerTestNames], T], view: View) -> T:
+async def _read_with_names[T](call: RequestContext, query: Callable[[State, PlayerTestNames], T], view: View) -> T:
     """Run a query once all tests have names. The first request for a long history needs several reads for that."""
     names = call.services.test_names
 

@@ -11,7 +11,7 @@ import math
 from collections.abc import Callable, Mapping, Sequence
 from enum import StrEnum
 from itertools import islice
-from typing import Any, NamedTuple, TypeVar, get_args
+from typing import Any, NamedTuple, get_args
 
 from fastapi import APIRouter
 from msgspec.structs import replace
@@ -58,7 +58,6 @@ from statemachine.state import State
 
 router = APIRouter(tags=["searches"], route_class=ApiRoute)
 
-R = TypeVar("R")
 
 #: The maximum length of an error message in a row.
 MAX_MESSAGE_CHARS = 200
@@ -298,7 +297,7 @@ async def _rate_models_of_configs(call: RequestContext, configs: Sequence[str]) 
     return {source.config: (await call.services.ratings.get_ratings(source)).by_model for source in sources}
 
 
-def _filter_sort_and_paginate_rows(
+def _filter_sort_and_paginate_rows[R](
     rows: Sequence[R],
     query: TableQuery,
     matches_filters: Callable[[R], bool],

@@ -6,7 +6,7 @@ import asyncio
 import logging
 from collections.abc import Mapping
 from functools import partial
-from typing import Annotated, TypeVar
+from typing import Annotated
 
 import httpx
 import msgspec
@@ -166,10 +166,10 @@ RETRY_INTERVAL_S = 0.3
 #: Timeout for a voter's status response, after which the voter is considered unreachable.
 VOTER_STATUS_TIMEOUT_S = 3.0
 
-T = TypeVar("T")
 
-
-async def fetch_json_from_voter(call: RequestContext, url: str, path: str, kind: type[T], within_s: float) -> T | None:
+async def fetch_json_from_voter[T](
+    call: RequestContext, url: str, path: str, kind: type[T], within_s: float
+) -> T | None:
     """Send a GET request to another voter with the caller's token. Return the decoded response, or None on failure."""
     if call.services.links.http is None:
         return None

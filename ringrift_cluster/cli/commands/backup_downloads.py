@@ -14,7 +14,7 @@ from contextlib import suppress
 from itertools import starmap
 from queue import SimpleQueue
 from threading import Event
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 import msgspec
 
@@ -28,8 +28,6 @@ from ringrift_cluster.client.paths import build_resource_path
 from ringrift_cluster.client.session import Flow, RequestFailure, Send, Wait
 from ringrift_cluster.protocol.artifacts import ArtifactBatch
 from ringrift_cluster.protocol.wire import encode_request
-
-T = TypeVar("T")
 
 CONNECTIONS = 4
 #: The number of requests whose responses may be in memory.
@@ -155,7 +153,7 @@ class FileDownloader:
             self._errors_by_digest[file.digest] = str(problem)
             return Piece(file, error=str(problem))
 
-    def _direct_flow(self, client: Client, url: str, flow: Flow[T]) -> Flow[T]:
+    def _direct_flow[T](self, client: Client, url: str, flow: Flow[T]) -> Flow[T]:
         """Keep a request at one node for as long as that node responds, and end it when the download stops.
 
         A session would retry at its other nodes, each of which would then fetch the file too.

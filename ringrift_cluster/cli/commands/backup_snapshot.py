@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from tempfile import TemporaryFile
-from typing import BinaryIO, TypeVar
+from typing import BinaryIO
 
 from msgspec import Struct
 
@@ -19,8 +19,6 @@ from statemachine.artifacts.backups import BackupArtifact
 from statemachine.schema.artifacts import TRAINING_STATE
 from statemachine.schema.peers import PeerStatus
 from statemachine.work import checkpoints
-
-T = TypeVar("T")
 
 
 class ListedFile(Struct, frozen=True, gc=False):
@@ -67,7 +65,7 @@ class ClusterSnapshot:
         role = self._roles.get(file.digest) or (f"{kind} of {file.config}" if file.config else kind)
         return BackupArtifact(file.digest, file.size_bytes, role, required=True, error=error)
 
-    def _iter_rows(self, table: str, row_type: type[T]) -> Iterator[T]:
+    def _iter_rows[T](self, table: str, row_type: type[T]) -> Iterator[T]:
         self.file.seek(0)
         return snapshot_format.iter_table_rows(self.file, table, row_type)
 

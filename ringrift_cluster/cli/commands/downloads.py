@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext, redirect_stdout
 from enum import StrEnum
 from pathlib import Path, PurePosixPath
-from typing import Annotated, BinaryIO, TypeVar, cast
+from typing import Annotated, BinaryIO, cast
 
 from msgspec.structs import replace
 
@@ -32,7 +32,6 @@ from ringrift_cluster.protocol.outputs import Downloaded
 from ringrift_cluster.protocol.work import WorkView
 from statemachine.schema.work import WorkStatus
 
-T = TypeVar("T")
 STDOUT = "-"
 
 
@@ -108,7 +107,7 @@ def open_download_destination(call: CliContext, out: str, default_name: str) -> 
         yield Destination(path, not is_directory, is_parent_named)
 
 
-def emit_download_result(call: CliContext, out: str, result: T, render: Callable[[T], Iterable[str]]) -> None:
+def emit_download_result[T](call: CliContext, out: str, result: T, render: Callable[[T], Iterable[str]]) -> None:
     """Print the result of a download. It goes to stderr if the data went to a stream, which may be stdout."""
     with redirect_stdout(sys.stderr if is_stream(out) else sys.stdout):
         call.emit(result, render)

@@ -169,7 +169,7 @@ def _has_unread_standard_input() -> bool:
         if stat.S_ISFIFO(file_status.st_mode):
             unread_count = fcntl.ioctl(descriptor, termios.FIONREAD, bytes(4))
             return int.from_bytes(unread_count, sys.byteorder) > 0
-    except (OSError, ValueError):  # Standard input is closed, or has no descriptor.
+    except OSError, ValueError:  # Standard input is closed, or has no descriptor.
         return False
     return False
 
@@ -259,7 +259,7 @@ def _follow_command(
     while not should_stop():
         try:
             status = client.command_status(work_id)
-        except (Unreachable, Unavailable):
+        except Unreachable, Unavailable:
             reason = "the cluster does not respond; a command that has started keeps running"
         else:
             if status.job:

@@ -47,7 +47,7 @@ def refuse_unknown_config(client: Client, config: str) -> None:
 def _fetch_game_config_names(client: Client) -> Sequence[str]:
     try:
         return fetch_config_names(client)
-    except (Unreachable, Unavailable):
+    except Unreachable, Unavailable:
         raise
     except ClientError:
         return ()  # The token may be allowed to submit but not to read.

@@ -9,7 +9,7 @@ from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from dataclasses import is_dataclass
 from functools import cached_property
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 import click
 from click.core import ParameterSource
@@ -21,7 +21,6 @@ from ringrift_cluster.cli.core.parameters import Argument, Option, build_click_p
 if TYPE_CHECKING:
     from ringrift_cluster.node.extension import Extension
 
-F = TypeVar("F", bound=Callable[..., Any])
 
 #: Read-only commands, which accept `--watch`.
 WATCHABLE = {"list", "show", "status", "why", "schedule", "elo", "cost", "history", "channels"}
@@ -230,7 +229,7 @@ class Group(click.Group):
         commands = {name: self.find_command(name) for name in self.list_commands(ctx)}
         return {name: command for name, command in commands.items() if command}
 
-    def command(self, name: str, **more: Any) -> Callable[[F], F]:  # type: ignore[override]
+    def command[F: Callable[..., Any]](self, name: str, **more: Any) -> Callable[[F], F]:  # type: ignore[override]
         """Register the decorated function as the command `name`."""
 
         def add(function: F) -> F:

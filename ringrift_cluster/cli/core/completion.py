@@ -47,7 +47,7 @@ def complete_resource_names(kinds: str, params: dict[str, Any], prefix: str) -> 
                 candidates = [
                     entry for kind in kinds.split() for entry in KINDS[kind](client, params.get("config") or "")
                 ]
-        except (ClientError, Exit):
+        except ClientError, Exit:
             return []
     items = [entry if isinstance(entry, CompletionItem) else CompletionItem(entry) for entry in candidates]
     return [entry for entry in items if entry.value.startswith(prefix)]

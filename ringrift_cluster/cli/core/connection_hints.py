@@ -35,7 +35,7 @@ def _find_last_config_of_stopped_run() -> str:
         if find_stored_local_voter(data_dir) is None or is_node_running(data_dir):
             return ""
         state = read_state_offline(data_dir).state
-    except (SettingsError, RaftError, LookupError, OSError):
+    except SettingsError, RaftError, LookupError, OSError:
         return ""
     newest_seqs = dict.fromkeys(sorted(state.stored_configs), 0)
     for model in state.models.values():

@@ -9,7 +9,7 @@ from contextlib import ExitStack, contextmanager, nullcontext, suppress
 from dataclasses import dataclass, field, replace
 from functools import cached_property
 from pathlib import Path
-from typing import Any, Self, TypeVar
+from typing import Any, Self
 
 import click
 from click.core import ParameterSource
@@ -31,9 +31,6 @@ from ringrift_cluster.connections.peer_user import NOTHING_SENT, ROOT_USER_ID, c
 from ringrift_cluster.protocol.certificate_errors import CERTIFICATE_EXPIRED, RENEWAL_ADVICE
 from ringrift_cluster.security.secret_text import UnusableSecret
 from statemachine.clock import ClusterClock
-
-T = TypeVar("T")
-
 
 #: How long failed requests are retried after a node has responded, and before any node has responded.
 RETRY_S, CONTACT_S = 15.0, 2.0
@@ -208,7 +205,7 @@ class CliContext:
         origin = f" ({describe_saved_cluster(saved_cluster)})" if (saved_cluster := self.saved_cluster) else ""
         return fail(f"{problem}{origin}.", EXIT_USAGE)
 
-    def emit(self, value: T, render: Callable[[T], Iterable[Printable]]) -> None:
+    def emit[T](self, value: T, render: Callable[[T], Iterable[Printable]]) -> None:
         """Print a value as JSON if `--json` is set, otherwise as the text that `render` returns."""
         emit(value, self.as_json, render, wide=self.wide)
 

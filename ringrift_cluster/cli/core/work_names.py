@@ -6,14 +6,11 @@ import re
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from dataclasses import replace
-from typing import TypeVar
 
 from ringrift_cluster.cli.render.format import Abbreviated
 from ringrift_cluster.cli.render.table import Fields, Printable, Table
 from ringrift_cluster.client import Client, ClientError
 from ringrift_cluster.protocol.work import WorkName, WorkNames, WorkNamesQuery
-
-T = TypeVar("T")
 
 #: The query of a request has a limited length.
 IDS_PER_REQUEST = 50
@@ -51,7 +48,7 @@ def replace_ids_with_names(client: Client, text: str) -> str:
 def name_work_in_part(client: Client, part: Printable) -> Printable:
     """Name the generated IDs in a line, or in the sentences of fields or a table. An ID that stands alone remains."""
 
-    def name_work_in(value: T) -> T | str:
+    def name_work_in[T](value: T) -> T | str:
         if not isinstance(value, str) or " " not in value:
             return value
         named_text = replace_ids_with_names(client, value)

@@ -3,11 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
-from typing import TypeVar
 
 from ringrift_cluster.protocol.status import BranchOf
 
-R = TypeVar("R")
 Branches = Mapping[str, BranchOf]
 
 
@@ -16,7 +14,7 @@ def format_config_label(config: str, branches: Branches) -> str:
     return f"{config} (branch)" if config in branches else config
 
 
-def group_branches_under_parents(rows: Iterable[R], config_of: Callable[[R], str], branches: Branches) -> list[R]:
+def group_branches_under_parents[R](rows: Iterable[R], config_of: Callable[[R], str], branches: Branches) -> list[R]:
     """Return the rows in their original order, with each branch's rows moved below the last row of its parent."""
     indexed_rows = list(enumerate(rows))
     last_index = {config_of(row): index for index, row in indexed_rows}

@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 from codecs import iterdecode
 from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING, TextIO, TypeVar
+from typing import TYPE_CHECKING, TextIO
 
 import click
 import msgspec
@@ -19,7 +19,6 @@ from ringrift_cluster.cli.render.table import Printable, wrap_text
 if TYPE_CHECKING:
     from ringrift_cluster.protocol.base import Outcome
 
-T = TypeVar("T")
 
 #: Minimum output width. A narrower terminal wraps the lines itself.
 MIN_WIDTH = 40
@@ -44,7 +43,7 @@ def make_outcome_renderer(message: str) -> Callable[[Outcome], Iterable[Printabl
     return lambda _: [message]
 
 
-def emit(value: T, as_json: bool, render: Callable[[T], Iterable[Printable]], *, wide: bool = False) -> None:
+def emit[T](value: T, as_json: bool, render: Callable[[T], Iterable[Printable]], *, wide: bool = False) -> None:
     """Print a value as JSON if `as_json` is set, otherwise as the text that `render` returns."""
     if as_json:
         emit_json(value)

@@ -6,7 +6,7 @@ from collections.abc import Callable, Coroutine
 from functools import cached_property, wraps
 from inspect import Parameter, signature
 from types import MethodType
-from typing import Any, Generic, ParamSpec, Protocol, TypeVar, get_type_hints, overload
+from typing import Any, Protocol, get_type_hints, overload
 
 from msgspec import Struct, structs
 
@@ -17,14 +17,8 @@ from ringrift_cluster.client.operations.operation import (
 )
 from ringrift_cluster.client.session import Flow
 
-Fields = ParamSpec("Fields")
-F = TypeVar("F", bound=Struct)
-F_contra = TypeVar("F_contra", bound=Struct, contravariant=True)
-T = TypeVar("T")
-T_co = TypeVar("T_co", covariant=True)
 
-
-class MethodWithFilterArguments(Protocol[Fields, F_contra, T_co]):
+class MethodWithFilterArguments[**Fields, F_contra: Struct, T_co](Protocol):
     """The type of a client method that takes a filter. `Fields` are the parameters of the filter's constructor."""
 
     @overload
@@ -35,7 +29,7 @@ class MethodWithFilterArguments(Protocol[Fields, F_contra, T_co]):
     def __call__(self, *args: Fields.args, **fields: Fields.kwargs) -> T_co: ...
 
 
-class FilteredOperationDescriptor(Generic[Fields, F, T]):
+class FilteredOperationDescriptor[**Fields, F: Struct, T]:
     """An `operation` whose only parameter is a filter with a default.
 
     Keyword arguments set the filter's fields. A string in place of the filter sets its `config` field.
@@ -83,7 +77,7 @@ class FilteredOperationDescriptor(Generic[Fields, F, T]):
         return method if client is None else MethodType(method, client)
 
 
-def filter_operation(
+def filter_operation[**Fields, F: Struct, T](
     filter_type: Callable[Fields, F],
 ) -> Callable[[Callable[[Any, F], Flow[T]]], FilteredOperationDescriptor[Fields, F, T]]:
     """Return the decorator for an operation that takes `filter_type`, from which type checkers infer the keywords."""

@@ -4,18 +4,17 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Generic, Literal, NamedTuple, TypeVar
+from typing import Literal, NamedTuple
 
 from ringrift_cluster.client.download_report import DownloadReport
 from ringrift_cluster.client.session import Flow, Session
 from ringrift_cluster.protocol.games import GamesFile, GamesFiles, GamesFilter
 from ringrift_cluster.protocol.outputs import OutputFile, OutputFilter, OutputList
 
-File = TypeVar("File", GamesFile, OutputFile)
 GamesKind = Literal["games", "records"]
 
 
-class _Page(NamedTuple, Generic[File]):
+class _Page[File: (GamesFile, OutputFile)](NamedTuple):
     #: Newest first.
     files: Sequence[File]
     next: str
@@ -89,7 +88,7 @@ def _fetch_game_files_of_test(session: Session, config: str, test_id: str, after
     return _Page(files, outputs.next, outputs.total_games)
 
 
-def _collect_newest_files(
+def _collect_newest_files[File: (GamesFile, OutputFile)](
     fetch_page: Callable[[str], Flow[_Page[File]]], newest: int, is_counted: Callable[[File], bool]
 ) -> Flow[tuple[list[File], _Page[File], bool]]:
     """Read pages until their files contain `newest` games, or all pages if it is 0.
@@ -110,7 +109,9 @@ def _collect_newest_files(
         page = yield from fetch_page(page.next)
 
 
-def _report_unlisted_games(report: DownloadReport, total_games: int, files: Sequence[File], *, has_older: bool) -> None:
+def _report_unlisted_games[File: (GamesFile, OutputFile)](
+    report: DownloadReport, total_games: int, files: Sequence[File], *, has_older: bool
+) -> None:
     unlisted_games = total_games - sum(file.games for file in files)
     if not all(file.games for file in files):
         report.omit_games(unlisted_games, "uncounted")

@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
 from functools import cached_property, wraps
 from inspect import signature
 from types import MethodType
-from typing import Any, Concatenate, Generic, ParamSpec, TypeVar, overload
+from typing import Any, Concatenate, overload
 
 import msgspec
 from msgspec import Struct
@@ -17,10 +17,6 @@ from ringrift_cluster.client.session import Flow, Session, StreamFlow
 from ringrift_cluster.protocol.problems import ProblemDocument
 from ringrift_cluster.protocol.wire import decode_response
 from statemachine.errors import UNDECODABLE
-
-P = ParamSpec("P")
-T = TypeVar("T")
-N = TypeVar("N", bound=Struct)
 
 #: Maximum length of a line in a stream, far above that of any valid line.
 MAX_LINE_BYTES = 1 << 20
@@ -49,7 +45,7 @@ def wrap_with_public_signature(flow: Callable[..., Any], iterator: str = "Iterat
     return start_flow
 
 
-class operation(Generic[P, T]):  # noqa: N801  # Lowercase because it is used as a decorator.
+class operation[**P, T]:  # noqa: N801  # Lowercase because it is used as a decorator.
     """Defines a method that returns its result on Client, and returns a coroutine on AsyncClient."""
 
     def __init__(self, flow: Callable[Concatenate[Any, P], Flow[T]]) -> None:
@@ -70,7 +66,7 @@ class operation(Generic[P, T]):  # noqa: N801  # Lowercase because it is used as
         return method if client is None else MethodType(method, client)
 
 
-class stream_operation(Generic[P, T]):  # noqa: N801  # Lowercase because it is used as a decorator.
+class stream_operation[**P, T]:  # noqa: N801  # Lowercase because it is used as a decorator.
     """Defines a streaming method that returns an iterator on Client, and an async iterator on AsyncClient."""
 
     def __init__(self, flow: Callable[Concatenate[Any, P], StreamFlow[T]]) -> None:
@@ -109,7 +105,7 @@ class OperationGroup:
     stream_method = method
 
 
-class JsonLinesDecoder(Generic[T]):
+class JsonLinesDecoder[T]:
     """An incremental decoder for a stream of JSON lines."""
 
     def __init__(self, kind: Any, what: str) -> None:
@@ -131,6 +127,6 @@ class JsonLinesDecoder(Generic[T]):
                 raise Invalid(ProblemDocument("unexpected", f"cannot decode {self._description}: {error}")) from error
 
 
-def fill_in_missing_id(session: Session, new: N, field: str, kind: str) -> N:
+def fill_in_missing_id[N: Struct](session: Session, new: N, field: str, kind: str) -> N:
     """Fill in a generated ID if the request has none, so that retrying the request is idempotent."""
     return new if getattr(new, field) else msgspec.structs.replace(new, **{field: f"{kind}-{session.new_id()}"})

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TypeVar
 from urllib.parse import urlencode
 
 from ringrift_cluster.client.operations.operation import OperationGroup, operation
@@ -19,8 +18,6 @@ from ringrift_cluster.protocol.orphans import (
 )
 from ringrift_cluster.protocol.wire import decode_response, encode_request
 from statemachine.commands.orphans import RegisterOrphan
-
-T = TypeVar("T")
 
 
 class OrphanOperations(OperationGroup):
@@ -49,7 +46,7 @@ class OrphanOperations(OperationGroup):
             node_id, "/sync/bucket/claim", ClaimedBucket, method="POST", body=BucketClaim(holder)
         )
 
-    def _relay_request_to_node(self, node_id: str, path: str, kind: type[T], **request: object) -> Flow[T]:
+    def _relay_request_to_node[T](self, node_id: str, path: str, kind: type[T], **request: object) -> Flow[T]:
         body = encode_request({"node_id": node_id, "path": path, **request})
         headers = {"content-type": "application/json"}
         # The relay already retries for a few seconds. Retrying here would only delay reporting that a node is down.

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import count, islice
-from typing import TypeVar
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -32,8 +31,6 @@ from statemachine.settings.game_configs import GameConfig, count_games_per_group
 from statemachine.state import State
 from statemachine.tallies import wins_draws_losses
 from statemachine.types import Input, Needs
-
-T = TypeVar("T", Gauntlet, Plan)
 
 #: How far the priority of other evaluations is below that of gating matches.
 PRIORITY_REDUCTION = 5
@@ -245,7 +242,9 @@ def count_unfinished_game_groups(items: Iterable[Work]) -> int:
     return sum(int(groups) for groups in group_counts if groups.isdecimal())
 
 
-def iter_leftover_items_of_ended_matches(state: State, tests: Mapping[str, T]) -> Iterator[tuple[Work, T]]:
+def iter_leftover_items_of_ended_matches[T: (Gauntlet, Plan)](
+    state: State, tests: Mapping[str, T]
+) -> Iterator[tuple[Work, T]]:
     """Yield each unfinished evaluation whose gating match or plan has ended, together with that match or plan."""
     for test_name, item_names in state.index.gauntlet_work.items():
         test = tests.get(test_name)

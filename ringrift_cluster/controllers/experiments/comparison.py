@@ -16,7 +16,7 @@ from collections.abc import Iterable, Sequence
 from functools import lru_cache
 from itertools import pairwise
 from statistics import fmean
-from typing import Literal, TypeVar
+from typing import Literal
 
 from msgspec import Struct
 
@@ -35,9 +35,8 @@ SIMPSON = (1, *(4, 2) * 7, 4, 1)
 
 SINGLE_RUN_CAVEAT = "One run per side is not enough to compare the settings."
 
-T = TypeVar("T")
 #: Pairs of machine time or cost and the value from that point on, in ascending order.
-Timeline = Sequence[tuple[float, T]]
+type Timeline[T] = Sequence[tuple[float, T]]
 #: The scores of runs with identical settings.
 Runs = Sequence[float]
 
@@ -67,7 +66,7 @@ class RunToRunEloDeviation(Struct, frozen=True):
     freedom: int = 0
 
 
-def get_timeline_value_at(timeline: Timeline[T], spent: float) -> T | None:
+def get_timeline_value_at[T](timeline: Timeline[T], spent: float) -> T | None:
     """Return the value of a timeline at the given machine time or cost, or None before its first entry."""
     current = None
     for since, value in timeline:

@@ -11,7 +11,6 @@ import asyncio
 import time
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
-from typing import TypeVar
 
 import msgspec
 from msgspec.structs import asdict, replace
@@ -23,10 +22,8 @@ from statemachine.errors import UNDECODABLE, Code, Done, Refused
 from statemachine.replica import NoLeader, Replica, ReplicaError
 from statemachine.types import Beat
 
-T = TypeVar("T")
 
-
-def split_into_batches(
+def split_into_batches[T](
     items: Iterable[T], size_of: Callable[[T], int], max_items: int, max_bytes: int
 ) -> Iterator[list[T]]:
     """Split items into batches of at most `max_items` items and `max_bytes` bytes.

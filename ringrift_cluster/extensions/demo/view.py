@@ -64,7 +64,7 @@ class ClusterObserver:
             url = self._urls[0]
             try:
                 return await self._fetch_snapshot(url, previous, full_refresh)
-            except (httpx.HTTPError, KeyError, ValueError):
+            except httpx.HTTPError, KeyError, ValueError:
                 # The node is down or still catching up, so try the next node.
                 self._urls.append(self._urls.pop(0))
         return None

@@ -129,7 +129,7 @@ def create_config_with_project(
         for key, template in game_module_settings.build_game_module_templates(project).items():
             client.change_setting(f"template/{key}", msgspec.Raw(settings_codec.encode(template).encode()), by=by)
         return client.config_create(name, values, setting=msgspec.json.decode(settings_codec.encode(config)), by=by)
-    except (Conflict, Invalid, NotFound, Refused):
+    except Conflict, Invalid, NotFound, Refused:
         if is_new:
             with suppress(ClientError):  # The first error is the one to report.
                 _delete_unused_project(client, project)

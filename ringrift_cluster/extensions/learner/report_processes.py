@@ -8,7 +8,6 @@ import subprocess
 import sys
 from collections.abc import Mapping, Sequence
 from pathlib import Path
-from typing import TypeVar
 
 import msgspec
 
@@ -20,10 +19,8 @@ from executors.game_rules.trial_reports import TrialReport
 PROCESS_TIMEOUT_S = 2 * python_game_check.TIME_LIMIT_S
 MAX_CRASH_LINES = 8
 
-Report = TypeVar("Report", GameReport, TrialReport)
 
-
-def run_report_process(
+def run_report_process[Report: (GameReport, TrialReport)](
     arguments: Sequence[str], report_type: type[Report], tree: Path, variables: Mapping[str, str]
 ) -> Report:
     """Run a module with `arguments` and the path of a report file, and return the report.

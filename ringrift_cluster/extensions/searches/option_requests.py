@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from typing import Any
 
 from msgspec import UNSET
 from msgspec.structs import asdict, replace
@@ -62,7 +63,7 @@ def build_option_search(
     base_options = roster.options.get(base, {})
     _require_options_to_fit(search.space, base_options)
     match = _build_match(state, body, config, base, base_options)
-    fields = asdict(search) | {
+    fields: dict[str, Any] = asdict(search) | {
         "space": tuple(replace(dimension, name=f"p{number}") for number, dimension in enumerate(search.space)),
         "evaluation": match,
         "measure": body.measure or SCORE,

@@ -122,7 +122,7 @@ async def log_in(target: SshTarget, tunnel: Tunnel | None = None, depth: int = 0
                 client_keys=_select_client_keys(target, host_config, in_agent) or None,
                 client_certs=list(host_config.certificate_files),
                 agent_path=None,
-                tunnel=tunnel,
+                tunnel=tunnel,  # type: ignore[arg-type]  # asyncssh needs no SSH channel from a tunnel.
                 passphrase=reject_encrypted_key,
                 ignore_encrypted=True,
                 known_hosts=find_trusted_host_keys,

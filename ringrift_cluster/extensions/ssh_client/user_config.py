@@ -104,7 +104,7 @@ def _query_effective_openssh_options(address: str, port: int, user: str, config:
         )
     except subprocess.TimeoutExpired:
         raise ValueError(f"`ssh -G {address}` did not finish; check the `Match exec` commands in {config}") from None
-    except (OSError, subprocess.CalledProcessError):
+    except OSError, subprocess.CalledProcessError:
         return {}
     values = defaultdict(list)
     for line in os.fsdecode(result.stdout).split("\n"):

@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 from ringrift_cluster.extensions.ssh_fleet.accepted_host_keys import AcceptedHostKeys
 from ringrift_cluster.extensions.ssh_fleet.machines import NamedMachine
@@ -20,15 +20,11 @@ from ringrift_cluster.extensions.ssh_fleet.ssh import (
 from ringrift_cluster.fleet.errors import InvalidFleetInputError, OperationAbortedError
 from ringrift_cluster.protocol.fleet import Fleet
 
-ConnectionT = TypeVar("ConnectionT", bound=MachineConnection)
-ResultT = TypeVar("ResultT")
-FailureT = TypeVar("FailureT")
-
 #: Default limit of simultaneous SSH connections.
 MAX_PARALLEL = 20
 
 
-async def run_on_machines(
+async def run_on_machines[ConnectionT: MachineConnection, ResultT, FailureT](
     names: Sequence[str],
     connect: Callable[[str], Awaitable[ConnectionT]],
     action: Callable[[str, ConnectionT], Awaitable[ResultT]],
@@ -162,7 +158,7 @@ class MachineRunner:
             name, machines[name], self.access, self.make_progress_callback(name)
         )
 
-    def run_action(
+    def run_action[ResultT](
         self,
         targets: Sequence[NamedMachine],
         action: Callable[[str, SshMachineConnection], Awaitable[ResultT]],
@@ -171,7 +167,7 @@ class MachineRunner:
         """Run an action on machines in parallel. Report each failure with `advice`, and return the other results."""
         return asyncio.run(self.run_action_async(targets, action, advice))
 
-    async def run_action_async(
+    async def run_action_async[ResultT](
         self,
         targets: Sequence[NamedMachine],
         action: Callable[[str, SshMachineConnection], Awaitable[ResultT]],

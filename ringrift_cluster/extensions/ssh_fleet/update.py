@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import StrEnum
 from functools import partial
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 from ringrift_cluster.extensions.ssh_fleet.install import POLL_INTERVAL_S, READY_TIMEOUT_S, wait_until_node_ready
 from ringrift_cluster.extensions.ssh_fleet.quorum import QuorumGuard, VoterRestartRefused
@@ -18,8 +18,6 @@ from ringrift_cluster.extensions.ssh_fleet.update_order import RolloutOrder
 from ringrift_cluster.fleet.wheel import Wheel
 from ringrift_cluster.protocol.quorum import UP_TO_DATE_STATE
 from ringrift_cluster.protocol.voters import VoterList
-
-T = TypeVar("T")
 
 
 class UpdateOutcome(StrEnum):
@@ -127,7 +125,7 @@ class RollingUpdater:
             outcome, detail = UpdateOutcome.FAILED, f"the update stopped at {guard.failed_name}"
         return results + [self._report_result(voter, outcome, detail) for voter in remaining_voters]
 
-    async def _run_step_on_machines(
+    async def _run_step_on_machines[T](
         self, step: Callable[[str, MachineConnection], Awaitable[T]], names: Sequence[str], max_parallel: int
     ) -> dict[str, T | MachineUpdateResult]:
         """Run a step on machines in parallel. A machine on which it raises MachineFailed has the outcome FAILED."""

@@ -15,7 +15,7 @@ from contextlib import aclosing, asynccontextmanager
 from functools import partial
 from itertools import islice
 from pathlib import Path, PurePosixPath
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 from weakref import WeakValueDictionary
 
 from executors.results import result_format
@@ -31,7 +31,6 @@ from ringrift_cluster.extensions.ssh_hosts.remote.frames import MAX_BODY_BYTES
 from statemachine.errors import UNDECODABLE
 
 log = logging.getLogger(__name__)
-T = TypeVar("T")
 
 CHUNK_BYTES = 256 * 1024
 #: Maximum number of chunks of one file that are in flight.
@@ -240,7 +239,7 @@ def _compute_hashing_timeout_s(size: int) -> float:
     return MAX_QUEUE_WAIT_S + size / MIN_HASH_BYTES_PER_S
 
 
-async def _run_calls_pipelined(calls: Iterable[Coroutine[Any, Any, T]]) -> AsyncGenerator[T, None]:
+async def _run_calls_pipelined[T](calls: Iterable[Coroutine[Any, Any, T]]) -> AsyncGenerator[T]:
     """Yield the results of `calls` in order, running up to `MAX_CHUNKS_IN_FLIGHT` concurrently. A failure cancels the
     rest.
     """

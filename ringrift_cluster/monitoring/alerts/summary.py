@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from ringrift_cluster.diagnostics.waits import explain_stalled_queue
 from ringrift_cluster.monitoring.alerts import availability, current
@@ -23,7 +23,6 @@ from statemachine.state import State
 
 log = logging.getLogger("ringrift.alerts")
 
-T = TypeVar("T")
 AlertSource = Callable[[State], Iterable[Alarm]]
 
 
@@ -40,7 +39,7 @@ def collect_active_alerts(state: State, extension_sources: Sequence[AlertSource]
     )
 
 
-def _run_scheduler_query(query: Callable[[State], T], state: State) -> T | None:
+def _run_scheduler_query[T](query: Callable[[State], T], state: State) -> T | None:
     """Run a query that plans a scheduling pass. A crashing scheduler must not hide its own alert, `task_failing`."""
     try:
         return query(state)

@@ -141,6 +141,8 @@ def test_the_mean_approaches_the_optimum_in_every_kind_of_dimension(space: tuple
     request = CandidatesRequest(search, 1)
     for generation in range(2, 40):
         response = cma_es.answer(request)
-        values = tuple(repr(sum(map(compute_distance, space, candidate))) for candidate in response.candidates)
+        values = tuple(
+            repr(sum(map(compute_distance, space, candidate, strict=False))) for candidate in response.candidates
+        )
         request = CandidatesRequest(search, generation, response.optimizer, values)
-    assert max(map(compute_distance, space, response.mean)) < 0.05
+    assert max(map(compute_distance, space, response.mean, strict=False)) < 0.05

@@ -37,7 +37,7 @@ def listen(host: str) -> socket.socket:
         return socket.create_server(
             (host, 0), family=socket.AF_INET6 if is_ipv6 else socket.AF_INET, dualstack_ipv6=is_ipv6
         )
-    except (OSError, ValueError):
+    except OSError, ValueError:
         pytest.skip(f"this machine cannot listen on {host}")
 
 

@@ -6,7 +6,6 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 from types import TracebackType
-from typing import TypeVar
 from unittest.mock import patch
 
 from ringrift_cluster.raft import event_loop
@@ -18,8 +17,6 @@ from statemachine.replica import NoLeader
 from tests.ringrift_cluster.raft.lockstep import LockstepClock
 from tests.support.node_processes import free_ports as free_ports
 from tests.support.waiting import wait_until_async
-
-A = TypeVar("A")
 
 FAST = RaftTiming(heartbeat_s=0.05, election_min_s=0.3, election_max_s=0.6, leader_wait_s=2.0)
 SECRET = b"a secret of this test"
@@ -66,7 +63,7 @@ class Loopback:
         assert leader is not None
         return leader
 
-    async def send_to_leader(self, order: Callable[[RaftReplica], Awaitable[A]]) -> A:
+    async def send_to_leader[A](self, order: Callable[[RaftReplica], Awaitable[A]]) -> A:
         """Send an idempotent leader-only request to the current leader and return the response.
 
         Leadership may move between finding the leader and sending the request, for example after the leader was

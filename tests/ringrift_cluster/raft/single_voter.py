@@ -10,7 +10,7 @@ import itertools
 import random
 from collections.abc import Mapping
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from msgspec.structs import replace
 from pysyncobj import SyncObjConf
@@ -37,7 +37,6 @@ from statemachine.entries import encode_entry
 from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from tests.simulation.raft.disk import Disk
 
-M = TypeVar("M", bound=Message)
 VOTERS = ("a", "b", "c")
 
 
@@ -141,7 +140,7 @@ class SingleVoter:
             self.node.deliver_message(peer, message)
         self.run_turn()
 
-    def take_sent(self, kind: type[M]) -> list[tuple[str, M]]:
+    def take_sent[M: Message](self, kind: type[M]) -> list[tuple[str, M]]:
         """Return the messages of one type sent since the last call."""
         found = [(peer, m) for peer, m in self.sent if isinstance(m, kind)]
         self.sent = [(peer, m) for peer, m in self.sent if not isinstance(m, kind)]

@@ -4,14 +4,12 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable, Mapping
-from typing import TypeVar
 
 import msgspec
 from msgspec import Struct
 from msgspec import inspect as types
 from msgspec.structs import replace
 
-S = TypeVar("S", bound=Struct)
 #: The chance that an optional field gets another value than its default.
 CHANGE_CHANCE = 0.3
 #: Larger numbers would only make a run longer.
@@ -20,7 +18,7 @@ MAX_NUMBER = 120
 FACTORS = (0.5, 2, 3)
 
 
-def vary_numbers(rng: random.Random, settings: S) -> S:
+def vary_numbers[S: Struct](rng: random.Random, settings: S) -> S:
     """Return settings in which some numbers and switches have other values within their bounds."""
     changes: dict[str, object] = {}
     for field in types.type_info(type(settings)).fields:
@@ -47,7 +45,7 @@ class StructDrawer:
         self._rng = rng
         self._sources = sources
 
-    def draw(self, kind: type[S]) -> S | None:
+    def draw[S: Struct](self, kind: type[S]) -> S | None:
         """Return a value, or None if a source has produced something that the schema rejects."""
         value = self._draw_struct(types.type_info(kind))
         try:

@@ -23,7 +23,7 @@ from tests.simulation.cluster.world import World
 
 
 @types.coroutine
-def wait_for_next_step(_seconds: float = 0) -> Generator[None, None, None]:
+def wait_for_next_step(_seconds: float = 0) -> Generator[None]:
     """Replace `asyncio.sleep` in an uploader, which its agent resumes once per step without an event loop."""
     yield
 

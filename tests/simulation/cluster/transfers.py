@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import ExitStack
 from functools import partial
 from types import SimpleNamespace
-from typing import Any, TypeVar
+from typing import Any
 
 from executors.agent.artifacts.awaited_files import AwaitedFileTracker
 from executors.agent.artifacts.copy_queue import CopyQueue
@@ -25,7 +25,6 @@ from tests.simulation.cluster.machines import Machine
 from tests.simulation.cluster.network import Delivery, Flow, Network
 from tests.simulation.cluster.world import World
 
-T = TypeVar("T")
 #: Iterations of the event loop in which a copy ends, its slot is freed, and the next copy starts.
 SETTLING_ITERATIONS = 4
 
@@ -42,7 +41,7 @@ class NodeReplica:
     def live_state(self) -> State:
         return self._cluster.state
 
-    async def read(self, query: Callable[[State], T]) -> T:
+    async def read[T](self, query: Callable[[State], T]) -> T:
         return query(self._cluster.state)
 
     async def propose(self, commands: Sequence[bytes]) -> SimpleNamespace:

@@ -16,7 +16,7 @@ from tests.simulation.raft.voter import VoterMachine
 from tests.simulation.raft.world import World
 
 Step = float | Callable[[], bool]
-Script = Generator[Step, bool, None]
+Script = Generator[Step, bool]
 
 #: The timeout and the polling interval for a predicate.
 PREDICATE_TIMEOUT_S = 4.0

@@ -7,11 +7,9 @@ import contextvars
 from asyncio import events
 from collections import deque
 from collections.abc import Callable, Coroutine, Generator
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from tests.simulation.raft.world import InvariantError, World
-
-T = TypeVar("T")
 
 #: Timers fire this many seconds late.
 RESOLUTION_S = 1e-6
@@ -133,7 +131,7 @@ class VirtualLoop(asyncio.AbstractEventLoop):
     def create_future(self) -> asyncio.Future[Any]:
         return asyncio.Future(loop=self)
 
-    def create_task(
+    def create_task[T](
         self,
         coro: Generator[Any, None, T] | Coroutine[Any, Any, T],
         *,
@@ -145,7 +143,7 @@ class VirtualLoop(asyncio.AbstractEventLoop):
         task.add_done_callback(lambda done: self._tasks.pop(done, None))
         return task
 
-    def run_in_executor(self, executor: Any, func: Callable[..., T], *args: Any) -> asyncio.Future[T]:  # type: ignore[override]
+    def run_in_executor[T](self, executor: Any, func: Callable[..., T], *args: Any) -> asyncio.Future[T]:  # type: ignore[override]
         """Simulate a worker thread by running the function atomically a few milliseconds from now."""
         future: asyncio.Future[T] = self.create_future()
 

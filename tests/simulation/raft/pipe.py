@@ -81,7 +81,7 @@ class Pipe:
 
     # The reader's end
 
-    async def parts(self, patience_s: float | None) -> AsyncGenerator[bytes, None]:
+    async def parts(self, patience_s: float | None) -> AsyncGenerator[bytes]:
         """Yield chunks. Raise httpx.ReadError on disconnect, or httpx.ReadTimeout after `patience_s` without data."""
         while True:
             while self._arrived:

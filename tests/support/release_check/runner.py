@@ -69,7 +69,7 @@ class Runner:
         try:
             failure = await self._run_command(check.command, log)
             require_commit(self._checkout, self._commit)
-        except (asyncio.CancelledError, CheckoutError):
+        except asyncio.CancelledError, CheckoutError:
             self._add_result(check, Status.INTERRUPTED, time.monotonic() - started_s)
             raise
         duration_s = time.monotonic() - started_s

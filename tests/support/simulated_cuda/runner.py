@@ -13,14 +13,13 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from multiprocessing.connection import Connection
 from pathlib import Path
-from typing import Any, NoReturn, TypeVar
+from typing import Any, NoReturn
 
 from tests.support.gpu_cards import Card
 from tests.support.simulated_cuda import CudaUsage, build_cuda_environment, read_cuda_usage
 
 ROOT = Path(__file__).resolve().parents[3]
 CALL_TIMEOUT_S = 120.0
-T = TypeVar("T")
 
 
 class CudaCallError(Exception):
@@ -34,7 +33,7 @@ class CudaRunner:
         #: The use of GPUs by the latest call, or None if the call used no GPU.
         self.usage: CudaUsage | None = None
 
-    def call(self, cards: Sequence[Card], function: Callable[..., T], *args: object) -> T:
+    def call[T](self, cards: Sequence[Card], function: Callable[..., T], *args: object) -> T:
         """Return `function(*args)` from a process that has these cards. Raises CudaCallError."""
         state_directory = Path(tempfile.mkdtemp(dir=self._directory))
         self._connection.send((build_cuda_environment(state_directory, *cards), function, args))

@@ -153,7 +153,7 @@ class Chaos:
         for node in self.cluster.list_running_nodes():
             try:
                 counts = node.get("/status")["work_queue"]["by_status"]
-            except (OSError, ValueError, KeyError):
+            except OSError, ValueError, KeyError:
                 continue
             except Exception as error:  # noqa: BLE001 - whatever a node that is being killed makes of a request
                 self.story.tell("unanswered", f"{node.name}: {type(error).__name__}")
@@ -232,7 +232,7 @@ class Chaos:
         try:
             words = " ".join(victim.cmdline()[-3:])
             os.kill(victim.pid, signal.SIGKILL)
-        except (psutil.NoSuchProcess, ProcessLookupError):
+        except psutil.NoSuchProcess, ProcessLookupError:
             return
         self.story.tell(kind, f"{victim.pid} {words}")
 

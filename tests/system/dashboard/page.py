@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
 from selenium import webdriver
 from selenium.common.exceptions import StaleElementReferenceException
@@ -13,7 +13,6 @@ from selenium.webdriver.common.keys import Keys
 
 from tests.support.waiting import wait_until
 
-T = TypeVar("T")
 DIALOG = "dialog[open]"
 #: Longer than the dashboard's cache lifetime for any response that a test waits for.
 CACHE_MS = 61_000
@@ -44,7 +43,7 @@ class Page:
     def numbers(self, selector: str) -> list[float]:
         return numbers(self.text(selector))
 
-    def wait_for_condition(self, condition: Callable[[], T | None], description: str) -> T:
+    def wait_for_condition[T](self, condition: Callable[[], T | None], description: str) -> T:
         """Wait for a truthy result; a failure includes the text of the page."""
         try:
             return wait_until(condition, description, 60.0)

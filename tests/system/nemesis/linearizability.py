@@ -10,17 +10,15 @@ from __future__ import annotations
 import math
 from collections.abc import Hashable, Iterable, Sequence
 from dataclasses import dataclass
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from tests.system.nemesis.history import Op
-
-S = TypeVar("S", bound=Hashable)
 
 #: A key whose search needs more states than this is reported as undecided.
 MAX_STATES = 1_000_000
 
 
-class Model(Protocol[S]):
+class Model[S: Hashable](Protocol):
     """The sequential specification of one key."""
 
     @property
@@ -44,7 +42,7 @@ class Verdict:
     reason: str = ""
 
 
-def check(ops: Sequence[Op], model: Model[S], max_states: int = MAX_STATES) -> Verdict:
+def check[S: Hashable](ops: Sequence[Op], model: Model[S], max_states: int = MAX_STATES) -> Verdict:
     """Check the operations on one key. Operations without a response may take effect later or never."""
     ops = sorted(ops, key=lambda op: op.invoked_at)
     every = (1 << len(ops)) - 1

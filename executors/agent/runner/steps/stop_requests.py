@@ -4,9 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable
-from typing import Any, TypeVar
-
-T = TypeVar("T")
+from typing import Any
 
 
 class JobPreparationCancelled(Exception):  # noqa: N818
@@ -42,7 +40,7 @@ class JobStopRequests:
         if self.cancel_reason:
             raise JobPreparationCancelled(self.cancel_reason)
 
-    async def await_interruptible_step(self, step: Awaitable[T]) -> T:
+    async def await_interruptible_step[T](self, step: Awaitable[T]) -> T:
         """Await `step`, and raise JobPreparationCancelled if `interrupt_current_step` cancels it."""
         task: asyncio.Future[T] = asyncio.ensure_future(step)
         self._step = task

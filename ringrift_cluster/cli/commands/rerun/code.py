@@ -166,7 +166,7 @@ def _read_original_stage(spec: RerunSpec, downloads: DownloadDirectory, run_dir:
         try:
             packed_tree.unpack_source_tree(downloads.fetch(spec.version.digest), tree)
             return _find_stage(manifest.load_project(tree, "", gpus=spec.job.needs.gpus > 0), spec.stage)
-        except (ClientError, TreeArchiveError, BadProject):
+        except ClientError, TreeArchiveError, BadProject:
             return None
 
 

@@ -102,7 +102,7 @@ def find_run_from_before_carry_over(cluster_files: SavedClusterDirectory) -> str
     try:
         run = read_carried_run(cluster_files)
         return run.data_dir if run and read_metadata(Path(run.data_dir)).get("cluster_id") == run.cluster_id else ""
-    except (OSError, RaftError, InvalidFleetInputError):
+    except OSError, RaftError, InvalidFleetInputError:
         return ""
 
 

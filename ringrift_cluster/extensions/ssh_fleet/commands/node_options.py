@@ -38,7 +38,7 @@ def parse_node_settings(assignments: Sequence[str], *, validate: bool) -> dict[s
     for name, text in parse_name_value_pairs(assignments, "--set").items():
         try:
             values[name] = msgspec.json.decode(text)
-        except (msgspec.DecodeError, RecursionError):
+        except msgspec.DecodeError, RecursionError:
             values[name] = text
         if values[name] is None and name in REQUIRED_SETTINGS:
             raise ValueError(f"--set {name}=null: this setting is required and cannot be removed")

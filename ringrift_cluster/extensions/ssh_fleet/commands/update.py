@@ -144,7 +144,7 @@ def _has_leader(call: CliContext) -> bool:
         try:
             # A voter that has just lost its majority still serves its own copy of the state.
             client.status(View(consistency=Consistency.LINEARIZABLE))
-        except (Unreachable, Unavailable):
+        except Unreachable, Unavailable:
             return False
     return True
 

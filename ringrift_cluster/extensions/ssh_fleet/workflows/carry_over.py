@@ -69,7 +69,7 @@ def read_carried_run(cluster_files: SavedClusterDirectory) -> CarriedRun | None:
     path = cluster_files.folder / RECORD_FILE
     try:
         run = msgspec.json.decode(path.read_bytes(), type=CarriedRun)
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return None
     except (OSError, *UNDECODABLE) as error:
         raise InvalidFleetInputError(

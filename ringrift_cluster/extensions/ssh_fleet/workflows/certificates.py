@@ -142,7 +142,7 @@ def require_quorum_without_revoked_voters(
         return
     try:
         states = list_voter_states(client.voters())
-    except (Unreachable, Unavailable):
+    except Unreachable, Unavailable:
         return  # The command must be able to repair a cluster that is down.
     revoked_names = []
     for name, state in states.items():

@@ -6,7 +6,6 @@ import asyncio
 import secrets
 import time
 from collections.abc import Callable, Mapping
-from typing import TypeVar
 
 from ringrift_cluster.client import Client, ClientError
 from ringrift_cluster.extensions.ssh_fleet.ssh import MachineFailed
@@ -16,8 +15,6 @@ from ringrift_cluster.protocol.voters import VoterList
 from ringrift_cluster.security.secret_text import UnusableSecret, clean_token
 from statemachine.cluster.tokens import node_token_name
 from statemachine.types import Scope
-
-T = TypeVar("T")
 
 #: Lifetime of a single-use join token.
 JOIN_TOKEN_LIFETIME_S = 3600.0
@@ -34,7 +31,7 @@ class AsyncClusterRequester:
         self._client = client
         self._lock = asyncio.Lock()
 
-    async def send_with_retries(self, request: Callable[[Client], T]) -> T:
+    async def send_with_retries[T](self, request: Callable[[Client], T]) -> T:
         """Send a request, retrying on errors. Raises MachineFailed if it still fails after `CLUSTER_RETRY_S`."""
         deadline = time.monotonic() + CLUSTER_RETRY_S
         while True:

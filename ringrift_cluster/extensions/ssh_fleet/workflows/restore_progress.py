@@ -46,7 +46,7 @@ def read_restore_progress(cluster_files: SavedClusterDirectory, backup: str) -> 
     path = cluster_files.restore_progress_path
     try:
         progress = msgspec.json.decode(path.read_bytes(), type=RestoreProgress)
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return None
     except (OSError, *UNDECODABLE) as error:
         raise InvalidFleetInputError(

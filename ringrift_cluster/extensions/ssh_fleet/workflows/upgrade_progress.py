@@ -31,7 +31,7 @@ def read_upgrade_progress() -> UpgradeProgress | None:
     path = SavedClusterDirectory.for_current_user().upgrade_progress_path
     try:
         return msgspec.json.decode(path.read_bytes(), type=UpgradeProgress)
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return None
     except (OSError, *UNDECODABLE) as error:
         raise InvalidFleetInputError(

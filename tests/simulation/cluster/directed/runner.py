@@ -7,7 +7,6 @@ import random
 from collections.abc import Callable
 from contextlib import closing, suppress
 from functools import partial
-from typing import TypeVar
 
 from statemachine import queries
 from statemachine.commands import Command
@@ -38,7 +37,6 @@ from tests.simulation.cluster.world import World
 from tests.statemachine.invariants import check_indexes, check_rows
 from tests.support.state_machine import change_setting
 
-T = TypeVar("T")
 #: The longest wait for a condition. A scenario that exceeds it no longer reaches its situation.
 MAX_WAIT_HOURS = 3
 #: The Elo that each training job adds, which is enough to win any test.
@@ -89,7 +87,7 @@ class DirectedRun(Simulation):
         for _ in range(minutes * MINUTE_MS // STEP_MS):
             self.step()
 
-    def wait_until(self, condition: Callable[[], T | None]) -> T:
+    def wait_until[T](self, condition: Callable[[], T | None]) -> T:
         """Run until a condition has a true value, and return that value."""
         deadline_ms = self.world.now_ms + MAX_WAIT_HOURS * HOUR_MS
         while not (value := condition()):

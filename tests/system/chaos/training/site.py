@@ -6,7 +6,7 @@ import json
 import sys
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from ringrift_cluster.client import Client
 from tests.support.node_processes import TestCluster
@@ -16,7 +16,6 @@ from tests.system.chaos.training import project
 from tests.system.chaos.training.fast_node import FastNode
 from tests.system.chaos.training.oracle import DiskOracle, Start, find_setbacks
 
-T = TypeVar("T")
 CONFIG = "counter_2p"
 WINDOW_GAMES = 3
 STORAGE, TRAINER, PLAYER = "f1", "f2", "f3"
@@ -122,7 +121,7 @@ class Site:
     def has_alert(self, kind: str) -> bool:
         return any(alert["kind"] == kind for alert in self.status["alarms"])
 
-    def wait_for(self, condition: Callable[[], T | None], description: str) -> T:
+    def wait_for[T](self, condition: Callable[[], T | None], description: str) -> T:
         def observe_and_test() -> T | None:
             self._observe()
             return condition()
