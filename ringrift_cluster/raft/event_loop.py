@@ -23,13 +23,14 @@ from functools import partial
 from typing import Any
 
 from executors.storage.disk_errors import DiskError, find_underlying_disk_error
+from ringrift_cluster.raft.algorithm_state import BackgroundTask
 from ringrift_cluster.raft.data_dir import DataDir
 from ringrift_cluster.raft.errors import RaftError, VoterRemoved
 from ringrift_cluster.raft.handshake import VoterAuthSettings
 from ringrift_cluster.raft.log_store import SqliteJournalStore
 from ringrift_cluster.raft.messages import HandshakeResponse, Hello, Message, RaftMessage
 from ringrift_cluster.raft.options import VoterConfig
-from ringrift_cluster.raft.snapshots import BackgroundTask, SnapshotDir
+from ringrift_cluster.raft.snapshot_store import SnapshotDir
 from ringrift_cluster.raft.status import QuorumOutageLogger, get_status_with_updated_contact_age
 from ringrift_cluster.raft.transport import VoterTransport
 from ringrift_cluster.raft.voter import Voter

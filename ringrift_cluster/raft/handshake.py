@@ -29,6 +29,7 @@ from ringrift_cluster.connections.peer_user import (
     is_loopback_connection,
     is_trusted_user,
 )
+from ringrift_cluster.raft.counters import RaftCounters
 from ringrift_cluster.raft.messages import (
     MAX_HANDSHAKE_BYTES,
     HandshakeMessage,
@@ -39,7 +40,6 @@ from ringrift_cluster.raft.messages import (
     decode_handshake_message,
     encode_raft_message,
 )
-from ringrift_cluster.raft.status import RaftCounters
 from ringrift_cluster.security.tls import get_peer_identity_from_certificate
 
 log = logging.getLogger(__name__)

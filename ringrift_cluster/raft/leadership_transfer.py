@@ -9,50 +9,16 @@ Automatic transfers are started in `voter` (when the disk is full) and in `node/
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from dataclasses import dataclass, field
-from typing import TYPE_CHECKING
-
+from ringrift_cluster.raft.algorithm_state import PendingTransferRequest, TransferCallback
 from ringrift_cluster.raft.messages import TimeoutNow, TransferLeadership
 from ringrift_cluster.raft.pysyncobj_adapter import LEADER
-
-if TYPE_CHECKING:
-    from ringrift_cluster.raft.voter import Voter
-
-#: Callback that receives the new leader's node ID, or None if no voter took over.
-Done = Callable[[str | None], None]
+from ringrift_cluster.raft.voter_core import VoterCore
 
 #: Number of heartbeat intervals after which a `TimeoutNow` that had no effect is sent again.
 TIMEOUT_NOW_RETRY_HEARTBEATS = 2
 
 
-@dataclass(slots=True)
-class _PendingTransferRequest:
-    """A caller that is waiting for a leader other than `leader_before`."""
-
-    deadline: float
-    done: Done
-    leader_before: str
-
-
-@dataclass(slots=True)
-class LeadershipTransfer:
-    """The callers waiting for a new leader and, on the leader, the transfer in progress.
-
-    A transfer is in progress while `voter.proposals.is_paused` is set.
-    """
-
-    callers: list[_PendingTransferRequest] = field(default_factory=list)
-    #: The voter that should become leader. None means any voter that has caught up.
-    target: str | None = None
-    #: The time until which proposals are paused.
-    hold_until: float = 0.0
-    #: The recipient of each `TimeoutNow` sent so far.
-    timeout_now_recipients: list[str] = field(default_factory=list)
-    next_timeout_now_at: float = 0.0
-
-
-def start_transfer(voter: Voter, target: str | None, timeout_s: float, done: Done) -> None:
+def start_transfer(voter: VoterCore, target: str | None, timeout_s: float, done: TransferCallback) -> None:
     """Start a leadership transfer, or ask the leader to start one."""
     transfer, leader, now = voter.transfer, voter.raft.leader_id, voter.clock()
     if leader is None or leader == target:
@@ -69,10 +35,10 @@ def start_transfer(voter: Voter, target: str | None, timeout_s: float, done: Don
         transfer.timeout_now_recipients.clear()
         transfer.next_timeout_now_at = now
         transfer.hold_until = now + voter.timing.election_min_s
-    transfer.callers.append(_PendingTransferRequest(now + timeout_s, done, leader))
+    transfer.callers.append(PendingTransferRequest(now + timeout_s, done, leader))
 
 
-def advance_leadership_transfer(voter: Voter, now: float) -> None:
+def advance_leadership_transfer(voter: VoterCore, now: float) -> None:
     """Advance the transfer and notify the callers whose wait is over. Call this after each tick."""
     if voter.proposals.is_paused:
         send_timeout_now_when_caught_up(voter, now)
@@ -87,7 +53,7 @@ def advance_leadership_transfer(voter: Voter, now: float) -> None:
             caller.done(leader if leader_changed else None)
 
 
-def send_timeout_now_when_caught_up(voter: Voter, now: float) -> None:
+def send_timeout_now_when_caught_up(voter: VoterCore, now: float) -> None:
     """On the leader, send `TimeoutNow` to a voter as soon as that voter has every entry."""
     transfer, timing = voter.transfer, voter.timing
     if voter.raft.role != LEADER or now >= transfer.hold_until:
@@ -107,7 +73,7 @@ def send_timeout_now_when_caught_up(voter: Voter, now: float) -> None:
     transfer.next_timeout_now_at = now + TIMEOUT_NOW_RETRY_HEARTBEATS * timing.heartbeat_s
 
 
-def _choose_next_leader(voter: Voter) -> str | None:
+def _choose_next_leader(voter: VoterCore) -> str | None:
     """Return a voter that has every entry and responded recently, preferring the fewest `TimeoutNow` attempts."""
     transfer, response_times = voter.transfer, voter.raft.last_response_times
     cutoff = max(response_times.values(), default=0.0) - 2 * voter.timing.heartbeat_s
@@ -120,7 +86,7 @@ def _choose_next_leader(voter: Voter) -> str | None:
     return min(up_to_date, key=lambda name: (transfer.timeout_now_recipients.count(name), name), default=None)
 
 
-def fail_pending_transfer(voter: Voter) -> None:
+def fail_pending_transfer(voter: VoterCore) -> None:
     """Report a failed transfer to all waiting callers because the voter is stopping."""
     callers, voter.transfer.callers = voter.transfer.callers, []
     for caller in callers:

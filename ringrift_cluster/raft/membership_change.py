@@ -15,82 +15,24 @@ change therefore waits until all of these conditions hold:
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from dataclasses import dataclass
-from typing import TYPE_CHECKING
-
+from ringrift_cluster.raft.algorithm_state import ChangeCallback, MembershipChange, Outcome
 from ringrift_cluster.raft.pysyncobj_adapter import LEADER
-from ringrift_cluster.raft.voter_list import apply_voter_configuration
+from ringrift_cluster.raft.voter_core import VoterCore
 from statemachine.replica import (
     ChangeRefused,
     Halted,
     NoLeader,
     OutcomeUnknown,
     ReplicaError,
-    VoterConfiguration,
     VoterState,
 )
 from statemachine.types import VoterInfo
-
-if TYPE_CHECKING:
-    from ringrift_cluster.raft.voter import Voter
-
-type Outcome = VoterConfiguration | ReplicaError
-Done = Callable[[Outcome], None]
 
 #: Delay after an election before the leader adds the log IDs that it has learned to the configuration.
 RECORD_LOG_IDS_DELAY_S = 0.5
 
 
-@dataclass(slots=True)
-class MembershipChange:
-    """The membership change in progress.
-
-    `index` is 0 until the new configuration is appended. The change fails if it cannot be appended by `deadline`.
-    """
-
-    text: str
-    request: str
-    waiting: list[Done]
-    deadline: float
-    #: Exactly one is set: the voter to add, the voter whose addresses change, or the ID of the voter to remove.
-    added_voter: VoterInfo | None = None
-    updated_voter: VoterInfo | None = None
-    removed_node: str = ""
-    index: int = 0
-    #: The target index and start time of the current catch-up round.
-    round_target_index: int = 0
-    round_started_at: float = 0.0
-
-    def compute_voters_after_change(self, voters: tuple[VoterInfo, ...]) -> tuple[VoterInfo, ...]:
-        """Return the voter list with this change applied."""
-        new_voter = self.added_voter or self.updated_voter
-        replaced_node = new_voter.node if new_voter else ""
-        new_voters = [v for v in voters if v.node not in (self.removed_node, replaced_node)]
-        if new_voter:
-            new_voters.append(new_voter)
-        return tuple(sorted(new_voters, key=lambda v: v.node))
-
-
-@dataclass(slots=True)
-class MembershipChangeState:
-    """The membership change in progress, if any, and the term and time at which this voter became leader."""
-
-    running: MembershipChange | None = None
-    led_term: int = 0
-    led_since: float = 0.0
-    #: The latest configuration that was found to contain every voter's log ID.
-    complete: VoterConfiguration | None = None
-
-    def joining_node_address(self) -> dict[str, str]:
-        """Return the node ID and Raft address of the node that is catching up, if any."""
-        change = self.running
-        if change is None or change.index or change.added_voter is None:
-            return {}
-        return {change.added_voter.node: change.added_voter.raft}
-
-
-def add_voter(voter: Voter, new: VoterInfo, request: str, timeout_s: float, done: Done) -> None:
+def add_voter(voter: VoterCore, new: VoterInfo, request: str, timeout_s: float, done: ChangeCallback) -> None:
     """Add `new` as a voter. The node must have the given `log_id` and catch up at its Raft address within `timeout_s`.
 
     If the node is already a voter with that log ID, update its addresses.
@@ -120,10 +62,10 @@ def add_voter(voter: Voter, new: VoterInfo, request: str, timeout_s: float, done
     else:
         voter.changes.running = MembershipChange(f"add {new.node}", request, [done], now + timeout_s, added_voter=new)
         voter.membership.invited.add(new.node)
-        apply_voter_configuration(voter)
+        voter.apply_voter_configuration()
 
 
-def remove_voter(voter: Voter, node: str, request: str, done: Done) -> None:
+def remove_voter(voter: VoterCore, node: str, request: str, done: ChangeCallback) -> None:
     """Remove `node` from the voters."""
     configuration, now = voter.membership.configuration, voter.clock()
     if _handle_if_duplicate_request(voter, f"remove {node}", request, done):
@@ -144,7 +86,7 @@ def remove_voter(voter: Voter, node: str, request: str, done: Done) -> None:
         advance_membership_change(voter, now)
 
 
-def _handle_if_duplicate_request(voter: Voter, description: str, request: str, done: Done) -> bool:
+def _handle_if_duplicate_request(voter: VoterCore, description: str, request: str, done: ChangeCallback) -> bool:
     """Deduplicate a retried request. Return True if it is in progress or was the last one to be committed."""
     change, configuration = voter.changes.running, voter.membership.configuration
     if change is not None and change.text == description and (change.request == request or not request):
@@ -156,7 +98,7 @@ def _handle_if_duplicate_request(voter: Voter, description: str, request: str, d
     return False
 
 
-def find_reason_change_cannot_start(voter: Voter, action: str) -> ReplicaError | None:
+def find_reason_change_cannot_start(voter: VoterCore, action: str) -> ReplicaError | None:
     """Return the error that prevents this voter from starting a membership change now, or None."""
     if voter.raft.role != LEADER:
         leader = voter.raft.leader_id
@@ -171,12 +113,12 @@ def find_reason_change_cannot_start(voter: Voter, action: str) -> ReplicaError |
     return None
 
 
-def _get_precondition_wait_timeout_s(voter: Voter) -> float:
+def _get_precondition_wait_timeout_s(voter: VoterCore) -> float:
     """Return how long a change waits for preconditions that a newly elected leader will soon meet."""
     return 2 * voter.timing.election_min_s
 
 
-def find_unmet_precondition(voter: Voter, voters: tuple[VoterInfo, ...], now: float) -> ChangeRefused | None:
+def find_unmet_precondition(voter: VoterCore, voters: tuple[VoterInfo, ...], now: float) -> ChangeRefused | None:
     """Return the error that prevents appending this voter list now, or None."""
     if not _has_committed_in_current_term(voter):
         return ChangeRefused("this leader has not committed an entry in its current term yet; retry the request")
@@ -192,7 +134,7 @@ def find_unmet_precondition(voter: Voter, voters: tuple[VoterInfo, ...], now: fl
     )
 
 
-def _is_peer_responsive(voter: Voter, peer: str, now: float) -> bool:
+def _is_peer_responsive(voter: VoterCore, peer: str, now: float) -> bool:
     if peer == voter.node_id:
         return True
     # pysyncobj initializes a peer's last response time at the election or when the peer is added, so also require a
@@ -203,15 +145,15 @@ def _is_peer_responsive(voter: Voter, peer: str, now: float) -> bool:
     )
 
 
-def _is_peer_response_overdue(voter: Voter, peer: str, now: float) -> bool:
+def _is_peer_response_overdue(voter: VoterCore, peer: str, now: float) -> bool:
     return now - voter.raft.last_response_times.get(peer, 0.0) > voter.timing.silent_after_s
 
 
-def _has_committed_in_current_term(voter: Voter) -> bool:
+def _has_committed_in_current_term(voter: VoterCore) -> bool:
     return voter.journal.term_at(voter.raft.commit) == voter.raft.term
 
 
-def _is_configuration_applied(voter: Voter) -> bool:
+def _is_configuration_applied(voter: VoterCore) -> bool:
     """Return whether the current configuration is committed and a majority of its voters has applied it."""
     configuration = voter.membership.configuration
     if configuration.index > voter.raft.commit:
@@ -221,7 +163,7 @@ def _is_configuration_applied(voter: Voter) -> bool:
     return applied_count >= configuration.quorum
 
 
-def advance_membership_change(voter: Voter, now: float) -> None:
+def advance_membership_change(voter: VoterCore, now: float) -> None:
     """Advance the membership change, and add newly learned log IDs to the configuration. Call this in every turn."""
     changes, configuration = voter.changes, voter.membership.configuration
     if voter.raft.role != LEADER:
@@ -245,7 +187,7 @@ def advance_membership_change(voter: Voter, now: float) -> None:
         _advance_removal_or_address_change(voter, change, now)
 
 
-def _advance_removal_or_address_change(voter: Voter, change: MembershipChange, now: float) -> None:
+def _advance_removal_or_address_change(voter: VoterCore, change: MembershipChange, now: float) -> None:
     voters = change.compute_voters_after_change(voter.membership.configuration.voters)
     refusal = find_unmet_precondition(voter, voters, now)
     if refusal is None:
@@ -254,7 +196,7 @@ def _advance_removal_or_address_change(voter: Voter, change: MembershipChange, n
         _finish_membership_change(voter, refusal)
 
 
-def _add_voter_once_caught_up(voter: Voter, change: MembershipChange, new_voter: VoterInfo, now: float) -> None:
+def _add_voter_once_caught_up(voter: VoterCore, change: MembershipChange, new_voter: VoterInfo, now: float) -> None:
     """Track the new voter's catch-up rounds, and add it once a round takes less than an election timeout."""
     refusal: ChangeRefused | None = None
     match_index = voter.raft.match_index.get(new_voter.node, 0)
@@ -282,13 +224,13 @@ def _add_voter_once_caught_up(voter: Voter, change: MembershipChange, new_voter:
         _finish_membership_change(voter, refusal or timeout_error)
 
 
-def _append_configuration(voter: Voter, change: MembershipChange, voters: tuple[VoterInfo, ...]) -> None:
+def _append_configuration(voter: VoterCore, change: MembershipChange, voters: tuple[VoterInfo, ...]) -> None:
     change.index = voter.append_voter_configuration(voters, change.request)
     if change.added_voter is not None:
         voter.membership.invited.discard(change.added_voter.node)
 
 
-def _append_configuration_with_log_ids(voter: Voter, now: float) -> None:
+def _append_configuration_with_log_ids(voter: VoterCore, now: float) -> None:
     """Append a configuration with the log IDs known so far, so that the Raft log records each voter's log ID."""
     changes, configuration = voter.changes, voter.membership.configuration
     if configuration is changes.complete:
@@ -306,18 +248,18 @@ def _append_configuration_with_log_ids(voter: Voter, now: float) -> None:
         voter.append_voter_configuration(voters, "")
 
 
-def _finish_membership_change(voter: Voter, outcome: Outcome) -> None:
+def _finish_membership_change(voter: VoterCore, outcome: Outcome) -> None:
     change, voter.changes.running = voter.changes.running, None
     if change is None:
         return
     if change.added_voter is not None:
         voter.membership.invited.discard(change.added_voter.node)
-        apply_voter_configuration(voter)
+        voter.apply_voter_configuration()
     for done in change.waiting:
         done(outcome)
 
 
-def _abort_membership_change(voter: Voter) -> None:
+def _abort_membership_change(voter: VoterCore) -> None:
     change = voter.changes.running
     if change is None:
         return
@@ -331,7 +273,7 @@ def _abort_membership_change(voter: Voter) -> None:
         )
 
 
-def fail_pending_membership_change(voter: Voter, reason: str) -> None:
+def fail_pending_membership_change(voter: VoterCore, reason: str) -> None:
     """Fail the membership change in progress because the voter is stopping."""
     change = voter.changes.running
     if change is not None:
@@ -340,7 +282,7 @@ def fail_pending_membership_change(voter: Voter, reason: str) -> None:
         )
 
 
-def list_voter_replication_progress(voter: Voter) -> list[VoterState]:
+def list_voter_replication_progress(voter: VoterCore) -> list[VoterState]:
     """Return the replication progress of the voters and of any joining node. Only the leader has complete data."""
     now = voter.clock()
     return [
@@ -349,7 +291,7 @@ def list_voter_replication_progress(voter: Voter) -> list[VoterState]:
     ]
 
 
-def _build_voter_replication_progress(voter: Voter, name: str, now: float) -> VoterState:
+def _build_voter_replication_progress(voter: VoterCore, name: str, now: float) -> VoterState:
     raft, replication, membership = voter.raft, voter.replication, voter.membership
     if name == voter.node_id:
         return VoterState(name, "voter", voter.journal.last_index, raft.applied, 0)

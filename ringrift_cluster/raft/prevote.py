@@ -8,56 +8,30 @@ from its leader. An election that the leader requested (`timeout_now`) skips the
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
-from typing import TYPE_CHECKING
-
+from ringrift_cluster.raft.algorithm_state import NEVER
 from ringrift_cluster.raft.messages import PreVote, PreVoteReply
 from ringrift_cluster.raft.pysyncobj_adapter import LEADER, environment
 from ringrift_cluster.raft.upgrade import has_upgraded_majority
-
-if TYPE_CHECKING:
-    from ringrift_cluster.raft.voter import Voter
-
-_NEVER = float("-inf")
+from ringrift_cluster.raft.voter_core import VoterCore
 
 
-@dataclass(slots=True)
-class PreVoteState:
-    """The pre-vote state of one voter, and the time of its last contact with the leader."""
-
-    round: int = 0
-    #: The term for which this round requests pre-votes.
-    proposed_term: int = 0
-    #: Whether the round is still collecting pre-votes.
-    open: bool = False
-    grants: set[str] = field(default_factory=set)
-    #: Whether a majority has granted its pre-vote for the next election.
-    granted: bool = False
-    #: The term in which the leader sent `TimeoutNow`.
-    timeout_now_term: int | None = None
-    #: When this voter last received a message from the leader.
-    heard_at: float = _NEVER
-    #: Whether contact with the leader has been lost. pysyncobj still reports the old leader until an election.
-    leader_missed: bool = False
-
-
-def get_current_leader_id(voter: Voter) -> str | None:
+def get_current_leader_id(voter: VoterCore) -> str | None:
     """Return the leader's node ID, or None if there is no leader or this voter has lost contact with it."""
     if voter.election.leader_missed and voter.raft.role != LEADER:
         return None
     return voter.raft.leader_id
 
 
-def record_leader_contact(voter: Voter) -> None:
+def record_leader_contact(voter: VoterCore) -> None:
     """Record a message from the current leader, and cancel any open pre-vote round."""
     election = voter.election
     election.heard_at = voter.clock()
     election.leader_missed = election.open = election.granted = False
 
 
-def on_leader_disconnected(voter: Voter) -> None:
+def on_leader_disconnected(voter: VoterCore) -> None:
     """Handle a lost connection to the leader by clearing the last contact time and shortening the election timeout."""
-    voter.election.heard_at = _NEVER
+    voter.election.heard_at = NEVER
     voter.election.leader_missed = True
     voter.raft.election_deadline = min(
         voter.raft.election_deadline,
@@ -65,18 +39,18 @@ def on_leader_disconnected(voter: Voter) -> None:
     )
 
 
-def reset_election_timeout(voter: Voter) -> None:
+def reset_election_timeout(voter: VoterCore) -> None:
     """Reset the randomized election timeout."""
     voter.raft.election_deadline = _pick_random_election_deadline(
         voter, voter.timing.election_min_s, voter.timing.election_max_s
     )
 
 
-def _pick_random_election_deadline(voter: Voter, min_s: float, max_s: float) -> float:
+def _pick_random_election_deadline(voter: VoterCore, min_s: float, max_s: float) -> float:
     return voter.clock() + min_s + (max_s - min_s) * environment.rng.random()
 
 
-def may_start_election(voter: Voter, now: float) -> bool:
+def may_start_election(voter: VoterCore, now: float) -> bool:
     """Return whether pysyncobj may start an election in the next tick.
 
     If the election timeout has expired and the election is not yet approved, start a pre-vote round.
@@ -108,14 +82,14 @@ def may_start_election(voter: Voter, now: float) -> bool:
     return False
 
 
-def is_eligible_candidate(voter: Voter) -> bool:
+def is_eligible_candidate(voter: VoterCore) -> bool:
     """Return whether this voter is eligible for election and either is the only voter or has a connected peer."""
     if voter.machine.state.needs_upgrade and not has_upgraded_majority(voter):
         return False  # As the leader, it could neither upgrade the cluster nor accept a command.
     return voter.membership.is_admitted and (not voter.membership.other_voters or bool(voter.connected_peers))
 
 
-def on_prevote_request(voter: Voter, sender: str, request: PreVote) -> None:
+def on_prevote_request(voter: VoterCore, sender: str, request: PreVote) -> None:
     granted = (
         voter.membership.may_vote
         and request.term > voter.raft.term
@@ -125,7 +99,7 @@ def on_prevote_request(voter: Voter, sender: str, request: PreVote) -> None:
     voter.links.send(sender, PreVoteReply(round=request.round, term=voter.raft.term, granted=granted))
 
 
-def on_prevote_reply(voter: Voter, sender: str, reply: PreVoteReply) -> None:
+def on_prevote_reply(voter: VoterCore, sender: str, reply: PreVoteReply) -> None:
     """Count a granted pre-vote. With a majority, make the election timeout expire at the next tick.
 
     A pre-vote is valid for one term only. If this voter has since voted for another candidate in that term, it must not
@@ -143,7 +117,7 @@ def on_prevote_reply(voter: Voter, sender: str, reply: PreVoteReply) -> None:
         voter.raft.election_deadline = 0.0
 
 
-def _has_active_leader(voter: Voter) -> bool:
+def _has_active_leader(voter: VoterCore) -> bool:
     cutoff = voter.clock() - voter.timing.election_min_s
     if voter.raft.role != LEADER:
         return get_current_leader_id(voter) is not None and voter.election.heard_at > cutoff

@@ -18,9 +18,9 @@ from dataclasses import dataclass
 import msgspec
 from msgspec import Struct
 
+from ringrift_cluster.raft.counters import RaftCounters
 from ringrift_cluster.raft.messages import ForwardedResults, ForwardProposals, ForwardResult, Message
 from ringrift_cluster.raft.options import RaftLimits, RaftTiming
-from ringrift_cluster.raft.status import RaftCounters
 from statemachine.commands import (
     Command,
     ValidatedCommandBytes,

@@ -15,8 +15,7 @@ docs/internals/consensus.md lists all workarounds by number. This module impleme
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from ringrift_cluster.raft import prevote
 from ringrift_cluster.raft.errors import LogDiverged
@@ -34,43 +33,18 @@ from ringrift_cluster.raft.messages import (
     Vote,
 )
 from ringrift_cluster.raft.pysyncobj_adapter import CANDIDATE, LEADER
+from ringrift_cluster.raft.voter_core import VoterCore
 from ringrift_cluster.raft.voter_list import decode_configuration
-
-if TYPE_CHECKING:
-    from ringrift_cluster.raft.voter import Voter
 
 #: Maximum accepted increase of the term, equal to one election per second for half a year. Without a limit, one message
 #: could exhaust the range of term numbers. With this limit, that takes 2^38 messages.
 MAX_TERM_JUMP = 2**24
 
 
-@dataclass(slots=True)
-class SupplementalRaftState:
-    """The message and replication state that a voter tracks in addition to pysyncobj's own state."""
-
-    #: Outgoing messages that are waiting for the next disk sync.
-    deferred_messages: list[tuple[str, Message]] = field(default_factory=list)
-    #: The term of this voter's election, and the voters that voted for it in that term.
-    votes: tuple[int, frozenset[str]] = (0, frozenset())
-    #: The leader's latest backoff for each voter, as (next index, match index, time).
-    last_backoff: dict[str, tuple[int, int, float]] = field(default_factory=dict)
-    #: The last applied index that each voter reported.
-    applied_by: dict[str, int] = field(default_factory=dict)
-    #: The term in which each voter last responded to this leader.
-    last_response_term: dict[str, int] = field(default_factory=dict)
-    #: Voters that lost entries that they had acknowledged, each with an explanation.
-    excluded: dict[str, str] = field(default_factory=dict)
-
-    def forget_peer(self, peer: str) -> None:
-        """Discard the state of a peer that is no longer a voter. If the peer rejoins, it will have a new log."""
-        for peer_table in (self.excluded, self.applied_by, self.last_response_term, self.last_backoff):
-            peer_table.pop(peer, None)
-
-
 # Outgoing messages from pysyncobj
 
 
-def send_pysyncobj_message(voter: Voter, peer: str, message: dict[str, Any]) -> None:
+def send_pysyncobj_message(voter: VoterCore, peer: str, message: dict[str, Any]) -> None:
     """Translate and send a pysyncobj message. Votes and acknowledgements wait until the journal is durable."""
     match message["type"]:
         case "append_entries":
@@ -89,7 +63,7 @@ def send_pysyncobj_message(voter: Voter, peer: str, message: dict[str, Any]) -> 
             raise LogDiverged(f"pysyncobj tried to send a message of the unsupported type {kind}")
 
 
-def send_when_durable(voter: Voter, peer: str, message: Message) -> None:
+def send_when_durable(voter: VoterCore, peer: str, message: Message) -> None:
     """Send a message now, or after the next disk sync if the journal has unwritten changes."""
     if voter.journal.has_unwritten_changes:
         voter.replication.deferred_messages.append((peer, message))
@@ -97,20 +71,20 @@ def send_when_durable(voter: Voter, peer: str, message: Message) -> None:
         voter.links.send(peer, message)
 
 
-def send_deferred_messages(voter: Voter) -> None:
+def send_deferred_messages(voter: VoterCore) -> None:
     """Send the messages that were waiting for the disk sync. Call this after the journal's batch is durable."""
     deferred_messages, voter.replication.deferred_messages = voter.replication.deferred_messages, []
     for peer, message in deferred_messages:
         voter.links.send(peer, message)
 
 
-def send_append_reply(voter: Voter, peer: str, next_index: int, *, success: bool) -> None:
+def send_append_reply(voter: VoterCore, peer: str, next_index: int, *, success: bool) -> None:
     """Respond to `AppendEntries` with the current term, so that a delayed reply cannot count in a later term."""
     raft = voter.raft
     send_when_durable(voter, peer, AppendReply(raft.term, next_index, success, voter.journal.last_index, raft.applied))
 
 
-def _send_append_entries(voter: Voter, peer: str, message: dict[str, Any]) -> None:
+def _send_append_entries(voter: VoterCore, peer: str, message: dict[str, Any]) -> None:
     if "transmission" in message:
         raise LogDiverged("pysyncobj tried to split an entry into chunks, but entries should never be that large")
     if "serialized" in message:
@@ -122,7 +96,7 @@ def _send_append_entries(voter: Voter, peer: str, message: dict[str, Any]) -> No
     voter.links.send(peer, append)
 
 
-def _offer_snapshot(voter: Voter, peer: str, term: int) -> None:
+def _offer_snapshot(voter: VoterCore, peer: str, term: int) -> None:
     snapshot = voter.snapshots.latest
     if snapshot is None:
         raise LogDiverged(f"{peer} needs entries that this voter has compacted, but there is no snapshot to send")
@@ -136,7 +110,7 @@ def _offer_snapshot(voter: Voter, peer: str, term: int) -> None:
 # Incoming messages from other voters
 
 
-def on_peer_connected(voter: Voter, peer: str) -> None:
+def on_peer_connected(voter: VoterCore, peer: str) -> None:
     raft = voter.raft
     if raft.role == LEADER and peer in raft.match_index:
         # Messages in flight on the old connection are lost, so resume after the match index. If the voter has not
@@ -147,13 +121,13 @@ def on_peer_connected(voter: Voter, peer: str) -> None:
     voter.sync_obj.on_peer_connected(peer)
 
 
-def on_peer_disconnected(voter: Voter, peer: str) -> None:
+def on_peer_disconnected(voter: VoterCore, peer: str) -> None:
     voter.sync_obj.on_peer_disconnected(peer)
     if voter.raft.leader_id == peer:
         prevote.on_leader_disconnected(voter)
 
 
-def handle_peer_message(voter: Voter, peer: str, message: Message) -> None:
+def handle_peer_message(voter: VoterCore, peer: str, message: Message) -> None:
     """Handle one message from another voter."""
     raft, refusals = voter.raft, voter.counters.refusals
     if peer in voter.replication.excluded:
@@ -196,7 +170,7 @@ def handle_peer_message(voter: Voter, peer: str, message: Message) -> None:
             refusals["unexpected"] += 1
 
 
-def deliver_to_pysyncobj(voter: Voter, peer: str, message: dict[str, Any]) -> None:
+def deliver_to_pysyncobj(voter: VoterCore, peer: str, message: dict[str, Any]) -> None:
     """Pass a message to pysyncobj."""
     raft = voter.raft
     term, role = raft.term, raft.role
@@ -209,7 +183,7 @@ def deliver_to_pysyncobj(voter: Voter, peer: str, message: dict[str, Any]) -> No
         prevote.reset_election_timeout(voter)
 
 
-def adopt_higher_term(voter: Voter, term: int) -> None:
+def adopt_higher_term(voter: VoterCore, term: int) -> None:
     """Advance to a higher term without voting in it.
 
     This is done by passing pysyncobj a vote request from a candidate whose log is behind every other log.
@@ -219,7 +193,7 @@ def adopt_higher_term(voter: Voter, term: int) -> None:
         deliver_to_pysyncobj(voter, voter.node_id, request)
 
 
-def _on_vote(voter: Voter, peer: str, vote: Vote) -> None:
+def _on_vote(voter: VoterCore, peer: str, vote: Vote) -> None:
     raft = voter.raft
     if vote.term != raft.term or raft.role != CANDIDATE or peer not in voter.membership.other_voters:
         return
@@ -236,12 +210,12 @@ def _on_vote(voter: Voter, peer: str, vote: Vote) -> None:
 # Log replication: receiving side
 
 
-def pass_heartbeat_to_pysyncobj(voter: Voter, peer: str, term: int, commit: int) -> None:
+def pass_heartbeat_to_pysyncobj(voter: VoterCore, peer: str, term: int, commit: int) -> None:
     """Pass pysyncobj a heartbeat with the leader's term and a commit index, but no entries."""
     deliver_to_pysyncobj(voter, peer, {"type": "append_entries", "term": term, "commit_index": commit})
 
 
-def accept_leader_unless_stale(voter: Voter, peer: str, term: int) -> bool:
+def accept_leader_unless_stale(voter: VoterCore, peer: str, term: int) -> bool:
     """Accept `peer` as leader and return True, unless its term is stale. A stale leader is sent the current term."""
     if term < voter.raft.term:
         voter.counters.refusals["old_term"] += 1
@@ -253,7 +227,7 @@ def accept_leader_unless_stale(voter: Voter, peer: str, term: int) -> bool:
     return True
 
 
-def on_append_entries(voter: Voter, peer: str, append: AppendEntries) -> None:
+def on_append_entries(voter: VoterCore, peer: str, append: AppendEntries) -> None:
     if not _is_append_entries_well_formed(append):
         voter.counters.refusals["malformed"] += 1
         return
@@ -304,7 +278,7 @@ def on_append_entries(voter: Voter, peer: str, append: AppendEntries) -> None:
     deliver_to_pysyncobj(voter, peer, message)
 
 
-def log_contains_entry(voter: Voter, index: int, term: int) -> bool:
+def log_contains_entry(voter: VoterCore, index: int, term: int) -> bool:
     """Return whether the log contains this entry. Compacted entries are committed, so they always match."""
     return index < voter.journal.first_index or voter.journal.term_at(index) == term
 
@@ -328,7 +302,7 @@ def _is_valid_configuration(index: int, data: bytes) -> bool:
     return True
 
 
-def on_snapshot_offer(voter: Voter, peer: str, offer: OfferSnapshot) -> None:
+def on_snapshot_offer(voter: VoterCore, peer: str, offer: OfferSnapshot) -> None:
     if not accept_leader_unless_stale(voter, peer, offer.term):
         return
     pass_heartbeat_to_pysyncobj(voter, peer, offer.term, voter.raft.commit)
@@ -342,7 +316,7 @@ def on_snapshot_offer(voter: Voter, peer: str, offer: OfferSnapshot) -> None:
 # Log replication: leader side
 
 
-def on_append_reply(voter: Voter, peer: str, reply: AppendReply) -> None:
+def on_append_reply(voter: VoterCore, peer: str, reply: AppendReply) -> None:
     raft, replication, refusals = voter.raft, voter.replication, voter.counters.refusals
     if reply.term > raft.term:
         adopt_higher_term(voter, reply.term)

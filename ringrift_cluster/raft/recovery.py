@@ -21,7 +21,7 @@ from ringrift_cluster.raft.data_dir import DataDir
 from ringrift_cluster.raft.errors import REPAIR_INSTRUCTIONS, JournalDamaged, RaftError
 from ringrift_cluster.raft.log import NO_OP, Journal
 from ringrift_cluster.raft.log_store import SqliteJournalStore
-from ringrift_cluster.raft.snapshots import SnapshotDir, load_voter_snapshot
+from ringrift_cluster.raft.snapshot_store import SnapshotDir, load_voter_snapshot
 from ringrift_cluster.raft.verify import DataDirIntegrityReport, verify_data_dir
 from statemachine.commands import Command, encode_command
 from statemachine.commands.cluster import UpgradeOldCluster

@@ -1,18 +1,15 @@
-"""A voter's published status, its metrics counters, and log messages about leader and quorum loss."""
+"""A voter's published status, and log messages about leader and quorum loss."""
 
 from __future__ import annotations
 
 import logging
-from collections import Counter
-from dataclasses import dataclass, field, replace
-from typing import TYPE_CHECKING
+from dataclasses import replace
 
 from ringrift_cluster.raft import prevote
+from ringrift_cluster.raft.algorithm_state import TimestampedVoterStatus
 from ringrift_cluster.raft.pysyncobj_adapter import CANDIDATE, LEADER
+from ringrift_cluster.raft.voter_core import VoterCore
 from statemachine.replica import NEVER_MS, ReplicaStatus, explain_no_leader, explain_pending_upgrade
-
-if TYPE_CHECKING:
-    from ringrift_cluster.raft.voter import Voter
 
 log = logging.getLogger(__name__)
 
@@ -22,61 +19,7 @@ PUBLISH_INTERVAL_S = 0.05
 STALE_STATUS_MS = 250
 
 
-@dataclass(slots=True)
-class RaftCounters:
-    """Counters for the metrics. Only one thread writes them, and readers may see slightly stale values."""
-
-    frames_in: int = 0
-    frames_out: int = 0
-    bytes_in: int = 0
-    bytes_out: int = 0
-    connections: int = 0
-    #: Number of rejected messages, handshakes and proposals, by reason.
-    refusals: Counter[str] = field(default_factory=Counter)
-    fsyncs: int = 0
-    fsync_s: float = 0.0
-    fsync_max_s: float = 0.0
-    entries_applied: int = 0
-    commands_applied: int = 0
-    elections: int = 0
-    snapshots_written: int = 0
-    snapshots_installed: int = 0
-    turns: int = 0
-    #: Longest time that the consensus thread spent in one turn, excluding disk syncs.
-    turn_max_s: float = 0.0
-    #: Longest delay of the 20 ms tick timer.
-    stall_max_s: float = 0.0
-
-    def metrics(self) -> dict[str, float]:
-        """Return the counter values by metric name."""
-        return {
-            "raft_frames_in_total": self.frames_in,
-            "raft_frames_out_total": self.frames_out,
-            "raft_bytes_in_total": self.bytes_in,
-            "raft_bytes_out_total": self.bytes_out,
-            "raft_refusals_total": sum(self.refusals.values()),
-            "raft_fsyncs_total": self.fsyncs,
-            "raft_fsync_seconds_total": self.fsync_s,
-            "raft_fsync_max_seconds": self.fsync_max_s,
-            "raft_entries_applied_total": self.entries_applied,
-            "raft_commands_applied_total": self.commands_applied,
-            "raft_elections_total": self.elections,
-            "raft_snapshots_written_total": self.snapshots_written,
-            "raft_snapshots_installed_total": self.snapshots_installed,
-            "raft_turn_max_seconds": self.turn_max_s,
-            "raft_stall_max_seconds": self.stall_max_s,
-        }
-
-
-@dataclass(slots=True)
-class TimestampedVoterStatus:
-    """The status at the end of a turn, and the time at which it was published."""
-
-    status: ReplicaStatus
-    at: float
-
-
-def is_ready(voter: Voter) -> bool:
+def is_ready(voter: VoterCore) -> bool:
     """Return whether a leader is known, the cluster exists, and this voter has applied an entry of this term."""
     return (
         prevote.get_current_leader_id(voter) is not None
@@ -86,14 +29,14 @@ def is_ready(voter: Voter) -> bool:
     )
 
 
-def seconds_since_leader_contact(voter: Voter, now: float) -> float:
+def seconds_since_leader_contact(voter: VoterCore, now: float) -> float:
     """Return the seconds since the last contact with the leader or, on the leader, since a quorum last responded."""
     # Keep the latest contact time even after the connections are lost.
     voter.contact_at = max(voter.contact_at, _get_last_leader_contact_time(voter, now))
     return max(0.0, now - voter.contact_at) if voter.contact_at > 0 else NEVER_MS / 1000
 
 
-def _get_last_leader_contact_time(voter: Voter, now: float) -> float:
+def _get_last_leader_contact_time(voter: VoterCore, now: float) -> float:
     if voter.raft.role != LEADER:
         return voter.election.heard_at
     peers, response_times = voter.membership.other_voters, voter.raft.last_response_times
@@ -105,7 +48,7 @@ def _get_last_leader_contact_time(voter: Voter, now: float) -> float:
     return newest_first[required_peers - 1]
 
 
-def find_reachable_voters(voter: Voter, now: float) -> tuple[str, ...]:
+def find_reachable_voters(voter: VoterCore, now: float) -> tuple[str, ...]:
     """Return the reachable voters: on the leader, those that responded recently, and otherwise the connected ones."""
     reachable = voter.connected_peers
     if voter.raft.role == LEADER:
@@ -114,7 +57,7 @@ def find_reachable_voters(voter: Voter, now: float) -> tuple[str, ...]:
     return tuple(sorted({voter.node_id, *reachable}.intersection(voter.membership.voters)))
 
 
-def publish_status(voter: Voter, now: float) -> None:
+def publish_status(voter: VoterCore, now: float) -> None:
     """Publish the status if it has changed. Contact ages and voter reachability may be up to 50 ms old."""
     old, raft = voter.published.status, voter.raft
     changed = (old.applied, old.commit, old.term) != (raft.applied, raft.commit, raft.term)
@@ -126,7 +69,7 @@ def publish_status(voter: Voter, now: float) -> None:
         voter.published = current_status(voter)
 
 
-def current_status(voter: Voter) -> TimestampedVoterStatus:
+def current_status(voter: VoterCore) -> TimestampedVoterStatus:
     """Return the voter's current status."""
     now, raft, membership = voter.clock(), voter.raft, voter.membership
     halted = voter.halted
@@ -156,7 +99,7 @@ def current_status(voter: Voter) -> TimestampedVoterStatus:
     return TimestampedVoterStatus(status, now)
 
 
-def get_status_with_updated_contact_age(voter: Voter) -> ReplicaStatus:
+def get_status_with_updated_contact_age(voter: VoterCore) -> ReplicaStatus:
     """Return the status for other threads.
 
     The leader contact age keeps increasing while the consensus thread is blocked, for example on the disk.

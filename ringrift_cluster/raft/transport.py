@@ -25,6 +25,7 @@ from ringrift_cluster.connections.listener import (
 )
 from ringrift_cluster.connections.tcp import select_congestion_control
 from ringrift_cluster.protocol.voters import split_address
+from ringrift_cluster.raft.counters import RaftCounters
 from ringrift_cluster.raft.errors import PortTaken
 from ringrift_cluster.raft.handshake import (
     MAC_BYTES,
@@ -44,7 +45,6 @@ from ringrift_cluster.raft.messages import (
     decode_raft_message,
     encode_raft_message,
 )
-from ringrift_cluster.raft.status import RaftCounters
 from statemachine.errors import UNDECODABLE
 
 log = logging.getLogger(__name__)

@@ -8,26 +8,23 @@ from __future__ import annotations
 
 import logging
 from contextlib import suppress
-from typing import TYPE_CHECKING
 
 import msgspec
 
 from executors.storage.disk_errors import diagnose_error
 from ringrift_cluster.raft.errors import DiskFailed
 from ringrift_cluster.raft.snapshot_store import rename_snapshot, write_snapshot
+from ringrift_cluster.raft.voter_core import VoterCore
 from statemachine.commands import unwrap_command
 from statemachine.commands.cluster import RaiseFeatureLevel, UpgradeOldCluster
 from statemachine.entries import decode_entry
 from statemachine.feature_levels import MINIMUM_FEATURE_LEVEL, SUPPORTED_FEATURE_LEVEL
 from statemachine.snapshot_format import build_header, freeze_state
 
-if TYPE_CHECKING:
-    from ringrift_cluster.raft.voter import Voter
-
 log = logging.getLogger(__name__)
 
 
-def has_upgraded_majority(voter: Voter) -> bool:
+def has_upgraded_majority(voter: VoterCore) -> bool:
     """Return whether a majority of the voters is connected and runs a release that can apply the upgrade.
 
     An older voter acknowledges an entry before it decodes it, so the upgrade could otherwise halt a majority.
@@ -38,7 +35,7 @@ def has_upgraded_majority(voter: Voter) -> bool:
     return upgraded_count + 1 >= membership.quorum
 
 
-def append_upgrade_if_due(voter: Voter) -> None:
+def append_upgrade_if_due(voter: VoterCore) -> None:
     """On the leader of a cluster that needs the upgrade, append the upgrade once per term."""
     raft = voter.raft
     # The old log may end with a raise to the minimum level, which makes the upgrade unnecessary.
@@ -48,7 +45,7 @@ def append_upgrade_if_due(voter: Voter) -> None:
         voter.append_command(UpgradeOldCluster(SUPPORTED_FEATURE_LEVEL))
 
 
-def save_state_if_entry_raises_level(voter: Voter, data: bytes) -> None:
+def save_state_if_entry_raises_level(voter: VoterCore, data: bytes) -> None:
     """Write a backup for the previous release before an entry makes the state unreadable to it. Raises DiskFailed.
 
     This blocks the consensus thread, so that no crash can separate the upgrade from its backup.

@@ -11,7 +11,7 @@ from ringrift_cluster.raft.errors import REPAIR_INSTRUCTIONS, JournalDamaged
 from ringrift_cluster.raft.log import NO_OP
 from ringrift_cluster.raft.log_store import SqliteJournalStore, high_water_mark_path
 from ringrift_cluster.raft.messages import LogEntry
-from ringrift_cluster.raft.snapshots import SnapshotDir, load_voter_snapshot
+from ringrift_cluster.raft.snapshot_store import SnapshotDir, load_voter_snapshot
 from statemachine.errors import Halt
 from statemachine.machine import StateMachine
 from statemachine.snapshot_format import SnapshotDamaged, SnapshotHeader, read_snapshot_stream

@@ -1,10 +1,9 @@
 """One Raft voter, without any threads, sockets or clocks of its own.
 
-`Voter` holds all of the voter's state. These sibling modules contain functions that operate on it:
+`VoterCore` holds the state. `Voter` adds the turn, in which it calls the functions of these modules on that state:
 
     pysyncobj_guard      works around pysyncobj bugs in the messages between voters
     prevote              runs the pre-vote phase before an election
-    voter_list           applies the configuration to pysyncobj and the connections
     membership_change    adds and removes voters
     leadership_transfer  transfers leadership to another voter
     snapshots            writes snapshots and compacts the log
@@ -30,9 +29,8 @@ from __future__ import annotations
 import random
 import time
 from collections import deque
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Protocol
 
 from ringrift_cluster.raft import (
     leadership_transfer,
@@ -43,10 +41,9 @@ from ringrift_cluster.raft import (
     status,
     upgrade,
 )
-from ringrift_cluster.raft.entry_buffer import AppliedEntry, EntryBuffer
-from ringrift_cluster.raft.errors import REPAIR_INSTRUCTIONS, JournalDamaged
-from ringrift_cluster.raft.log import Journal, JournalStore, JournalWriteBatch
-from ringrift_cluster.raft.membership import Membership
+from ringrift_cluster.raft.algorithm_state import BackgroundTask
+from ringrift_cluster.raft.entry_buffer import AppliedEntry
+from ringrift_cluster.raft.log import JournalStore, JournalWriteBatch
 from ringrift_cluster.raft.messages import (
     AppendReply,
     FetchSnapshotPart,
@@ -59,27 +56,17 @@ from ringrift_cluster.raft.messages import (
     TransferLeadership,
 )
 from ringrift_cluster.raft.options import VoterConfig
-from ringrift_cluster.raft.proposals import Outcome, ProposalQueue
+from ringrift_cluster.raft.proposals import Outcome
 from ringrift_cluster.raft.pysyncobj_adapter import (
     COMMIT_BROADCAST_DELAY_S,
     LEADER,
-    VoterSyncObj,
-    build_pysyncobj_settings,
 )
-from ringrift_cluster.raft.reads import PendingReads
-from ringrift_cluster.raft.snapshots import BackgroundTask, CompactionState, SnapshotDir, start_snapshot_if_due
-from ringrift_cluster.raft.voter_list import (
-    apply_committed_configuration,
-    apply_voter_configuration,
-    get_voter_configuration_from_state,
-)
-from statemachine.commands import Command, encode_command
-from statemachine.commands.cluster import ConfigureVoters, RaiseFeatureLevel
-from statemachine.entries import encode_entry, replace_commands
-from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL, VOTER_SECRETS
-from statemachine.machine import StateMachine
-from statemachine.replica import Halted, ReplicaStatus
-from statemachine.types import VoterInfo
+from ringrift_cluster.raft.snapshot_store import SnapshotDir
+from ringrift_cluster.raft.snapshots import start_snapshot_if_due
+from ringrift_cluster.raft.voter_core import PeerConnections, VoterCore
+from statemachine.entries import replace_commands
+from statemachine.feature_levels import VOTER_SECRETS
+from statemachine.replica import Halted
 
 _UP, _DOWN = "up", "down"
 #: Interval between scans for expired proposals.
@@ -90,20 +77,8 @@ TRANSFER_TIMEOUT_S = 5.0
 TRANSFER_RETRY_S = 30.0
 
 
-class PeerConnections(Protocol):
-    """The connections to the other voters."""
-
-    def send(self, peer: str, message: Message) -> None:
-        """Send the message if the peer is connected, or drop it otherwise. This never blocks."""
-        ...
-
-    def set_peer_addresses(self, addresses: Mapping[str, str]) -> None:
-        """Maintain connections to these peers (node ID to host:port), and do not connect to any others."""
-        ...
-
-
-class Voter:
-    """The complete state of one voter. Modules in this package access it directly, and other code calls its methods."""
+class Voter(VoterCore):
+    """A voter that queues its input and processes it in turns."""
 
     def __init__(
         self,
@@ -119,63 +94,16 @@ class Voter:
 
         `clock` returns monotonic seconds and must be the clock that pysyncobj uses in this thread.
         """
-        self.config = config
-        self.node_id = config.node_id
-        self.timing = config.timing
-        self.clock = clock
-        self.links = links
-        self.store = store
-        self.snapshots = snapshots
-        self.counters = status.RaftCounters()
-        #: The reason why this voter has stopped, or None while it is running.
-        self.halted: str | None = None
-
-        # The Raft log and the state machine
-        self.journal = Journal(store.load(), birth_id=f"{rng.getrandbits(96):024x}")
-        self.machine = load_state_machine(config.node_id, self.journal, snapshots)
-        index = self.machine.index
-        initial_voters = tuple(VoterInfo(v, config.voters[v], config.urls.get(v, "")) for v in sorted(config.voters))
-        salt = rng.getrandbits(128)
-        log_id = f"{salt:032x}"
-        self.membership = Membership(
-            config.node_id, initial_voters, self.journal, log_id, get_voter_configuration_from_state(self.machine.state)
-        )
-        self.buffer = EntryBuffer(config.limits.window_entries, config.limits.window_bytes, start=index)
-        self.compaction = CompactionState(base=index)
-        self.snapshot_downloader = snapshot_transfer.SnapshotDownloader(snapshots.directory, links.send)
-
-        # The Raft algorithm
-        self.sync_obj = VoterSyncObj(
-            config.node_id,
-            self.membership.other_voters,
-            build_pysyncobj_settings(config.timing, config.limits),
-            self.journal,
+        super().__init__(
+            config,
+            store,
+            snapshots,
+            links,
+            clock=clock,
+            rng=rng,
             send=partial(pysyncobj_guard.send_pysyncobj_message, self),
             apply=self._apply_entry,
-            urgent=lambda: self.proposals.has_unsent_results,
         )
-        self.raft = self.sync_obj.state
-        self.raft.applied = max(self.raft.applied, index)
-        self.raft.commit = min(max(self.raft.commit, index), self.journal.last_index)
-        self.journal.committed = self.raft.commit
-        self.replication = pysyncobj_guard.SupplementalRaftState()
-        self.election = prevote.PreVoteState()
-        self.transfer = leadership_transfer.LeadershipTransfer()
-        self.changes = membership_change.MembershipChangeState()
-        #: The last term in which this voter appended the upgrade of an old cluster.
-        self.upgrade_term = 0
-
-        # Pending proposals and reads
-        self.proposals = ProposalQueue(config.limits, config.timing, self.counters, links.send, salt)
-        self.reads = PendingReads(self.proposals, config.timing, clock)
-
-        # The connected peers, the addresses to connect to (node ID to host:port), and the commit index at which the
-        # addresses were last checked.
-        self.connected_peers: set[str] = set()
-        self.addresses: Mapping[str, str] = {}
-        self.peers_checked_at_commit = 0
-        self.journal.configurations.on_change = lambda: apply_voter_configuration(self)
-        apply_voter_configuration(self)
 
         # State of the current turn
         self._inbox: deque[tuple[str, Message | str]] = deque()
@@ -185,16 +113,7 @@ class Voter:
         self._committed_at = 0.0
         #: The applied index at which the buffer's subscribers were last notified.
         self._notified_index = self.raft.applied
-        #: Tasks waiting to run in a background thread.
-        self.background: deque[BackgroundTask] = deque()
-        #: The time of the last contact with the leader or, while this voter was leader, with a quorum.
-        self.contact_at = 0.0
         self.published = status.current_status(self)
-
-    @property
-    def status(self) -> ReplicaStatus:
-        """The status at the end of the last turn."""
-        return self.published.status
 
     # Input methods, which only queue their arguments
 
@@ -332,7 +251,7 @@ class Voter:
             prevote.reset_election_timeout(self)
         if not proposals.is_paused:
             membership_change.advance_membership_change(self, now)
-        apply_committed_configuration(self)
+        self.apply_committed_configuration()
         proposals.requeue_overwritten_entries(raft.applied)
         leadership_transfer.advance_leadership_transfer(self, now)
         self._run_ready_reads(now)
@@ -357,7 +276,7 @@ class Voter:
         if message == _UP:
             self.connected_peers.add(peer)
             self.membership.on_peer_connected(peer)
-            apply_voter_configuration(self)
+            self.apply_voter_configuration()
             pysyncobj_guard.on_peer_connected(self, peer)
             return
         if message == _DOWN:
@@ -365,7 +284,7 @@ class Voter:
             self.membership.on_peer_disconnected(peer)
             pysyncobj_guard.on_peer_disconnected(self, peer)
             self.proposals.fail_proposals_forwarded_to(peer)
-            apply_voter_configuration(self)
+            self.apply_voter_configuration()
             return
         if peer == self.node_id or peer not in self.connected_peers:
             self.counters.refusals["not_a_voter"] += 1
@@ -399,23 +318,7 @@ class Voter:
         """Return whether enough voters are connected for this voter to win an election."""
         return len(self.connected_peers.intersection(self.membership.other_voters)) + 1 >= self.membership.quorum
 
-    # Appending and applying entries
-
-    def append_voter_configuration(self, voters: tuple[VoterInfo, ...], request: str) -> int:
-        """Append a configuration entry, which takes effect immediately, and return its index. Leader only."""
-        if not self.membership.configuration.index:
-            # The first configuration entry creates the cluster, which starts at this release's feature level.
-            self.append_command(RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL))
-        return self.append_command(ConfigureVoters(voters, request), configuration=True)
-
-    def append_command(self, command: Command, *, configuration: bool = False) -> int:
-        """Append a command without the checks of a proposal, and return its index. Leader only."""
-        term = self.raft.term
-        entry = encode_entry(
-            term, self.proposals.next_entry_timestamp_ms(term, self.clock()), [encode_command(command)]
-        )
-        self.sync_obj.append(entry, configuration=configuration)
-        return self.journal.last_index
+    # Applying entries
 
     def _apply_entry(self, index: int, term: int, data: bytes) -> None:
         state = self.machine.state
@@ -435,15 +338,6 @@ class Voter:
             public_entry = replace_commands(data, self.machine.concealed_commands)
             self.buffer.append(AppliedEntry(index, term, public_entry, self.machine.chain))
         self.proposals.complete_proposals_of_applied_entry(index, term, results)
-
-    def replace_state(self, machine: StateMachine) -> None:
-        """Replace the state machine with that of an installed snapshot."""
-        self.machine.retire()
-        self.machine = machine
-        self.raft.commit = self.raft.applied = machine.index
-        self.compaction.reset_counters(machine.index)
-        self.buffer.reset_to_snapshot(machine.index)
-        self.proposals.fail_entries_covered_by_snapshot(machine.index)
 
     def pop_background_task(self) -> BackgroundTask | None:
         """Remove and return the next background task, or None if there is none."""
@@ -479,42 +373,3 @@ class Voter:
     def pop_unwritten_changes_at_shutdown(self) -> JournalWriteBatch | None:
         """Return the changes left to write at a clean shutdown, usually just the commit index."""
         return self.journal.pop_unwritten_changes()
-
-
-def load_state_machine(node_id: str, journal: Journal, snapshots: SnapshotDir) -> StateMachine:
-    """Load the state from the newest snapshot, and complete a snapshot installation that a crash interrupted.
-
-    An installation renames the snapshot file before it resets the journal. If the journal ends before the snapshot or
-    has a different term at its index, the snapshot therefore takes precedence. Raises JournalDamaged if the snapshot
-    and the journal are inconsistent.
-    """
-    snapshot = snapshots.load_latest()
-    is_empty = len(journal) == 0
-    if snapshot is None:
-        if not is_empty and journal.first_index > 1:
-            raise JournalDamaged(
-                f"the journal of {node_id} starts at entry {journal.first_index}, but no snapshot covers the "
-                f"earlier entries; {REPAIR_INSTRUCTIONS}"
-            )
-        return StateMachine()
-    head, machine = snapshot
-    if is_empty and not journal.get_metadata("node_id"):
-        raise JournalDamaged(
-            f"there is a snapshot at entry {head.index}, but the journal is missing; {REPAIR_INSTRUCTIONS}"
-        )
-    cluster_id = journal.get_metadata("cluster_id")
-    if cluster_id and head.cluster_id != cluster_id:
-        raise JournalDamaged(
-            f"the snapshot at entry {head.index} belongs to cluster {head.cluster_id}, "
-            f"but the journal belongs to {cluster_id}; {REPAIR_INSTRUCTIONS}"
-        )
-    if is_empty or (head.index >= journal.first_index and journal.term_at(head.index) != head.term):
-        journal.reset_to_snapshot(head.index, head.term)
-        journal.configurations.reset_to_snapshot(get_voter_configuration_from_state(machine.state))
-        journal.set_durable_metadata("cluster_id", head.cluster_id)
-    elif head.index < journal.first_index:
-        raise JournalDamaged(
-            f"the journal of {node_id} starts at entry {journal.first_index}, but its newest snapshot ends at "
-            f"entry {head.index}; {REPAIR_INSTRUCTIONS}"
-        )
-    return machine

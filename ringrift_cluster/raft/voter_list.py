@@ -1,4 +1,4 @@
-"""The cluster configuration (the list of voters) in the Raft log, and its effect on pysyncobj and the connections.
+"""The cluster configuration (the list of voters) in the Raft log.
 
 The latest configuration is in effect, whether it comes from the snapshot or from a later entry, and even if that entry
 has not been applied. A configuration entry has its own type byte and contains the whole voter list as one command, so
@@ -9,19 +9,14 @@ their majorities always overlap.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 
 import msgspec
 
-from ringrift_cluster.raft.errors import VoterRemoved
 from statemachine.commands.cluster import ConfigureVoters
 from statemachine.entries import decode_entry
 from statemachine.replica import VoterConfiguration
 from statemachine.state import State
 from statemachine.types import VoterInfo
-
-if TYPE_CHECKING:
-    from ringrift_cluster.raft.voter import Voter
 
 
 def get_voter_configuration_from_state(state: State) -> VoterConfiguration:
@@ -96,37 +91,3 @@ class ConfigurationHistory:
     def _notify_if_changed(self, previous: VoterConfiguration) -> None:
         if self.effective_configuration != previous:
             self.on_change()
-
-
-def apply_voter_configuration(voter: Voter) -> None:
-    """Apply the current configuration to pysyncobj and to the connections.
-
-    A non-voter receives entries only if it is invited or if the configuration that excludes it is committed. A voter
-    must not learn of its removal earlier, because its vote may still be needed to commit the removal.
-    """
-    membership, raft = voter.membership, voter.raft
-    other_voters = membership.other_voters
-    committed = membership.configuration.index <= max(raft.commit, raft.applied)
-    observers = {p for p in voter.connected_peers if p not in other_voters and (committed or p in membership.invited)}
-    for peer in list(raft.match_index):
-        if peer not in other_voters and peer not in observers:
-            voter.replication.forget_peer(peer)
-    raft.set_peers(other_voters, observers, voter.clock(), voter.journal.last_index + 1)
-    addresses = {**voter.changes.joining_node_address(), **membership.peer_addresses(raft.commit)}
-    if addresses != voter.addresses:
-        voter.addresses = addresses
-        voter.links.set_peer_addresses(addresses)
-
-
-def apply_committed_configuration(voter: Voter) -> None:
-    """Update the peers once a configuration is committed. Raises VoterRemoved if this node is no longer a voter."""
-    membership, commit = voter.membership, voter.raft.commit
-    if voter.peers_checked_at_commit != commit and membership.configuration.index <= commit:
-        voter.peers_checked_at_commit = commit
-        if voter.connected_peers.difference(membership.other_voters) or len(voter.addresses) != len(
-            membership.other_voters
-        ):
-            apply_voter_configuration(voter)
-    removal_reason = membership.update_join_or_removal_state(commit)
-    if removal_reason is not None:
-        raise VoterRemoved(removal_reason)

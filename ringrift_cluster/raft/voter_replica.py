@@ -18,11 +18,11 @@ from typing import NamedTuple
 
 from executors.storage.disk_errors import DiskError
 from ringrift_cluster.raft import leadership_transfer, membership_change, snapshots
+from ringrift_cluster.raft.counters import RaftCounters
 from ringrift_cluster.raft.entry_buffer import AppliedEntry
 from ringrift_cluster.raft.event_loop import ConsensusThread
 from ringrift_cluster.raft.options import VoterConfig
-from ringrift_cluster.raft.snapshots import SnapshotFile
-from ringrift_cluster.raft.status import RaftCounters
+from ringrift_cluster.raft.snapshot_store import SnapshotFile
 from ringrift_cluster.raft.voter import Voter
 from statemachine.machine import StateMachine
 from statemachine.replica import (

@@ -27,9 +27,8 @@ def test_the_source_does_not_use_asyncio_wait_for() -> None:
 
 
 @pytest.mark.system
-def test_only_the_consensus_package_has_an_import_cycle() -> None:
+def test_the_source_has_no_import_cycle() -> None:
     graph = grimp.build_graph(*PACKAGES, cache_dir=None)
-    graph.squash_module("ringrift_cluster.raft")
     imports = {module: graph.find_modules_directly_imported_by(module) for module in graph.modules}
     # The sort raises CycleError, which lists the modules of the cycle.
     assert set(TopologicalSorter(imports).static_order()) == graph.modules

@@ -31,7 +31,7 @@ from ringrift_cluster.raft.messages import (
 )
 from ringrift_cluster.raft.options import RaftLimits, RaftTiming, VoterConfig
 from ringrift_cluster.raft.pysyncobj_adapter import SyncObjStateAccessor, build_pysyncobj_settings
-from ringrift_cluster.raft.snapshots import SnapshotDir
+from ringrift_cluster.raft.snapshot_store import SnapshotDir
 from ringrift_cluster.raft.voter import Voter
 from statemachine.entries import encode_entry
 from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL

@@ -8,8 +8,8 @@ import pytest
 
 from ringrift_cluster.connections.listener import create_server_transport
 from ringrift_cluster.raft import transport
+from ringrift_cluster.raft.counters import RaftCounters
 from ringrift_cluster.raft.handshake import VoterAuthSettings
-from ringrift_cluster.raft.status import RaftCounters
 from ringrift_cluster.security.tls import NodeTlsContexts
 from tests.support.pki import Authority
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from ringrift_cluster.raft import membership_change
+from ringrift_cluster.raft.algorithm_state import Outcome
 from ringrift_cluster.raft.errors import RaftLogLost, VoterRemoved
-from ringrift_cluster.raft.membership_change import Outcome
 from ringrift_cluster.raft.messages import (
     AppendEntries,
     AppendReply,

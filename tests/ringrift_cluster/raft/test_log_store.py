@@ -20,7 +20,7 @@ from ringrift_cluster.raft.errors import (
 from ringrift_cluster.raft.log import Journal, JournalWriteBatch
 from ringrift_cluster.raft.log_store import WAL_BYTES, SqliteJournalStore
 from ringrift_cluster.raft.recovery import read_state_offline
-from ringrift_cluster.raft.snapshots import SnapshotDir
+from ringrift_cluster.raft.snapshot_store import SnapshotDir
 from ringrift_cluster.raft.verify import verify_data_dir
 from statemachine.commands import encode_command
 from statemachine.commands.work import AddWork

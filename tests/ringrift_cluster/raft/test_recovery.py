@@ -19,7 +19,7 @@ from ringrift_cluster.raft.recovery import (
     recover_cluster,
     restore_from_backup,
 )
-from ringrift_cluster.raft.snapshots import load_voter_snapshot
+from ringrift_cluster.raft.snapshot_store import load_voter_snapshot
 from ringrift_cluster.raft.verify import verify_data_dir
 from ringrift_cluster.raft.voter_replica import RaftReplica
 from statemachine.types import VoterInfo

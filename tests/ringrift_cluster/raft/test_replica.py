@@ -15,7 +15,7 @@ from executors.storage.durable_files import sha256_of
 from ringrift_cluster.raft.errors import DataDirLocked, DiskFailed, NodeIdMismatch, PortTaken
 from ringrift_cluster.raft.options import RaftLimits, VoterConfig
 from ringrift_cluster.raft.recovery import read_state_offline
-from ringrift_cluster.raft.snapshots import load_voter_snapshot
+from ringrift_cluster.raft.snapshot_store import load_voter_snapshot
 from ringrift_cluster.raft.verify import verify_data_dir
 from ringrift_cluster.raft.voter import Voter
 from ringrift_cluster.raft.voter_replica import RaftReplica

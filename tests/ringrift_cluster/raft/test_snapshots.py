@@ -12,11 +12,12 @@ import pytest
 
 from executors.storage import paced_writes
 from executors.storage.disk_errors import DiskError
-from ringrift_cluster.raft import snapshots
+from ringrift_cluster.raft import snapshot_store, snapshots
 from ringrift_cluster.raft.errors import DiskFailed
 from ringrift_cluster.raft.messages import AppendEntries, AppendReply, FetchSnapshotPart, OfferSnapshot, SnapshotPart
 from ringrift_cluster.raft.options import RaftLimits
-from ringrift_cluster.raft.snapshots import FETCH_GRACE_S, PRUNE_INTERVAL_S, SnapshotFile
+from ringrift_cluster.raft.snapshot_store import FETCH_GRACE_S, SnapshotFile
+from ringrift_cluster.raft.snapshots import PRUNE_INTERVAL_S
 from statemachine import table_copies
 from statemachine.entries import encode_entry
 from statemachine.replica import Stale
@@ -401,7 +402,7 @@ class TestDisksWithoutRoom:
             raise OSError(errno.ENOSPC, "No space left on device")
 
         with monkeypatch.context() as patch:
-            patch.setattr(snapshots, "write_snapshot", full)
+            patch.setattr(snapshot_store, "write_snapshot", full)
             snapshots.request_snapshot(voter.node, 0, answers.append)
             voter.run_turn()
             run_jobs(voter)
@@ -427,7 +428,7 @@ class TestDisksWithoutRoom:
         def fails(*_: Any) -> None:
             raise OSError(errno.EIO, "Input/output error")
 
-        monkeypatch.setattr(snapshots, "write_snapshot", fails)
+        monkeypatch.setattr(snapshot_store, "write_snapshot", fails)
         snapshots.request_snapshot(voter.node, 0, lambda file: None)
         voter.run_turn()
         with pytest.raises(DiskFailed, match="dmesg"):

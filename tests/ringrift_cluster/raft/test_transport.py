@@ -9,6 +9,7 @@ import msgspec
 import pytest
 
 from ringrift_cluster.protocol.voters import split_address
+from ringrift_cluster.raft.counters import RaftCounters
 from ringrift_cluster.raft.handshake import VoterAuthSettings
 from ringrift_cluster.raft.messages import (
     MAX_FRAME_BYTES,
@@ -22,7 +23,6 @@ from ringrift_cluster.raft.messages import (
     decode_raft_message,
     encode_raft_message,
 )
-from ringrift_cluster.raft.status import RaftCounters
 from ringrift_cluster.raft.transport import VoterTransport
 from tests.ringrift_cluster.raft.loopback import free_ports
 from tests.support.unix_users import STRANGER, hold_port_as, needs_root, read_line, run_script_as

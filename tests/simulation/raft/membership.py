@@ -7,7 +7,7 @@ from random import Random
 from typing import TYPE_CHECKING
 
 from ringrift_cluster.raft import membership_change
-from ringrift_cluster.raft.membership_change import Outcome
+from ringrift_cluster.raft.algorithm_state import Outcome
 from ringrift_cluster.raft.voter import Voter
 from statemachine.replica import OutcomeUnknown, VoterConfiguration
 from statemachine.types import VoterInfo

@@ -29,7 +29,7 @@ from ringrift_cluster.raft.messages import (
 )
 from ringrift_cluster.raft.proposals import ProposalQueue
 from ringrift_cluster.raft.pysyncobj_adapter import LEADER, VoterSyncObj
-from ringrift_cluster.raft.snapshots import SnapshotFile
+from ringrift_cluster.raft.snapshot_store import SnapshotFile
 from ringrift_cluster.raft.voter import Voter
 from statemachine.machine import StateMachine
 from statemachine.replica import NoLeader, ReplicaError, VoterConfiguration

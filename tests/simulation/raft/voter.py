@@ -17,7 +17,7 @@ from ringrift_cluster.raft.event_loop import ConsensusThread
 from ringrift_cluster.raft.messages import HandshakeResponse, Hello, Message, RaftMessage
 from ringrift_cluster.raft.options import RaftLimits, RaftTiming, VoterConfig
 from ringrift_cluster.raft.pysyncobj_adapter import environment
-from ringrift_cluster.raft.snapshots import SnapshotDir
+from ringrift_cluster.raft.snapshot_store import SnapshotDir
 from ringrift_cluster.raft.voter import Voter
 from ringrift_cluster.raft.voter_replica import RaftReplica
 from statemachine.replica import VoterConfiguration
