@@ -72,7 +72,8 @@ lint: $(STAMP) ## check style, types and import rules
 snapshots: $(STAMP) ## regenerate the snapshots of messages and help texts
 	$(BIN)/python -m pytest -q tests/docs/snapshots tests/system/dashboard/test_wording.py --snapshot-update
 
-reference: $(STAMP) ## regenerate the reference pages of the manual from the code
+reference: $(STAMP) ## regenerate the reference pages of the manual, and the client's methods for writes, from the code
+	$(BIN)/python -m tests.docs.client_methods
 	$(BIN)/python -m tests.docs.reference
 
 pictures: $(STAMP) ## regenerate docs/images from a local cluster, which trains once; needs Chromium (ARGS="--fresh" or "overview")

@@ -20,9 +20,10 @@ from ringrift_cluster.api import routes as route_files
 from ringrift_cluster.api.call import RequestContext, format_route_name
 from ringrift_cluster.api.compression import build_compressible_response
 from ringrift_cluster.api.context import RouteMetrics, Services
-from ringrift_cluster.api.dependencies import READ, CurrentCall
+from ringrift_cluster.api.dependencies import READ
 from ringrift_cluster.api.errors import build_cluster_response_headers, build_problem_response, exception_to_problem
 from ringrift_cluster.api.extension_parts import ExtensionParts
+from ringrift_cluster.api.router import Router
 from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.compat.paths import ALIASES, describe_removed_route_replacement
 from ringrift_cluster.protocol.problems import ClientDisconnected, Problem, StreamInterrupted
@@ -83,7 +84,7 @@ TAGS = {
     "feed": "The replication stream of committed Raft log entries, for non-voting nodes.",
 }
 
-document_router = APIRouter(include_in_schema=False, route_class=ApiRoute)
+document_router = Router(include_in_schema=False)
 
 #: All routers defined in `routes/`. Within a file, a path with a parameter shadows matching paths declared after it.
 ROUTERS = (
@@ -122,7 +123,7 @@ def build_openapi_json(version: str, extensions: ExtensionParts) -> bytes:
 
 
 @document_router.get("/openapi.json", dependencies=[READ])
-async def serve_openapi_document(call: CurrentCall) -> Response:
+async def serve_openapi_document(call: RequestContext) -> Response:
     """Serve the OpenAPI document. It is built in a thread, because the first call is slow."""
     services = call.services
     document = await asyncio.to_thread(build_openapi_json, services.process.version, services.extensions)
@@ -140,7 +141,7 @@ _reference_builder = ThreadPoolExecutor(1, "api-reference")
 
 
 @document_router.get("/docs")
-async def serve_reference_page(call: CurrentCall) -> Response:
+async def serve_reference_page(call: RequestContext) -> Response:
     """Serve the API reference. It needs no token, because a browser sends none and the page has no cluster data."""
     services = call.services
     building = _reference_builder.submit(_build_reference_html, services.process.version, services.extensions)
@@ -151,7 +152,7 @@ async def serve_reference_page(call: CurrentCall) -> Response:
 
 
 @document_router.get("/redoc")
-async def redirect_to_api_docs(call: CurrentCall) -> Response:
+async def redirect_to_api_docs(call: RequestContext) -> Response:
     return RedirectResponse("docs")
 
 

@@ -22,13 +22,13 @@ from msgspec import Struct, structs
 
 from executors.storage.batches import BATCH_HEADER
 from executors.types import TARGET_HEADER
-from ringrift_cluster.api.code_selection import (
+from ringrift_cluster.compat.proofs import PROOF_SCHEME, build_proof_header
+from ringrift_cluster.operations.permissions.code_selection import (
     UnknownTemplateError,
     UnknownWorkItemError,
     explain_why_command_needs_admin,
 )
-from ringrift_cluster.api.submit_limits import explain_why_command_exceeds_submit_scope
-from ringrift_cluster.compat.proofs import PROOF_SCHEME, build_proof_header
+from ringrift_cluster.operations.permissions.submit_limits import explain_why_command_exceeds_submit_scope
 from ringrift_cluster.protocol.problems import Problem
 from ringrift_cluster.relay.asgi_request import RELAYED_CALLER
 from ringrift_cluster.relay.protocol import RelayedCaller

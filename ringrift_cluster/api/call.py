@@ -16,7 +16,7 @@ AUTHORIZATION_PROBLEM = "ringrift.authorization_problem"
 
 
 class RequestContext:
-    """The context of one HTTP request. A route receives it as `call: CurrentCall`."""
+    """The context of one HTTP request. A route receives it as `call`."""
 
     __slots__ = (
         "caller",

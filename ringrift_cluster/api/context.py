@@ -31,7 +31,6 @@ from ringrift_cluster import __version__
 from ringrift_cluster.api.authorizer import Authorizer
 from ringrift_cluster.api.extension_parts import ExtensionParts
 from ringrift_cluster.api.limits import ApiLimits
-from ringrift_cluster.api.player_test_names import PlayerTestNames
 from ringrift_cluster.api.trials import TemplateTrial
 from ringrift_cluster.config.members import voter_urls_from_state
 from ringrift_cluster.connections.cross_site import NodeHostNames
@@ -41,6 +40,7 @@ from ringrift_cluster.monitoring.history_store import HistoryStore
 from ringrift_cluster.monitoring.node_table import NodeTableCache
 from ringrift_cluster.monitoring.ratings import TournamentRatingCache
 from ringrift_cluster.monitoring.ttl_cache import TtlCache
+from ringrift_cluster.operations.evaluation.player_test_names import PlayerTestNames
 from ringrift_cluster.protocol.costs import CostTable
 from ringrift_cluster.protocol.doctor import DoctorReport
 from ringrift_cluster.protocol.fleet import Recommendations

@@ -27,7 +27,6 @@ from ringrift_cluster.protocol import (
     matches,
     models,
     orphans,
-    peers,
     projects,
     removals,
     searches,
@@ -42,6 +41,7 @@ from ringrift_cluster.protocol import (
 )
 from ringrift_cluster.protocol.base import Outcome, to_plain_data
 from ringrift_cluster.protocol.command_runs import NewCommand
+from ringrift_cluster.protocol.writes import Write
 from statemachine import settings as st
 from statemachine.commands.jobs import CompleteJob, FailJob, ReleaseJob, RenewJobs, StopJob
 from statemachine.commands.matches import RecordMatch
@@ -90,11 +90,6 @@ _COMMANDS: tuple[tuple[object, object], ...] = (
     (abtests.AbTestGames(test_id="deeper-1", game_id="arena-78", winner="model_a"), {"match": "arena-78"}),
     (abtests.AbTestCancel("deeper-1", "the wrong models"), "cancelled"),
     (gauntlets.GauntletCancel("g-0", "the wrong opponent"), "abandoned"),
-    (peers.Drain(node_id="gpu-1", reason="new disk", deadline_seconds=600.0), True),
-    (peers.Undrain(node_id="gpu-1"), False),
-    (peers.Readmission(node_id="gpu-1"), False),
-    (peers.Removal(node_id="gpu-1", reason="sold"), True),
-    (admin.Pause(True, "power work"), True),
     (voters.Raise(2), 2),
     (artifacts.Sync("after the move"), 1),
     (RecordMatch(match="m-1", config=CONFIG, result=RESULT, peer="arena-1"), {"match": "m-1"}),
@@ -123,8 +118,6 @@ _COMMANDS: tuple[tuple[object, object], ...] = (
         {"removed": [DIGEST], "cancelled": []},
     ),
     (models.Keeping(model=DIGEST, config=CONFIG), True),
-    (peers.DrainedGpu(node_id="gpu-1", gpu=GPU.uuid, reason="it is being reset", for_seconds=3600.0), True),
-    (peers.UndrainedGpu(node_id="gpu-1", gpu=GPU.uuid), False),
     (
         searches.SearchStart(
             search_id="lr-1",
@@ -154,9 +147,6 @@ _COMMANDS: tuple[tuple[object, object], ...] = (
         {"match": "arena-77"},
     ),
     (tournaments.TournamentCancel("cup-1", "the wrong models"), "cancelled"),
-    (work.Cancel("sp-1", "superseded"), "cancelled"),
-    (work.Dismiss(config=CONFIG, work_type="training", reason="the bug is known"), 2),
-    (work.Retry(work_id="sp-1", reason="the disk was replaced", request_id="r-1"), "pending"),
 )
 #: Request bodies of all other routes.
 _BODIES = (
@@ -275,10 +265,12 @@ EXAMPLES: dict[type, object] = {type(example): example for example in (*(body fo
 _PARTS = EXAMPLES | {type(example): example for example in (GPU, PEER, RESULT, MACHINE, VERSION)}
 
 
+def get_request_example(kind: type) -> object:
+    return kind.route.example if issubclass(kind, Write) else EXAMPLES[kind]
+
+
 def build_example_response(kind: type, bodies: Sequence[type]) -> object:
     """Return an example response of type `kind` for a route that accepts the request types `bodies`."""
-    return (
-        Outcome(_RESULTS[bodies[0]], 1204)
-        if kind is Outcome
-        else msgspec.convert(_build_example_value(inspect.type_info(kind)), kind)
-    )
+    if kind is not Outcome:
+        return msgspec.convert(_build_example_value(inspect.type_info(kind)), kind)
+    return Outcome(bodies[0].route.example_result if issubclass(bodies[0], Write) else _RESULTS[bodies[0]], 1204)

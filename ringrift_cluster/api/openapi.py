@@ -117,7 +117,7 @@ def _simplify_tuple_schemas(schema: Any) -> None:
 
 def build_request_body_example(route: ApiRoute) -> Any:
     """Return the example request body of a route as plain data."""
-    return to_plain_data(examples.EXAMPLES[route.request_body_types[0]])
+    return to_plain_data(examples.get_request_example(route.request_body_types[0]))
 
 
 def build_success_media_types_by_status(route: ApiRoute) -> dict[int, dict[str, Any]]:

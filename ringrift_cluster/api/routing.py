@@ -1,9 +1,12 @@
 """The route class that all API routes use. A route is a typed function, declared with FastAPI's decorators.
 
-    router = APIRouter(tags=["work"], route_class=ApiRoute)
+    router = Router("status")
 
-    @router.post("/work/cancel", dependencies=[SUBMIT])
-    async def cancel_work_item(call: CurrentCall, body: Body[Cancel]) -> Outcome: ...
+    @router.get("/status", dependencies=[READ])
+    async def get_status(call: RequestContext, query: View) -> Status: ...
+
+Its parameters are `call`, `query`, `body` and those of the path. A function that takes `state` instead of `call` must
+be short and pure. It runs at the consistency that the query requests, possibly on the thread that applies log entries.
 
 FastAPI only registers the routes and describes them in /openapi.json. This module decodes requests and encodes
 responses with msgspec, because a few voters receive the heartbeats of every node, and FastAPI's request handling is
@@ -17,7 +20,7 @@ from collections.abc import AsyncGenerator, AsyncIterator, Callable
 from contextlib import aclosing, nullcontext
 from dataclasses import dataclass
 from functools import reduce
-from inspect import cleandoc
+from inspect import Parameter, Signature, cleandoc
 from itertools import chain
 from operator import or_
 from types import UnionType
@@ -31,13 +34,14 @@ from fastapi.routing import APIRoute
 from msgspec import Struct
 from starlette.convertors import PathConvertor, register_url_convertor
 from starlette.responses import StreamingResponse
+from starlette.routing import compile_path
 from starlette.types import Message, Send
 
 from ringrift_cluster.api import compression, older_clients, secret_references
 from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.api.dependencies import STREAM, find_unsupported_dependencies, reserve_stream_slot
 from ringrift_cluster.api.errors import Header, build_cluster_response_headers
-from ringrift_cluster.api.examples import EXAMPLES
+from ringrift_cluster.api.examples import get_request_example
 from ringrift_cluster.api.reads import read_state
 from ringrift_cluster.compat.reports import LegacyReport, is_legacy_report
 from ringrift_cluster.connections.limits import RESPONSE_WRITER, LimitedHttpConnection
@@ -75,7 +79,7 @@ register_url_convertor("any", _AnyPathConvertor())
 class CustomBodyDecoder:
     """Sets a custom decoder for JSON whose type depends on its shape.
 
-    Usage: `Body[Annotated[A | list[A], CustomBodyDecoder(f)]]`.
+    Usage: `body: Annotated[A | list[A], CustomBodyDecoder(f)]`.
     """
 
     decode: Callable[[bytes], object]
@@ -108,7 +112,7 @@ class _RequestBodyReader:
     """Decodes the request bodies of one route. Errors name the field, and include an example if it is missing."""
 
     def __init__(self, hint: Any) -> None:
-        annotations = {type(annotation): annotation for annotation in hint.__metadata__}
+        annotations = {type(annotation): annotation for annotation in getattr(hint, "__metadata__", ())}
         custom_decoder: CustomBodyDecoder | None = annotations.get(CustomBodyDecoder)
         self.kinds = list_annotation_member_types(hint)
         self._kind: Any = reduce(or_, self.kinds)
@@ -144,7 +148,7 @@ class _RequestBodyReader:
 
     def _build_invalid_body_error(self, error: decoding.RequestDecodeError) -> Problem:
         is_field_missing = "missing required field" in str(error)
-        example = f"; for example {_encode(EXAMPLES[self.kinds[0]]).decode()}" if is_field_missing else ""
+        example = f"; for example {_encode(get_request_example(self.kinds[0])).decode()}" if is_field_missing else ""
         return Problem(Code.INVALID, f"invalid request body: {error}{example}")
 
 
@@ -158,6 +162,16 @@ async def _translate_legacy_report(
     return legacy_format.convert_body(
         await read_state(call, lambda state: legacy_format.find_job(state, report["work_id"], node), view), report
     )
+
+
+def _build_path_parameter_stub(path: str) -> Callable[..., None]:
+    """Return the function from which FastAPI describes a route. FastAPI cannot interpret the other parameters."""
+
+    def stub() -> None: ...
+
+    parameters = [Parameter(name, Parameter.KEYWORD_ONLY, annotation=str) for name in compile_path(path)[2]]
+    stub.__signature__ = Signature(parameters)  # type: ignore[attr-defined]
+    return stub
 
 
 class ApiRoute(APIRoute):
@@ -175,7 +189,8 @@ class ApiRoute(APIRoute):
             options["summary"] = first.removesuffix(".")
         # Responses are msgspec Structs, not pydantic models.
         options |= {"description": text.strip() or options["summary"], "response_model": None}
-        super().__init__(path, endpoint, **options)
+        super().__init__(path, _build_path_parameter_stub(path), **options)
+        self.function = endpoint
         hints = get_type_hints(endpoint, include_extras=True)
         unknown = hints.keys() - {"call", "state", "query", "body", "return", *self.param_convertors}
         if unknown:
@@ -204,7 +219,7 @@ class ApiRoute(APIRoute):
         """Return an alias of this route at another path."""
         return ApiRoute(
             path,
-            self.endpoint,
+            self.function,
             methods=self.methods,
             summary=f"Alias of `{self.path}`",
             tags=self.tags,
@@ -240,9 +255,9 @@ class ApiRoute(APIRoute):
         with reserve_stream_slot(call.services) if self.streams else nullcontext():
             if self.reads:
                 view = arguments.get("query", View())
-                result = await read_state(call, lambda state: self.endpoint(state, **arguments), view)
+                result = await read_state(call, lambda state: self.function(state, **arguments), view)
             else:
-                result = await self.endpoint(call, **arguments)
+                result = await self.function(call, **arguments)
             if isinstance(result, StreamingResponse):
                 result.body_iterator = stream_while_authorized(call, cast(AsyncGenerator[Any], result.body_iterator))
                 await result(scope, call.receive, send)

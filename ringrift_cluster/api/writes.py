@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Sequence
+from collections.abc import Container, Sequence
+from functools import partial
+from typing import Any, cast
 
 import msgspec
 
@@ -12,9 +14,12 @@ from ringrift_cluster.api.attribution import admit_command
 from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.api.errors import rejection_to_problem
 from ringrift_cluster.api.feature_levels import find_feature_level_errors
+from ringrift_cluster.api.reads import LATEST, read_state
 from ringrift_cluster.controllers.health.heartbeat_batches import split_into_batches
+from ringrift_cluster.operations.planning import Planner, Proposal, Sender
 from ringrift_cluster.protocol.base import Outcome, Outcomes, Settled
 from ringrift_cluster.protocol.problems import Problem
+from ringrift_cluster.protocol.writes import DeduplicatedWrite, Write
 from ringrift_cluster.relay.asgi_request import RELAYED_CALLER
 from statemachine.commands import (
     AttributedCommand,
@@ -126,6 +131,26 @@ async def commit_deduplicated(call: RequestContext, command: Effect, request_id:
         return await commit_command(call, command)
     expires = call.services.replica.status().clock_ms + REQUEST_ID_TTL_MS
     return await commit_command(call, IdempotentCommand(request=request, expires_at_ms=expires, command=command))
+
+
+async def plan_and_commit(
+    call: RequestContext, planner: Planner, request: Write[Any], parameters: Container[str]
+) -> object:
+    """Commit the command that a planner returns for a request, and return the response. Raises Problem.
+
+    `parameters` are the names of the planner's parameters.
+    """
+    plan = partial(planner.function, request=request)
+    if "sender" in parameters:
+        request_id = call.header(REQUEST_ID) or call.services.new_id()
+        plan = partial(plan, sender=Sender(call.caller.name, call.services.replica.status().node_id, request_id))
+    result = await read_state(call, lambda state: plan(state=state), LATEST) if "state" in parameters else plan()
+    command = result.command if isinstance(result, Proposal) else result
+    if isinstance(request, DeduplicatedWrite):
+        outcome = await commit_deduplicated(call, cast(Effect, command), request.request_id)
+    else:
+        outcome = await commit_command(call, command)
+    return result.build_reply(outcome) if isinstance(result, Proposal) else outcome
 
 
 async def commit_commands(call: RequestContext, commands: Sequence[Effect]) -> Outcomes:

@@ -34,6 +34,7 @@ from ringrift_cluster.protocol.base import MAX_PAGE_SIZE, Cursor, Outcome, View
 from ringrift_cluster.protocol.problems import ProblemDocument, decode_problem_document
 from ringrift_cluster.protocol.voters import Leader
 from ringrift_cluster.protocol.wire import FEATURE_LEVEL_HEADER, decode_response, encode_request
+from ringrift_cluster.protocol.writes import Write, get_reply_type
 from ringrift_cluster.security.secret_text import UnusableSecret, clean_token
 from statemachine.errors import UNDECODABLE
 from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
@@ -151,6 +152,11 @@ class Session:
         """Send a read request that the leader serves. Other nodes relay it."""
         yield from self._find_leader()
         return _decode_reply((yield from self.send_request("GET", path, at_leader=True)), kind)
+
+    def send[Reply](self, request: Write[Reply], *, request_id: str = "", retry: bool = True) -> Flow[Reply]:
+        """Send the request of a write operation to its route."""
+        reply_type = get_reply_type(type(request))
+        return self.send_write(request.route.path, reply_type, request, request_id=request_id, retry=retry)
 
     def send_command(self, path: str, body: object) -> Flow[Outcome]:
         """Send a write whose response contains only an Outcome."""

@@ -7,7 +7,7 @@ import logging
 from contextlib import suppress
 from functools import partial
 
-from ringrift_cluster.api.event_sentences import add_sentence
+from ringrift_cluster.operations.cluster.event_sentences import add_sentence
 from ringrift_cluster.protocol.events import ANNOUNCED_KINDS, SENTENCE_FIELD
 from statemachine import queries
 from statemachine.replica import Replica, ReplicaError

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 from msgspec import Struct
 
+from ringrift_cluster.protocol.base import Outcome
 from ringrift_cluster.protocol.status import AgentStatus, Health, LoopStatus, Readiness
+from ringrift_cluster.protocol.writes import Post, Reason, Write
 from statemachine.replica import ReplicaStatus
-from statemachine.types import Id, Short
+from statemachine.types import Id, Scope, Short
 
 
 class Shutdown(Struct, frozen=True, forbid_unknown_fields=True):
@@ -35,12 +37,19 @@ class RestartOrder(Struct, frozen=True, forbid_unknown_fields=True):
     node_id: Id | None = None
 
 
-class Pause(Struct, frozen=True, forbid_unknown_fields=True):
-    """A request to pause or resume scheduling in the whole cluster."""
+class Pause(Write[Outcome], frozen=True):
+    """Pause or resume the cluster.
+
+    While the cluster is paused, no work items are scheduled or claimed. Job reports and reads are still served.
+    """
+
+    route = Post(
+        "/admin/pause", Scope.ADMIN, "admin", client_method="pause", example={"paused": True, "reason": "power work"}
+    )
 
     #: True to pause, and false to resume.
     paused: bool
-    reason: Short = ""
+    reason: Reason = ""
 
 
 class AdminHealth(Struct, frozen=True):

@@ -6,14 +6,15 @@ from typing import Annotated
 
 from msgspec import Meta, Struct
 
-from ringrift_cluster.protocol.base import Cursor, DeduplicatedRequest, View
+from ringrift_cluster.protocol.base import Cursor, Outcome, View
 from ringrift_cluster.protocol.machine_time import MachineTimeAccounts
+from ringrift_cluster.protocol.writes import DeduplicatedWrite, NodeId, Post, Reason
 from statemachine.artifacts.last_copies import LastCopySummary
 from statemachine.quantities import SECONDS
 from statemachine.query_results import Why
 from statemachine.schema.jobs import Job
 from statemachine.schema.peers import Peer
-from statemachine.types import Gpu, Id, Short
+from statemachine.types import Gpu, Id, Scope
 
 
 class PeerFilter(Cursor, frozen=True, kw_only=True):
@@ -95,56 +96,121 @@ class NodeIdFilter(View, frozen=True, kw_only=True):
     node_id: Annotated[str, Meta(max_length=128, description="Filter by node.")] = ""
 
 
-class DrainedGpu(DeduplicatedRequest, frozen=True, kw_only=True):
-    """A request to stop scheduling jobs on one GPU."""
-
-    node_id: Id
-    #: The UUID of the GPU.
-    gpu: Id
-    reason: Short = ""
-    #: The GPU is undrained automatically after this time. 0 keeps it drained until it is undrained manually.
-    for_seconds: Annotated[float, Meta(ge=0, le=10**9), SECONDS] = 0
+GpuUuid = Annotated[Id, Meta(description="The GPU's UUID, as shown by `nodes gpus list`.")]
 
 
-class UndrainedGpu(DeduplicatedRequest, frozen=True, kw_only=True):
-    """A request to resume scheduling jobs on a drained GPU."""
+class DrainedGpu(DeduplicatedWrite[Outcome], frozen=True):
+    """Stop scheduling jobs on one GPU.
 
-    node_id: Id
-    #: The UUID of the GPU.
-    gpu: Id
+    The GPU's running jobs continue, and the node's other GPUs are unaffected.
+    """
+
+    route = Post(
+        "/admin/gpus/drain",
+        Scope.ADMIN,
+        "gpus",
+        client_method="drain_gpu",
+        example={"node_id": "gpu-1", "gpu": "GPU-5c0e", "for_seconds": 3600},
+    )
+
+    node_id: NodeId
+    gpu: GpuUuid
+    reason: Reason = ""
+    for_seconds: Annotated[
+        float,
+        Meta(ge=0, le=10**9, description="Drain duration in seconds. Use 0 to drain until it is undrained."),
+        SECONDS,
+    ] = 0
 
 
-class Drain(DeduplicatedRequest, frozen=True, kw_only=True):
-    """A request to stop scheduling jobs on a node."""
+class UndrainedGpu(DeduplicatedWrite[Outcome], frozen=True):
+    """Resume scheduling jobs on a drained GPU.
+
+    This also applies to a GPU that its node drained because of a suspected fault. The GPU stays unavailable while the
+    node still detects a fault.
+    """
+
+    route = Post(
+        "/admin/gpus/undrain",
+        Scope.ADMIN,
+        "gpus",
+        client_method="undrain_gpu",
+        example={"node_id": "gpu-1", "gpu": "GPU-5c0e"},
+        example_result=False,
+    )
+
+    node_id: NodeId
+    gpu: GpuUuid
+
+
+class Drain(DeduplicatedWrite[Outcome], frozen=True):
+    """Stop scheduling jobs on a node.
+
+    The node's running jobs continue until they finish or the optional deadline passes.
+    """
+
+    route = Post(
+        "/admin/drain",
+        Scope.ADMIN,
+        "admin",
+        example={"node_id": "gpu-1", "reason": "new disk", "deadline_seconds": 600},
+    )
 
     #: Default: the node that receives the request.
     node_id: Id | None = None
-    reason: Short = ""
+    reason: Reason = ""
     #: Jobs that are still running at the deadline are stopped. 0 lets them finish.
     deadline_seconds: Annotated[float, Meta(ge=0, le=10**7), SECONDS] = 0
 
 
-class Undrain(DeduplicatedRequest, frozen=True, kw_only=True):
-    """A request to resume scheduling jobs on a drained node."""
+class Undrain(DeduplicatedWrite[Outcome], frozen=True):
+    """Resume scheduling jobs on a drained node."""
+
+    route = Post("/admin/undrain", Scope.ADMIN, "admin", example={"node_id": "gpu-1"}, example_result=False)
 
     #: Default: the node that receives the request.
     node_id: Id | None = None
-    reason: Short = ""
+    reason: Reason = ""
 
 
-class Readmission(DeduplicatedRequest, frozen=True, kw_only=True):
-    """A request to let a node play again that was excluded from self-play."""
+class Readmission(DeduplicatedWrite[Outcome], frozen=True):
+    """Let a node play again that was excluded from self-play because its games deviated.
 
-    node_id: Id
-    #: Also return the node's excluded games to training, and never exclude it from the same configs again.
-    trust: bool = False
+    The result lists the `configs` from which the node was excluded, and the number of `restored_games`.
+    """
+
+    route = Post(
+        "/admin/readmit",
+        Scope.ADMIN,
+        "admin",
+        client_method="readmit",
+        example={"node_id": "gpu-1"},
+        example_result={"configs": ["connect-four"], "restored_games": 0},
+    )
+
+    node_id: NodeId
+    trust: Annotated[
+        bool, Meta(description="The node's games were sound: return them to training, and do not exclude it again.")
+    ] = False
 
 
-class Removal(DeduplicatedRequest, frozen=True, kw_only=True):
-    """A request to remove a node from the cluster."""
+class Removal(DeduplicatedWrite[Outcome], frozen=True):
+    """Remove a node from the cluster.
 
-    node_id: Id
-    reason: Short = ""
+    The node must be dead, or drained and unreachable. Any jobs still assigned to it are immediately marked as lost.
+    Unless `force` is set, the request is rejected if the node is not dead and stores the last copy of an artifact.
+    """
+
+    route = Post(
+        "/admin/peers/remove",
+        Scope.ADMIN,
+        "admin",
+        client_method="remove_peer",
+        example={"node_id": "gpu-1", "reason": "sold"},
+    )
+
+    node_id: NodeId
+    reason: Reason = ""
     force: Annotated[bool, Meta(description="Remove the node even if it has the last copy of a file.")] = False
 
 

@@ -6,13 +6,14 @@ from typing import Annotated, Any
 
 from msgspec import Meta, Struct, structs
 
-from ringrift_cluster.protocol.base import Config, Cursor, DeduplicatedRequest, Page, Scalar, Seconds, View
+from ringrift_cluster.protocol.base import Config, Cursor, Outcome, Page, Scalar, Seconds, View
+from ringrift_cluster.protocol.writes import DeduplicatedWrite, ItemId, Post, Reason, Write
 from statemachine.quantities import TIME_LIMIT_IN_SECONDS
 from statemachine.query_results import Why
 from statemachine.schema.jobs import Job
 from statemachine.schema.models import Derivation
 from statemachine.schema.work import Work
-from statemachine.types import HEX_OR_NOTHING, Id, Needs, Priority, Short
+from statemachine.types import HEX_OR_NOTHING, Id, Needs, Priority, Scope, Short
 
 
 def fill_in_spec_defaults(item: Work) -> Work:
@@ -150,22 +151,55 @@ class Claimed(Struct, frozen=True):
     index: int
 
 
-class Cancel(Struct, frozen=True, forbid_unknown_fields=True):
-    """A request to cancel a work item."""
+class Cancel(Write[Outcome], frozen=True):
+    """Cancel a work item.
 
-    work_id: Id
-    reason: Short = ""
+    If the item has a running job, that job is asked to stop, and any results that it reports later are ignored.
+    """
+
+    route = Post(
+        "/work/cancel",
+        Scope.SUBMIT,
+        "work",
+        client_method="work_cancel",
+        example={"work_id": "sp-1", "reason": "superseded"},
+        example_result="cancelled",
+    )
+
+    work_id: ItemId
+    reason: Reason = ""
 
 
-class Retry(DeduplicatedRequest, frozen=True, kw_only=True):
-    """A request to queue a failed, cancelled or expired work item again."""
+class Retry(DeduplicatedWrite[Outcome], frozen=True):
+    """Requeue a failed, cancelled or expired work item, and reset its attempt count."""
 
-    work_id: Id
-    reason: Short = ""
+    route = Post(
+        "/work/retry",
+        Scope.SUBMIT,
+        "work",
+        client_method="work_retry",
+        example={"work_id": "sp-1", "reason": "the disk was replaced"},
+        example_result="pending",
+    )
+
+    work_id: ItemId
+    reason: Reason = ""
 
 
-class Dismiss(DeduplicatedRequest, frozen=True, kw_only=True):
-    """A request to dismiss the alerts of failed work items. Set `work_id`, or `all`, or `config` and `work_type`."""
+class Dismiss(DeduplicatedWrite[Outcome], frozen=True):
+    """Dismiss the alerts of failed work items.
+
+    Set `work_id`, or `all`, or `config` and `work_type`. The items stay failed, and a new failure raises the alert
+    again. The result is the number of items that were dismissed.
+    """
+
+    route = Post(
+        "/work/dismiss",
+        Scope.SUBMIT,
+        "work",
+        example={"config": "connect-four", "work_type": "training"},
+        example_result=2,
+    )
 
     #: Dismiss this failed item.
     work_id: Id | None = None

@@ -11,8 +11,8 @@ from collections.abc import Mapping
 
 from executors.game_rules.openspiel_rules import measure_game_properties
 from executors.workloads.nn.window_memory import Reservation
-from ringrift_cluster.api.admission.config_changes import prepare_change
 from ringrift_cluster.extensions.learner import openspiel_settings
+from ringrift_cluster.operations.configs.config_changes import prepare_change
 from ringrift_cluster.protocol.configs import ConfigChange
 from tests.bench.fleet_scaling import KEY, OTHELLO_COSTS
 from tests.simulation.scheduling.throughput import H100, ThroughputSimulation

@@ -6,29 +6,32 @@ import asyncio
 import math
 from collections import Counter
 
-from fastapi import APIRouter
 from msgspec.structs import replace
 
-from ringrift_cluster.api.admission.match_plans import (
-    MatchPlanDisplayData,
+from ringrift_cluster.api.call import RequestContext
+from ringrift_cluster.api.dependencies import READ, SUBMIT
+from ringrift_cluster.api.match_plans import (
     cancel_tournament_or_abtest,
-    copy_plans_for_display,
-    find_tournament_or_abtest,
-    paginate_tournaments_or_abtests,
     read_tournament_or_abtest,
     record_external_games,
     start_tournament_or_abtest,
 )
-from ringrift_cluster.api.dependencies import READ, SUBMIT, Body, CurrentCall, Query
-from ringrift_cluster.api.reads import read_state, validate_status_filter
-from ringrift_cluster.api.routing import ApiRoute
-from ringrift_cluster.api.sprt_views import (
+from ringrift_cluster.api.reads import read_state
+from ringrift_cluster.api.router import Router
+from ringrift_cluster.controllers.evaluation.pairings import list_evaluations_of_match
+from ringrift_cluster.operations.evaluation.match_plans import (
+    MatchPlanDisplayData,
+    copy_plans_for_display,
+    find_tournament_or_abtest,
+    paginate_tournaments_or_abtests,
+)
+from ringrift_cluster.operations.evaluation.sprt_views import (
     build_sprt_status,
     compute_llr_history,
     count_game_groups_by_score,
     list_recorded_matches,
 )
-from ringrift_cluster.controllers.evaluation.pairings import list_evaluations_of_match
+from ringrift_cluster.operations.lookups import validate_status_filter
 from ringrift_cluster.protocol.abtests import (
     DEFAULT_ELO,
     AbTest,
@@ -59,14 +62,14 @@ from statemachine.schema.work import WorkStatus
 from statemachine.state import State
 from statemachine.types import Format
 
-router = APIRouter(tags=["abtests"], route_class=ApiRoute)
+router = Router("abtests")
 
 #: The default game limits. A one-sided test with narrow bounds often needs more than 100,000 games.
 DEFAULT_GAMES, DEFAULT_ONE_SIDED_GAMES = 1_000, 1_000_000
 
 
 @router.post("/abtest/create", dependencies=[SUBMIT])
-async def create_abtest(call: CurrentCall, body: Body[NewAbTest]) -> AbTest:
+async def create_abtest(call: RequestContext, body: NewAbTest) -> AbTest:
     """Start an A/B test between two players.
 
     Each player plays both sides of every opening. The A/B test runs in parallel with other evaluations and is not
@@ -175,7 +178,7 @@ def build_abtest_view(plan_rows: MatchPlanDisplayData) -> AbTest:
 
 
 @router.get("/abtest/status", dependencies=[READ])
-async def get_abtest_status(call: CurrentCall, query: Query[AbTestQuery]) -> AbTest:
+async def get_abtest_status(call: RequestContext, query: AbTestQuery) -> AbTest:
     """Get the status and results of an A/B test.
 
     `elo` is the Elo advantage of player `a` over player `b`, computed only from the games of this A/B test.
@@ -206,7 +209,7 @@ def _sum_evaluation_counters_except_score(state: State, test: str) -> dict[str, 
 
 
 @router.get("/abtest/history", dependencies=[READ])
-async def get_abtest_history(call: CurrentCall, query: Query[AbTestQuery]) -> SprtHistory:
+async def get_abtest_history(call: RequestContext, query: AbTestQuery) -> SprtHistory:
     """Get the log-likelihood ratio and the Elo estimate of an A/B test over time."""
 
     def read_plan_and_matches(state: State) -> tuple[MatchPlanDisplayData, list[Match]]:
@@ -222,7 +225,7 @@ async def get_abtest_history(call: CurrentCall, query: Query[AbTestQuery]) -> Sp
 
 
 @router.get("/abtest/list", dependencies=[READ])
-async def list_abtests(call: CurrentCall, query: Query[PlanFilter]) -> AbTestList:
+async def list_abtests(call: RequestContext, query: PlanFilter) -> AbTestList:
     """List A/B tests, newest first."""
     validate_status_filter(query.status, PlanStatus)
 
@@ -235,7 +238,7 @@ async def list_abtests(call: CurrentCall, query: Query[PlanFilter]) -> AbTestLis
 
 
 @router.post("/abtest/result", dependencies=[SUBMIT])
-async def record_abtest_result(call: CurrentCall, body: Body[AbTestGames]) -> Outcome:
+async def record_abtest_result(call: RequestContext, body: AbTestGames) -> Outcome:
     """Record A/B test games that were played outside the cluster.
 
     The games count toward the A/B test and the ratings. Submissions are deduplicated by `game_id`.
@@ -244,7 +247,7 @@ async def record_abtest_result(call: CurrentCall, body: Body[AbTestGames]) -> Ou
 
 
 @router.post("/abtest/cancel", dependencies=[SUBMIT])
-async def cancel_abtest(call: CurrentCall, body: Body[AbTestCancel]) -> Outcome:
+async def cancel_abtest(call: RequestContext, body: AbTestCancel) -> Outcome:
     """Cancel an A/B test.
 
     Pending work items are removed from the queue. Games that were already recorded still count toward the ratings.

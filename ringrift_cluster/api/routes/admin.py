@@ -2,24 +2,22 @@
 
 from __future__ import annotations
 
-from functools import partial
 from typing import Annotated
 
-from fastapi import APIRouter
 from msgspec import Meta
 
+from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.api.context import ShutdownRequest
-from ringrift_cluster.api.dependencies import ADMIN, READ, Body, CurrentCall, CurrentState, Query
+from ringrift_cluster.api.dependencies import ADMIN, READ
 from ringrift_cluster.api.forward import ForwardedResponse, is_other_node, post_to_node
 from ringrift_cluster.api.openapi import declare_error_codes
 from ringrift_cluster.api.reads import read_state
+from ringrift_cluster.api.router import Router
 from ringrift_cluster.api.routes import status as probes
-from ringrift_cluster.api.routing import ApiRoute
-from ringrift_cluster.api.writes import commit_command, commit_deduplicated, record_audit_event
+from ringrift_cluster.api.writes import commit_command, record_audit_event
 from ringrift_cluster.controllers.upgrade import UPGRADE_CONTROLLER, explain_delay, list_delaying_nodes
 from ringrift_cluster.protocol.admin import (
     AdminHealth,
-    Pause,
     RestartOrder,
     SavedRequest,
     Shutdown,
@@ -28,29 +26,23 @@ from ringrift_cluster.protocol.admin import (
     StaleJobs,
 )
 from ringrift_cluster.protocol.base import Outcome, View
-from ringrift_cluster.protocol.peers import Drain, Readmission, Removal, Undrain
 from ringrift_cluster.protocol.problems import Problem
 from ringrift_cluster.protocol.status import NotReady
 from ringrift_cluster.protocol.voters import FeatureLevel, Raise, Transfer, Transferred
-from statemachine.artifacts import last_copies
 from statemachine.cluster.control import nodes_below_feature_level
 from statemachine.cluster.reliability import is_node_reliable
-from statemachine.commands.cluster import PauseCluster, RaiseFeatureLevel
-from statemachine.commands.peers import DrainPeer, RemovePeer
-from statemachine.commands.selfplay_nodes import ReadmitToSelfplay
+from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.errors import Code
 from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from statemachine.indexes.deadlines import lease_end_ms
-from statemachine.replica import Consistency
 from statemachine.schema.jobs import Actual, Job
-from statemachine.schema.peers import PeerStatus
 from statemachine.state import State
 
-router = APIRouter(tags=["admin"], route_class=ApiRoute)
+router = Router("admin")
 
 
 @router.get("/admin/health", dependencies=[READ])
-async def get_component_health(call: CurrentCall) -> AdminHealth:
+async def get_component_health(call: RequestContext) -> AdminHealth:
     """Get the health of each component of this node."""
     services = call.services
     replica_status = services.replica.status()
@@ -65,7 +57,7 @@ async def get_component_health(call: CurrentCall) -> AdminHealth:
 
 
 @router.post("/admin/shutdown", status_code=202, dependencies=[ADMIN], responses=declare_error_codes("unreachable"))
-async def shut_down_node(call: CurrentCall, body: Body[Shutdown]) -> ForwardedResponse | ShuttingDown:
+async def shut_down_node(call: RequestContext, body: Shutdown) -> ForwardedResponse | ShuttingDown:
     """Stop a node.
 
     If the node is the leader, it transfers leadership first. Unless `stop_jobs` is set, its jobs keep running, and the
@@ -89,7 +81,7 @@ async def shut_down_node(call: CurrentCall, body: Body[Shutdown]) -> ForwardedRe
 
 
 @router.post("/admin/restart", status_code=202, dependencies=[ADMIN], responses=declare_error_codes("unreachable"))
-async def restart_node(call: CurrentCall, body: Body[RestartOrder]) -> ForwardedResponse | ShuttingDown:
+async def restart_node(call: RequestContext, body: RestartOrder) -> ForwardedResponse | ShuttingDown:
     """Restart a node's process.
 
     The node shuts down gracefully and replaces itself with a new process, which runs the currently installed release.
@@ -103,7 +95,7 @@ async def restart_node(call: CurrentCall, body: Body[RestartOrder]) -> Forwarded
 
 
 @router.post("/admin/election/start", dependencies=[ADMIN])
-async def transfer_leadership(call: CurrentCall, body: Body[Transfer]) -> Transferred:
+async def transfer_leadership(call: RequestContext, body: Transfer) -> Transferred:
     """Transfer leadership to another voter.
 
     The leader stops proposing commands, waits for the target voter to catch up, and then lets that voter take over.
@@ -115,78 +107,8 @@ async def transfer_leadership(call: CurrentCall, body: Body[Transfer]) -> Transf
     return Transferred(await call.services.replica.transfer_leadership(body.target))
 
 
-@router.post("/admin/drain", dependencies=[ADMIN])
-async def drain_node(call: CurrentCall, body: Body[Drain]) -> Outcome:
-    """Drain a node.
-
-    No new work is scheduled on the node. Its running jobs continue until they finish or the optional deadline passes.
-    """
-    peer = body.node_id or call.services.replica.status().node_id
-    deadline_ms = round(body.deadline_seconds * 1000)
-    command = DrainPeer(peer=peer, drain=True, reason=body.reason, deadline_ms=deadline_ms)
-    return await commit_deduplicated(call, command, body.request_id)
-
-
-@router.post("/admin/undrain", dependencies=[ADMIN])
-async def undrain_node(call: CurrentCall, body: Body[Undrain]) -> Outcome:
-    """Resume scheduling work on a drained node."""
-    peer = body.node_id or call.services.replica.status().node_id
-    return await commit_deduplicated(call, DrainPeer(peer=peer, drain=False, reason=body.reason), body.request_id)
-
-
-@router.post("/admin/readmit", dependencies=[ADMIN])
-async def readmit_node(call: CurrentCall, body: Body[Readmission]) -> Outcome:
-    """Let a node play again that was excluded from self-play because its games deviated.
-
-    The result lists the `configs` from which the node was excluded, and the number of `restored_games`.
-    """
-    return await commit_deduplicated(call, ReadmitToSelfplay(body.node_id, body.trust), body.request_id)
-
-
-@router.post("/admin/peers/remove", dependencies=[ADMIN])
-async def remove_node(call: CurrentCall, body: Body[Removal]) -> Outcome:
-    """Remove a node from the cluster.
-
-    The node must be dead, or drained and unreachable. Any jobs still assigned to it are immediately marked as lost.
-    Unless `force` is set, the request is rejected if the node is not dead and stores the last copy of an artifact.
-    """
-    if not body.force:
-        await read_state(
-            call, partial(_refuse_removal_of_last_copies, node=body.node_id), View(consistency=Consistency.FRESH)
-        )
-    return await commit_deduplicated(call, RemovePeer(peer=body.node_id, reason=body.reason), body.request_id)
-
-
-def _refuse_removal_of_last_copies(state: State, node: str) -> None:
-    """Raise Problem if removing a node would lose files that could still be copied."""
-    peer = state.peers.get(node)
-    if peer is None or peer.status is PeerStatus.DEAD:
-        return
-    artifacts = last_copies.last_copies_on_node(state, node)
-    if not artifacts:
-        return
-    files = last_copies.describe_last_copies(
-        last_copies.summarize_last_copies(state, node, artifacts), last_copies.MAX_LISTED
-    )
-    raise Problem(
-        Code.ILLEGAL_TRANSITION,
-        f"{node} has the last copy of {files}; to copy them to other nodes, run "
-        f"`ringrift-node nodes drain {node} --monitor` while the node is running; to discard them, stop the node and "
-        f"run `ringrift-node nodes retire {node} --force`",
-    )
-
-
-@router.post("/admin/pause", dependencies=[ADMIN])
-async def pause_or_resume_cluster(call: CurrentCall, body: Body[Pause]) -> Outcome:
-    """Pause or resume the cluster.
-
-    While the cluster is paused, no work items are scheduled or claimed. Job reports and reads are still served.
-    """
-    return await commit_command(call, PauseCluster(paused=body.paused, reason=body.reason))
-
-
 @router.get("/admin/feature-level", dependencies=[READ])
-def get_feature_level(state: CurrentState, query: Query[View]) -> FeatureLevel:
+def get_feature_level(state: State, query: View) -> FeatureLevel:
     """Get the cluster's feature level and the nodes that do not support the next level."""
     level = state.cluster.feature_level
     outdated_nodes = [
@@ -200,7 +122,7 @@ def get_feature_level(state: CurrentState, query: Query[View]) -> FeatureLevel:
 
 
 @router.post("/admin/feature-level", dependencies=[ADMIN])
-async def raise_feature_level(call: CurrentCall, body: Body[Raise]) -> Outcome:
+async def raise_feature_level(call: RequestContext, body: Raise) -> Outcome:
     """Raise the feature level at once, even if it is held.
 
     This node, all voters and all live nodes must support the new level. The level cannot be lowered, so a request for
@@ -277,7 +199,7 @@ def find_stale_jobs(state: State, silent_ms: float) -> list[StaleJob]:
 
 
 @router.post("/admin/jobs/reset-stale", dependencies=[READ])
-def list_stale_jobs(state: CurrentState, query: Query[StaleJobQuery]) -> StaleJobs:
+def list_stale_jobs(state: State, query: StaleJobQuery) -> StaleJobs:
     """List the jobs of unresponsive workers.
 
     This request changes nothing, because the work items are requeued automatically when their leases expire. Each job

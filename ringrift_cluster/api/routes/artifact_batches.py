@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Sequence
 
 import msgspec
-from fastapi import APIRouter, Response
+from fastapi import Response
 from starlette.types import Receive, Send
 from starlette.types import Scope as AsgiScope
 
@@ -22,11 +22,13 @@ from executors.storage.reservations import NoRoom
 from executors.storage.upload import QuotaExceeded
 from executors.types import MAX_BATCH_FILES
 from ringrift_cluster.api.authorizer import ANONYMOUS, is_signed_by_node
+from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.api.context import Services
-from ringrift_cluster.api.dependencies import NODE, READ, Body, CurrentCall, Query
+from ringrift_cluster.api.dependencies import NODE, READ
 from ringrift_cluster.api.openapi import declare_binary_body, declare_error_codes, declare_response_media
+from ringrift_cluster.api.router import Router
 from ringrift_cluster.api.routes.artifacts import ArtifactDownloadQuery
-from ringrift_cluster.api.routing import MSGPACK, ApiRoute
+from ringrift_cluster.api.routing import MSGPACK
 from ringrift_cluster.api.writes import propose
 from ringrift_cluster.protocol.artifacts import ArtifactBatch, StoredBatch
 from ringrift_cluster.protocol.problems import Problem
@@ -38,7 +40,7 @@ from statemachine.settings import Artifacts
 from statemachine.types import Scope
 from statemachine.work.project_versions import PROJECT
 
-router = APIRouter(tags=["artifacts"], route_class=ApiRoute)
+router = Router("artifacts")
 
 
 @router.post(
@@ -46,9 +48,7 @@ router = APIRouter(tags=["artifacts"], route_class=ApiRoute)
     dependencies=[READ],
     responses=declare_response_media({MSGPACK.decode(): "A map from digests to contents."}, "saturated"),
 )
-async def download_artifact_batch(
-    call: CurrentCall, body: Body[ArtifactBatch], query: Query[ArtifactDownloadQuery]
-) -> Response:
+async def download_artifact_batch(call: RequestContext, body: ArtifactBatch, query: ArtifactDownloadQuery) -> Response:
     """Download several small artifacts from this node.
 
     The response omits artifacts that this node does not store or that are larger than 512 KiB, and contains at most
@@ -86,7 +86,7 @@ async def download_artifact_batch(
     responses=declare_error_codes("no_room"),
     openapi_extra=declare_binary_body("application/octet-stream"),
 )
-async def upload_artifact_batch(call: CurrentCall) -> StoredBatch:
+async def upload_artifact_batch(call: RequestContext) -> StoredBatch:
     """Upload copies of several small artifacts to this node.
 
     The body is a MessagePack map from at most 128 digests to contents. The node ignores artifacts that are not

@@ -2,16 +2,15 @@
 
 from __future__ import annotations
 
-from fastapi import APIRouter
-
 from executors.types import StorageStatus
 from ringrift_cluster.api.call import RequestContext
-from ringrift_cluster.api.dependencies import ADMIN, READ, Body, CurrentCall, CurrentState, Query
-from ringrift_cluster.api.reads import paginate, read_state, read_state_per_key, split_into_chunks
-from ringrift_cluster.api.routing import ApiRoute
+from ringrift_cluster.api.dependencies import ADMIN, READ
+from ringrift_cluster.api.reads import read_state, read_state_per_key, split_into_chunks
+from ringrift_cluster.api.router import Router
 from ringrift_cluster.api.writes import commit_command
 from ringrift_cluster.monitoring.alerts.copies import find_single_machine_alerts
 from ringrift_cluster.monitoring.alerts.node_problems import TRANSFER_PROBLEMS, find_node_problem_alerts
+from ringrift_cluster.operations.lookups import paginate
 from ringrift_cluster.protocol.artifacts import (
     DoubtedCopy,
     ManifestList,
@@ -32,7 +31,7 @@ from statemachine.commands.artifacts import RequestSync
 from statemachine.errors import Code
 from statemachine.state import State
 
-router = APIRouter(tags=["sync"], route_class=ApiRoute)
+router = Router("sync")
 
 #: Maximum number of artifacts listed in one `/sync/status` response.
 SYNC_PAGE_SIZE = 1_000
@@ -41,7 +40,7 @@ FILES_PER_CHUNK = 1_000
 
 
 @router.get("/manifest", dependencies=[READ])
-def get_cluster_manifest(state: CurrentState, query: Query[Cursor]) -> ManifestList:
+def get_cluster_manifest(state: State, query: Cursor) -> ManifestList:
     """Summarize the artifacts on each node by kind and config.
 
     The list includes object stores, whose names start with `store:`. The totals come from counters, so no scan is
@@ -67,13 +66,13 @@ async def _read_node_file_page(call: RequestContext, name: str, query: Cursor) -
 
 
 @router.get("/data_manifest", dependencies=[READ])
-async def list_local_files(call: CurrentCall, query: Query[Cursor]) -> NodeFiles:
+async def list_local_files(call: RequestContext, query: Cursor) -> NodeFiles:
     """List the artifacts on this node."""
     return await _read_node_file_page(call, call.services.replica.status().node_id, query)
 
 
 @router.get("/manifest/{peer_id:any}", dependencies=[READ])
-async def list_node_files(call: CurrentCall, peer_id: str, query: Query[Cursor]) -> NodeFiles:
+async def list_node_files(call: RequestContext, peer_id: str, query: Cursor) -> NodeFiles:
     """List the artifacts on a node or in an object store.
 
     Specify an object store by its name, `store:...`.
@@ -133,7 +132,7 @@ def _build_sync_status(
 
 
 @router.get("/sync/status", dependencies=[READ])
-async def get_sync_status(call: CurrentCall, query: Query[SyncStatusQuery]) -> SyncStatus:
+async def get_sync_status(call: RequestContext, query: SyncStatusQuery) -> SyncStatus:
     """Get the artifact replication status.
 
     The state and the totals cover all artifacts. The lists cover up to 1,000 of the artifacts that lack copies: the
@@ -155,7 +154,7 @@ async def get_sync_status(call: CurrentCall, query: Query[SyncStatusQuery]) -> S
 
 
 @router.post("/admin/sync/trigger", dependencies=[ADMIN])
-async def trigger_artifact_sync(call: CurrentCall, body: Body[Sync]) -> Outcome:
+async def trigger_artifact_sync(call: RequestContext, body: Sync) -> Outcome:
     """Make every node synchronize its artifacts now.
 
     Each node rescans its artifact directory, clears its record of unresponsive nodes, and immediately transfers missing

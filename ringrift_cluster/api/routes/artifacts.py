@@ -8,7 +8,6 @@ from contextlib import nullcontext
 from pathlib import Path
 from typing import Annotated
 
-from fastapi import APIRouter
 from msgspec import Meta, Struct
 from starlette.responses import FileResponse
 from starlette.types import Message, Receive, Send
@@ -20,12 +19,13 @@ from executors.storage.upload_progress import count_incoming_bytes
 from executors.types import FETCHED_BYTES_HEADER
 from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.api.context import Services
-from ringrift_cluster.api.dependencies import READ, CurrentCall, CurrentState, Query
+from ringrift_cluster.api.dependencies import READ
 from ringrift_cluster.api.file_arrival import fetch_file_and_wait
 from ringrift_cluster.api.openapi import declare_response_media
-from ringrift_cluster.api.reads import paginate, read_state
+from ringrift_cluster.api.reads import read_state
+from ringrift_cluster.api.router import Router
 from ringrift_cluster.api.routes.removals import MIN_DIGITS
-from ringrift_cluster.api.routing import ApiRoute
+from ringrift_cluster.operations.lookups import paginate
 from ringrift_cluster.protocol.artifacts import (
     ArtifactFilter,
     ArtifactInfoQuery,
@@ -47,13 +47,13 @@ from statemachine.types import HEX, Scope
 from statemachine.work import availability
 from statemachine.work.project_versions import PROJECT
 
-router = APIRouter(tags=["artifacts"], route_class=ApiRoute)
+router = Router("artifacts")
 
 MIN_PIECES_PER_FILE = 32
 
 
 @router.get("/artifacts", dependencies=[READ])
-def list_artifacts(state: CurrentState, query: Query[ArtifactFilter]) -> ArtifactList:
+def list_artifacts(state: State, query: ArtifactFilter) -> ArtifactList:
     """List artifacts, newest first."""
 
     def matches_query(artifact: Artifact) -> bool:
@@ -78,7 +78,7 @@ class ArtifactDownloadQuery(Struct, frozen=True, forbid_unknown_fields=True, kw_
 
 
 @router.get("/artifacts/{digest}/info", dependencies=[READ])
-def get_artifact_info(state: CurrentState, digest: str, query: Query[ArtifactInfoQuery]) -> ArtifactView:
+def get_artifact_info(state: State, digest: str, query: ArtifactInfoQuery) -> ArtifactView:
     """Get an artifact's metadata, the nodes that store it, and what needs it.
 
     The first 8 or more digits of the digest are sufficient.
@@ -114,7 +114,7 @@ def _find_artifact_by_prefix(state: State, prefix: str) -> Artifact:
         statuses=(200, 206),
     ),
 )
-async def download_artifact(call: CurrentCall, digest: str, query: Query[ArtifactDownloadQuery]) -> FileResponse:
+async def download_artifact(call: RequestContext, digest: str, query: ArtifactDownloadQuery) -> FileResponse:
     """Download an artifact from this node.
 
     Use `HEAD` to check whether the node has the artifact and to get its size. The ETag is the digest, so byte ranges

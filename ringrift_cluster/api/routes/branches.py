@@ -4,15 +4,13 @@ from __future__ import annotations
 
 import asyncio
 
-from fastapi import APIRouter
 from msgspec.structs import replace
 
 from executors.text.suggestions import similar_ids_hint
-from ringrift_cluster.api.admission.branches import build_branch_specs, build_population_command, list_branch_warnings
 from ringrift_cluster.api.call import RequestContext
-from ringrift_cluster.api.dependencies import ADMIN, READ, Body, CurrentCall, Query
-from ringrift_cluster.api.reads import paginate, read_state, read_state_per_key
-from ringrift_cluster.api.routing import ApiRoute
+from ringrift_cluster.api.dependencies import ADMIN, READ
+from ringrift_cluster.api.reads import read_state, read_state_per_key
+from ringrift_cluster.api.router import Router
 from ringrift_cluster.api.writes import commit_command, commit_commands
 from ringrift_cluster.controllers.evaluation.rating_sources import RatingSource, read_rating_source
 from ringrift_cluster.controllers.experiments import population_history
@@ -28,6 +26,12 @@ from ringrift_cluster.controllers.experiments.branch_results import (
 )
 from ringrift_cluster.controllers.rating_cache import ConfigRatings
 from ringrift_cluster.diagnostics.growth import describe_attempt_outlook
+from ringrift_cluster.operations.experiments.branch_specs import (
+    build_branch_specs,
+    build_population_command,
+    list_branch_warnings,
+)
+from ringrift_cluster.operations.lookups import paginate
 from ringrift_cluster.protocol.base import View, build_struct_from_attributes
 from ringrift_cluster.protocol.branches import (
     BranchChange,
@@ -50,13 +54,13 @@ from statemachine.replica import Consistency
 from statemachine.schema.branches import Branch, BranchStatus
 from statemachine.state import State
 
-router = APIRouter(tags=["branches"], route_class=ApiRoute)
+router = Router("branches")
 
 LINEARIZABLE_VIEW = View(consistency=Consistency.LINEARIZABLE)
 
 
 @router.get("/branches", dependencies=[READ])
-async def list_branches(call: CurrentCall, query: Query[BranchFilter]) -> BranchList:
+async def list_branches(call: RequestContext, query: BranchFilter) -> BranchList:
     """List experiment branches, newest first.
 
     Each entry shows how the branch differs from its parent config, the resources that its runs have used, and whether
@@ -169,7 +173,7 @@ def _build_run_view(family: ConfigWithBranches, branch: Branch) -> BranchRun:
 
 
 @router.post("/branches/start", dependencies=[ADMIN])
-async def start_branch(call: CurrentCall, body: Body[BranchStart]) -> BranchesStarted:
+async def start_branch(call: RequestContext, body: BranchStart) -> BranchesStarted:
     """Start an experiment branch of a config.
 
     The branch starts from the parent config's champion and games, or from scratch if it uses a different network
@@ -192,7 +196,7 @@ async def start_branch(call: CurrentCall, body: Body[BranchStart]) -> BranchesSt
 
 
 @router.post("/branches/population", dependencies=[ADMIN])
-async def start_population(call: CurrentCall, body: Body[PopulationStart]) -> PopulationStarted:
+async def start_population(call: RequestContext, body: PopulationStart) -> PopulationStarted:
     """Start population-based training (PBT) for a config.
 
     The members are branches that train on each other's games. Their initial settings are spread over the ranges in
@@ -222,7 +226,7 @@ def _count_enabled_configs(state: State, parent: str) -> int:
 
 
 @router.post("/branches/end", dependencies=[ADMIN])
-async def stop_branch(call: CurrentCall, body: Body[BranchChange]) -> BranchesEnded:
+async def stop_branch(call: RequestContext, body: BranchChange) -> BranchesEnded:
     """Stop an experiment branch, including its control runs, or stop a single run.
 
     Unfinished work items are cancelled. Models and games are kept.
@@ -258,13 +262,13 @@ def _find_branch_runs_by_name(state: State, body: BranchChange) -> list[Branch]:
 
 
 @router.post("/branches/take-over", dependencies=[ADMIN])
-async def apply_branch_to_parent(call: CurrentCall, body: Body[BranchChange]) -> BranchMoved:
+async def apply_branch_to_parent(call: RequestContext, body: BranchChange) -> BranchMoved:
     """Apply a branch's settings, code version, champion and games to its parent config."""
     return await _commit_branch_takeover_or_undo(call, body, TakeOverBranch)
 
 
 @router.post("/branches/take-back", dependencies=[ADMIN])
-async def undo_branch_takeover(call: CurrentCall, body: Body[BranchChange]) -> BranchMoved:
+async def undo_branch_takeover(call: RequestContext, body: BranchChange) -> BranchMoved:
     """Undo a take-over, restoring the parent config to its state before the branch was applied."""
     return await _commit_branch_takeover_or_undo(call, body, TakeBackBranch)
 

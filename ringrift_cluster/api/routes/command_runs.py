@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-from fastapi import APIRouter
 from msgspec.structs import replace
 
 from executors.text.suggestions import known_names_hint
 from ringrift_cluster.api.call import RequestContext
-from ringrift_cluster.api.dependencies import ADMIN, READ, Body, CurrentCall, CurrentState, Query
+from ringrift_cluster.api.dependencies import ADMIN, READ
 from ringrift_cluster.api.reads import read_state
-from ringrift_cluster.api.routing import ApiRoute
+from ringrift_cluster.api.router import Router
 from ringrift_cluster.api.secret_references import refuse_references
 from ringrift_cluster.api.writes import choose_resource_id, commit_command
 from ringrift_cluster.diagnostics.waits import is_item_blocked
@@ -26,7 +25,7 @@ from statemachine.schema.work import OPEN_WORK, Work, WorkStatus
 from statemachine.state import State
 from statemachine.work.project_versions import describe_build_job_waits_for
 
-router = APIRouter(tags=["work"], route_class=ApiRoute)
+router = Router("work")
 
 #: The error classes of a command that did not end by itself. Its exit code is then only its response to a signal.
 INTERRUPTIONS = frozenset({"stopped", "timeout", "lost", "preempted"})
@@ -34,7 +33,7 @@ MAX_NAMED_JOBS = 2
 
 
 @router.post("/commands", dependencies=[ADMIN])
-async def run_command(call: CurrentCall, body: Body[NewCommand]) -> QueuedCommand:
+async def run_command(call: RequestContext, body: NewCommand) -> QueuedCommand:
     """Run a command on one node.
 
     The command is queued as a work item and runs at most once: it is not repeated after a failure, a preemption or
@@ -94,7 +93,7 @@ async def _require_known_names(call: RequestContext, command: NewCommand) -> Non
 
 
 @router.get("/commands/{work_id:any}", dependencies=[READ])
-def get_command_status(state: CurrentState, work_id: str, query: Query[View]) -> CommandStatus:
+def get_command_status(state: State, work_id: str, query: View) -> CommandStatus:
     """Get the status and the exit code of a command."""
     item = state.work.get(work_id)
     if item is None or not item.command:

@@ -5,29 +5,29 @@ from __future__ import annotations
 from collections.abc import Collection
 from functools import partial
 
-from fastapi import APIRouter
 from msgspec.structs import replace
 
-from ringrift_cluster.api.admission import config_changes, config_limits
-from ringrift_cluster.api.admission.config_parameters import (
-    ConfigParameters,
-    compute_scheduled_values,
-    is_job_parameter,
-    list_changed_requirements,
-)
-from ringrift_cluster.api.admission.config_sizes import format_automatic_sizes
 from ringrift_cluster.api.call import RequestContext
-from ringrift_cluster.api.dependencies import ADMIN, READ, Body, CurrentCall, Query
-from ringrift_cluster.api.model_rows import build_head_view
+from ringrift_cluster.api.dependencies import ADMIN, READ
 from ringrift_cluster.api.older_clients import hide_later_overrides, read_client_level
-from ringrift_cluster.api.reads import build_unknown_config_error, read_state, read_state_per_key
-from ringrift_cluster.api.routing import ApiRoute
+from ringrift_cluster.api.reads import read_state, read_state_per_key
+from ringrift_cluster.api.router import Router
 from ringrift_cluster.api.writes import commit_command, commit_deduplicated
 from ringrift_cluster.controllers.training.first_model import INITIAL_PARAMS, read_first_model_params
 from ringrift_cluster.diagnostics.growth import build_network_view
 from ringrift_cluster.diagnostics.size_limits import describe_size_limits
 from ringrift_cluster.diagnostics.size_reasons import describe_size_reasons
 from ringrift_cluster.diagnostics.stored_games import describe_stored_games
+from ringrift_cluster.operations.configs import config_changes, config_limits
+from ringrift_cluster.operations.configs.config_parameters import (
+    ConfigParameters,
+    compute_scheduled_values,
+    is_job_parameter,
+    list_changed_requirements,
+)
+from ringrift_cluster.operations.configs.config_sizes import format_automatic_sizes
+from ringrift_cluster.operations.lookups import build_unknown_config_error
+from ringrift_cluster.operations.models.model_rows import build_head_view
 from ringrift_cluster.projects.manifest_schema import describe_config_field
 from ringrift_cluster.protocol.base import View
 from ringrift_cluster.protocol.configs import (
@@ -51,7 +51,7 @@ from statemachine.replica import Consistency
 from statemachine.schema.configs import ConfigControl
 from statemachine.state import State
 
-router = APIRouter(tags=["configs"], route_class=ApiRoute)
+router = Router("configs")
 
 _LATEST = View(consistency=Consistency.LINEARIZABLE)
 #: How often a change is applied to a newer version of the setting before the conflict is reported.
@@ -59,7 +59,7 @@ MAX_CHANGE_ATTEMPTS = 8
 
 
 @router.get("/configs", dependencies=[READ])
-async def list_configs(call: CurrentCall, query: Query[View]) -> ConfigList:
+async def list_configs(call: RequestContext, query: View) -> ConfigList:
     """List the configs with their pauses and limits.
 
     `GET /overview` has their champions, ratings and current activity.
@@ -73,7 +73,7 @@ async def list_configs(call: CurrentCall, query: Query[View]) -> ConfigList:
 
 
 @router.get("/configs/{name:any}", dependencies=[READ])
-async def get_config(call: CurrentCall, name: str, query: Query[View]) -> ConfigView:
+async def get_config(call: RequestContext, name: str, query: View) -> ConfigView:
     """Get a config with its pause, its limits and the values that can be set."""
     view = await read_state(call, lambda state: _build_view_with_parameters(state, name, call), query)
     # The first description reads source files, which must not happen while the state is being read.
@@ -185,7 +185,7 @@ async def _build_change_response(
 
 
 @router.post("/configs/create", dependencies=[ADMIN])
-async def create_config(call: CurrentCall, body: Body[NewConfig]) -> ConfigChanged:
+async def create_config(call: RequestContext, body: NewConfig) -> ConfigChanged:
     """Create a config, as a copy of another or from a complete setting. Its training starts immediately."""
     change = await read_state(call, partial(config_changes.prepare_creation, body=body), _LATEST)
     try:
@@ -199,7 +199,7 @@ async def create_config(call: CurrentCall, body: Body[NewConfig]) -> ConfigChang
 
 
 @router.post("/configs/set", dependencies=[ADMIN])
-async def set_config_values(call: CurrentCall, body: Body[ConfigChange]) -> ConfigChanged:
+async def set_config_values(call: RequestContext, body: ConfigChange) -> ConfigChanged:
     """Set parameters, fields or limits of a config by name.
 
     A name can omit any leading parts of its path. An unknown or ambiguous name is refused with the candidates, and
@@ -223,7 +223,7 @@ async def set_config_values(call: CurrentCall, body: Body[ConfigChange]) -> Conf
 
 
 @router.post("/configs/pause", dependencies=[ADMIN])
-async def pause_config(call: CurrentCall, body: Body[ConfigPause]) -> ConfigChanged:
+async def pause_config(call: RequestContext, body: ConfigPause) -> ConfigChanged:
     """Pause the training pipeline of a config and of its branches.
 
     Running jobs finish, and the pipeline's queued items wait. Tests, tournaments and the items of users still run.
@@ -240,7 +240,7 @@ def _require_training_pipeline(state: State, key: str) -> None:
 
 
 @router.post("/configs/resume", dependencies=[ADMIN])
-async def resume_config(call: CurrentCall, body: Body[ConfigResumption]) -> ConfigChanged:
+async def resume_config(call: RequestContext, body: ConfigResumption) -> ConfigChanged:
     """Resume a config, and enable it if it is disabled.
 
     The limits that the config has reached are removed. Its other limits keep their remaining amounts.

@@ -5,13 +5,12 @@ from __future__ import annotations
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Sequence
 
-from fastapi import APIRouter
 from msgspec import structs
 
 from ringrift_cluster.api.call import RequestContext
-from ringrift_cluster.api.dependencies import READ, CurrentCall, Query
+from ringrift_cluster.api.dependencies import READ
 from ringrift_cluster.api.reads import read_state, read_state_per_key, split_into_chunks
-from ringrift_cluster.api.routing import ApiRoute
+from ringrift_cluster.api.router import Router
 from ringrift_cluster.monitoring import champion_history
 from ringrift_cluster.monitoring.bill import (
     JobCharge,
@@ -28,14 +27,14 @@ from statemachine.schema.models import Cost
 from statemachine.state import State
 from statemachine.work.retention import compute_job_history_ms
 
-router = APIRouter(tags=["status"], route_class=ApiRoute)
+router = Router("status")
 
 #: Number of jobs or nodes processed in one read of the cluster state.
 ROWS_PER_READ = 500
 
 
 @router.get("/costs", dependencies=[READ])
-async def get_cost_report(call: CurrentCall, query: Query[CostQuery]) -> CostTable:
+async def get_cost_report(call: RequestContext, query: CostQuery) -> CostTable:
     """Get the bill of the last `hours` hours, with the cost of jobs and of idle time.
 
     `bill` is the cost of the machines while they were up. `total` and `rows` are the part that jobs used, and `idle` is

@@ -18,7 +18,8 @@ from starlette.types import Send
 
 import ringrift_cluster
 from ringrift_cluster.api.call import RequestContext
-from ringrift_cluster.api.dependencies import READ, CurrentCall
+from ringrift_cluster.api.dependencies import READ
+from ringrift_cluster.api.router import Router
 from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.protocol.problems import Problem
 from ringrift_cluster.protocol.status import Banner
@@ -95,11 +96,11 @@ class DashboardRoute(ApiRoute):
 
 
 router = APIRouter(tags=["status"], route_class=DashboardRoute)
-files_router = APIRouter(include_in_schema=False, route_class=ApiRoute)
+files_router = Router(include_in_schema=False)
 
 
 @router.get("/", dependencies=[READ])
-async def get_node_identity_and_leader(call: CurrentCall) -> Banner:
+async def get_node_identity_and_leader(call: RequestContext) -> Banner:
     """Identify this node and its current leader.
 
     Clients that accept `text/html`, such as browsers, receive the dashboard instead.
@@ -109,11 +110,11 @@ async def get_node_identity_and_leader(call: CurrentCall) -> Banner:
 
 
 @files_router.get("/dashboard")
-async def redirect_to_dashboard(call: CurrentCall) -> RedirectResponse:
+async def redirect_to_dashboard(call: RequestContext) -> RedirectResponse:
     # The redirect is relative so that it works behind a proxy that adds a path prefix.
     return RedirectResponse("./")
 
 
 @files_router.get("/dashboard/{name}")
-async def serve_static_file(call: CurrentCall, name: str) -> Response:
+async def serve_static_file(call: RequestContext, name: str) -> Response:
     return build_static_file_response(call, name)

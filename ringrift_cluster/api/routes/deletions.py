@@ -6,14 +6,14 @@ from collections.abc import Iterable
 from contextlib import suppress
 
 import msgspec
-from fastapi import APIRouter
 
 from executors.text.suggestions import known_names_hint
 from ringrift_cluster.api.call import RequestContext
-from ringrift_cluster.api.dependencies import ADMIN, Body, CurrentCall
-from ringrift_cluster.api.reads import read_state, resolve_config_filter
-from ringrift_cluster.api.routing import ApiRoute
+from ringrift_cluster.api.dependencies import ADMIN
+from ringrift_cluster.api.reads import read_state
+from ringrift_cluster.api.router import Router
 from ringrift_cluster.api.writes import commit_command, commit_deduplicated
+from ringrift_cluster.operations.lookups import resolve_config_filter
 from ringrift_cluster.protocol.base import View
 from ringrift_cluster.protocol.deletions import ConfigDeletionRequest, Deletion, DeletionRequest
 from ringrift_cluster.protocol.problems import Problem
@@ -24,14 +24,14 @@ from statemachine.errors import Code, Refused
 from statemachine.replica import Consistency, ReplicaError
 from statemachine.state import State
 
-router = APIRouter(tags=["deletion"], route_class=ApiRoute)
+router = Router("deletion")
 
 #: Maximum time that a request spends on the remaining rows of a large config. The leader deletes the rest.
 MAX_PURGE_S = 5.0
 
 
 @router.post("/configs/delete", dependencies=[ADMIN])
-async def delete_config(call: CurrentCall, body: Body[ConfigDeletionRequest]) -> Deletion:
+async def delete_config(call: RequestContext, body: ConfigDeletionRequest) -> Deletion:
     """Delete a config with its models, games, results, work items and finished branches.
 
     First send `dry_run`, and then the `confirmation` from its response. The deletion is rejected if there are
@@ -41,7 +41,7 @@ async def delete_config(call: CurrentCall, body: Body[ConfigDeletionRequest]) ->
 
 
 @router.post("/projects/delete", dependencies=[ADMIN])
-async def delete_project(call: CurrentCall, body: Body[DeletionRequest]) -> Deletion:
+async def delete_project(call: RequestContext, body: DeletionRequest) -> Deletion:
     """Delete a project with its code versions and templates.
 
     First send `dry_run`, and then the `confirmation` from its response. The deletion is rejected while a config, test,
@@ -51,7 +51,7 @@ async def delete_project(call: CurrentCall, body: Body[DeletionRequest]) -> Dele
 
 
 @router.post("/templates/delete", dependencies=[ADMIN])
-async def delete_template(call: CurrentCall, body: Body[DeletionRequest]) -> Deletion:
+async def delete_template(call: RequestContext, body: DeletionRequest) -> Deletion:
     """Delete a job template.
 
     First send `dry_run`, and then the `confirmation` from its response. The deletion is rejected while a config,

@@ -6,24 +6,24 @@ import asyncio
 from collections.abc import AsyncGenerator
 
 import msgspec
-from fastapi import APIRouter
 from starlette.responses import Response
 
-from ringrift_cluster.api.dependencies import ADMIN, Body, CurrentCall
+from ringrift_cluster.api.call import RequestContext
+from ringrift_cluster.api.dependencies import ADMIN
 from ringrift_cluster.api.forward import ForwardedResponse, is_other_node, post_to_node
 from ringrift_cluster.api.openapi import declare_error_codes
-from ringrift_cluster.api.routing import ApiRoute
+from ringrift_cluster.api.router import Router
 from ringrift_cluster.protocol.doctor import DoctorReport, DoctorRequest
 from ringrift_cluster.protocol.problems import Problem
 from ringrift_cluster.relay.asgi_request import RELAYED_CALLER
 from ringrift_cluster.relay.protocol import KEEPALIVE_INTERVAL_S
 from statemachine.errors import Code
 
-router = APIRouter(tags=["admin"], route_class=ApiRoute)
+router = Router("admin")
 
 
 @router.post("/admin/doctor", dependencies=[ADMIN], responses=declare_error_codes("unreachable", Code.NOT_FOUND))
-async def run_node_diagnostics(call: CurrentCall, body: Body[DoctorRequest]) -> DoctorReport | Response:
+async def run_node_diagnostics(call: RequestContext, body: DoctorRequest) -> DoctorReport | Response:
     """Check a node's Python interpreter, job startup, GPUs, disk, clock and connections to the voters.
 
     The response status is 200 even if a check fails; see the `healthy` field. Testing torch can take minutes, during

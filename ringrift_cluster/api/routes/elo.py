@@ -4,17 +4,18 @@ from __future__ import annotations
 
 import math
 
-from fastapi import APIRouter
 from msgspec.structs import replace
 
-from ringrift_cluster.api.dependencies import ADMIN, READ, SUBMIT, Body, CurrentCall, Query
-from ringrift_cluster.api.reads import read_state_per_key, resolve_config_filter
-from ringrift_cluster.api.routing import ApiRoute
+from ringrift_cluster.api.call import RequestContext
+from ringrift_cluster.api.dependencies import ADMIN, READ, SUBMIT
+from ringrift_cluster.api.reads import read_state_per_key
+from ringrift_cluster.api.router import Router
 from ringrift_cluster.api.writes import commit_command
 from ringrift_cluster.controllers.evaluation.rating_sources import RatingSource, read_rating_source
 from ringrift_cluster.controllers.experiments.branch_results import HOUR_MS
 from ringrift_cluster.monitoring import champion_history
 from ringrift_cluster.monitoring.model_games import InheritedGames, read_inherited_games
+from ringrift_cluster.operations.lookups import resolve_config_filter
 from ringrift_cluster.protocol.base import Outcome
 from ringrift_cluster.protocol.champions import ChampionHistory, ChampionHistoryQuery, ConfigChampions
 from ringrift_cluster.protocol.elo import EloHistory, Generation, GenerationsQuery, RankingQuery, RankingTable
@@ -25,13 +26,13 @@ from statemachine.schema.champions import ChampionPeriod
 from statemachine.schema.figures import Spent
 from statemachine.state import State
 
-router = APIRouter(tags=["elo"], route_class=ApiRoute)
+router = Router("elo")
 
 DAY_MS = 24 * HOUR_MS
 
 
 @router.get("/elo/rankings", dependencies=[READ])
-async def list_elo_rankings(call: CurrentCall, query: Query[RankingQuery]) -> RankingTable:
+async def list_elo_rankings(call: RequestContext, query: RankingQuery) -> RankingTable:
     """List Elo ratings, highest first.
 
     Ratings are fitted with a Bradley-Terry model in which the baselines have fixed ratings. `stderr` is derived from
@@ -49,7 +50,7 @@ async def list_elo_rankings(call: CurrentCall, query: Query[RankingQuery]) -> Ra
 
 
 @router.get("/elo/history", dependencies=[READ])
-async def get_elo_history(call: CurrentCall, query: Query[GenerationsQuery]) -> EloHistory:
+async def get_elo_history(call: RequestContext, query: GenerationsQuery) -> EloHistory:
     """Get Elo ratings by model generation.
 
     Each model is rated with the search settings that it has played with most often. The ratings use all games up to
@@ -93,7 +94,7 @@ async def get_elo_history(call: CurrentCall, query: Query[GenerationsQuery]) -> 
 
 
 @router.get("/elo/champions", dependencies=[READ])
-async def get_champion_history(call: CurrentCall, query: Query[ChampionHistoryQuery]) -> ChampionHistory:
+async def get_champion_history(call: RequestContext, query: ChampionHistoryQuery) -> ChampionHistory:
     """List every period as champion, with its cause and rating.
 
     A promotion or a rollback adds a period and changes no earlier period. The ratings use all games up to the last fit.
@@ -142,7 +143,7 @@ def _downsample_rankings(rows: list[Ranking], max_rows: int) -> list[Ranking]:
 
 
 @router.post("/elo/match", dependencies=[SUBMIT])
-async def record_match(call: CurrentCall, body: Body[RecordMatch]) -> Outcome:
+async def record_match(call: RequestContext, body: RecordMatch) -> Outcome:
     """Record a match result.
 
     Results are deduplicated by match ID. A repeated request with the same content returns the original response.
@@ -151,7 +152,7 @@ async def record_match(call: CurrentCall, body: Body[RecordMatch]) -> Outcome:
 
 
 @router.post("/elo/void", dependencies=[ADMIN])
-async def void_match(call: CurrentCall, body: Body[Voiding]) -> Outcome:
+async def void_match(call: RequestContext, body: Voiding) -> Outcome:
     """Exclude a match from the ratings.
 
     Only the games of this match are subtracted from the totals. `result` is false if the match was already voided.

@@ -14,17 +14,17 @@ from itertools import islice
 from typing import Annotated
 
 import msgspec
-from fastapi import APIRouter
 from msgspec import Meta, Struct, structs
 from starlette.responses import StreamingResponse
 
+from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.api.compression import build_compressible_stream
 from ringrift_cluster.api.context import Services
-from ringrift_cluster.api.dependencies import READ, STREAM, CurrentCall, Query
-from ringrift_cluster.api.event_sentences import add_sentence
+from ringrift_cluster.api.dependencies import READ, STREAM
 from ringrift_cluster.api.openapi import declare_response_media
-from ringrift_cluster.api.reads import resolve_config_filter
-from ringrift_cluster.api.routing import ApiRoute
+from ringrift_cluster.api.router import Router
+from ringrift_cluster.operations.cluster.event_sentences import add_sentence
+from ringrift_cluster.operations.lookups import resolve_config_filter
 from ringrift_cluster.protocol.events import BOOKMARK_KIND, BOOKMARKS_HEADER, SENTENCES_HEADER, EventFilter, EventQuery
 from ringrift_cluster.protocol.problems import Problem, StreamInterrupted
 from statemachine import queries
@@ -35,7 +35,7 @@ from statemachine.schema import TABLES, Row
 from statemachine.schema.cluster import Event
 from statemachine.state import State
 
-dump_router = APIRouter(tags=["state"], route_class=ApiRoute)
+dump_router = Router("state")
 
 #: Number of records encoded in one chunk of a state dump.
 DUMP_CHUNK_ROWS = 256
@@ -59,7 +59,7 @@ class StateDumpQuery(Struct, frozen=True, forbid_unknown_fields=True):
         }
     ),
 )
-async def dump_state(call: CurrentCall, query: Query[StateDumpQuery]) -> StreamingResponse:
+async def dump_state(call: RequestContext, query: StateDumpQuery) -> StreamingResponse:
     """Dump the cluster state, or one of its tables.
 
     The dump is consistent: the state is copied at a single Raft log index and then streamed without blocking new
@@ -120,7 +120,7 @@ async def _stream_state_dump_as_json(
     yield b"}}\n"
 
 
-router = APIRouter(tags=["events"], route_class=ApiRoute)
+router = Router("events")
 
 NDJSON = "application/x-ndjson"
 SSE = "text/event-stream"
@@ -202,7 +202,7 @@ def encode_sse(event: Event) -> bytes:
         }
     ),
 )
-async def list_or_stream_events(call: CurrentCall, query: Query[EventQuery]) -> StreamingResponse:
+async def list_or_stream_events(call: RequestContext, query: EventQuery) -> StreamingResponse:
     """List or stream cluster events.
 
     By default, the response contains the retained events. With `wait` but not `follow`, the request blocks until there

@@ -7,18 +7,20 @@ import threading
 from functools import partial
 from typing import Annotated
 
-from fastapi import APIRouter
 from starlette.responses import Response
 
-from ringrift_cluster.api.dependencies import ADMIN, JOIN, READ, Body, CurrentCall, CurrentState, Query
+from ringrift_cluster.api.call import RequestContext
+from ringrift_cluster.api.dependencies import ADMIN, JOIN, READ
 from ringrift_cluster.api.older_clients import restore_hidden_fields
 from ringrift_cluster.api.openapi import declare_response_media
-from ringrift_cluster.api.reads import decode_stored_setting, read_state
-from ringrift_cluster.api.routing import ApiRoute, UnitsCheckedByRoute
+from ringrift_cluster.api.reads import read_state
+from ringrift_cluster.api.router import Router
+from ringrift_cluster.api.routing import UnitsCheckedByRoute
 from ringrift_cluster.api.writes import commit_commands
 from ringrift_cluster.fleet import inventory
 from ringrift_cluster.fleet.join_line import build_installer
 from ringrift_cluster.fleet.wheel import WheelUnavailable
+from ringrift_cluster.operations.lookups import decode_stored_setting
 from ringrift_cluster.protocol.base import Outcomes, View
 from ringrift_cluster.protocol.fleet import Fleet, MachineChanges
 from ringrift_cluster.protocol.problems import Problem
@@ -27,14 +29,15 @@ from statemachine.commands.cluster import ChangeSetting
 from statemachine.errors import Code
 from statemachine.settings import Machine
 from statemachine.settings import codec as settings_codec
+from statemachine.state import State
 
-router = APIRouter(tags=["fleet"], route_class=ApiRoute)
+router = Router("fleet")
 #: Machines often start together, and the installer should be built only once.
 _INSTALLER_LOCK = threading.Lock()
 
 
 @router.get("/fleet", dependencies=[READ])
-def list_machines(state: CurrentState, query: Query[View]) -> Fleet:
+def list_machines(state: State, query: View) -> Fleet:
     """List all machines and whether their nodes are up."""
     return inventory.build_fleet_view(state)
 
@@ -44,7 +47,7 @@ def list_machines(state: CurrentState, query: Query[View]) -> Fleet:
     dependencies=[JOIN],
     responses=declare_response_media({"application/zip": "A Python ZIP application."}),
 )
-async def download_installer(call: CurrentCall) -> Response:
+async def download_installer(call: RequestContext) -> Response:
     """Download the installer of this node's release.
 
     The line that `ringrift-node nodes join-command` prints downloads and runs it.
@@ -62,7 +65,7 @@ async def download_installer(call: CurrentCall) -> Response:
 
 @router.post("/fleet/machines", dependencies=[ADMIN])
 async def change_machine_inventory(
-    call: CurrentCall, body: Body[Annotated[MachineChanges, UnitsCheckedByRoute()]]
+    call: RequestContext, body: Annotated[MachineChanges, UnitsCheckedByRoute()]
 ) -> Outcomes:
     """Add, update or remove machines in the inventory.
 

@@ -2,23 +2,23 @@
 
 from __future__ import annotations
 
-from fastapi import APIRouter
-
-from ringrift_cluster.api.dependencies import READ, CurrentCall, Query
-from ringrift_cluster.api.reads import read_state_per_key, resolve_config_filter
-from ringrift_cluster.api.routing import ApiRoute
+from ringrift_cluster.api.call import RequestContext
+from ringrift_cluster.api.dependencies import READ
+from ringrift_cluster.api.reads import read_state_per_key
+from ringrift_cluster.api.router import Router
+from ringrift_cluster.operations.lookups import resolve_config_filter
 from ringrift_cluster.protocol.game_statistics import SelfplaySpan, SelfplayStatistics, SelfplayStatisticsQuery
 from statemachine.accounting.game_statistics import merge_spans
 from statemachine.schema.game_statistics import GameSpan, GameStatistics, Mean
 from statemachine.state import State
 
-router = APIRouter(tags=["configs"], route_class=ApiRoute)
+router = Router("configs")
 
 DECIMALS = 4
 
 
 @router.get("/metrics/selfplay", dependencies=[READ])
-async def get_selfplay_statistics(call: CurrentCall, query: Query[SelfplayStatisticsQuery]) -> SelfplayStatistics:
+async def get_selfplay_statistics(call: RequestContext, query: SelfplayStatisticsQuery) -> SelfplayStatistics:
     """Get the game length, the draws and the score of each seat in self-play.
 
     A config has at most 100 spans, which cover its whole run. It has none if its self-play program reports no

@@ -8,7 +8,7 @@ from heapq import merge
 from itertools import dropwhile, islice
 from urllib.parse import urlencode
 
-from fastapi import APIRouter, Response
+from fastapi import Response
 from msgspec.structs import replace
 
 from executors.agent.interactive.play import TooManyPlayRequests
@@ -16,9 +16,8 @@ from executors.agent.interactive.show import GameDisplayError, TooManyGameViewRe
 from executors.engines import positions
 from executors.engines.protocol import BadMove, EngineResponseError
 from executors.engines.version_players import extract_code_version_prefix
-from ringrift_cluster.api.admission.players import PlayerNameResolver, build_model_display_names, resolve_model
 from ringrift_cluster.api.call import RequestContext
-from ringrift_cluster.api.dependencies import READ, SUBMIT, Body, CurrentCall, CurrentState, Query
+from ringrift_cluster.api.dependencies import READ, SUBMIT
 from ringrift_cluster.api.forward import (
     ForwardedRequest,
     forward_request,
@@ -26,8 +25,9 @@ from ringrift_cluster.api.forward import (
 )
 from ringrift_cluster.api.openapi import declare_error_codes
 from ringrift_cluster.api.reads import read_state
+from ringrift_cluster.api.router import Router
 from ringrift_cluster.api.routes.artifacts import validate_digest
-from ringrift_cluster.api.routing import ApiRoute
+from ringrift_cluster.operations.evaluation.players import PlayerNameResolver, build_model_display_names, resolve_model
 from ringrift_cluster.protocol.games import GameQuery, GamesFile, GamesFiles, GamesFilter, Played, Playing, ShownGame
 from ringrift_cluster.protocol.problems import Problem
 from ringrift_cluster.protocol.wire import encode_request
@@ -39,7 +39,7 @@ from statemachine.schema.models import Model
 from statemachine.schema.peers import Peer
 from statemachine.state import State
 
-router = APIRouter(tags=["games"], route_class=ApiRoute)
+router = Router("games")
 
 #: Time that a request waits for the game process. It is shorter than a voter's timeout for forwarded requests.
 WAIT_S = 6.0
@@ -48,7 +48,7 @@ MAX_NODES_TRIED = 3
 
 
 @router.get("/games", dependencies=[READ])
-def list_game_files(state: CurrentState, query: Query[GamesFilter]) -> GamesFiles:
+def list_game_files(state: State, query: GamesFilter) -> GamesFiles:
     """List a config's stored game files, newest first."""
     kinds = (query.kind,) if query.kind else _choose_game_artifact_kinds(state, query.config)
     newest_first: Iterator[tuple[int, str]] = merge(
@@ -117,7 +117,7 @@ def _count_games_by_kind(state: State, key: str, kinds: tuple[str, ...]) -> tupl
     dependencies=[READ],
     responses=declare_error_codes("unreachable", "saturated", "busy", "not_shown"),
 )
-async def get_game_positions(call: CurrentCall, digest: str, query: Query[GameQuery]) -> ShownGame | Response:
+async def get_game_positions(call: RequestContext, digest: str, query: GameQuery) -> ShownGame | Response:
     """Get the positions of one game in a game file.
 
     The game is read on a node that stores the file or, if there is none, on a schedulable node. If reading takes more
@@ -171,7 +171,7 @@ def _name_players(state: State, digest: str, players: tuple[str, ...]) -> tuple[
     dependencies=[SUBMIT],
     responses=declare_error_codes("unreachable", "saturated", "busy", "not_played", "bad_move", Code.INELIGIBLE),
 )
-async def play_model_move(call: CurrentCall, body: Body[Playing]) -> Played | Response:
+async def play_model_move(call: RequestContext, body: Playing) -> Played | Response:
     """Get a model's reply to a human player's moves.
 
     The model runs on a schedulable node and bypasses the work queue. If the move takes more than a few seconds, the

@@ -4,28 +4,29 @@ from __future__ import annotations
 
 import asyncio
 
-from fastapi import APIRouter
 from msgspec.structs import replace
 
 from executors.text.suggestions import similar_ids_hint
-from ringrift_cluster.api.admission.conditions import build_conditions_view
-from ringrift_cluster.api.admission.match_plans import paginate_gauntlets_or_plans
-from ringrift_cluster.api.admission.new_tests import CAP_GAMES
-from ringrift_cluster.api.admission.players import PlayerNameResolver, build_model_display_names
-from ringrift_cluster.api.dependencies import ADMIN, READ, SUBMIT, Body, CurrentCall, CurrentState, Query
-from ringrift_cluster.api.reads import read_state, validate_status_filter
-from ringrift_cluster.api.review_views import build_verdict_review
-from ringrift_cluster.api.routing import ApiRoute
-from ringrift_cluster.api.sprt_views import (
+from ringrift_cluster.api.call import RequestContext
+from ringrift_cluster.api.dependencies import ADMIN, READ, SUBMIT
+from ringrift_cluster.api.reads import read_state
+from ringrift_cluster.api.router import Router
+from ringrift_cluster.api.writes import choose_resource_id, commit_command, commit_with_audit_event, record_audit_event
+from ringrift_cluster.controllers.evaluation import calibration
+from ringrift_cluster.controllers.evaluation.gauntlets import build_gating_match_command, conclude_without_verdict
+from ringrift_cluster.monitoring.ratings import INTERVAL_ERROR
+from ringrift_cluster.operations.evaluation.conditions import build_conditions_view
+from ringrift_cluster.operations.evaluation.match_plans import paginate_gauntlets_or_plans
+from ringrift_cluster.operations.evaluation.new_tests import CAP_GAMES
+from ringrift_cluster.operations.evaluation.players import PlayerNameResolver, build_model_display_names
+from ringrift_cluster.operations.evaluation.review_views import build_verdict_review
+from ringrift_cluster.operations.evaluation.sprt_views import (
     build_sprt_status,
     compute_llr_history,
     count_game_groups_by_score,
     list_recorded_matches,
 )
-from ringrift_cluster.api.writes import choose_resource_id, commit_command, commit_with_audit_event, record_audit_event
-from ringrift_cluster.controllers.evaluation import calibration
-from ringrift_cluster.controllers.evaluation.gauntlets import build_gating_match_command, conclude_without_verdict
-from ringrift_cluster.monitoring.ratings import INTERVAL_ERROR
+from ringrift_cluster.operations.lookups import validate_status_filter
 from ringrift_cluster.protocol.base import Outcome
 from ringrift_cluster.protocol.gauntlets import (
     GauntletCancel,
@@ -51,7 +52,7 @@ from statemachine.schema.matches import Match
 from statemachine.state import State
 from statemachine.types import ReasonCode
 
-router = APIRouter(tags=["gauntlets"], route_class=ApiRoute)
+router = Router("gauntlets")
 
 
 def _read_seat_calibration_scores(state: State, gauntlet: Gauntlet) -> ScoreSample | None:
@@ -99,7 +100,7 @@ def build_start_gauntlet_command(state: State, body: GauntletRun, name: str) -> 
 
 
 @router.post("/gauntlet/run", dependencies=[SUBMIT])
-async def start_gauntlet(call: CurrentCall, body: Body[GauntletRun]) -> Outcome:
+async def start_gauntlet(call: RequestContext, body: GauntletRun) -> Outcome:
     """Start a gating test for a candidate model.
 
     Mode `quick` plays 40 games, `standard` 50, and `thorough` 100, plus the remaining games of the last opening.
@@ -120,7 +121,7 @@ async def start_gauntlet(call: CurrentCall, body: Body[GauntletRun]) -> Outcome:
 
 
 @router.get("/gauntlet/results", dependencies=[READ])
-def list_gauntlets(state: CurrentState, query: Query[GauntletFilter]) -> GauntletList:
+def list_gauntlets(state: State, query: GauntletFilter) -> GauntletList:
     """List gating tests, newest first."""
     validate_status_filter(query.status, GauntletStatus)
     rows = {query.gauntlet_id: _find_gauntlet(state, query.gauntlet_id)} if query.gauntlet_id else state.gauntlets
@@ -152,7 +153,7 @@ def _find_gauntlet(state: State, name: str) -> Gauntlet:
 
 
 @router.get("/gauntlet/history", dependencies=[READ])
-async def get_gauntlet_history(call: CurrentCall, query: Query[GauntletQuery]) -> SprtHistory:
+async def get_gauntlet_history(call: RequestContext, query: GauntletQuery) -> SprtHistory:
     """Get the log-likelihood ratio and the Elo estimate of a gating test over time."""
 
     def read_gauntlet_and_matches(state: State) -> tuple[Gauntlet, ScoreSample | None, list[Match]]:
@@ -176,7 +177,7 @@ async def get_gauntlet_history(call: CurrentCall, query: Query[GauntletQuery]) -
 
 
 @router.post("/gauntlet/cancel", dependencies=[ADMIN])
-async def cancel_gauntlet(call: CurrentCall, body: Body[GauntletCancel]) -> Outcome:
+async def cancel_gauntlet(call: RequestContext, body: GauntletCancel) -> Outcome:
     """Cancel a running gating test.
 
     The test becomes `abandoned`, and its unfinished evaluations are cancelled. The candidate is neither promoted nor

@@ -6,15 +6,15 @@ import asyncio
 from collections.abc import Iterable
 from contextlib import suppress
 
-from fastapi import APIRouter, Response
+from fastapi import Response
 
 from executors.storage.disk_errors import DiskError
 from ringrift_cluster.api.call import RequestContext
-from ringrift_cluster.api.dependencies import READ, CurrentCall, Query
+from ringrift_cluster.api.dependencies import READ
 from ringrift_cluster.api.forward import ForwardedRequest, forward_request, to_streaming_response
 from ringrift_cluster.api.openapi import declare_error_codes
-from ringrift_cluster.api.reads import read_state_per_key, split_commas
-from ringrift_cluster.api.routing import ApiRoute
+from ringrift_cluster.api.reads import read_state_per_key
+from ringrift_cluster.api.router import Router
 from ringrift_cluster.monitoring import champion_history
 from ringrift_cluster.monitoring.history_metrics import (
     get_counter_name_for_rate,
@@ -22,13 +22,14 @@ from ringrift_cluster.monitoring.history_metrics import (
     read_cumulative_game_counts,
 )
 from ringrift_cluster.monitoring.history_store import MINUTE_S
+from ringrift_cluster.operations.lookups import split_commas
 from ringrift_cluster.protocol.champions import ChampionPeriodView
 from ringrift_cluster.protocol.history import WEEK_S, History, HistoryQuery, SeriesSummary
 from ringrift_cluster.protocol.problems import Problem
 from statemachine.errors import Code
 from statemachine.replica import ReplicaError
 
-router = APIRouter(tags=["metrics"], route_class=ApiRoute)
+router = Router("metrics")
 
 PATH = "/metrics/history"
 #: Target number of values per series if the request omits `step`.
@@ -38,7 +39,7 @@ MAX_VALUES = 100_000
 
 
 @router.get(PATH, dependencies=[READ], responses=declare_error_codes("unreachable"))
-async def get_metric_history(call: CurrentCall, query: Query[HistoryQuery]) -> History | Response:
+async def get_metric_history(call: RequestContext, query: HistoryQuery) -> History | Response:
     """Get metric values over time.
 
     One value per minute is retained for a week. Each voter records its own history, which has gaps for periods when

@@ -9,7 +9,7 @@ from itertools import islice
 from typing import Annotated
 from urllib.parse import urlencode
 
-from fastapi import APIRouter, Response
+from fastapi import Response
 from msgspec import Meta, Struct
 from msgspec.structs import replace
 from starlette.responses import StreamingResponse
@@ -17,7 +17,7 @@ from starlette.responses import StreamingResponse
 from executors.jobs.logs import JobLogReader, JobLogsNotFound, Stream
 from executors.text.log_gaps import LogPosition
 from ringrift_cluster.api.call import RequestContext
-from ringrift_cluster.api.dependencies import NODE, READ, STREAM, SUBMIT, Body, CurrentCall, CurrentState, Query
+from ringrift_cluster.api.dependencies import NODE, READ, STREAM, SUBMIT
 from ringrift_cluster.api.forward import (
     NOT_FORWARDED,
     ForwardedRequest,
@@ -28,12 +28,13 @@ from ringrift_cluster.api.forward import (
 )
 from ringrift_cluster.api.loss_curves import serve_loss_curves
 from ringrift_cluster.api.openapi import declare_error_codes, declare_response_media
-from ringrift_cluster.api.reads import paginate, read_state
-from ringrift_cluster.api.routing import ApiRoute
+from ringrift_cluster.api.reads import read_state
+from ringrift_cluster.api.router import Router
 from ringrift_cluster.api.writes import commit_command, commit_commands
 from ringrift_cluster.compat import reports as old_reports
 from ringrift_cluster.diagnostics.error_lines import advise_on_job_error
 from ringrift_cluster.diagnostics.reruns import build_rerun_spec
+from ringrift_cluster.operations.lookups import paginate
 from ringrift_cluster.protocol.base import Outcome, Outcomes, View
 from ringrift_cluster.protocol.jobs import JobFilter, JobList, JobLosses, JobView, LossQuery, Start
 from ringrift_cluster.protocol.problems import Problem, StreamInterrupted
@@ -45,12 +46,12 @@ from statemachine.schema.jobs import LIVE_JOB, Job
 from statemachine.state import State
 from statemachine.work.project_versions import describe_build_job_waits_for
 
-router = APIRouter(tags=["jobs"], route_class=ApiRoute)
-reports = APIRouter(tags=["work"], route_class=ApiRoute)
+router = Router("jobs")
+reports = Router("work")
 
 
 @router.get("/jobs", dependencies=[READ])
-def list_jobs(state: CurrentState, query: Query[JobFilter]) -> JobList:
+def list_jobs(state: State, query: JobFilter) -> JobList:
     """List active jobs and, optionally, finished jobs."""
 
     def matches_query(job_record: Job) -> bool:
@@ -99,7 +100,7 @@ class JobLogQuery(Struct, frozen=True, forbid_unknown_fields=True):
     dependencies=[READ, STREAM],
     responses=declare_response_media({"text/plain": "Lines of the log, oldest first."}, "unreachable"),
 )
-async def get_job_log(call: CurrentCall, job_id: str, query: Query[JobLogQuery]) -> StreamingResponse:
+async def get_job_log(call: RequestContext, job_id: str, query: JobLogQuery) -> StreamingResponse:
     """Get a job's log.
 
     Any node can serve this request. It fetches the log from the node that ran the job, even if that node accepts no
@@ -154,7 +155,7 @@ async def _fetch_remote_log(call: RequestContext, job_id: str, query: JobLogQuer
 
 
 @router.get("/jobs/{job_id:any}/losses", dependencies=[READ], responses=declare_error_codes("unreachable"))
-async def get_loss_curves(call: CurrentCall, job_id: str, query: Query[LossQuery]) -> JobLosses | Response:
+async def get_loss_curves(call: RequestContext, job_id: str, query: LossQuery) -> JobLosses | Response:
     """Get the loss curves of a running or finished training job.
 
     Any node can serve this request. The curves of an ended job come from a replicated file, and those of a running job
@@ -165,7 +166,7 @@ async def get_loss_curves(call: CurrentCall, job_id: str, query: Query[LossQuery
 
 
 @router.get("/jobs/{job_id:any}/rerun", dependencies=[READ], responses=declare_error_codes(Code.CONFLICT))
-def get_rerun_spec(state: CurrentState, job_id: str, query: Query[View]) -> RerunSpec:
+def get_rerun_spec(state: State, job_id: str, query: View) -> RerunSpec:
     """Get what is needed to run a job again outside the cluster.
 
     The ID of a work item selects its last failed job. Download the inputs, the checkpoint and the code version with
@@ -175,7 +176,7 @@ def get_rerun_spec(state: CurrentState, job_id: str, query: Query[View]) -> Reru
 
 
 @router.get("/jobs/{job_id:any}", dependencies=[READ])
-def get_job(state: CurrentState, job_id: str, query: Query[View]) -> JobView:
+def get_job(state: State, job_id: str, query: View) -> JobView:
     """Get a job and its work item."""
     job = _require_job(state, job_id)
     return JobView(
@@ -208,7 +209,7 @@ def _require_job(state: State, job_id: str) -> Job:
 
 
 @reports.post("/work/start", dependencies=[NODE])
-async def report_job_start(call: CurrentCall, body: Body[Annotated[Start, old_reports.START]]) -> Outcome:
+async def report_job_start(call: RequestContext, body: Annotated[Start, old_reports.START]) -> Outcome:
     """Report that a job is starting or running.
 
     Reporting `running` counts against the work item's `max_attempts`. The result is the job's desired state: `run` or
@@ -218,7 +219,7 @@ async def report_job_start(call: CurrentCall, body: Body[Annotated[Start, old_re
 
 
 @reports.post("/work/renew", dependencies=[NODE])
-async def renew_job_leases(call: CurrentCall, body: Body[RenewJobs]) -> Outcome:
+async def renew_job_leases(call: RequestContext, body: RenewJobs) -> Outcome:
     """Renew the leases of claimed jobs.
 
     In the result, `over` lists jobs whose fencing token is no longer valid, which the worker must abandon. `stop` lists
@@ -229,7 +230,7 @@ async def renew_job_leases(call: CurrentCall, body: Body[RenewJobs]) -> Outcome:
 
 @reports.post("/work/complete", dependencies=[NODE])
 async def report_job_completion(
-    call: CurrentCall, body: Body[Annotated[CompleteJob | list[CompleteJob], old_reports.COMPLETION]]
+    call: RequestContext, body: Annotated[CompleteJob | list[CompleteJob], old_reports.COMPLETION]
 ) -> Outcome | Outcomes:
     """Report that a job succeeded.
 
@@ -243,7 +244,7 @@ async def report_job_completion(
 
 
 @reports.post("/work/fail", dependencies=[NODE])
-async def report_job_failure(call: CurrentCall, body: Body[Annotated[FailJob, old_reports.FAILURE]]) -> Outcome:
+async def report_job_failure(call: RequestContext, body: Annotated[FailJob, old_reports.FAILURE]) -> Outcome:
     """Report that a job failed.
 
     The result is the work item's new status: `pending` if it was requeued, or `failed` if it will not be retried.
@@ -253,14 +254,14 @@ async def report_job_failure(call: CurrentCall, body: Body[Annotated[FailJob, ol
 
 @reports.post("/work/release", dependencies=[NODE])
 async def release_unstarted_job(
-    call: CurrentCall, body: Body[Annotated[ReleaseJob, old_reports.STOP_OR_RELEASE]]
+    call: RequestContext, body: Annotated[ReleaseJob, old_reports.STOP_OR_RELEASE]
 ) -> Outcome:
     """Release a claimed job that has not started."""
     return await commit_command(call, body)
 
 
 @reports.post("/work/stop", dependencies=[SUBMIT])
-async def stop_job(call: CurrentCall, body: Body[Annotated[StopJob, old_reports.STOP_OR_RELEASE]]) -> Outcome:
+async def stop_job(call: RequestContext, body: Annotated[StopJob, old_reports.STOP_OR_RELEASE]) -> Outcome:
     """Request that a job be stopped.
 
     The process is given its grace period to exit. Saved results are recorded, and the remaining work is requeued.

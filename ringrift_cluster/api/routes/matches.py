@@ -4,26 +4,27 @@ from __future__ import annotations
 
 import asyncio
 
-from fastapi import APIRouter
-
-from ringrift_cluster.api.admission.players import CHAMPION, GENERATION, resolve_model
-from ringrift_cluster.api.dependencies import ADMIN, READ, Body, CurrentCall, CurrentState, Query
-from ringrift_cluster.api.reads import paginate, read_state
-from ringrift_cluster.api.routing import ApiRoute
+from ringrift_cluster.api.call import RequestContext
+from ringrift_cluster.api.dependencies import ADMIN, READ
+from ringrift_cluster.api.reads import read_state
+from ringrift_cluster.api.router import Router
 from ringrift_cluster.api.writes import commit_deduplicated
 from ringrift_cluster.monitoring.alerts import deviations
+from ringrift_cluster.operations.evaluation.players import CHAMPION, GENERATION, resolve_model
+from ringrift_cluster.operations.lookups import paginate
 from ringrift_cluster.protocol.base import Outcome, View
 from ringrift_cluster.protocol.matches import MatchFilter, MatchList, NodeResults, NodeVoiding
 from statemachine.commands.matches import VoidNodeMatches
 from statemachine.models.registry import participant_model_digest
 from statemachine.schema.matches import Match
+from statemachine.state import State
 from statemachine.work.retention import count_expired_matches
 
-router = APIRouter(tags=["elo"], route_class=ApiRoute)
+router = Router("elo")
 
 
 @router.get("/matches", dependencies=[READ])
-def list_matches(state: CurrentState, query: Query[MatchFilter]) -> MatchList:
+def list_matches(state: State, query: MatchFilter) -> MatchList:
     """List recorded matches, newest first.
 
     Ratings are computed from these matches. `gauntlet` is the gating test that a result counted toward. `voided` is
@@ -54,7 +55,7 @@ def _does_filter_match_player(player_filter: str, participant: str) -> bool:
 
 
 @router.get("/matches/nodes", dependencies=[READ])
-async def compare_node_results(call: CurrentCall, query: Query[View]) -> NodeResults:
+async def compare_node_results(call: RequestContext, query: View) -> NodeResults:
     """Compare match results across nodes.
 
     Each node's results are compared with those of the other nodes by a chi-square test, using the pairs of players that
@@ -72,7 +73,7 @@ async def compare_node_results(call: CurrentCall, query: Query[View]) -> NodeRes
 
 
 @router.post("/matches/void", dependencies=[ADMIN])
-async def void_node_matches(call: CurrentCall, body: Body[NodeVoiding]) -> Outcome:
+async def void_node_matches(call: RequestContext, body: NodeVoiding) -> Outcome:
     """Exclude a node's matches from the ratings.
 
     The games of these matches are atomically removed from the totals and from evaluations that are still running.

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import psutil
-from fastapi import APIRouter, Response
+from fastapi import Response
 from prometheus_client import CollectorRegistry
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily, Metric
 from prometheus_client.exposition import CONTENT_TYPE_LATEST, generate_latest
@@ -25,10 +25,10 @@ from executors.text import numbers
 from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.api.compression import build_compressible_response
 from ringrift_cluster.api.context import LATENCY_BUCKETS_S, Services
-from ringrift_cluster.api.dependencies import READ, CurrentCall
+from ringrift_cluster.api.dependencies import READ
 from ringrift_cluster.api.openapi import declare_response_media
 from ringrift_cluster.api.reads import read_state
-from ringrift_cluster.api.routing import ApiRoute
+from ringrift_cluster.api.router import Router
 from ringrift_cluster.controllers.evaluation.rating_sources import RatingSource, read_rating_source
 from ringrift_cluster.diagnostics.machine_time import LOSSES, Account, FleetTime, get_fleet_time
 from ringrift_cluster.monitoring.alerts.deviations import DEVIATING_NODES, DIFFERING_AUDITS
@@ -47,7 +47,7 @@ from statemachine.schema.peers import PeerStatus
 from statemachine.schema.work import WorkStatus
 from statemachine.state import State
 
-router = APIRouter(tags=["metrics"], route_class=ApiRoute)
+router = Router("metrics")
 
 #: Maximum number of configs whose ratings are fitted for a scrape.
 MAX_RATED_CONFIGS = 64
@@ -341,7 +341,7 @@ def collect_request_metrics(services: Services) -> Iterator[Metric]:
 @router.get(
     "/metrics", dependencies=[READ], responses=declare_response_media({"text/plain": "The Prometheus text format."})
 )
-async def get_prometheus_metrics(call: CurrentCall) -> Response:
+async def get_prometheus_metrics(call: RequestContext) -> Response:
     """Get metrics in the Prometheus text format.
 
     The metrics cover the cluster and this node's replica, machine and HTTP API.

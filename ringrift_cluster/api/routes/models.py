@@ -2,24 +2,23 @@
 
 from __future__ import annotations
 
-from fastapi import APIRouter
-
 from executors.jobs.templates import derive_seed_from_id
-from ringrift_cluster.api.admission.players import (
+from ringrift_cluster.api.call import RequestContext
+from ringrift_cluster.api.dependencies import ADMIN, READ, SUBMIT
+from ringrift_cluster.api.openapi import declare_error_codes
+from ringrift_cluster.api.reads import read_state
+from ringrift_cluster.api.router import Router
+from ringrift_cluster.api.writes import REQUEST_ID, commit_command, commit_deduplicated
+from ringrift_cluster.monitoring.champion_history import list_periods_of_models
+from ringrift_cluster.monitoring.ratings import INTERVAL_ERROR
+from ringrift_cluster.operations.evaluation.players import (
     PlayerNameResolver,
     build_model_display_names,
     qualify_player_names,
     resolve_model,
 )
-from ringrift_cluster.api.call import RequestContext
-from ringrift_cluster.api.dependencies import ADMIN, READ, SUBMIT, Body, CurrentCall, CurrentState, Query
-from ringrift_cluster.api.model_rows import build_head_view
-from ringrift_cluster.api.openapi import declare_error_codes
-from ringrift_cluster.api.reads import paginate, read_state, split_commas, validate_status_filter
-from ringrift_cluster.api.routing import ApiRoute
-from ringrift_cluster.api.writes import REQUEST_ID, commit_command, commit_deduplicated
-from ringrift_cluster.monitoring.champion_history import list_periods_of_models
-from ringrift_cluster.monitoring.ratings import INTERVAL_ERROR
+from ringrift_cluster.operations.lookups import paginate, split_commas, validate_status_filter
+from ringrift_cluster.operations.models.model_rows import build_head_view
 from ringrift_cluster.protocol.base import Outcome
 from ringrift_cluster.protocol.models import (
     Keeping,
@@ -48,13 +47,13 @@ from statemachine.tallies import swap_player_sides, total_games, wins_draws_loss
 from statemachine.types import Evidence, MatchResult
 from statemachine.work import project_versions
 
-router = APIRouter(tags=["models"], route_class=ApiRoute)
+router = Router("models")
 
 MAX_OPPONENTS = 30
 
 
 @router.get("/models", dependencies=[READ])
-def list_models(state: CurrentState, query: Query[ModelFilter]) -> ModelList:
+def list_models(state: State, query: ModelFilter) -> ModelList:
     """List models, newest first."""
     validate_status_filter(query.status, ModelStatus)
     models, after = paginate(
@@ -68,7 +67,7 @@ def list_models(state: CurrentState, query: Query[ModelFilter]) -> ModelList:
 
 
 @router.get("/players", dependencies=[READ])
-def get_player_names(state: CurrentState, query: Query[PlayerNamesQuery]) -> PlayerNames:
+def get_player_names(state: State, query: PlayerNamesQuery) -> PlayerNames:
     """Convert digests and full player names to short names such as `g12`."""
     players = split_commas(query.players)
     if query.config:
@@ -77,7 +76,7 @@ def get_player_names(state: CurrentState, query: Query[PlayerNamesQuery]) -> Pla
 
 
 @router.get("/models/{digest:any}", dependencies=[READ])
-def get_model(state: CurrentState, digest: str, query: Query[ModelQuery]) -> ModelView:
+def get_model(state: State, digest: str, query: ModelQuery) -> ModelView:
     """Get a model, its gating tests and its provenance.
 
     Identify the model by its SHA-256 digest or a prefix of it, by generation (such as `g12` or `othello/g12`), or as
@@ -133,7 +132,7 @@ def _summarize_results_by_opponent(state: State, model: Model, opponent: str) ->
 
 
 @router.post("/models/keep", dependencies=[ADMIN])
-async def pin_or_unpin_model(call: CurrentCall, body: Body[Keeping]) -> Outcome:
+async def pin_or_unpin_model(call: RequestContext, body: Keeping) -> Outcome:
     """Pin or unpin a model and the data needed to reproduce it.
 
     The data consists of the work item that trained the model, that item's input artifacts, and the code version. Pinned
@@ -144,7 +143,7 @@ async def pin_or_unpin_model(call: CurrentCall, body: Body[Keeping]) -> Outcome:
 
 
 @router.post("/models/reproduce", dependencies=[SUBMIT])
-async def reproduce_model(call: CurrentCall, body: Body[Remaking]) -> Remade:
+async def reproduce_model(call: RequestContext, body: Remaking) -> Remade:
     """Retrain a model to reproduce it.
 
     The new job uses the same code version, template, parameters, inputs and seed. The request is rejected, with a list
@@ -182,7 +181,7 @@ def describe_reproduction_differences(state: State, model: Model) -> list[str]:
 
 
 @router.post("/models/promote", dependencies=[ADMIN], responses=declare_error_codes(Code.EVIDENCE))
-async def promote_model(call: CurrentCall, body: Body[Promotion]) -> Outcome:
+async def promote_model(call: RequestContext, body: Promotion) -> Outcome:
     """Manually promote a model to champion.
 
     A manual promotion overrides any gating decision, so even a rejected model can be promoted. The `reason` is stored
@@ -195,7 +194,7 @@ async def promote_model(call: CurrentCall, body: Body[Promotion]) -> Outcome:
 
 
 @router.post("/models/rollback", dependencies=[ADMIN])
-async def roll_back_champion(call: CurrentCall, body: Body[Rollback]) -> Outcome:
+async def roll_back_champion(call: RequestContext, body: Rollback) -> Outcome:
     """Restore a previous champion."""
     model, champion = await _read_model_and_champion(call, body)
     previous = body.previous or champion

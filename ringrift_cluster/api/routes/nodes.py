@@ -2,20 +2,20 @@
 
 from __future__ import annotations
 
-from fastapi import APIRouter, Response
+from fastapi import Response
 
-from ringrift_cluster.api.dependencies import ADMIN, NODE, READ, Body, CurrentCall, CurrentState, Query
+from ringrift_cluster.api.call import RequestContext
+from ringrift_cluster.api.dependencies import NODE, READ
 from ringrift_cluster.api.forward import ForwardedRequest, forward_request, is_other_node, to_streaming_response
 from ringrift_cluster.api.openapi import declare_error_codes
-from ringrift_cluster.api.reads import paginate, read_state, validate_status_filter
-from ringrift_cluster.api.routing import ApiRoute
-from ringrift_cluster.api.writes import commit_deduplicated
+from ringrift_cluster.api.reads import read_state
+from ringrift_cluster.api.router import Router
 from ringrift_cluster.diagnostics.idle_nodes import explain_node
 from ringrift_cluster.diagnostics.machine_time import get_fleet_time
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
-from ringrift_cluster.protocol.base import Outcome, View, build_struct_from_attributes
+from ringrift_cluster.operations.lookups import paginate, validate_status_filter
+from ringrift_cluster.protocol.base import View, build_struct_from_attributes
 from ringrift_cluster.protocol.peers import (
-    DrainedGpu,
     GpuList,
     GpuUse,
     GpuUses,
@@ -25,23 +25,23 @@ from ringrift_cluster.protocol.peers import (
     PeerList,
     PeerView,
     Taken,
-    UndrainedGpu,
 )
 from ringrift_cluster.protocol.problems import Problem
 from ringrift_cluster.relay.asgi_request import RELAYED_CALLER
 from statemachine.artifacts import last_copies
 from statemachine.cluster.reliability import is_node_reliable
-from statemachine.commands.peers import DrainGpu, RecordHeartbeats
+from statemachine.commands.peers import RecordHeartbeats
 from statemachine.errors import Code
 from statemachine.queries import count_reliable_nodes
 from statemachine.schema.peers import PeerStatus
+from statemachine.state import State
 from statemachine.types import Beat
 
-gpus_router = APIRouter(tags=["gpus"], route_class=ApiRoute)
+gpus_router = Router("gpus")
 
 
 @gpus_router.get("/gpus", dependencies=[READ])
-def list_gpus(state: CurrentState, query: Query[NodeIdFilter]) -> GpuList:
+def list_gpus(state: State, query: NodeIdFilter) -> GpuList:
     """List all GPUs.
 
     The values are those last reported by each node, with utilization and temperature rounded to coarse steps. Exact
@@ -65,32 +65,11 @@ def list_gpus(state: CurrentState, query: Query[NodeIdFilter]) -> GpuList:
     return GpuList(gpus, len(gpus), available_count)
 
 
-@gpus_router.post("/admin/gpus/drain", dependencies=[ADMIN])
-async def drain_gpu(call: CurrentCall, body: Body[DrainedGpu]) -> Outcome:
-    """Drain one GPU.
-
-    No new jobs are scheduled on the GPU. Its running jobs continue, and the node's other GPUs are unaffected.
-    """
-    for_ms = round(body.for_seconds * 1000)
-    command = DrainGpu(peer=body.node_id, gpu=body.gpu, drain=True, reason=body.reason, for_ms=for_ms)
-    return await commit_deduplicated(call, command, body.request_id)
-
-
-@gpus_router.post("/admin/gpus/undrain", dependencies=[ADMIN])
-async def undrain_gpu(call: CurrentCall, body: Body[UndrainedGpu]) -> Outcome:
-    """Resume scheduling jobs on a drained GPU.
-
-    This also applies to a GPU that its node drained because of a suspected fault. The GPU stays unavailable while the
-    node still detects a fault.
-    """
-    return await commit_deduplicated(call, DrainGpu(peer=body.node_id, gpu=body.gpu, drain=False), body.request_id)
-
-
-router = APIRouter(tags=["nodes"], route_class=ApiRoute)
+router = Router("nodes")
 
 
 @router.get("/peers", dependencies=[READ])
-def list_nodes(state: CurrentState, query: Query[PeerFilter]) -> PeerList:
+def list_nodes(state: State, query: PeerFilter) -> PeerList:
     """List all known nodes."""
     validate_status_filter(query.status, PeerStatus)
     peers, after = paginate(state.peers, query, lambda peer: query.status in ("", peer.status))
@@ -101,7 +80,7 @@ def list_nodes(state: CurrentState, query: Query[PeerFilter]) -> PeerList:
 
 
 @router.get("/peers/{peer_id:any}/gpus", dependencies=[READ], responses=declare_error_codes("unreachable"))
-async def get_gpu_memory_usage(call: CurrentCall, peer_id: str) -> GpuUses | Response:
+async def get_gpu_memory_usage(call: RequestContext, peer_id: str) -> GpuUses | Response:
     """Get the GPU memory usage of each job on a node.
 
     The values come from the node's latest GPU scan, which is at most one minute old. GPUs that do not report memory
@@ -124,7 +103,7 @@ async def get_gpu_memory_usage(call: CurrentCall, peer_id: str) -> GpuUses | Res
 
 
 @router.get("/peers/{peer_id:any}", dependencies=[READ])
-def get_node(state: CurrentState, peer_id: str, query: Query[View]) -> PeerView:
+def get_node(state: State, peer_id: str, query: View) -> PeerView:
     """Get a node, its jobs, the reason it receives no more work, and the artifacts stored only on it."""
     peer = state.peers.get(peer_id)
     if peer is None:
@@ -138,7 +117,7 @@ def get_node(state: CurrentState, peer_id: str, query: Query[View]) -> PeerView:
 
 
 @router.post("/heartbeat", dependencies=[NODE], responses=declare_error_codes(Code.STALE_INCARNATION))
-async def record_heartbeat(call: CurrentCall, body: Body[Beat]) -> Taken:
+async def record_heartbeat(call: RequestContext, body: Beat) -> Taken:
     """Record a node's heartbeat.
 
     The body is JSON, or msgpack with `Content-Type: application/msgpack`. The response is sent after the heartbeat has

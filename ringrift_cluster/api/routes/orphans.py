@@ -5,15 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from fastapi import APIRouter
-
 from executors.agent.artifacts.object_store import StoreMisconfigured
 from executors.agent.artifacts.orphans import OrphanedFileStore
 from executors.storage.errors import BlobError
 from ringrift_cluster.api.call import RequestContext
-from ringrift_cluster.api.dependencies import ADMIN, READ, Body, CurrentCall, Query
+from ringrift_cluster.api.dependencies import ADMIN, READ
 from ringrift_cluster.api.openapi import declare_error_codes
-from ringrift_cluster.api.routing import ApiRoute
+from ringrift_cluster.api.router import Router
 from ringrift_cluster.api.writes import commit_commands, record_audit_event
 from ringrift_cluster.protocol.base import Outcomes
 from ringrift_cluster.protocol.orphans import (
@@ -30,11 +28,11 @@ from ringrift_cluster.protocol.problems import Problem
 from statemachine.errors import Code
 from statemachine.replica import caller_authorization
 
-router = APIRouter(tags=["sync"], route_class=ApiRoute)
+router = Router("sync")
 
 
 @router.get("/sync/orphans", dependencies=[READ], responses=declare_error_codes("unreachable"))
-async def list_orphaned_files(call: CurrentCall, query: Query[OrphanQuery]) -> OrphanPage:
+async def list_orphaned_files(call: RequestContext, query: OrphanQuery) -> OrphanPage:
     """List the files from other clusters that this node stores.
 
     Use `POST /relay/forward` to query another node. To list a bucket, query the node that audits it.
@@ -49,7 +47,7 @@ async def list_orphaned_files(call: CurrentCall, query: Query[OrphanQuery]) -> O
 
 
 @router.post("/sync/orphans/register", dependencies=[ADMIN])
-async def register_orphaned_files(call: CurrentCall, body: Body[OrphanRegistration]) -> Outcomes:
+async def register_orphaned_files(call: RequestContext, body: OrphanRegistration) -> Outcomes:
     """Register files from another cluster as artifacts.
 
     Each result is false if the file was already registered. Within seconds, the nodes that have the files restore them
@@ -59,7 +57,7 @@ async def register_orphaned_files(call: CurrentCall, body: Body[OrphanRegistrati
 
 
 @router.post("/sync/orphans/purge", dependencies=[ADMIN], responses=declare_error_codes("unreachable"))
-async def purge_orphaned_files(call: CurrentCall, body: Body[OrphanPurge]) -> PurgedOrphans:
+async def purge_orphaned_files(call: RequestContext, body: OrphanPurge) -> PurgedOrphans:
     """Delete files from other clusters that are stored on this node or in its bucket.
 
     Files that are registered in this cluster are never deleted.
@@ -75,7 +73,7 @@ async def purge_orphaned_files(call: CurrentCall, body: Body[OrphanPurge]) -> Pu
 
 
 @router.post("/sync/bucket/claim", dependencies=[ADMIN], responses=declare_error_codes("unreachable"))
-async def claim_bucket(call: CurrentCall, body: Body[BucketClaim]) -> ClaimedBucket:
+async def claim_bucket(call: RequestContext, body: BucketClaim) -> ClaimedBucket:
     """Take over this node's bucket from another cluster.
 
     The other cluster can no longer write to the bucket. Its files are kept as orphans unless they are registered in

@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-from fastapi import APIRouter
-
-from ringrift_cluster.api.dependencies import READ, CurrentState, Query
-from ringrift_cluster.api.reads import paginate
-from ringrift_cluster.api.routing import ApiRoute
+from ringrift_cluster.api.dependencies import READ
+from ringrift_cluster.api.router import Router
+from ringrift_cluster.operations.lookups import paginate
 from ringrift_cluster.protocol.outputs import OutputFile, OutputFilter, OutputList
 from ringrift_cluster.protocol.problems import Problem
 from statemachine.errors import Code
@@ -14,11 +12,11 @@ from statemachine.schema.work import Work, WorkStatus
 from statemachine.state import State
 from statemachine.tallies import total_games
 
-router = APIRouter(tags=["artifacts"], route_class=ApiRoute)
+router = Router("artifacts")
 
 
 @router.get("/outputs", dependencies=[READ])
-def list_output_files(state: CurrentState, query: Query[OutputFilter]) -> OutputList:
+def list_output_files(state: State, query: OutputFilter) -> OutputList:
     """List the output files of a work item or a test.
 
     Set either `work_id` or `test_id`. The work items of a test are listed newest first, and `limit` counts work items.

@@ -8,14 +8,14 @@ from contextlib import suppress
 from functools import cache
 from typing import NamedTuple
 
-from fastapi import APIRouter
 from msgspec.structs import replace
 
-from ringrift_cluster.api.dependencies import READ, CurrentCall, Query
-from ringrift_cluster.api.reads import build_unknown_config_error, read_state, read_state_per_key
+from ringrift_cluster.api.call import RequestContext
+from ringrift_cluster.api.dependencies import READ
+from ringrift_cluster.api.reads import read_state, read_state_per_key
+from ringrift_cluster.api.router import Router
 from ringrift_cluster.api.routes.elo import DAY_MS
 from ringrift_cluster.api.routes.pipeline import build_pipeline_status
-from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.controllers.evaluation.rating_sources import RatingSource
 from ringrift_cluster.controllers.obstacles import Wait
 from ringrift_cluster.controllers.rating_cache import RatingCache
@@ -26,6 +26,7 @@ from ringrift_cluster.diagnostics.machine_time import get_fleet_time
 from ringrift_cluster.diagnostics.stages import describe_stages
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
 from ringrift_cluster.monitoring import champion_history
+from ringrift_cluster.operations.lookups import build_unknown_config_error
 from ringrift_cluster.protocol.overview import (
     AvoidedNode,
     ConfigOverview,
@@ -42,7 +43,7 @@ from statemachine.cluster.reliability import is_node_reliable
 from statemachine.schema.figures import Totals
 from statemachine.state import State
 
-router = APIRouter(tags=["status"], route_class=ApiRoute)
+router = Router("status")
 
 #: How long a response waits for ratings that are not cached.
 RATING_WAIT_S = 1.0
@@ -55,7 +56,7 @@ class _UnratedRow(NamedTuple):
 
 
 @router.get("/overview", dependencies=[READ])
-async def get_training_overview(call: CurrentCall, query: Query[OverviewQuery]) -> Overview:
+async def get_training_overview(call: RequestContext, query: OverviewQuery) -> Overview:
     """Get the champion, the rating and the current activity of each config.
 
     The response waits at most a second for ratings that the node has not cached. Rows whose rating is not ready by then

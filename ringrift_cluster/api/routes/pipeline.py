@@ -4,11 +4,10 @@ from __future__ import annotations
 
 from functools import cache
 
-from fastapi import APIRouter
-
-from ringrift_cluster.api.dependencies import READ, CurrentCall, Query
+from ringrift_cluster.api.call import RequestContext
+from ringrift_cluster.api.dependencies import READ
 from ringrift_cluster.api.reads import read_state_per_key
-from ringrift_cluster.api.routing import ApiRoute
+from ringrift_cluster.api.router import Router
 from ringrift_cluster.controllers.training.manual_promotions import describe_withheld_promotion
 from ringrift_cluster.diagnostics.gate_limits import build_low_gating_game_limit_warning
 from ringrift_cluster.diagnostics.waits import is_item_blocked
@@ -22,11 +21,11 @@ from statemachine.schema.work import WorkStatus
 from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
 
-router = APIRouter(tags=["status"], route_class=ApiRoute)
+router = Router("status")
 
 
 @router.get("/pipeline/status", dependencies=[READ])
-async def get_pipeline_status(call: CurrentCall, query: Query[View]) -> PipelineStatus:
+async def get_pipeline_status(call: RequestContext, query: View) -> PipelineStatus:
     """Get the status of each training pipeline stage.
 
     For every config, the stages are listed in order: self-play, preprocessing, training, later stages and evaluation.

@@ -6,21 +6,21 @@ from collections.abc import Callable, Sequence
 from enum import StrEnum
 from typing import NamedTuple
 
-from fastapi import APIRouter
 from msgspec.structs import replace
 
-from ringrift_cluster.api.admission.match_plans import MatchPlanDisplayData, copy_plans_for_display
-from ringrift_cluster.api.admission.new_tests import list_test_choices
-from ringrift_cluster.api.admission.players import build_player_display_names
 from ringrift_cluster.api.call import RequestContext
-from ringrift_cluster.api.dependencies import READ, CurrentCall, CurrentState, Query
-from ringrift_cluster.api.player_test_names import PlayerTestNames
-from ringrift_cluster.api.reads import paginate, read_state, resolve_config_filter, split_commas
+from ringrift_cluster.api.dependencies import READ
+from ringrift_cluster.api.reads import read_state
+from ringrift_cluster.api.router import Router
 from ringrift_cluster.api.routes.abtests import build_abtest_view
 from ringrift_cluster.api.routes.gauntlets import build_gauntlet_page
-from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.diagnostics.waiting_tests import describe_test_pause, describe_test_progress
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
+from ringrift_cluster.operations.evaluation.match_plans import MatchPlanDisplayData, copy_plans_for_display
+from ringrift_cluster.operations.evaluation.new_tests import list_test_choices
+from ringrift_cluster.operations.evaluation.player_test_names import PlayerTestNames
+from ringrift_cluster.operations.evaluation.players import build_player_display_names
+from ringrift_cluster.operations.lookups import paginate, resolve_config_filter, split_commas
 from ringrift_cluster.protocol import player_tests
 from ringrift_cluster.protocol.base import View
 from ringrift_cluster.protocol.player_tests import (
@@ -43,7 +43,7 @@ from statemachine.origins import get_test_origin
 from statemachine.schema.gauntlets import Gauntlet
 from statemachine.state import State
 
-router = APIRouter(tags=["tests"], route_class=ApiRoute)
+router = Router("tests")
 
 
 class _Snapshot(NamedTuple):
@@ -61,7 +61,7 @@ class _Snapshot(NamedTuple):
 
 
 @router.get("/tests", dependencies=[READ])
-async def list_tests(call: CurrentCall, query: Query[PlayerTestFilter]) -> PlayerTestList:
+async def list_tests(call: RequestContext, query: PlayerTestFilter) -> PlayerTestList:
     """List gating tests, regression tests and A/B tests, newest first.
 
     `POST /abtest/create` and `POST /gauntlet/run` start a test. `POST /abtest/cancel` cancels an A/B test, and
@@ -95,7 +95,7 @@ async def list_tests(call: CurrentCall, query: Query[PlayerTestFilter]) -> Playe
 
 
 @router.get("/tests/{test_id:any}", dependencies=[READ])
-async def get_test(call: CurrentCall, test_id: str, query: Query[PlayerTestQuery]) -> PlayerTest:
+async def get_test(call: RequestContext, test_id: str, query: PlayerTestQuery) -> PlayerTest:
     """Get the result of a test of any kind.
 
     `test_id` is the ID or the name of the test. The config can be left out of a name that is unique without it. The
@@ -114,7 +114,7 @@ async def get_test(call: CurrentCall, test_id: str, query: Query[PlayerTestQuery
 
 
 @router.get("/players/choices", dependencies=[READ])
-def get_test_choices(state: CurrentState, query: Query[PlayerTestChoicesQuery]) -> PlayerTestChoices:
+def get_test_choices(state: State, query: PlayerTestChoicesQuery) -> PlayerTestChoices:
     """List the baselines, code versions, parameters and gating lengths that a new test of a config can use."""
     return list_test_choices(state, query.config)
 

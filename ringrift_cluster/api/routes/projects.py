@@ -5,15 +5,13 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Callable
 
-from fastapi import APIRouter
-
-from ringrift_cluster.api.admission import versions
 from ringrift_cluster.api.call import RequestContext
-from ringrift_cluster.api.dependencies import ADMIN, READ, Body, CurrentCall, CurrentState, Query
+from ringrift_cluster.api.dependencies import ADMIN, READ
 from ringrift_cluster.api.reads import read_state
+from ringrift_cluster.api.router import Router
 from ringrift_cluster.api.routes.settings import require_feature_level_for_setting
-from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.api.writes import commit_deduplicated
+from ringrift_cluster.operations.projects import versions
 from ringrift_cluster.protocol.base import View
 from ringrift_cluster.protocol.problems import Problem
 from ringrift_cluster.protocol.projects import NewVersion, ProjectList, ProjectView, Selected, Selection, VersionView
@@ -25,14 +23,14 @@ from statemachine.settings.projects import ProjectVersion, ProjectVersions
 from statemachine.state import State
 from statemachine.work.project_versions import add_and_select_version, add_version_without_selecting
 
-router = APIRouter(tags=["projects"], route_class=ApiRoute)
+router = Router("projects")
 
 #: Maximum number of jobs listed per code version.
 MAX_JOBS = 20
 
 
 @router.get("/projects", dependencies=[READ])
-def list_projects(state: CurrentState, query: Query[View]) -> ProjectList:
+def list_projects(state: State, query: View) -> ProjectList:
     """List projects and their code versions.
 
     Each version includes the jobs that are running it and the nodes on which it is ready to run.
@@ -82,7 +80,7 @@ def _list_configs_of_project(state: State, project: str) -> list[str]:
 
 
 @router.post("/projects/add", dependencies=[ADMIN])
-async def add_code_version(call: CurrentCall, body: Body[NewVersion]) -> Selected:
+async def add_code_version(call: RequestContext, body: NewVersion) -> Selected:
     """Add a code version to a project and, unless `select` is false, use it for new jobs.
 
     First upload the code archive as an artifact of kind `project`. Running jobs keep their current version.
@@ -99,7 +97,7 @@ async def add_code_version(call: CurrentCall, body: Body[NewVersion]) -> Selecte
 
 
 @router.post("/projects/select", dependencies=[ADMIN])
-async def select_code_version(call: CurrentCall, body: Body[Selection]) -> Selected:
+async def select_code_version(call: RequestContext, body: Selection) -> Selected:
     """Select the code version that new jobs run, for example to roll back.
 
     The change applies to all pipeline stages at the same time. Running jobs keep their current version.

@@ -6,30 +6,28 @@ from collections import Counter
 from collections.abc import Mapping
 from itertools import islice
 
-from fastapi import APIRouter
-
 from ringrift_cluster.api.call import RequestContext
-from ringrift_cluster.api.dependencies import READ, CurrentCall
+from ringrift_cluster.api.dependencies import READ
 from ringrift_cluster.api.reads import read_state
+from ringrift_cluster.api.router import Router
 from ringrift_cluster.api.routes.voters import (
     VOTER_STATUS_TIMEOUT_S,
     build_local_voter_list,
     fetch_json_from_voter,
     query_voter_statuses,
 )
-from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.protocol.voters import LeaderChange, Quorum, VoterHealth, VoterList, VoterRow
 from statemachine import queries
 from statemachine.replica import ReplicaStatus
 from statemachine.state import State
 
-router = APIRouter(tags=["raft"], route_class=ApiRoute)
+router = Router("raft")
 
 MAX_LEADER_CHANGES = 20
 
 
 @router.get("/raft/quorum", dependencies=[READ])
-async def get_quorum_status(call: CurrentCall) -> Quorum:
+async def get_quorum_status(call: RequestContext) -> Quorum:
     """Get the state of every voter, and the number of further failures that the quorum tolerates.
 
     The responding node queries the voters directly, so every node gives the same response, even without a leader. The

@@ -6,17 +6,18 @@ from collections.abc import Mapping
 from typing import Annotated, Any
 
 import msgspec
-from fastapi import APIRouter, Response
+from fastapi import Response
 from msgspec import Meta, Struct
 
 from executors.text import decoder_errors
-from ringrift_cluster.api.admission.encoded_commands import admit_encoded_command
-from ringrift_cluster.api.admission.proposed_values import refuse_unusual_numbers
-from ringrift_cluster.api.dependencies import ADMIN, NODE, READ, CurrentCall, Query
+from ringrift_cluster.api.call import RequestContext
+from ringrift_cluster.api.dependencies import ADMIN, NODE, READ
+from ringrift_cluster.api.encoded_commands import admit_encoded_command
 from ringrift_cluster.api.leader_relay import stream_from_voter
 from ringrift_cluster.api.openapi import declare_binary_body, declare_response_media
-from ringrift_cluster.api.routing import ApiRoute
+from ringrift_cluster.api.router import Router
 from ringrift_cluster.connections.voters import FORWARDED_HEADER
+from ringrift_cluster.operations.settings.proposed_values import refuse_unusual_numbers
 from ringrift_cluster.protocol.base import build_struct_from_attributes
 from ringrift_cluster.protocol.problems import Problem
 from ringrift_cluster.protocol.voters import Leader, RaftStatus
@@ -29,7 +30,7 @@ from statemachine.errors import UNDECODABLE, Code
 from statemachine.replica import CommittedProposal, ReplicaStatus
 
 #: These routes are declared here for the OpenAPI document, but a separate ASGI application serves them.
-feed_router = APIRouter(tags=["feed"], route_class=ApiRoute)
+feed_router = Router("feed")
 
 MSGPACK = "application/msgpack"
 
@@ -67,7 +68,7 @@ class AsgiAppDelegatingResponse(Response):
         "busy",
     ),
 )
-async def serve_replication_feed(call: CurrentCall) -> AsgiAppDelegatingResponse:
+async def serve_replication_feed(call: RequestContext) -> AsgiAppDelegatingResponse:
     """The format is binary and intended for other nodes. For JSON, use `GET /state/dump` or `GET /events`."""
     if call.services.links.feed is None:
         raise Problem(Code.NOT_FOUND, "this node does not serve the replication stream; send the request to a voter")
@@ -84,7 +85,7 @@ async def serve_replication_feed(call: CurrentCall) -> AsgiAppDelegatingResponse
         "no_leader",
     ),
 )
-async def download_backup(call: CurrentCall) -> Response:
+async def download_backup(call: RequestContext) -> Response:
     """Download a snapshot of the current state.
 
     The snapshot includes the secret values, so a follower relays it from a voter. It contains no artifacts, like the
@@ -95,7 +96,7 @@ async def download_backup(call: CurrentCall) -> Response:
     return await stream_from_voter(call)
 
 
-router = APIRouter(tags=["raft"], route_class=ApiRoute)
+router = Router("raft")
 
 MAX_COMMANDS = RaftLimits().commands_per_entry
 
@@ -115,7 +116,7 @@ class ProposeQueryParameters(Struct, frozen=True, forbid_unknown_fields=True):
     ),
     openapi_extra=declare_binary_body(MSGPACK),
 )
-async def propose_encoded_commands(call: CurrentCall, query: Query[ProposeQueryParameters]) -> Response:
+async def propose_encoded_commands(call: RequestContext, query: ProposeQueryParameters) -> Response:
     """Commit encoded commands to the Raft log.
 
     The body is a msgpack array of binary strings, each of which is one encoded command.
@@ -153,7 +154,7 @@ async def propose_encoded_commands(call: CurrentCall, query: Query[ProposeQueryP
 
 
 @router.get("/election/leader", dependencies=[READ])
-async def get_leader(call: CurrentCall) -> Leader:
+async def get_leader(call: RequestContext) -> Leader:
     """Get the current leader.
 
     The response reflects this node's current view. The leader is null if this node does not know of one.
@@ -165,7 +166,7 @@ async def get_leader(call: CurrentCall) -> Leader:
 
 
 @router.get("/raft/state", dependencies=[READ])
-async def get_replica_status(call: CurrentCall) -> ReplicaStatus:
+async def get_replica_status(call: RequestContext) -> ReplicaStatus:
     """Get the Raft status of this replica.
 
     The response contains the most recently published values, so the request is cheap and never blocks.
@@ -189,7 +190,7 @@ def classify_connectivity(status: ReplicaStatus) -> str:
 
 
 @router.get("/raft/status", dependencies=[READ])
-async def get_raft_status(call: CurrentCall) -> RaftStatus:
+async def get_raft_status(call: RequestContext) -> RaftStatus:
     """Get a summary of the Raft consensus status."""
     replica_status = call.services.replica.status()
     return build_struct_from_attributes(

@@ -6,12 +6,11 @@ import asyncio
 import logging
 from typing import Annotated, Literal
 
-from fastapi import APIRouter
 from msgspec import Meta, Struct
 from starlette.responses import StreamingResponse
 
 from ringrift_cluster.api.call import RequestContext
-from ringrift_cluster.api.dependencies import NODE, READ, STREAM, Body, CurrentCall, Query
+from ringrift_cluster.api.dependencies import NODE, READ, STREAM
 from ringrift_cluster.api.forward import (
     FRAMES_MEDIA_TYPE,
     ForwardBody,
@@ -25,8 +24,8 @@ from ringrift_cluster.api.forward import (
     try_send_locally_or_via_tunnel,
 )
 from ringrift_cluster.api.openapi import declare_binary_body, declare_response_media
+from ringrift_cluster.api.router import Router
 from ringrift_cluster.api.routes.voters import fetch_json_from_voter
-from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.connections.limits import HANDLES_BODY_TIMEOUT
 from ringrift_cluster.protocol.frames import BrokenFrame
 from ringrift_cluster.protocol.problems import Problem
@@ -37,7 +36,7 @@ from statemachine.types import Id
 
 log = logging.getLogger("ringrift.relay")
 
-router = APIRouter(tags=["relay"], route_class=ApiRoute)
+router = Router("relay")
 
 STATUS_TIMEOUT_S = 3.0
 #: Overall timeout for a relayed health, readiness, status or metrics request.
@@ -65,7 +64,7 @@ class OpenChannelQuery(Struct, frozen=True, forbid_unknown_fields=True):
         "other_site",
     ),
 )
-async def open_relay_channel(call: CurrentCall, query: Query[OpenChannelQuery]) -> StreamingResponse:
+async def open_relay_channel(call: RequestContext, query: OpenChannelQuery) -> StreamingResponse:
     """Open a reverse tunnel (channel) from a node to this voter.
 
     Every follower opens a channel. The voter sends requests through it as frames, and the follower responds to each
@@ -91,7 +90,7 @@ async def open_relay_channel(call: CurrentCall, query: Query[OpenChannelQuery]) 
 @router.post(
     "/relay/answers/{answer_id}", dependencies=[NODE], openapi_extra=declare_binary_body("application/octet-stream")
 )
-async def receive_relayed_response(call: CurrentCall, answer_id: str) -> Answered:
+async def receive_relayed_response(call: RequestContext, answer_id: str) -> Answered:
     """Send the response to a request that was received through a channel.
 
     The request body is a sequence of frames: the response headers, then the response body in chunks, with keepalive
@@ -120,7 +119,7 @@ async def receive_relayed_response(call: CurrentCall, answer_id: str) -> Answere
         "no_channel",
     ),
 )
-async def forward_to_node(call: CurrentCall, body: Body[ForwardBody]) -> ForwardedResponse:
+async def forward_to_node(call: RequestContext, body: ForwardBody) -> ForwardedResponse:
     """Forward a request to another node of the cluster.
 
     Only these paths can be forwarded: job logs, /health, /ready, /status, /metrics, /admin/health and /sync/orphans. An
@@ -139,7 +138,7 @@ class RelayStatusQuery(Struct, frozen=True, forbid_unknown_fields=True):
 
 
 @router.get("/relay/status", dependencies=[READ])
-async def list_relay_channels(call: CurrentCall, query: Query[RelayStatusQuery]) -> RelayStatus:
+async def list_relay_channels(call: RequestContext, query: RelayStatusQuery) -> RelayStatus:
     """List the open relay channels.
 
     Each voter reports the channels that are connected to it.
@@ -191,7 +190,7 @@ def _add_relay_route(what: Literal["health", "ready", "status", "metrics"], summ
             statuses=(200, 503),
         ),
     )
-    async def relay_monitoring_request(call: CurrentCall, node_id: str) -> ForwardedResponse:
+    async def relay_monitoring_request(call: RequestContext, node_id: str) -> ForwardedResponse:
         """Any node can relay this request, for monitoring tools that can select a target node only by URL path."""
         request = ForwardedRequest("GET", f"/{what}")
         try:

@@ -4,12 +4,11 @@ from __future__ import annotations
 
 from bisect import bisect_left
 
-from fastapi import APIRouter
-
 from executors.game_records.conversion import SHARD_SUFFIX
-from ringrift_cluster.api.dependencies import ADMIN, Body, CurrentCall
+from ringrift_cluster.api.call import RequestContext
+from ringrift_cluster.api.dependencies import ADMIN
 from ringrift_cluster.api.reads import read_state
-from ringrift_cluster.api.routing import ApiRoute
+from ringrift_cluster.api.router import Router
 from ringrift_cluster.api.writes import commit_command, commit_deduplicated
 from ringrift_cluster.protocol.base import Outcome, View
 from ringrift_cluster.protocol.problems import Problem
@@ -20,14 +19,14 @@ from statemachine.replica import Consistency
 from statemachine.schema.artifacts import Artifact
 from statemachine.state import State
 
-router = APIRouter(tags=["artifacts"], route_class=ApiRoute)
+router = Router("artifacts")
 
 #: Minimum length of a digest prefix. With a shorter prefix, a typo could match the wrong artifact.
 MIN_DIGITS = 8
 
 
 @router.post("/artifacts/remove", dependencies=[ADMIN])
-async def remove_artifacts(call: CurrentCall, body: Body[FileRemoval]) -> Outcome:
+async def remove_artifacts(call: RequestContext, body: FileRemoval) -> Outcome:
     """Remove artifacts from the cluster and delete their copies.
 
     Pipeline training jobs that read a removed artifact are cancelled and requeued without it. The request is rejected

@@ -6,12 +6,10 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Mapping
 from itertools import islice
 
-from fastapi import APIRouter
-
 from executors.engines import modes as engine_modes
 from executors.jobs.templates import parse_config_key
-from ringrift_cluster.api.dependencies import READ, CurrentState, Query
-from ringrift_cluster.api.routing import ApiRoute
+from ringrift_cluster.api.dependencies import READ
+from ringrift_cluster.api.router import Router
 from ringrift_cluster.diagnostics.node_ranking import rank_nodes_for_work_type
 from ringrift_cluster.protocol.base import View
 from ringrift_cluster.protocol.schedule import (
@@ -46,11 +44,11 @@ from statemachine.state import State
 DIVERSITY_SAMPLE_JOBS = 1_000
 MAX_SCANNED_JOBS = 5_000
 
-router = APIRouter(tags=["schedule"], route_class=ApiRoute)
+router = Router("schedule")
 
 
 @router.get("/schedule", dependencies=[READ])
-def get_schedule(state: CurrentState, query: Query[View]) -> Schedule:
+def get_schedule(state: State, query: View) -> Schedule:
     """Get the scheduler's shares, priorities and measured speeds.
 
     The values are computed from the cluster state by the same functions that queue and schedule work.
@@ -59,7 +57,7 @@ def get_schedule(state: CurrentState, query: Query[View]) -> Schedule:
 
 
 @router.get("/schedule/nodes", dependencies=[READ])
-def rank_nodes_for_work(state: CurrentState, query: Query[OfWork]) -> NodeRanking:
+def rank_nodes_for_work(state: State, query: OfWork) -> NodeRanking:
     """Rank the nodes in the order in which they would be assigned a work item.
 
     Nodes with free capacity come first. Each remaining node includes the reason why it cannot run the item.

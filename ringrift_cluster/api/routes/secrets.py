@@ -2,25 +2,24 @@
 
 from __future__ import annotations
 
-from fastapi import APIRouter
-
-from ringrift_cluster.api.dependencies import NODE, Body, CurrentCall
+from ringrift_cluster.api.call import RequestContext
+from ringrift_cluster.api.dependencies import NODE
 from ringrift_cluster.api.reads import read_state
-from ringrift_cluster.api.routing import ApiRoute
+from ringrift_cluster.api.router import Router
 from ringrift_cluster.protocol.base import View
 from ringrift_cluster.protocol.problems import Problem
 from ringrift_cluster.protocol.secrets import SECRETS_PATH, SecretRequest, SecretValues
 from statemachine.types import Scope
 from statemachine.work.secret_access import list_secret_ids_of_node
 
-router = APIRouter(tags=["settings"], route_class=ApiRoute)
+router = Router("settings")
 
 #: How long a voter waits for the entry that the caller has already received from another voter.
 CATCH_UP_WAIT_S = 2.0
 
 
 @router.post(SECRETS_PATH, dependencies=[NODE])
-async def read_secret_values(call: CurrentCall, body: Body[SecretRequest]) -> SecretValues:
+async def read_secret_values(call: RequestContext, body: SecretRequest) -> SecretValues:
     """Read the values behind secret references.
 
     A node's token can read only the values of the programs that the node runs.

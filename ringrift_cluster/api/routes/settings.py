@@ -6,25 +6,26 @@ import asyncio
 from collections.abc import Collection
 
 import msgspec
-from fastapi import APIRouter
 from msgspec import Raw
 
 from executors.engines.learner_checks import describe_invalid_value
 from executors.jobs import output_patterns, templates
 from executors.text.suggestions import similar_ids_hint
 from ringrift_cluster.api import older_clients
-from ringrift_cluster.api.admission import setting_names, setting_writes, versions
-from ringrift_cluster.api.admission.config_warnings import list_config_warnings
 from ringrift_cluster.api.call import RequestContext
-from ringrift_cluster.api.dependencies import ADMIN, READ, Body, CurrentCall, Query
+from ringrift_cluster.api.dependencies import ADMIN, READ
 from ringrift_cluster.api.feature_levels import read_feature_level
-from ringrift_cluster.api.reads import decode_stored_setting, read_state
-from ringrift_cluster.api.routing import ApiRoute
+from ringrift_cluster.api.reads import read_state
+from ringrift_cluster.api.router import Router
 from ringrift_cluster.api.secret_references import refuse_references
 from ringrift_cluster.api.writes import commit_deduplicated
 from ringrift_cluster.config.prices import normalize_machine_price
 from ringrift_cluster.config.ssh_addresses import parse_host_address
 from ringrift_cluster.controllers import work_defaults
+from ringrift_cluster.operations.configs.config_warnings import list_config_warnings
+from ringrift_cluster.operations.lookups import decode_stored_setting
+from ringrift_cluster.operations.projects import versions
+from ringrift_cluster.operations.settings import setting_names, setting_writes
 from ringrift_cluster.protocol.base import Outcome, Page, View
 from ringrift_cluster.protocol.decoding import decode_untyped_json, decode_written_setting
 from ringrift_cluster.protocol.problems import Problem, format_feature_level_requirement
@@ -35,6 +36,7 @@ from statemachine import settings as st
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.errors import Code
 from statemachine.feature_levels import NEWEST
+from statemachine.replica import Consistency
 from statemachine.schema.cluster import Setting
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.game_configs import GameConfig
@@ -44,7 +46,7 @@ from statemachine.state import State
 from statemachine.types import Needs
 from statemachine.versioned_structs import convert_to_feature_level, find_field_above_feature_level
 
-router = APIRouter(tags=["settings"], route_class=ApiRoute)
+router = Router("settings")
 
 
 def build_setting_view(setting: Setting, level: int) -> SettingView:
@@ -70,7 +72,7 @@ def build_default_setting_view(name: str, level: int, controllers: Collection[st
 
 
 @router.get("/settings", dependencies=[READ])
-async def list_settings(call: CurrentCall, query: Query[Page]) -> SettingList:
+async def list_settings(call: RequestContext, query: Page) -> SettingList:
     """List all cluster settings."""
 
     def read_settings_and_level(state: State) -> tuple[list[Setting], int]:
@@ -88,7 +90,7 @@ async def list_settings(call: CurrentCall, query: Query[Page]) -> SettingList:
 
 
 @router.get("/settings/{name:any}", dependencies=[READ])
-async def get_setting(call: CurrentCall, name: str, query: Query[View]) -> SettingView:
+async def get_setting(call: RequestContext, name: str, query: View) -> SettingView:
     """Get a cluster setting."""
     controllers = call.services.extensions.all_policies
     client_level = older_clients.read_client_level(call)
@@ -120,7 +122,7 @@ def _require_setting_view(state: State, name: str, controllers: Collection[str],
 
 
 @router.put("/settings/{name:any}", dependencies=[ADMIN])
-async def change_setting(call: CurrentCall, name: str, body: Body[Change]) -> SettingChanged:
+async def change_setting(call: RequestContext, name: str, body: Change) -> SettingChanged:
     """Change a cluster setting.
 
     The value is validated before it is committed. An invalid value is rejected and changes nothing. The value replaces
@@ -143,7 +145,9 @@ async def change_setting(call: CurrentCall, name: str, body: Body[Change]) -> Se
         decoded = decode_written_setting(name, _normalize_machine_price_in_json(name, text), stored_value)
     except ValueError as error:
         raise Problem(Code.INVALID, str(error)) from None
-    write = await setting_writes.prepare_write(call, name, decoded, body)
+    # A comparison with an outdated config would fix sizes that this request does not change.
+    view = View(consistency=Consistency.LINEARIZABLE if isinstance(decoded, GameConfig) else Consistency.LOCAL)
+    write = await read_state(call, lambda state: setting_writes.prepare_write(state, name, decoded, body), view)
     decoded = write.value
     if reason := await read_state(
         call, lambda state: setting_names.explain_misspelled_work_or_file_type(state, name, decoded)
@@ -209,7 +213,7 @@ def _normalize_machine_price_in_json(name: str, text: str) -> str:
 
 
 @router.post("/settings/remove", dependencies=[ADMIN])
-async def remove_setting(call: CurrentCall, body: Body[SettingRemoval]) -> Outcome:
+async def remove_setting(call: RequestContext, body: SettingRemoval) -> Outcome:
     """Remove a controller's setting.
 
     The controller then runs with its defaults. This route can also remove a misspelled controller name.

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from fastapi import APIRouter
 from msgspec import structs
 
+from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.api.context import Services
-from ringrift_cluster.api.dependencies import NODE, READ, CurrentCall, CurrentState, Query
+from ringrift_cluster.api.dependencies import NODE, READ
 from ringrift_cluster.api.reads import read_state
-from ringrift_cluster.api.routing import ApiRoute
+from ringrift_cluster.api.router import Router
 from ringrift_cluster.compat.loops import CONTROLLERS, OLD_LOOPS
 from ringrift_cluster.connections.probe import is_node_reachable
 from ringrift_cluster.monitoring.alerts.responding_node import find_responding_node_alerts
@@ -42,7 +42,7 @@ from statemachine.schema.branches import BranchStatus
 from statemachine.schema.work import WorkStatus
 from statemachine.state import State
 
-probes_router = APIRouter(tags=["probes"], route_class=ApiRoute)
+probes_router = Router("probes")
 
 
 def check_liveness(services: Services) -> Health:
@@ -69,7 +69,7 @@ def check_liveness(services: Services) -> Health:
 
 
 @probes_router.get("/health", responses={503: {}})
-async def serve_liveness_probe(call: CurrentCall) -> Health:
+async def serve_liveness_probe(call: RequestContext) -> Health:
     """Check whether the node process is alive.
 
     The response status is 200 or 503. It does not depend on a quorum, so a process supervisor will not restart nodes
@@ -81,7 +81,7 @@ async def serve_liveness_probe(call: CurrentCall) -> Health:
 
 
 @probes_router.get("/probes/{peer_id:any}", dependencies=[NODE])
-async def probe_node_reachability(call: CurrentCall, peer_id: str) -> Probed:
+async def probe_node_reachability(call: RequestContext, peer_id: str) -> Probed:
     """Check whether this node can reach another node.
 
     The leader sends this request before it declares an unresponsive node dead. Only the target node's registered
@@ -116,7 +116,7 @@ def check_readiness(status: ReplicaStatus, closing: bool) -> Readiness:
 
 
 @probes_router.get("/ready", responses={503: {}})
-async def serve_readiness_probe(call: CurrentCall) -> Readiness:
+async def serve_readiness_probe(call: RequestContext) -> Readiness:
     """Check whether the node is ready to serve requests.
 
     The response status is 200 if the node is ready, or 503 with the reason if it is not.
@@ -126,7 +126,7 @@ async def serve_readiness_probe(call: CurrentCall) -> Readiness:
     return report
 
 
-router = APIRouter(tags=["status"], route_class=ApiRoute)
+router = Router("status")
 
 
 #: Name of the controller that queues self-play work.
@@ -227,7 +227,7 @@ def build_cluster_status_response(
 
 
 @router.get("/status", dependencies=[READ])
-async def get_cluster_status(call: CurrentCall, query: Query[StatusQuery]) -> Status:
+async def get_cluster_status(call: RequestContext, query: StatusQuery) -> Status:
     """Get an overview of the whole cluster.
 
     The response is built from incrementally updated counters, so its cost does not depend on the size of the cluster
@@ -242,7 +242,7 @@ async def get_cluster_status(call: CurrentCall, query: Query[StatusQuery]) -> St
 
 
 @router.get("/progress", dependencies=[READ])
-def get_training_progress(state: CurrentState, query: Query[View]) -> LoopProgress:
+def get_training_progress(state: State, query: View) -> LoopProgress:
     """Get the progress of the training pipeline."""
     view = queries.cluster_overview(state)
     counts = view.work_by_status
@@ -261,7 +261,7 @@ def _describe_error_code(code: str) -> ProblemKind:
 
 
 @router.get("/problems", dependencies=[READ])
-async def list_error_codes(call: CurrentCall) -> ProblemKinds:
+async def list_error_codes(call: RequestContext) -> ProblemKinds:
     """List all error codes.
 
     Each entry maps an error code to its HTTP status. The `type` field of a problem document links to the corresponding
@@ -271,7 +271,7 @@ async def list_error_codes(call: CurrentCall) -> ProblemKinds:
 
 
 @router.get("/problems/{code}", dependencies=[READ])
-async def get_error_code(call: CurrentCall, code: str) -> ProblemKind:
+async def get_error_code(call: RequestContext, code: str) -> ProblemKind:
     """Get the description of an error code."""
     if code not in ERROR_KINDS:
         raise Problem(Code.NOT_FOUND, f"unknown error code {code!r}; GET /problems lists all codes")

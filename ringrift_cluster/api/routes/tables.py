@@ -13,25 +13,19 @@ from enum import StrEnum
 from itertools import islice
 from typing import Any, NamedTuple, get_args
 
-from fastapi import APIRouter
 from msgspec.structs import replace
 
 from executors.text.natural_order import natural_sort_key
-from ringrift_cluster.api.admission.players import MIN_DIGITS
 from ringrift_cluster.api.call import RequestContext
-from ringrift_cluster.api.dependencies import READ, CurrentCall, Query
-from ringrift_cluster.api.model_rows import build_model_rows
-from ringrift_cluster.api.reads import (
-    read_state,
-    read_state_per_key,
-    resolve_config_filter,
-    split_commas,
-    validate_status_filter,
-)
-from ringrift_cluster.api.routing import ApiRoute
+from ringrift_cluster.api.dependencies import READ
+from ringrift_cluster.api.reads import read_state, read_state_per_key
+from ringrift_cluster.api.router import Router
 from ringrift_cluster.controllers.evaluation.rating_sources import read_rating_source
 from ringrift_cluster.diagnostics.machine_time import get_fleet_time
 from ringrift_cluster.monitoring.node_table import build_node_row
+from ringrift_cluster.operations.evaluation.players import MIN_DIGITS
+from ringrift_cluster.operations.lookups import resolve_config_filter, split_commas, validate_status_filter
+from ringrift_cluster.operations.models.model_rows import build_model_rows
 from ringrift_cluster.protocol.tables import (
     JobRow,
     JobSearch,
@@ -56,7 +50,7 @@ from statemachine.schema.models import Model, ModelStatus
 from statemachine.schema.work import Work, WorkStatus
 from statemachine.state import State
 
-router = APIRouter(tags=["searches"], route_class=ApiRoute)
+router = Router("searches")
 
 
 #: The maximum length of an error message in a row.
@@ -64,7 +58,7 @@ MAX_MESSAGE_CHARS = 200
 
 
 @router.get("/search/jobs", dependencies=[READ])
-async def search_jobs(call: CurrentCall, query: Query[JobSearch]) -> JobTable:
+async def search_jobs(call: RequestContext, query: JobSearch) -> JobTable:
     """Search active and finished jobs.
 
     `text` is matched against the job's ID, work type, config, node, error class and error message.
@@ -129,7 +123,7 @@ def _is_node_alive(state: State, node: str) -> bool:
 
 
 @router.get("/search/work", dependencies=[READ])
-async def search_work_items(call: CurrentCall, query: Query[WorkSearch]) -> WorkTable:
+async def search_work_items(call: RequestContext, query: WorkSearch) -> WorkTable:
     """Search work items of any status.
 
     `text` is matched against the item's ID, work type, config, template, error class and reason.
@@ -194,7 +188,7 @@ _NODE_SORT_KEYS: Mapping[str, Callable[[NodeRow], Any]] = {
 
 
 @router.get("/search/nodes", dependencies=[READ])
-async def search_nodes(call: CurrentCall, query: Query[NodeSearch]) -> NodeTable:
+async def search_nodes(call: RequestContext, query: NodeSearch) -> NodeTable:
     """Search nodes, and get the allocation and measured utilization of the cluster.
 
     `text` is matched against the node's ID, hardware, labels, release and jobs, and the reason why it is unschedulable.
@@ -230,7 +224,7 @@ async def search_nodes(call: CurrentCall, query: Query[NodeSearch]) -> NodeTable
 
 
 @router.get("/search/models", dependencies=[READ])
-async def search_models(call: CurrentCall, query: Query[ModelSearch]) -> ModelTable:
+async def search_models(call: RequestContext, query: ModelSearch) -> ModelTable:
     """Search models, and get their ratings and gating results.
 
     `text` is matched against the model's generation, such as `g12`. A word of at least six characters also matches a

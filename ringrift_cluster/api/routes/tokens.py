@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-from fastapi import APIRouter
-
-from ringrift_cluster.api.dependencies import ADMIN, JOIN, READ, Body, CurrentCall, CurrentState, Query
-from ringrift_cluster.api.routing import ApiRoute
+from ringrift_cluster.api.call import RequestContext
+from ringrift_cluster.api.dependencies import ADMIN, JOIN, READ
+from ringrift_cluster.api.router import Router
 from ringrift_cluster.api.writes import commit_command
 from ringrift_cluster.protocol.base import Cursor, Outcome, build_struct_from_attributes
 from ringrift_cluster.protocol.problems import Problem
@@ -24,11 +23,11 @@ from statemachine.schema.tokens import Token
 from statemachine.state import State
 from statemachine.types import Scope
 
-router = APIRouter(tags=["tokens"], route_class=ApiRoute)
+router = Router("tokens")
 
 
 @router.get("/tokens", dependencies=[ADMIN])
-def list_tokens(state: CurrentState, query: Query[Cursor]) -> TokenList:
+def list_tokens(state: State, query: Cursor) -> TokenList:
     """List the tokens, sorted by name.
 
     Tokens that are no longer valid remain listed for a week. The root token from the node configuration is not listed.
@@ -47,7 +46,7 @@ def _build_token_view(state: State, token: Token) -> TokenView:
 
 
 @router.get("/tokens/own", dependencies=[READ])
-async def get_caller_token(call: CurrentCall) -> OwnToken:
+async def get_caller_token(call: RequestContext) -> OwnToken:
     """Get the name and permissions of the caller's token.
 
     If the cluster does not require tokens, the name is empty and every caller has all permissions.
@@ -56,7 +55,7 @@ async def get_caller_token(call: CurrentCall) -> OwnToken:
 
 
 @router.post("/tokens", dependencies=[ADMIN])
-async def create_token(call: CurrentCall, body: Body[NewToken]) -> Made:
+async def create_token(call: RequestContext, body: NewToken) -> Made:
     """Create a token.
 
     The secret appears only in the response and is never logged. If the response is lost, revoke the token and create
@@ -80,7 +79,7 @@ async def create_token(call: CurrentCall, body: Body[NewToken]) -> Made:
 
 
 @router.post("/tokens/revoke", dependencies=[ADMIN])
-async def revoke_token(call: CurrentCall, body: Body[Revocation]) -> Outcome:
+async def revoke_token(call: RequestContext, body: Revocation) -> Outcome:
     """Revoke a token immediately.
 
     Each node rejects the token as soon as it has applied the Raft log index in the response. The result is false if the
@@ -92,7 +91,7 @@ async def revoke_token(call: CurrentCall, body: Body[Revocation]) -> Outcome:
 
 
 @router.post("/tokens/join", dependencies=[JOIN])
-async def redeem_join_token(call: CurrentCall, body: Body[Joining]) -> Joined:
+async def redeem_join_token(call: RequestContext, body: Joining) -> Joined:
     """Exchange a join token for a node token.
 
     Send this request to a voter, with the join token as the bearer token. Repeating the request with the same hash does

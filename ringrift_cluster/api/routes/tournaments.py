@@ -4,26 +4,28 @@ from __future__ import annotations
 
 import asyncio
 
-from fastapi import APIRouter
 from msgspec import structs
 
 from executors.engines.player_options import rejoin_players_with_options
-from ringrift_cluster.api.admission.conditions import build_conditions_view
-from ringrift_cluster.api.admission.match_plans import (
-    MatchPlanDisplayData,
+from ringrift_cluster.api.call import RequestContext
+from ringrift_cluster.api.context import Services
+from ringrift_cluster.api.dependencies import READ, SUBMIT
+from ringrift_cluster.api.match_plans import (
     cancel_tournament_or_abtest,
-    paginate_tournaments_or_abtests,
-    parse_tournament_format,
     read_tournament_or_abtest,
     record_external_games,
     start_tournament_or_abtest,
 )
-from ringrift_cluster.api.admission.players import PlayerNameResolver
-from ringrift_cluster.api.context import Services
-from ringrift_cluster.api.dependencies import READ, SUBMIT, Body, CurrentCall, CurrentState, Query
-from ringrift_cluster.api.reads import split_commas, validate_status_filter
-from ringrift_cluster.api.routing import ApiRoute
+from ringrift_cluster.api.router import Router
 from ringrift_cluster.monitoring.ratings import INTERVAL_ERROR
+from ringrift_cluster.operations.evaluation.conditions import build_conditions_view
+from ringrift_cluster.operations.evaluation.match_plans import (
+    MatchPlanDisplayData,
+    paginate_tournaments_or_abtests,
+    parse_tournament_format,
+)
+from ringrift_cluster.operations.evaluation.players import PlayerNameResolver
+from ringrift_cluster.operations.lookups import split_commas, validate_status_filter
 from ringrift_cluster.protocol.base import Outcome
 from ringrift_cluster.protocol.match_plans import PlanFilter
 from ringrift_cluster.protocol.problems import Problem
@@ -50,14 +52,14 @@ from statemachine.state import State
 from statemachine.tallies import ConfigResults
 from statemachine.types import Format
 
-router = APIRouter(tags=["tournaments"], route_class=ApiRoute)
+router = Router("tournaments")
 
 #: Maximum number of pairings for which tournament ratings are computed.
 MAX_RATED_PAIRINGS = 5_000
 
 
 @router.post("/tournament/start", dependencies=[SUBMIT])
-async def start_tournament(call: CurrentCall, body: Body[NewTournament]) -> TournamentStarted:
+async def start_tournament(call: RequestContext, body: NewTournament) -> TournamentStarted:
     """Start a tournament.
 
     Its matches run as ordinary evaluation jobs, at a slightly lower priority than gating tests.
@@ -78,7 +80,7 @@ async def start_tournament(call: CurrentCall, body: Body[NewTournament]) -> Tour
 
 
 @router.get("/tournament/bracket", dependencies=[READ])
-async def get_tournament_bracket(call: CurrentCall, query: Query[TournamentQuery]) -> Tournament:
+async def get_tournament_bracket(call: RequestContext, query: TournamentQuery) -> Tournament:
     """Get a tournament's matches and standings.
 
     The standings are computed from the recorded matches. `elo` is relative to the mean of all players and uses only
@@ -164,7 +166,7 @@ def _results_connect_all_players(results: Results) -> bool:
 
 
 @router.post("/tournament/result", dependencies=[SUBMIT])
-async def record_tournament_result(call: CurrentCall, body: Body[MatchGames]) -> Outcome:
+async def record_tournament_result(call: RequestContext, body: MatchGames) -> Outcome:
     """Record tournament games that were played outside the cluster.
 
     The games count toward the standings and the ratings. Submissions are deduplicated by `game_id`. The match must
@@ -174,7 +176,7 @@ async def record_tournament_result(call: CurrentCall, body: Body[MatchGames]) ->
 
 
 @router.get("/tournament/list", dependencies=[READ])
-def list_tournaments(state: CurrentState, query: Query[PlanFilter]) -> TournamentList:
+def list_tournaments(state: State, query: PlanFilter) -> TournamentList:
     """List tournaments, newest first."""
     validate_status_filter(query.status, PlanStatus)
     plans, after = paginate_tournaments_or_abtests(state, query, tests=False)
@@ -202,7 +204,7 @@ def _summarize_tournament(state: State, plan: Plan) -> TournamentLine:
 
 
 @router.post("/tournament/cancel", dependencies=[SUBMIT])
-async def cancel_tournament(call: CurrentCall, body: Body[TournamentCancel]) -> Outcome:
+async def cancel_tournament(call: RequestContext, body: TournamentCancel) -> Outcome:
     """Cancel a tournament.
 
     Pending work items are removed from the queue. Games that were already recorded still count toward the ratings.

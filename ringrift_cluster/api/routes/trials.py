@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-from fastapi import APIRouter
-
 from executors.agent.interactive.trial_gpus import choose_trial_gpus_of_node
+from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.api.context import Services
-from ringrift_cluster.api.dependencies import ADMIN, STREAM, Body, CurrentCall
+from ringrift_cluster.api.dependencies import ADMIN, STREAM
 from ringrift_cluster.api.forward import ForwardedResponse, is_other_node, post_to_node
 from ringrift_cluster.api.openapi import declare_response_media
-from ringrift_cluster.api.routing import ApiRoute
+from ringrift_cluster.api.router import Router
 from ringrift_cluster.api.secret_references import refuse_references
 from ringrift_cluster.api.trials import TemplateTrial
 from ringrift_cluster.api.writes import record_audit_event
@@ -20,7 +19,7 @@ from statemachine.errors import UNDECODABLE, Code
 from statemachine.settings.templates import Template
 from statemachine.types import Needs
 
-router = APIRouter(tags=["workload"], route_class=ApiRoute)
+router = Router("workload")
 
 
 @router.post(
@@ -30,7 +29,7 @@ router = APIRouter(tags=["workload"], route_class=ApiRoute)
         {"application/x-ndjson": "One line each for the start, every progress update, and the result."}, "unreachable"
     ),
 )
-async def try_template(call: CurrentCall, body: Body[Try]) -> ForwardedResponse:
+async def try_template(call: RequestContext, body: Try) -> ForwardedResponse:
     """Run a job template once on a node, outside the work queue.
 
     Like a queued job, the trial run has a working directory, a shim process and an outcome, but it does not occupy a

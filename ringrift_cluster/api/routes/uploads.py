@@ -7,7 +7,6 @@ import re
 from collections.abc import AsyncIterator
 from typing import Annotated
 
-from fastapi import APIRouter
 from msgspec import Meta, Struct
 
 from executors.engines.learner_checks import uses_builtin_trainer
@@ -18,11 +17,11 @@ from executors.storage.upload import QuotaExceeded, UploadBusy, WrongUploadOffse
 from ringrift_cluster.api.authorizer import ANONYMOUS, check_intended_receiver, is_signed_by_node
 from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.api.context import Services
-from ringrift_cluster.api.dependencies import NODE, CurrentCall, Query
+from ringrift_cluster.api.dependencies import NODE
 from ringrift_cluster.api.openapi import declare_binary_body, declare_error_codes
 from ringrift_cluster.api.reads import read_state
+from ringrift_cluster.api.router import Router
 from ringrift_cluster.api.routes.artifacts import validate_digest
-from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.api.writes import commit_command
 from ringrift_cluster.protocol.artifacts import (
     Received,
@@ -42,7 +41,7 @@ from statemachine.replica import caller_authorization
 from statemachine.state import State
 from statemachine.types import MAX_COUNT, Scope
 
-router = APIRouter(tags=["artifacts"], route_class=ApiRoute)
+router = Router("artifacts")
 
 _CONTENT_RANGE = re.compile(r"bytes ([0-9]{1,18})-([0-9]{1,18})/([0-9]{1,18})")
 _SIZE_ONLY_RANGE = re.compile(r"bytes \*/([0-9]{1,18})")
@@ -74,7 +73,7 @@ class UploadQuery(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True)
 
 
 @router.get("/artifacts/{digest}/upload", dependencies=[NODE], responses=declare_error_codes(Code.CONFLICT))
-async def get_upload_progress(call: CurrentCall, digest: str) -> Received:
+async def get_upload_progress(call: RequestContext, digest: str) -> Received:
     """Get the number of bytes received for an upload.
 
     To resume the upload from that offset, `PUT` the remaining bytes with `Content-Range`.
@@ -106,7 +105,7 @@ async def get_upload_progress(call: CurrentCall, digest: str) -> Received:
     responses={202: {}, **declare_error_codes("digest_mismatch", "no_room", "out_of_step", Code.CONFLICT)},
     openapi_extra=declare_binary_body("application/octet-stream"),
 )
-async def upload_artifact(call: CurrentCall, digest: str, query: Query[UploadQuery]) -> Stored | Received:
+async def upload_artifact(call: RequestContext, digest: str, query: UploadQuery) -> Stored | Received:
     """Upload an artifact to this node.
 
     The contents are verified against the digest before the artifact is registered. An `initial` model requires the

@@ -10,15 +10,14 @@ from typing import Annotated
 
 import httpx
 import msgspec
-from fastapi import APIRouter
 from msgspec import Meta, Struct, structs
 
 from executors.types import TARGET_HEADER
 from ringrift_cluster.api.call import RequestContext
-from ringrift_cluster.api.dependencies import ADMIN, NODE, READ, Body, CurrentCall, Query
+from ringrift_cluster.api.dependencies import ADMIN, NODE, READ
 from ringrift_cluster.api.leader_relay import serve_on_leader
 from ringrift_cluster.api.openapi import declare_error_codes
-from ringrift_cluster.api.routing import ApiRoute
+from ringrift_cluster.api.router import Router
 from ringrift_cluster.api.writes import REQUEST_ID, record_audit_event
 from ringrift_cluster.config.members import build_voter_count_warning, voter_urls_from_state
 from ringrift_cluster.protocol.base import build_struct_from_attributes
@@ -46,7 +45,7 @@ from statemachine.types import VoterInfo
 
 log = logging.getLogger("ringrift.voters")
 
-router = APIRouter(tags=["voters"], route_class=ApiRoute)
+router = Router("voters")
 
 #: Time that one request waits for a new voter to catch up. The request can be retried after a timeout.
 CATCH_UP_TIMEOUT_S = 20.0
@@ -57,7 +56,7 @@ class VoterListQuery(Struct, frozen=True, forbid_unknown_fields=True):
 
 
 @router.get("/raft/voters", dependencies=[READ])
-async def list_voters(call: CurrentCall, query: Query[VoterListQuery]) -> VoterList:
+async def list_voters(call: RequestContext, query: VoterListQuery) -> VoterList:
     """List the voters.
 
     Every node returns the leader's view. If there is no leader, the list is assembled from the reports of the reachable
@@ -86,7 +85,7 @@ async def list_voters(call: CurrentCall, query: Query[VoterListQuery]) -> VoterL
 
 
 @router.post("/admin/voters/add", dependencies=[ADMIN], responses=declare_error_codes("change_refused", "unreachable"))
-async def add_voter(call: CurrentCall, body: Body[VoterChange]) -> VotersChanged:
+async def add_voter(call: RequestContext, body: VoterChange) -> VotersChanged:
     """Promote a follower to a voter.
 
     The follower creates a Raft log and catches up over its Raft port. It counts toward the quorum once it has caught
@@ -119,7 +118,7 @@ async def _add_voter_as_leader(call: RequestContext, body: VoterChange) -> Voter
 
 
 @router.post("/admin/voters/remove", dependencies=[ADMIN], responses=declare_error_codes("change_refused"))
-async def remove_voter(call: CurrentCall, body: Body[VoterChange]) -> VotersChanged:
+async def remove_voter(call: RequestContext, body: VoterChange) -> VotersChanged:
     """Demote a voter to a follower.
 
     If the voter is the leader, it transfers leadership first. The node keeps running as a follower, and its Raft log is
@@ -135,7 +134,7 @@ async def _remove_voter_as_leader(call: RequestContext, body: VoterChange) -> Vo
 
 
 @router.post("/raft/learn", dependencies=[NODE], responses=declare_error_codes("change_refused"))
-async def start_raft_learner(call: CurrentCall, body: Body[LearnFor]) -> Learner:
+async def start_raft_learner(call: RequestContext, body: LearnFor) -> Learner:
     """Create a Raft log on this node so that it can become a voter.
 
     The leader sends this request to the node that it is adding. The request does not itself change the cluster's

@@ -2,48 +2,46 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from itertools import islice
 from typing import Annotated
 
 import msgspec
-from fastapi import APIRouter
 
-from ringrift_cluster.api.admission.players import build_model_display_names
-from ringrift_cluster.api.admission.work import (
+from ringrift_cluster.api.call import RequestContext
+from ringrift_cluster.api.dependencies import NODE, READ, SUBMIT
+from ringrift_cluster.api.errors import rejection_to_problem
+from ringrift_cluster.api.openapi import declare_error_codes
+from ringrift_cluster.api.reads import read_state
+from ringrift_cluster.api.router import Router
+from ringrift_cluster.api.routing import CustomBodyDecoder
+from ringrift_cluster.api.writes import REQUEST_ID, choose_resource_id, commit_command, propose
+from ringrift_cluster.diagnostics.why import SchedulingExplainer
+from ringrift_cluster.operations.evaluation.players import build_model_display_names
+from ringrift_cluster.operations.lookups import paginate, split_commas, validate_status_filter
+from ringrift_cluster.operations.work.new_items import (
     ItemWarningBuilder,
     apply_config_defaults,
     build_add_work_command,
     decode_legacy_selfplay_request,
     decode_submitted_work_items,
-    find_template_errors,
     sort_by_dependencies,
+    validate_item_against_template,
 )
-from ringrift_cluster.api.call import RequestContext
-from ringrift_cluster.api.dependencies import NODE, READ, SUBMIT, Body, CurrentCall, CurrentState, Query
-from ringrift_cluster.api.errors import rejection_to_problem
-from ringrift_cluster.api.openapi import declare_error_codes
-from ringrift_cluster.api.reads import paginate, read_state, split_commas, validate_status_filter
-from ringrift_cluster.api.routing import ApiRoute, CustomBodyDecoder
-from ringrift_cluster.api.work_names import find_work_name, name_item
-from ringrift_cluster.api.writes import REQUEST_ID, choose_resource_id, commit_command, commit_deduplicated, propose
-from ringrift_cluster.diagnostics.why import SchedulingExplainer
-from ringrift_cluster.protocol.base import Outcome, View
+from ringrift_cluster.operations.work.work_names import find_work_name, name_item
+from ringrift_cluster.protocol.base import View
 from ringrift_cluster.protocol.problems import Problem
 from ringrift_cluster.protocol.work import (
     Added,
     AddedItems,
-    Cancel,
     Claim,
     Claimed,
-    Dismiss,
     Grant,
     NewItems,
     NewWork,
     PendingItems,
     PendingPage,
     QueueStatus,
-    Retry,
     WorkFilter,
     WorkItems,
     WorkNames,
@@ -52,20 +50,21 @@ from ringrift_cluster.protocol.work import (
     fill_in_spec_defaults,
 )
 from statemachine import queries
-from statemachine.commands.work import AddWork, CancelWork, ClaimWork, DismissFailures, RetryWork
+from statemachine.commands.work import AddWork, ClaimWork
 from statemachine.errors import Code, Rejected
 from statemachine.models import lineage
+from statemachine.replica import Consistency
 from statemachine.schema.work import LIVE_WORK, Work, WorkStatus, get_last_job_id
 from statemachine.state import State
 from statemachine.work import gang_members
 
-router = APIRouter(tags=["work"], route_class=ApiRoute)
+router = Router("work")
 
 
 @router.post("/work/add", dependencies=[SUBMIT])
 async def add_work_items(
-    call: CurrentCall,
-    body: Body[Annotated[NewWork | list[NewWork] | NewItems, CustomBodyDecoder(decode_submitted_work_items)]],
+    call: RequestContext,
+    body: Annotated[NewWork | list[NewWork] | NewItems, CustomBodyDecoder(decode_submitted_work_items)],
 ) -> Added | AddedItems:
     """Queue one or more work items.
 
@@ -127,7 +126,7 @@ async def add_work_items(
 @router.post("/selfplay/start", dependencies=[SUBMIT])
 @router.post("/dispatch_selfplay", dependencies=[SUBMIT])
 async def start_selfplay(
-    call: CurrentCall, body: Body[Annotated[NewWork, CustomBodyDecoder(decode_legacy_selfplay_request)]]
+    call: RequestContext, body: Annotated[NewWork, CustomBodyDecoder(decode_legacy_selfplay_request)]
 ) -> Added | AddedItems:
     """Queue a self-play work item.
 
@@ -159,7 +158,7 @@ def build_rejected_item_response(command: AddWork, result: Rejected) -> Added:
 
 
 @router.post("/work/claim", dependencies=[NODE], responses=declare_error_codes(Code.INELIGIBLE, Code.PAUSED))
-async def claim_work_items(call: CurrentCall, body: Body[Claim]) -> Claimed:
+async def claim_work_items(call: RequestContext, body: Claim) -> Claimed:
     """Claim the highest-priority pending work items.
 
     This route is for external workers, which run the items themselves and renew their leases with `POST /work/renew`.
@@ -178,40 +177,8 @@ async def claim_work_items(call: CurrentCall, body: Body[Claim]) -> Claimed:
     return Claimed("claimed" if items else "no_work_available", claim_id, first, items, outcome.index)
 
 
-@router.post("/work/cancel", dependencies=[SUBMIT])
-async def cancel_work_item(call: CurrentCall, body: Body[Cancel]) -> Outcome:
-    """Cancel a work item.
-
-    If the item has a running job, that job is asked to stop, and any results that it reports later are ignored.
-    """
-    return await commit_command(call, CancelWork(work=body.work_id, reason=body.reason))
-
-
-@router.post("/work/retry", dependencies=[SUBMIT])
-async def retry_work_item(call: CurrentCall, body: Body[Retry]) -> Outcome:
-    """Requeue a work item and reset its attempt count.
-
-    The item must be failed, cancelled or expired.
-    """
-    return await commit_deduplicated(call, RetryWork(work=body.work_id, reason=body.reason), body.request_id)
-
-
-@router.post("/work/dismiss", dependencies=[SUBMIT])
-async def dismiss_failed_work(call: CurrentCall, body: Body[Dismiss]) -> Outcome:
-    """Dismiss the alerts of failed work items.
-
-    The items stay failed, and a new failure raises the alert again. The result is the number of items that were
-    dismissed.
-    """
-    has_filter = body.config is not None or body.work_type is not None
-    if (body.work_id is not None) + has_filter + body.all != 1:
-        raise Problem(Code.INVALID, "set exactly one of `work_id`, `all`, and the filters `config` and `work_type`")
-    command = DismissFailures(body.work_id or "", body.config, body.work_type or "", body.reason)
-    return await commit_deduplicated(call, command, body.request_id)
-
-
 @router.get("/work/pending", dependencies=[READ])
-def list_pending_work_items(state: CurrentState, query: Query[PendingPage]) -> PendingItems:
+def list_pending_work_items(state: State, query: PendingPage) -> PendingItems:
     """List pending work items, highest priority first."""
     total = state.index.work_by_status[WorkStatus.PENDING]
     items = queries.pending_work_items(state, query.work_type, query.limit)
@@ -226,7 +193,7 @@ def find_items_with_active_jobs(state: State) -> Iterator[Work]:
 
 
 @router.get("/work/status", dependencies=[READ])
-async def get_queue_status(call: CurrentCall, query: Query[View]) -> QueueStatus:
+async def get_queue_status(call: RequestContext, query: View) -> QueueStatus:
     """Get a summary of the work queue.
 
     The counts come from incrementally updated counters. The response also lists up to 10 pending and 100 active work
@@ -251,7 +218,7 @@ async def get_queue_status(call: CurrentCall, query: Query[View]) -> QueueStatus
 
 
 @router.get("/work", dependencies=[READ])
-def list_work_items(state: CurrentState, query: Query[WorkFilter]) -> WorkItems:
+def list_work_items(state: State, query: WorkFilter) -> WorkItems:
     """List work items, newest first."""
     requested_statuses = split_commas(query.status)
     for status in requested_statuses:
@@ -270,7 +237,7 @@ def list_work_items(state: CurrentState, query: Query[WorkFilter]) -> WorkItems:
 
 
 @router.get("/work_names", dependencies=[READ])
-def get_work_names(state: CurrentState, query: Query[WorkNamesQuery]) -> WorkNames:
+def get_work_names(state: State, query: WorkNamesQuery) -> WorkNames:
     """Convert the IDs of work items, jobs and matches to readable names such as `Gating g2, batch 1`."""
     return WorkNames({key: name for key in split_commas(query.ids) if (name := find_work_name(state, key))})
 
@@ -280,7 +247,7 @@ MAX_LISTED_JOBS = 20
 
 
 @router.get("/work/{work_id:any}", dependencies=[READ])
-def get_work_item(state: CurrentState, work_id: str, query: Query[View]) -> WorkView:
+def get_work_item(state: State, work_id: str, query: View) -> WorkView:
     """Get a work item and an explanation of its status."""
     item = state.work.get(work_id)
     if item is None:
@@ -302,3 +269,18 @@ def get_work_item(state: CurrentState, work_id: str, query: Query[View]) -> Work
     job = state.jobs.get(item.job)
     currency, name = state.billing.currency, name_item(state, item)
     return WorkView(fill_in_spec_defaults(item), why, job, jobs, derivation, names, members, currency, name)
+
+
+async def find_template_errors(call: RequestContext, commands: Sequence[AddWork]) -> dict[int, str]:
+    """Validate new items against their templates, and return the error messages by item index."""
+    state = call.services.replica.live_state()
+    if state is None or not any(validate_item_against_template(state, command) for command in commands):
+        return {}
+
+    def validate_all_items(state: State) -> dict[int, str]:
+        return {
+            n: text for n, command in enumerate(commands) if (text := validate_item_against_template(state, command))
+        }
+
+    # Check again with a linearizable read, because this node may not have applied a recent template change yet.
+    return await read_state(call, validate_all_items, View(consistency=Consistency.LINEARIZABLE))

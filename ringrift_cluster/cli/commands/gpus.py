@@ -4,23 +4,21 @@ from __future__ import annotations
 
 from typing import Annotated
 
+from msgspec.structs import replace
+
 from executors.text.plurals import format_count
 from executors.text.units import format_readable_duration
 from ringrift_cluster.cli.core.command import Group
 from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.core.id_prefixes import expand_shortened_id
-from ringrift_cluster.cli.core.parameters import Argument, Option
-from ringrift_cluster.cli.core.shared_options import Node, Reason
+from ringrift_cluster.cli.core.parameters import Option
 from ringrift_cluster.cli.render.format import Abbreviated, Quantity, format_duration
-from ringrift_cluster.cli.render.output import make_outcome_renderer
 from ringrift_cluster.cli.render.styles import Style, style_text
 from ringrift_cluster.cli.render.table import Cells
-from ringrift_cluster.protocol.peers import GpuView
-from statemachine.quantities import SECONDS
+from ringrift_cluster.protocol.peers import DrainedGpu, GpuView, UndrainedGpu
 from statemachine.schema.peers import PeerStatus
 
 gpus_app = Group(help="List GPUs, or drain and undrain a single GPU.")
-Uuid = Annotated[str, Argument(help="The GPU's UUID, as shown by `nodes gpus list`.")]
 
 
 @gpus_app.command("list")
@@ -63,24 +61,15 @@ def _expand_gpu_uuid(call: CliContext, node: str, uuid: str) -> str:
 
 
 @gpus_app.command("drain")
-def drain_gpu(
-    call: CliContext,
-    node: Node,
-    gpu: Uuid,
-    reason: Reason = "",
-    for_s: Annotated[
-        float, Option(help="Drain duration in seconds. Use 0 to drain until it is undrained.", quantity=SECONDS, min=0)
-    ] = 0,
-) -> None:
+def drain_gpu(call: CliContext, request: DrainedGpu) -> None:
     """Stop scheduling jobs on one GPU. The node's other GPUs are not affected."""
-    gpu = _expand_gpu_uuid(call, node, gpu)
-    result = call.client.drain_gpu(node, gpu, reason=reason, for_s=for_s)
-    period = f" for {format_readable_duration(for_s * 1000)}" if for_s else ""
-    call.emit(result, make_outcome_renderer(f"{gpu} on {node} will receive no new jobs{period}"))
+    gpu = _expand_gpu_uuid(call, request.node_id, request.gpu)
+    period = f" for {format_readable_duration(request.for_seconds * 1000)}" if request.for_seconds else ""
+    call.send(replace(request, gpu=gpu), f"{gpu} on {request.node_id} will receive no new jobs{period}")
 
 
 @gpus_app.command("undrain")
-def undrain_gpu(call: CliContext, node: Node, gpu: Uuid) -> None:
+def undrain_gpu(call: CliContext, request: UndrainedGpu) -> None:
     """Resume scheduling jobs on a GPU. This also works for a GPU that its node drained automatically."""
-    gpu = _expand_gpu_uuid(call, node, gpu)
-    call.emit(call.client.undrain_gpu(node, gpu), make_outcome_renderer(f"{gpu} on {node} accepts jobs again"))
+    gpu = _expand_gpu_uuid(call, request.node_id, request.gpu)
+    call.send(replace(request, gpu=gpu), f"{gpu} on {request.node_id} accepts jobs again")

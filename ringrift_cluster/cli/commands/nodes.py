@@ -26,7 +26,7 @@ from ringrift_cluster.cli.render.styles import join_styled, mark_verbatim
 from ringrift_cluster.cli.render.table import Cells, Fields, Printable
 from ringrift_cluster.client.errors import Conflict
 from ringrift_cluster.fleet.drain import DrainProgress, watch_drain
-from ringrift_cluster.protocol.peers import PeerFilter, PeerView
+from ringrift_cluster.protocol.peers import PeerFilter, PeerView, Readmission
 from statemachine.artifacts import last_copies
 from statemachine.artifacts.last_copies import LastCopySummary
 from statemachine.clock import ClusterClock
@@ -182,20 +182,14 @@ def undrain_node(call: CliContext, node_id: Node) -> None:
     call.emit(call.client.undrain(node_id), make_outcome_renderer(f"{node_id} accepts jobs again"))
 
 
-def readmit_node(
-    call: CliContext,
-    node_id: Node,
-    trust: Annotated[
-        bool, Option(help="The node's games were sound: return them to training, and do not exclude it again.")
-    ] = False,
-) -> None:
+def readmit_node(call: CliContext, request: Readmission) -> None:
     """Let a node play again after its games deviated.
 
     Repair the node first. Its excluded games stay out of training, and its new games are compared like any others.
     """
-    outcome = call.client.readmit(node_id, trust=trust)
-    message = f"{node_id} plays the self-play games of {', '.join(outcome.result['configs'])} again"
-    if trust:
+    outcome = call.client.send(request)
+    message = f"{request.node_id} plays the self-play games of {', '.join(outcome.result['configs'])} again"
+    if request.trust:
         message += f"; {format_count(outcome.result['restored_games'], 'game')} returned to training"
     call.emit(outcome, make_outcome_renderer(message))
 

@@ -20,19 +20,28 @@ from ringrift_cluster.cli.core.command import Group
 from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.core.exit_codes import EXIT_REFUSED, EXIT_USAGE, fail
 from ringrift_cluster.cli.core.parameters import Argument, Option
-from ringrift_cluster.cli.core.shared_options import Item, Limit, OfConfig, Params, Reason
+from ringrift_cluster.cli.core.shared_options import Item, Limit, OfConfig, Params
 from ringrift_cluster.cli.core.unknown_names import warn_unknown_filter
 from ringrift_cluster.cli.render.format import (
     summarize_error,
 )
-from ringrift_cluster.cli.render.output import make_outcome_renderer, print_text
+from ringrift_cluster.cli.render.output import print_text
 from ringrift_cluster.cli.render.table import WIDE_MARK, Cells, Printable
 from ringrift_cluster.cli.render.unit_fields import format_unit_fields
 from ringrift_cluster.client import Client
 from ringrift_cluster.compat import cli_names
 from ringrift_cluster.protocol.decoding import describe_error
 from ringrift_cluster.protocol.unit_fields import add_units_to_unusual_numbers, list_unit_fields, parse_units
-from ringrift_cluster.protocol.work import Added, AddedItems, NewInput, NewWork, WorkFilter, fill_in_spec_defaults
+from ringrift_cluster.protocol.work import (
+    Added,
+    AddedItems,
+    Cancel,
+    NewInput,
+    NewWork,
+    Retry,
+    WorkFilter,
+    fill_in_spec_defaults,
+)
 from statemachine.schema.work import WorkStatus
 from statemachine.types import HEX, Needs
 
@@ -237,12 +246,12 @@ def show_work_item(call: CliContext, work_id: Item) -> None:
 
 
 @app.command("cancel")
-def cancel_work_item(call: CliContext, work_id: Item, reason: Reason = "") -> None:
+def cancel_work_item(call: CliContext, request: Cancel) -> None:
     """Cancel a work item and stop its running job."""
-    call.emit(call.client.work_cancel(work_id, reason), make_outcome_renderer(f"{work_id} is cancelled"))
+    call.send(request, f"{request.work_id} is cancelled")
 
 
 @app.command("retry")
-def retry_work_item(call: CliContext, work_id: Item, reason: Reason = "") -> None:
+def retry_work_item(call: CliContext, request: Retry) -> None:
     """Requeue a finished work item and reset its attempts."""
-    call.emit(call.client.work_retry(work_id, reason), make_outcome_renderer(f"{work_id} is pending again"))
+    call.send(request, f"{request.work_id} is pending again")

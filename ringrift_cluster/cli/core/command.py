@@ -35,7 +35,8 @@ class Command(click.Command):
     """A command whose parameters are read lazily from the signature of its function.
 
     A dataclass parameter expands to one option per field, and these options are listed last. The dataclass instance is
-    entered as a context manager while the function runs.
+    entered as a context manager while the function runs. The parameter `request` expands to the fields of a write
+    operation.
 
     A game config is accepted both as a positional argument and as `--config`. `config_first` marks a command whose
     first argument can be a config although it has another name.
@@ -54,10 +55,19 @@ class Command(click.Command):
         **more: Any,
     ) -> None:
         super().__init__(name, callback=self._run_once_or_watch, help=inspect.getdoc(function), **more)
-        self._function = function
+        self._declared_function = function
         self._config_first = config_first
         self._watchable = watchable and name in WATCHABLE
         del self.params
+
+    @cached_property
+    def _function(self) -> Callable[..., Any]:
+        if "request" not in self._declared_function.__annotations__:
+            return self._declared_function
+        # Imported here because `--help` loads this module and does not need the request types.
+        from ringrift_cluster.cli.core.request_parameters import expand_request_parameter
+
+        return expand_request_parameter(self._declared_function)
 
     @cached_property
     def _signature(self) -> dict[str, inspect.Parameter]:

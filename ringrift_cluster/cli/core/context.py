@@ -29,6 +29,7 @@ from ringrift_cluster.client import Client, ClientError, NotFound, Unreachable
 from ringrift_cluster.client.defaults import DEFAULT_API, SavedClusterDirectory, find_saved_cluster
 from ringrift_cluster.connections.peer_user import NOTHING_SENT, ROOT_USER_ID, can_identify_peers
 from ringrift_cluster.protocol.certificate_errors import CERTIFICATE_EXPIRED, RENEWAL_ADVICE
+from ringrift_cluster.protocol.writes import Write
 from ringrift_cluster.security.secret_text import UnusableSecret
 from statemachine.clock import ClusterClock
 
@@ -208,6 +209,10 @@ class CliContext:
     def emit[T](self, value: T, render: Callable[[T], Iterable[Printable]]) -> None:
         """Print a value as JSON if `--json` is set, otherwise as the text that `render` returns."""
         emit(value, self.as_json, render, wide=self.wide)
+
+    def send(self, request: Write[Any], confirmation: str) -> None:
+        """Send a write, and print its response if `--json` is set, otherwise the confirmation."""
+        self.emit(self.client.send(request), lambda _: [confirmation])
 
     def label_work(self, ids: Iterable[str], *, with_configs: bool = True) -> dict[str, str]:
         """Return the table cell for each ID of a work item or job: its name if `shows_names`, otherwise the ID."""

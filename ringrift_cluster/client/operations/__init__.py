@@ -18,6 +18,7 @@ from ringrift_cluster.client.operations.removals import RemovalOperations
 from ringrift_cluster.client.operations.tokens import TokenOperations
 from ringrift_cluster.client.operations.tournaments import TournamentOperations
 from ringrift_cluster.client.operations.work import WorkOperations
+from ringrift_cluster.client.operations.writes import WriteOperations
 
 
 class Operations(
@@ -37,5 +38,6 @@ class Operations(
     ProjectOperations,
     DeletionOperations,
     TokenOperations,
+    WriteOperations,
 ):
     """All operations of the cluster API."""

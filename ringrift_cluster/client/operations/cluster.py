@@ -17,7 +17,6 @@ from ringrift_cluster.client.operations.operation import (
 )
 from ringrift_cluster.client.paths import build_resource_path
 from ringrift_cluster.client.session import EmitValueStep, Flow, Next, RequestFailure, StreamFlow
-from ringrift_cluster.protocol.admin import Pause
 from ringrift_cluster.protocol.base import Outcome, View
 from ringrift_cluster.protocol.costs import CostQuery, CostTable
 from ringrift_cluster.protocol.events import EventQuery
@@ -28,6 +27,7 @@ from ringrift_cluster.protocol.settings import Change, SettingChanged, SettingLi
 from ringrift_cluster.protocol.status import Status
 from ringrift_cluster.protocol.voters import FeatureLevel, Leader, Raise, Transfer, Transferred
 from ringrift_cluster.protocol.wire import encode_request
+from ringrift_cluster.protocol.writes import Write
 from statemachine.replica import ReplicaStatus
 from statemachine.schema.cluster import Event
 
@@ -47,6 +47,11 @@ class Dump(Struct, frozen=True):
 
 
 class ClusterOperations(OperationGroup):
+    @operation
+    def send[Reply](self, request: Write[Reply]) -> Flow[Reply]:
+        """Send the request of a write operation, such as a `NewToken`, and return its response."""
+        return self.session.send(request)
+
     @operation
     def status(self, view: View = View()) -> Flow[Status]:
         """Return the cluster's health, alerts and totals, as the responding node sees them."""
@@ -75,11 +80,6 @@ class ClusterOperations(OperationGroup):
         )
         self.session.leader_url = None
         return response
-
-    @operation
-    def pause(self, paused: bool, reason: str = "") -> Flow[Outcome]:
-        """Pause or resume job placement and work claims across the cluster."""
-        return self.session.send_command("/admin/pause", Pause(paused, reason))
 
     @operation
     def feature_level(self) -> Flow[FeatureLevel]:

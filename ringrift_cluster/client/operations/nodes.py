@@ -16,17 +16,13 @@ from ringrift_cluster.protocol.doctor import DoctorReport, DoctorRequest
 from ringrift_cluster.protocol.fleet import Fleet, MachineChange, MachineChanges, Recommendations
 from ringrift_cluster.protocol.peers import (
     Drain,
-    DrainedGpu,
     GpuList,
     GpuUses,
     NodeIdFilter,
     PeerFilter,
     PeerList,
     PeerView,
-    Readmission,
-    Removal,
     Undrain,
-    UndrainedGpu,
 )
 from ringrift_cluster.protocol.relay import RelayStatus
 from ringrift_cluster.protocol.voters import VoterChange, VoterList, VotersChanged
@@ -61,26 +57,12 @@ class NodeOperations(OperationGroup):
     @operation
     def drain(self, node_id: str, *, reason: str = "", deadline_s: float = 0.0) -> Flow[Outcome]:
         """Stop placing jobs on a node. With `deadline_s`, jobs still running at the deadline are stopped."""
-        body = Drain(node_id=node_id, reason=reason, deadline_seconds=deadline_s)
-        return self.session.send_command("/admin/drain", body)
+        return self.session.send(Drain(node_id, reason, deadline_s))
 
     @operation
     def undrain(self, node_id: str) -> Flow[Outcome]:
         """Resume scheduling jobs on a drained node."""
-        return self.session.send_command("/admin/undrain", Undrain(node_id=node_id))
-
-    @operation
-    def readmit(self, node_id: str, *, trust: bool = False) -> Flow[Outcome]:
-        """End a node's exclusion from self-play. `trust` also restores its games, and prevents a new exclusion."""
-        return self.session.send_command("/admin/readmit", Readmission(node_id=node_id, trust=trust))
-
-    @operation
-    def remove_peer(self, node_id: str, reason: str = "", *, force: bool = False) -> Flow[Outcome]:
-        """Remove a node that is dead, or drained and unreachable.
-
-        With `force`, remove the node even if it stores the last copy of an artifact.
-        """
-        return self.session.send_command("/admin/peers/remove", Removal(node_id=node_id, reason=reason, force=force))
+        return self.session.send(Undrain(node_id))
 
     @operation
     def gpus(self, node_id: str = "") -> Flow[GpuList]:
@@ -91,17 +73,6 @@ class NodeOperations(OperationGroup):
     def gpu_use(self, node_id: str) -> Flow[GpuUses]:
         """Return the GPU memory usage of the jobs on a node."""
         return self.session.get(f"{build_resource_path('peers', node_id)}/gpus", GpuUses)
-
-    @operation
-    def drain_gpu(self, node_id: str, gpu: str, *, reason: str = "", for_s: float = 0.0) -> Flow[Outcome]:
-        """Stop placing jobs on one GPU for `for_s` seconds, or until it is undrained if `for_s` is 0."""
-        body = DrainedGpu(node_id=node_id, gpu=gpu, reason=reason, for_seconds=for_s)
-        return self.session.send_command("/admin/gpus/drain", body)
-
-    @operation
-    def undrain_gpu(self, node_id: str, gpu: str) -> Flow[Outcome]:
-        """Resume scheduling jobs on a drained GPU."""
-        return self.session.send_command("/admin/gpus/undrain", UndrainedGpu(node_id=node_id, gpu=gpu))
 
     @operation
     def voters(self) -> Flow[VoterList]:

@@ -28,7 +28,6 @@ from ringrift_cluster.protocol.wire import encode_request
 from ringrift_cluster.protocol.work import (
     Added,
     AddedItems,
-    Cancel,
     Claim,
     Claimed,
     Dismiss,
@@ -36,7 +35,6 @@ from ringrift_cluster.protocol.work import (
     NewWork,
     PendingItems,
     PendingPage,
-    Retry,
     WorkFilter,
     WorkItems,
     WorkView,
@@ -141,16 +139,6 @@ class WorkOperations(OperationGroup):
         return self.session.send_command("/work/fail", body)
 
     @operation
-    def work_cancel(self, work_id: str, reason: str = "") -> Flow[Outcome]:
-        """Cancel a work item and stop its job."""
-        return self.session.send_command("/work/cancel", Cancel(work_id, reason))
-
-    @operation
-    def work_retry(self, work_id: str, reason: str = "") -> Flow[Outcome]:
-        """Requeue a finished work item and reset its attempt count."""
-        return self.session.send_command("/work/retry", Retry(work_id=work_id, reason=reason))
-
-    @operation
     def work_dismiss(
         self,
         work_id: str | None = None,
@@ -162,7 +150,7 @@ class WorkOperations(OperationGroup):
     ) -> Flow[Outcome]:
         """Dismiss the alert of one failed item, of a config or work type, or of all items. The result is a count."""
         body = Dismiss(work_id=work_id, config=config, work_type=work_type, all=everything, reason=reason)
-        return self.session.send_command("/work/dismiss", body)
+        return self.session.send(body)
 
     @filter_operation(JobFilter)
     def jobs(self, query: JobFilter = JobFilter()) -> Flow[JobList]:

@@ -4,21 +4,19 @@ from __future__ import annotations
 
 from functools import partial
 
-from fastapi import APIRouter
-
 from ringrift_cluster.api.call import RequestContext
-from ringrift_cluster.api.dependencies import READ, CurrentCall
+from ringrift_cluster.api.dependencies import READ
 from ringrift_cluster.api.leader_relay import serve_on_leader
 from ringrift_cluster.api.openapi import declare_error_codes
-from ringrift_cluster.api.routing import ApiRoute
+from ringrift_cluster.api.router import Router
 from ringrift_cluster.protocol.fleet import Recommendations
 from statemachine.replica import NoLeader
 
-router = APIRouter(tags=["fleet"], route_class=ApiRoute)
+router = Router("fleet")
 
 
 @router.get("/autoscale/recommendations", dependencies=[READ], responses=declare_error_codes("no_leader"))
-async def get_autoscaling_recommendations(call: CurrentCall) -> Recommendations:
+async def get_autoscaling_recommendations(call: RequestContext) -> Recommendations:
     """Get the actions that the autoscaler would take now.
 
     The leader makes the autoscaling decisions, and other nodes relay the request to it. The request also works while

@@ -10,10 +10,6 @@ from msgspec.structs import asdict, replace
 
 from executors.engines import player_options, version_players
 from executors.jobs.templates import FIRST_OPENING, OPENING_SEED
-from ringrift_cluster.api.admission import player_inputs
-from ringrift_cluster.api.admission.conditions import require_program_to_receive_parameter
-from ringrift_cluster.api.admission.players import PlayerNameResolver
-from ringrift_cluster.api.admission.work import validate_item_against_template
 from ringrift_cluster.controllers.evaluation.openings import count_openings_of_job
 from ringrift_cluster.controllers.evaluation.pairings import (
     PRIORITY_REDUCTION,
@@ -22,6 +18,10 @@ from ringrift_cluster.controllers.evaluation.pairings import (
     games_per_group,
 )
 from ringrift_cluster.extensions.searches.generations import SCORE
+from ringrift_cluster.operations.evaluation import player_inputs
+from ringrift_cluster.operations.evaluation.conditions import require_program_to_receive_parameter
+from ringrift_cluster.operations.evaluation.players import PlayerNameResolver
+from ringrift_cluster.operations.work.new_items import validate_item_against_template
 from ringrift_cluster.projects.engine_configs import choose_default_base
 from ringrift_cluster.protocol.base import param_to_string
 from ringrift_cluster.protocol.problems import Problem

@@ -7,7 +7,7 @@ from collections.abc import Mapping
 
 from msgspec.structs import asdict
 
-from ringrift_cluster.api.admission.conditions import describe_conditions, omit_reserved_params
+from ringrift_cluster.operations.evaluation.conditions import describe_conditions, omit_reserved_params
 from ringrift_cluster.protocol.searches import OptionTuning
 from statemachine.commands.searches import StartOptionSearch
 from statemachine.experiments.searches import get_result_candidate, map_parameter_names_to_values

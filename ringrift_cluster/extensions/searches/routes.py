@@ -8,24 +8,14 @@ from statistics import fmean, stdev
 from typing import Any
 
 import msgspec
-from fastapi import APIRouter
 from msgspec.structs import asdict, replace
 
 from executors.engines import heuristic_weights
 from executors.text.suggestions import similar_ids_hint
-from ringrift_cluster.api.admission.config_warnings import (
-    list_scheduled_parameter_warnings,
-    list_unused_parameter_warnings,
-)
-from ringrift_cluster.api.admission.work import (
-    apply_config_defaults,
-    build_add_work_command,
-    validate_item_against_template,
-)
 from ringrift_cluster.api.call import RequestContext
-from ringrift_cluster.api.dependencies import ADMIN, READ, SUBMIT, Body, CurrentCall, CurrentState, Query
-from ringrift_cluster.api.reads import build_unknown_config_error, paginate, read_state
-from ringrift_cluster.api.routing import ApiRoute
+from ringrift_cluster.api.dependencies import ADMIN, READ, SUBMIT
+from ringrift_cluster.api.reads import read_state
+from ringrift_cluster.api.router import Router
 from ringrift_cluster.api.writes import choose_resource_id, commit_command
 from ringrift_cluster.controllers.evaluation.pairings import games_per_group
 from ringrift_cluster.controllers.experiments.comparison import t_quantile
@@ -35,6 +25,16 @@ from ringrift_cluster.extensions.searches.generations import SCORE, choose_weigh
 from ringrift_cluster.extensions.searches.heuristics import build_candidate_evaluation
 from ringrift_cluster.extensions.searches.inputs import check_search_inputs
 from ringrift_cluster.extensions.searches.option_requests import build_option_search, find_base_of_request
+from ringrift_cluster.operations.configs.config_warnings import (
+    list_scheduled_parameter_warnings,
+    list_unused_parameter_warnings,
+)
+from ringrift_cluster.operations.lookups import build_unknown_config_error, paginate
+from ringrift_cluster.operations.work.new_items import (
+    apply_config_defaults,
+    build_add_work_command,
+    validate_item_against_template,
+)
 from ringrift_cluster.protocol.base import Outcome, View, build_struct_from_attributes, param_to_string
 from ringrift_cluster.protocol.problems import Problem
 from ringrift_cluster.protocol.ranges import range_to_dimension
@@ -75,7 +75,7 @@ from statemachine.schema.searches import Search, SearchStatus
 from statemachine.state import State
 from statemachine.types import Dimension, NamePart
 
-router = APIRouter(tags=["searches"], route_class=ApiRoute)
+router = Router("searches")
 
 DEFAULT_CONFIRMATIONS = 8
 #: The error rate of an estimate's confidence interval.
@@ -93,7 +93,7 @@ def _build_evaluation_item(body: SearchStart, name: str) -> AddWork | None:
 
 
 @router.post("/cmaes/start", dependencies=[SUBMIT])
-async def start_search(call: CurrentCall, body: Body[SearchStart]) -> Outcome:
+async def start_search(call: RequestContext, body: SearchStart) -> Outcome:
     """Start a CMA-ES search for a program's best parameters.
 
     Each candidate is evaluated by a copy of the work item in `evaluation`, extended with the candidate's parameters. A
@@ -282,7 +282,7 @@ def build_search_view(state: State, row: Search, detailed: bool) -> SearchState:
 
 
 @router.get("/cmaes/status", dependencies=[READ])
-def list_searches(state: CurrentState, query: Query[SearchFilter]) -> SearchList:
+def list_searches(state: State, query: SearchFilter) -> SearchList:
     """List parameter searches, newest first.
 
     If `search_id` is set, the response contains only that search, including the candidates of its current generation.
@@ -302,7 +302,7 @@ def _require_search(state: State, name: str) -> Search:
 
 
 @router.post("/cmaes/report", dependencies=[SUBMIT])
-async def report_candidate_fitness(call: CurrentCall, body: Body[SearchReport]) -> Outcome:
+async def report_candidate_fitness(call: RequestContext, body: SearchReport) -> Outcome:
     """Report the fitness value of a search candidate.
 
     Repeated reports are deduplicated. A value is rejected if it is for an earlier generation or differs from the value
@@ -321,7 +321,7 @@ async def report_candidate_fitness(call: CurrentCall, body: Body[SearchReport]) 
 
 
 @router.post("/cmaes/cancel", dependencies=[SUBMIT])
-async def cancel_search(call: CurrentCall, body: Body[SearchCancel]) -> Outcome:
+async def cancel_search(call: RequestContext, body: SearchCancel) -> Outcome:
     """Cancel a parameter search.
 
     Its unfinished evaluations are cancelled. The best parameters found so far are kept.
@@ -330,7 +330,7 @@ async def cancel_search(call: CurrentCall, body: Body[SearchCancel]) -> Outcome:
 
 
 @router.post("/cmaes/apply", dependencies=[ADMIN])
-async def apply_best_parameters(call: CurrentCall, body: Body[SearchApply]) -> SettingChanged:
+async def apply_best_parameters(call: RequestContext, body: SearchApply) -> SettingChanged:
     """Write a search's best parameters to a cluster setting.
 
     These are the parameters in `optimum` if the search has one, and otherwise those in `best`. Other parameters in the

@@ -11,15 +11,16 @@ from collections import Counter
 from collections.abc import Iterable
 from itertools import combinations
 
-from fastapi import APIRouter
 from msgspec.structs import replace
 
 from executors.jobs import templates
-from ringrift_cluster.api.dependencies import READ, SUBMIT, Body, CurrentCall, Query
+from ringrift_cluster.api.call import RequestContext
+from ringrift_cluster.api.dependencies import READ, SUBMIT
 from ringrift_cluster.api.errors import rejection_to_problem
-from ringrift_cluster.api.reads import paginate, read_state, read_state_per_key
-from ringrift_cluster.api.routing import ApiRoute
+from ringrift_cluster.api.reads import read_state, read_state_per_key
+from ringrift_cluster.api.router import Router
 from ringrift_cluster.api.writes import propose
+from ringrift_cluster.operations.lookups import paginate
 from ringrift_cluster.protocol.base import View, param_to_string
 from ringrift_cluster.protocol.problems import Problem
 from ringrift_cluster.protocol.ssh_tournaments import (
@@ -48,11 +49,11 @@ from statemachine.state import State
 from statemachine.tallies import wins_draws_losses
 from statemachine.types import Needs
 
-router = APIRouter(tags=["ssh-tournaments"], route_class=ApiRoute)
+router = Router("ssh-tournaments")
 
 
 @router.post("/ssh_tournament/run", dependencies=[SUBMIT])
-async def start_ssh_tournament(call: CurrentCall, body: Body[SshTournamentRun]) -> SshTournamentStarted:
+async def start_ssh_tournament(call: RequestContext, body: SshTournamentRun) -> SshTournamentStarted:
     """Start a tournament on SSH hosts.
 
     Every pair of participants plays `games_per_matchup` games, in one or more work items.
@@ -94,7 +95,7 @@ async def start_ssh_tournament(call: CurrentCall, body: Body[SshTournamentRun]) 
 
 @router.get("/ssh_tournament/status", dependencies=[READ])
 async def get_ssh_tournament_status(
-    call: CurrentCall, query: Query[SshTournamentQuery]
+    call: RequestContext, query: SshTournamentQuery
 ) -> SshTournamentList | SshTournament:
     """Get the status and standings of a tournament on SSH hosts.
 
@@ -110,7 +111,7 @@ async def get_ssh_tournament_status(
 
 
 @router.post("/ssh_tournament/cancel", dependencies=[SUBMIT])
-async def cancel_ssh_tournament(call: CurrentCall, body: Body[SshTournamentCancel]) -> SshTournamentCancelled:
+async def cancel_ssh_tournament(call: RequestContext, body: SshTournamentCancel) -> SshTournamentCancelled:
     """Cancel a tournament on SSH hosts.
 
     Pending work items are cancelled and running jobs are asked to stop. Games from completed items still count.

@@ -12,6 +12,7 @@ from msgspec import Struct
 from ringrift_cluster.monitoring.process_metrics import PROCESS_METRICS
 from ringrift_cluster.protocol.source_comments import read_field_comments
 from statemachine.settings.cluster import Timing
+from tests.docs import client_methods
 from tests.docs.reference import DIRECTORY, PAGES, render
 from tests.docs.reference.alert_kinds import list_alert_kinds
 from tests.docs.reference.markdown import MissingDescriptionError, docstring, table
@@ -30,6 +31,11 @@ def source() -> str:
 def test_page_is_current(name: str) -> None:
     is_current = (DIRECTORY / name).read_text(encoding="utf-8") == render(name)
     assert is_current, f"docs/reference/{name} is stale; run make reference"
+
+
+def test_generated_client_methods_are_current() -> None:
+    is_current = client_methods.PATH.read_text(encoding="utf-8") == client_methods.render_client_methods()
+    assert is_current, f"{client_methods.PATH.name} is stale; run make reference"
 
 
 def test_a_missing_description_is_an_error() -> None:

@@ -2,7 +2,7 @@
 
 import pytest
 
-from ringrift_cluster.api.admission.branches import build_branch_specs
+from ringrift_cluster.operations.experiments.branch_specs import build_branch_specs
 from ringrift_cluster.protocol.branches import BranchStart
 from ringrift_cluster.protocol.problems import Problem
 from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage, Training

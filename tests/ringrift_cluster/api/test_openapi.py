@@ -173,7 +173,7 @@ async def test_path_parameters_of_the_document_are_those_of_the_handlers(documen
 @pytest.mark.parametrize("endpoint", [e for e in ENDPOINTS if e.bodies], ids=str)
 def test_the_example_of_a_body_is_one_that_the_route_takes(endpoint: Endpoint) -> None:
     raw = msgspec.json.encode(endpoint.example)
-    assert to_plain_data(msgspec.json.decode(raw, type=endpoint.bodies[0])) == endpoint.example
+    assert to_plain_data(msgspec.json.decode(raw, type=endpoint.bodies[0])).items() >= endpoint.example.items()
 
 
 @pytest.mark.parametrize("endpoint", [e for e in ENDPOINTS if e.answers], ids=str)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
-from typing import Annotated
+from types import SimpleNamespace
 
 import httpx
 import msgspec
@@ -13,12 +13,19 @@ from msgspec import Struct
 
 from ringrift_cluster.api import app as api
 from ringrift_cluster.api import examples
+from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.api.context import Services
-from ringrift_cluster.api.dependencies import ADMIN, READ, STREAM, Body, CurrentCall, Query
+from ringrift_cluster.api.dependencies import ADMIN, READ, STREAM
+from ringrift_cluster.api.router import Router
 from ringrift_cluster.api.routing import ApiRoute
+from ringrift_cluster.operations.planning import Planner, Proposal
+from ringrift_cluster.protocol.writes import Post, Write
+from statemachine.commands.cluster import PauseCluster
+from statemachine.types import Scope
+from tests.docs.client_methods import list_request_types
 from tests.support.extensions import EXTENSION_PARTS
 
-router = APIRouter(prefix="/zoo", tags=["zoo"], route_class=ApiRoute)
+router = Router("zoo", prefix="/zoo")
 
 
 class Cage(Struct, frozen=True):
@@ -31,7 +38,7 @@ class Wish(Struct, frozen=True, forbid_unknown_fields=True):
 
 
 @router.post("/cages", status_code=201, dependencies=[READ])
-async def build(call: CurrentCall, body: Body[Cage]) -> Cage:
+async def build(call: RequestContext, body: Cage) -> Cage:
     """Build a cage.
 
     It is empty at first.
@@ -40,7 +47,7 @@ async def build(call: CurrentCall, body: Body[Cage]) -> Cage:
 
 
 @router.get("/cages/{name}", dependencies=[READ, STREAM])
-async def show(call: CurrentCall, name: str, query: Query[Wish]) -> Cage:
+async def show(call: RequestContext, name: str, query: Wish) -> Cage:
     """Which animals are there?"""
     if call.services.load.streams != 1:
         call.status = 500
@@ -81,7 +88,7 @@ async def test_names_of_the_path_and_the_query_are_given_and_a_stream_ends_with_
 
 
 async def test_unsupported_route_parameter_is_a_programming_error() -> None:
-    async def one(call: CurrentCall, number: int) -> Cage:
+    async def one(call: RequestContext, number: int) -> Cage:
         raise AssertionError("it is not asked")
 
     with pytest.raises(TypeError, match=r"/cage\b.*number"):
@@ -111,12 +118,8 @@ def check() -> None:
     raise AssertionError("a dependency that a route ignores")
 
 
-async def plain(call: CurrentCall) -> Cage:
+async def plain(call: RequestContext) -> Cage:
     return Cage(1)
-
-
-async def with_parameter(call: CurrentCall, body: Annotated[Cage, Depends(check)]) -> Cage:
-    return body
 
 
 @pytest.mark.parametrize(
@@ -125,10 +128,9 @@ async def with_parameter(call: CurrentCall, body: Annotated[Cage, Depends(check)
         ([], [Depends(check)], plain),
         ([], [READ, Security(check, scopes=["read"])], plain),
         ([Depends(check)], [READ], plain),
-        ([], [READ], with_parameter),
         ([READ], [ADMIN], plain),
     ],
-    ids=["route", "security", "router", "parameter", "second scope"],
+    ids=["route", "security", "router", "second scope"],
 )
 def test_a_dependency_that_would_not_run_is_refused_when_the_route_is_declared(on_router, on_route, endpoint):
     with pytest.raises(TypeError):
@@ -142,3 +144,30 @@ def test_a_stock_fastapi_route_is_refused_instead_of_left_out(monkeypatch: pytes
     monkeypatch.setattr(api, "ROUTERS", (stock,))
     with pytest.raises(TypeError):
         api.list_api_routes(EXTENSION_PARTS)
+
+
+class Feeding(Write[Cage], frozen=True):
+    """Feed an animal."""
+
+    route = Post("/zoo/feed", Scope.ADMIN, "zoo", example={})
+
+
+def test_a_planner_must_reply_with_the_declared_type() -> None:
+    def plan_outcome(request: Feeding) -> PauseCluster:
+        raise AssertionError("it is not asked")
+
+    def plan_cage(request: Feeding) -> Proposal[Cage]:
+        raise AssertionError("it is not asked")
+
+    with pytest.raises(TypeError):
+        Router().add_planners(SimpleNamespace(planner=Planner(plan_outcome)))
+    planned = Router()
+    planned.add_planners(SimpleNamespace(planner=Planner(plan_cage)))
+    assert [(route.path, route.scope, route.response_types) for route in planned.routes] == [
+        ("/zoo/feed", Scope.ADMIN, (Cage,))
+    ]
+
+
+def test_every_declared_write_is_served() -> None:
+    served_types = {kind for route in api.list_api_routes(EXTENSION_PARTS) for kind in route.request_body_types}
+    assert set(list_request_types()) <= served_types

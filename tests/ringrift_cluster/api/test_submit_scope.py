@@ -9,8 +9,8 @@ import httpx
 import pytest
 from msgspec.structs import asdict, replace
 
-from ringrift_cluster.api.admission.encoded_commands import admit_encoded_command
 from ringrift_cluster.api.authorizer import Authorizer, Caller
+from ringrift_cluster.api.encoded_commands import admit_encoded_command
 from ringrift_cluster.controllers.evaluation.gauntlets import build_gating_match_command
 from ringrift_cluster.protocol.problems import Problem
 from statemachine.commands import COMMAND_TYPES, AttributedCommand, Command, unwrap_command

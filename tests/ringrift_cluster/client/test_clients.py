@@ -9,10 +9,10 @@ from pathlib import Path
 
 import pytest
 
-from ringrift_cluster.api import reads
 from ringrift_cluster.api.app import create_app
 from ringrift_cluster.api.limits import ApiLimits
 from ringrift_cluster.client import AsyncClient, Client, Conflict, NewWork, NotFound, Unauthorized
+from ringrift_cluster.operations import lookups
 from ringrift_cluster.protocol.jobs import JobFilter
 from ringrift_cluster.protocol.work import WorkFilter
 from ringrift_cluster.raft.options import RaftLimits
@@ -111,7 +111,7 @@ def test_many_items_are_answered_each_for_itself(url: str) -> None:
 
 
 def test_a_list_has_the_rows_that_fit_however_far_apart_they_are(url: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(reads, "MAX_SCANNED_ROWS", 7)
+    monkeypatch.setattr(lookups, "MAX_SCANNED_ROWS", 7)
     with Client(url) as cluster:
         cluster.work_add_many([NewWork(work_type=f"t{n % 10}", work_id=f"i{n}") for n in range(50)])
         for limit in (3, 5, 9):

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import re
 
-from ringrift_cluster.api.work_names import find_work_name
 from ringrift_cluster.controllers.garbage_collection import find_expired_artifacts
+from ringrift_cluster.operations.work.work_names import find_work_name
 from statemachine import generated_ids
 from statemachine.commands import AttributedCommand
 from statemachine.commands.gauntlets import ConcludeGauntlet, StartGauntlet

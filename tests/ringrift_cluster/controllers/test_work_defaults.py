@@ -6,7 +6,6 @@ import pytest
 from msgspec.structs import replace
 
 from executors.engines import modes as engine_modes
-from ringrift_cluster.api.admission.work import ItemWarningBuilder, validate_item_against_template
 from ringrift_cluster.config.settings_profiles import Profile
 from ringrift_cluster.controllers.work_defaults import (
     apply_work_defaults,
@@ -15,6 +14,7 @@ from ringrift_cluster.controllers.work_defaults import (
     explain_wait_for_external_worker,
 )
 from ringrift_cluster.extensions.searches.generations import advance_parameter_searches
+from ringrift_cluster.operations.work.new_items import ItemWarningBuilder, validate_item_against_template
 from ringrift_cluster.projects import manifest
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.jobs import RenewJobs

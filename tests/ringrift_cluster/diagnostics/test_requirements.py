@@ -10,8 +10,8 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
-from ringrift_cluster.api.admission.config_changes import prepare_change
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
+from ringrift_cluster.operations.configs.config_changes import prepare_change
 from ringrift_cluster.protocol import setting_fields
 from ringrift_cluster.protocol.configs import ConfigChange
 from ringrift_cluster.scheduler.placement import place_work

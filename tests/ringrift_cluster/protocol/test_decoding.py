@@ -8,7 +8,7 @@ from typing import Literal
 import msgspec
 import pytest
 
-from ringrift_cluster.api.admission.work import decode_submitted_work_items
+from ringrift_cluster.operations.work.new_items import decode_submitted_work_items
 from ringrift_cluster.protocol.decoding import (
     RequestDecodeError,
     coerce_values_to_type,

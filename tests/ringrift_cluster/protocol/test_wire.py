@@ -15,6 +15,7 @@ from ringrift_cluster.protocol.wire import decode_response, encode_request
 from statemachine.commands.work import AddWork, AddWork3
 from statemachine.settings.templates import OutputRule, Template
 from statemachine.types import Needs
+from tests.docs.client_methods import list_request_types
 
 
 class Response(Struct):
@@ -25,7 +26,8 @@ class Response(Struct):
 
 
 def test_every_kind_of_request_means_the_same_without_its_defaults():
-    for kind, example in EXAMPLES.items():
+    declared_examples = {kind: msgspec.convert(kind.route.example, kind) for kind in list_request_types()}
+    for kind, example in (EXAMPLES | declared_examples).items():
         complete = msgspec.json.decode(msgspec.json.encode(example), type=kind)
         assert msgspec.json.decode(encode_request(example), type=kind) == complete
 

@@ -9,8 +9,8 @@ from collections.abc import Callable
 from types import SimpleNamespace
 
 from executors.storage.metadata import ArtifactMetadata
-from ringrift_cluster.api.admission.encoded_commands import admit_encoded_command
 from ringrift_cluster.api.authorizer import Authorizer, Caller
+from ringrift_cluster.api.encoded_commands import admit_encoded_command
 from ringrift_cluster.protocol.problems import Problem
 from statemachine.commands import Command
 from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL

@@ -153,7 +153,7 @@ def _validate_limits(limits: Mapping[str, str]) -> None:
     """The cluster would check the limits only after the config has been created."""
     if not limits:
         return
-    from ringrift_cluster.api.admission.config_limits import split_limits_from_values
+    from ringrift_cluster.operations.configs.config_limits import split_limits_from_values
 
     try:
         split_limits_from_values(limits)

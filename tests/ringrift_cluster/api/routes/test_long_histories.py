@@ -6,11 +6,11 @@ import threading
 
 import pytest
 
-from ringrift_cluster.api import player_test_names
 from ringrift_cluster.api.routes import overview
 from ringrift_cluster.controllers import rating_cache
 from ringrift_cluster.controllers.evaluation import rating_sources
 from ringrift_cluster.controllers.evaluation.rating_fit import RatingFit
+from ringrift_cluster.operations.evaluation import player_test_names
 from statemachine.commands.branches import StartBranches
 from statemachine.commands.matches import RecordMatch
 from tests.statemachine.champions.test_periods import promote, start_cluster

@@ -10,8 +10,8 @@ import msgspec
 import pytest
 
 from ringrift_cluster.api.context import Services
-from ringrift_cluster.api.reads import MAX_SCANNED_ROWS
 from ringrift_cluster.config.settings_profiles import demo_profile
+from ringrift_cluster.operations.lookups import MAX_SCANNED_ROWS
 from ringrift_cluster.protocol import problems
 from statemachine.commands import decode_command, unwrap_command
 from statemachine.commands.jobs import CompleteJob, RestartJob

@@ -9,9 +9,9 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from ringrift_cluster.api.admission.players import PlayerNameResolver
 from ringrift_cluster.api.app import create_app
 from ringrift_cluster.cli.app import app
+from ringrift_cluster.operations.evaluation.players import PlayerNameResolver
 from ringrift_cluster.protocol.problems import Problem
 from tests.support.fake_voters import FakeVoter, build_services
 from tests.support.fleet import Fleet

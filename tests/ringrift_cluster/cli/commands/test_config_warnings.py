@@ -12,10 +12,10 @@ import pytest
 from click.testing import CliRunner
 from msgspec.structs import replace
 
-from ringrift_cluster.api.admission.config_warnings import list_config_warnings
 from ringrift_cluster.api.app import create_app
 from ringrift_cluster.cli.app import app
 from ringrift_cluster.cli.core.exit_codes import EXIT_REFUSED
+from ringrift_cluster.operations.configs.config_warnings import list_config_warnings
 from tests.support.extensions import collect_all_alerts
 from tests.support.fake_voters import FakeVoter, build_services
 from tests.support.fleet import Fleet

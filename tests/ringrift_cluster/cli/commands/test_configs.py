@@ -8,9 +8,9 @@ import re
 import pytest
 from msgspec.structs import replace
 
-from ringrift_cluster.api.admission import config_changes
 from ringrift_cluster.client import Client, Conflict
 from ringrift_cluster.diagnostics.gate_limits import build_low_gating_game_limit_warning
+from ringrift_cluster.operations.configs import config_changes
 from statemachine.commands.branches import BranchSpec, StartBranches
 from statemachine.commands.configs import LimitKind, PauseConfigAtLimit
 from statemachine.settings import Machine

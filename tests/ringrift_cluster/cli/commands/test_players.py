@@ -13,12 +13,12 @@ import pytest
 from msgspec.structs import replace
 
 from executors.engines import player_options
-from ringrift_cluster.api.admission.players import PlayerNameResolver
-from ringrift_cluster.api.admission.versions import find_versions_to_keep
 from ringrift_cluster.api.routes.gauntlets import build_start_gauntlet_command
 from ringrift_cluster.controllers.evaluation.match_plans import advance_match_plans
 from ringrift_cluster.diagnostics.idle_nodes import explain_node
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
+from ringrift_cluster.operations.evaluation.players import PlayerNameResolver
+from ringrift_cluster.operations.projects.versions import find_versions_to_keep
 from ringrift_cluster.projects import git_revisions, manifest
 from ringrift_cluster.protocol.gauntlets import GauntletRun, Thoroughness
 from ringrift_cluster.protocol.problems import Problem

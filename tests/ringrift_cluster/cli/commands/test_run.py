@@ -15,11 +15,11 @@ import httpx
 import pytest
 
 from executors.results.pipe_errors import COMMAND_HINT
-from ringrift_cluster.api.code_selection import UnknownWorkItemError, explain_why_command_needs_admin
 from ringrift_cluster.cli.app import app
 from ringrift_cluster.cli.commands import run, run_output
 from ringrift_cluster.cli.core.exit_codes import EXIT_USAGE
 from ringrift_cluster.client import Client, Invalid, NewCommand, NotFound, Problem, Unreachable
+from ringrift_cluster.operations.permissions.code_selection import UnknownWorkItemError, explain_why_command_needs_admin
 from statemachine.commands import Command
 from statemachine.commands.jobs import CompleteJob, FailJob, ReportJob
 from statemachine.commands.work import AddWork, PlaceWork, RetryWork, RunCommand

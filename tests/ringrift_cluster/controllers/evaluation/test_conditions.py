@@ -7,11 +7,11 @@ from msgspec.structs import replace
 
 from executors.agent.interactive.stage_programs import StageProgram
 from executors.agent.runner.steps.players import apply_plan_conditions
-from ringrift_cluster.api.admission.conditions import build_condition_overrides, build_conditions_view
-from ringrift_cluster.api.code_selection import explain_why_command_needs_admin
 from ringrift_cluster.controllers.evaluation.audits import queue_evaluation_spot_checks
 from ringrift_cluster.controllers.evaluation.match_plans import advance_match_plans
 from ringrift_cluster.controllers.training.promotion import run_gauntlets
+from ringrift_cluster.operations.evaluation.conditions import build_condition_overrides, build_conditions_view
+from ringrift_cluster.operations.permissions.code_selection import explain_why_command_needs_admin
 from ringrift_cluster.protocol.match_plans import NewPlan
 from ringrift_cluster.protocol.problems import Problem
 from statemachine import queries

@@ -10,8 +10,8 @@ from ringrift_cluster.projects.requirements import count_concurrent_jobs
 from statemachine.commands.peers import JoinPeer
 from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from statemachine.types import Gpu, PeerFacts
-from tests.ringrift_cluster.api.admission import test_learner_values
-from tests.ringrift_cluster.api.admission.test_learner_values import HEX, Cluster
+from tests.ringrift_cluster.operations import test_learner_values
+from tests.ringrift_cluster.operations.test_learner_values import HEX, Cluster
 
 cluster = test_learner_values.cluster
 

@@ -6,13 +6,13 @@ import pytest
 from msgspec.structs import replace
 
 from executors.game_rules.openspiel_rules import measure_game_properties
-from ringrift_cluster.api.admission.config_warnings import list_config_warnings
 from ringrift_cluster.controllers.training.train import compute_scheduled_training_params
 from ringrift_cluster.extensions.learner.openspiel_settings import MATURE_POSITIONS
+from ringrift_cluster.operations.configs.config_warnings import list_config_warnings
 from statemachine.schema.figures import Totals
 from statemachine.settings.game_configs import GameConfig
-from tests.ringrift_cluster.api.admission import test_learner_values
-from tests.ringrift_cluster.api.admission.test_learner_values import HEX, Cluster
+from tests.ringrift_cluster.operations import test_learner_values
+from tests.ringrift_cluster.operations.test_learner_values import HEX, Cluster
 
 cluster = test_learner_values.cluster
 

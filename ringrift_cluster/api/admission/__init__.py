@@ -1,1 +1,0 @@
-"""Validates requests and turns them into commands."""

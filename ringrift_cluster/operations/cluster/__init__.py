@@ -1,0 +1,1 @@
+"""Controls and describes the cluster as a whole."""

@@ -1,0 +1,1 @@
+"""Starts and describes tests, tournaments and matches, and resolves the names of their players."""

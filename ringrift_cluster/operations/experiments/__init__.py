@@ -1,0 +1,1 @@
+"""Starts, ends and describes experiment branches."""

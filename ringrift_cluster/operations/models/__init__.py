@@ -1,0 +1,1 @@
+"""Promotes, keeps and describes models."""

@@ -1,0 +1,1 @@
+"""Drains, removes and describes nodes and their GPUs."""

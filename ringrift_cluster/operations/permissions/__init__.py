@@ -1,0 +1,1 @@
+"""Decides which commands a token may propose."""

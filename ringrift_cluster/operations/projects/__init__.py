@@ -1,0 +1,1 @@
+"""Changes and describes the code versions of projects."""

@@ -1,0 +1,1 @@
+"""Checks and describes cluster settings."""

@@ -1,0 +1,1 @@
+"""Queues, changes and describes work items and jobs."""

@@ -1,0 +1,3 @@
+"""The rules are tested through the API, with its fixtures."""
+
+from tests.ringrift_cluster.api.conftest import *  # noqa: F403
