@@ -16,8 +16,8 @@ import click
 
 from executors.text.suggestions import find_similar_names
 from ringrift_cluster import __version__
+from ringrift_cluster.cli.aliases import expand_aliases
 from ringrift_cluster.cli.core.command import EXTENSIONS_KEY, Command, Group
-from ringrift_cluster.cli.guesses import rewrite_command_line
 from ringrift_cluster.cli.tree import ADVANCED_COMMANDS, COMMANDS, EMPTY_GROUP, FROM_EXTENSION, SUBCOMMANDS
 
 if TYPE_CHECKING:
@@ -48,8 +48,8 @@ EXIT_CODES = {
     130: "Interrupted.",
     141: "Output pipe closed.",
 }
-#: The status that a shell reports for a process killed by SIGPIPE.
 EXIT_INTERRUPTED = 130
+#: The status that a shell reports for a process killed by SIGPIPE.
 EXIT_BROKEN_PIPE = 141
 
 
@@ -92,15 +92,6 @@ class RootCommandGroup(Group):
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
         self._register_loaders(self, "")
-
-    def find_command_at(self, path: str) -> click.Command:
-        """Return the command at a path that is known to exist, such as `nodes gpus list`."""
-        command: click.Command | None = self
-        for name in path.split():
-            command = command.find_command(name) if isinstance(command, Group) else None
-        if command is None:
-            raise LookupError(f"the command tree has no command {path!r}")
-        return command
 
     def _register_loaders(self, group: Group, group_path: str) -> None:
         """Tell a group how to load the commands that the tree places directly below it."""
@@ -148,16 +139,24 @@ class RootCommandGroup(Group):
             click.echo(formatter.getvalue(), nl=False)
             ctx.exit()
         try:
-            args = rewrite_command_line(self, args)
-        except click.UsageError as error:
-            if not ctx.resilient_parsing:
-                from ringrift_cluster.cli.render.output import print_text
-
-                print_text(f"ringrift-node: {error.message}", err=True)
-                ctx.exit(error.exit_code)
-        except KeyboardInterrupt:  # Rewriting imports the command, which can take a second.
+            if args[:1] == ["help"]:
+                args = [*self._read_command_path(expand_aliases(args[1:])), "--help"]
+            return super().parse_args(ctx, expand_aliases(args))
+        except click.NoSuchOption as error:
+            ctx.fail(f"{error.format_message()} Put a command's options after its name, as in `status --json`.")
+        except KeyboardInterrupt:  # `help` imports the command, which can take a second.
             ctx.exit(EXIT_INTERRUPTED)
-        return super().parse_args(ctx, args)
+
+    def _read_command_path(self, words: list[str]) -> list[str]:
+        """Return the words that name a command, without its arguments, after which `run` would not read --help."""
+        path = []
+        command: click.Command | None = self
+        for word in words:
+            if not isinstance(command, Group) or word.startswith("-"):
+                break
+            path.append(word)
+            command = command.find_command(word)
+        return path
 
     def invoke(self, ctx: click.Context) -> Any:
         ctx.meta[EXTENSIONS_KEY] = _list_extensions

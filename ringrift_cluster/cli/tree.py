@@ -1,7 +1,7 @@
 """The command tree: the standard path of each command, and the function or group that implements it.
 
 A command is located by its module in `commands` and its attribute in that module, so that it is imported on first
-use. Other spellings of a path are in `cli.guess_tables`.
+use. Other spellings of a path are in `cli.aliases`.
 """
 
 from __future__ import annotations

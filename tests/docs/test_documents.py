@@ -13,8 +13,8 @@ from typing import Any
 
 import pytest
 
+from ringrift_cluster.cli.aliases import expand_aliases
 from ringrift_cluster.cli.app import app
-from ringrift_cluster.cli.guesses import rewrite_command_line
 from ringrift_cluster.compat.paths import REMOVED_PATHS
 from ringrift_cluster.compat.variables import list_ignored_env_var_warnings
 from ringrift_cluster.config.node_settings import Settings
@@ -210,7 +210,7 @@ def read_without_removed_names(document: Path) -> str:
 def test_every_command_line_is_one_that_the_application_takes(document: Path) -> None:
     lines = list(command_lines(read_without_removed_names(document)))
     if document == COMMAND_LINE:
-        lines = [rewrite_command_line(APPLICATION, words) for words in lines]
+        lines = [expand_aliases(words) for words in lines]
     assert {" ".join(words): wrong for words in lines if (wrong := wrong_in(words))} == {}
 
 

@@ -24,7 +24,7 @@ MAX_LISTED_OBSTACLES = 10
 PLURALS = {"parameter search": "parameter searches"}
 
 DryRun = Annotated[bool, Option("--dry-run", help="Only list what would be deleted, and what prevents it.")]
-Yes = Annotated[bool, Option("--yes", "-y", help="Delete without asking. Required outside a terminal.")]
+Yes = Annotated[bool, Option("--yes", "-y", "--force", help="Delete without asking. Required outside a terminal.")]
 
 
 def delete_config(

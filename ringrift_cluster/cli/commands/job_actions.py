@@ -55,7 +55,7 @@ def cancel_job(
     config: ConfigFilter = "",
     work_type: TypeFilter = "",
     select_all: Annotated[bool, Option("--all", help="Select all queued and running items.")] = False,
-    yes: Annotated[bool, Option("--yes", "-y", help="Cancel the selected items without asking.")] = False,
+    yes: Annotated[bool, Option("--yes", "-y", "--force", help="Cancel the selected items without asking.")] = False,
     reason: Reason = "",
 ) -> None:
     """Stop jobs and cancel their work items.

@@ -34,7 +34,7 @@ Digests = Annotated[list[str] | None, Argument(help="Only the files with these d
 Holder = Annotated[str, Option("--node", help="Only this node, or this bucket (store:BUCKET/PREFIX).")]
 OfKind = Annotated[str, Option(help="Only files of this kind (games, model, ...); `unknown` if without metadata.")]
 DryRun = Annotated[bool, Option("--dry-run", help="List the affected files and change nothing.")]
-Yes = Annotated[bool, Option("--yes", help="Do not ask for confirmation.")]
+Yes = Annotated[bool, Option("--yes", "-y", "--force", help="Do not ask for confirmation.")]
 
 UNKNOWN = "unknown"
 #: Default file name for each format. Programs choose a reader by the file name extension.

@@ -24,7 +24,7 @@ def remove_games(
     ] = "",
     reason: Reason = "",
     yes: Annotated[
-        bool, Option("--yes", "-y", help="With --node, do not ask for confirmation.", requires="--node")
+        bool, Option("--yes", "-y", "--force", help="With --node, do not ask for confirmation.", requires="--node")
     ] = False,
 ) -> None:
     """Permanently remove game files.

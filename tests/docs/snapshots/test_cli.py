@@ -132,7 +132,7 @@ def test_command_errors(shell: Shell, snapshot: SnapshotAssertion) -> None:
     Path("damaged").write_bytes(b"RRSNAP1\nx")
     script = """
         statsu
-        work zzz
+        work show zzz
         settings --api x set timing {}
         cluster tokens list --token secret
         nodes drain gpu-7

@@ -22,7 +22,6 @@ def statuses(cli: Any) -> dict[str, str]:
 
 def test_a_kubectl_command_works(cli: Any) -> None:
     assert cli("get", "nodes", "--json") == cli("nodes", "list", "--json")
-    assert cli("describe", "node", "gpu-1", "--json") == cli("nodes", "show", "gpu-1", "--json")
     assert "gpu-1" in cli("nodes", "show", "gpu-1")
 
 

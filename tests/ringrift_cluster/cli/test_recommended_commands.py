@@ -11,7 +11,7 @@ import click
 import pytest
 
 from ringrift_cluster.cli.app import app
-from tests.ringrift_cluster.cli.calls import runner
+from tests.ringrift_cluster.cli.calls import find_command_at, runner
 
 ROOT = Path(__file__).parents[3]
 #: Stands for a value that the message fills in.
@@ -109,7 +109,7 @@ def test_the_extraction_finds_commands() -> None:
 
 def test_the_allow_list_names_single_commands() -> None:
     for path in EXECUTED_PATHS:
-        assert not isinstance(app.find_command_at(" ".join(path)), click.Group), path
+        assert not isinstance(find_command_at(" ".join(path)), click.Group), path
 
 
 def test_only_allowed_commands_are_executed() -> None:

@@ -100,7 +100,7 @@ def test_finished_jobs_are_listed_by_age_or_if_none_is_running(cli: Any, voter: 
     with Client(url) as client:
         client.work_fail("probe.1", client.job("probe.1").job.fence, "KeyError")
     voter.pass_time(600)
-    assert "probe.1" in cli("jobs", "list", "--stage", "other")
+    assert "probe.1" in cli("jobs", "list", "--type", "other")
     assert list_jobs(cli, "--type", "other") == []
     assert list_jobs(cli, "--since", "1h") == ["probe.1"]
     assert list_jobs(cli, "--since", "1m") == []

@@ -16,7 +16,7 @@ from ringrift_cluster.cli.render.job_details import format_error_output
 from ringrift_cluster.cli.render.styles import Style, encode_styles, get_styled_parts, mark_verbatim, style_text
 from ringrift_cluster.cli.render.suggested_commands import KEPT_OPTIONS, add_given_options
 from ringrift_cluster.cli.render.table import Fields, Table, wrap_text
-from tests.ringrift_cluster.cli.calls import runner
+from tests.ringrift_cluster.cli.calls import find_command_at, runner
 from tests.ringrift_cluster.cli.test_recommended_commands import COMMANDS
 
 
@@ -98,7 +98,7 @@ def test_every_kept_option_exists_in_each_of_its_scopes() -> None:
 
     for flag, scopes in KEPT_OPTIONS.items():
         for path in (path for scope in scopes for path in scope):
-            assert flag in list_flags(app.find_command_at(path)), path
+            assert flag in list_flags(find_command_at(path)), path
 
 
 def test_every_recommended_command_that_connects_keeps_the_address() -> None:

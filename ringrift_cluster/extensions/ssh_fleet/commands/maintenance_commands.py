@@ -198,7 +198,7 @@ def uninstall_node_from_machine(
         bool,
         Option("--all", help="Uninstall every node, and therefore the cluster.", excludes="HOST --drain --offline"),
     ] = False,
-    yes: Annotated[bool, Option("--yes", "-y", help="With --all, do not ask for confirmation.")] = False,
+    yes: Annotated[bool, Option("--yes", "-y", "--force", help="With --all, do not ask for confirmation.")] = False,
     purge: Annotated[bool, Option("--purge", help="Also delete the node's data directory and log.")] = False,
     drain: Annotated[
         bool,

@@ -192,7 +192,7 @@ def test_following_a_log_ends_if_the_item_is_cancelled_in_the_queue(
 
 
 @pytest.mark.parametrize(
-    "step", ["ringrift_cluster.cli.app.rewrite_command_line", "ringrift_cluster.cli.core.context.CliContext.connect"]
+    "step", ["ringrift_cluster.cli.app.expand_aliases", "ringrift_cluster.cli.core.context.CliContext.connect"]
 )
 def test_ctrl_c_before_the_first_request_exits_with_130(cli: Any, monkeypatch: pytest.MonkeyPatch, step: str) -> None:
     def interrupt(*args: object, **options: object) -> None:

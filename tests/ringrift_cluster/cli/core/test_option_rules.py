@@ -15,7 +15,7 @@ from tests.support.messages import mentions
     ("line", "expected_words"),
     [
         ("nodes drain gpu-1 --stop-jobs --deadline 1h", "--stop-jobs --deadline"),
-        ("logs w1 -f -n 200", "--follow --tail"),
+        ("logs w1 -f --tail 200", "--follow --tail"),
         ("games show --move 3 -o json", "--move --json"),
         ("games --after abc", "--after --config"),
         ("matches void m1 --node gpu-1", "--node MATCH"),
@@ -39,7 +39,7 @@ def test_a_command_line_with_a_lost_value_changes_nothing(
 
 
 def test_an_option_may_be_repeated_with_the_same_value(cli: Any, voter: FakeVoter) -> None:
-    cli("--json", "work", "add", "x", "--id", "w", "--id", "w", "-p", "a=1", "-p", "a=1", "--json")
+    cli("work", "add", "x", "--json", "--id", "w", "--id", "w", "-p", "a=1", "-p", "a=1", "--json")
     assert voter.machine.state.work["w"].spec.params == {"a": "1"}
 
 
