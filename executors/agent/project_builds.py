@@ -189,6 +189,8 @@ class ProjectBuildCache:
             inputs += self.read_gpu_driver()  # Other GPUs or another driver may need another build of torch.
         elif python and version.build and not version.python:
             inputs.append(python)
+        if version.packages or (version.build and not version.python and not python):
+            inputs.append(sys.implementation.cache_tag)  # Compiled modules work only in the node's Python version.
         while True:
             name = f"{version.digest[:16]}-{crc32(msgspec.json.encode(inputs)):08x}"
             if not await self._has_build_changed(name):

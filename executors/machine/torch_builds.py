@@ -15,7 +15,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 
 #: The usual torch release. It must equal the version pinned in constraints.txt.
-TORCH_VERSION = "2.13.0"
+TORCH_VERSION = "2.16.0"
 INDEX_ROOT = "https://download.pytorch.org/whl"
 #: The oldest Linux driver for each major CUDA version. That driver also runs programs built for later minor versions.
 MINIMUM_DRIVER = {12: 525, 13: 580}
@@ -99,25 +99,24 @@ CPU_BUILD = TorchBuild("cpu", 0, {})
 #: In order of preference. A test compares the kernels with the tables in the module `torch.cuda`.
 CUDA_BUILDS = (
     TorchBuild(
-        "cu130",
+        "cu132",
         13,
         {
             "x86_64": ((7, 5), (8, 0), (8, 6), (9, 0), (10, 0), (12, 0)),
             "aarch64": ((8, 0), (9, 0), (10, 0), (11, 0), (12, 0)),
         },
-        # The cuDNN 9.20 of TORCH_VERSION lacks a library, and fails if the machine has that library for CUDA 12. The
-        # builds for CUDA 12 do not move with this one, because the later release has no `cu129`.
-        version="2.14.1",
         is_on_pypi=True,
     ),
+    # The last release with a build for CUDA 12. Later ones still list this build in `torch.cuda`, but have no wheel.
     TorchBuild(
         "cu126",
         12,
         {"x86_64": ((5, 0), (6, 0), (7, 0), (7, 5), (8, 0), (8, 6), (9, 0)), "aarch64": ((8, 0), (9, 0))},
+        version="2.14.1",
     ),
-    # For Blackwell with a CUDA 12 driver. torch also lists this build for aarch64, but that wheel is not known to be
-    # published.
-    TorchBuild("cu129", 12, {"x86_64": ((7, 5), (8, 0), (8, 6), (9, 0), (10, 0), (12, 0))}),
+    # For Blackwell with a CUDA 12 driver, in the last release that has this build. That release also lists it for
+    # aarch64, but that wheel is not known to be published.
+    TorchBuild("cu129", 12, {"x86_64": ((7, 5), (8, 0), (8, 6), (9, 0), (10, 0), (12, 0))}, version="2.13.0"),
 )
 
 

@@ -19,8 +19,9 @@ import zipfile
 from pathlib import Path
 
 NAME = "joined"
-PYTHONS = ("python3.11", "python3.12", "python3.13", "python3.14")
-_CHECK = "import sys, venv, ensurepip; sys.exit(sys.version_info < (3, 11))"
+#: Equals `private_python.VERSION`, which cannot be imported on every interpreter.
+PYTHON_VERSION = "3.14"
+_CHECK = f"import sys, venv, ensurepip; sys.exit(not sys.version.startswith('{PYTHON_VERSION}.'))"
 
 
 class ProgressToStderrWriter(io.TextIOBase):
@@ -39,7 +40,7 @@ def _can_python_run_node(python: str) -> bool:
 
 def _find_python(files: dict[str, bytes], root: str) -> str:
     """Return an interpreter that can run a node, and install one if the machine has none."""
-    for python in filter(None, (sys.executable, *map(shutil.which, PYTHONS))):
+    for python in filter(None, (sys.executable, shutil.which(f"python{PYTHON_VERSION}"))):
         if _can_python_run_node(python):
             return python
     if sys.version_info < (3, 10):  # noqa: UP036 - this module also runs on older versions

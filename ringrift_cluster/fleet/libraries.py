@@ -12,6 +12,7 @@ command, which installs into the environment of its own interpreter:
 from __future__ import annotations
 
 import hashlib
+import io
 import json
 import os
 import re
@@ -36,7 +37,7 @@ from executors.machine.torch_builds import (
     choose_torch_build,
     query_cuda_version_and_capabilities,
 )
-from executors.machine.torch_probe import MIXED_CUDNN_ERROR, TORCH_PROBE, is_busy_error
+from executors.machine.torch_probe import TORCH_PROBE, is_busy_error
 from executors.storage.publishing import publish_directory, write_marker
 from ringrift_cluster.fleet.installation_damage import has_content, list_damaged_packages
 from ringrift_cluster.fleet.node_service import (
@@ -61,9 +62,20 @@ class CpuBuildUnavailable(ServiceFailed):
 
 def read_wheel_requirements(wheel: zipfile.ZipFile) -> dict[str, object]:
     """Return the properties of a wheel that determine which dependencies are installed."""
-    metadata = next(wheel.read(name) for name in wheel.namelist() if name.endswith(".dist-info/METADATA"))
-    needs = [line for line in metadata.decode().splitlines() if line.startswith("Requires-Dist:")]
+    needs = [line for line in _read_metadata(wheel).splitlines() if line.startswith("Requires-Dist:")]
     return {"needs": needs, "pins": hashlib.sha256(_read_pinned_versions(wheel).encode()).hexdigest()}
+
+
+def is_environment_too_old(environment: Path, wheel_data: bytes) -> bool:
+    """Return whether a virtual environment exists, and has an older Python than a release requires."""
+    with zipfile.ZipFile(io.BytesIO(wheel_data)) as wheel:
+        required = re.search(r"(?m)^Requires-Python: >=3\.(\d+)", _read_metadata(wheel))
+    minor_versions = [int(path.suffix[1:]) for path in environment.glob("lib/python3.[0-9][0-9]")]
+    return required is not None and any(minor < int(required[1]) for minor in minor_versions)
+
+
+def _read_metadata(wheel: zipfile.ZipFile) -> str:
+    return next(wheel.read(name) for name in wheel.namelist() if name.endswith(".dist-info/METADATA")).decode()
 
 
 def _read_pinned_versions(wheel: zipfile.ZipFile) -> str:
@@ -80,8 +92,16 @@ def _choose_torch_version(pinned_version: str, build: TorchBuild) -> str:
     return build.version if pinned_version == TORCH_VERSION else pinned_version
 
 
-def _list_tested_torch_versions(pinned_version: str) -> set[str]:
-    return {_choose_torch_version(pinned_version, build) for build in (CPU_BUILD, *CUDA_BUILDS)}
+def _is_torch_version_suitable(version: str, label: str, pinned_version: str) -> bool:
+    """Return whether a release can keep an installed torch, provided that its build suits the machine."""
+    if pinned_version != TORCH_VERSION:
+        # That release has its own table of builds, which may have chosen a later version than the pin.
+        return _parse_version(version) >= _parse_version(pinned_version)
+    return version == next((build.version for build in CUDA_BUILDS if build.name == label), TORCH_VERSION)
+
+
+def _parse_version(version: str) -> list[int]:
+    return [int(number) for number in re.findall(r"\d+", version)]
 
 
 @contextmanager
@@ -155,8 +175,8 @@ class VirtualEnvironment:
 
     def _write_constraints(self, pins: str) -> Path:
         """Keep the version of torch that was chosen for this machine. The Makefile reads the resulting file too."""
-        version, _ = self._read_installed_torch()
-        if version in _list_tested_torch_versions(_find_pinned_torch_version(pins)):
+        version, label = self._read_installed_torch()
+        if _is_torch_version_suitable(version, label, _find_pinned_torch_version(pins)):
             pins = re.sub(r"(?m)^torch==\S+", f"torch=={version}", pins)
         constraints = self._path / "constraints.txt"
         constraints.write_text(pins, encoding="utf-8")
@@ -229,6 +249,9 @@ class VirtualEnvironment:
         names = ", ".join(package.stem for package in packages) or "pyvenv.cfg"
         self._report(f"repairing {self._path}, which has damaged files: {names}")
         return True
+
+    def read_extras(self) -> str:
+        return str(self._read_record().get("extras", ""))
 
     def _read_record(self) -> dict[str, Any]:
         try:
@@ -308,14 +331,9 @@ class VirtualEnvironment:
     def _has_suitable_torch(self, pinned_version: str, build: TorchBuild | None) -> bool:
         """Return whether a suitable torch is installed. Without a GPU every build is suitable."""
         version, label = self._read_installed_torch()
-        if build is None or build is CPU_BUILD:
-            return version in _list_tested_torch_versions(pinned_version)
-        if label != build.name and (label or not build.is_on_pypi):
+        if build is not None and build is not CPU_BUILD and label != build.name and (label or not build.is_on_pypi):
             return False
-        if version == _choose_torch_version(pinned_version, build):
-            return True
-        # Replacing a torch that works would download gigabytes, and would break the running jobs.
-        return version == pinned_version and MIXED_CUDNN_ERROR not in self._find_gpu_error()
+        return _is_torch_version_suitable(version, label, pinned_version)
 
     def _read_installed_torch(self) -> tuple[str, str]:
         """Return the version and the local label, such as `cpu`. Both are empty without torch."""

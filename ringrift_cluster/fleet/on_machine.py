@@ -3,9 +3,10 @@
 It requires Python 3.11 or newer, and uses only the standard library and the modules that are sent with it, such as
 `node_service` and `libraries`. All of a node's files are in one directory:
 
-    python/            an interpreter, if the machine has no suitable one (see `private_python`)
+    python-3.14/       an interpreter, if the machine has no suitable one (see `private_python`)
     env/               a virtual environment with the dependencies, including torch if it was requested
-    releases/ID/       a virtual environment with one release, which uses the dependencies in env/
+    env-3.14/          the same for the releases for which the Python of env/ is too old
+    releases/ID/       a virtual environment with one release, which uses the dependencies in one of these two
     current            a link to the release that is started next; its command is current/bin/ringrift-node
     proven             a link to the last release with which the node became ready
     node.toml          the node configuration; the files that it refers to are in the same directory
@@ -40,7 +41,7 @@ from typing import Any
 
 from executors.storage.publishing import publish_directory, sync_name, withdraw_marker, write_marker
 from ringrift_cluster.fleet.installation_damage import RELEASE_MARKER, is_release_intact, list_damaged_packages
-from ringrift_cluster.fleet.libraries import VirtualEnvironment
+from ringrift_cluster.fleet.libraries import VirtualEnvironment, is_environment_too_old
 from ringrift_cluster.fleet.node_service import (
     NodeService,
     ServiceFailed,
@@ -49,9 +50,11 @@ from ringrift_cluster.fleet.node_service import (
     run_command,
     write_installed_file,
 )
+from ringrift_cluster.fleet.private_python import VERSION as PYTHON_VERSION
 
 #: Number of most recent releases to keep, in addition to the releases that are in use.
 RETAINED_RELEASES = 3
+FIRST_ENVIRONMENT, UPGRADED_ENVIRONMENT = "env", f"env-{PYTHON_VERSION}"
 DEFAULT_PORT = 8770
 #: Interval between readiness checks of a starting node.
 POLL_INTERVAL_S = 0.2
@@ -100,6 +103,13 @@ def _try_to_listen(address: str, port: int) -> int:
         except OSError as error:
             return error.errno or -1
     return 0
+
+
+def describe_missing_node(folder: str, name: str) -> str:
+    return (
+        f"no node is installed in {folder}; if the node is in another directory, specify it with --dir; "
+        f"otherwise run `ringrift-node fleet install {name}`"
+    )
 
 
 class NodeInstallation:
@@ -182,10 +192,7 @@ class NodeInstallation:
         response, `changed` is true if the node must be restarted to apply its settings.
         """
         if not settings and not (self.folder / "node.toml").exists():
-            raise ServiceFailed(
-                f"no node is installed in {self.folder}; if the node is in another directory, specify it with --dir; "
-                f"otherwise run `ringrift-node fleet install {self.name}`"
-            )
+            raise ServiceFailed(describe_missing_node(str(self.folder), self.name))
         self.service.ensure_survives_logout()
         with lock_installation(self.folder):
             if settings is not None and self._write_settings(files, settings):
@@ -318,7 +325,9 @@ class NodeInstallation:
         if not lines and self.service.kind != "process" and self._query_local_node("ready") is None:
             lines = self.service.run_node_to_capture_startup_errors()
         is_release_damaged = self.current.exists() and not is_release_intact(self.current)
-        if is_release_damaged or list_damaged_packages(self.folder / "env"):
+        upgraded = self.folder / UPGRADED_ENVIRONMENT
+        environment = upgraded if upgraded.exists() else self.folder / FIRST_ENVIRONMENT
+        if is_release_damaged or list_damaged_packages(environment):
             lines.append(
                 f"ringrift-node: the installation in {self.folder} has empty or missing files; "
                 f"repair it with `ringrift-node fleet install {self.name}`"
@@ -351,14 +360,15 @@ class NodeInstallation:
 
     def _install_wheel_as_release(self, data: bytes, wheel: str, release: str, extras: str) -> None:
         release_dir = self.folder / "releases" / release
-        self._install_wheel_dependencies(data, wheel, extras)
+        environment = self._choose_environment(data)
+        self._install_wheel_dependencies(environment, data, wheel, extras)
         if is_release_intact(release_dir):
             return
         if release == self.current.resolve().name:
             self._require_restart()
         withdraw_marker(release_dir / RELEASE_MARKER)
         shutil.rmtree(release_dir, ignore_errors=True)
-        python = str(self.folder / "env" / "bin" / "python")
+        python = str(environment / "bin" / "python")
         run_command(python, "-m", "venv", "--without-pip", str(release_dir))
         (site_packages,) = release_dir.glob("lib/python3*/site-packages")
         # A pure-Python wheel can be installed by extracting it into site-packages.
@@ -382,8 +392,16 @@ class NodeInstallation:
                 archive.write(site_packages / name, name)
         return f"{records[0].parent.stem}-py3-none-any.whl", buffer.getvalue()
 
-    def _install_wheel_dependencies(self, data: bytes, wheel: str, extras: str) -> None:
-        environment = VirtualEnvironment(self.folder / "env", self._get_cuda_visible_devices())
+    def _choose_environment(self, wheel_data: bytes) -> Path:
+        """Return the environment for a release. One whose Python is too old stays unchanged for a rollback."""
+        first, upgraded = self.folder / FIRST_ENVIRONMENT, self.folder / UPGRADED_ENVIRONMENT
+        is_first_deleted = upgraded.exists() and not first.exists()
+        return upgraded if is_first_deleted or is_environment_too_old(first, wheel_data) else first
+
+    def _install_wheel_dependencies(self, directory: Path, data: bytes, wheel: str, extras: str) -> None:
+        environment = VirtualEnvironment(directory, self._get_cuda_visible_devices())
+        first_environment = VirtualEnvironment(self.folder / FIRST_ENVIRONMENT, None)
+        extras = extras or environment.read_extras() or first_environment.read_extras()
         if environment.unregister_damaged_packages():
             self._require_restart()
         path = self.folder / wheel

@@ -1,4 +1,4 @@
-"""Installs a private Python for one node, without root, if the machine's Python is too old or has no `venv`.
+"""Installs a private Python for one node, without root, if the machine lacks the version `VERSION` with `venv`.
 
 This module is sent over SSH with `node_service`, so both must run on Python 3.10. The interpreter comes from
 conda-forge. It is installed with py-rattler, the conda project's installer library, which pip downloads into a
@@ -26,11 +26,13 @@ from ringrift_cluster.fleet.node_service import (
     run_command,
 )
 
-#: The Python version with which the pins in constraints.txt are tested.
-VERSION = "3.11"
-INSTALLER = "py-rattler==0.30.0"
+#: The Python version of nodes, as in .python-version. The extra `workloads` cannot be installed on a later version.
+VERSION = "3.14"
+INSTALLER = "py-rattler==0.30.2"
 #: The interpreter's subdirectory, and the marker files of an unfinished and a finished installation.
-DIRECTORY, UNFINISHED, COMPLETE = "python", "unfinished", "complete"
+DIRECTORY, UNFINISHED, COMPLETE = f"python-{VERSION}", "unfinished", "complete"
+#: The Python 3.11 of releases before 0.9.0. It stays unchanged, because a rollback and existing builds need it.
+EARLIER_DIRECTORY = "python"
 #: Free space for the interpreter, the installer and the downloads.
 REQUIRED_BYTES = 500 * 10**6
 #: An image's variables or pip.conf may have these settings, which no command-line option cancels.
@@ -88,7 +90,8 @@ def ensure_python_installed(files: Mapping[str, bytes], root: str, name: str) ->
         except ServiceFailed as error:
             raise ServiceFailed(
                 f"cannot install Python {VERSION}: {error}; the installation needs access to PyPI and conda-forge. "
-                "Alternatively, install Python 3.11 or newer with venv yourself and specify it with --python"
+                f"Alternatively, install it with venv yourself, as python{VERSION} on the PATH; `fleet` commands also "
+                "accept its path in --python"
             ) from error
         publish_directory(prefix, marker=prefix / COMPLETE)
         (prefix / UNFINISHED).unlink()

@@ -22,6 +22,8 @@ import asyncssh
 import psutil
 
 KINDS = ("asyncssh", "openssh")
+#: OpenSSH resets the PATH. Without the interpreter of the tests, an installation would download its own.
+SESSION_PATH = f"/usr/local/bin:/usr/bin:/bin:{Path(sys.executable).resolve().parent}"
 
 
 def missing(kind: str) -> str:
@@ -86,7 +88,7 @@ class Sshd:
         config.write_text(
             f"Port {self.port}\nListenAddress {self.address}\nHostKey {self.directory}/host\nPidFile none\n"
             f"AuthorizedKeysFile {self.directory}/authorized\nUsePAM no\nStrictModes no\n"
-            f"SetEnv HOME={self.home}\n"
+            f'SetEnv HOME={self.home} "PATH={SESSION_PATH}"\n'
             "PasswordAuthentication no\nKbdInteractiveAuthentication no\nMaxStartups 100\n"
         )
         return [str(_sshd()), "-D", "-e", "-f", str(config)]

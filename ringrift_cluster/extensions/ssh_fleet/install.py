@@ -15,8 +15,6 @@ from ringrift_cluster.extensions.ssh_fleet.quorum import QuorumGuard
 from ringrift_cluster.extensions.ssh_fleet.ssh import (
     MachineConnection,
     MachineFailed,
-    PythonNotFound,
-    SshAccessOptions,
     SshMachineConnection,
 )
 from ringrift_cluster.fleet.wheel import Wheel
@@ -73,7 +71,6 @@ async def install_node(
     name: str,
     machine: Machine,
     spec: InstallSpec,
-    access: SshAccessOptions,
     join_token: Callable[[str], Awaitable[str]],
     report_progress: Callable[[str], None] = lambda message: None,
     *,
@@ -88,7 +85,7 @@ async def install_node(
     """
     started_at = time.monotonic()
     member = next((voter for voter in map(parse_member, spec.cluster) if voter.id == name), None)
-    host_info = await inspect_machine(shell, access, member)
+    host_info = await inspect_machine(shell, member)
     if conflict := explain_why_install_is_impossible(host_info, spec):
         raise MachineFailed(conflict)
 
@@ -124,15 +121,9 @@ async def install_node(
     )
 
 
-async def inspect_machine(shell: SshMachineConnection, access: SshAccessOptions, member: Member | None) -> Any:
-    """Describe a machine, after installing Python if it has none. `member` is a voter's entry. Raises MachineFailed."""
+async def inspect_machine(shell: SshMachineConnection, member: Member | None) -> Any:
+    """Describe a machine, after installing Python if necessary. `member` is a voter's entry. Raises MachineFailed."""
     host, ports = (member.host, [member.port, member.raft_port]) if member else ("", [])
-    try:
-        return await shell.send_request("look", host=host, ports=ports)
-    except PythonNotFound:
-        if access.python:
-            raise
-    await shell.install_private_python()
     return await shell.send_request("look", host=host, ports=ports)
 
 

@@ -30,12 +30,16 @@ from ringrift_cluster.fleet.node_service import (
     write_installed_file,
 )
 from ringrift_cluster.fleet.on_machine import (
+    FIRST_ENVIRONMENT,
     POLL_INTERVAL_S,
     REVOCATION_LIST,
+    UPGRADED_ENVIRONMENT,
     NodeInstallation,
     list_process_command_lines,
     read_optional_text,
 )
+from ringrift_cluster.fleet.private_python import DIRECTORY as PYTHON_DIRECTORY
+from ringrift_cluster.fleet.private_python import EARLIER_DIRECTORY as EARLIER_PYTHON_DIRECTORY
 
 PROBE_TIMEOUT_S = 3.0
 #: Time that a running node is given to load a new certificate.
@@ -49,9 +53,10 @@ RESTORE_ID = "restore-id"
 UNINSTALLED = "uninstalled"
 #: The entries of a node's directory that `uninstall` always deletes, and those that it deletes only with `purge`.
 PROGRAM_ENTRIES = (
-    *("current", "current.new", "proven", "proven.new", "releases", "env", "python", "start", "keep", "keep.pid"),
+    *("current", "current.new", "proven", "proven.new", "releases", "start", "keep", "keep.pid"),
     *("keep.log", "node.pid", "unapplied", "node.toml.new", UPLOADED_BACKUP, REVOCATION_LIST),
     *("start.new", "keep.new", "unapplied.partial"),
+    *(FIRST_ENVIRONMENT, UPGRADED_ENVIRONMENT, EARLIER_PYTHON_DIRECTORY, PYTHON_DIRECTORY),
 )
 DATA_ENTRIES = ("data", "node.log", "node.log.1")
 

@@ -47,14 +47,15 @@ SLOW_REQUESTS = ("prepare", "upload", "restore", "uninstall")
 PREPARE_TIMEOUT_S = 3600.0
 REQUEST_TIMEOUT_S = 180.0
 NO_PYTHON = 97
-#: Interpreters to try, in order. An interpreter is used only if it has the `venv` module.
-PYTHONS = ("python3", "python3.14", "python3.13", "python3.12", "python3.11")
-_CHECK = "import sys, venv, ensurepip; sys.exit(sys.version_info < (3, 11))"
-_CHECK_BOOTSTRAP = "import sys; sys.exit(sys.version_info < (3, 10))"
+#: These requests begin or perform an installation. They run on the Python that the node will use.
+INSTALL_REQUESTS = ("look", "prepare")
+#: The machine's interpreters to try, in order, after the node's private ones.
+PYTHONS = ("python3", "python3.14", "python3.15", "python3.13", "python3.12", "python3.11", "python3.10")
 #: Modules whose source code is sent to the machine, in the order in which they are loaded.
 _SHARED_MODULES = (durable_files, paced_writes, publishing, systemd_unit, node_service)
 _MACHINE_MODULES = (pip_settings, torch_builds, torch_probe)
-_MODULES = (*_SHARED_MODULES, *_MACHINE_MODULES, installation_damage, libraries, on_machine, maintenance)
+_INSTALLER_MODULES = (private_python, installation_damage, libraries, on_machine)
+_MODULES = (*_SHARED_MODULES, *_MACHINE_MODULES, *_INSTALLER_MODULES, maintenance)
 _BOOTSTRAP_MODULES = (*_SHARED_MODULES, private_python)
 _PORT_PROBE_MODULES = (*_SHARED_MODULES, port_probe)
 _LOAD = """
@@ -77,6 +78,27 @@ class MachineFailed(Exception):  # noqa: N818 - named after the outcome
 
 class PythonNotFound(MachineFailed):
     """The machine has no interpreter that can run the request."""
+
+
+@dataclass(frozen=True)
+class _PythonRequirement:
+    """The interpreters on which a remote program can run."""
+
+    description: str
+    #: A program that exits with 0 on a suitable interpreter.
+    check: str
+
+
+_BOOTSTRAP_PYTHON = _PythonRequirement("Python 3.10 or newer", "import sys; sys.exit(sys.version_info < (3, 10))")
+#: A node of an earlier release can be managed without adding an interpreter to its machine.
+_MAINTENANCE_PYTHON = _PythonRequirement("Python 3.11 or newer", "import sys; sys.exit(sys.version_info < (3, 11))")
+_DEFAULT_NODE_PYTHON = _PythonRequirement(
+    f"Python {private_python.VERSION} with venv",
+    f"import sys, venv, ensurepip; sys.exit(not sys.version.startswith('{private_python.VERSION}.'))",
+)
+_SPECIFIED_NODE_PYTHON = _PythonRequirement(
+    "Python 3.14 or newer with venv", "import sys, venv, ensurepip; sys.exit(sys.version_info < (3, 14))"
+)
 
 
 @dataclass(frozen=True)
@@ -235,14 +257,26 @@ class SshMachineConnection:
         raise AssertionError("a machine always has at least one SSH target")
 
     async def send_request(self, op: str, files: Mapping[str, bytes] = {}, **fields: Any) -> Any:
-        """Send one request and return the response. Raises MachineFailed."""
-        command, no_python_message = self._build_python_command()
-        return await self._run_remote_program(command, _MODULES, no_python_message, op, files, fields)
+        """Send one request and return the response. Raises MachineFailed.
+
+        An installation first adds a private Python to a machine that lacks the default version.
+        """
+        if op not in INSTALL_REQUESTS:
+            return await self._run_remote_program(_MAINTENANCE_PYTHON, _MODULES, op, files, fields)
+        if self._python:
+            return await self._run_remote_program(_SPECIFIED_NODE_PYTHON, _MODULES, op, files, fields)
+        with contextlib.suppress(PythonNotFound):
+            return await self._run_remote_program(_DEFAULT_NODE_PYTHON, _MODULES, op, files, fields)
+        # Only an update begins with `prepare`. With a wrong --dir, it must not leave an interpreter there.
+        if op == "prepare" and not (installation := await self.send_request("inspect"))["installed"]:
+            raise MachineFailed(on_machine.describe_missing_node(installation["folder"], self._name))
+        await self._run_remote_program(_BOOTSTRAP_PYTHON, _BOOTSTRAP_MODULES, "prepare", read_bundled_pip_wheel(), {})
+        return await self._run_remote_program(_DEFAULT_NODE_PYTHON, _MODULES, op, files, fields)
 
     @contextlib.asynccontextmanager
     async def start_port_probe(self) -> AsyncIterator[PortProbeSession]:
         """Run `port_probe` on the machine. Its ports are free again when the context ends. Raises MachineFailed."""
-        command, _ = self._build_python_command()
+        command = self._build_python_command(_MAINTENANCE_PYTHON)
         try:
             process = await self._connection.create_process(command, encoding=None, request_pty=False)
             process.stdin.write(_encode_program(_PORT_PROBE_MODULES))
@@ -257,58 +291,52 @@ class SshMachineConnection:
         finally:
             process.close()
 
-    def _build_python_command(self) -> tuple[str, str]:
-        """Return the command that runs a remote program, and the error message for a machine without an interpreter."""
+    def _build_python_command(self, requirement: _PythonRequirement) -> str:
+        """Return the command that runs a remote program."""
         if self._python:
-            command = _build_remote_python_command([shlex.quote(self._python)], _CHECK)
-            advice = (
-                f"--python {self._python} is not Python 3.11 or newer with venv; specify another interpreter "
+            return _build_remote_python_command([shlex.quote(self._python)], requirement.check)
+        folder = f"{_quote_shell_path(self._root)}/{_quote_as_ascii(self._name)}"
+        prefixes = [f"{folder}/{name}" for name in (private_python.DIRECTORY, private_python.EARLIER_DIRECTORY)]
+        return _build_remote_python_command(PYTHONS, requirement.check, prefixes)
+
+    def _explain_missing_python(self, requirement: _PythonRequirement) -> str:
+        if self._python:
+            return (
+                f"--python {self._python} is not {requirement.description}; specify another interpreter "
                 "or omit the option"
             )
+        if requirement is _MAINTENANCE_PYTHON:
+            fix = "run `ringrift-node fleet install` to add one, or use --python"
         else:
-            prefix = f"{_quote_shell_path(self._root)}/{_quote_as_ascii(self._name)}/{private_python.DIRECTORY}"
-            command = _build_remote_python_command(PYTHONS, _CHECK, prefix)
-            advice = (
-                "the machine has no Python 3.11 or newer with venv; run `ringrift-node fleet install` to add one, "
-                "or use --python"
-            )
-        return command, advice
-
-    async def install_private_python(self) -> None:
-        """Install a private Python in the node's directory for later requests to use. Raises MachineFailed."""
-        command = _build_remote_python_command((*PYTHONS, "python3.10"), _CHECK_BOOTSTRAP)
-        advice = (
-            "the machine has no Python 3.10 or newer; install Python 3.11 or newer on it (without root: "
-            "`uv python install 3.11`) and specify it with --python"
-        )
-        await self._run_remote_program(command, _BOOTSTRAP_MODULES, advice, "prepare", read_bundled_pip_wheel(), {})
+            version = private_python.VERSION
+            fix = f"install Python {version} (without root: `uv python install {version}`) and specify it with --python"
+        return f"the machine has no {requirement.description}; {fix}"
 
     async def _run_remote_program(
         self,
-        command: str,
+        requirement: _PythonRequirement,
         modules: Sequence[ModuleType],
-        no_python_message: str,
         op: str,
         files: Mapping[str, bytes],
         fields: Mapping[str, Any],
     ) -> Any:
         """Load modules on the machine and pass a request to the last module.
 
-        Raises PythonNotFound with `no_python_message` if the machine has no suitable interpreter.
+        Raises PythonNotFound if the machine has no suitable interpreter.
         """
         sizes = {name: len(data) for name, data in files.items()}
         request = {"op": op, "root": self._root, "name": self._name, "files": sizes, **fields}
         payload = b"".join([_encode_program(modules), json.dumps(request).encode(), b"\n", *files.values()])
         try:
             async with asyncio.timeout(PREPARE_TIMEOUT_S if op in SLOW_REQUESTS else REQUEST_TIMEOUT_S):
-                out, err, code = await self._run_remote_command(command, payload)
+                out, err, code = await self._run_remote_command(self._build_python_command(requirement), payload)
         except TimeoutError:
             raise MachineFailed(f"the `{op}` request timed out") from None
         except get_connection_exception_types() as error:
             raise MachineFailed(f"the connection was lost: {get_message_or_exception_name(error)}") from error
         _, marker, response_text = out.rpartition(f"\n{node_service.RESPONSE_PREFIX}")
         if code == NO_PYTHON:
-            raise PythonNotFound(no_python_message)
+            raise PythonNotFound(self._explain_missing_python(requirement))
         if not marker and code is None:
             raise MachineFailed("the connection was lost")
         if not marker:
@@ -364,13 +392,13 @@ def _parse_response(text: str) -> Any:
     return response
 
 
-def _build_remote_python_command(pythons: Sequence[str], check: str, private_prefix: str = "") -> str:
+def _build_remote_python_command(pythons: Sequence[str], check: str, private_prefixes: Sequence[str] = ()) -> str:
     """Return a command, valid in any login shell, that runs the remote program with the first Python to pass `check`.
 
-    `pythons` and `private_prefix`, the directory of the node's private interpreter, must already be quoted for `sh`.
+    The private interpreters in the directories `private_prefixes` are tried first. All paths must be quoted for `sh`.
     """
     script = f"set -- {' '.join(pythons)}; "
-    if private_prefix:
+    for private_prefix in reversed(private_prefixes):
         # The shell runs an emptied interpreter as a script, which would pass every check.
         python = f"{private_prefix}/bin/python3"
         script += f'[ -e {private_prefix}/{private_python.COMPLETE} ] && [ -s {python} ] && set -- {python} "$@"; '

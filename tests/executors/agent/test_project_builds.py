@@ -16,6 +16,7 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
+import msgspec
 import pytest
 
 from executors.agent import project_builds
@@ -143,6 +144,23 @@ def test_jobs_that_start_together_wait_for_one_build_and_write_into_copies_of_th
         await one.completed("d")
         assert one.builds == 2, "somebody has deleted it"
         await wait_until_async(lambda: one.cluster.state.peers["n1"].programs == {version.digest: ""})
+
+    fleet(go)
+
+
+@pytest.mark.parametrize(("python", "builds"), [("", 2), ("env/bin/python", 1)])
+def test_a_build_for_the_python_of_the_node_is_repeated_when_that_version_changes(
+    fleet: Any, monkeypatch: pytest.MonkeyPatch, python: str, builds: int
+) -> None:
+    async def go(one: Fleet) -> None:
+        version = msgspec.structs.replace(one.select(*BUILD), python=python)
+        one.cluster.change_setting("project/othello", ProjectVersions((version,), version.digest))
+        for work, cache_tag in (("a", "cpython-311"), ("b", "cpython-314")):
+            node_sys = SimpleNamespace(executable=sys.executable, implementation=SimpleNamespace(cache_tag=cache_tag))
+            monkeypatch.setattr("executors.agent.project_builds.sys", node_sys)
+            one.begin(work)
+            await one.completed(work)
+        assert one.builds == builds
 
     fleet(go)
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import importlib.metadata
 from pathlib import Path
 
 import pytest
@@ -14,24 +15,25 @@ from executors.machine.torch_builds import (
     query_cuda_version_and_capabilities,
 )
 from tests.support.nvidia_smi import simulate_nvidia_smi
+from tests.support.selection import UNSUPPORTED
 
 
 @pytest.mark.parametrize(
     ("cuda", "capabilities", "architecture", "build"),
     [
         ("", [], "x86_64", "cpu"),
-        ("13.0", [(8, 9)], "x86_64", "cu130"),
-        ("13.2", [(12, 0), (7, 5)], "x86_64", "cu130"),
-        ("14.0", [(12, 1)], "x86_64", "cu130"),
+        ("13.0", [(8, 9)], "x86_64", "cu132"),
+        ("13.2", [(12, 0), (7, 5)], "x86_64", "cu132"),
+        ("14.0", [(12, 1)], "x86_64", "cu132"),
         ("12.8", [(8, 9)], "x86_64", "cu126"),
         ("12.0", [], "x86_64", "cu126"),
         ("13.0", [(7, 0)], "x86_64", "cu126"),
         ("13.0", [(6, 1), (8, 6)], "x86_64", "cu126"),
         ("12.9", [(12, 0)], "x86_64", "cu129"),
         ("12.8", [(10, 0), (8, 9)], "x86_64", "cu129"),
-        ("13.0", [(11, 0)], "aarch64", "cu130"),
+        ("13.0", [(11, 0)], "aarch64", "cu132"),
         ("12.4", [(9, 0)], "aarch64", "cu126"),
-        ("13.0", [(9, 0)], "aarch64", "cu130"),
+        ("13.0", [(9, 0)], "aarch64", "cu132"),
     ],
 )
 def test_the_build_matches_driver_and_gpus(cuda, capabilities, architecture, build):
@@ -61,16 +63,29 @@ def test_the_table_describes_the_pinned_release():
     assert f"torch=={torch_builds.TORCH_VERSION}" in pins
 
 
-@pytest.mark.parametrize("build", torch_builds.CUDA_BUILDS, ids=lambda build: build.name)
-def test_a_build_runs_on_the_gpus_that_torch_lists_for_it(build):
+def test_the_build_for_pypi_is_the_one_that_pypi_supplies():
+    import torch
+
+    if importlib.metadata.version("torch") != torch_builds.TORCH_VERSION or not torch.version.cuda:
+        pytest.skip(f"{UNSUPPORTED}the installed torch is not PyPI's CUDA build of the pinned release")
+    assert [build.pip_requirement for build in torch_builds.CUDA_BUILDS if build.is_on_pypi] == [
+        f"torch=={torch.__version__}"
+    ]
+
+
+# The pinned release no longer lists cu129, whose kernels for x86-64 are those of cu130.
+@pytest.mark.parametrize(("name", "cuda"), [("cu132", "13.2"), ("cu126", "12.6"), ("cu129", "13.0")])
+def test_a_build_runs_on_the_gpus_that_torch_lists_for_it(name, cuda):
     import torch
 
     if torch.__version__.partition("+")[0] != torch_builds.TORCH_VERSION:
         pytest.skip("the installed torch is not the pinned release")
-    listed = torch.cuda.PYTORCH_RELEASES_CODE_CC[f"{build.cuda_major}.{build.name[-1]}"]
+    (build,) = (build for build in torch_builds.CUDA_BUILDS if build.name == name)
+    listed = torch.cuda.PYTORCH_RELEASES_CODE_CC[cuda]
     for architecture, kernels in build.kernels.items():
         assert set(kernels) == {divmod(code, 10) for code in listed[architecture]}
-        for device in range(30, 140):
+        # Only a CUDA 12 driver reports 10.1 for the GPU that later drivers call 11.0.
+        for device in set(range(30, 140)) - {101}:
             is_supported = any(device in torch.cuda.DEVICE_REQUIREMENT[code] for code in listed[architecture])
             assert build.can_run_on_gpu(divmod(device, 10), architecture) == is_supported, (architecture, device)
 

@@ -56,7 +56,7 @@ def test_one_lock_gives_each_driver_its_build(wheels: Path, tmp_path: Path) -> N
 def test_an_old_gpu_gets_a_build_that_has_its_kernels(
     wheels: Path, tmp_path: Path, capabilities: list[tuple[int, int]]
 ) -> None:
-    publish_builds(wheels, "", "+cu126", "+cu130")
+    publish_builds(wheels, "", "+cu126", "+cu132")
     capabilities[:] = [(7, 0)]
     assert install_and_read_builds(tmp_path, NEW_DRIVER)[0] == "2.9+cu126"
 
@@ -70,7 +70,7 @@ def test_pypis_build_serves_a_cpu_but_not_an_old_driver(wheels: Path, tmp_path: 
 
 def test_a_gpu_never_gets_the_cpu_build(wheels: Path, tmp_path: Path) -> None:
     publish_builds(wheels, "+cpu")
-    with pytest.raises(PackageError, match="cu130"):
+    with pytest.raises(PackageError, match="cu132"):
         install_and_read_builds(tmp_path, NEW_DRIVER)
 
 

@@ -12,9 +12,10 @@ from pathlib import Path
 
 import pytest
 
-from ringrift_cluster.fleet import join_installer
+from ringrift_cluster.fleet import join_installer, private_python
 from ringrift_cluster.fleet.join_line import format_join_shell_command, format_join_start_command
 from ringrift_cluster.security.join_value import JoinValue
+from tests.support.interpreters import write_fake_python
 from tests.support.pki import Authority
 
 VAST_START_SCRIPT_LIMIT = 4048
@@ -57,6 +58,27 @@ def test_the_line_for_seven_voters_fits_a_start_script(tmp_path: Path) -> None:
     value = JoinValue(voters, Authority(tmp_path).ca.read_text(), os.urandom(32).hex())
     line = format_join_shell_command({"RINGRIFT_JOIN": value.encode()}, ["--extra", "openspiel,s3"])
     assert len(line) < VAST_START_SCRIPT_LIMIT
+
+
+def test_nodes_are_installed_with_the_python_version_of_the_project() -> None:
+    version = (Path(__file__).parents[3] / ".python-version").read_text().strip()
+    assert private_python.VERSION == join_installer.PYTHON_VERSION == version
+
+
+@pytest.mark.parametrize("version", ["3.11", "3.15"])
+def test_the_installer_replaces_another_python_version(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, version: str
+) -> None:
+    monkeypatch.setenv("PATH", str(tmp_path))
+    monkeypatch.setattr("sys.executable", str(write_fake_python(tmp_path / "python3", version)))
+    monkeypatch.setattr(
+        private_python, "_download_python", lambda files, prefix: write_fake_python(prefix / "bin/python3", "3.14")
+    )
+    private = Path(join_installer._find_python({}, str(tmp_path / "nodes")))
+    assert private.is_file()
+    assert private.is_relative_to(tmp_path / "nodes")
+    own = write_fake_python(tmp_path / "python3.14", "3.14")
+    assert join_installer._find_python({}, str(tmp_path / "nodes")) == str(own)
 
 
 def test_the_installer_module_deletes_itself_only_as_a_download(

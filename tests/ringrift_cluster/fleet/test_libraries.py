@@ -31,7 +31,7 @@ from tests.support.nvidia_smi import simulate_nvidia_smi
 PINS = (Path(__file__).parents[3] / "constraints.txt").read_text()
 PINNED_NUMPY = PINS.partition("\nnumpy==")[2].split()[0]
 FAKE_TORCH = build_fake_torch()
-CU130_VERSION = torch_builds.choose_torch_build("13.0", architecture="x86_64").version
+CU126_VERSION = torch_builds.choose_torch_build("12.8", architecture="x86_64").version
 
 
 def publish(index: Path, name: str, version: str, metadata: str = "", files: dict[str, str] | None = None) -> Path:
@@ -42,7 +42,7 @@ def publish(index: Path, name: str, version: str, metadata: str = "", files: dic
     contents = {
         f"{stem}.dist-info/METADATA": f"Metadata-Version: 2.1\nName: {name}\nVersion: {version}\n{metadata}",
         f"{stem}.dist-info/WHEEL": "Wheel-Version: 1.0\nRoot-Is-Purelib: true\nTag: py3-none-any\n",
-        f"{stem}.dist-info/RECORD": "",
+        f"{stem}.dist-info/RECORD": "".join(f"{stem}.dist-info/{name},,\n" for name in ("METADATA", "WHEEL", "RECORD")),
         **(files or {}),
     }
     with zipfile.ZipFile(path, "w") as archive:
@@ -65,9 +65,9 @@ def lend_pip(env: Path) -> None:
 def release(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     """Publish a release that needs torch. The newest versions on the simulated PyPI are not the pinned ones."""
     pypi, torch_files = tmp_path / "pypi", {"torch.py": FAKE_TORCH}
-    for version in (TORCH_VERSION, CU130_VERSION, "99.0"):
+    for version in (TORCH_VERSION, "99.0"):
         publish(pypi, "torch", version, "Requires-Dist: nvidia-cudnn-cu13\n", torch_files)
-    publish(tmp_path / "cu126", "torch", f"{TORCH_VERSION}+cu126", "Requires-Dist: nvidia-cudnn-cu12\n", torch_files)
+    publish(tmp_path / "cu126", "torch", f"{CU126_VERSION}+cu126", "Requires-Dist: nvidia-cudnn-cu12\n", torch_files)
     publish(tmp_path / "cpu", "torch", f"{TORCH_VERSION}+cpu", "", torch_files)
     for cuda in ("cu12", "cu13"):
         publish(pypi, f"nvidia-cudnn-{cuda}", "1", files={"libcudnn.so": cuda})
@@ -103,10 +103,10 @@ def test_torch_follows_the_driver(
     if every_build:
         assert install("580.65", "8.9", visible="", extras="workloads") == {f"torch-{TORCH_VERSION}+cpu"}
     assert install("580.65", "8.9", extras="" if every_build else "workloads") == {
-        f"torch-{CU130_VERSION}",
+        f"torch-{TORCH_VERSION}",
         "nvidia_cudnn_cu13-1",
     }
-    for_cuda_12 = {f"torch-{TORCH_VERSION}+cu126", "nvidia_cudnn_cu12-1"}
+    for_cuda_12 = {f"torch-{CU126_VERSION}+cu126", "nvidia_cudnn_cu12-1"}
     assert install("570.148", "8.9") == for_cuda_12
     assert install("570.148") == for_cuda_12, "a driver that is not loaded changes nothing"
     assert install("570.148", "8.9", visible="") == for_cuda_12
@@ -169,7 +169,7 @@ def test_the_repair_command_replaces_torch_from_its_index_and_the_dependencies_f
     command = torch_builds.choose_torch_build("12.8").install_command(python, ["nvidia-cudnn-cu13"])
     subprocess.run(["sh", "-c", command], check=True)
     installed = {path.stem for path in environment.glob("lib/*/site-packages/*.dist-info")}
-    assert installed == {f"torch-{TORCH_VERSION}+cu126", "nvidia_cudnn_cu12-1"}
+    assert installed == {f"torch-{CU126_VERSION}+cu126", "nvidia_cudnn_cu12-1"}
     assert [path.read_text() for path in environment.glob("lib/*/site-packages/libcudnn.so")] == ["cu12"]
 
 
@@ -222,8 +222,8 @@ def user_environment(release: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPa
 @pytest.mark.parametrize(
     ("driver", "gpu_libraries"),
     [
-        ("580.65", {f"torch-{CU130_VERSION}", "nvidia_cudnn_cu13-1"}),
-        ("570.148", {f"torch-{TORCH_VERSION}+cu126", "nvidia_cudnn_cu12-1"}),
+        ("580.65", {f"torch-{TORCH_VERSION}", "nvidia_cudnn_cu13-1"}),
+        ("570.148", {f"torch-{CU126_VERSION}+cu126", "nvidia_cudnn_cu12-1"}),
     ],
 )
 def test_an_extra_replaces_the_cpu_build_with_a_working_gpu_build(
@@ -248,25 +248,41 @@ def test_an_extra_replaces_the_cpu_build_with_a_working_gpu_build(
 
 
 @pytest.mark.system
-@pytest.mark.parametrize(
-    ("error", "version"), [("CUDA out of memory", TORCH_VERSION), ("CUDNN_STATUS_SUBLIBRARY_VERSION", CU130_VERSION)]
-)
-def test_an_installed_torch_is_replaced_only_if_its_cudnn_fails(
-    user_environment: UserEnvironment, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, error: str, version: str
+def test_a_cuda_build_of_an_older_torch_release_is_kept_while_the_gpus_are_hidden(
+    user_environment: UserEnvironment, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    simulate_nvidia_smi(tmp_path / "bin", "580.65", "8.9")
-    files = {"torch.py": build_fake_torch(failing="compute", error=error)}
-    publish(tmp_path / "pypi", "torch", TORCH_VERSION, "", files)
-    subprocess.run([tmp_path / "env/bin/python", "-m", "pip", "install", f"torch=={TORCH_VERSION}"], check=True)
+    simulate_nvidia_smi(tmp_path / "bin", "570.148", "8.9")
     user_environment.run("extra", "openspiel")
-    assert f"torch-{version}" in user_environment.list_libraries()
 
     monkeypatch.setenv("CUDA_VISIBLE_DEVICES", "-1")
     user_environment.run("extra", "openspiel")
-    assert f"torch-{version}" in user_environment.list_libraries(), "a CUDA build also serves a CPU"
+    assert f"torch-{CU126_VERSION}+cu126" in user_environment.list_libraries()
     (constraints := tmp_path / "env/constraints.txt").write_text(PINS)
     user_environment.run("gpu-torch")
-    assert f"torch=={version}" in constraints.read_text().splitlines()
+    assert f"torch=={CU126_VERSION}" in constraints.read_text().splitlines()
+
+
+@pytest.mark.system
+@pytest.mark.parametrize(
+    ("pinned", "installed", "gpus", "expected"),
+    [
+        (TORCH_VERSION, f"{CU126_VERSION}+cpu", "", f"{TORCH_VERSION}+cpu"),
+        (TORCH_VERSION, CU126_VERSION, None, TORCH_VERSION),
+        ("2.13.0", "2.14.1", None, "2.14.1"),  # Release 0.8.0 has chosen this version for a driver with CUDA 13.
+        ("99.0", TORCH_VERSION, None, "99.0"),
+    ],
+)
+def test_an_outdated_torch_is_replaced_but_an_earlier_release_keeps_a_newer_one(
+    release: Path, tmp_path: Path, pinned: str, installed: str, gpus: str | None, expected: str
+) -> None:
+    simulate_nvidia_smi(tmp_path / "bin", "580.65", "8.9")
+    lend_pip(tmp_path / "env")
+    (site,) = tmp_path.glob("env/lib/python3*/site-packages")
+    shutil.unpack_archive(publish(tmp_path / "earlier", "torch", installed, "", {"torch.py": FAKE_TORCH}), site, "zip")
+    needs = "Provides-Extra: workloads\nRequires-Dist: torch; extra == 'workloads'\n"
+    wheel_path = publish(tmp_path, "release", "2", needs, {PINS_FILE: f"torch=={pinned}\n"})
+    VirtualEnvironment(tmp_path / "env", gpus, lambda line: None).install(wheel_path, "workloads")
+    assert [path.stem for path in site.glob("torch-*")] == [f"torch-{expected}"]
 
 
 @pytest.mark.system
@@ -297,7 +313,7 @@ def test_a_fleet_node_without_a_cpu_build_gets_the_build_of_pypi(release: Path, 
 def test_gpu_torch_installs_the_cuda_libraries(user_environment: UserEnvironment, tmp_path: Path) -> None:
     simulate_nvidia_smi(tmp_path / "bin", "570.148", "8.9")
     user_environment.run("gpu-torch")
-    assert user_environment.list_libraries() == {f"torch-{TORCH_VERSION}+cu126", "nvidia_cudnn_cu12-1"}
+    assert user_environment.list_libraries() == {f"torch-{CU126_VERSION}+cu126", "nvidia_cudnn_cu12-1"}
 
 
 @pytest.mark.parametrize(
@@ -399,15 +415,20 @@ def test_only_an_unfinished_or_damaged_interpreter_is_replaced(tmp_path: Path, m
         if len(downloads) == 1:
             raise ServiceFailed("no network")
 
+    # The interpreter of an earlier release must stay, although this one does not even start.
+    earlier = tmp_path / "n" / private_python.EARLIER_DIRECTORY
+    earlier.mkdir(parents=True)
+    (earlier / private_python.COMPLETE).touch()
     monkeypatch.setattr(private_python, "_download_python", download)
     with pytest.raises(ServiceFailed, match="--python"):
         private_python.ensure_python_installed({}, str(tmp_path), "n")
     for _ in range(2):
         private_python.ensure_python_installed({}, str(tmp_path), "n")
     assert downloads == [{private_python.UNFINISHED}] * 2
-    (tmp_path / "n/python/bin/python3").write_text("")
+    (tmp_path / "n" / private_python.DIRECTORY / "bin/python3").write_text("")
     private_python.ensure_python_installed({}, str(tmp_path), "n")
     assert downloads == [{private_python.UNFINISHED}] * 3
+    assert [path.name for path in earlier.iterdir()] == [private_python.COMPLETE]
 
     foreign = tmp_path / "other" / private_python.DIRECTORY / "notes"
     foreign.parent.mkdir(parents=True)

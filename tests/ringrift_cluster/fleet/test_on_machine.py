@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import fcntl
+import json
 import shutil
 import subprocess
 import tomllib
@@ -14,10 +15,12 @@ from typing import Any
 import pytest
 
 from ringrift_cluster.fleet import node_service, on_machine, wheel
+from ringrift_cluster.fleet.libraries import VirtualEnvironment
 from ringrift_cluster.fleet.on_machine import NodeInstallation, NodeService, ServiceFailed
 from ringrift_cluster.fleet.wheel import Wheel, WheelUnavailable
 from tests.support.libraries import lend_libraries
 from tests.support.messages import mentions, raises_with
+from tests.support.wheels import write_wheel
 
 wheel_of = cache(wheel.build_wheel_from_running_code)
 
@@ -157,6 +160,38 @@ def test_torch_is_chosen_for_the_gpus_that_the_node_offers(tmp_path: Path, setti
     node.folder.mkdir()
     node._write_settings({}, {"gpus": setting})
     assert node._get_cuda_visible_devices() == visible
+
+
+def test_an_environment_with_an_old_python_is_left_to_the_releases_that_accept_it(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    node = NodeInstallation(str(tmp_path), "n")
+    installations = []
+
+    def record_installation(environment: VirtualEnvironment, wheel_path: Path, extras: str) -> None:
+        installations.append((environment._path.name, extras))
+        environment._path.mkdir(exist_ok=True)
+        (environment._path / "installed.json").write_text(json.dumps({"extras": extras}))
+
+    def install(python: str, extras: str = "") -> tuple[str, str]:
+        data = write_wheel(tmp_path, "release", "1", python=python).read_bytes()
+        node._install_wheel_dependencies(node._choose_environment(data), data, "release.whl", extras)
+        return installations[-1]
+
+    monkeypatch.setattr(VirtualEnvironment, "install", record_installation)
+    node.folder.mkdir()
+    node._write_settings({}, {})
+    assert install(">=3.14", "s3") == ("env", "s3")
+    (site := node.folder / "env/lib/python3.14").mkdir(parents=True)
+    assert install(">=3.14") == ("env", "s3")
+
+    site.rename(site.with_name("python3.11"))
+    assert install(">=3.14") == ("env-3.14", "s3")
+    assert install(">=3.14", "openspiel") == ("env-3.14", "openspiel")
+    assert install(">=3.11") == ("env", "s3")
+
+    shutil.rmtree(node.folder / "env")
+    assert install(">=3.14") == install(">=3.11") == ("env-3.14", "openspiel")
 
 
 def test_old_releases_go_but_not_the_one_that_runs(tmp_path: Path) -> None:

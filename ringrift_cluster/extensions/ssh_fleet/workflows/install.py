@@ -99,7 +99,7 @@ async def _install_in_parallel(
         report_progress = runner.make_progress_callback(name)
         machine, spec = machines[name], specs[name]
         result = await install_node(
-            shell, name, machine, spec, runner.access, issue_join_token, report_progress, start=start, guard=guard
+            shell, name, machine, spec, issue_join_token, report_progress, start=start, guard=guard
         )
         if start:
             text = f"{name}: {result.release} is ready after {result.seconds:g} s ({result.service}, {result.folder})"

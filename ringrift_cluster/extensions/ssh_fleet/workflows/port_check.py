@@ -136,7 +136,7 @@ async def _test_connections(
         try:
             shell = await log_in(member.id)
             cleanups.push_async_callback(shell.close)
-            host_info = await inspect_machine(shell, runner.access, member)
+            host_info = await inspect_machine(shell, member)
             session = sessions[member.id] = await cleanups.enter_async_context(shell.start_port_probe())
             # Behind a router, the node listens on other ports than those in its address.
             ports = {API: settings.get("port") or member.port, RAFT: settings.get("raft_port") or member.raft_port}

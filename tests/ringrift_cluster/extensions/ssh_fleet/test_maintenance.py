@@ -28,7 +28,8 @@ def node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> NodeMaintenanceHand
     monkeypatch.setenv("HOME", str(tmp_path))
     monkeypatch.setattr(NodeService, "_detect_service_manager", staticmethod(lambda: "user"))
     node = NodeMaintenanceHandler(str(tmp_path / "nodes"), "n")
-    for path in ("lock", "releases/1/bin/python", "env/pyvenv.cfg", "data/raft/journal.db", "node.log"):
+    programs = ("releases/1/bin/python", "env/pyvenv.cfg", "env-3.14/pyvenv.cfg", "python/bin", "python-3.14/bin")
+    for path in ("lock", *programs, "data/raft/journal.db", "node.log"):
         (node.folder / path).parent.mkdir(parents=True, exist_ok=True)
         (node.folder / path).touch()
     (node.folder / "data/node-token").write_text("secret")

@@ -57,12 +57,12 @@ def machine(driver: str, cuda: str, *devices: Gpu) -> PeerFacts:
     ("facts", "cuda", "capability", "failing", "error", "status", "fix"),
     [
         (machine("580.1", "13.0"), "13.0", (9, 0), "", "", OK, ""),
-        (machine("580.1", "13.0"), None, (9, 0), "", "", FAILED, "+cu130"),
+        (machine("580.1", "13.0"), None, (9, 0), "", "", FAILED, "+cu132"),
         (machine("570.1", "12.8"), "13.0", (9, 0), "init", "unknown error", FAILED, "+cu126"),
         (machine("570.1", ""), "13.0", (9, 0), "init", "the driver is too old", FAILED, "+cu126"),
         (machine("470.1", "11.4"), "12.6", (8, 0), "init", "the driver is too old", FAILED, "525"),
         (machine("580.1", "13.0"), "13.0", (7, 0), "compute", "no kernel image is available", FAILED, "+cu126"),
-        (machine("580.1", "13.0"), "13.0", (9, 0), "import", "libcudnn.so.9 is missing", FAILED, "+cu130"),
+        (machine("580.1", "13.0"), "13.0", (9, 0), "import", "libcudnn.so.9 is missing", FAILED, "+cu132"),
         (machine("580.1", "13.0"), "13.0", (9, 0), "init", "system not yet initialized", FAILED, gpus.DRIVER_FIX),
         (
             machine("580.1", "13.0"),
@@ -71,7 +71,7 @@ def machine(driver: str, cuda: str, *devices: Gpu) -> PeerFacts:
             "compute",
             "CUDNN_STATUS_SUBLIBRARY_VERSION",
             FAILED,
-            "2.14.1+cu130",
+            "+cu132",
         ),
         (machine("580.1", "13.0"), "13.0", (9, 0), "backward", "illegal memory access", FAILED, gpus.DRIVER_FIX),
         (machine("580.1", "13.0"), "13.0", (9, 0), "result", "", FAILED, gpus.DRIVER_FIX),
