@@ -16,7 +16,7 @@ from typing import Protocol
 
 import httpx
 
-from executors.agent.artifacts.orphans import NodeOrphanTracker
+from executors.agent.artifacts.service import StorageService
 from executors.engines.positions import Position
 from executors.engines.protocol import Turn
 from executors.jobs.logs import JobLogReader
@@ -138,20 +138,8 @@ class NodeFileServices:
     #: Computes a model's replies in an interactive game. The arguments are the model digest, the moves so far, the
     #: human's player number and a timeout in seconds. None if this node does not support it.
     play: Callable[[str, tuple[str, ...], int, float], Awaitable[tuple[Turn, ...]]] | None = None
-    #: Returns this node's artifact storage status, or None before the agent has started.
-    storage: Callable[[], StorageStatus | None] = lambda: None
-    #: Returns the files of other clusters that this node stores, or None before the agent has started.
-    orphans: Callable[[], NodeOrphanTracker | None] = lambda: None
-    #: Starts fetching a file from an object store. Returns false if this node has no access to the store that has it.
-    start_fetch: Callable[[str], bool] = lambda digest: False
-    #: Returns the contents of small files from other nodes, up to a total size.
-    relay_batch: Callable[[list[str], int], Awaitable[dict[str, bytes]]] | None = None
-    #: Returns how many bytes of a file have reached another node that is to store it.
-    query_copy_progress: Callable[[str], Awaitable[int]] | None = None
-    #: Returns whether this node is fetching a file or is about to, so that a holder does not also upload it.
-    will_fetch: Callable[[str], bool] = lambda digest: False
-    #: Registers this node's copy of a staged file once the cluster lists the file.
-    expect_listing: Callable[[str], None] = lambda digest: None
+    #: Returns the storage service of this node's agent, or None while no agent is running.
+    storage: Callable[[], StorageService | None] = lambda: None
     #: The free disk space below which this node accepts no jobs.
     disk_floor: FreeSpaceThreshold = field(default_factory=FreeSpaceThreshold)
     #: Limits the transfers to and from the artifact store.
@@ -163,6 +151,10 @@ class NodeFileServices:
     def __post_init__(self) -> None:
         self.losses = LossFileReader(self.logs.data_dir)
         self.uploads = UploadReceiver(self.blobs)
+
+    def read_storage_status(self) -> StorageStatus | None:
+        storage = self.storage()
+        return storage.status() if storage is not None else None
 
 
 @dataclass(slots=True)

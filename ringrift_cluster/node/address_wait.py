@@ -10,13 +10,12 @@ import asyncio
 import contextlib
 import errno
 import logging
-import signal
 import socket
 import sys
 
 from executors.storage.durable_files import write_atomically
 from ringrift_cluster.config.derived_config import NodeConfig
-from ringrift_cluster.node.lifecycle import NodeShutdown, handle_sighup, stop_on_parent_exit
+from ringrift_cluster.node.shutdown import listen_for_shutdown_while_waiting
 
 log = logging.getLogger("ringrift.node")
 
@@ -64,13 +63,9 @@ async def wait_for_address(config: NodeConfig, reason: str, *, all_addresses: bo
         f"{reason}. The node has listened on {config.bind} before, so it waits for that address; if the address has "
         "changed, stop the node and correct the setting `bind`"
     )
-    shutdown = NodeShutdown(stop_jobs=False)
-    for number in (signal.SIGTERM, signal.SIGINT):
-        asyncio.get_running_loop().add_signal_handler(number, shutdown.on_signal, number)
-    parent = asyncio.create_task(stop_on_parent_exit(shutdown, config.exit_with_parent), name="parent")
-    sys.stderr.write(f"ringrift-node: {message}\n")
     attempts = 0
-    with handle_sighup(lambda: None):
+    with listen_for_shutdown_while_waiting(config.exit_with_parent) as shutdown:
+        sys.stderr.write(f"ringrift-node: {message}\n")
         while not shutdown.has_begun():
             if attempts % LOG_EVERY == 0:
                 log.error("event=address_missing detail=%s", message)
@@ -80,7 +75,6 @@ async def wait_for_address(config: NodeConfig, reason: str, *, all_addresses: bo
                     await shutdown.wait()
             if await asyncio.to_thread(_is_address_available, config.bind, all_addresses):
                 break
-    parent.cancel()
     return not shutdown.has_begun()
 
 

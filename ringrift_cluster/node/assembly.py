@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import socket
 import sys
+import time
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
@@ -22,18 +23,15 @@ from ringrift_cluster.controllers.manager import ControllerManager
 from ringrift_cluster.controllers.wall_time import report_wall_time_forever
 from ringrift_cluster.monitoring.alerts.webhook import AlertNotifier
 from ringrift_cluster.node import credentials, rejoin
+from ringrift_cluster.node.agent_setup import AgentSetup, set_up_agent
+from ringrift_cluster.node.agent_status import build_agent_status
+from ringrift_cluster.node.agent_supervisor import AgentSupervisor
 from ringrift_cluster.node.announcements import announce_events
 from ringrift_cluster.node.divergence_check import StateDivergenceDetector
 from ringrift_cluster.node.doctor.reports import NodeDiagnosticsRunner
 from ringrift_cluster.node.extension import Extension
+from ringrift_cluster.node.follower_checks import poll_follower_shutdown_conditions, shut_down_if_following_itself
 from ringrift_cluster.node.leadership import LeadershipComponent
-from ringrift_cluster.node.lifecycle import (
-    NodeShutdown,
-    poll_follower_shutdown_conditions,
-    shut_down_if_following_itself,
-    stop_on_parent_exit,
-)
-from ringrift_cluster.node.local_agent import LocalAgent, NodeAgents, make_agents
 from ringrift_cluster.node.parts import (
     AgentComponent,
     BackgroundTasks,
@@ -50,6 +48,7 @@ from ringrift_cluster.node.parts import (
 )
 from ringrift_cluster.node.problem_reports import NodeProblemReporter
 from ringrift_cluster.node.role import LearnerReplica, NodeRole, get_own_raft_address, voter_urls
+from ringrift_cluster.node.shutdown import NodeShutdown, stop_on_parent_exit
 from ringrift_cluster.protocol.status import LoopStatus
 from ringrift_cluster.protocol.voters import Learner
 from ringrift_cluster.raft.voter_replica import RaftReplica
@@ -89,8 +88,8 @@ class NodeAssembly:
     token: str | None
     tasks: BackgroundTasks = field(default_factory=BackgroundTasks, init=False)
     components: list[NodeComponent] = field(default_factory=list, init=False)
-    #: The agent of a follower, whose jobs decide when an ephemeral node is idle.
-    follower_agent: LocalAgent | None = field(default=None, init=False)
+    #: The supervisor of a follower's agent, whose jobs decide when an ephemeral node is idle.
+    follower_supervisor: AgentSupervisor | None = field(default=None, init=False)
 
     def create_components(self, replica: RaftReplica | FollowerReplica, http: httpx.AsyncClient) -> None:
         """Fill `components`. They start in this order and stop in reverse order."""
@@ -104,7 +103,7 @@ class NodeAssembly:
         config, shutdown = self.config, self.shutdown
         heartbeats = HeartbeatCollector(replica)
         node = self._build_context(replica, heartbeats, http)
-        services, agents = node.services, node.agents
+        services, supervisor = node.services, node.agent_setup.supervisor
         controllers = ControllerManager(
             replica, http=http, policies=services.extensions.all_policies, ratings=services.ratings
         )
@@ -127,7 +126,7 @@ class NodeAssembly:
                 replica, config.alert_url.get_secret_value(), config.url, services.summarize_alerts
             )
             yield SupervisedTask("alerts", notifier.run)
-        yield AgentComponent(agents.local, shutdown, config.data_dir)
+        yield AgentComponent(supervisor, shutdown, config.data_dir)
         yield LeadershipComponent(replica, shutdown, config.stop_grace_s / 2)
         yield from self._create_extension_components(node)
 
@@ -135,15 +134,15 @@ class NodeAssembly:
         """Yield the components of a follower or learner."""
         config, shutdown = self.config, self.shutdown
         node = self._build_context(replica, replica, http)
-        services, agents = node.services, node.agents
-        self.follower_agent = agents.local
+        services, supervisor = node.services, node.agent_setup.supervisor
+        self.follower_supervisor = supervisor
         checks = partial(
             poll_follower_shutdown_conditions,
             config,
             shutdown,
             self.learner_log,
             replica,
-            lambda: agents.local.cluster_id,
+            lambda: supervisor.cluster_id,
         )
 
         yield from self._create_common_components(replica, services)
@@ -159,7 +158,7 @@ class NodeAssembly:
             yield EssentialTask(
                 "follows itself", partial(shut_down_if_following_itself, config, shutdown, replica, http)
             )
-        yield AgentComponent(agents.local, shutdown, config.data_dir, may_leave=self.role is NodeRole.FOLLOWER)
+        yield AgentComponent(supervisor, shutdown, config.data_dir, may_leave=self.role is NodeRole.FOLLOWER)
         yield from self._create_extension_components(node)
 
     def _create_common_components(
@@ -168,6 +167,7 @@ class NodeAssembly:
         """Yield the components that every node starts first."""
         config = self.config
         yield HttpServer(services, replica, self.listener, self.tls, config)
+        yield NodeComponent(metrics=collect_cpu_metrics)
         yield self.tasks  # The tasks are cancelled after all later components have stopped.
         yield EssentialTask("parent", partial(stop_on_parent_exit, self.shutdown, config.exit_with_parent))
         if self.tls is not None:
@@ -179,7 +179,7 @@ class NodeAssembly:
             config.node_id,
             replica,
             collect_problems,
-            services.files.storage,
+            services.files.read_storage_status,
             collect_failing_tasks=self._collect_failing_tasks,
         )
         yield SupervisedTask("problem reports", reporter.run)
@@ -196,42 +196,36 @@ class NodeAssembly:
         heartbeats: HeartbeatCollector | FollowerReplica,
         http: httpx.AsyncClient,
     ) -> NodeContext:
-        agents = make_agents(self.config, replica, heartbeats.record, http)
-        diagnostics = NodeDiagnosticsRunner(self.config, replica, agents, http, self.tls)
-        services = self._build_api_services(replica, heartbeats, agents, diagnostics, http)
-        return NodeContext(self.config, isinstance(replica, RaftReplica), services, agents, diagnostics, http)
+        agent_setup = set_up_agent(self.config, replica, heartbeats.record, http)
+        diagnostics = NodeDiagnosticsRunner(self.config, replica, agent_setup.supervisor, http, self.tls)
+        services = self._build_api_services(replica, heartbeats, agent_setup, diagnostics, http)
+        return NodeContext(self.config, isinstance(replica, RaftReplica), services, agent_setup, diagnostics, http)
 
     def _build_api_services(
         self,
         replica: RaftReplica | FollowerReplica,
         heartbeats: HeartbeatCollector | FollowerReplica,
-        agents: NodeAgents,
+        agent_setup: AgentSetup,
         diagnostics: NodeDiagnosticsRunner,
         http: httpx.AsyncClient,
     ) -> Services:
         """Build the services that the HTTP API uses. Components add their own services later."""
-        config, agent = self.config, agents.local
+        config, supervisor = self.config, agent_setup.supervisor
         services = Services(
             replica=replica,
             heartbeats=heartbeats,
-            agent=agent.status,
-            gpus=agent.gpu_telemetry,
+            agent=partial(build_agent_status, supervisor),
+            gpus=lambda: supervisor.agent.gpu_monitor.telemetry if supervisor.agent is not None else (),
             doctor=diagnostics.run_checks,
             files=NodeFileServices(
-                agents.blobs,
+                agent_setup.blobs,
                 JobLogReader(config.data_dir),
                 trials=config.data_dir / "trials",
                 program_env_file=config.program_env_file,
-                read_game=agent.read_game,
-                play=agent.play,
-                storage=agent.storage_status,
-                orphans=agent.get_orphaned_artifact_tracker,
-                start_fetch=agent.start_artifact_fetch,
-                relay_batch=agent.relay_artifact_batch,
-                query_copy_progress=agent.query_artifact_copy_progress,
-                will_fetch=agent.will_fetch_artifact,
-                expect_listing=agent.register_artifact_copy_once_listed,
-                disk_floor=agents.options.disk_floor,
+                read_game=supervisor.read_game,
+                play=supervisor.play,
+                storage=supervisor.get_storage_service,
+                disk_floor=agent_setup.options.disk_floor,
             ),
             process=NodeProcessControl(
                 self.shutdown.begin,
@@ -298,3 +292,7 @@ def _list_own_and_voter_host_names(config: NodeConfig) -> list[str]:
     short_name = hostname.partition(".")[0]
     voters = [m.host for m in config.voters]
     return [hostname, short_name, f"{short_name}.local", config.bind, config.advertise_host, *voters]
+
+
+def collect_cpu_metrics() -> Mapping[str, float]:
+    return {"process_cpu_seconds_total": time.process_time()}

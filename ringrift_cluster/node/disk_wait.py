@@ -6,7 +6,6 @@ import asyncio
 import errno
 import logging
 import shutil
-import signal
 import socket
 import sys
 
@@ -15,8 +14,8 @@ from ringrift_cluster.api.context import ShutdownRequest
 from ringrift_cluster.api.unjoined import serve_errors_while_node_starts
 from ringrift_cluster.config.derived_config import NodeConfig
 from ringrift_cluster.connections.peer_user import can_identify_peers
-from ringrift_cluster.node.lifecycle import NodeShutdown, handle_sighup, stop_on_parent_exit
 from ringrift_cluster.node.owner_access import admits_only_owner
+from ringrift_cluster.node.shutdown import listen_for_shutdown_while_waiting
 from ringrift_cluster.security.tls import NodeTlsContexts
 
 log = logging.getLogger("ringrift.node")
@@ -39,15 +38,10 @@ async def wait_for_disk(config: NodeConfig, listener: socket.socket, failure: st
     )
     log.error("event=disk_waits detail=%s", message)
     sys.stderr.write(f"ringrift-node: {message}\n")
-    shutdown = NodeShutdown(stop_jobs=False)
-    loop = asyncio.get_running_loop()
-    for number in (signal.SIGTERM, signal.SIGINT):
-        loop.add_signal_handler(number, shutdown.on_signal, number)
     tls = NodeTlsContexts(config.tls).http_server if config.tls is not None and not config.tls_transition else None
-    parent = asyncio.create_task(stop_on_parent_exit(shutdown, config.exit_with_parent), name="parent")
     retry_s = DESCRIPTOR_RETRY_S if disk_error.number == errno.EMFILE else POLL_INTERVAL_S
     checks_user = admits_only_owner(config) and can_identify_peers()
-    with handle_sighup(lambda: None):
+    with listen_for_shutdown_while_waiting(config.exit_with_parent) as shutdown:
         async with serve_errors_while_node_starts(
             listener, tls, config.node_id, lambda: message, checks_user=checks_user
         ):
@@ -59,7 +53,6 @@ async def wait_for_disk(config: NodeConfig, listener: socket.socket, failure: st
                     if await asyncio.to_thread(_is_disk_usable, disk_error):
                         log.warning("event=disk_waits detail=%s", "the disk is usable again")
                         shutdown.begin(ShutdownRequest("disk_usable", stop_jobs=False, restart=True))
-    parent.cancel()
     return shutdown.will_restart
 
 

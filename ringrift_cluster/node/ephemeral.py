@@ -8,7 +8,7 @@ from collections.abc import Callable
 
 from ringrift_cluster.api.context import ShutdownRequest
 from ringrift_cluster.config.derived_config import NodeConfig
-from ringrift_cluster.node.lifecycle import CHECK_INTERVAL_S, NodeShutdown
+from ringrift_cluster.node.shutdown import CHECK_INTERVAL_S, NodeShutdown
 
 #: A node starts no job during the last tenth of its time before the handover. This is the upper limit of that period.
 MAX_CLOSING_S = 600.0

@@ -7,8 +7,8 @@ import logging
 from functools import partial
 
 from ringrift_cluster.api.context import ShutdownRequest
-from ringrift_cluster.node.lifecycle import NodeShutdown
 from ringrift_cluster.node.parts import SupervisedTask
+from ringrift_cluster.node.shutdown import NodeShutdown
 from ringrift_cluster.raft.voter_replica import RaftReplica
 from statemachine.commands import encode_command
 from statemachine.commands.cluster import RecordAuditEvent

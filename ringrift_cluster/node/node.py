@@ -26,11 +26,6 @@ from ringrift_cluster.node import credentials, interpreter_tuning
 from ringrift_cluster.node.assembly import LoadedExtensions, NodeAssembly
 from ringrift_cluster.node.ephemeral import shut_down_when_expired_or_idle
 from ringrift_cluster.node.greeting import print_greeting_on_terminal
-from ringrift_cluster.node.lifecycle import (
-    EXIT_SETUP,
-    NodeShutdown,
-    handle_sighup,
-)
 from ringrift_cluster.node.owner_access import create_transport_to_other_nodes
 from ringrift_cluster.node.role import (
     LearnerReplica,
@@ -41,6 +36,7 @@ from ringrift_cluster.node.role import (
     save_voter_urls,
     voter_urls,
 )
+from ringrift_cluster.node.shutdown import EXIT_SETUP, NodeShutdown, handle_sighup
 from ringrift_cluster.raft.voter_replica import RaftReplica
 from ringrift_cluster.replication.follower_replica import FollowerReplica
 from ringrift_cluster.replication.options import FollowerConfig
@@ -114,13 +110,14 @@ class Node:
             self.shutdown.cancel_deadline()
 
     def _count_unfinished_and_started_jobs(self) -> tuple[int, int]:
-        agent = self._assembly.follower_agent if self._assembly is not None else None
-        return agent.count_unfinished_and_started_jobs() if agent is not None else (0, 0)
+        supervisor = self._assembly.follower_supervisor if self._assembly is not None else None
+        agent = supervisor.agent if supervisor is not None else None
+        return (len(agent.runners.tasks), agent.runtime.started_jobs) if agent is not None else (0, 0)
 
     @property
     def has_agent_joined(self) -> bool:
-        agent = self._assembly.follower_agent if self._assembly is not None else None
-        return agent is not None and agent.has_joined
+        supervisor = self._assembly.follower_supervisor if self._assembly is not None else None
+        return supervisor is not None and supervisor.has_joined
 
     def _reload_certificates(self) -> None:
         """Reload the TLS files and log the result."""

@@ -13,6 +13,7 @@ import socket
 import time
 import uuid
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping
+from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -28,10 +29,13 @@ from ringrift_cluster.connections.limits import ConnectionLimits, ConnectionTrac
 from ringrift_cluster.connections.voters import VoterConnection
 from ringrift_cluster.monitoring.history_recorder import HistoryRecorder
 from ringrift_cluster.monitoring.history_store import HistoryStore
+from ringrift_cluster.node.agent_setup import AgentSetup
+from ringrift_cluster.node.agent_status import collect_agent_metrics
+from ringrift_cluster.node.agent_supervisor import AgentSupervisor
+from ringrift_cluster.node.blocked_loops import BlockedLoopDetector
 from ringrift_cluster.node.doctor.reports import NodeDiagnosticsRunner
-from ringrift_cluster.node.lifecycle import EXIT_RESTART, EXIT_SETUP, BlockedLoopDetector, NodeShutdown
-from ringrift_cluster.node.local_agent import LocalAgent, NodeAgents
 from ringrift_cluster.node.owner_access import admits_only_owner, create_local_token_if_needed
+from ringrift_cluster.node.shutdown import EXIT_RESTART, EXIT_SETUP, NodeShutdown
 from ringrift_cluster.protocol.relay import OwnChannel
 from ringrift_cluster.relay.client import TunnelClient
 from ringrift_cluster.relay.server import TunnelServer
@@ -52,7 +56,7 @@ class NodeContext(NamedTuple):
     config: NodeConfig
     is_voter: bool
     services: Services
-    agents: NodeAgents
+    agent_setup: AgentSetup
     diagnostics: NodeDiagnosticsRunner
     http: httpx.AsyncClient
 
@@ -225,51 +229,55 @@ class MetricsHistoryComponent(SupervisedTask):
 class AgentComponent(SupervisedTask):
     """Runs this machine's agent. At shutdown, jobs are either stopped or left running for the next node process."""
 
-    def __init__(self, agent: LocalAgent, shutdown: NodeShutdown, data_dir: Path, *, may_leave: bool = False) -> None:
+    def __init__(
+        self, supervisor: AgentSupervisor, shutdown: NodeShutdown, data_dir: Path, *, may_leave: bool = False
+    ) -> None:
         """Create the component. With `may_leave`, a node that has stopped its jobs also leaves the cluster."""
-        super().__init__("agent", self.run, agent.metrics)
+        super().__init__("agent", self.run, partial(collect_agent_metrics, supervisor))
         self._may_leave = may_leave
-        self._agent = agent
+        self._supervisor = supervisor
         self._shutdown = shutdown
         self._data_dir = data_dir
 
     async def run(self) -> None:
-        """Run an agent. If it fails after joining the cluster, raise the error so that the supervisor restarts it.
+        """Run an agent. If it fails after joining the cluster, raise the error so that this task is restarted.
 
         If the cluster rejects the agent, shut down the node, because two nodes must not run with the same ID. Also shut
         down if the agent cannot start, unless the cause is a transient disk error.
         """
-        agent = self._agent
+        supervisor = self._supervisor
         try:
-            await agent.run()
+            await supervisor.run()
         except AgentRefused as error:
-            agent.stopped = True
+            supervisor.stopped = True
             self._shutdown.begin_with_error("node_refused", str(error), EXIT_SETUP)
         except (StateDbError, OSError) as error:
             disk_error = find_underlying_disk_error(error, self._data_dir)
-            if agent.has_joined or (disk_error is not None and disk_error.is_transient):
+            if supervisor.has_joined or (disk_error is not None and disk_error.is_transient):
                 raise
-            agent.stopped = True
+            supervisor.stopped = True
             self._shutdown.begin_with_error(
                 "agent_cannot_start", f"the agent in {self._data_dir} cannot start: {error}", EXIT_SETUP
             )
 
     async def stop(self, request: ShutdownRequest) -> None:
-        shutdown = self._shutdown
+        shutdown, supervisor = self._shutdown, self._supervisor
         if shutdown.deadline_s is not None:
-            if not await self._agent.hand_over_and_leave_cluster(shutdown.deadline_s - time.monotonic()):
+            if not await supervisor.hand_over_and_leave_cluster(shutdown.deadline_s - time.monotonic()):
                 shutdown.exit_code = shutdown.exit_code or EXIT_RESTART
             return
-        stop_jobs = await self._agent.is_machine_being_reclaimed() or request.stop_jobs
+        is_preempted = supervisor.agent is not None and await supervisor.agent.departure.is_being_preempted()
+        stop_jobs = is_preempted or request.stop_jobs
         # A node that has left raises no alert, so a machine that fails to boot again would go unnoticed.
         leave = stop_jobs and self._may_leave and not request.restart
-        if shutdown.notice:
-            self._agent.set_final_notice(shutdown.notice)
-            stop_jobs = True
-        self._shutdown.jobs_left = 0 if stop_jobs else self._agent.count_running_jobs()
+        stop_jobs = stop_jobs or bool(shutdown.notice)
+        if supervisor.agent is not None:
+            if shutdown.notice:
+                supervisor.agent.departure.set_final_notice(shutdown.notice)
+            shutdown.jobs_left = 0 if stop_jobs else supervisor.agent.status().running
         try:
             async with asyncio.timeout(None if stop_jobs else AGENT_STOP_TIMEOUT_S):
-                await self._agent.stop(stop_jobs=stop_jobs, leave=leave)
+                await supervisor.stop(stop_jobs=stop_jobs, leave=leave)
         except TimeoutError:
             self._shutdown.is_stuck = True
             log.error(

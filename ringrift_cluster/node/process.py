@@ -30,10 +30,10 @@ from ringrift_cluster.node.disk_wait import wait_for_disk
 from ringrift_cluster.node.ephemeral_data_dir import LOCK_FILE, delete_data_dir_after_handover
 from ringrift_cluster.node.extension import Extension
 from ringrift_cluster.node.file_permissions import restrict_data_dir_permissions
-from ringrift_cluster.node.lifecycle import EXIT_SETUP
 from ringrift_cluster.node.network_file_systems import check_data_dir_mount
 from ringrift_cluster.node.node import Node, SetupError
 from ringrift_cluster.node.role import NodeRole, archive_raft_directory, determine_initial_role
+from ringrift_cluster.node.shutdown import EXIT_SETUP
 from ringrift_cluster.raft import recovery
 from ringrift_cluster.raft.errors import PortTaken, RaftError, VoterRemoved
 from ringrift_cluster.security.tls import TlsError

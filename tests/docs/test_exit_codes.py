@@ -4,7 +4,7 @@ import re
 from pathlib import Path
 
 from ringrift_cluster.cli.app import EXIT_CODES
-from ringrift_cluster.node import lifecycle
+from ringrift_cluster.node import shutdown
 
 PAGE = Path(__file__).parents[2] / "docs" / "reference" / "command-line.md"
 
@@ -21,5 +21,5 @@ def test_the_exit_codes_of_commands_match_the_help() -> None:
 
 
 def test_every_exit_code_of_the_node_process_is_listed() -> None:
-    codes = {value for name, value in vars(lifecycle).items() if name.startswith("EXIT_")}
+    codes = {value for name, value in vars(shutdown).items() if name.startswith("EXIT_")}
     assert read_exit_codes("Exit codes of the node process").keys() == codes

@@ -7,7 +7,7 @@ import re
 from collections.abc import Iterator
 from pathlib import Path
 
-from ringrift_cluster.node import lifecycle
+from ringrift_cluster.node import shutdown
 from tests.docs.reference.alert_kinds import list_alert_kinds
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -44,6 +44,6 @@ def test_every_alert_exit_code_and_error_of_the_log_is_documented() -> None:
     signs = {sign for path in SOURCES for sign in given(path.read_text(encoding="utf-8"))}
     signs |= {kind.name for kind in list_alert_kinds()}
     alerts = set(re.findall(r"alert: (\w+)", RULES))
-    codes = {str(value) for name, value in vars(lifecycle).items() if name.startswith("EXIT_")}
+    codes = {str(value) for name, value in vars(shutdown).items() if name.startswith("EXIT_")}
     assert {"stalled", "no_leader", "node_refused"} <= signs
     assert (signs | alerts | codes) - documented() == set()

@@ -18,8 +18,10 @@ from ringrift_cluster.api.context import AgentStatus, NodeFileServices, NodeProc
 from ringrift_cluster.connections.limits import ConnectionTracker
 from ringrift_cluster.extensions.autoscaler.runner import Autoscaler
 from ringrift_cluster.extensions.ssh_hosts.gateway import Gateway
-from ringrift_cluster.node.lifecycle import BlockedLoopDetector
-from ringrift_cluster.node.local_agent import LocalAgent
+from ringrift_cluster.node.agent_status import collect_agent_metrics
+from ringrift_cluster.node.agent_supervisor import AgentSupervisor
+from ringrift_cluster.node.assembly import collect_cpu_metrics
+from ringrift_cluster.node.blocked_loops import BlockedLoopDetector
 from ringrift_cluster.security.tls import NodeTlsContexts
 from statemachine.types import Gpu
 from tests.ringrift_cluster.api.conftest import DirectHeartbeats, populate_cluster
@@ -42,9 +44,13 @@ async def fetch_sample_responses(directory: Path, *paths: str) -> list[str]:
 
         sealed = NodeTlsContexts(Authority(directory / "pki").issue("a")).metrics()
         gateway = Gateway.metrics(SimpleNamespace(hosts={}))  # type: ignore[arg-type]
-        own = {**voter.counters.metrics(), **LocalAgent(voter, hire).metrics(), **BlockedLoopDetector(None).metrics()}
+        own = {
+            **voter.counters.metrics(),
+            **collect_agent_metrics(AgentSupervisor(voter, hire)),
+            **BlockedLoopDetector(None).metrics(),
+        }
         scaling = Autoscaler.metrics(SimpleNamespace(decision=None))  # type: ignore[arg-type]
-        own |= {**sealed, **ConnectionTracker().metrics(), **gateway, **scaling}
+        own |= {**sealed, **ConnectionTracker().metrics(), **gateway, **scaling, **collect_cpu_metrics()}
     services = Services(
         replica=replica,
         extensions=EXTENSION_PARTS,

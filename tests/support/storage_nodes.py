@@ -140,22 +140,10 @@ class StorageNode:
             extensions=EXTENSION_PARTS,
             heartbeats=DirectHeartbeats(replica),
             agent=lambda: AgentStatus(healthy=True),
-            files=NodeFileServices(
-                self.blobs,
-                JobLogReader(site.root / name),
-                storage=self.storage.status,
-                start_fetch=self.bring,
-                query_copy_progress=self.storage.query_copy_progress,
-                will_fetch=self.storage.will_fetch,
-                orphans=lambda: self.storage.orphans,
-            ),
+            files=NodeFileServices(self.blobs, JobLogReader(site.root / name), storage=lambda: self.storage),
             process=NodeProcessControl(lambda order: None),
         )
         self.app = create_app(self.services)
-
-    def bring(self, digest: str) -> bool:
-        self.storage.start_fetch_for_client(digest)
-        return True
 
     def create_artifact(self, data: bytes, kind: str = "games") -> str:
         """Create a file that this node produced and stores."""

@@ -132,8 +132,9 @@ class BatchResponse(Response):
         with files.gate.track_upload(is_batch=True):
             contents = await asyncio.to_thread(read_batch, files.blobs, self._digests)
             absent_digests = [digest for digest in self._digests if digest not in contents]
-            if self._bring and absent_digests and files.relay_batch is not None:
-                contents |= await files.relay_batch(absent_digests, MAX_BATCH_BYTES - sum(map(len, contents.values())))
+            if self._bring and absent_digests and (storage := files.storage()):
+                room_bytes = MAX_BATCH_BYTES - sum(map(len, contents.values()))
+                contents |= await storage.relay_batch_for_client(absent_digests, room_bytes)
             content_bytes = sum(map(len, contents.values()))
             body = msgspec.msgpack.encode(contents)
             del contents  # A slow client would otherwise keep two copies in memory.

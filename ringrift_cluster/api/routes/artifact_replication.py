@@ -140,7 +140,7 @@ async def get_sync_status(call: RequestContext, query: SyncStatusQuery) -> SyncS
     part. `node` describes this node's current activity.
     """
     services = call.services
-    node_id, storage_status = services.replica.status().node_id, services.files.storage()
+    node_id, storage_status = services.replica.status().node_id, services.files.read_storage_status()
     parts = await read_state_per_key(
         call,
         lambda state: split_into_chunks(list(reversed(state.artifacts)), FILES_PER_CHUNK),

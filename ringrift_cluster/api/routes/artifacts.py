@@ -154,10 +154,11 @@ async def download_artifact(call: RequestContext, digest: str, query: ArtifactDo
                 f"{', '.join(absent_holders)}; start one of them, or restore a backup with files"
             )
             raise Problem(Code.NOT_FOUND, detail, {FETCHED_BYTES_HEADER: "0"})
-        if can_fetch and services.files.start_fetch(digest):
-            if query.bring and not fetched_bytes and services.files.query_copy_progress is not None:
+        if can_fetch and (storage := services.files.storage()):
+            storage.start_fetch_for_client(digest)
+            if query.bring and not fetched_bytes:
                 # A holder behind NAT first uploads the file to a storage node, from which this node then fetches it.
-                fetched_bytes = await services.files.query_copy_progress(digest)
+                fetched_bytes = await storage.query_copy_progress(digest)
             source = " or ".join(name for name, _ in locations.holders if name != own_node_id) or "the bucket"
             detail = f"this node is still fetching artifact {digest} from {source}; retry shortly"
             raise Problem("saturated", detail, {FETCHED_BYTES_HEADER: str(fetched_bytes)})

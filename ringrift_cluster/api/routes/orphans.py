@@ -79,18 +79,19 @@ async def claim_bucket(call: RequestContext, body: BucketClaim) -> ClaimedBucket
     The other cluster can no longer write to the bucket. Its files are kept as orphans unless they are registered in
     this cluster.
     """
-    node = call.services.files.orphans()
-    if node is None or node.bucket is None or node.bucket.name != body.holder:
+    storage = call.services.files.storage()
+    bucket = storage.orphans.bucket if storage is not None else None
+    if bucket is None or bucket.name != body.holder:
         raise Problem(Code.NOT_FOUND, f"this node has no access to {body.holder!r}; check its `object_store` setting")
     await record_audit_event(call, "claim bucket", body.holder)
     with _translate_bucket_errors():
-        await node.bucket.take_over_bucket()
+        await bucket.take_over_bucket()
     return ClaimedBucket(body.holder)
 
 
 def _find_local_store_by_name(call: RequestContext, name: str) -> OrphanedFileStore | None:
-    node = call.services.files.orphans()
-    return node.get_scanned_stores().get(name) if node is not None else None
+    storage = call.services.files.storage()
+    return storage.orphans.get_scanned_stores().get(name) if storage is not None else None
 
 
 @contextmanager

@@ -179,7 +179,7 @@ def build_cluster_status_response(
     if "agent" in loops and agent.last_pass_at_ms:
         # The agent task never exits, so report its latest reconciliation pass as the last run.
         loops["agent"] = structs.replace(loops["agent"], last_run=agent.last_pass_at_ms / 1000)
-    storage = services.files.storage()
+    storage = services.files.read_storage_status()
     scheduler_healthy = SELFPLAY_CONTROLLER not in loops or _is_background_loop_healthy(loops[SELFPLAY_CONTROLLER])
     response = build_struct_from_attributes(
         Status,

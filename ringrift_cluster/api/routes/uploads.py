@@ -82,7 +82,9 @@ async def get_upload_progress(call: RequestContext, digest: str) -> Received:
     """
     check_intended_receiver(call, call.services.replica.status().node_id)
     files = call.services.files
-    will_fetch = files.will_fetch(validate_digest(digest))
+    validate_digest(digest)
+    storage = files.storage()
+    will_fetch = storage is not None and storage.will_fetch(digest)
     if not _is_registered_artifact(call.services, digest):
         # The sender of a job's output relies on a stored file instead of uploading it again.
         await asyncio.to_thread(files.blobs.keep_file_if_already_stored, digest)
@@ -139,7 +141,8 @@ async def upload_artifact(call: RequestContext, digest: str, query: UploadQuery)
     size = path.stat().st_size
     if query.staged:
         await asyncio.to_thread(services.files.blobs.keep_file_if_already_stored, digest)
-        services.files.expect_listing(digest)
+        if storage := services.files.storage():
+            storage.schedule_local_copy_registration(digest)
         call.status = 202
         return Received(size, True)
     node = services.replica.status().node_id

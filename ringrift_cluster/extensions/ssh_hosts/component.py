@@ -37,22 +37,22 @@ class SshHostsComponent(SupervisedTask):
             detail = f"the gateway {gateway} has no SSH connection to {name}"
             fix = f"check the host and the setting host/{name}; the log of {gateway} has the SSH error"
             return [DoctorCheck("job", CheckStatus.FAILED, detail, fix)]
-        disk_floor = self._node.agents.options.disk_floor
+        disk_floor = self._node.agent_setup.options.disk_floor
         space = disk.check_free_space(agent.resources.driver.measure_disk_space()[0], disk_floor, name)
         return [*await check_agent_can_run_jobs(agent), space]
 
 
 def _create_gateway(node: NodeContext) -> Gateway:
-    config, agents = node.config, node.agents
+    config, agent_setup = node.config, node.agent_setup
     return Gateway(
         node.services.replica,
         node.services.heartbeats.record,
         node=config.node_id,
         address=config.url,
         data_dir=config.data_dir,
-        blobs=agents.blobs,
+        blobs=agent_setup.blobs,
         http=node.http,
-        options=replace(agents.options, ephemeral=False),
+        options=replace(agent_setup.options, ephemeral=False),
         ssh_options=SshOptions(config.ssh_key_file, config.ssh_known_hosts_file, config.ssh_jobs, config.ssh_transfers),
-        cluster_id=lambda: agents.local.cluster_id,
+        cluster_id=lambda: agent_setup.supervisor.cluster_id,
     )

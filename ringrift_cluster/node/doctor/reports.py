@@ -25,11 +25,12 @@ from ringrift_cluster.config.derived_config import NodeConfig, load_node_config
 from ringrift_cluster.config.node_settings import Settings
 from ringrift_cluster.config.settings_loader import load_node_settings
 from ringrift_cluster.config.voter_credentials import CredentialFiles
+from ringrift_cluster.node.agent_status import build_agent_status
+from ringrift_cluster.node.agent_supervisor import AgentSupervisor
 from ringrift_cluster.node.doctor import disk, gpus, jobs, service
 from ringrift_cluster.node.doctor.certificate import check_certificate
 from ringrift_cluster.node.doctor.network import VoterAddress, check_network
 from ringrift_cluster.node.doctor.shared_memory import check_shared_memory
-from ringrift_cluster.node.local_agent import NodeAgents
 from ringrift_cluster.node.role import load_known_voter_urls, voter_urls
 from ringrift_cluster.protocol.doctor import CheckStatus, DoctorCheck, DoctorReport
 from ringrift_cluster.security.tls import NodeTlsContexts
@@ -44,13 +45,13 @@ class NodeDiagnosticsRunner:
         self,
         config: NodeConfig,
         replica: Replica,
-        agents: NodeAgents,
+        supervisor: AgentSupervisor,
         http: httpx.AsyncClient,
         tls: NodeTlsContexts | None,
     ) -> None:
         self._config = config
         self._replica = replica
-        self._agents = agents
+        self._supervisor = supervisor
         self._http = http
         self._tls = tls
         #: Runs the checks of one SSH host. The gateway sets it.
@@ -70,12 +71,12 @@ class NodeDiagnosticsRunner:
         return DoctorReport.from_checks(node_id, checks)
 
     async def _run_local_node_checks(self) -> list[DoctorCheck]:
-        local, is_voter = self._agents.local, self._replica.status().votes
-        if local.agent is None:
+        supervisor, is_voter = self._supervisor, self._replica.status().votes
+        if supervisor.agent is None:
             fix = "fix the other failures in this report; the node's log has details"
-            job_checks = [DoctorCheck("job", CheckStatus.FAILED, local.status().not_ready, fix)]
+            job_checks = [DoctorCheck("job", CheckStatus.FAILED, build_agent_status(supervisor).not_ready, fix)]
         else:
-            job_checks = await check_agent_can_run_jobs(local.agent)
+            job_checks = await check_agent_can_run_jobs(supervisor.agent)
         return [
             jobs.check_interpreter(),
             *job_checks,

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+from unittest.mock import Mock
 
 import httpx
 import pytest
 from msgspec.structs import replace
 
+from executors.agent.artifacts.service import StorageService
 from executors.tracking.reader import MAX_STORED_POINTS, build_loss_curves, encode_loss_file
 from executors.tracking.tensorboard import ScalarPoint, decode_points
 from ringrift_cluster.api import file_arrival, loss_curves
@@ -62,9 +64,10 @@ async def test_a_request_waits_briefly_for_a_file_in_a_bucket(
         AddHolder(DIGEST, "store:b"),
         DropHolder(DIGEST, "trainer"),
     )
-    services.files.start_fetch = lambda digest: True
+    storage = Mock(StorageService)
+    services.files.storage = lambda: storage
     assert (await client.get(path)).status_code == failure_status
-    services.files.start_fetch = lambda digest: services.files.blobs.add(LOSS_FILE_CONTENTS) == digest
+    storage.start_fetch_for_client = lambda digest: services.files.blobs.add(LOSS_FILE_CONTENTS)
     assert (await client.get(path)).status_code == 200
 
 

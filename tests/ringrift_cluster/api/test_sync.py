@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+from unittest.mock import Mock
+
 import httpx
 import pytest
 
+from executors.agent.artifacts.service import StorageService
 from executors.types import Fetching, StorageStatus
 from ringrift_cluster.api.context import Services
 from ringrift_cluster.api.routes import artifact_replication
@@ -86,7 +89,8 @@ async def test_a_node_lists_its_own_files(client: httpx.AsyncClient, replica: Me
 async def test_the_status_says_what_is_missing_where_and_what_this_node_does(
     client: httpx.AsyncClient, services: Services, replica: MemoryReplica
 ) -> None:
-    services.files.storage = lambda: StorageStatus(files=3, fetching=(Fetching(X, 500, 100),), last_error="no room")
+    status = StorageStatus(files=3, fetching=(Fetching(X, 500, 100),), last_error="no room")
+    services.files.storage = lambda: Mock(StorageService, status=lambda: status)
     page = (await client.get("/sync/status")).json()
     by_digest: dict[str, list[tuple[str, str, list[str]]]] = {}
     for row in page["missing"]:
@@ -134,12 +138,7 @@ async def test_a_node_with_access_to_the_bucket_gets_a_file_for_whoever_asks(
     client: httpx.AsyncClient, services: Services, replica: MemoryReplica
 ) -> None:
     asked: list[str] = []
-
-    def restore(digest: str) -> bool:
-        asked.append(digest)
-        return True
-
-    services.files.start_fetch = restore
+    services.files.storage = lambda: Mock(StorageService, start_fetch_for_client=asked.append)
     elsewhere = await client.get(f"/artifacts/{Y}")
     assert (elsewhere.status_code, asked) == (404, [])
     facts = PeerFacts(labels=(S3,), feature_level=SUPPORTED_FEATURE_LEVEL)

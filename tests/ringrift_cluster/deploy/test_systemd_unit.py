@@ -12,7 +12,7 @@ import pytest
 
 from executors.agent.departure import EVACUATION_TIMEOUT_S
 from ringrift_cluster.fleet.systemd_unit import render_fleet_unit, render_manual_unit
-from ringrift_cluster.node.lifecycle import EXIT_HALTED, EXIT_RESTART, EXIT_SETUP
+from ringrift_cluster.node.shutdown import EXIT_HALTED, EXIT_RESTART, EXIT_SETUP
 from statemachine.settings import Timing
 
 UNIT = Path(__file__).parents[3] / "deploy" / "ringrift-node.service"

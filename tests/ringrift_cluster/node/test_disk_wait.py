@@ -15,7 +15,7 @@ from ringrift_cluster.config.derived_config import NodeConfig, resolve_node_conf
 from ringrift_cluster.config.members import NODE_ID_FILE
 from ringrift_cluster.config.settings_loader import load_node_settings
 from ringrift_cluster.node import disk_wait, process
-from ringrift_cluster.node.lifecycle import EXIT_SETUP
+from ringrift_cluster.node.shutdown import EXIT_SETUP
 from tests.support.messages import mentions
 from tests.support.node_processes import free_ports
 from tests.support.waiting import wait_until

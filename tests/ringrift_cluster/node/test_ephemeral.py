@@ -11,7 +11,8 @@ import pytest
 
 from ringrift_cluster.api.context import ShutdownRequest
 from ringrift_cluster.config.members import OWN_TOKEN_FILE
-from ringrift_cluster.node.lifecycle import EXIT_HALTED, NodeShutdown, shut_down_follower_if_needed
+from ringrift_cluster.node.follower_checks import shut_down_follower_if_needed
+from ringrift_cluster.node.shutdown import EXIT_HALTED, NodeShutdown
 from statemachine.cluster.tokens import NODE_EXPIRED, NODE_NOT_REGISTERED
 
 

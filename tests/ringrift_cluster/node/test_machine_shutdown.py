@@ -10,7 +10,7 @@ import pytest
 
 from executors.machine import systemd
 from ringrift_cluster.node.doctor import service
-from ringrift_cluster.node.lifecycle import NodeShutdown
+from ringrift_cluster.node.shutdown import NodeShutdown
 from tests.support.systemd import install_fake_systemd
 
 

@@ -31,17 +31,12 @@ from ringrift_cluster.client import Client
 from ringrift_cluster.config.derived_config import resolve_node_config
 from ringrift_cluster.config.settings_loader import load_node_settings
 from ringrift_cluster.node import process
-from ringrift_cluster.node.lifecycle import (
-    EXIT_HALTED,
-    EXIT_RESTART,
-    EXIT_SETUP,
-    shut_down_follower_if_needed,
-    shut_down_if_following_itself,
-)
-from ringrift_cluster.node.local_agent import LocalAgent
+from ringrift_cluster.node.agent_supervisor import AgentSupervisor
+from ringrift_cluster.node.follower_checks import shut_down_follower_if_needed, shut_down_if_following_itself
 from ringrift_cluster.node.node import Node, SetupError
 from ringrift_cluster.node.parts import AgentComponent, BackgroundTasks
 from ringrift_cluster.node.role import NodeRole
+from ringrift_cluster.node.shutdown import EXIT_HALTED, EXIT_RESTART, EXIT_SETUP
 from ringrift_cluster.protocol.work import NewWork
 from ringrift_cluster.raft.errors import VoterRemoved
 from tests.executors.agents import OPTIONS, WAIT, build_python_template, list_job_pids, run_agent_node
@@ -130,7 +125,7 @@ async def test_failed_agent_is_replaced_and_the_node_keeps_running(one: Node, mo
         hired.append(cluster_id)
         return StubAgent(fail if len(hired) == 1 else work, joined=True)
 
-    executor = LocalAgent(MemoryReplica(), hire)
+    executor = AgentSupervisor(MemoryReplica(), hire)
     part, tasks = AgentComponent(executor, one.shutdown, one.config.data_dir), BackgroundTasks()
     async with tasks.group:
         part.start(tasks)
@@ -145,7 +140,7 @@ async def test_rejected_agent_stops_the_node_and_is_not_replaced(one: Node, caps
     async def refused() -> None:
         raise AgentRefused("a newer process of f1 has joined; this one must stop")
 
-    executor = LocalAgent(MemoryReplica(), lambda _: StubAgent(refused, joined=True))  # type: ignore[arg-type, return-value]
+    executor = AgentSupervisor(MemoryReplica(), lambda _: StubAgent(refused, joined=True))  # type: ignore[arg-type, return-value]
     await AgentComponent(executor, one.shutdown, one.config.data_dir).run()
     assert one.shutdown.has_begun()
     await executor.run()  # No new agent is started.
@@ -209,7 +204,7 @@ def test_a_follower_whose_voter_is_itself_ends_with_a_sentence(one: Node, capsys
             await shut_down_if_following_itself(one.config, one.shutdown, replica, http)  # type: ignore[arg-type]
 
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("ringrift_cluster.node.lifecycle.SELF_CHECK_S", 0.01)
+        patch.setattr("ringrift_cluster.node.follower_checks.SELF_CHECK_S", 0.01)
         asyncio.run(go())
     assert one.shutdown.exit_code == EXIT_SETUP
     assert asked == ["http://127.0.0.1:9001/health"] * 2
@@ -366,7 +361,7 @@ def test_jobs_of_an_earlier_process_are_stopped_although_the_node_never_learnt_i
 
             replica = MemoryReplica()
             replica.reported_status = replace(replica.reported_status, cluster_id="")
-            executor = LocalAgent(replica, hire)
+            executor = AgentSupervisor(replica, hire)
             life = asyncio.create_task(executor.run())
             await asyncio.sleep(0)
             await executor.stop(stop_jobs=True)
@@ -413,5 +408,5 @@ def test_a_ledger_that_cannot_be_opened_does_not_keep_a_node_from_leaving(caplog
     def hire(_: str) -> Agent:
         raise StateDbError("the state database cannot be opened: disk I/O error")
 
-    asyncio.run(LocalAgent(MemoryReplica(), hire).stop(stop_jobs=True))
+    asyncio.run(AgentSupervisor(MemoryReplica(), hire).stop(stop_jobs=True))
     assert "event=jobs_not_stopped" in caplog.text

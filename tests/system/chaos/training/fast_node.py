@@ -21,5 +21,5 @@ class FastNode(NodeProcess):
 
 if __name__ == "__main__":
     options = partial(AgentOptions, blob_min_age_s=MIN_FILE_AGE_S, storage_every_s=0.5)
-    with patch("ringrift_cluster.node.local_agent.AgentOptions", options):
+    with patch("ringrift_cluster.node.agent_setup.AgentOptions", options):
         main()

@@ -1,4 +1,4 @@
-"""Node shutdown: its reason, exit code and next role, and the checks that trigger an unrequested shutdown."""
+"""A node's shutdown: its reason, exit code and next role, and the signals that start it."""
 
 from __future__ import annotations
 
@@ -6,25 +6,17 @@ import asyncio
 import contextlib
 import logging
 import os
-import resource
 import signal
 import sys
 import threading
 import time
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-
-import httpx
 
 from executors.machine.systemd import is_machine_shutting_down
 from executors.storage.disk_errors import DiskError
 from ringrift_cluster.api.context import ShutdownRequest
-from ringrift_cluster.config.derived_config import NodeConfig
-from ringrift_cluster.config.members import OWN_TOKEN_FILE
-from ringrift_cluster.connections.probe import is_node_reachable
-from ringrift_cluster.node.role import LearnerReplica, NodeRole, get_initial_voter_urls
-from ringrift_cluster.replication.follower_replica import FollowerReplica
-from statemachine.cluster.tokens import NODE_EXPIRED, NODE_NOT_REGISTERED
+from ringrift_cluster.node.role import NodeRole
 from statemachine.schema.peers import PREEMPTED
 
 log = logging.getLogger("ringrift.node")
@@ -41,8 +33,6 @@ EXIT_RESTART = 75
 HARD_STOP_FRACTION = 0.98
 #: Interval between checks of each shutdown condition.
 CHECK_INTERVAL_S = 0.5
-#: Interval at which a follower that is not ready checks whether a voter address points to the follower itself.
-SELF_CHECK_S = 5.0
 
 
 class NodeShutdown:
@@ -190,123 +180,13 @@ async def stop_on_parent_exit(shutdown: NodeShutdown, parent: int) -> None:
         await asyncio.sleep(CHECK_INTERVAL_S)
 
 
-async def poll_follower_shutdown_conditions(
-    config: NodeConfig,
-    shutdown: NodeShutdown,
-    learner_log: LearnerReplica,
-    replica: FollowerReplica,
-    agents_cluster: Callable[[], str],
-) -> None:
-    """Run `shut_down_follower_if_needed` periodically on a follower or learner, until cancelled.
-
-    A voter does not need this check, because it reports a halt through a callback and never changes cluster.
-    """
-    while True:
-        shut_down_follower_if_needed(config, shutdown, learner_log, replica, agents_cluster())
-        await asyncio.sleep(CHECK_INTERVAL_S)
-
-
-def shut_down_follower_if_needed(
-    config: NodeConfig,
-    shutdown: NodeShutdown,
-    learner_log: LearnerReplica,
-    replica: FollowerReplica,
-    agents_cluster: str,
-) -> None:
-    """Shut down if the replica has halted, the node has become a voter, or the cluster is not `agents_cluster`."""
-    status, node = replica.status(), config.node_id
-    if shutdown.has_begun():
-        return
-    if status.halted and NODE_EXPIRED in status.halted and config.join_token is not None:
-        # The node was removed during a network partition. It obtains a new token when it starts.
-        shutdown.begin(ShutdownRequest("removed_while_unreachable", stop_jobs=False, restart=True))
-    elif status.halted and NODE_NOT_REGISTERED in status.halted and config.join_token is not None:
-        # A permanent node uses its join token only if it has no token of its own.
-        try:
-            (config.data_dir / OWN_TOKEN_FILE).unlink(missing_ok=True)
-        except OSError as error:
-            shutdown.on_replica_halted(f"{status.halted}; the node cannot delete its old token: {error}")
-        else:
-            shutdown.begin(ShutdownRequest("registered_too_late", stop_jobs=False, restart=True))
-    elif status.halted:
-        shutdown.on_replica_halted(status.halted)
-    elif learner_log.is_voter:
-        shutdown.change_role(NodeRole.VOTER, f"{node} is a voter now")
-    elif learner_log.is_raft_log_missing(replica, time.monotonic()):
-        shutdown.on_replica_halted(
-            f"{node} is a voter of the cluster, but its Raft log is missing from {config.data_dir}; mount or restore"
-            f" the data directory. If the log is lost, run `ringrift-node cluster voters remove {node}`, restart"
-            f" the node and run `ringrift-node cluster voters add {node}`"
-        )
-    elif agents_cluster and status.cluster_id not in ("", agents_cluster):
-        shutdown.begin_with_error(
-            "cluster_changed",
-            f"the voters now belong to cluster {status.cluster_id}, but the local jobs belong to {agents_cluster};"
-            f" restart {node} to join {status.cluster_id}",
-            EXIT_RESTART,
-        )
-
-
-async def shut_down_if_following_itself(
-    config: NodeConfig, shutdown: NodeShutdown, replica: FollowerReplica, http: httpx.AsyncClient
-) -> None:
-    """Shut down a follower if a voter address points to the follower itself. Return once the follower is ready.
-
-    This happens when the voter list contains this machine under a different name.
-    """
-    node = config.node_id
-    while not replica.status().ready:
-        for voter, url in get_initial_voter_urls(config).items():
-            if await is_node_reachable(http, node, url):
-                shutdown.begin_with_error(
-                    "follows_itself",
-                    f"--cluster lists voter {voter} at {url}, but that is the address of this node, {node}; to run as"
-                    f" that voter, use --node-id {voter} and a new --data-dir; to follow it, use another --port",
-                    EXIT_SETUP,
-                )
-                return
-        await asyncio.sleep(SELF_CHECK_S)
-
-
-class BlockedLoopDetector:
-    """Detects a blocked event loop or consensus thread, for `/health`."""
-
-    #: Sleeps per check. A stall is detected only if it overlaps the end of a sleep, so the sleeps must be short.
-    SLEEPS = 10
-
-    def __init__(self, consensus_turns: Callable[[], int] | None) -> None:
-        """Create the monitor. `consensus_turns` returns the consensus thread's iteration count; None if there is no
-        thread.
-        """
-        self._consensus_turns = consensus_turns
-        #: The longest event loop delay observed.
-        self.stall_max_s = 0.0
-        self._last_iteration_s = time.monotonic()
-        self._turns_seen = -1
-        self._turns_seen_s = self._last_iteration_s
-
-    async def run(self) -> None:
-        while True:
-            self._last_iteration_s = time.monotonic()
-            turns = self._consensus_turns() if self._consensus_turns is not None else 0
-            if turns != self._turns_seen:
-                self._turns_seen, self._turns_seen_s = turns, self._last_iteration_s
-            for _ in range(self.SLEEPS):
-                slept_s = time.monotonic()
-                await asyncio.sleep(CHECK_INTERVAL_S / self.SLEEPS)
-                self.stall_max_s = max(self.stall_max_s, time.monotonic() - slept_s - CHECK_INTERVAL_S / self.SLEEPS)
-
-    def blocked_seconds_by_loop(self) -> Mapping[str, float]:
-        """Return the number of seconds for which each loop has been blocked, keyed by loop name."""
-        ages = {"http": max(time.monotonic() - self._last_iteration_s - CHECK_INTERVAL_S, 0.0)}
-        if self._consensus_turns is not None:
-            ages["consensus"] = max(time.monotonic() - self._turns_seen_s - 2 * CHECK_INTERVAL_S, 0.0)
-        return ages
-
-    def metrics(self) -> Mapping[str, float]:
-        """Return the longest event loop stall and the process's CPU time as metrics."""
-        usage = resource.getrusage(resource.RUSAGE_SELF)
-        return {
-            "http_loop_stall_max_seconds": self.stall_max_s,
-            "process_cpu_seconds_total": usage.ru_utime + usage.ru_stime,
-        }
+@contextmanager
+def listen_for_shutdown_while_waiting(parent: int) -> Iterator[NodeShutdown]:
+    """Yield the shutdown of a process that waits to start its node. A signal or the exit of `parent` begins it."""
+    shutdown = NodeShutdown(stop_jobs=False)
+    for number in (signal.SIGTERM, signal.SIGINT):
+        asyncio.get_running_loop().add_signal_handler(number, shutdown.on_signal, number)
+    parent_check = asyncio.create_task(stop_on_parent_exit(shutdown, parent), name="parent")
+    with handle_sighup(lambda: None):
+        yield shutdown
+    parent_check.cancel()
