@@ -10,7 +10,7 @@ from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.core.parameters import Option
 from ringrift_cluster.cli.render.branch_rows import format_config_label, group_branches_under_parents
 from ringrift_cluster.cli.render.champions import format_rollbacks
-from ringrift_cluster.cli.render.format import format_duration
+from ringrift_cluster.cli.render.format import format_duration, format_first_names
 from ringrift_cluster.cli.render.money import HOUR_MS, format_cost, format_money
 from ringrift_cluster.cli.render.table import WIDE_MARK, Printable, Table
 from ringrift_cluster.protocol.costs import CostQuery, CostTable
@@ -58,9 +58,8 @@ def _format_cost_report(value: CostTable, status: Status) -> Iterable[Printable]
         yield f"{format_config_label(config, branches)}: the champion's rating changed by {elo:+.0f} Elo{unit_cost}"
     yield from format_rollbacks(value.rollbacks, ClusterClock(value.at_ms, status.clock_gaps))
     if unpriced := [node.node for node in value.nodes if node.bill.unpriced_ms]:
-        more = f" and {len(unpriced) - MAX_LISTED_UNPRICED} more" if len(unpriced) > MAX_LISTED_UNPRICED else ""
         yield (
-            f"no price is set for {', '.join(unpriced[:MAX_LISTED_UNPRICED])}{more}; "
+            f"no price is set for {format_first_names(unpriced, MAX_LISTED_UNPRICED)}; "
             f"run `ringrift-node settings change machine/{unpriced[0]} price_per_hour=PRICE`"
         )
 

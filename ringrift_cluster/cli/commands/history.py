@@ -82,8 +82,6 @@ def _format_history_report(
         ([*row, _render_trend(value, name, trend_width, clock)] for name, row in zip(names, rows, strict=True)),
         empty="no samples were recorded for this query; voters sample their metrics once a minute",
     )
-    if names and not value.summaries:
-        yield "this voter's release reports only averages; upgrade it to see last, min and max"
     if value.rollbacks:
         yield f"{ROLLBACK_MARK} marks a rollback:"
         yield from format_rollbacks(value.rollbacks, clock)

@@ -13,6 +13,7 @@ from executors.engines.protocol import Turn
 from ringrift_cluster.cli.commands.train.local_run import LocalRunContext
 from ringrift_cluster.cli.core.default_config import OptionalConfig, choose_config_and_model
 from ringrift_cluster.cli.core.parameters import Argument, Option
+from ringrift_cluster.cli.render.format import format_first_names
 from ringrift_cluster.cli.render.output import print_text
 from ringrift_cluster.client import Client, Unavailable
 from ringrift_cluster.protocol.games import Played
@@ -115,9 +116,7 @@ class _InteractiveGame:
             yield self._format_legal_moves(MAX_LISTED_MOVES)
 
     def _format_legal_moves(self, limit: int) -> str:
-        names = [*self._legal_moves]
-        more = f" and {len(names) - limit} more" if len(names) > limit else ""
-        return f"legal moves: {' '.join(names[:limit])}{more}"
+        return f"legal moves: {format_first_names([*self._legal_moves], limit, separator=' ')}"
 
     def _print_lines(self, *lines: str) -> None:
         for line in lines:

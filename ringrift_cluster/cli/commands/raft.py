@@ -16,12 +16,11 @@ from ringrift_cluster.cli.commands.restore import (
 )
 from ringrift_cluster.cli.core.command import Group
 from ringrift_cluster.cli.core.exit_codes import EXIT_REFUSED, EXIT_USAGE, fail
-from ringrift_cluster.cli.core.file_errors import describe_file_error
+from ringrift_cluster.cli.core.file_errors import report_data_dir_errors
 from ringrift_cluster.cli.core.parameters import Option
 from ringrift_cluster.cli.core.shared_options import Json
 from ringrift_cluster.cli.render.output import emit, print_text
 from ringrift_cluster.cli.render.table import Printable
-from ringrift_cluster.raft.errors import RaftError
 
 if TYPE_CHECKING:
     from ringrift_cluster.raft.verify import DataDirIntegrityReport
@@ -41,12 +40,8 @@ def verify_raft_log_and_snapshots(data_dir: DataDir, as_json: Json = False) -> N
     """
     from ringrift_cluster.raft.verify import verify_data_dir
 
-    try:
+    with report_data_dir_errors(data_dir, LookupError):
         report = verify_data_dir(data_dir)
-    except LookupError as error:
-        raise fail(f"{error.args[0]}.", EXIT_USAGE) from error
-    except (RaftError, OSError) as error:
-        raise fail(f"{describe_file_error(data_dir, error)}.", EXIT_USAGE) from error
     emit(report, as_json, format_integrity_report)
     if report.damages:
         raise Exit(EXIT_REFUSED)
@@ -100,7 +95,7 @@ def rebuild_cluster_from_surviving_voter(
     from ringrift_cluster.raft.recovery import read_surviving_state, recover_cluster
 
     member = parse_initial_voter_address(keep, "--keep", tls=tls)
-    try:
+    with report_data_dir_errors(data_dir):
         surviving_voter = read_surviving_state(data_dir, member.id)
         report = surviving_voter.report
         if surviving_voter.lost and not accept_damage:
@@ -119,8 +114,6 @@ def rebuild_cluster_from_surviving_voter(
                 EXIT_USAGE,
             )
         new_cluster = recover_cluster(data_dir, convert_member_to_voter_info(member), surviving_voter)
-    except (RaftError, OSError) as error:
-        raise fail(f"{describe_file_error(data_dir, error)}.", EXIT_USAGE) from error
     for damage in surviving_voter.lost:
         print_text(f"ringrift-node: not recovered: {damage}", err=True)
     emit(new_cluster, as_json, lambda value: describe_restored_cluster(value, member, data_dir))

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Annotated
 
 from executors.text.plurals import format_count
 from ringrift_cluster.cli.core.exit_codes import EXIT_USAGE, fail
+from ringrift_cluster.cli.core.file_errors import report_data_dir_errors
 from ringrift_cluster.cli.core.parameters import Option
 from ringrift_cluster.cli.core.shared_options import BackupToRead, Json
 from ringrift_cluster.cli.render.output import emit
@@ -73,7 +74,7 @@ def restore_backup_to_data_dir(
     from ringrift_cluster.cli.commands import local_restore
     from ringrift_cluster.cli.commands.backup_input import read_backup_once, show_received_files
     from ringrift_cluster.cli.commands.backup_output import format_file_table, report_files_to_come_from_elsewhere
-    from ringrift_cluster.cli.commands.restore_staging import report_data_dir_errors, stage_files
+    from ringrift_cluster.cli.commands.restore_staging import stage_files
     from ringrift_cluster.raft.recovery import require_directory_without_voter, restore_from_backup
 
     if cluster is None:

@@ -14,9 +14,7 @@ from executors.storage.durable_files import sync_descriptor, sync_directory
 from executors.storage.paced_writes import open_paced
 from executors.storage.store import BlobStore
 from executors.storage.verified_marks import mark_as_verified
-from ringrift_cluster.cli.core.exit_codes import EXIT_USAGE, fail
-from ringrift_cluster.cli.core.file_errors import describe_file_error
-from ringrift_cluster.raft.errors import RaftError
+from ringrift_cluster.cli.core.file_errors import report_data_dir_errors
 
 #: The name is fixed, so that a repeated restore removes the files of a killed one.
 STAGING_DIR = "artifacts.restoring"
@@ -78,14 +76,6 @@ def _seal_file(path: Path) -> None:
     path.chmod(0o444)
     with path.open("rb", buffering=0) as file:
         sync_descriptor(file.fileno())
-
-
-@contextmanager
-def report_data_dir_errors(data_dir: Path) -> Iterator[None]:
-    try:
-        yield
-    except (RaftError, OSError) as error:
-        raise fail(f"{describe_file_error(data_dir, error)}.", EXIT_USAGE) from error
 
 
 @contextmanager

@@ -11,12 +11,11 @@ import msgspec
 from ringrift_cluster.cli.core.command import Group
 from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.core.exit_codes import EXIT_NOT_FOUND, EXIT_USAGE, fail
-from ringrift_cluster.cli.core.file_errors import describe_file_error
+from ringrift_cluster.cli.core.file_errors import report_data_dir_errors
 from ringrift_cluster.cli.core.parameters import Option
 from ringrift_cluster.cli.render.output import emit, emit_json
 from ringrift_cluster.cli.render.table import Printable, Table
 from ringrift_cluster.client.operations.cluster import Dump
-from ringrift_cluster.raft.errors import RaftError
 from statemachine.machine import StateMachine
 from statemachine.queries import dump_tables as rows_of
 from statemachine.schema import TABLES
@@ -62,13 +61,12 @@ def read_state_from_disk(data_dir: Path, index: int | None, name: str) -> Dump:
 
     snapshot = data_dir / "feed" / "follower.snap"
     try:
-        if (data_dir / "raft" / "journal.db").exists() or not snapshot.exists():
-            machine = read_state_offline(data_dir, index)
-            metadata = read_metadata(data_dir)
-            return _build_state_dump(machine, metadata.get("cluster_id", ""), metadata.get("node_id", ""), name)
-        header, machine = load_snapshot(snapshot)
-    except (RaftError, SnapshotDamaged, OSError) as error:
-        raise fail(f"{describe_file_error(data_dir, error)}.", EXIT_USAGE) from error
+        with report_data_dir_errors(data_dir, SnapshotDamaged):
+            if (data_dir / "raft" / "journal.db").exists() or not snapshot.exists():
+                machine = read_state_offline(data_dir, index)
+                metadata = read_metadata(data_dir)
+                return _build_state_dump(machine, metadata.get("cluster_id", ""), metadata.get("node_id", ""), name)
+            header, machine = load_snapshot(snapshot)
     except LookupError as error:
         raise fail(f"{error.args[0]}.", EXIT_NOT_FOUND) from error
     if index not in (None, header.index):

@@ -2,7 +2,11 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
+
+from ringrift_cluster.cli.core.exit_codes import EXIT_USAGE, fail
 
 
 def describe_read_error(error: Exception) -> str:
@@ -10,9 +14,18 @@ def describe_read_error(error: Exception) -> str:
     return _describe_os_error(Path(str(error.filename)), error) if isinstance(error, OSError) else str(error)
 
 
-def describe_file_error(path: Path, error: Exception) -> str:
-    """Describe why a node's files cannot be used. Add the path to OS errors, which report only the cause."""
-    return f"cannot use {path}: {_describe_os_error(path, error)}" if isinstance(error, OSError) else str(error)
+@contextmanager
+def report_data_dir_errors(data_dir: Path, *other_errors: type[Exception]) -> Iterator[None]:
+    """Exit with a usage error if the block cannot use a node's files."""
+    from ringrift_cluster.raft.errors import RaftError  # Every command loads this module, but few need Raft.
+
+    described_errors = (RaftError, *other_errors)
+    try:
+        yield
+    except OSError as error:
+        raise fail(f"cannot use {data_dir}: {_describe_os_error(data_dir, error)}.", EXIT_USAGE) from error
+    except described_errors as error:
+        raise fail(f"{error}.", EXIT_USAGE) from error
 
 
 def _describe_os_error(path: Path, error: OSError) -> str:

@@ -10,6 +10,7 @@ from typing import Any
 from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.core.exit_codes import EXIT_USAGE, fail
 from ringrift_cluster.cli.core.work_names import fetch_work_names, format_full_name
+from ringrift_cluster.cli.render.format import format_first_names
 from ringrift_cluster.cli.render.output import print_text
 from ringrift_cluster.cli.render.shorten import ELLIPSIS
 from ringrift_cluster.client import Client, NotFound
@@ -64,18 +65,19 @@ def expand_id_prefix(client: Client, kind: str, prefix: str) -> str:
     matches = sorted(_fetch_ids_with_prefix(client, kind, prefix)) if prefix else []
     if not matches or prefix in matches:
         return prefix
-    _exit_if_ambiguous(prefix, matches)
-    if matches[0][len(prefix) - 1 :].isdigit():
+    if len(matches) == 1 and matches[0][len(prefix) - 1 :].isdigit():
         # After `sp-1` has been purged, a command for it must not act on `sp-10`.
         return prefix
+    return _choose_only_match(prefix, matches)
+
+
+def _choose_only_match(text: str, matches: Sequence[str], advice: str = "Give more of the ID") -> str:
+    """Announce and return the ID that `text` stands for, or exit if there are several."""
+    if len(matches) > 1:
+        listed = format_first_names(matches, MAX_LISTED)
+        raise fail(f"{text!r} matches {len(matches)} IDs: {listed}. {advice}.", EXIT_USAGE)
     print_text(f"ringrift-node: using {matches[0]}", err=True)
     return matches[0]
-
-
-def _exit_if_ambiguous(text: str, matches: Sequence[str], advice: str = "Give more of the ID") -> None:
-    if len(matches) > 1:
-        listed = ", ".join(matches[:MAX_LISTED]) + (", ..." if len(matches) > MAX_LISTED else "")
-        raise fail(f"{text!r} matches {len(matches)} IDs: {listed}. {advice}.", EXIT_USAGE)
 
 
 def expand_shortened_id(text: str, fetch_id_groups: Callable[[], Iterable[Iterable[str]]]) -> str:
@@ -87,10 +89,8 @@ def expand_shortened_id(text: str, fetch_id_groups: Callable[[], Iterable[Iterab
         matches = sorted({name for name in ids if name.startswith(head) and name[len(head) :].endswith(tail)})
         if text in matches:
             return text
-        _exit_if_ambiguous(text, matches)
         if matches:
-            print_text(f"ringrift-node: using {matches[0]}", err=True)
-            return matches[0]
+            return _choose_only_match(text, matches)
     return text
 
 
@@ -99,10 +99,8 @@ def _resolve_work_name(client: Client, text: str, kinds: Iterable[str]) -> str:
     for kind in kinds:
         names = fetch_work_names(client, islice(_fetch_all_resource_ids(client, kind), MAX_NAMED_IDS))
         matches = [work_id for work_id, name in names.items() if text in (name.name, format_full_name(name))]
-        _exit_if_ambiguous(text, matches, advice="Specify the ID")
         if matches:
-            print_text(f"ringrift-node: using {matches[0]}", err=True)
-            return matches[0]
+            return _choose_only_match(text, matches, advice="Specify the ID")
     return text
 
 

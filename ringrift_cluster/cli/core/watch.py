@@ -11,7 +11,7 @@ from time import sleep
 import click
 from click.exceptions import Exit
 
-from ringrift_cluster.cli.core.exit_codes import EXIT_INTERRUPTED, EXIT_UNAVAILABLE
+from ringrift_cluster.cli.core.exit_codes import EXIT_UNAVAILABLE
 from ringrift_cluster.cli.render.output import emit_bytes
 
 INTERVAL_S = 2.0
@@ -32,24 +32,21 @@ def repeat_until_interrupted(run_once: Callable[[], None], *, as_json: bool) -> 
     """Repeat a command until Ctrl-C. After its first success, continue while the cluster is unavailable."""
     terminal = sys.stdout.isatty()
     previous: bytes | None = None
-    try:
-        while True:
-            buffer = _TerminalAwareBuffer(terminal)
-            stream = TextIOWrapper(buffer, sys.stdout.encoding, "backslashreplace", write_through=True)
-            try:
-                with redirect_stdout(stream):
-                    run_once()
-            except Exit as error:
-                if previous is None or error.exit_code != EXIT_UNAVAILABLE:
-                    emit_bytes(buffer.getvalue())
-                    raise
-                previous = b""  # Redraw after the outage, so that its error messages disappear.
-            else:
-                if buffer.getvalue() != previous:
-                    if not as_json:
-                        click.clear()  # Does nothing in a pipe.
-                    previous = buffer.getvalue()
-                    emit_bytes(previous)
-            sleep(INTERVAL_S)
-    except KeyboardInterrupt:
-        raise Exit(EXIT_INTERRUPTED) from None
+    while True:
+        buffer = _TerminalAwareBuffer(terminal)
+        stream = TextIOWrapper(buffer, sys.stdout.encoding, "backslashreplace", write_through=True)
+        try:
+            with redirect_stdout(stream):
+                run_once()
+        except Exit as error:
+            if previous is None or error.exit_code != EXIT_UNAVAILABLE:
+                emit_bytes(buffer.getvalue())
+                raise
+            previous = b""  # Redraw after the outage, so that its error messages disappear.
+        else:
+            if buffer.getvalue() != previous:
+                if not as_json:
+                    click.clear()  # Does nothing in a pipe.
+                previous = buffer.getvalue()
+                emit_bytes(previous)
+        sleep(INTERVAL_S)

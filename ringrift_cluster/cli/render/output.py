@@ -52,9 +52,8 @@ def emit[T](value: T, as_json: bool, render: Callable[[T], Iterable[Printable]],
     for part in render(value):
         if isinstance(part, str):
             print_text(part)
-            continue
-        for line in part.render_lines(width, wide=wide):
-            _print_styled(escape_control_characters(line, "\n"), err=False)
+        elif lines := [escape_control_characters(line, "\n") for line in part.render_lines(width, wide=wide)]:
+            _print_styled(*lines, err=False)
 
 
 def get_output_width(stream: TextIO) -> int:

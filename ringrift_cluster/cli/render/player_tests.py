@@ -15,7 +15,7 @@ from ringrift_cluster.cli.render.reviews import (
     format_summary_with_notes,
     format_time_losses,
 )
-from ringrift_cluster.cli.render.sprt import format_elo, format_elo_interval, is_finite_elo
+from ringrift_cluster.cli.render.sprt import format_elo, format_elo_interval, format_llr, is_finite_elo
 from ringrift_cluster.cli.render.styles import join_styled, style_state
 from ringrift_cluster.cli.render.table import Cells, Printable, Table
 from ringrift_cluster.protocol.player_tests import CANCELLED_NOTE, PlayerTest, PlayerTestKind, PlayerTestResult
@@ -92,7 +92,7 @@ def format_test_headline(test: PlayerTest) -> str:
 
 def format_test_progress(test: PlayerTest) -> str:
     """Return the score of a running test in one line."""
-    llr = f", LLR {test.sprt.llr:z.2f} ({test.sprt.lower:.2f}, {test.sprt.upper:.2f})" if test.sprt else ""
+    llr = f", LLR {format_llr(test.sprt)}" if test.sprt else ""
     notes = "".join(f"; {note}" for note in test.review.notes) if test.review else ""
     return escape_to_one_line(f"{test.name}: {test.wins} won, {test.draws} drawn, {test.losses} lost{llr}{notes}")
 

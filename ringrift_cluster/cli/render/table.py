@@ -1,4 +1,7 @@
-"""Text tables with one line per row, and the labelled fields of `show` commands."""
+"""Text tables with one line per row, and the labelled fields of `show` commands.
+
+`rich.table` would slow down the start of every command, and cannot shorten IDs so that they stay distinct.
+"""
 
 from __future__ import annotations
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import tempfile
 import time
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 from pathlib import Path
 from typing import Annotated
 
@@ -15,7 +15,7 @@ from ringrift_cluster.cli.commands.conditions import describe_running_tests
 from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.core.exit_codes import EXIT_NOT_FOUND, fail
 from ringrift_cluster.cli.core.parameters import Argument, Option
-from ringrift_cluster.cli.render.format import format_time_ago
+from ringrift_cluster.cli.render.format import format_first_names, format_time_ago
 from ringrift_cluster.cli.render.output import print_text
 from ringrift_cluster.cli.render.table import Printable, Table
 from ringrift_cluster.client import Client, ClientError, NotFound
@@ -96,15 +96,9 @@ def _format_code_version_row(row: VersionView) -> tuple[object, ...]:
     version = row.version
     packed = format_time_ago(version.packed_at_ms, time.time_ns() // 1_000_000)
     selected = "selected" if row.selected else ""
-    jobs = _format_truncated_name_list(row.jobs, row.running)
-    nodes = _format_truncated_name_list(row.ready)
+    jobs = format_first_names(row.jobs, MAX_NAMES_PER_CELL, total=row.running)
+    nodes = format_first_names(row.ready, MAX_NAMES_PER_CELL)
     return version.digest[:12], version.revision(10) or "no git", packed, selected, jobs, nodes
-
-
-def _format_truncated_name_list(names: Sequence[str], total: int = 0) -> str:
-    """Join the first few names, and append the number of omitted names."""
-    more = max(total, len(names)) - MAX_NAMES_PER_CELL
-    return ", ".join(names[:MAX_NAMES_PER_CELL]) + (f" and {more} more" if more > 0 else "")
 
 
 def select_code_version(

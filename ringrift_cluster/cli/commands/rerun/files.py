@@ -11,7 +11,7 @@ from pathlib import Path
 from executors.storage.durable_files import sha256_of
 from executors.text.plurals import format_count
 from ringrift_cluster.cli.core.exit_codes import EXIT_NOT_FOUND, EXIT_USAGE, fail
-from ringrift_cluster.cli.render.format import format_byte_size
+from ringrift_cluster.cli.render.format import format_byte_size, format_first_names
 from ringrift_cluster.cli.render.output import print_text
 from ringrift_cluster.client import Client
 from ringrift_cluster.protocol.reruns import RerunFile, RerunSpec
@@ -70,10 +70,7 @@ def select_inputs_to_download(spec: RerunSpec, replacements: Mapping[str, Path])
 
 
 def _describe_missing_files(files: list[RerunFile]) -> str:
-    listed = [f"the input {file.name} ({file.problem})" for file in files[:MAX_LISTED_FILES]]
-    if len(files) > MAX_LISTED_FILES:
-        listed.append(f"and {len(files) - MAX_LISTED_FILES} more")
-    return ", ".join(listed)
+    return format_first_names([f"the input {file.name} ({file.problem})" for file in files], MAX_LISTED_FILES)
 
 
 def select_checkpoint(spec: RerunSpec, choice: CheckpointChoice) -> RerunFile | None:
