@@ -237,7 +237,9 @@ class LimitedHttpConnection(HttpToolsProtocol):
             # The protocol upgrade is ignored, and the request is handled as a normal one.
             self._unparsed_bytes = 0
         except httptools.HttpParserError as error:
-            self.reject_request(self._problem or Problem(Code.INVALID, f"invalid HTTP request: {error}"))
+            # The parser reports uvicorn's checks, such as that of the Host header, only as "User callback error".
+            cause = error.__context__ or error
+            self.reject_request(self._problem or Problem(Code.INVALID, f"invalid HTTP request: {cause}"))
         else:
             if self._unparsed_bytes > self.tracker.limits.header_bytes:
                 self.reject_request(self._build_headers_too_large_error())

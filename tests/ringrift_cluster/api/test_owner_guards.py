@@ -28,7 +28,7 @@ from tests.support.waiting import wait_until_async
 REQUESTS = """
 for request in sys.argv[2:]:
     with socket.create_connection(("127.0.0.1", int(sys.argv[1]))) as client:
-        headers = "authorization: Bearer root-token\\r\\nconnection: close\\r\\n"
+        headers = "host: localhost\\r\\nauthorization: Bearer root-token\\r\\nconnection: close\\r\\n"
         client.sendall(f"{request} HTTP/1.1\\r\\n{headers}\\r\\n".encode())
         print(client.makefile("rb").read().hex(), flush=True)
 """
@@ -87,7 +87,7 @@ async def test_a_stranger_is_refused_before_any_route_runs(services: Services, s
 async def test_a_request_of_a_closed_socket_does_not_pass_as_root(services: Services, served_paths: list[str]) -> None:
     script = (
         "with socket.create_connection(('127.0.0.1', int(sys.argv[1]))) as client:\n"
-        "    client.sendall(b'POST /pause HTTP/1.1\\r\\n\\r\\n')"
+        "    client.sendall(b'POST /pause HTTP/1.1\\r\\nhost: localhost\\r\\n\\r\\n')"
     )
     listener = socket.create_server(("127.0.0.1", 0))
     with run_script_as(STRANGER, script, listener.getsockname()[1]) as client:

@@ -19,7 +19,7 @@ def test_node_restart_during_a_request_logs_no_error(caplog: pytest.LogCaptureFi
             listener.setblocking(False)
             async with serve_errors_while_node_starts(listener, None, "v1", lambda: "the disk is full"):
                 reader, writer = await asyncio.open_connection(*listener.getsockname())
-                writer.write(b"GET /status HTTP/1.1\r\n\r\n")
+                writer.write(b"GET /status HTTP/1.1\r\nhost: localhost\r\n\r\n")
                 assert b"the disk is full" in await reader.read()
                 writer.close()
                 _, slow = await asyncio.open_connection(*listener.getsockname())
