@@ -20,6 +20,8 @@ KEEPALIVE_S = 50.0
 #: The kernel closes an idle connection to a lost machine after nine seconds, so only a request that starts within that
 #: time can wait for its whole timeout. The probes also preserve the mapping of a NAT router.
 PROBE_OPTIONS = {"TCP_KEEPIDLE": 3, "TCP_KEEPINTVL": 2, "TCP_KEEPCNT": 3}
+#: Python builds for old C libraries, such as conda-forge's, lack this constant although the kernel has the option.
+_MISSING_CONSTANTS = {"TCP_NOTSENT_LOWAT": 25} if sys.platform == "linux" else {}
 #: The field `tcpi_bytes_acked` of Linux's `struct tcp_info`.
 _BYTES_ACKED = struct.Struct("=120xQ")
 
@@ -32,7 +34,7 @@ def create_node_transport(verify: ssl.SSLContext | bool) -> httpx.AsyncHTTPTrans
     # httpx fails a connection if the kernel rejects one of its options.
     with socket.socket() as probe:
         options = [
-            (socket.IPPROTO_TCP, getattr(socket, name), value)
+            (socket.IPPROTO_TCP, get_option_number(name), value)
             for name, value in wanted_options.items()
             if _try_set_option(probe, name, value)
         ]
@@ -50,9 +52,14 @@ def limit_unsent_bytes(tcp_socket: socket.socket) -> None:
     _try_set_option(tcp_socket, "TCP_NOTSENT_LOWAT", struct.pack("i", MAX_UNSENT_BYTES))
 
 
+def get_option_number(name: str) -> int:
+    """Return the number of a TCP option. Raises AttributeError if the system does not have the option."""
+    return _MISSING_CONSTANTS.get(name) or int(getattr(socket, name))
+
+
 def _try_set_option(tcp_socket: socket.socket, name: str, value: bytes) -> bool:
     try:
-        tcp_socket.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
+        tcp_socket.setsockopt(socket.IPPROTO_TCP, get_option_number(name), value)
     except AttributeError, OSError:
         return False
     return True

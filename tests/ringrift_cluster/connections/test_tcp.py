@@ -25,7 +25,8 @@ async def test_the_kernel_buffers_little_of_a_request_and_reports_its_progress(s
     async with serving(services, LIMITS) as port, httpx.AsyncClient(transport=tcp.create_node_transport(False)) as http:
         response = await http.get(f"http://127.0.0.1:{port.number}/ready", headers={"padding": "x" * 5_000})
         connection = response.extensions["network_stream"].get_extra_info("socket")
-        assert connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT) == tcp.MAX_UNSENT_BYTES
+        option = tcp.get_option_number("TCP_NOTSENT_LOWAT")
+        assert connection.getsockopt(socket.IPPROTO_TCP, option) == tcp.MAX_UNSENT_BYTES
         assert 5_000 < tcp.count_acknowledged_bytes(connection) < 6_000
 
 
@@ -34,10 +35,11 @@ async def test_the_kernel_buffers_little_of_a_request_and_reports_its_progress(s
 async def test_requests_work_without_an_option(
     services: Services, monkeypatch: pytest.MonkeyPatch, option: str, is_defined: bool
 ) -> None:
+    monkeypatch.setattr(tcp, "_MISSING_CONSTANTS", {})
     if is_defined:
-        monkeypatch.setattr(socket, option, 9_999)
+        monkeypatch.setattr(socket, option, 9_999, raising=False)
     else:
-        monkeypatch.delattr(socket, option)
+        monkeypatch.delattr(socket, option, raising=False)
     async with serving(services, LIMITS) as port, httpx.AsyncClient(transport=tcp.create_node_transport(False)) as http:
         assert (await http.get(f"http://127.0.0.1:{port.number}/ready")).is_success
 
