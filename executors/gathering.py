@@ -1,4 +1,4 @@
-"""Awaits several coroutines without leaving any of them running after an error."""
+"""Awaits tasks, and determines which of them continue after an error or a cancellation."""
 
 from __future__ import annotations
 
@@ -15,3 +15,13 @@ async def gather_and_cancel_on_error[T](coroutines: Iterable[Coroutine[Any, Any,
     finally:
         for task in tasks:
             task.cancel()
+
+
+async def wait_without_cancelling[T](task: asyncio.Future[T]) -> T:
+    """Like `asyncio.shield`, which logs a traceback if the task fails after the caller was cancelled.
+
+    The owner of the task must retrieve its exception.
+    """
+    if not task.done():
+        await asyncio.wait([task])
+    return task.result()

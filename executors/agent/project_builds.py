@@ -31,6 +31,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from executors.agent import build_damage
+from executors.gathering import wait_without_cancelling
 from executors.jobs import build_errors, error_summary, logs, model_build, project_build, secrets_file
 from executors.jobs.environment import select_inherited_variables
 from executors.jobs.project_build import BuildFailed, BuildFailedOnNode, BuildOutOfSpace
@@ -213,7 +214,7 @@ class ProjectBuildCache:
                 self._retry_with_more_space(build), name=f"build of {name}"
             )
             build_task.add_done_callback(partial(self._on_build_done, name))
-        return await asyncio.shield(build_task)
+        return await wait_without_cancelling(build_task)
 
     async def _retry_with_more_space(self, build: Callable[[], Coroutine[Any, Any, Path]]) -> Path:
         """A failed build gives its space back, so the node's periodic check may never find the disk low."""

@@ -23,6 +23,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from executors.engines.extras import advise_on_extra
+from executors.gathering import wait_without_cancelling
 from executors.storage import metadata
 from executors.storage.bucket_contents import BucketContents, BucketObject
 from executors.storage.disk_errors import diagnose_error
@@ -236,7 +237,7 @@ class S3ObjectStore:
             )
             upload = asyncio.ensure_future(request)
             try:
-                await asyncio.shield(upload)
+                await wait_without_cancelling(upload)
             except asyncio.CancelledError:
                 # obstore deletes the parts of a failed upload, but not the parts of a cancelled upload.
                 file.is_aborted = True

@@ -6,6 +6,8 @@ import asyncio
 from collections.abc import Callable, Coroutine
 from typing import Any
 
+from executors.gathering import wait_without_cancelling
+
 
 class SingleFlightCache[K, V]:
     """Deduplicates concurrent computations and caches recent results. Use it from a single event loop."""
@@ -33,7 +35,7 @@ class SingleFlightCache[K, V]:
         self._tasks[request] = task
         try:
             async with asyncio.timeout(within_s):
-                return await asyncio.shield(task)
+                return await wait_without_cancelling(task)
         finally:
             if task.done() and (task.cancelled() or task.exception() is not None):
                 self.discard_result(request)  # The cause of the failure may be fixed before the next request.
