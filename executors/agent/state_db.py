@@ -104,6 +104,17 @@ class StateDb:
             # mode.
             process_control.ensure_private_file(path)
             self._db = sqlite3.connect(path, isolation_level=None, check_same_thread=False)
+        except (sqlite3.Error, OSError) as error:
+            self._raise_database_error("opened", error)
+        try:
+            self._create_tables()
+            self._check_and_record_schema()
+        except StateDbError:
+            self._db.close()
+            raise
+
+    def _create_tables(self) -> None:
+        try:
             self._db.execute("pragma journal_mode=wal")
             self._db.execute("pragma synchronous=normal")
             self._db.execute("pragma fullfsync=on")  # On macOS, a power failure can otherwise corrupt the file.
@@ -112,13 +123,14 @@ class StateDb:
             for name, definition in _ADDED_COLUMNS.items():
                 if name not in existing_columns:
                     self._db.execute(f"alter table attempt add column {name} {definition}")
-        except (sqlite3.Error, OSError) as error:
+        except sqlite3.Error as error:
             self._raise_database_error("opened", error)
+
+    def _check_and_record_schema(self) -> None:
         schema_version = self._read_meta_value("schema") or SCHEMA
         if schema_version != SCHEMA:
-            self._db.close()
             raise StateDbError(
-                f"the state database {path} has schema version {schema_version}, expected {SCHEMA}; "
+                f"the state database {self._path} has schema version {schema_version}, expected {SCHEMA}; "
                 "run the release that wrote the file until its jobs have finished, or move the file away"
             )
         self._execute_write("insert or ignore into meta values ('schema', ?)", SCHEMA)

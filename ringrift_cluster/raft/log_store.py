@@ -143,14 +143,13 @@ def _connect_read_only(path: Path) -> sqlite3.Connection:
     db = sqlite3.connect(uri, uri=True, isolation_level=None, check_same_thread=False)
     try:
         db.execute("SELECT 1 FROM sqlite_master")
-    except sqlite3.OperationalError:
+    except sqlite3.Error as error:
+        db.close()
         # SQLite creates auxiliary files even for a reader, which fails on a full or read-only disk. If the write-ahead
         # log is missing or empty, the main file contains all data and can be opened as immutable.
         wal_path = path.with_name(f"{path.name}-wal")
-        if wal_path.exists() and wal_path.stat().st_size:
-            db.close()
+        if not isinstance(error, sqlite3.OperationalError) or (wal_path.exists() and wal_path.stat().st_size):
             raise
-        db.close()
         db = sqlite3.connect(f"{uri}&immutable=1", uri=True, isolation_level=None, check_same_thread=False)
     return db
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import sqlite3
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -31,7 +32,7 @@ def test_equal_moves_are_equal_games_whatever_their_ids_and_times(tmp_path: Path
 
 
 def test_the_moves_of_a_database_are_rows_of_their_game(tmp_path: Path) -> None:
-    with sqlite3.connect(tmp_path / "g.db") as database:
+    with closing(sqlite3.connect(tmp_path / "g.db")) as database, database:
         database.execute("CREATE TABLE moves (game, move)")
         for game, move in (("x", '{"to": 1}'), ("y", '{"to": 1}'), ("x", "b2"), ("y", "b2"), ("z", None)):
             database.execute("INSERT INTO moves VALUES (?, ?)", (game, move))

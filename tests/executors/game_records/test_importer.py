@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import sqlite3
+from contextlib import closing
 from pathlib import Path
 
 import numpy as np
@@ -110,7 +111,7 @@ def test_games_in_the_sqlite_wal_are_imported_without_changing_the_source(folder
     assert found.games == 1
     assert path.read_bytes() == before
     writer.close()
-    with sqlite3.connect(found.path) as copy:
+    with closing(sqlite3.connect(found.path)) as copy:
         assert copy.execute("SELECT count(*) FROM games").fetchone() == (1,)
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sqlite3
 import zipfile
+from contextlib import closing
 from pathlib import Path
 
 import numpy as np
@@ -106,7 +107,7 @@ def test_a_number_is_found_at_any_depth_and_an_ambiguous_one_is_named(tmp_path: 
 
 def test_rows_with_a_value_are_counted(tmp_path: Path) -> None:
     path = tmp_path / "m.db"
-    with sqlite3.connect(path) as database:
+    with closing(sqlite3.connect(path)) as database, database:
         database.execute("CREATE TABLE matches (winner)")
         database.executemany("INSERT INTO matches VALUES (?)", [("a",), ("a",), (1,), (None,)])
     assert [count_records(path, f"rows:matches{which}") for which in ("", ":winner=a", ":winner=1")] == [4, 2, 1]

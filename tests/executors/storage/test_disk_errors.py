@@ -6,6 +6,7 @@ import errno
 import os
 import resource
 import sqlite3
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
@@ -64,8 +65,8 @@ def test_device_and_sync_failures_are_not_transient(tmp_path: Path) -> None:
 
 def test_only_corruption_detected_by_sqlite_counts_as_damage(tmp_path: Path) -> None:
     (tmp_path / "text").write_bytes(b"this is no database" * 100)
-    with pytest.raises(sqlite3.DatabaseError) as caught:
-        sqlite3.connect(tmp_path / "text").execute("select 1 from sqlite_master")
+    with closing(sqlite3.connect(tmp_path / "text")) as database, pytest.raises(sqlite3.DatabaseError) as caught:
+        database.execute("select 1 from sqlite_master")
     assert is_sqlite_corruption_error(caught.value)
     assert is_sqlite_corruption_error(said_by_sqlite(sqlite3.SQLITE_CORRUPT_INDEX))
     for code in (sqlite3.SQLITE_FULL, sqlite3.SQLITE_CANTOPEN, sqlite3.SQLITE_READONLY, sqlite3.SQLITE_IOERR_SHMSIZE):
@@ -76,8 +77,11 @@ def test_only_corruption_detected_by_sqlite_counts_as_damage(tmp_path: Path) -> 
 def test_a_database_that_another_program_has_locked_is_called_that(tmp_path: Path) -> None:
     holder = sqlite3.connect(tmp_path / "db")
     holder.execute("begin exclusive")
-    with pytest.raises(sqlite3.OperationalError) as caught:
-        sqlite3.connect(tmp_path / "db", timeout=0).execute("create table t (x)")
+    with (
+        closing(sqlite3.connect(tmp_path / "db", timeout=0)) as waiter,
+        pytest.raises(sqlite3.OperationalError) as caught,
+    ):
+        waiter.execute("create table t (x)")
     holder.close()
     assert diagnose_error(tmp_path / "db", caught.value).number == errno.EBUSY
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import sqlite3
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -45,10 +46,8 @@ def write(path: Path, *batches: JournalWriteBatch) -> None:
 
 
 def indexes(path: Path) -> list[int]:
-    store = SqliteJournalStore(path)
-    found = [e[1] for e in store.load().entries]
-    store.close()
-    return found
+    with closing(SqliteJournalStore(path)) as store:
+        return [e[1] for e in store.load().entries]
 
 
 def test_entries_and_metadata_round_trip(path):
