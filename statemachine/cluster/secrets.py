@@ -82,8 +82,9 @@ def _conceal_setting(txn: Txn, name: str, text: str) -> str:
     if not (is_template or name == "autoscaling") or settings_codec.nesting_depth(text) > settings_codec.MAX_DEPTH:
         return text
     try:
+        settings_codec.check_decoder_depth(text)
         data = msgspec.json.decode(text, type=dict[str, object])
-    except msgspec.MsgspecError:
+    except msgspec.MsgspecError, RecursionError:
         return text
     concealed_data = dict(data)
     conceal_value = _conceal_template_value if is_template else _conceal_literal_value

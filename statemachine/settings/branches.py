@@ -30,7 +30,7 @@ def apply_config_overrides(config: str, changes: Mapping[str, str]) -> str:
     try:
         return _apply_overrides_to_config_json(config, changes)
     except RecursionError as error:
-        # Match the error that `build_branch_config` raises on a replica with enough stack left to decode the change.
+        # Match the error that `build_branch_config` raises for a change that is shallow enough to decode.
         message = f"setting config/branch: the value is nested more than {settings_codec.MAX_DEPTH} levels deep"
         raise ValueError(message) from error
 
@@ -44,6 +44,7 @@ def _apply_overrides_to_config_json(config: str, changes: Mapping[str, str]) -> 
             container = _get_or_create_child(container, step)
         if not isinstance(container, dict):
             raise ValueError(f"unknown config field {path!r}")
+        settings_codec.check_decoder_depth(text)
         container[last] = msgspec.json.decode(text)
     # Explicit changes take precedence over values that are scheduled by the number of games.
     for stage in ("selfplay", "training"):

@@ -60,7 +60,11 @@ KEYED = frozenset({"config", "template", "host", "controller", "machine", "proje
 MAX_KEY = 32
 #: Maximum nesting depth of a JSON value.
 MAX_DEPTH = 64
+#: The depth at which the decoder of release 0.8.0 runs out of stack on Python 3.11, give or take its caller's frames.
+#: Later Pythons are limited only by the size of the thread's stack, which differs between nodes.
+MAX_DECODER_DEPTH = 960
 _BRACKETS = re.compile(r"[][{}]")
+_STRINGS = re.compile(r'"(?:[^"\\]|\\.)*"?', re.DOTALL)
 
 
 def setting_groups_at_level(level: int) -> list[str]:
@@ -112,6 +116,7 @@ def drop_removed_fields(name: str, value: str) -> str:
     """Return a setting's JSON text without the fields that only earlier releases have. Raises a msgspec error."""
     if name != "autoscaling":
         return value
+    check_decoder_depth(value)
     fields = msgspec.json.decode(value, type=dict[str, msgspec.Raw])
     return value if fields.pop("failed_checks", None) is None else msgspec.json.encode(fields).decode()
 
@@ -143,6 +148,15 @@ def nesting_depth(text: str) -> int:
         depth += 1 if bracket in "[{" else -1
         deepest = max(deepest, depth)
     return deepest
+
+
+def check_decoder_depth(text: str) -> None:
+    """Raise RecursionError at the same depth on every replica. Call this before decoding JSON of arbitrary shape.
+
+    `nesting_depth` is not enough, because closing brackets in a string lower its result.
+    """
+    if nesting_depth(_STRINGS.sub("", text)) > MAX_DECODER_DEPTH:
+        raise RecursionError(f"the value is nested more than {MAX_DECODER_DEPTH} levels deep")
 
 
 def encode(value: Struct) -> str:

@@ -25,7 +25,7 @@ from statemachine.errors import UNDECODABLE
 from statemachine.settings.templates import Template
 
 #: One depth that decoders accept but recursive Python code does not, and one that no parser accepts.
-DEPTHS = (700, 100_000)
+DEPTHS = (2_000, 1_000_000)
 TOO_DEEP = '{"a":' * DEPTHS[1] + "1" + "}" * DEPTHS[1]
 
 

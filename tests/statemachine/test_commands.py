@@ -174,13 +174,13 @@ def test_text_that_is_not_utf8_is_a_decode_error_like_any_other():
         decode_entry(encode_entry(1, 0, [broken]))
 
 
-DEEP = b"\x91" * 60_000 + b"\xc0"
+DEEP_COMMAND = b"\x82\xa1x" + b"\x91" * 1_000_000 + b"\xc0"
 
 
 @pytest.mark.parametrize("decode", [decode_command, decode_entry])
 def test_nesting_without_end_is_a_decode_error_like_any_other(decode):
     with pytest.raises(msgspec.DecodeError):
-        decode(b"\x82\xa1x" + DEEP if decode is decode_command else b"\x95\x01\x01\x01\x90" + DEEP)
+        decode(DEEP_COMMAND if decode is decode_command else encode_entry(1, 0, [DEEP_COMMAND]))
 
 
 def test_a_setting_that_nests_too_deeply_is_refused_on_every_replica_alike():
