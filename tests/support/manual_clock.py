@@ -17,7 +17,7 @@ class ManualClock:
 
     def __init__(self) -> None:
         self._host_clock = HostClock()
-        self._start_s = round(self._host_clock.boot_s()) + LEAD_S
+        self._start_s: float = round(self._host_clock.boot_s()) + LEAD_S
         self._elapsed_ms = 0
         self._deadlines_ms: dict[asyncio.Timeout, int] = {}
 
@@ -53,6 +53,10 @@ class ManualClock:
     def advance(self, duration_s: float) -> None:
         self._elapsed_ms += round(duration_s * 1000)
         self._expire_due_timers()
+
+    def suspend(self, duration_s: float) -> None:
+        """Advance only the time since boot, so that leases age while the cluster's clock stands still."""
+        self._start_s += duration_s
 
     def _expire_due_timers(self) -> None:
         for timer, deadline_ms in list(self._deadlines_ms.items()):

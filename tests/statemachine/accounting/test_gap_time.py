@@ -88,7 +88,7 @@ def test_the_previous_level_charges_no_gap() -> None:
     assert measure_spent_minutes(cluster) == 2
 
 
-@pytest.mark.parametrize(("level", "extra_ms"), [(REAL_TIME_COSTS - 1, 0), (REAL_TIME_COSTS, 500)])
+@pytest.mark.parametrize(("level", "extra_ms"), [(REAL_TIME_COSTS - 1, 0), (SUPPORTED_FEATURE_LEVEL, 500)])
 @pytest.mark.parametrize("report", [complete_job("w"), fail_job("w")])
 def test_the_previous_level_charges_a_job_until_the_previous_entry(report: Step, level: int, extra_ms: int) -> None:
     cluster = run_job_for_a_minute(level)
