@@ -19,7 +19,7 @@ def report_data_dir_errors(data_dir: Path, *other_errors: type[Exception]) -> It
     """Exit with a usage error if the block cannot use a node's files."""
     from ringrift_cluster.raft.errors import RaftError  # Every command loads this module, but few need Raft.
 
-    described_errors = (RaftError, *other_errors)
+    described_errors: tuple[type[Exception], ...] = (RaftError, *other_errors)
     try:
         yield
     except OSError as error:
