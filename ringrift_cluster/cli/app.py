@@ -179,7 +179,9 @@ class RootCommandGroup(Group):
             if re.search(rf"\b{re.escape(word.lower().rstrip('s'))}s?\b", summary)
         ]
         # A user can omit the group, as in `drain` for `nodes drain`.
-        closest = find_similar_names(word, [path.split()[-1] for path in LOCATIONS], 1, least=0.9)
+        names = [path.split()[-1] for path in LOCATIONS]
+        # Another first letter makes another word: `top` must not suggest `fleet stop`.
+        closest = find_similar_names(word, [name for name in names if name[0] == word[:1].lower()], 1, least=0.8)
         paths = [path for path in LOCATIONS if path.split()[-1] in closest]
         similar = [path for path in paths if path in SUMMARIES] or paths
         return similar or related[:2] or find_similar_names(word, summaries)
