@@ -20,7 +20,7 @@ from statemachine.commands.work import CancelWork, RunCommand
 from statemachine.replica import NoLeader
 from statemachine.schema.jobs import Job
 from tests.executors.agents import GAMES, UNTIL_GO, AgentNode, run_agent_node
-from tests.support.memory_cluster import QUICK, MemoryCluster
+from tests.support.memory_cluster import QUICK
 from tests.support.waiting import wait_until_async
 
 TIMING = replace(QUICK, lease_ms={"default": 180_000})
@@ -75,13 +75,13 @@ async def test_a_command_runs_through_an_outage_and_completes(tmp_path: Path, re
 async def test_a_command_starts_if_the_cluster_permits_it_before_the_first_heartbeat_after_an_outage(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def lose_heartbeat(*_: object) -> int:
-        raise NoLeader("the test has lost the heartbeat")
+    async def age_last_heartbeat(*_: object) -> None:
+        node.cluster.is_disconnected = True
+        node.cluster.clock.suspend(2 * LEASE_S)
 
-    monkeypatch.setattr(MemoryCluster, "heartbeat", lose_heartbeat)
+    monkeypatch.setattr(job_runner, "PRE_RUN_STEPS", (*job_runner.PRE_RUN_STEPS, age_last_heartbeat))
     monkeypatch.setattr(job_runner.JobRunner, "renew_lease", lambda _: None)  # The shim can be faster than a renewal.
     async with run_agent_node(tmp_path, TIMING) as node:
-        node.cluster.clock.suspend(2 * LEASE_S)
         node.cluster.apply_commands(RunCommand("w", (sys.executable, "-c", UNTIL_GO), TIME_LIMIT_S * 1000))
         job = node.cluster.place_work("w", "n1")
         await wait_until_async(lambda: node.agent.status().started)
