@@ -30,6 +30,7 @@ from ringrift_cluster.operations.permissions.code_selection import (
 )
 from ringrift_cluster.operations.permissions.submit_limits import explain_why_command_exceeds_submit_scope
 from ringrift_cluster.protocol.problems import Problem
+from ringrift_cluster.protocol.token_ends import get_token_end
 from ringrift_cluster.relay.asgi_request import RELAYED_CALLER
 from ringrift_cluster.relay.protocol import RelayedCaller
 from ringrift_cluster.security.signatures import SIGNATURE_SCHEME, SignedRequest, is_signature_valid
@@ -167,8 +168,9 @@ class Authorizer:
         if token is None:
             return _ROOT
         if token.ended:
+            message = f"token {token.name!r} is no longer valid: {token.ended}"
             raise self._log_and_build_auth_error(
-                request, route, "over", "token_over", f"token {token.name!r} is no longer valid: {token.ended}"
+                request, route, "over", "token_over", message, token_end=get_token_end(token.ended)
             )
         is_node_read = token.scope is Scope.NODE and needed is Scope.READ and route in NODE_READ_ROUTES
         if needed not in GRANTS[token.scope] and not is_node_read:
@@ -284,7 +286,7 @@ class Authorizer:
         return min(self._replica.status().contact_age_ms, int((self._monotonic_s() - self._started_s) * 1000))
 
     def _log_and_build_auth_error(
-        self, request: IncomingRequest, route: str, reason: str, code: str, message: str
+        self, request: IncomingRequest, route: str, reason: str, code: str, message: str, token_end: str = ""
     ) -> Problem:
         self.refused[reason] += 1
         now = self._monotonic_s()
@@ -301,7 +303,7 @@ class Authorizer:
             self._logged_s, self._unlogged = now, 0
         else:
             self._unlogged += 1
-        return Problem(code, message)
+        return Problem(code, message, token_end=token_end)
 
     def authorize_command(self, caller: Caller, command: UnattributedCommand) -> UnattributedCommand:
         """Authorize a command and return the form to propose. Operator commands are signed with the token's name.

@@ -14,8 +14,8 @@ from ringrift_cluster.config.members import OWN_TOKEN_FILE
 from ringrift_cluster.connections.probe import is_node_reachable
 from ringrift_cluster.node.role import LearnerReplica, NodeRole, get_initial_voter_urls
 from ringrift_cluster.node.shutdown import CHECK_INTERVAL_S, EXIT_RESTART, EXIT_SETUP, NodeShutdown
+from ringrift_cluster.protocol.token_ends import TokenEnd
 from ringrift_cluster.replication.follower_replica import FollowerReplica
-from statemachine.cluster.tokens import NODE_EXPIRED, NODE_NOT_REGISTERED
 
 #: Interval at which a follower that is not ready checks whether a voter address points to the follower itself.
 SELF_CHECK_S = 5.0
@@ -48,10 +48,10 @@ def shut_down_follower_if_needed(
     status, node = replica.status(), config.node_id
     if shutdown.has_begun():
         return
-    if status.halted and NODE_EXPIRED in status.halted and config.join_token is not None:
+    if replica.halt_code == TokenEnd.NODE_EXPIRED and config.join_token is not None:
         # The node was removed during a network partition. It obtains a new token when it starts.
         shutdown.begin(ShutdownRequest("removed_while_unreachable", stop_jobs=False, restart=True))
-    elif status.halted and NODE_NOT_REGISTERED in status.halted and config.join_token is not None:
+    elif replica.halt_code == TokenEnd.NODE_NOT_REGISTERED and config.join_token is not None:
         # A permanent node uses its join token only if it has no token of its own.
         try:
             (config.data_dir / OWN_TOKEN_FILE).unlink(missing_ok=True)

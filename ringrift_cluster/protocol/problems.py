@@ -111,6 +111,8 @@ class ProblemDocument(Struct, frozen=True, omit_defaults=True):
     type: str = "about:blank"
     instance: str = ""
     leader: LeaderHint | None = None
+    #: With the code `token_over`, the cause: `node_expired`, `node_left`, `node_not_registered` or `other`.
+    token_end: str = ""
 
 
 _decode = msgspec.json.Decoder(ProblemDocument).decode
@@ -130,11 +132,12 @@ class Problem(Exception):  # noqa: N818 - it represents an error response
     `detail` states what failed and what to do. `headers` are added to the response.
     """
 
-    def __init__(self, code: str, detail: str, headers: Mapping[str, str] = {}) -> None:
+    def __init__(self, code: str, detail: str, headers: Mapping[str, str] = {}, *, token_end: str = "") -> None:
         super().__init__(detail)
         self.code = code
         self.detail = detail
         self.headers = headers
+        self.token_end = token_end
 
 
 class ClientDisconnected(Exception):  # noqa: N818 - a normal condition that is not reported
@@ -176,6 +179,7 @@ def build_problem_document(problem: Problem, instance: str = "", leader: LeaderH
         detail=problem.detail,
         instance=instance,
         leader=leader if kind.status in (429, 503, 504) else None,
+        token_end=problem.token_end,
     )
 
 

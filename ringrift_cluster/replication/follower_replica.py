@@ -20,6 +20,7 @@ from executors.backoff import Backoff
 from executors.storage.disk_errors import diagnose_error
 from ringrift_cluster.config.members import voter_urls_from_state
 from ringrift_cluster.protocol.secrets import SecretRequest
+from ringrift_cluster.protocol.token_ends import TokenEnd
 from ringrift_cluster.raft.entry_buffer import AppliedEntry
 from ringrift_cluster.replication.applier import FollowerStateApplier, StateDiverged
 from ringrift_cluster.replication.follower_snapshot import StoredSnapshot
@@ -27,7 +28,6 @@ from ringrift_cluster.replication.options import FollowerConfig
 from ringrift_cluster.replication.protocol import ENTRIES_NOT_RETAINED
 from ringrift_cluster.replication.voter_client import LogPositionRefused, TokenNoLongerValid, VoterClient, VoterFailed
 from statemachine import replica as rp
-from statemachine.cluster.tokens import NODE_LEFT
 from statemachine.replica import NEVER_MS, CommittedProposal, Consistency, ReadResult, ReplicaStatus
 from statemachine.snapshot_format import SnapshotDamaged
 from statemachine.state import State
@@ -74,6 +74,8 @@ class FollowerReplica:
         self.snapshots_taken = 0
         #: The reason for the most recent switch to another voter.
         self.last_error = ""
+        #: The `TokenEnd` code if the replica has halted because its token is no longer valid. Empty otherwise.
+        self.halt_code = ""
 
     @classmethod
     async def start(cls, config: FollowerConfig, http: httpx.AsyncClient, **options: Any) -> Self:
@@ -125,7 +127,9 @@ class FollowerReplica:
                 # The voter's state may be the incorrect one, so fetch the next snapshot from another voter.
                 self.voters.switch_to_next_voter()
             except TokenNoLongerValid as error:
-                log.log(logging.INFO if NODE_LEFT in str(error) else logging.ERROR, "event=shut_out reason=%s", error)
+                self.halt_code = error.token_end
+                level = logging.INFO if self.halt_code == TokenEnd.NODE_LEFT else logging.ERROR
+                log.log(level, "event=shut_out reason=%s", error)
                 applier.halt(f"{self.config.node_id}: {error}; give this node a new token and restart it")
             except VoterWithoutLeader as error:
                 await self._switch_voter_and_back_off(str(error))

@@ -18,6 +18,7 @@ from executors.storage.download import (
     get_response_offset_and_stream,
 )
 from executors.storage.errors import BlobError, FileTooLarge
+from ringrift_cluster.compat.token_errors import extract_stored_token_end
 from ringrift_cluster.connections.voters import (
     CONNECT_TIMEOUT_S,
     VoterConnection,
@@ -27,6 +28,7 @@ from ringrift_cluster.connections.voters import (
 )
 from ringrift_cluster.protocol.http_errors import describe_error
 from ringrift_cluster.protocol.problems import Problem, ProblemDocument, decode_problem_document
+from ringrift_cluster.protocol.token_ends import get_token_end
 from ringrift_cluster.replication import compressed_snapshots, protocol
 from statemachine.errors import UNDECODABLE
 
@@ -44,8 +46,8 @@ class VoterFailed(Exception):  # noqa: N818 - describes a condition
     """A voter was unreachable or sent an invalid response. Another voter may succeed."""
 
 
-class TokenNoLongerValid(Exception):  # noqa: N818 - an expected outcome
-    """This node's token has expired or was revoked."""
+class TokenNoLongerValid(Problem):
+    """This node's token has expired or was revoked. `token_end` gives the cause."""
 
 
 class LogPositionRefused(Problem):
@@ -166,7 +168,8 @@ def _build_request_error(voter: str, status: int, problem: ProblemDocument) -> V
     Only an expired or revoked token is fatal. After any other error, another voter may accept the request.
     """
     if problem.code == "token_over":
-        return TokenNoLongerValid(problem.detail)
+        token_end = problem.token_end or get_token_end(extract_stored_token_end(problem.detail))
+        return TokenNoLongerValid(problem.code, problem.detail, token_end=token_end)
     return VoterFailed(describe_voter_error(voter, status, problem))
 
 

@@ -13,7 +13,7 @@ from ringrift_cluster.api.context import ShutdownRequest
 from ringrift_cluster.config.members import OWN_TOKEN_FILE
 from ringrift_cluster.node.follower_checks import shut_down_follower_if_needed
 from ringrift_cluster.node.shutdown import EXIT_HALTED, NodeShutdown
-from statemachine.cluster.tokens import NODE_EXPIRED, NODE_NOT_REGISTERED
+from ringrift_cluster.protocol.token_ends import TokenEnd
 
 
 @pytest.fixture
@@ -37,26 +37,36 @@ def test_a_restart_is_not_a_handover(shutdown: NodeShutdown):
     assert (shutdown.deadline_s, shutdown.will_restart) == (None, True)
 
 
-@pytest.mark.parametrize(("reason", "restarts", "code"), [(NODE_EXPIRED, True, 0), ("revoked", False, EXIT_HALTED)])
+def build_halted_replica(code: str) -> Any:
+    return SimpleNamespace(halt_code=code, status=lambda: SimpleNamespace(halted="the token is no longer valid"))
+
+
+@pytest.mark.parametrize(
+    ("reason", "restarts", "code"), [(TokenEnd.NODE_EXPIRED, True, 0), (TokenEnd.OTHER, False, EXIT_HALTED)]
+)
 def test_a_node_joins_again_after_a_partition_but_not_after_a_revocation(
     shutdown: NodeShutdown, reason: str, restarts: bool, code: int
 ):
     config: Any = SimpleNamespace(node_id="pod", join_token="secret")
-    replica: Any = SimpleNamespace(status=lambda: SimpleNamespace(halted=f"the token is no longer valid: {reason}"))
+    replica: Any = build_halted_replica(reason)
     shut_down_follower_if_needed(config, shutdown, replica, replica, "")
     assert (shutdown.will_restart, shutdown.exit_code, shutdown.deadline_s) == (restarts, code, None)
 
 
 @pytest.mark.parametrize(
     ("reason", "join_token", "joins_again"),
-    [(NODE_NOT_REGISTERED, "secret", True), (NODE_NOT_REGISTERED, None, False), ("revoked", "secret", False)],
+    [
+        (TokenEnd.NODE_NOT_REGISTERED, "secret", True),
+        (TokenEnd.NODE_NOT_REGISTERED, None, False),
+        (TokenEnd.OTHER, "secret", False),
+    ],
 )
 def test_a_node_discards_its_token_only_if_it_registered_too_late_and_can_join_again(
     shutdown: NodeShutdown, tmp_path: Path, reason: str, join_token: str | None, joins_again: bool
 ):
     (tmp_path / OWN_TOKEN_FILE).write_text("old")
     config: Any = SimpleNamespace(node_id="box", join_token=join_token, data_dir=tmp_path)
-    replica: Any = SimpleNamespace(status=lambda: SimpleNamespace(halted=f"the token is no longer valid: {reason}"))
+    replica: Any = build_halted_replica(reason)
     shut_down_follower_if_needed(config, shutdown, replica, replica, "")
     assert (shutdown.will_restart, shutdown.exit_code) == (joins_again, 0 if joins_again else EXIT_HALTED)
     assert (tmp_path / OWN_TOKEN_FILE).exists() != joins_again
@@ -65,6 +75,6 @@ def test_a_node_discards_its_token_only_if_it_registered_too_late_and_can_join_a
 def test_a_node_that_cannot_discard_its_token_halts_instead_of_restarting(shutdown: NodeShutdown, tmp_path: Path):
     (tmp_path / OWN_TOKEN_FILE).mkdir()
     config: Any = SimpleNamespace(node_id="box", join_token="secret", data_dir=tmp_path)
-    replica: Any = SimpleNamespace(status=lambda: SimpleNamespace(halted=NODE_NOT_REGISTERED))
+    replica: Any = build_halted_replica(TokenEnd.NODE_NOT_REGISTERED)
     shut_down_follower_if_needed(config, shutdown, replica, replica, "")
     assert (shutdown.will_restart, shutdown.exit_code) == (False, EXIT_HALTED)

@@ -76,7 +76,8 @@ def one(tmp_path: Path) -> Iterator[Node]:
 
 
 def check(one: Node, replica: MemoryReplica, agents_cluster: str = "") -> None:
-    shut_down_follower_if_needed(one.config, one.shutdown, one.learner_log, replica, agents_cluster)  # type: ignore[arg-type]
+    follower: Any = SimpleNamespace(halt_code="", status=replica.status, live_state=replica.live_state)
+    shut_down_follower_if_needed(one.config, one.shutdown, one.learner_log, follower, agents_cluster)
 
 
 def lone_voter(folder: Path) -> NodeProcess:
