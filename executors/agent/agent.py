@@ -31,7 +31,7 @@ from msgspec.structs import replace
 from executors.agent.artifacts.service import StorageService
 from executors.agent.artifacts.ssh_host_storage import SshHostStorage
 from executors.agent.clones import guard_against_cloned_data_directory, report_displacement
-from executors.agent.concurrency import run_until_first_done
+from executors.agent.concurrency import cancel_and_wait, run_until_first_done
 from executors.agent.departure import NodeShutdownCoordinator
 from executors.agent.events import AgentEvents
 from executors.agent.gpu_monitor import GpuMonitor
@@ -190,10 +190,7 @@ class Agent:
             raise
         finally:
             self._halt.set()
-            tasks = list(self.runners.tasks.values())
-            for task in tasks:
-                task.cancel()
-            await asyncio.gather(*tasks, return_exceptions=True)
+            await cancel_and_wait(*self.runners.tasks.values())
             if self.resources.store.projects is not None:
                 await self.resources.store.projects.close()
             await self._close_resources_in_thread()

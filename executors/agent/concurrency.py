@@ -8,6 +8,13 @@ from collections.abc import AsyncIterator, Coroutine
 from typing import Any
 
 
+async def cancel_and_wait(*tasks: asyncio.Task[Any]) -> None:
+    """Cancel tasks and wait until they have ended. Their exceptions are discarded."""
+    for task in tasks:
+        task.cancel()
+    await asyncio.gather(*tasks, return_exceptions=True)
+
+
 async def run_until_first_done(*coroutines: Coroutine[Any, Any, object]) -> None:
     """Run coroutines concurrently until one finishes, propagate its exception if any, and cancel the others."""
     tasks = [asyncio.create_task(step) for step in coroutines]
@@ -16,9 +23,7 @@ async def run_until_first_done(*coroutines: Coroutine[Any, Any, object]) -> None
         for task in done:
             task.result()
     finally:
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await cancel_and_wait(*tasks)
 
 
 @contextlib.asynccontextmanager
@@ -28,8 +33,7 @@ async def run_in_background(coroutine: Coroutine[Any, Any, None]) -> AsyncIterat
     try:
         yield task
     finally:
-        task.cancel()
-        await asyncio.gather(task, return_exceptions=True)
+        await cancel_and_wait(task)
 
 
 async def wait_for_task(task: asyncio.Task[None], timeout_s: float) -> bool:

@@ -236,7 +236,7 @@ class HeartbeatSender:
         else:
             if sent_s - self._runtime.last_heartbeat_s > self._runtime.timing.suspect_after_ms / 1000:
                 # Transfers have failed throughout the outage, and jobs would wait up to a minute for their next try.
-                resources.store.transfers.backoff.clear()
+                resources.store.transfers.clear_retry_delays()
             self._runtime.last_heartbeat_s = sent_s
             self._acknowledged |= changed_fields
             async with self._sent:

@@ -10,9 +10,11 @@ import asyncio
 import contextlib
 import hashlib
 import logging
+from bisect import bisect_right
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from functools import partial
+from itertools import accumulate
 
 import httpx
 import msgspec
@@ -58,6 +60,12 @@ decode_batch = msgspec.msgpack.Decoder(dict[str, bytes]).decode
 def is_small_file(size_bytes: int) -> bool:
     """Return whether a file can be part of a batch. A size of 0 can mean that the size is unknown."""
     return 0 < size_bytes <= SMALL_FILE_BYTES
+
+
+def take_files_that_fit(files: Sequence[ResolvedInput], room_bytes: int) -> Sequence[ResolvedInput]:
+    """Return the files before the first that does not fit, whose room the smaller files after it must not take."""
+    total_bytes = list(accumulate(file.size_bytes for file in files))
+    return files[: bisect_right(total_bytes, room_bytes)]
 
 
 def hash_batch_request(digests: Iterable[str]) -> str:

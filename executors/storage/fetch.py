@@ -211,6 +211,12 @@ class ArtifactDownloader:
         self.upload_failures.forget_lost_targets(self.node_watch.is_either_node_lost)
         return self.upload_failures.find_failing_targets(self.clock_s())
 
+    def clear_retry_delays(self) -> None:
+        """Allow every transfer to be attempted at once, after an outage or when an operator requests a sync."""
+        self.backoff.clear()
+        self.room_refusals.clear()
+        self.no_batches_until_s.clear()
+
     def is_copy_excluded(self, digest: str, holder: str) -> bool:
         """Return whether a holder recently sent a corrupt copy of this file."""
         return self._excluded_until_s.get((digest, holder), 0.0) > self.clock_s()
@@ -273,11 +279,13 @@ class ArtifactDownloader:
         store_nodes: Sequence[Holder] = (),
         *,
         within_quota: bool = False,
+        needs_slot: bool = True,
     ) -> Path:
         """Try each holder once, then the object store, either directly or through one of `store_nodes`.
 
         `store_nodes` are the nodes that can access the object store. With `within_quota`, a file that would exceed the
-        store's quota is not fetched. Raises FetchFailed and OSError.
+        store's quota is not fetched. A download that is limited elsewhere and must not delay others passes
+        `needs_slot=False`. Raises FetchFailed and OSError.
         """
         async with self.blobs.fetching.setdefault(digest, asyncio.Lock()):
             path = await self.blobs.run_in_thread(self.blobs.touch_if_intact, digest)
@@ -286,7 +294,9 @@ class ArtifactDownloader:
                 slots = (self.large_file_slots, self.slots) if is_large_file(size_bytes) else (self.slots,)
                 source, _ = next(iter((*holders, *store_nodes)), ("", ""))
                 async with (
-                    self.blobs.waiting_jobs.occupy_slots(TransferPosition(digest, source), *slots),
+                    self.blobs.waiting_jobs.occupy_slots(
+                        TransferPosition(digest, source), *(slots if needs_slot else ())
+                    ),
                     self._reserve_space(digest, size_bytes, within_quota=within_quota) as reservation,
                 ):
                     download = self.active_downloads[digest] = Download(

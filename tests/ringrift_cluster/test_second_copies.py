@@ -60,9 +60,9 @@ async def test_every_page_of_files_gets_spare_copies(site: StorageSite, monkeypa
     holder, target = (site.node(name, role="voter") for name in "ab")
     digests = [store_file(number, holder) for number in range(5)]
     await target.storage.inventory.reconcile()
-    await target.storage.spare_games.fetch_next_page()
+    await target.storage.optional_copies.fetch_spare_games()
     assert target.blobs.digests() == {*digests[:2], digests[-1]}
-    await target.storage.spare_games.fetch_next_page()
+    await target.storage.optional_copies.fetch_spare_games()
     assert target.blobs.digests() == set(digests)
 
 
@@ -73,7 +73,7 @@ async def test_spare_copies_stop_below_the_quota_without_an_eviction_or_an_error
         store_file(number, holder)
     for _ in range(2):
         await small.storage.inventory.reconcile()
-        await small.storage.spare_games.fetch_next_page()
+        await small.storage.optional_copies.fetch_spare_games()
         await small.storage.evictor.evict()
     status = small.storage.status()
     assert (status.fetched_files, status.evicted, status.last_error) == (2, 0, "")
@@ -110,7 +110,7 @@ async def test_spare_games_give_way_before_the_disk_is_low_and_do_not_return_at_
     disk.other_bytes = 88_000
     await small.storage.evictor.evict()
     disk.other_bytes = 0
-    await small.storage.spare_games.fetch_next_page()
+    await small.storage.optional_copies.fetch_spare_games()
     assert small.blobs.digests() == set()
 
 

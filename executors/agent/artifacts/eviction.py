@@ -26,7 +26,6 @@ from executors.agent.artifacts.cluster_files import ClusterArtifactQueries
 from executors.agent.artifacts.inventory import ArtifactInventory
 from executors.agent.artifacts.node_store import NodeStore
 from executors.agent.artifacts.old_files import OldFileEvictor
-from executors.agent.artifacts.prefetch import measure_room_for_optional_files
 from executors.agent.replica_client import MAX_PROPOSAL_COMMANDS, ReplicaClient
 from executors.machine.disk_floor import RECOVERY_FACTOR
 from executors.machine.host import Clock
@@ -123,7 +122,7 @@ class ArtifactEvictor:
             self._fail(f"cannot ask the cluster to release copies: {error}")
 
     def _measure_missing_headroom_bytes(self, wanted_bytes: int) -> int:
-        room_bytes = measure_room_for_optional_files(self._store, EVICTION_TARGET_FRACTION, RECOVERY_FACTOR - 1)
+        room_bytes = self._store.measure_room_bytes(EVICTION_TARGET_FRACTION, RECOVERY_FACTOR - 1)
         # Delete nothing for a file that would not fit even in an empty store.
         return (wanted_bytes if wanted_bytes <= self._store.blobs.quota_bytes else 0) - room_bytes
 

@@ -37,3 +37,16 @@ class NodeStore:
 
     async def run_in_disk_pool[**P, T](self, call: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
         return await run_in_thread_pool(self.disk_pool, call, *args, **kwargs)
+
+    def measure_room_bytes(self, quota_fraction: float, disk_margin_fraction: float) -> int:
+        """Return the room within a fraction of the quota and a margin above the low-disk threshold. Blocks."""
+        blobs, reservations = self.blobs, self.blobs.reservations
+        room_bytes = reservations.measure_room_bytes() - int(
+            reservations.measure_min_free_bytes() * disk_margin_fraction
+        )
+        if not blobs.quota_bytes:
+            return room_bytes
+        used_bytes = blobs.used_bytes + sum(
+            part.size_bytes for part in (self.projects, self.caches) if part is not None
+        )
+        return min(room_bytes, int(blobs.quota_bytes * quota_fraction) - used_bytes)

@@ -11,7 +11,7 @@ from typing import NamedTuple
 from executors.agent.artifacts.eviction import ArtifactEvictor
 from executors.agent.artifacts.node_store import NodeStore
 from executors.agent.artifacts.output_uploads import format_error_for_report
-from executors.agent.concurrency import run_in_background, wait_for_task
+from executors.agent.concurrency import cancel_and_wait, run_in_background, wait_for_task
 from executors.agent.replica_client import ReplicaClient
 from executors.storage.errors import BlobError
 from executors.storage.fetch import Holder
@@ -71,9 +71,7 @@ class OutputFetcher:
                 fetch.cancel()
 
     async def close(self) -> None:
-        for fetch in self._fetches.values():
-            fetch.cancel()
-        await asyncio.gather(*self._fetches.values(), return_exceptions=True)
+        await cancel_and_wait(*self._fetches.values())
         self._pins.close()
 
     async def _fetch_and_report(self, request: _FetchRequest) -> None:

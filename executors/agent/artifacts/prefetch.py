@@ -1,25 +1,20 @@
-"""Fetches new games to the node that will probably train on them, so that the training job need not wait for them.
+"""Chooses the files that a node fetches before its jobs need them. `optional_copies` fetches the files.
 
-Every node derives the same node from the cluster state, so at most one node prefetches the games of a config. A
-prefetch never evicts a file, and stops well below the usage at which eviction starts, so the two cannot alternate.
+New games go to the node that will probably train on them. Every node derives the same node from the cluster state, so
+at most one node prefetches the games of a config. The model of a node's next self-play job arrives while the current
+job still runs.
 """
 
 from __future__ import annotations
 
-import asyncio
-import logging
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from functools import partial
 from itertools import islice
 
-from executors.agent.artifacts.node_store import NodeStore
-from executors.agent.replica_client import ReplicaClient
-from executors.machine.host import Clock
-from executors.storage.batches import fetch_small_files
-from executors.storage.fetch import FetchFailed
-from executors.types import MAX_BATCH_FILES
-from statemachine.queries import ResolvedInput, resolve_input
+from statemachine.commands.origins import Purpose
+from statemachine.origins import has_purpose
 from statemachine.schema.figures import Totals
+from statemachine.schema.jobs import Actual
 from statemachine.schema.peers import Peer
 from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
@@ -31,14 +26,8 @@ from statemachine.work.training_nodes import (
 from statemachine.work.window import totals_with_shared_games, trainable_game_files
 from statemachine.work.window_size import count_window_games
 
-log = logging.getLogger(__name__)
-
-#: Games are prefetched only while the store stays below this fraction of its quota. Eviction frees space down to 95 %.
-QUOTA_FRACTION = 0.9
-#: A prefetch stays above the low-disk threshold by this fraction of it, so that the node keeps accepting jobs.
-DISK_MARGIN_FRACTION = 0.25
-#: The number of checks for new games per storage check, on a node that prefetches.
-CHECKS_PER_STORAGE_CHECK = 10
+#: The pipeline's item is sought among this many pending items, because users' items can precede it.
+MAX_EXAMINED_ITEMS = 32
 
 
 def _could_read_games_when_idle(state: State, key: str, config: GameConfig, peer: Peer) -> bool:
@@ -94,77 +83,26 @@ def list_games_to_prefetch(state: State, name: str, seen_seqs: Mapping[str, int]
     return list(digests), newest_seqs
 
 
-def _resolve_listed_files(state: State, digests: Iterable[str]) -> list[ResolvedInput]:
-    return [resolve_input(state, "", digest) for digest in digests if digest in state.artifacts]
+def list_models_to_prefetch(state: State, name: str) -> list[str]:
+    """Return the digests of the missing inputs of the next self-play item of each config that runs on a node.
+
+    The models of other configs, and candidates that may be rejected, would often be downloaded in vain.
+    """
+    jobs = [state.jobs[job] for job in state.index.live_jobs_of(name)]
+    if name not in state.peers or any(job.actual is not Actual.RUNNING for job in jobs):
+        return []  # A job that already waits for its inputs comes first.
+    digests: dict[str, None] = {}
+    for key in sorted({job.config for job in jobs}):
+        config = state.config(key)
+        if config is not None and could_run_stage_when_idle(state, key, config, "selfplay", state.peers[name]):
+            digests |= dict.fromkeys(_list_inputs_of_next_selfplay_item(state, key))
+    held = state.index.digests_by_holder.get(name, ())
+    return [digest for digest in digests if digest in state.artifacts and digest not in held]
 
 
-class GamePrefetcher:
-    """Prefetches games to one node. Use it from a single event loop."""
-
-    def __init__(self, store: NodeStore, replica: ReplicaClient, clock: Clock) -> None:
-        self._store = store
-        self._replica = replica
-        self._clock = clock
-        self._seen_seqs: dict[str, int] = {}
-        #: When this node last examined whole training windows, which retries the files that it could not fetch.
-        self._windows_examined_s = float("-inf")
-
-    async def prefetch_and_wait(self) -> None:
-        """Fetch the games that have appeared since the last call, then wait until the next check is due."""
-        await self.prefetch_new_games()
-        interval_s = self._store.options.storage_every_s
-        # Only a node that is expected to train needs to notice new games quickly.
-        await asyncio.sleep(interval_s / CHECKS_PER_STORAGE_CHECK if self._seen_seqs else interval_s)
-
-    async def prefetch_new_games(self) -> None:
-        """Attempt to fetch each new game file once. Raises ReplicaError and OSError."""
-        now = self._clock.boot_s()
-
-        def list_games(state: State) -> tuple[bool, list[str], dict[str, int]]:
-            is_retry_due = now - self._windows_examined_s >= state.artifact_rules.collect_ms / 1000
-            return is_retry_due, *list_games_to_prefetch(
-                state, self._store.peer, {} if is_retry_due else self._seen_seqs
-            )
-
-        is_retry, digests, self._seen_seqs = await self._replica.read(list_games)
-        if is_retry:
-            self._windows_examined_s = now
-        for start in range(0, len(digests), MAX_BATCH_FILES):
-            batch = digests[start : start + MAX_BATCH_FILES]
-            files = await self._replica.read(partial(_resolve_listed_files, digests=batch))
-            if not await fetch_files_that_fit(self._store, files):
-                return
-
-
-async def fetch_files_that_fit(store: NodeStore, files: list[ResolvedInput]) -> bool:
-    """Fetch optional files up to the first that does not fit. Return whether all of them fit."""
-    measure_room_bytes = partial(measure_room_for_optional_files, store, QUOTA_FRACTION, DISK_MARGIN_FRACTION)
-    room_bytes = await store.run_in_disk_pool(measure_room_bytes)
-    fitting_files = []
-    for file in files:
-        room_bytes -= file.size_bytes
-        if room_bytes < 0:
-            break
-        fitting_files.append(file)
-    batched = await fetch_small_files(store.transfers, fitting_files, in_background=True)
-    for file in fitting_files:
-        if file.digest in batched:
-            continue
-        # A large file takes long, and jobs may have used the room in the meantime.
-        if file.size_bytes > await store.run_in_disk_pool(measure_room_bytes):
-            return False
-        try:
-            await store.transfers.fetch_file_without_retry(file.digest, file.size_bytes, file.holders, file.store_nodes)
-        except FetchFailed as error:
-            log.debug("event=prefetch_waits digest=%s error=%s", file.digest, error)
-    return len(fitting_files) == len(files)
-
-
-def measure_room_for_optional_files(store: NodeStore, quota_fraction: float, disk_margin_fraction: float) -> int:
-    """Return the bytes that fit within a fraction of the quota and a margin above the low-disk threshold. Blocks."""
-    blobs, reservations = store.blobs, store.blobs.reservations
-    room_bytes = reservations.measure_room_bytes() - int(reservations.measure_min_free_bytes() * disk_margin_fraction)
-    if not blobs.quota_bytes:
-        return room_bytes
-    used_bytes = blobs.used_bytes + sum(part.size_bytes for part in (store.projects, store.caches) if part is not None)
-    return min(room_bytes, int(blobs.quota_bytes * quota_fraction) - used_bytes)
+def _list_inputs_of_next_selfplay_item(state: State, key: str) -> tuple[str, ...]:
+    group = state.index.group("selfplay", key)
+    if group is None:
+        return ()
+    items = (state.work[name] for _, _, name in islice(group.queue, MAX_EXAMINED_ITEMS))
+    return next((item.reads for item in items if has_purpose(item, Purpose.SELFPLAY)), ())

@@ -27,7 +27,7 @@ from executors.agent.replica_client import ReplicaClient
 from executors.gathering import gather_and_cancel_on_error
 from executors.machine.host import Clock
 from executors.storage.batch_uploads import upload_small_files
-from executors.storage.batches import fetch_small_files, is_small_file
+from executors.storage.batches import fetch_small_files, is_small_file, take_files_that_fit
 from executors.storage.disk_errors import diagnose_error
 from executors.storage.errors import BlobError
 from executors.storage.fetch import FetchFailed
@@ -179,9 +179,7 @@ class ArtifactReplicator:
 
     def restart_planning(self) -> None:
         """Restart planning from the first file, and clear the record of earlier failures."""
-        self._transfers.backoff.clear()
-        self._transfers.room_refusals.clear()
-        self._transfers.no_batches_until_s.clear()
+        self._transfers.clear_retry_delays()
         self._missing_since_s.clear()
         self._push_targets.clear()
         self._planned_copies.clear()
@@ -405,14 +403,12 @@ class ArtifactReplicator:
             room_bytes = min(
                 room_bytes, blobs.quota_bytes - blobs.used_bytes - blobs.reservations.count_reserved_bytes()
             )
-        files = []
-        for copy in copies:
-            if copy.size_bytes > room_bytes:
-                break  # Smaller files must not take the room of a file that comes first in the plan.
-            room_bytes -= copy.size_bytes
-            if not copy.via or self._can_upload_to_object_store(copy):
-                files.append(ResolvedInput("", copy.digest, copy.size_bytes, copy.sources))
-        fetched = await fetch_small_files(self._transfers, files, in_background=True)
+        files = [
+            ResolvedInput("", copy.digest, copy.size_bytes, copy.sources)
+            for copy in copies
+            if not copy.via or self._can_upload_to_object_store(copy)
+        ]
+        fetched = await fetch_small_files(self._transfers, take_files_that_fit(files, room_bytes), in_background=True)
         self.copied += len(fetched)
 
     async def _create_assigned_copy(self, copy: PlannedCopy) -> bool:

@@ -7,8 +7,7 @@ evictor      enforce the quota and free disk space
 replicator   create the copies that the replication plan assigns to this node
 awaited      give priority to the files that jobs wait for, and report their progress
 outputs      fetch and keep the second copies that the jobs of other nodes wait for
-prefetcher   fetch new games if this node will probably train on them, and the model of its next self-play job
-spare_games  fetch second copies of games while this storage node has room
+optional     while there is room, fetch the games and models that this node's next jobs will read, and spare games
 store_sync   upload files to the object store, if this node can access one
 audit        periodically compare the object store with the cluster state
 orphans      report retained files that belong to other clusters
@@ -31,14 +30,12 @@ from executors.agent.artifacts.bucket_uploads import ObjectStoreUploader
 from executors.agent.artifacts.cluster_files import ClusterArtifactQueries
 from executors.agent.artifacts.eviction import ArtifactEvictor
 from executors.agent.artifacts.inventory import ArtifactInventory
-from executors.agent.artifacts.model_prefetch import prefetch_models
 from executors.agent.artifacts.node_store import NodeStore
+from executors.agent.artifacts.optional_copies import OptionalCopier
 from executors.agent.artifacts.orphans import NodeOrphanTracker
 from executors.agent.artifacts.output_fetches import OutputFetcher
-from executors.agent.artifacts.prefetch import GamePrefetcher
 from executors.agent.artifacts.replication import ArtifactReplicator
 from executors.agent.artifacts.scrubbing import ChecksumScrubber
-from executors.agent.artifacts.spare_games import SpareGameFetcher
 from executors.agent.replica_client import MAX_PROPOSAL_COMMANDS, ReplicaClient
 from executors.machine.host import Clock
 from executors.storage.batches import relay_small_files
@@ -114,8 +111,7 @@ class StorageService:
         )
         self.awaited_files = AwaitedFileTracker(store, replica, self.replicator)
         self.output_fetcher = OutputFetcher(store, replica, self.evictor)
-        self.prefetcher = GamePrefetcher(store, replica, clock)
-        self.spare_games = SpareGameFetcher(store, replica, self.evictor)
+        self.optional_copies = OptionalCopier(store, replica, clock, self.evictor)
         self._check_requested = asyncio.Event()
         #: Whether to create missing copies immediately, because this machine may be about to stop.
         self._urgent = False
@@ -246,6 +242,8 @@ class StorageService:
 
     async def run(self) -> None:
         """Run the storage tasks until cancelled. A failed task is retried and does not affect the other tasks."""
+        check_s = self._store.options.storage_every_s
+        quick_check_s = check_s / CHECKS_PER_REPORT
         async with (
             self.evictor.free_space_for_writers(),
             contextlib.AsyncExitStack() as cleanup,
@@ -253,48 +251,34 @@ class StorageService:
         ):
             cleanup.push_async_callback(self.replicator.queue.cancel_copies)
             cleanup.push_async_callback(self.output_fetcher.close)
-            group.create_task(self._repeat_step_forever("report", self._report_transfer_results))
-            group.create_task(self._repeat_step_forever("report_staged", self._register_pending_local_copies))
-            group.create_task(self._repeat_step_forever("outputs", self._check_outputs_of_other_nodes))
-            group.create_task(self._repeat_step_forever("check", self._run_storage_check))
-            group.create_task(self._repeat_step_forever("awaited", self._check_awaited_files))
-            group.create_task(self._repeat_step_forever("prefetch", self._prefetch_games))
-            group.create_task(self._repeat_step_forever("prefetch", self._prefetch_models))
-            group.create_task(self._repeat_step_forever("spare_games", self._fetch_spare_games))
-            group.create_task(self._repeat_step_forever("verify_all_files", self.scrubber.verify_all_files))
+            for log_name, step, pause_s in (
+                ("report", self._report_transfer_results, 0.0),
+                ("report_staged", self._register_pending_local_copies, 0.0),
+                ("outputs", self.output_fetcher.check_outputs_of_other_nodes, quick_check_s),
+                ("check", self._run_storage_check, 0.0),
+                ("awaited", self.awaited_files.check_awaited_files, quick_check_s),
+                ("prefetch", self._prefetch_files, 0.0),
+                ("spare_games", self.optional_copies.fetch_spare_games, check_s),
+                ("verify_all_files", self.scrubber.verify_all_files, 0.0),
+            ):
+                group.create_task(self._repeat_step_forever(log_name, step, pause_s))
 
-    async def _repeat_step_forever(self, log_name: str, step: Callable[[], Awaitable[None]]) -> None:
+    async def _repeat_step_forever(self, log_name: str, step: Callable[[], Awaitable[None]], pause_s: float) -> None:
+        """Repeat a step with a pause after each success. A step without a pause waits by itself."""
         while True:
             try:
                 await step()
+                await asyncio.sleep(pause_s)
             except (ReplicaError, BlobError, OSError) as error:
                 cause = diagnose_error(self._store.blobs.root, error) if isinstance(error, OSError) else error
                 self._record_storage_error(str(cause) or type(error).__name__)
                 log.warning("event=storage_waits step=%s error=%s", log_name, self._last_error)
                 await asyncio.sleep(self._store.options.storage_every_s)
 
-    async def _check_awaited_files(self) -> None:
-        await asyncio.sleep(self._store.options.storage_every_s / CHECKS_PER_REPORT)
-        await self.awaited_files.check_awaited_files()
-
-    async def _check_outputs_of_other_nodes(self) -> None:
-        await self.output_fetcher.check_outputs_of_other_nodes()
-        await asyncio.sleep(self._store.options.storage_every_s / CHECKS_PER_REPORT)
-
-    async def _prefetch_games(self) -> None:
-        if self.inventory.listed_at_ms:
-            await self.prefetcher.prefetch_and_wait()
-        else:
-            await asyncio.sleep(self._store.options.storage_every_s)  # The used space is unknown before a listing.
-
-    async def _prefetch_models(self) -> None:
-        await asyncio.sleep(self._store.options.storage_every_s)
-        if self.inventory.listed_at_ms:
-            await prefetch_models(self._store, self._replica)
-
-    async def _fetch_spare_games(self) -> None:
-        await asyncio.sleep(self._store.options.storage_every_s)
-        await self.spare_games.fetch_next_page()
+    async def _prefetch_files(self) -> None:
+        if self.inventory.listed_at_ms:  # The used space is unknown before a listing.
+            await self.optional_copies.prefetch_files()
+        await asyncio.sleep(self.optional_copies.prefetch_interval_s)
 
     def _record_storage_error(self, message: str) -> None:
         """Show an error in the storage status until the storage tasks have recovered."""

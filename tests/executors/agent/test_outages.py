@@ -15,6 +15,7 @@ from executors.agent.heartbeat_sender import AgentRefused
 from executors.agent.replica_client import ReplicaClient
 from executors.agent.runner import job_runner
 from executors.process import boot_clock, shim_files
+from executors.storage.batches import accepts_batches
 from statemachine.commands.peers import JoinPeer
 from statemachine.commands.work import CancelWork, RunCommand
 from statemachine.replica import NoLeader
@@ -159,8 +160,10 @@ async def test_a_node_that_cannot_join_adopts_and_stops_its_jobs(
 
 async def test_transfers_are_retried_as_soon_as_an_outage_ends(tmp_path: Path) -> None:
     async with run_agent_node(tmp_path, TIMING) as node:
-        backoff = node.agent.resources.store.transfers.backoff
+        transfers = node.agent.resources.store.transfers
         await cut_off_until_job_is_lost(node, await start_command(node))
-        backoff.record_failure("voter")
+        transfers.backoff.record_failure("voter")
+        transfers.no_batches_until_s["voter"] = float("inf")
         await reconnect(node)
-        await wait_until_async(lambda: not backoff.has_failed("voter"))
+        await wait_until_async(lambda: not transfers.backoff.has_failed("voter"))
+        assert accepts_batches(transfers, "voter")

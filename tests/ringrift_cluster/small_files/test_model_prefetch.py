@@ -9,7 +9,7 @@ from types import SimpleNamespace
 import pytest
 from msgspec.structs import asdict, replace
 
-from executors.agent.artifacts.model_prefetch import list_models_to_prefetch, prefetch_models
+from executors.agent.artifacts.prefetch import list_models_to_prefetch
 from statemachine.commands import Command
 from statemachine.commands.artifacts import AddHolder
 from statemachine.commands.jobs import ReportJob
@@ -20,7 +20,7 @@ from statemachine.origins import build_pipeline_origin
 from statemachine.schema.artifacts import STORE
 from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage, Training
 from statemachine.types import Input, Needs
-from tests.ringrift_cluster.small_files.test_prefetch import OPTIONS
+from tests.ringrift_cluster.small_files.test_prefetch import OPTIONS, prefetch_files
 from tests.support import state_machine as sm
 from tests.support.storage_nodes import StorageSite, run_storage_maintenance
 from tests.support.waiting import wait_until_async
@@ -65,7 +65,7 @@ async def test_a_model_is_prefetched_only_if_it_fits(site: StorageSite, quota_by
     queue_selfplay_of_new_model(site)
     worker = site.node("worker", quota_bytes=quota_bytes, options=OPTIONS)
     start_job(site)
-    await prefetch_models(worker.storage._store, worker.storage._replica)
+    await prefetch_files(worker)
     assert worker.blobs.file_count == file_count
 
 
@@ -74,7 +74,7 @@ async def test_a_needless_or_obstructive_download_is_omitted(site: StorageSite, 
     model = queue_selfplay_of_new_model(site)
     site.node("worker")
     start_job(site)
-    assert [file.digest for file in list_models_to_prefetch(site.cluster.state, "worker")] == [model]
+    assert list_models_to_prefetch(site.cluster.state, "worker") == [model]
     commands: dict[str, Command] = {"held": AddHolder(model, "worker"), "draining": DrainPeer("worker", True)}
     if reason in commands:
         site.cluster.apply_commands(commands[reason])
@@ -100,5 +100,5 @@ async def test_a_model_that_only_the_bucket_has_is_prefetched(site: StorageSite)
     start_job(site)
     with pytest.MonkeyPatch.context() as patch:
         patch.setitem(site.cluster.state.artifacts, model, replace(site.artifact_row(model), holders=(bucket.name,)))
-        await prefetch_models(worker.storage._store, worker.storage._replica)
+        await prefetch_files(worker)
     assert worker.blobs.digests() == {model}

@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
+import asyncio
 import hashlib
 import shutil
 from dataclasses import replace
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 
 from executors.agent.artifacts.prefetch import list_configs_to_prefetch, list_games_to_prefetch
 from executors.machine.disk_floor import FreeSpaceThreshold
+from executors.storage.batches import SMALL_FILE_BYTES
 from statemachine.commands.artifacts import AddGames
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.peers import DrainPeer
@@ -115,6 +118,12 @@ def add_trainer(site: StorageSite, quota_bytes: int = 0, window_games: int = 100
     return site.node("trainer", quota_bytes=quota_bytes, options=OPTIONS)
 
 
+async def prefetch_files(node: StorageNode) -> None:
+    """Run one check, and wait for the copies that it has queued."""
+    await node.storage.optional_copies.prefetch_files()
+    await wait_until_async(lambda: not node.store.copy_queue._running)
+
+
 async def test_the_window_and_new_games_are_fetched_as_they_appear(site: StorageSite) -> None:
     trainer, worker, other = add_trainer(site, window_games=3), site.node("worker"), site.node("other")
     digests = add_games(worker, 5)
@@ -130,15 +139,15 @@ async def test_a_prefetch_neither_evicts_nor_fetches_an_evicted_file_again(site:
     cached = trainer.create_artifact(bytes(650), "data")
     worker.create_artifact(bytes(650), "data")
     digests = add_games(worker, 5)
-    await trainer.storage.prefetcher.prefetch_new_games()
+    await prefetch_files(trainer)
     assert trainer.blobs.digests() == {cached, *digests[-2:]}
     trainer.transfers.unreported_fetched_files.clear()
     await trainer.storage.inventory.reconcile()
     needed = trainer.create_artifact(bytes(200), "data")
     with trainer.blobs.pin_files([cached, needed]):
         await trainer.storage.evictor.evict()
-    trainer.storage.prefetcher._windows_examined_s = float("-inf")
-    await trainer.storage.prefetcher.prefetch_new_games()
+    trainer.storage.optional_copies._windows_examined_s = float("-inf")
+    await prefetch_files(trainer)
     assert (trainer.storage.status().evicted, trainer.transfers.fetched_files) == (1, 2)
 
 
@@ -146,7 +155,7 @@ async def test_a_prefetch_keeps_a_margin_of_free_disk_space(site: StorageSite, m
     trainer = add_trainer(site)
     digests = add_games(site.node("worker"), 5)
     monkeypatch.setattr(shutil, "disk_usage", lambda path: SimpleNamespace(free=5_250, total=10**6))
-    await trainer.storage.prefetcher.prefetch_new_games()
+    await prefetch_files(trainer)
     assert trainer.blobs.digests() == set(digests[-2:])
 
 
@@ -157,12 +166,42 @@ async def test_a_failed_prefetch_is_repeated_only_after_collect_ms(
     (digest,) = add_games(worker, 1)
     path = worker.blobs.path_for_digest(digest)
     moved = path.rename(path.with_name("moved"))
-    prefetcher = trainer.storage.prefetcher
-    await prefetcher.prefetch_new_games()
+    await prefetch_files(trainer)
     network.requests.clear()
     moved.rename(path)
-    await prefetcher.prefetch_new_games()
+    await prefetch_files(trainer)
     assert not network.requests
-    prefetcher._windows_examined_s -= 60
-    await prefetcher.prefetch_new_games()
+    trainer.storage.optional_copies._windows_examined_s -= 60
+    await prefetch_files(trainer)
     assert trainer.blobs.digests() == {digest}
+
+
+def add_large_game_file(node: StorageNode) -> str:
+    """Store a game file that is too large for a batch."""
+    digest = node.blobs.add(bytes(SMALL_FILE_BYTES + 1))
+    node.site.cluster.apply_commands(AddGames(digest, SMALL_FILE_BYTES + 1, CONFIG, node.name, 1))
+    return digest
+
+
+async def test_a_queued_prefetch_leaves_the_download_slots_to_required_copies(site: StorageSite) -> None:
+    trainer = add_trainer(site)
+    digest = add_large_game_file(site.node("worker"))
+    trainer.transfers.slots = asyncio.Semaphore(0)
+    await prefetch_files(trainer)
+    assert trainer.blobs.digests() == {digest}
+
+
+@pytest.mark.parametrize("rival", ["stored", "arriving"])
+async def test_a_queued_prefetch_is_dropped_if_another_file_has_taken_its_room(site: StorageSite, rival: str) -> None:
+    trainer = add_trainer(site, quota_bytes=2 * SMALL_FILE_BYTES)
+    add_large_game_file(site.node("worker"))
+    trainer.blobs.free_quota = AsyncMock()
+    await trainer.storage.optional_copies.prefetch_files()
+    assert trainer.store.copy_queue._running
+    if rival == "stored":
+        trainer.blobs.add(b"x" * (SMALL_FILE_BYTES - 1))
+    else:
+        trainer.blobs.reservations.open(trainer.blobs.partial / "fetch-rival").grow(SMALL_FILE_BYTES)
+    await wait_until_async(lambda: not trainer.store.copy_queue._running)
+    assert (trainer.transfers.fetched_files, trainer.storage.status().last_error) == (0, "")
+    trainer.blobs.free_quota.assert_not_called()

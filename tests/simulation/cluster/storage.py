@@ -6,10 +6,10 @@ import asyncio
 from collections.abc import Iterable, Sequence
 
 from executors.agent.artifacts.cluster_files import build_artifact_metadata_by_digest
-from executors.agent.artifacts.model_prefetch import list_models_to_prefetch
+from executors.agent.artifacts.optional_copies import QUOTA_FRACTION
 from executors.agent.artifacts.orphans import build_orphaned_states_report
 from executors.agent.artifacts.output_fetches import _find_outputs_sent_to
-from executors.agent.artifacts.prefetch import QUOTA_FRACTION, list_games_to_prefetch
+from executors.agent.artifacts.prefetch import list_games_to_prefetch, list_models_to_prefetch
 from executors.storage.metadata import ArtifactMetadata
 from statemachine.artifacts import last_copies, replication
 from statemachine.commands import Command
@@ -102,8 +102,8 @@ class Storage:
         for digest in digests:
             if self._fetch_optional_file(machine, digest):
                 self._world.event_counts["prefetch"] += 1
-        for file in list_models_to_prefetch(self._world.state, machine.name):
-            if self._fetch_optional_file(machine, file.digest):
+        for digest in list_models_to_prefetch(self._world.state, machine.name):
+            if self._fetch_optional_file(machine, digest):
                 self._world.event_counts["prefetch"] += 1
 
     def _fetch_optional_file(self, machine: Machine, digest: str) -> bool:

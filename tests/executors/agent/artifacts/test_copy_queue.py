@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator
 
 import pytest
 
-from executors.agent.artifacts.copy_queue import CopyQueue
+from executors.agent.artifacts.copy_queue import CopyQueue, Urgency
 from executors.storage.limits import LARGE_FILE_BYTES
 from statemachine.artifacts.replication import PlannedCopy
 from tests.support.waiting import wait_until_async
@@ -22,8 +22,8 @@ class HeldCopies:
         self.started: list[str] = []
         self.finished: dict[str, asyncio.Event] = defaultdict(asyncio.Event)
 
-    def add(self, *copies: PlannedCopy) -> None:
-        self.queue.add_copies(copies, self._transfer)
+    def add(self, *copies: PlannedCopy, urgency: Urgency = Urgency.REQUIRED) -> None:
+        self.queue.add_copies(copies, self._transfer, urgency)
 
     async def _transfer(self, copy: PlannedCopy) -> bool:
         self.started.append(copy.digest)
@@ -94,3 +94,30 @@ async def test_a_failure_frees_its_slot_and_is_remembered_during_the_retry(held:
     assert (held.started[-1], held.queue.is_retrying) == ("next", False)
     held.add(plan_copy("refused"))
     assert held.queue.is_retrying
+
+
+async def test_optional_copies_take_no_slot_of_required_copies_or_of_each_other(held: HeldCopies) -> None:
+    held.add(*map(plan_copy, ("spare", "next spare")), urgency=Urgency.SPARE)
+    held.add(*map(plan_copy, ("model", "games")), urgency=Urgency.PREFETCH)
+    held.add(*map(plan_copy, ("a", "games")))
+    await held.expect_started("spare", "model", "a", "games")
+
+
+async def test_nothing_waits_for_an_optional_copy(held: HeldCopies) -> None:
+    held.queue.set_awaited_digests(["model"])
+    held.add(*map(plan_copy, ("model", "games")), urgency=Urgency.PREFETCH)
+    await held.expect_started("model")
+    await held.queue.yield_to_awaited_files(plan_copy("checkpoint"))
+    await held.queue.wait_until_idle()
+    assert not held.queue.has_copy("games", "s")
+    assert held.queue.list_awaited_copies() == []
+
+
+async def test_a_required_copy_is_attempted_after_the_optional_copy_of_its_file(held: HeldCopies) -> None:
+    for _ in range(2):
+        held.add(plan_copy("a"), urgency=Urgency.PREFETCH)
+    held.add(plan_copy("a"))
+    assert not held.queue.is_idle
+    held.finished["a"].set()
+    await held.queue.wait_until_idle()
+    assert held.started == ["a", "a"]
