@@ -7,8 +7,6 @@
 The packages of `[build] packages` are in `<data>/environments`, which `EnvironmentStore` manages.
 
 A version that is built with a model has its own directory, whose NAME starts with the NAME of the version.
-
-A build runs under a shim like a job, so no build process is left running if the node stops or crashes.
 """
 
 from __future__ import annotations
@@ -17,9 +15,7 @@ import asyncio
 import contextlib
 import logging
 import os
-import shutil
-import sys
-from collections.abc import Awaitable, Callable, Collection, Coroutine, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Coroutine, Sequence
 from concurrent.futures import Executor
 from functools import partial
 from pathlib import Path
@@ -31,40 +27,29 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from executors.agent import build_damage
+from executors.agent.build_runner import BuildRunner
+from executors.agent.concurrency import cancel_and_wait
 from executors.gathering import wait_without_cancelling
-from executors.jobs import build_errors, error_summary, logs, model_build, project_build, secrets_file
-from executors.jobs.environment import select_inherited_variables
-from executors.jobs.project_build import BuildFailed, BuildFailedOnNode, BuildOutOfSpace
+from executors.jobs import model_build, project_build
+from executors.jobs.project_build import BuildFailed, BuildOutOfSpace
 from executors.machine.disk_floor import FreeSpaceThreshold
 from executors.machine.host import Clock
 from executors.packages import layers
 from executors.packages.environment_store import STORE_DIR, EnvironmentStore
 from executors.packages.torch_installation import GpuDriver
 from executors.process import control as process_control
-from executors.process import shim_client
-from executors.process.shim_client import ShimJobSpec
 from executors.storage import packed_tree
 from executors.storage.file_copies import remove_tree
 from executors.storage.publishing import publish_directory, withdraw_marker
 from executors.storage.tar_extraction import TreeArchiveError
-from executors.text.files import InvalidTextError
 from executors.threads import run_in_thread_pool
 from statemachine.settings.projects import ProjectVersion
 
 log = logging.getLogger(__name__)
 
-#: Timeout for one build.
-BUILD_TIMEOUT_S = 3_600.0
-_TIMED_OUT = f"timed out after {BUILD_TIMEOUT_S / 60:.0f} min"
-#: Lease duration and renewal interval. The shim stops a build whose lease this node does not renew.
-LEASE_S, RENEW_S = 120.0, 10.0
 DELETED_SUFFIX = ".gone"
-#: Shorter values in `program_env_file`, such as `1`, are not masked in build errors.
-MIN_SECRET_CHARS = 6
 #: Number of builds with a model that a node keeps. It is exceeded only while jobs use more.
 MAX_MODEL_BUILDS = 16
-#: Maximum number of lines of a failed build's log that its jobs show.
-MAX_LOG_LINES = 10_000
 
 FetchFile = Callable[[], Awaitable[Path]]
 
@@ -101,9 +86,7 @@ class ProjectBuildCache:
         self.read_gpu_driver: Callable[[], GpuDriver] = GpuDriver
         self._disk = disk
         self._clock = clock
-        self._boot_id = boot_id
-        self._disk_floor = disk_floor
-        self._program_env_file = program_env_file
+        self._runner = BuildRunner(root, disk, clock, boot_id, disk_floor, program_env_file)
         self._list_versions_in_use: Callable[[], Collection[str]] = frozenset
         self._list_models_in_use: Callable[[], Collection[str]] = frozenset
         self._build_lock = asyncio.Lock()
@@ -249,10 +232,10 @@ class ProjectBuildCache:
             await fetch()  # Download while other versions are being built.
             async with self._build_lock:
                 source = await fetch()  # The file may have been evicted in the meantime.
-                await run_in_thread_pool(self._disk, self._kill_and_delete_build, folder)
+                await run_in_thread_pool(self._disk, self._runner.kill_and_delete_build, folder)
                 try:
                     await run_in_thread_pool(self._disk, prepare, source)
-                    await self._run_build_command(folder, arguments)
+                    await self._runner.run_build_command(folder, arguments)
                     self._ready[name] = await run_in_thread_pool(
                         self._disk, _validate_build_and_mark_ready, folder, version, model
                     )
@@ -286,91 +269,6 @@ class ProjectBuildCache:
         for damaged_name in sorted((other for other in self._ready if other.startswith(name)), reverse=True):
             self._ready.pop(damaged_name, None)
             await run_in_thread_pool(self._disk, withdraw_marker, self._root / damaged_name / "ready")
-
-    async def _run_build_command(self, folder: Path, arguments: Sequence[str]) -> None:
-        """Run the build to completion, or stop it if this task is cancelled. Raises BuildFailed and OSError."""
-        build_dir, clock = folder / "build", self._clock
-        base_env = select_inherited_variables(os.environ)
-        env_file = self._program_env_file
-        try:
-            secrets = await run_in_thread_pool(self._disk, secrets_file.read_secrets_file, env_file) if env_file else {}
-        except InvalidTextError as error:
-            raise BuildFailedOnNode(str(error)) from error
-        order = ShimJobSpec(
-            # Run outside the project directory, whose package names may shadow the node's own packages.
-            argv=(sys.executable, "-m", *arguments),
-            env={**base_env, "RINGRIFT_JOB_DIR": str(build_dir)},
-            cwd=str(build_dir),
-            nice=19,
-            grace_s=5.0,
-        )
-        await run_in_thread_pool(self._disk, build_dir.mkdir, mode=0o700)
-        deadline_s, abort_reason = clock.boot_s() + BUILD_TIMEOUT_S, ""
-        lease_ends_s = clock.boot_s() + LEASE_S
-        process = await run_in_thread_pool(
-            self._disk, shim_client.start_shim, build_dir, order, lease_ends_s, self._boot_id, secrets
-        )
-        exit_task = asyncio.ensure_future(shim_client.wait_for_shim_exit(process, self._boot_id))
-        try:
-            while not exit_task.done():
-                abort_reason = await run_in_thread_pool(self._disk, self._find_reason_to_abort_build, deadline_s)
-                if abort_reason:
-                    break
-                await run_in_thread_pool(self._disk, shim_client.renew_lease, build_dir, clock.boot_s() + LEASE_S)
-                await asyncio.wait([exit_task], timeout=RENEW_S)
-        finally:
-            if not exit_task.done():
-                exit_task.cancel()
-                await run_in_thread_pool(
-                    self._disk, process_control.kill_shim_and_job, process, build_dir, self._boot_id
-                )
-        failure = await run_in_thread_pool(self._disk, self._diagnose_build, build_dir, abort_reason, secrets)
-        if failure is not None:
-            raise failure
-
-    def _diagnose_build(self, build_dir: Path, abort_reason: str, secrets: Mapping[str, str]) -> BuildFailed | None:
-        """Return the failure of a build that has ended, or None if it succeeded. Blocking."""
-        exit_record = shim_client.read_exit_record(build_dir)
-        if not abort_reason and exit_record is not None and not exit_record.code and not exit_record.signal:
-            return None
-        # The message is stored in the cluster state, which every reader can see.
-        message = _mask_secrets(logs.tail_file(build_dir, "stderr", MAX_LOG_LINES).strip(), secrets)
-        build_log = _mask_secrets(logs.tail_file(build_dir, "stdout", MAX_LOG_LINES), secrets)
-        # A compiler deletes its partial output, so the disk may have space again.
-        disk_problem = self._describe_disk_shortage() or build_errors.find_disk_error(message + build_log)
-        failure: BuildFailed
-        if disk_problem:
-            failure = BuildOutOfSpace(f"the build ran out of disk space ({disk_problem}); free up space on the node")
-        elif abort_reason:
-            last_lines = build_log.splitlines()[-error_summary.MAX_LINES :]
-            message = "\n".join([f"the build was stopped: {abort_reason}", *last_lines])
-            kind = BuildFailed if abort_reason == _TIMED_OUT else BuildFailedOnNode
-            failure = kind(build_errors.shorten_build_error(message, error_summary.MAX_CHARS))
-        elif message:
-            failure = BuildFailed(message)
-        else:
-            failure = BuildFailedOnNode("the build was killed")
-        failure.log = build_log
-        return failure
-
-    def _find_reason_to_abort_build(self, deadline_s: float) -> str:
-        """Return the reason to abort a build (timeout or low disk space), or an empty string. Blocking."""
-        if self._clock.boot_s() >= deadline_s:
-            return _TIMED_OUT
-        return self._describe_disk_shortage()
-
-    def _describe_disk_shortage(self) -> str:
-        usage = shutil.disk_usage(self._root)
-        return self._disk_floor.describe_disk_shortage(usage.free, usage.total)
-
-    def _kill_and_delete_build(self, folder: Path) -> None:
-        """Kill the remaining processes of a build and delete its directory. Blocking."""
-        build_dir = folder / "build"
-        if shim_process := process_control.find_job_shim_process(build_dir, self._boot_id):
-            process_control.kill_shim_and_job(shim_process, build_dir, self._boot_id)
-        if build_dir.exists():
-            process_control.kill_leftover_processes(build_dir, self._boot_id)
-        remove_tree(folder)
 
     async def delete_unused_builds(self, unused_s: float = 0.0) -> int:
         """Delete the builds and environments that no job has used for `unused_s` seconds, and return their number."""
@@ -418,15 +316,12 @@ class ProjectBuildCache:
                 )
                 self._ready.pop(path.name, None)
         for path in to_delete:
-            await run_in_thread_pool(self._disk, self._kill_and_delete_build, path)
+            await run_in_thread_pool(self._disk, self._runner.kill_and_delete_build, path)
         return len(to_delete)
 
     async def close(self) -> None:
         """Cancel all builds in progress."""
-        build_tasks = list(self._build_tasks.values())
-        for task in build_tasks:
-            task.cancel()
-        await asyncio.gather(*build_tasks, return_exceptions=True)
+        await cancel_and_wait(*self._build_tasks.values())
 
 
 def _is_unchanged(folder: Path, build: CompletedBuildMarker) -> bool:
@@ -434,13 +329,6 @@ def _is_unchanged(folder: Path, build: CompletedBuildMarker) -> bool:
     if not (folder / "ready").exists():
         return False
     return not build.environment or layers.fingerprint_packages(folder / "tree" / build.environment) == build.packages
-
-
-def _mask_secrets(text: str, secrets: Mapping[str, str]) -> str:
-    for name, value in sorted(secrets.items(), key=lambda entry: -len(entry[1])):
-        if len(value) >= MIN_SECRET_CHARS:
-            text = text.replace(value, f"${name}")
-    return text
 
 
 def _validate_build_and_mark_ready(folder: Path, version: ProjectVersion, model: str) -> CompletedBuildMarker:

@@ -25,7 +25,7 @@ SPLITTING_METHODS = frozenset({"removeprefix", "removesuffix", "partition", "rpa
 PATTERN_METHODS = frozenset({"match", "fullmatch", "search"})
 #: The expressions that look like a violation, with the reason why they are none.
 ALLOWED = {
-    ("executors/agent/project_builds.py", "abort_reason == _TIMED_OUT"): "a value within one function",
+    ("executors/agent/build_runner.py", "abort_reason == _TIMED_OUT"): "a value within one function",
     (
         "ringrift_cluster/extensions/autoscaler/slurm_reasons.py",
         "_IMPOSSIBLE_REQUESTS.fullmatch(reason)",

@@ -55,7 +55,7 @@ class Builds:
         )
         self.cache.protect_builds_in_use(lambda: self.versions_in_use, lambda: self.models_in_use)
         self.cache.load_completed_builds()
-        self.cache._run_build_command = self._record_build
+        self.cache._runner.run_build_command = self._record_build
 
     async def _record_build(self, folder: Path, arguments: Sequence[str]) -> None:
         self.build_count += 1

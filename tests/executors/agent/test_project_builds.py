@@ -19,7 +19,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from executors.agent import project_builds
+from executors.agent import build_runner
 from executors.drivers.local import LocalDriver
 from executors.engines import version_players
 from executors.jobs.cache_names import build_cache_name
@@ -227,7 +227,7 @@ def test_build_stops_with_its_node_and_reruns_after_a_restart(fleet: Any, tmp_pa
 def test_build_that_exceeds_its_limits_is_terminated(
     fleet: Any, monkeypatch: pytest.MonkeyPatch, resource: str, limit: str
 ) -> None:
-    monkeypatch.setattr(project_builds, "RENEW_S", 0.1)
+    monkeypatch.setattr(build_runner, "RENEW_S", 0.1)
     disk = SimpleNamespace(total=2**40, used=0, free=2**40)
     monkeypatch.setattr(shutil, "disk_usage", lambda _: disk)
 
@@ -238,7 +238,7 @@ def test_build_that_exceeds_its_limits_is_terminated(
         if resource == "disk":
             disk.free = 0
         else:
-            one.cluster.advance_clock(project_builds.BUILD_TIMEOUT_S)
+            one.cluster.advance_clock(build_runner.BUILD_TIMEOUT_S)
         assert limit in await one.lacks(version)
         assert not building(one.one)
 
