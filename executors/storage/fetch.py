@@ -40,7 +40,7 @@ from executors.storage.errors import BlobError, FileTooLarge, WrongDigest
 from executors.storage.limits import PeerBackoff, RateLimiter, is_large_file
 from executors.storage.metadata import ArtifactMetadata, OrphanedCopy
 from executors.storage.node_watch import NodeWatch
-from executors.storage.reservations import Reservation
+from executors.storage.reservations import Reservation, measure_partial_file
 from executors.storage.store import BlobStore
 from executors.storage.upload_failures import RoomRefusals, UploadFailures
 from executors.storage.waiting_jobs import TransferPosition
@@ -248,7 +248,7 @@ class ArtifactDownloader:
             except FetchFailed as error:
                 if (new_mark := read_progress_mark()) != progress_mark:
                     progress_mark, progress_at_s = new_mark, self.clock_s()
-                if (partial_bytes := self._measure_partial_file(item.digest)) > furthest_bytes:
+                if (partial_bytes := measure_partial_file(self.blobs.get_fetch_path(item.digest))) > furthest_bytes:
                     furthest_bytes, progress_at_s = partial_bytes, self.clock_s()
                 elapsed_s = self.clock_s() - progress_at_s
                 if error.retry_after_s:
@@ -264,12 +264,6 @@ class ArtifactDownloader:
                     pause = Backoff(self.timeouts.pause_s, MAX_RETRY_DELAY_S).compute_delay_s(attempt)
             await asyncio.sleep(pause)
             item = await refresh_holders()
-
-    def _measure_partial_file(self, digest: str) -> int:
-        try:
-            return self.blobs.get_fetch_path(digest).stat().st_size
-        except FileNotFoundError:
-            return 0
 
     async def fetch_file_without_retry(
         self,
@@ -361,7 +355,7 @@ class ArtifactDownloader:
                 errors.append(f"{name} was recently unreachable and is skipped for another {wait_s:.0f} s")
                 unreachable.append(name)
                 continue
-            start_bytes = self._measure_partial_file(digest)
+            start_bytes = measure_partial_file(self.blobs.get_fetch_path(digest))
             try:
                 return await self._download_from_source(
                     digest, name, partial(self._request_file_from_holder, digest, name, address)
@@ -374,7 +368,7 @@ class ArtifactDownloader:
                 errors.append(f"{name}: {error}")
             except httpx.TransportError as error:
                 timeout_count += isinstance(error, httpx.ConnectTimeout)
-                if self._measure_partial_file(digest) > start_bytes:
+                if measure_partial_file(self.blobs.get_fetch_path(digest)) > start_bytes:
                     self.backoff.record_success(name)  # The delay grows only while attempts deliver nothing.
                 self.backoff.record_failure(name)
                 self.working_addresses.discard(address)

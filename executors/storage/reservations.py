@@ -176,8 +176,13 @@ class DiskReservations:
         return [path for _, path in sorted(files)]
 
 
-def _measure_unwritten_bytes(path: Path, size_bytes: int) -> int:
+def measure_partial_file(path: Path) -> int:
+    """Return the size of a partial file, or 0 if it does not exist. Blocks."""
     try:
-        return max(size_bytes - path.stat().st_size, 0)
+        return path.stat().st_size
     except FileNotFoundError:
-        return size_bytes
+        return 0
+
+
+def _measure_unwritten_bytes(path: Path, size_bytes: int) -> int:
+    return max(size_bytes - measure_partial_file(path), 0)

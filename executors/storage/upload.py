@@ -23,7 +23,7 @@ from executors.storage.durable_files import sha256_of
 from executors.storage.errors import BlobError, FileTooLarge, WrongDigest
 from executors.storage.fetch import ArtifactDownloader
 from executors.storage.paced_writes import open_paced
-from executors.storage.reservations import Reservation
+from executors.storage.reservations import Reservation, measure_partial_file
 from executors.storage.store import BlobStore
 from executors.storage.upload_protocol import NO_RESPONSE, Chunk, UploadCursor, UploadProgress
 from executors.types import TARGET_HEADER
@@ -244,13 +244,15 @@ def _extract_error_field(response: httpx.Response, name: str) -> str:
         return response.text[:100]
 
 
-def is_being_uploaded(blobs: BlobStore, digest: str) -> bool:
-    """Return whether another node is uploading a file to this store. Blocks."""
+def measure_incoming_uploads(blobs: BlobStore, digest: str, within_s: float) -> dict[Path, int]:
+    """Return the sizes of the partial uploads of a file, or of all for `*`, that have grown recently. Blocks."""
+    sizes = {}
     for path in blobs.partial.glob(f"push-{digest}-*"):
         with contextlib.suppress(FileNotFoundError):
-            if time.time() - path.stat().st_mtime < ACTIVE_UPLOAD_S:
-                return True
-    return False
+            status = path.stat()
+            if time.time() - status.st_mtime < within_s:
+                sizes[path] = status.st_size
+    return sizes
 
 
 class QuotaExceeded(BlobError):  # noqa: N818
@@ -311,8 +313,7 @@ class UploadReceiver:
 
     def count_received_bytes(self, digest: str, sender: str) -> int:
         """Return how many bytes of a file have been received from this sender. Blocks on disk I/O."""
-        path = self._get_partial_upload_path(digest, sender)
-        return path.stat().st_size if path.exists() else 0
+        return measure_partial_file(self._get_partial_upload_path(digest, sender))
 
     def count_fetched_bytes(self, digest: str) -> int:
         """Return the progress of this node's own download of a file, or 0 unless it is advancing. Blocks."""
@@ -343,7 +344,9 @@ class UploadReceiver:
         QuotaExceeded, NoRoom, FileTooLarge, WrongDigest and OSError.
         """
         path = self._get_partial_upload_path(digest, sender)
-        active_uploads = set(self._writing) | await self._blobs.run_in_thread(self._find_recently_active_uploads)
+        active_uploads = set(self._writing).union(
+            await self._blobs.run_in_thread(measure_incoming_uploads, self._blobs, "*", ABANDONED_S)
+        )
         if path in self._writing:
             self._writing[path].abort_if_silent()
         if path in self._writing or len(active_uploads - {path}) >= self._max_uploads:
@@ -365,15 +368,6 @@ class UploadReceiver:
                 return received_bytes, True
         finally:
             del self._writing[path]
-
-    def _find_recently_active_uploads(self) -> set[Path]:
-        """Return the partial uploads that have grown within the last `ABANDONED_S` seconds. Blocks."""
-        paths, since_s = set(), time.time() - ABANDONED_S
-        for path in self._blobs.partial.glob("push-*"):
-            with contextlib.suppress(FileNotFoundError):
-                if path.stat().st_mtime > since_s:
-                    paths.add(path)
-        return paths
 
     async def _append_chunk(self, reservation: Reservation, size_bytes: int, body: AsyncIterator[bytes]) -> int:
         path = reservation.path

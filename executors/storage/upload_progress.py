@@ -3,14 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
-import time
 from collections.abc import Mapping
 
 import httpx
 
 from executors.storage.store import BlobStore
-from executors.storage.upload import ACTIVE_UPLOAD_S
+from executors.storage.upload import ACTIVE_UPLOAD_S, measure_incoming_uploads
 from executors.types import FETCHED_BYTES_HEADER, TARGET_HEADER
 
 #: A client waits for the response, so a receiver that is down must not delay it for long.
@@ -19,13 +17,7 @@ PROGRESS_TIMEOUT_S = 3.0
 
 def count_incoming_bytes(blobs: BlobStore, digest: str) -> int:
     """Return the position of the furthest active upload of a file to this store, or 0. Blocks."""
-    positions = [0]
-    for path in blobs.partial.glob(f"push-{digest}-*"):
-        with contextlib.suppress(FileNotFoundError):
-            status = path.stat()
-            if time.time() - status.st_mtime < ACTIVE_UPLOAD_S:
-                positions.append(status.st_size)
-    return max(positions)
+    return max(measure_incoming_uploads(blobs, digest, ACTIVE_UPLOAD_S).values(), default=0)
 
 
 async def query_incoming_bytes(http: httpx.AsyncClient, addresses: Mapping[str, str], digest: str) -> int:

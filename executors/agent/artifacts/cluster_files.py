@@ -77,6 +77,12 @@ class ClusterArtifactQueries:
         """Return the subset of `digests` that the local copy of the cluster state lists."""
         return await self.read(lambda state: {digest for digest in digests if digest in state.artifacts})
 
+    async def find_unregistered_digests(self, digests: Collection[str]) -> set[str]:
+        """Return the subset of `digests` that the local copy of the cluster state does not list."""
+        if not digests:
+            return set()
+        return await self.read(lambda state: {digest for digest in digests if digest not in state.artifacts})
+
     async def register_copies_and_return_unknown(self, digests: Sequence[str], holder: str) -> list[str]:
         """Return the digests that the cluster does not list, and register `holder` as storing all the others.
 

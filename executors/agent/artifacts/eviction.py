@@ -176,7 +176,7 @@ class ArtifactEvictor:
         store, blobs = self._store, self._store.blobs
         once_listed = await store.run_in_disk_pool(blobs.list_unpinned_once_listed_digests)
         try:
-            unlisted = set(once_listed) - await self._cluster.find_registered_digests(once_listed)
+            unlisted = await self._cluster.find_unregistered_digests(once_listed)
             if not unlisted:
                 return
             forgotten = await self._cluster.register_copies_and_return_unknown(sorted(unlisted), store.peer)

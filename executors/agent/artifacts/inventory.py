@@ -157,10 +157,7 @@ class ArtifactInventory:
 
     async def list_orphans(self) -> set[str]:
         """Return the digests of the orphans in this node's store. Raises ReplicaError."""
-        orphans = self._orphans
-        if not orphans:
-            return set()
-        return orphans - await self._cluster.find_registered_digests(orphans)
+        return await self._cluster.find_unregistered_digests(self._orphans)
 
     async def describe_orphans(self, digests: Sequence[str]) -> list[OrphanedCopy]:
         """Read the metadata of orphans. Raises OSError."""

@@ -32,7 +32,7 @@ from executors.storage.disk_errors import diagnose_error
 from executors.storage.errors import BlobError
 from executors.storage.fetch import FetchFailed
 from executors.storage.reservations import NoRoom
-from executors.storage.upload import Uploader, UploadFailed, UploadOutcome, is_being_uploaded
+from executors.storage.upload import ACTIVE_UPLOAD_S, Uploader, UploadFailed, UploadOutcome, measure_incoming_uploads
 from statemachine.artifacts import replication
 from statemachine.artifacts.replication import CopyPlan, PlannedCopy
 from statemachine.queries import ResolvedInput
@@ -426,7 +426,9 @@ class ArtifactReplicator:
             return True
         if not any(self._transfers.is_address_usable(address) for _, address in (*copy.sources, *copy.store_nodes)):
             return False  # The holders know that they must push the file.
-        if not is_small_file(copy.size_bytes) and await blobs.run_in_thread(is_being_uploaded, blobs, copy.digest):
+        if not is_small_file(copy.size_bytes) and await blobs.run_in_thread(
+            measure_incoming_uploads, blobs, copy.digest, ACTIVE_UPLOAD_S
+        ):
             return False
         # A failed eviction scans the whole store, so it is not repeated for every file of the round.
         if copy.size_bytes >= self._unfit_bytes:

@@ -20,11 +20,12 @@ import threading
 
 import msgspec
 
+from executors.agent.concurrency import run_in_background
 from executors.agent.events import AgentEvents
 from executors.agent.reconcile import LocalJob, LocalJobPhase
 from executors.agent.resources import NodeResources
 from executors.agent.runner.step_order import POST_RUN_STEPS, PRE_RUN_STEPS
-from executors.agent.runner.steps.checkpoint_replication import replicate_checkpoints_in_background
+from executors.agent.runner.steps.checkpoint_replication import replicate_checkpoints
 from executors.agent.runner.steps.checkpoints import (
     has_item_completed,
     save_checkpoint,
@@ -339,7 +340,7 @@ class JobRunner:
         if self.restarts.failure is None and not self.stop_requests.disowned:
             await self.report_to_cluster(ReportJob(*self.key, Actual.RUNNING, self.resources.clock.wall_ms()))
         if self.process is not None:
-            async with replicate_checkpoints_in_background(self):
+            async with run_in_background(replicate_checkpoints(self)):
                 await self.resources.driver.wait_for_shim_exit(self.folder.path, self.process)
 
     # --- Reporting ---

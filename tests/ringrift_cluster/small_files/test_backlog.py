@@ -198,7 +198,7 @@ async def test_a_large_file_is_not_fetched_while_it_is_being_pushed(
     await plan_first_round(storage)
     await storage.storage.replicator.queue.wait_until_idle()
     assert network.count_requests("GET") == 0
-    monkeypatch.setattr("executors.storage.upload.ACTIVE_UPLOAD_S", -60.0)
+    monkeypatch.setattr("executors.agent.artifacts.replication.ACTIVE_UPLOAD_S", -60.0)
     await plan_first_round(storage)
     await storage.storage.replicator.queue.wait_until_idle()
     assert storage.blobs.digests() == {digest}

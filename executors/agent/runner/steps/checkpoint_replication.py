@@ -7,21 +7,18 @@ uploads nothing. The next snapshot waits for the upload, so a slow network delay
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import logging
-from collections.abc import AsyncIterator
 from functools import partial
 
+from executors.agent.artifacts.durable_copies import upload_to_first_accepting_node
 from executors.agent.runner.steps.checkpoints import register_checkpoint, report_checkpoint_not_saved
 from executors.agent.runner.steps.step import JobContext
 from executors.jobs.checkpoint_archive import BadCheckpoint
 from executors.jobs.checkpoint_snapshot import SNAPSHOT
-from executors.storage.upload import Uploader, UploadFailed
+from executors.storage.upload import UploadFailed
 from statemachine.artifacts import checkpoint_needs
-from statemachine.artifacts.replication import PlannedCopy
 from statemachine.replica import ReplicaError
 from statemachine.state import State
-from statemachine.work import checkpoints
 
 log = logging.getLogger(__name__)
 
@@ -32,22 +29,12 @@ RETRY_S = 0.7
 FAILURES_BEFORE_REPORT = 3
 
 
-@contextlib.asynccontextmanager
-async def replicate_checkpoints_in_background(runner: JobContext) -> AsyncIterator[None]:
-    """Replicate the job's checkpoints for the duration of the `async with` block."""
-    task = asyncio.create_task(CheckpointReplicator(runner).run(), name=f"checkpoints of {runner.job.job}")
-    task.add_done_callback(partial(_log_replication_error, runner.job.job))
+async def replicate_checkpoints(runner: JobContext) -> None:
+    """Replicate a job's checkpoints until cancelled. After an unexpected error, the job continues without them."""
     try:
-        yield
-    finally:
-        task.cancel()
-        await asyncio.gather(task, return_exceptions=True)
-
-
-def _log_replication_error(job: str, task: asyncio.Task[None]) -> None:
-    """Log an unexpected error. The job continues without replication."""
-    if not task.cancelled() and (error := task.exception()):
-        log.warning("event=checkpoint_not_saved job=%s error=%s", job, error, exc_info=error)
+        await CheckpointReplicator(runner).run()
+    except Exception as error:
+        log.warning("event=checkpoint_not_saved job=%s error=%s", runner.job.job, error, exc_info=error)
 
 
 class CheckpointReplicator:
@@ -147,20 +134,4 @@ class CheckpointReplicator:
         targets = await resources.replica.read(
             partial(checkpoint_needs.list_nodes_to_replicate_checkpoint_to, digest=digest)
         )
-        errors = []
-        with resources.store.blobs.pin_files([digest]):
-            path = await resources.run_in_disk_pool(resources.store.blobs.path, digest)
-            if path is None:
-                return  # The file was evicted, which the cluster allows only if another node has a copy.
-            size_bytes = (await resources.run_in_disk_pool(path.stat)).st_size
-            uploader = Uploader(resources.store.transfers, resources.store.copy_queue.yield_to_awaited_files)
-            for target in targets:
-                copy = PlannedCopy(digest, size_bytes, checkpoints.KIND, target.peer, target.address, sources=())
-                try:
-                    await uploader.send(path, copy)
-                except UploadFailed as error:
-                    errors.append(str(error))
-                else:
-                    return
-        if errors:
-            raise UploadFailed(f"no other node accepted the upload: {'; '.join(errors)}")
+        await upload_to_first_accepting_node(resources.store, digest, targets, is_urgent=False)

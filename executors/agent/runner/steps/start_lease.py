@@ -5,13 +5,12 @@ The job process starts only after the cluster has confirmed the full lease, from
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
-from collections.abc import AsyncIterator
 
 from msgspec import UNSET
 from msgspec.structs import replace
 
+from executors.agent.concurrency import run_in_background
 from executors.agent.runner.steps.step import JobContext, JobStartError, PreparedJob
 from statemachine.commands.jobs import RenewJobs
 from statemachine.errors import Done
@@ -40,18 +39,11 @@ async def _request_full_lease_from_cluster(runner: JobContext) -> bool:
     return True
 
 
-@contextlib.asynccontextmanager
-async def extend_lease_during_downloads(runner: JobContext) -> AsyncIterator[None]:
+def extend_lease_during_downloads(runner: JobContext) -> contextlib.AbstractAsyncContextManager[object]:
     """Give the preparation in the `async with` block the full lease if it is slow because files are still arriving."""
     if not runner.job.full_lease_ms:
-        yield
-        return
-    task = asyncio.create_task(_extend_lease_if_downloading(runner), name=f"start lease of {runner.job.job}")
-    try:
-        yield
-    finally:
-        task.cancel()
-        await asyncio.gather(task, return_exceptions=True)
+        return contextlib.nullcontext()
+    return run_in_background(_extend_lease_if_downloading(runner))
 
 
 async def _extend_lease_if_downloading(runner: JobContext) -> None:
