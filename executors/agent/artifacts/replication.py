@@ -426,10 +426,10 @@ class ArtifactReplicator:
             return True
         if not any(self._transfers.is_address_usable(address) for _, address in (*copy.sources, *copy.store_nodes)):
             return False  # The holders know that they must push the file.
-        if not is_small_file(copy.size_bytes) and await blobs.run_in_thread(
-            measure_incoming_uploads, blobs, copy.digest, ACTIVE_UPLOAD_S
-        ):
-            return False
+        if not is_small_file(copy.size_bytes):
+            uploads = await blobs.run_in_thread(measure_incoming_uploads, blobs, copy.digest, ACTIVE_UPLOAD_S)
+            if uploads:
+                return False
         # A failed eviction scans the whole store, so it is not repeated for every file of the round.
         if copy.size_bytes >= self._unfit_bytes:
             return False
