@@ -17,6 +17,15 @@ from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import BinaryIO, NamedTuple
 
+from executors.protobuf import (
+    DOUBLE,
+    FLOAT,
+    VARINT,
+    encode_bytes_field,
+    encode_field,
+    encode_varint,
+    iter_fields,
+)
 from executors.storage.durable_files import write_atomically
 
 #: The version string in the first record of every file.
@@ -30,8 +39,6 @@ _LENGTH = re.compile(rb"(?=(..\0\0\0\0\0\0))", re.DOTALL)
 #: Matches the field headers of a summary, its first value and that value's tag, and captures the length of the tag.
 _FIRST_TAG = re.compile(rb"\*[\x80-\xff]?.\n[\x80-\xff]?.\n(.)", re.DOTALL)
 _MASK = 0xA282EAD8
-#: Protocol buffer wire types.
-_VARINT, _DOUBLE, _BYTES, _FLOAT = 0, 1, 2, 5
 #: Field numbers in the Event, Summary and Summary.Value messages.
 _AT, _STEP, _VERSION, _SUMMARY = 1, 2, 3, 5
 _VALUE = 1
@@ -111,7 +118,7 @@ def repair_event_file(path: Path) -> bool:
 def drop_corrupt_records(data: bytes) -> bytes:
     """Return only the valid records of an event file, adding a version record if it is missing."""
     records = [record for _, record in _iter_valid_records(data)]
-    if not records or not any(number == _VERSION for number, _ in _iter_protobuf_fields(records[0])):
+    if not records or not any(number == _VERSION for number, _ in iter_fields(records[0])):
         records.insert(
             0, _encode_version_event(next((point.at_s for point in map(_decode_point, records) if point), 0.0))
         )
@@ -174,20 +181,20 @@ def _iter_valid_records(data: bytes) -> Iterator[tuple[int, bytes]]:
 
 
 def _encode_version_event(at_s: float) -> bytes:
-    return _encode_field(_AT, _DOUBLE, struct.pack("<d", at_s)) + _encode_bytes_field(_VERSION, VERSION.encode())
+    return encode_field(_AT, DOUBLE, struct.pack("<d", at_s)) + encode_bytes_field(_VERSION, VERSION.encode())
 
 
 def _encode_point_event(point: ScalarPoint) -> bytes:
     values = b"".join(
-        _encode_bytes_field(
+        encode_bytes_field(
             _VALUE,
-            _encode_bytes_field(_TAG, name.encode())
-            + _encode_field(_NUMBER, _FLOAT, struct.pack("<f", _convert_float32_overflow_to_inf(value))),
+            encode_bytes_field(_TAG, name.encode())
+            + encode_field(_NUMBER, FLOAT, struct.pack("<f", _convert_float32_overflow_to_inf(value))),
         )
         for name, value in point.values.items()
     )
-    step = _encode_field(_STEP, _VARINT, _encode_varint(point.step))
-    return _encode_field(_AT, _DOUBLE, struct.pack("<d", point.at_s)) + step + _encode_bytes_field(_SUMMARY, values)
+    step = encode_field(_STEP, VARINT, encode_varint(point.step))
+    return encode_field(_AT, DOUBLE, struct.pack("<d", point.at_s)) + step + encode_bytes_field(_SUMMARY, values)
 
 
 def _convert_float32_overflow_to_inf(value: float) -> float:
@@ -195,30 +202,13 @@ def _convert_float32_overflow_to_inf(value: float) -> float:
     return value if not math.isfinite(value) or abs(value) < 3.4e38 else math.copysign(math.inf, value)
 
 
-def _encode_field(number: int, kind: int, value: bytes) -> bytes:
-    return _encode_varint(number << 3 | kind) + value
-
-
-def _encode_bytes_field(number: int, value: bytes) -> bytes:
-    return _encode_field(number, _BYTES, _encode_varint(len(value)) + value)
-
-
-def _encode_varint(value: int) -> bytes:
-    encoded = bytearray()
-    while value > 0x7F:
-        encoded.append(value & 0x7F | 0x80)
-        value >>= 7
-    encoded.append(value)
-    return bytes(encoded)
-
-
 def _decode_point(event: bytes) -> ScalarPoint | None:
     """Decode an event into a point, or return None if it has no scalar values."""
     try:
-        fields = dict(_iter_protobuf_fields(event))
+        fields = dict(iter_fields(event))
         values = {}
-        for _, value in _iter_protobuf_fields(fields.get(_SUMMARY, b"")):
-            parts = dict(_iter_protobuf_fields(value))
+        for _, value in iter_fields(fields.get(_SUMMARY, b"")):
+            parts = dict(iter_fields(value))
             if _TAG in parts and _NUMBER in parts:
                 values[parts[_TAG].decode()] = struct.unpack("<f", parts[_NUMBER])[0]
             elif _TAG in parts and (scalar := _decode_scalar_tensor(parts.get(_TENSOR, b""))) is not None:
@@ -232,41 +222,9 @@ def _decode_point(event: bytes) -> ScalarPoint | None:
 
 def _decode_scalar_tensor(tensor: bytes) -> float | None:
     """Return the value of a tensor that holds one floating-point number, or None for any other tensor."""
-    fields = dict(_iter_protobuf_fields(tensor))
+    fields = dict(iter_fields(tensor))
     number_format = _TENSOR_FORMATS.get(int.from_bytes(fields.get(_DATA_TYPE, b""), "little"))
     data = fields.get(_CONTENT) or fields.get(_FLOATS) or fields.get(_DOUBLES) or b""
     if number_format is None or len(data) != struct.calcsize(number_format):
         return None
     return float(struct.unpack(number_format, data)[0])
-
-
-def _iter_protobuf_fields(message: bytes) -> Iterator[tuple[int, bytes]]:
-    """Yield the number and value of each field in a protocol buffer message. Raises ValueError and IndexError.
-
-    A varint value is returned as eight little-endian bytes.
-    """
-    offset = 0
-    while offset < len(message):
-        key, offset = _read_varint(message, offset)
-        wire_type = key & 7
-        if wire_type == _VARINT:
-            value, offset = _read_varint(message, offset)
-            yield key >> 3, (value & 0xFFFFFFFFFFFFFFFF).to_bytes(8, "little")
-            continue
-        length = {_DOUBLE: 8, _FLOAT: 4}.get(wire_type)
-        if wire_type == _BYTES:
-            length, offset = _read_varint(message, offset)
-        if length is None or offset + length > len(message):
-            raise ValueError("invalid protocol buffer message")
-        yield key >> 3, message[offset : offset + length]
-        offset += length
-
-
-def _read_varint(message: bytes, offset: int) -> tuple[int, int]:
-    value = shift = 0
-    while True:
-        byte = message[offset]
-        value |= (byte & 0x7F) << shift
-        offset, shift = offset + 1, shift + 7
-        if byte < 0x80:
-            return value, offset

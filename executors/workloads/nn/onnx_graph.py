@@ -6,15 +6,14 @@ Field numbers and type codes come from ``onnx.proto``.
 
 from __future__ import annotations
 
-import io
 from collections.abc import Iterator, Mapping, Sequence
 
 import numpy as np
 
+from executors.protobuf import VARINT, encode_bytes_field, encode_field, encode_varint, iter_fields
 from executors.workloads.games.base import Array
 
 IR_VERSION, OPERATORS = 9, 18
-_VARINT, _BYTES = 0, 2
 _INT, _INTS = 2, 7  # AttributeProto.AttributeType
 FLOAT32, INT64 = 1, 7  # TensorProto.DataType
 _DATA_TYPES = {"float32": FLOAT32, "int64": INT64}
@@ -95,23 +94,8 @@ class Graph:
 
 
 def _read_fields(message: bytes, number: int) -> Iterator[bytes]:
-    """Yield each value of a field that holds messages. Models and graphs have only such fields, text and integers."""
-    stream = io.BytesIO(message)
-    while stream.tell() < len(message):
-        field_number, wire_type = divmod(_read_varint(stream), 8)
-        integer_or_length = _read_varint(stream)
-        if wire_type == _BYTES:
-            content = stream.read(integer_or_length)
-            if field_number == number:
-                yield content
-
-
-def _read_varint(stream: io.BytesIO) -> int:
-    value = shift = 0
-    while (byte := stream.read(1)[0]) > 127:
-        value |= (byte & 127) << shift
-        shift += 7
-    return value | byte << shift
+    """Yield each value of a field that holds messages."""
+    return (content for field_number, content in iter_fields(message) if field_number == number)
 
 
 def _encode_value_info(name: str, number_type: int, shape: Shape) -> bytes:
@@ -128,23 +112,10 @@ def _encode_attribute(name: str, value: int | Sequence[int]) -> bytes:
 
 
 def _encode_message(*fields: tuple[int, Value]) -> bytes:
-    return b"".join(part for number, value in fields for part in _encode_field(number, value))
+    return b"".join(_encode_field(number, value) for number, value in fields)
 
 
-def _encode_field(number: int, value: Value) -> Iterator[bytes]:
+def _encode_field(number: int, value: Value) -> bytes:
     if isinstance(value, int):
-        yield _encode_varint(number << 3 | _VARINT)
-        yield _encode_varint(value % (1 << 64))
-    else:
-        content = value.encode() if isinstance(value, str) else value
-        yield _encode_varint(number << 3 | _BYTES)
-        yield _encode_varint(len(content))
-        yield content
-
-
-def _encode_varint(value: int) -> bytes:
-    encoded = bytearray()
-    while value > 127:
-        encoded.append(value & 127 | 128)
-        value >>= 7
-    return bytes([*encoded, value])
+        return encode_field(number, VARINT, encode_varint(value % (1 << 64)))
+    return encode_bytes_field(number, value.encode() if isinstance(value, str) else value)
