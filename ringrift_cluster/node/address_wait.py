@@ -19,7 +19,7 @@ from ringrift_cluster.node.shutdown import listen_for_shutdown_while_waiting
 
 log = logging.getLogger("ringrift.node")
 
-#: File in the data directory that stores the last working value of `bind`. It is empty if none has worked.
+#: File in the data directory that stores the last working value of `bind`.
 LAST_BIND_FILE = "last-bind"
 RETRY_INTERVAL_S = 1.0
 #: The reason for the wait is logged again after this many attempts.
@@ -31,27 +31,19 @@ def is_address_unavailable_error(error: BaseException | None) -> bool:
     return isinstance(error, socket.gaierror) or (isinstance(error, OSError) and error.errno == errno.EADDRNOTAVAIL)
 
 
-def has_bound_address_before(config: NodeConfig, *, has_run: bool) -> bool:
-    """Return whether the node has listened on its `bind` address before.
-
-    `has_run` is true if a node has used the data directory before.
-    """
+def has_bound_address_before(config: NodeConfig) -> bool:
+    """Return whether the node has listened on its `bind` address before."""
     try:
         return (config.data_dir / LAST_BIND_FILE).read_bytes() == config.bind.encode(errors="replace")
     except OSError:
-        # Releases up to 0.3.0 did not write the file.
-        return has_run
+        return False
 
 
-def record_bind_result(config: NodeConfig, *, worked: bool) -> None:
-    """Record the result of an attempt to listen. A failure does not overwrite the last working address."""
-    path = config.data_dir / LAST_BIND_FILE
+def record_working_bind_address(config: NodeConfig) -> None:
     # An unwritable disk is reported by the components that depend on it.
     with contextlib.suppress(OSError):
-        if not worked:
-            path.touch(0o600)
-        elif not has_bound_address_before(config, has_run=False):
-            write_atomically(path, config.bind.encode(errors="replace"), mode=0o600)
+        if not has_bound_address_before(config):
+            write_atomically(config.data_dir / LAST_BIND_FILE, config.bind.encode(errors="replace"), mode=0o600)
 
 
 async def wait_for_address(config: NodeConfig, reason: str, *, all_addresses: bool) -> bool:

@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import os
 import random
 from collections.abc import Callable, Generator, Iterable, Mapping
 from functools import lru_cache
@@ -22,7 +21,7 @@ import msgspec
 
 from executors.backoff import Backoff
 from executors.storage.batches import BATCH_HEADER
-from executors.storage.durable_files import sync_descriptor
+from executors.storage.durable_files import write_atomically
 from executors.types import TARGET_HEADER
 from ringrift_cluster.client.errors import parse_error_response
 from ringrift_cluster.compat.proofs import build_proof_header
@@ -214,8 +213,12 @@ def _get_url_origin(url: httpx.URL, *, tls: bool = False) -> tuple[str, str, int
 
 def read_own_token(data_dir: Path) -> str | None:
     """Return the token that this node obtained with a join token, or None. Raises OSError."""
+    return _read_secret(data_dir / FILE)
+
+
+def _read_secret(path: Path) -> str | None:
     try:
-        return (data_dir / FILE).read_text(encoding="ascii").strip() or None
+        return path.read_text(encoding="ascii").strip() or None
     except FileNotFoundError:
         return None
 
@@ -299,15 +302,8 @@ async def _is_token_accepted_by_voter(http: httpx.AsyncClient, url: str, secret:
 
 def _read_or_create_secret(path: Path) -> str:
     """Return the secret in the file, or generate one and write it with mode 600. Raises OSError."""
-    try:
-        if existing := path.read_text(encoding="ascii").strip():
-            return existing
-    except FileNotFoundError:
-        pass
+    if existing := _read_secret(path):
+        return existing
     secret = generate_secret()
-    path.unlink(missing_ok=True)
-    with os.fdopen(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w", encoding="ascii") as file:
-        file.write(f"{secret}\n")
-        file.flush()
-        sync_descriptor(file.fileno())
+    write_atomically(path, f"{secret}\n".encode(), mode=0o600)
     return secret

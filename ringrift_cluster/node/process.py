@@ -80,14 +80,11 @@ class NodeExitResult(NamedTuple):
 
 def _run_node_or_wait_for_bind_address(config: NodeConfig, extensions: LoadedExtensions) -> NodeExitResult:
     """Run the node. If a previously working bind address is missing, wait for it and request a restart."""
-    has_listened = address_wait.has_bound_address_before(config, has_run=_was_data_dir_used_before(config.data_dir))
+    has_listened = address_wait.has_bound_address_before(config)
     try:
         return _run_node_and_wait_out_disk_error(config, extensions)
     except (SetupError, PortTaken) as error:
-        if not address_wait.is_address_unavailable_error(error.__cause__):
-            raise
-        if not has_listened:
-            address_wait.record_bind_result(config, worked=False)
+        if not has_listened or not address_wait.is_address_unavailable_error(error.__cause__):
             raise
         reason, is_raft = str(error), isinstance(error, PortTaken)
     return NodeExitResult(0, restart=asyncio.run(address_wait.wait_for_address(config, reason, all_addresses=is_raft)))
@@ -97,7 +94,7 @@ def _run_node_and_wait_out_disk_error(config: NodeConfig, extensions: LoadedExte
     """Run the node until it shuts down. After a transient disk error, wait for it to clear and request a restart."""
     try:
         with _lock_data_dir(config), _open_http_socket(config) as listener:
-            address_wait.record_bind_result(config, worked=True)
+            address_wait.record_working_bind_address(config)
             bound_config = config.copy_with_assigned_port(listener.getsockname()[1])
             if config.voter_credentials is not None:
                 credential_setup.set_up_credentials(bound_config, config.voter_credentials)

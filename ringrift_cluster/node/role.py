@@ -24,8 +24,8 @@ from ringrift_cluster.node.owner_access import create_local_token_if_needed
 from ringrift_cluster.protocol.voters import Learner
 from ringrift_cluster.raft.data_dir import DataDir
 from ringrift_cluster.raft.errors import JournalNeverWritten, RaftError
-from ringrift_cluster.raft.log_store import SqliteJournalStore
 from ringrift_cluster.raft.options import WIDE, RaftLimits, RaftTiming, VoterConfig
+from ringrift_cluster.raft.recovery import read_metadata
 from ringrift_cluster.raft.voter_replica import RaftReplica
 from ringrift_cluster.replication.follower_replica import FollowerReplica
 from ringrift_cluster.security.tls import NodeTlsContexts
@@ -45,10 +45,9 @@ class NodeRole(StrEnum):
 
 def determine_initial_role(config: NodeConfig) -> NodeRole:
     """Return the role in which the node starts. Raises RaftError if an existing Raft log cannot be read."""
-    paths = DataDir(config.data_dir)
     with contextlib.suppress(JournalNeverWritten):
-        if paths.journal_file.exists():
-            return NodeRole.LEARNER if _read_log_metadata(paths).get("joining") else NodeRole.VOTER
+        if DataDir(config.data_dir).journal_file.exists():
+            return NodeRole.LEARNER if read_metadata(config.data_dir).get("joining") else NodeRole.VOTER
     if any(config.data_dir.glob(f"{_REMOVED}*")) or not config.is_voter:
         return NodeRole.FOLLOWER
     return NodeRole.VOTER
@@ -56,19 +55,10 @@ def determine_initial_role(config: NodeConfig) -> NodeRole:
 
 def archive_raft_directory(data_dir: Path) -> Path:
     """Rename the Raft directory of a removed voter and return its new path. Raises OSError."""
-    paths = DataDir(data_dir)
-    archive = data_dir / f"{_REMOVED}{_read_log_metadata(paths).get('log_id', '')[:12]}"
-    paths.raft_dir.rename(archive)
+    archive = data_dir / f"{_REMOVED}{read_metadata(data_dir).get('log_id', '')[:12]}"
+    DataDir(data_dir).raft_dir.rename(archive)
     sync_directory(data_dir)
     return archive
-
-
-def _read_log_metadata(paths: DataDir) -> dict[str, str]:
-    store = SqliteJournalStore(paths.journal_file, read_only=True)
-    try:
-        return store.read_metadata()
-    finally:
-        store.close()
 
 
 def get_own_raft_address(config: NodeConfig) -> str:

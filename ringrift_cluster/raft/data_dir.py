@@ -42,21 +42,17 @@ class DataDir:
         for folder in (self.raft_dir, self.snapshots_dir):
             folder.mkdir(exist_ok=True, mode=0o700)
 
-    @contextlib.contextmanager
-    def shared_lock(self) -> Iterator[None]:
+    def shared_lock(self) -> contextlib.AbstractContextManager[None]:
         """Hold a shared lock, which prevents a node from starting on this directory. Nothing is written.
 
         Raises DataDirLocked if a node is running.
         """
-        with self._hold_file_locks(fcntl.LOCK_SH):
-            yield
+        return self._hold_file_locks(fcntl.LOCK_SH)
 
-    @contextlib.contextmanager
-    def exclusive_lock(self) -> Iterator[None]:
+    def exclusive_lock(self) -> contextlib.AbstractContextManager[None]:
         """Hold an exclusive lock on the directory. Raises DataDirLocked if a node or a reader is using it."""
         (self.root / "lock").touch()
-        with self._hold_file_locks(fcntl.LOCK_EX):
-            yield
+        return self._hold_file_locks(fcntl.LOCK_EX)
 
     @contextlib.contextmanager
     def _hold_file_locks(self, lock_mode: int) -> Iterator[None]:

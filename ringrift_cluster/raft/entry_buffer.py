@@ -6,6 +6,7 @@ import threading
 from bisect import bisect_right
 from collections.abc import Callable
 from dataclasses import dataclass
+from operator import attrgetter
 
 #: Evicted entries are deleted from the list once there are more than this many.
 _EVICTION_BATCH_SIZE = 4096
@@ -19,10 +20,6 @@ class AppliedEntry:
     term: int
     entry: bytes
     chain: bytes
-
-
-def _get_entry_index(applied: AppliedEntry) -> int:
-    return applied.index
 
 
 class EntryBuffer:
@@ -40,15 +37,10 @@ class EntryBuffer:
         #: Entries before this list position have been evicted.
         self._head = 0
         self._bytes = 0
-        #: Every regular entry after this log index is in the buffer.
-        self._start = start
+        #: Every regular entry after this log index is in the buffer, so a reader can continue from here.
+        self.start_index = start
         self._subscribers: dict[int, Callable[[], None]] = {}
         self._last_subscription_id = 0
-
-    @property
-    def start_index(self) -> int:
-        """The oldest position from which a reader can continue."""
-        return self._start
 
     def append(self, applied: AppliedEntry) -> None:
         with self._lock:
@@ -58,7 +50,7 @@ class EntryBuffer:
                 evicted = self._entries[self._head]
                 self._head += 1
                 self._bytes -= len(evicted.entry)
-                self._start = evicted.index
+                self.start_index = evicted.index
             if self._head > _EVICTION_BATCH_SIZE:
                 del self._entries[: self._head]
                 self._head = 0
@@ -69,14 +61,14 @@ class EntryBuffer:
             self._entries.clear()
             self._head = 0
             self._bytes = 0
-            self._start = index
+            self.start_index = index
 
     def entries_after(self, index: int, limit: int = 1000, limit_bytes: int = 4 << 20) -> list[AppliedEntry] | None:
         """Return at most `limit` entries after `index`, oldest first, or None if some of them have been evicted."""
         with self._lock:
-            if index < self._start:
+            if index < self.start_index:
                 return None
-            first = bisect_right(self._entries, index, lo=self._head, key=_get_entry_index)
+            first = bisect_right(self._entries, index, lo=self._head, key=attrgetter("index"))
             entries: list[AppliedEntry] = []
             size = 0
             for applied in self._entries[first : first + limit]:

@@ -2,6 +2,11 @@
 
 from __future__ import annotations
 
+from pathlib import Path
+from typing import NoReturn
+
+from executors.storage.disk_errors import diagnose_error
+
 #: Repair instructions for a voter that finds corrupt data in its files. The other voters have a complete copy.
 REPAIR_INSTRUCTIONS = (
     "if other voters are running, run `ringrift-node cluster voters remove` with this voter's name, move its raft "
@@ -52,3 +57,9 @@ class LogDiverged(RaftError):  # noqa: N818
 
 class RaftLogLost(RaftError):  # noqa: N818
     """The cluster has a different log ID on record for this voter, so the voter's original Raft log has been lost."""
+
+
+def raise_disk_failure(action: str, path: Path, error: OSError) -> NoReturn:
+    """Raise DiskFailed with the diagnosis of the disk that holds `path`."""
+    disk_error = diagnose_error(path, error)
+    raise DiskFailed(f"{action} failed: {disk_error}") from disk_error

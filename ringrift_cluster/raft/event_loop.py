@@ -52,9 +52,9 @@ PendingResult = tuple[asyncio.Future[Any], object]
 class ConsensusThread:
     """Owns a voter from opening its files until closing them. `run` is the thread's entry point."""
 
-    def __init__(self, config: VoterConfig, on_halt: Callable[[str], None] | None = None) -> None:
+    def __init__(self, config: VoterConfig) -> None:
         self.config = config
-        self._on_halt = on_halt
+        self._on_halt: Callable[[str], None] | None = None
         #: The explanation, if the cluster has removed this node from the voters.
         self.removal_reason: str | None = None
         #: The disk fault, if the voter stopped because it currently cannot write.
@@ -125,7 +125,7 @@ class ConsensusThread:
             self.started.set()
 
     def set_halt_callback(self, callback: Callable[[str], None]) -> None:
-        """Replace the callback that runs when the voter halts. Call it immediately if the voter has already halted."""
+        """Set the callback that runs when the voter halts. Call it immediately if the voter has already halted."""
         with self._lock:
             self._on_halt = callback
             ended = self._ended
@@ -356,7 +356,8 @@ class ConsensusThread:
         self._resolve_deferred_futures()
         await self._transport.stop()
         self._background_executor.shutdown(cancel_futures=True)
-        batch = self.voter.pop_unwritten_changes_at_shutdown() if orderly else None
+        # Usually only the commit index is left to write.
+        batch = self.voter.journal.pop_unwritten_changes() if orderly else None
         if batch is not None:
             self._run_call_and_log_disk_errors(partial(self._store.write, batch))
         self._store.close()

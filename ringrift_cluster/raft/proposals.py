@@ -419,11 +419,6 @@ class ProposalQueue:
             else:
                 proposal.complete(_ERRORS.get(result.refusal, ReplicaError)(result.detail))
 
-    @property
-    def has_queued_proposals(self) -> bool:
-        """Whether any proposals are queued, waiting for a leader or for in-flight capacity."""
-        return bool(self._queue)
-
 
 #: The error codes that the leader sends to a forwarding voter. That voter reports an unknown code as ReplicaError.
 _REFUSALS: dict[type[ReplicaError], str] = {

@@ -10,6 +10,7 @@ from __future__ import annotations
 import secrets
 import shutil
 from collections.abc import Callable, Sequence
+from contextlib import closing
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
@@ -247,8 +248,7 @@ def _write_new_cluster_files(
     frozen = freeze_state(machine)
     snapshots = SnapshotDir(staging.snapshots_dir)
     snapshots.rename_into_place(snapshots.write(frozen, build_header(frozen, cluster_id, (voter.node,))))
-    store = SqliteJournalStore(staging.journal_file)
-    try:
+    with closing(SqliteJournalStore(staging.journal_file)) as store:
         journal = Journal(store.load())
         journal.reset_to_snapshot(machine.index, machine.term)
         journal.setCurrentTerm(term, None)
@@ -258,8 +258,6 @@ def _write_new_cluster_files(
         batch = journal.pop_unwritten_changes()
         if batch is not None:
             store.write(batch)
-    finally:
-        store.close()
     rows = sum(len(rows) for rows in frozen.tables.values())
     return RecoveredClusterInfo(cluster_id, old_cluster_id, voter.node, machine.index, machine.term, rows)
 
@@ -281,11 +279,8 @@ def _apply_commands(machine: StateMachine, commands: Sequence[Command]) -> None:
 
 def read_metadata(data_dir: Path) -> dict[str, str]:
     """Return the metadata (term, vote, IDs and so on) in a stopped voter's journal. Raises JournalDamaged."""
-    store = _open_read_only_store(DataDir(data_dir))
-    try:
+    with closing(_open_read_only_store(DataDir(data_dir))) as store:
         return store.read_metadata()
-    finally:
-        store.close()
 
 
 def read_state_offline(data_dir: Path, index: int | None = None) -> StateMachine:
@@ -295,11 +290,8 @@ def read_state_offline(data_dir: Path, index: int | None = None) -> StateMachine
     reproduce the state at `index`.
     """
     paths = DataDir(data_dir)
-    store = _open_read_only_store(paths)
-    try:
+    with closing(_open_read_only_store(paths)) as store:
         stored = store.load()
-    finally:
-        store.close()
     commit = int(stored.metadata.get("commit", 1))
     target_index = commit if index is None else index
     if target_index > commit:

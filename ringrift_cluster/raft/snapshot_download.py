@@ -5,12 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
-from typing import NoReturn
 
-from executors.storage.disk_errors import diagnose_error
 from executors.storage.durable_files import sha256_of, sync_descriptor
 from executors.storage.paced_writes import write_back_in_steps
-from ringrift_cluster.raft.errors import DiskFailed, JournalDamaged
+from ringrift_cluster.raft.errors import JournalDamaged, raise_disk_failure
 from ringrift_cluster.raft.messages import FetchSnapshotPart, Message, OfferSnapshot, SnapshotPart
 from ringrift_cluster.raft.snapshot_store import SnapshotFile, load_voter_snapshot
 from statemachine.machine import StateMachine
@@ -62,7 +60,7 @@ class SnapshotDownloader:
         try:
             path.write_bytes(b"")
         except OSError as error:
-            _raise_snapshot_disk_error(path, error)
+            raise_disk_failure(f"storing the snapshot {path}", path, error)
         self._request_next_chunk(self._transfer, now)
 
     def _request_next_chunk(self, transfer: _SnapshotDownload, now: float) -> None:
@@ -87,7 +85,7 @@ class SnapshotDownloader:
                 out.write(part.data)
                 transfer.offset += len(part.data)
         except OSError as error:
-            _raise_snapshot_disk_error(transfer.path, error)
+            raise_disk_failure(f"storing the snapshot {transfer.path}", transfer.path, error)
         if transfer.offset < offer.size_bytes:
             self._request_next_chunk(transfer, now)
             return None
@@ -116,10 +114,5 @@ def verify_and_load_snapshot(file: SnapshotFile, previous: State) -> tuple[Snaps
     except JournalDamaged:
         return None
     except OSError as error:
-        _raise_snapshot_disk_error(file.path, error)
+        raise_disk_failure(f"storing the snapshot {file.path}", file.path, error)
     return snapshot
-
-
-def _raise_snapshot_disk_error(path: Path, error: OSError) -> NoReturn:
-    disk_error = diagnose_error(path, error)
-    raise DiskFailed(f"storing the snapshot {path} failed: {disk_error}") from disk_error

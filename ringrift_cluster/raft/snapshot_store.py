@@ -16,7 +16,7 @@ from pathlib import Path
 from executors.storage.disk_errors import diagnose_error
 from executors.storage.durable_files import sha256_of, sync_descriptor, sync_directory
 from executors.storage.paced_writes import open_paced
-from ringrift_cluster.raft.errors import REPAIR_INSTRUCTIONS, DiskFailed, JournalDamaged
+from ringrift_cluster.raft.errors import REPAIR_INSTRUCTIONS, JournalDamaged, raise_disk_failure
 from statemachine.machine import StateMachine
 from statemachine.snapshot_format import FrozenState, SnapshotDamaged, SnapshotHeader, read_snapshot_stream, write
 from statemachine.state import State
@@ -77,12 +77,8 @@ class SnapshotDir:
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
-        self._latest: SnapshotFile | None = None
+        self.latest: SnapshotFile | None = None
         self._fetched_at: dict[tuple[int, int], float] = {}
-
-    @property
-    def latest(self) -> SnapshotFile | None:
-        return self._latest
 
     def path(self, index: int, term: int) -> Path:
         return self.directory / f"{index}-{term}.snap"
@@ -107,7 +103,7 @@ class SnapshotDir:
                 f"the header of the snapshot {path} has position {header.index}-{header.term}, "
                 f"which does not match the file name; {REPAIR_INSTRUCTIONS}"
             )
-        self._latest = SnapshotFile(path, index, term, path.stat().st_size, sha256_of(path))
+        self.latest = SnapshotFile(path, index, term, path.stat().st_size, sha256_of(path))
         return header, machine
 
     def write(self, frozen: FrozenState, header: SnapshotHeader) -> SnapshotFile:
@@ -118,8 +114,7 @@ class SnapshotDir:
         except OSError as error:
             with contextlib.suppress(OSError):
                 path.unlink(missing_ok=True)
-            disk_error = diagnose_error(path, error)
-            raise DiskFailed(f"writing the snapshot {path} failed: {disk_error}") from disk_error
+            raise_disk_failure(f"writing the snapshot {path}", path, error)
         return SnapshotFile(path, header.index, header.term, path.stat().st_size, sha256_of(path))
 
     def rename_into_place(self, file: SnapshotFile) -> SnapshotFile:
@@ -128,11 +123,10 @@ class SnapshotDir:
         try:
             rename_snapshot(file.path, final)
         except OSError as error:
-            disk_error = diagnose_error(final, error)
-            raise DiskFailed(f"renaming the snapshot to {final} failed: {disk_error}") from disk_error
+            raise_disk_failure(f"renaming the snapshot to {final}", final, error)
         adopted = SnapshotFile(final, file.index, file.term, file.size_bytes, file.sha256)
-        if self._latest is None or adopted.index > self._latest.index:
-            self._latest = adopted
+        if self.latest is None or adopted.index > self.latest.index:
+            self.latest = adopted
         return adopted
 
     def list_deletable_old_snapshots(self, now: float) -> list[Path]:

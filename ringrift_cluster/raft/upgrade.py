@@ -11,8 +11,7 @@ from contextlib import suppress
 
 import msgspec
 
-from executors.storage.disk_errors import diagnose_error
-from ringrift_cluster.raft.errors import DiskFailed
+from ringrift_cluster.raft.errors import raise_disk_failure
 from ringrift_cluster.raft.snapshot_store import rename_snapshot, write_snapshot
 from ringrift_cluster.raft.voter_core import VoterCore
 from statemachine.commands import unwrap_command
@@ -63,8 +62,7 @@ def save_state_if_entry_raises_level(voter: VoterCore, data: bytes) -> None:
     except OSError as error:
         with suppress(OSError):
             draft.unlink(missing_ok=True)
-        disk_error = diagnose_error(path, error)
-        raise DiskFailed(f"saving the state to {path} before the upgrade failed: {disk_error}") from disk_error
+        raise_disk_failure(f"saving the state to {path} before the upgrade", path, error)
     finally:
         frozen.release()
     log.info("event=state_saved file=%s feature_level=%d", path, level)

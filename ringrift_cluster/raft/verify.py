@@ -11,10 +11,10 @@ from ringrift_cluster.raft.errors import REPAIR_INSTRUCTIONS, JournalDamaged
 from ringrift_cluster.raft.log import NO_OP
 from ringrift_cluster.raft.log_store import SqliteJournalStore, high_water_mark_path
 from ringrift_cluster.raft.messages import LogEntry
-from ringrift_cluster.raft.snapshot_store import SnapshotDir, load_voter_snapshot
+from ringrift_cluster.raft.snapshot_store import SnapshotDir, load_snapshot, load_voter_snapshot
 from statemachine.errors import Halt
 from statemachine.machine import StateMachine
-from statemachine.snapshot_format import SnapshotDamaged, SnapshotHeader, read_snapshot_stream
+from statemachine.snapshot_format import SnapshotDamaged, SnapshotHeader
 
 #: Maximum number of problems reported for individual entries. One lost page can corrupt many entries.
 MAX_ENTRY_PROBLEMS = 20
@@ -62,8 +62,7 @@ def verify_data_dir(data_dir: Path) -> DataDirIntegrityReport:
 
 def _verify_follower_snapshot(path: Path, report: DataDirIntegrityReport) -> None:
     try:
-        with path.open("rb") as source:
-            report.follower_index = read_snapshot_stream(source)[0].index
+        report.follower_index = load_snapshot(path)[0].index
     except SnapshotDamaged as damage:
         report.damages.append(
             f"the follower's snapshot {path} is corrupt: {damage}; start the node to download a new one from a voter"

@@ -369,7 +369,3 @@ class Voter(VoterCore):
         membership_change.fail_pending_membership_change(self, reason)
         self.published = status.current_status(self)
         self.buffer.notify_subscribers()
-
-    def pop_unwritten_changes_at_shutdown(self) -> JournalWriteBatch | None:
-        """Return the changes left to write at a clean shutdown, usually just the commit index."""
-        return self.journal.pop_unwritten_changes()

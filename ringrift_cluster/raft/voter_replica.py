@@ -54,13 +54,12 @@ class RaftReplica:
         self._voter: Voter = thread.voter
 
     @classmethod
-    def start(cls, config: VoterConfig, *, on_halt: Callable[[str], None] | None = None) -> RaftReplica:
+    def start(cls, config: VoterConfig) -> RaftReplica:
         """Open the voter's files, start listening, and return the replica. This blocks for a few milliseconds.
 
-        If the voter stops unexpectedly, `on_halt` is called with the reason on the consensus thread. Raises PortTaken,
-        DataDirLocked, NodeIdMismatch or JournalDamaged, which are all subclasses of RaftError.
+        Raises PortTaken, DataDirLocked, NodeIdMismatch or JournalDamaged, which are all subclasses of RaftError.
         """
-        thread = ConsensusThread(config, on_halt)
+        thread = ConsensusThread(config)
         threading.Thread(target=thread.run, name=f"raft-{config.node_id}", daemon=True).start()
         thread.started.wait()
         if thread.start_failure is not None:

@@ -68,7 +68,6 @@ class TunnelClient:
         http: httpx.AsyncClient,
         app: AsgiApp,
         *,
-        rng: random.Random | None = None,
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
         """`node` is the ID of this node, and `app` is its HTTP application."""
@@ -76,7 +75,6 @@ class TunnelClient:
         self._voters = voters
         self._http = http
         self._app = app
-        self._rng = rng or random.Random()
         self._clock = clock
         self._failed_at: dict[str, float] = {}
         self._response_tasks: set[asyncio.Task[None]] = set()
@@ -104,7 +102,8 @@ class TunnelClient:
 
     async def run(self) -> None:
         """Keep a channel open until cancelled."""
-        retry_delays, previous_error = BACKOFF.retry_delays(self._rng), ""
+        rng = random.Random()
+        retry_delays, previous_error = BACKOFF.retry_delays(rng), ""
         try:
             while True:
                 voter, opened_before = self._choose_voter(), self.opened
@@ -118,7 +117,7 @@ class TunnelClient:
                         log.info("event=channel_lost voter=%s reason=%s", voter, describe_error(error))
                     previous_error = str(error)
                 if self.opened > opened_before:
-                    retry_delays = BACKOFF.retry_delays(self._rng)
+                    retry_delays = BACKOFF.retry_delays(rng)
                 # Also wait after switching voters, because the preferred voter may change with every keepalive.
                 await asyncio.sleep(next(retry_delays))
         finally:

@@ -45,13 +45,17 @@ class NoTunnelResponse(Exception):  # noqa: N818 - an expected outcome
 class TunnelChannel:
     """A follower's long-lived HTTP request, whose response body carries relayed requests to that follower."""
 
-    def __init__(self, node: str, since_s: float) -> None:
+    def __init__(self, node: str) -> None:
         self.node = node
-        self.since_s = since_s
+        self._opened_s = time.monotonic()
         #: Number of requests sent through this channel.
         self.requests = 0
         self.closed = False
         self._waiting: asyncio.Queue[bytes] = asyncio.Queue()
+
+    @property
+    def age_s(self) -> float:
+        return time.monotonic() - self._opened_s
 
     def enqueue_request_frame(self, frame: bytes) -> None:
         """Queue a request frame for the follower. Raises TunnelBusy if the queue is full."""
@@ -103,9 +107,8 @@ class PendingResponse:
 class TunnelServer:
     """Sends requests through the followers' channels and matches each incoming response to its request."""
 
-    def __init__(self, new_id: Callable[[], str], clock: Callable[[], float] = time.monotonic) -> None:
+    def __init__(self, new_id: Callable[[], str]) -> None:
         self._new_id = new_id
-        self._clock = clock
         self.channels: dict[str, TunnelChannel] = {}
         self._pending: dict[str, PendingResponse] = {}
         #: Number of in-flight requests for each node.
@@ -136,7 +139,7 @@ class TunnelServer:
         """
         if node not in self.channels and len(self.channels) >= MAX_CHANNELS:
             raise TunnelBusy(f"this voter has reached its limit of {MAX_CHANNELS} tunnel channels; use another voter")
-        channel = TunnelChannel(node, self._clock())
+        channel = TunnelChannel(node)
         if (previous := self.channels.get(node)) is not None:
             previous.close()
         self.channels[node] = channel
@@ -155,9 +158,6 @@ class TunnelServer:
         channel.closed = True
         if self.channels.get(channel.node) is channel:
             del self.channels[channel.node]
-
-    def channel_age_s(self, channel: TunnelChannel) -> float:
-        return self._clock() - channel.since_s
 
     # Requests
 

@@ -14,7 +14,7 @@ from ringrift_cluster.client.defaults import SavedClusterDirectory
 from ringrift_cluster.config.derived_config import load_node_config
 from ringrift_cluster.config.members import NODE_ID_FILE, store_node_id
 from ringrift_cluster.fleet.certificate_files import write_files
-from ringrift_cluster.node.address_wait import LAST_BIND_FILE, record_bind_result
+from ringrift_cluster.node.address_wait import LAST_BIND_FILE, record_working_bind_address
 
 
 def write_node_id(directory: Path) -> None:
@@ -22,7 +22,7 @@ def write_node_id(directory: Path) -> None:
 
 
 def write_bind_address(directory: Path) -> None:
-    record_bind_result(load_node_config({"cluster": "127.0.0.1:8770", "data_dir": directory}), worked=True)
+    record_working_bind_address(load_node_config({"cluster": "127.0.0.1:8770", "data_dir": directory}))
 
 
 def write_api_addresses(directory: Path) -> None:

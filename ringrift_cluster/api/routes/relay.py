@@ -171,7 +171,7 @@ def _describe_open_relay_channels(tunnel: TunnelServer | None, voter: str) -> li
         ChannelRow(
             opened.node,
             voter,
-            round(tunnel.channel_age_s(opened), 1),
+            round(opened.age_s, 1),
             opened.requests,
             tunnel.open_requests[opened.node],
         )

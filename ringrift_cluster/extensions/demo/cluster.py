@@ -132,17 +132,11 @@ class NodeProcesses:
         """
         killed = []
         for names in (self.plan.node_names[self.plan.voters :], self.plan.node_names[: self.plan.voters]):
-            running = [n for n in names if n in self.nodes and self.nodes[n].process is not None]
-            for name in running:
-                process = self.nodes[name].process
-                if process is not None:
-                    with contextlib.suppress(ProcessLookupError):
-                        process.send_signal(signal.SIGTERM)
+            running = {name: node.process for name, node in self.nodes.items() if name in names and node.process}
+            for process in running.values():
+                process.terminate()
             deadline = time.monotonic() + timeout_s
-            for name in running:
-                process = self.nodes[name].process
-                if process is None:
-                    continue
+            for name, process in running.items():
                 try:
                     process.wait(max(deadline - time.monotonic(), 0.1))
                 except subprocess.TimeoutExpired:

@@ -63,11 +63,8 @@ def start(data_dir: Path, bind: str = "127.0.0.1") -> process.NodeExitResult:
 
 
 @pytest.mark.parametrize("error", ERRORS)
-@pytest.mark.parametrize("is_upgraded", [False, True])
-def test_a_late_address_is_waited_for(network: Network, tmp_path: Path, error: OSError, is_upgraded: bool) -> None:
+def test_a_late_address_is_waited_for(network: Network, tmp_path: Path, error: OSError) -> None:
     assert not start(tmp_path).restart
-    if is_upgraded:
-        (tmp_path / address_wait.LAST_BIND_FILE).unlink()
     network.failures, network.error = 30, error
     assert start(tmp_path).restart
     assert network.failures == 0

@@ -50,9 +50,8 @@ class Loopback:
 
     async def start(self, *names: str) -> None:
         for name in names or tuple(self.voters):
-            self.running[name] = await asyncio.to_thread(
-                RaftReplica.start, self.config(name), on_halt=lambda s, name=name: self.halted.update({name: s})
-            )
+            self.running[name] = await asyncio.to_thread(RaftReplica.start, self.config(name))
+            self.running[name].set_halt_callback(lambda s, name=name: self.halted.update({name: s}))
 
     async def stop(self, name: str) -> None:
         await self.running.pop(name).stop()

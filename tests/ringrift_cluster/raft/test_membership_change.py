@@ -32,9 +32,8 @@ class Growing(Loopback):
             timing=FAST,
             limits=self.limits,
         )
-        self.running[name] = await asyncio.to_thread(
-            RaftReplica.start, config, on_halt=lambda s, name=name: self.halted.update({name: s})
-        )
+        self.running[name] = await asyncio.to_thread(RaftReplica.start, config)
+        self.running[name].set_halt_callback(lambda s, name=name: self.halted.update({name: s}))
         return VoterInfo(name, address, f"http://{name}", self.running[name].log_id)
 
     async def all_count(self, *names: str) -> None:

@@ -249,7 +249,7 @@ def _transfer_at_once(voter: Voter, now: float) -> None:
         return
     last = voter.journal.last_index
     for peer, match in voter.raft.match_index.items():
-        if match == last and last == voter.raft.commit and not voter.proposals.has_queued_proposals:
+        if match == last and last == voter.raft.commit and not voter.proposals._queue:
             voter.links.send(str(peer), TimeoutNow(voter.raft.term))
             return
 

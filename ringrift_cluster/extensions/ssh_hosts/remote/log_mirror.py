@@ -88,9 +88,6 @@ def _append_to_copy(folder: Path, stream: str, start: int, data: bytes, host_off
 
 
 def _append_to_segment(folder: Path, stream: str, segment_offset: int, start: int, data: bytes) -> None:
-    log_path = folder / f"{stream}.log"
-    if log_path.is_file() and not log_path.is_symlink():  # An earlier release has begun this copy.
-        log_path.rename(log_files.build_segment_path(str(folder), stream, 0))
     descriptor = log_files.open_segment_for_appending(str(folder), stream, segment_offset)
     log_files.link_newest_segment(str(folder), stream, segment_offset)
     with os.fdopen(descriptor, "ab") as file:
