@@ -58,7 +58,9 @@ def _create_tls_context(addresses: str | Sequence[str], ca: Path | None) -> ssl.
         return None
     from httpx import create_ssl_context
 
-    return create_ssl_context()
+    from ringrift_cluster.security.trust import accept_private_authorities
+
+    return accept_private_authorities(create_ssl_context())
 
 
 def _create_request_generator[T](flow: Callable[..., T], client: Client | AsyncClient, *args: Any, **kwargs: Any) -> T:

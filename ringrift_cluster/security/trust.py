@@ -37,12 +37,21 @@ def write_temporary_ca_file(text: str) -> Path:
     return path
 
 
+def accept_private_authorities(context: ssl.SSLContext) -> ssl.SSLContext:
+    """Let a context from `ssl.create_default_context` verify certificates as curl and the nodes do, and return it.
+
+    The strict mode of that function refuses a CA without a key usage, which is what `openssl req -x509` creates.
+    """
+    context.verify_flags &= ~ssl.VERIFY_X509_STRICT
+    return context
+
+
 def make_client_context_without_crl(ca: Path) -> ssl.SSLContext | None:
     """Return a client context that trusts `ca`, or None if the caller must use `tls.client_context` instead.
 
     The full implementation is needed if a revocation list exists, or to report why `ca` cannot be loaded.
     """
-    if not revocation_list_path(ca).exists():
+    if not revocation_list_path(ca).exists(follow_symlinks=False):
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         context.minimum_version = ssl.TLSVersion.TLSv1_3
         with suppress(OSError):

@@ -20,6 +20,7 @@ from ringrift_cluster.monitoring.alerts.availability import CLUSTER_PAUSED, NODE
 from ringrift_cluster.monitoring.alerts.failed_work import DEAD_LETTERS
 from ringrift_cluster.monitoring.alerts.late_work import STALLED
 from ringrift_cluster.monitoring.alerts.summary import AlertSummary
+from ringrift_cluster.security.trust import accept_private_authorities
 from statemachine.query_results import Alarm
 from statemachine.replica import Replica, ReplicaError
 from statemachine.state import State
@@ -54,7 +55,7 @@ def format_alert_name(alert: Alarm) -> str:
 
 def create_webhook_client() -> httpx.AsyncClient:
     """Return a client for the webhook. The node's shared client would send the node's token to the webhook."""
-    ssl_context = httpx.create_ssl_context(trust_env=False)
+    ssl_context = accept_private_authorities(httpx.create_ssl_context(trust_env=False))
     # Add the machine's CAs, or SSL_CERT_FILE and SSL_CERT_DIR. With `trust_env`, these variables would replace the
     # public CAs, and the proxy variables would apply.
     ssl_context.set_default_verify_paths()

@@ -34,6 +34,7 @@ from ringrift_cluster.node.doctor.shared_memory import check_shared_memory
 from ringrift_cluster.node.role import load_known_voter_urls, voter_urls
 from ringrift_cluster.protocol.doctor import CheckStatus, DoctorCheck, DoctorReport
 from ringrift_cluster.security.tls import NodeTlsContexts
+from ringrift_cluster.security.trust import accept_private_authorities
 from statemachine.replica import Replica
 from statemachine.types import PeerFacts
 
@@ -149,7 +150,7 @@ async def run_local_machine_diagnostics(
             for name, url in sorted(load_known_voter_urls(config).items())
         ]
         if config.ca_text:
-            verify = ssl.create_default_context(cadata=config.ca_text)
+            verify = accept_private_authorities(ssl.create_default_context(cadata=config.ca_text))
         elif config.voter_credentials and not CredentialFiles(config.data_dir).cert.exists():
             # The node writes its TLS files at its first start.
             verify = ssl.create_default_context(cadata=config.voter_credentials.authority.cert.decode())

@@ -11,10 +11,12 @@ from typing import Any
 import httpx
 import msgspec
 import pytest
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes, serialization
 
 from ringrift_cluster.api.context import Services
 from ringrift_cluster.monitoring.alerts.webhook import DEBOUNCE_S, POLL_INTERVAL_S, AlertNotifier, create_webhook_client
-from ringrift_cluster.security.certs import create_ca_key_pair, issue_certificate
+from ringrift_cluster.security.certs import KeyPair, create_ca_key_pair, issue_certificate, load_ca_certificate_and_key
 from statemachine.commands.cluster import PauseCluster
 from statemachine.commands.work import AddWork
 from statemachine.query_results import Alarm
@@ -192,7 +194,22 @@ async def test_a_voter_without_a_leader_says_so_and_one_that_follows_says_nothin
     assert told.webhook.told == [("no_leader", "firing")]
 
 
-@pytest.mark.parametrize(("ca_file", "is_trusted"), [("ca.crt", True), ("other-ca.crt", False), ("absent.crt", False)])
+def remove_key_usage(authority: KeyPair) -> bytes:
+    """Return the CA's certificate as `openssl req -x509` would create it."""
+    old, key = load_ca_certificate_and_key(authority)
+    builder = x509.CertificateBuilder(
+        old.issuer, old.subject, key.public_key(), old.serial_number, old.not_valid_before_utc, old.not_valid_after_utc
+    )
+    for extension in old.extensions:
+        if not isinstance(extension.value, x509.KeyUsage):
+            builder = builder.add_extension(extension.value, extension.critical)
+    return builder.sign(key, hashes.SHA256()).public_bytes(serialization.Encoding.PEM)
+
+
+@pytest.mark.parametrize(
+    ("ca_file", "is_trusted"),
+    [("ca.crt", True), ("plain-ca.crt", True), ("other-ca.crt", False), ("absent.crt", False)],
+)
 async def test_a_private_ca_is_trusted_only_if_the_environment_names_it(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, ca_file: str, is_trusted: bool
 ) -> None:
@@ -200,6 +217,7 @@ async def test_a_private_ca_is_trusted_only_if_the_environment_names_it(
     authority = create_ca_key_pair("chat", now, days=1)
     server_pair = issue_certificate(authority, "chat", False, [], now, days=1)
     (tmp_path / "ca.crt").write_bytes(authority.cert)
+    (tmp_path / "plain-ca.crt").write_bytes(remove_key_usage(authority))
     (tmp_path / "other-ca.crt").write_bytes(create_ca_key_pair("other", now, days=1).cert)
     (tmp_path / "chat.pem").write_bytes(server_pair.cert + server_pair.key)
     server_context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
