@@ -100,12 +100,15 @@ def coerce_values_to_type[T](values: Any, kind: type[T]) -> T:
     )
 
 
-def drop_nulls_and_convert_whole_floats(value: Any) -> Any:
-    """Remove null fields from a JSON value and convert whole-number floats to integers, recursively."""
+def drop_nulls_and_convert_whole_floats(value: Any, depth: int = 0) -> Any:
+    """Remove null fields from a JSON value and convert whole-number floats to integers. Raises ValueError."""
+    if depth > settings_codec.MAX_DEPTH:
+        raise ValueError(f"brackets are nested more than {settings_codec.MAX_DEPTH} levels deep")
     if isinstance(value, dict):
-        return {name: drop_nulls_and_convert_whole_floats(child) for name, child in value.items() if child is not None}
+        fields = ((name, child) for name, child in value.items() if child is not None)
+        return {name: drop_nulls_and_convert_whole_floats(child, depth + 1) for name, child in fields}
     if isinstance(value, list):
-        return list(map(drop_nulls_and_convert_whole_floats, value))
+        return [drop_nulls_and_convert_whole_floats(child, depth + 1) for child in value]
     return int(value) if isinstance(value, float) and value.is_integer() else value
 
 

@@ -21,6 +21,7 @@ from executors.results import result_format
 from executors.text import files as text_files
 from ringrift_cluster.extensions.autoscaler.provider import Provider, ProviderFailed
 from ringrift_cluster.projects import manifest
+from ringrift_cluster.protocol.decoding import drop_nulls_and_convert_whole_floats
 from statemachine.errors import UNDECODABLE
 from statemachine.settings.templates import Template
 
@@ -77,6 +78,12 @@ def test_nested_moves_are_refused_in_lines_and_compared_as_text_in_a_database(tm
         database.executemany("INSERT INTO moves VALUES (?, ?)", enumerate(map(nested, (depth, depth, depth + 1))))
         first, same, other = duplicates.hash_games_in_database(database, "moves:game:move")
     assert first == same != other
+
+
+@pytest.mark.parametrize("depth", DEPTHS)
+def test_a_nested_file_of_work_items_is_refused(depth: int) -> None:
+    with pytest.raises(ValueError, match="nested"):
+        drop_nulls_and_convert_whole_floats(text_files.parse_json_lines(nested(depth)))
 
 
 def test_a_nested_project_file_is_refused(tmp_path: Path) -> None:
