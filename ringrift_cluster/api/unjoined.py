@@ -51,8 +51,7 @@ async def serve_errors_while_node_starts(
         return build_raw_rejection_response(Problem("not_ready", message))
 
     async def handle_connection(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        # This task is cancelled when the node stops or restarts, which Python 3.11 would log as an error.
-        with contextlib.suppress(OSError, TimeoutError, EOFError, asyncio.LimitOverrunError, asyncio.CancelledError):
+        with contextlib.suppress(OSError, TimeoutError, EOFError, asyncio.LimitOverrunError):
             async with asyncio.timeout(REQUEST_TIMEOUT_S):
                 target = (await reader.readuntil(b"\r\n\r\n")).split(b" ", 2)[1:2]
                 if checks_user and (rejection := find_connection_rejection_reason(writer.get_extra_info("socket"))):

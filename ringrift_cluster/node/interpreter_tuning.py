@@ -15,7 +15,7 @@ import msgspec
 #: call, so with Python's default of 5 ms, one iteration on a busy voter took about 12 times that interval.
 SWITCH_INTERVAL_S = 0.0005
 #: Number of allocations that triggers a young-generation collection. Reference cycles are rare in the node, and with
-#: Python's default of 700, garbage collection took 5 % of the time spent on each command.
+#: a threshold of 700, garbage collection took 5 % of the time spent on each command.
 GC_YOUNG_THRESHOLD = 10_000
 #: Bytes that a download reads per event loop iteration. Four times httpcore's default saves a third of the CPU time.
 READ_BYTES = 256 * 1024

@@ -7,8 +7,6 @@ import textwrap
 from collections.abc import Iterator
 from typing import TextIO
 
-import regex
-
 from executors.workloads._records.lines import read_lines
 from executors.workloads._records.record import (
     PlayedGame,
@@ -22,8 +20,7 @@ from executors.workloads._records.record import (
 )
 
 GAMES = ("chess", "othello")
-# Before Python 3.11.5, `re` matches possessive groups wrongly.
-TAG = regex.compile(r'\s*\[\s*(\w++)\s*+"((?:[^"\\\n]|\\.|"(?![ \t]*\]))*+)"[ \t]*\]')
+TAG = re.compile(r'\s*\[\s*(\w++)\s*+"((?:[^"\\\n]|\\.|"(?![ \t]*\]))*+)"[ \t]*\]')
 _ENDINGS = ("1-0", "0-1", "1/2-1/2", "\u00bd-\u00bd", "*")
 _TOKEN = re.compile(r"\{[^}]*+\}?|;.*+|^%.*+|\$[0-9]++|[0-9]++\.++|[()}]|[^\s{}();$]++", re.MULTILINE)
 #: Annotations, and move numbers without a period.

@@ -8,8 +8,6 @@ from dataclasses import dataclass
 from string import ascii_lowercase
 from typing import Any, TextIO
 
-import regex
-
 from executors.text import numbers
 from executors.workloads._records.record import (
     PASS,
@@ -25,8 +23,7 @@ from executors.workloads._records.record import (
 GAME_NUMBERS = {"go": "1", "hex": "11"}
 GAME_START = re.compile(r"\(\s*+;")
 _CHUNK_CHARACTERS = 1 << 18
-# Before Python 3.11.5, `re` matches possessive groups wrongly.
-_TOKEN = regex.compile(r"\[(?:[^\\\]]++|\\.)*+\]?|[();]|[A-Za-z]++", regex.DOTALL)
+_TOKEN = re.compile(r"\[(?:[^\\\]]++|\\.)*+\]?|[();]|[A-Za-z]++", re.DOTALL)
 #: These properties occur only in the first node of a game.
 _ROOT_PROPERTIES = ("GM", "FF", "SZ")
 _DEFAULT_SIZES = {"go": "19", "hex": "11"}

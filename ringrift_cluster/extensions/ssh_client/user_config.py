@@ -198,8 +198,7 @@ def _build_asyncssh_options(
     """Build asyncssh options from configuration text. Error messages use `source` as the file name."""
     import asyncssh  # Imported lazily, because only nodes with SSH hosts need it.
 
-    # The callers apply their own timeout. asyncssh enforces `ConnectTimeout` with `asyncio.wait_for`, which in
-    # Python 3.11 loses a cancellation that arrives as the login finishes.
+    # The callers apply their own timeout, so `ConnectTimeout` is ignored.
     arguments["connect_timeout"] = None
     if not text:
         # `config` must be an empty list, because an empty tuple selects the default file.
