@@ -27,6 +27,7 @@ from executors.packages import layers, lock_file, torch_installation, uv_runner
 from executors.packages.lock_file import PackageLock
 from executors.packages.torch_installation import GpuDriver
 from executors.packages.uv_runner import UvRunner
+from executors.storage.disk_errors import exists_or_raise
 from executors.storage.file_copies import BASE_LINK, remove_tree
 from executors.storage.publishing import publish_directory, withdraw_marker
 
@@ -180,7 +181,7 @@ def _is_unchanged(folder: Path) -> bool:
 def _record_user(folder: Path, tree: Path) -> None:
     (folder / "users").mkdir(exist_ok=True)
     for link in (folder / "users").iterdir():
-        if not link.exists():
+        if not exists_or_raise(link):
             link.unlink()
     link = folder / "users" / hashlib.sha256(os.fsencode(tree)).hexdigest()[:_KEY_CHARS]
     link.unlink(missing_ok=True)
@@ -190,7 +191,7 @@ def _record_user(folder: Path, tree: Path) -> None:
 
 
 def _is_unused_since(folder: Path, cutoff_s: float) -> bool:
-    if any(link.exists() for link in folder.glob("users/*")):
+    if any(exists_or_raise(link) for link in folder.glob("users/*")):
         return False
     marker = folder / "ready"
     return (marker if marker.exists() else folder).stat().st_mtime <= cutoff_s

@@ -68,6 +68,19 @@ class DiskError(Exception):
         return self.number in _MESSAGES and self.number != errno.EIO
 
 
+def exists_or_raise(path: Path) -> bool:
+    """Return whether a path exists, or raise OSError if that cannot be determined.
+
+    `Path.exists` takes a permission or I/O error for a missing file. Use this function where a missing file leads to
+    deleting or replacing data, or to a report of damage.
+    """
+    try:
+        path.stat()
+    except FileNotFoundError, NotADirectoryError:
+        return False
+    return True
+
+
 def is_out_of_space_error(error: OSError) -> bool:
     """Return whether a write failed, or was refused, for lack of disk space."""
     return error.errno in _FULL_ERRNOS

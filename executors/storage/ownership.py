@@ -16,6 +16,7 @@ from collections.abc import Iterable
 from pathlib import Path
 
 from executors.storage import metadata
+from executors.storage.disk_errors import exists_or_raise
 from executors.storage.durable_files import sync_directory, write_atomically
 from executors.storage.file_copies import link_or_copy
 from executors.storage.metadata import ArtifactMetadata, OrphanedCopy
@@ -44,7 +45,7 @@ class StoreOwnership:
 
     def record_owner_before_joining_cluster(self, previous_id: str, cluster_id: str) -> None:
         """Record the store's owner before the node joins `cluster_id`. `previous_id` is the node's previous cluster."""
-        if not self._owner_file.exists():
+        if not exists_or_raise(self._owner_file):
             self.set_owner(previous_id)
         elif self.read_owner() == cluster_id and previous_id not in ("", cluster_id):
             # An earlier release, which does not update the owner, has stored files for another cluster here.

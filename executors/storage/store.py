@@ -33,7 +33,7 @@ from weakref import WeakValueDictionary
 
 from executors.storage import verified_marks
 from executors.storage.directory_archive import measure_total_bytes
-from executors.storage.disk_errors import is_out_of_space_error
+from executors.storage.disk_errors import exists_or_raise, is_out_of_space_error
 from executors.storage.durable_files import sync_descriptor, sync_directory
 from executors.storage.integrity import StoreIntegrity, require_unchanged_file
 from executors.storage.paced_writes import copy_scratch_file, write_back_in_steps
@@ -527,7 +527,7 @@ class BlobStore:
         for path in self.root.glob("??/*.json"):
             file = path.with_suffix("")
             with self._namespace_lock, contextlib.suppress(FileNotFoundError):
-                if not file.exists() and now - path.stat().st_ctime >= min_age_s:
+                if not exists_or_raise(file) and now - path.stat().st_ctime >= min_age_s:
                     path.unlink()
         for folder, age_s in (
             (self.partial, max(min_age_s, PARTIAL_RETENTION_S)),

@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Any
 
 from executors.storage.addresses import is_loopback
-from executors.storage.disk_errors import diagnose_error
+from executors.storage.disk_errors import diagnose_error, exists_or_raise
 from ringrift_cluster.config.members import Member, SettingsError, parse_voter_list, read_secret
 from ringrift_cluster.config.node_settings import Role, Settings
 from ringrift_cluster.security import certs
@@ -139,7 +139,7 @@ def _listens_on_network(settings: Settings, own_entry: Member) -> bool:
 
 def _read_stored_credentials(files: CredentialFiles) -> VoterCredentials | None:
     try:
-        if not files.root_token.exists():
+        if not exists_or_raise(files.root_token):
             return None
         authority = certs.KeyPair(files.ca_cert.read_bytes(), files.ca_key.read_bytes())
     except OSError as error:

@@ -16,6 +16,7 @@ from pathlib import Path
 import msgspec
 
 from executors.storage.addresses import is_loopback
+from executors.storage.disk_errors import exists_or_raise
 from executors.storage.durable_files import sync_directory, write_atomically
 from ringrift_cluster.config.derived_config import NodeConfig
 from ringrift_cluster.config.members import Member, SettingsError, format_host_port, voter_urls_from_state
@@ -46,7 +47,7 @@ class NodeRole(StrEnum):
 def determine_initial_role(config: NodeConfig) -> NodeRole:
     """Return the role in which the node starts. Raises RaftError if an existing Raft log cannot be read."""
     with contextlib.suppress(JournalNeverWritten):
-        if DataDir(config.data_dir).journal_file.exists():
+        if exists_or_raise(DataDir(config.data_dir).journal_file):
             return NodeRole.LEARNER if read_metadata(config.data_dir).get("joining") else NodeRole.VOTER
     if any(config.data_dir.glob(f"{_REMOVED}*")) or not config.is_voter:
         return NodeRole.FOLLOWER

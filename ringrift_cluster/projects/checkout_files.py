@@ -12,6 +12,7 @@ from pathlib import Path, PurePosixPath
 from msgspec import Struct
 
 from executors.process import tree_commit
+from executors.storage.disk_errors import exists_or_raise
 from executors.storage.tar_extraction import link_escapes_root
 from ringrift_cluster.projects import ignore_files, manifest_copy, packing_rules
 from ringrift_cluster.projects.manifest import FILE, BadProject
@@ -166,7 +167,7 @@ def _list_git_files(root: Path, *, untracked: bool = True) -> Iterator[str]:
         full_path = root / path
         if full_path != root and is_behind_link(full_path.parent):
             continue  # A link has replaced the tracked directory, and is listed itself.
-        if full_path.is_symlink() or full_path.is_file():
+        if full_path.is_symlink() or (exists_or_raise(full_path) and full_path.is_file()):
             yield path
         elif (full_path / ".git").exists():
             yield from (f"{path.rstrip('/')}/{subpath}" for subpath in _list_git_files(full_path, untracked=untracked))

@@ -13,6 +13,7 @@ from pathlib import Path, PurePosixPath
 
 from msgspec import Struct
 
+from executors.storage.disk_errors import exists_or_raise
 from executors.text import files as text_files
 from ringrift_cluster.projects import secret_files
 from ringrift_cluster.projects.manifest import BadProject
@@ -61,7 +62,7 @@ def read_ignore_rules(root: Path, *more_files: Path) -> IgnoreRules:
 def _read_patterns(file: Path) -> Iterator[tuple[bool, str]]:
     """Yield, for each line of an ignore file, whether the line starts with `!`, and its pattern. Raises BadProject."""
     try:
-        lines = text_files.read(file).splitlines() if file.exists() else []
+        lines = text_files.read(file).splitlines() if exists_or_raise(file) else []
     except (OSError, text_files.InvalidTextError) as error:
         raise BadProject(f"{file} cannot be read: {error}") from error
     for number, line in enumerate(map(str.strip, lines), 1):

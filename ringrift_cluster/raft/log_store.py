@@ -24,7 +24,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, NoReturn
 
-from executors.storage.disk_errors import diagnose_error, is_sqlite_corruption_error
+from executors.storage.disk_errors import diagnose_error, exists_or_raise, is_sqlite_corruption_error
 from executors.storage.durable_files import sync_descriptor
 from ringrift_cluster.raft.errors import REPAIR_INSTRUCTIONS, DiskFailed, JournalDamaged, JournalNeverWritten, RaftError
 from ringrift_cluster.raft.log import SCHEMA, JournalWriteBatch, StoredLog
@@ -169,7 +169,7 @@ class SqliteJournalStore:
         #: The high-water mark, and an explanation if the mark file is corrupt.
         self.mark, self.mark_problem = self._load_high_water_mark()
         try:
-            is_missing_or_empty = not path.exists() or path.stat().st_size == 0
+            is_missing_or_empty = not exists_or_raise(path) or path.stat().st_size == 0
         except OSError as error:
             self._raise_storage_error("opened", error)
         if read_only and not path.exists():

@@ -16,6 +16,7 @@ from pathlib import Path
 
 import msgspec
 
+from executors.storage.disk_errors import exists_or_raise
 from executors.storage.durable_files import sync_directory
 from executors.storage.publishing import publish_directory
 from ringrift_cluster.raft.data_dir import DataDir
@@ -67,7 +68,7 @@ def read_surviving_state(data_dir: Path, node: str) -> RecoveredState:
     Raises RecoveryRefused if the directory does not contain the voter `node`, and DataDirLocked if the node is running.
     """
     paths = DataDir(data_dir)
-    if not paths.raft_dir.is_dir():
+    if not exists_or_raise(paths.raft_dir):
         raise RecoveryRefused(f"{data_dir} does not contain a voter's files ({paths.raft_dir} is missing)")
     report = verify_data_dir(data_dir)
     if report.node_id not in ("", node):
@@ -171,7 +172,7 @@ def restore_from_backup(
 def require_directory_without_voter(data_dir: Path) -> None:
     """Raises RecoveryRefused or OSError."""
     raft_dir = DataDir(data_dir).raft_dir
-    if raft_dir.exists() and any(raft_dir.iterdir()):
+    if exists_or_raise(raft_dir) and any(raft_dir.iterdir()):
         raise RecoveryRefused(
             f"{raft_dir} already contains a voter's files; use a different --data-dir, "
             "or move the files elsewhere if they are no longer needed"
@@ -205,7 +206,7 @@ def finish_interrupted_recovery(data_dir: Path) -> None:
     """
     paths = DataDir(data_dir)
     new_paths = _get_completed_staging_dir(paths)
-    if new_paths.raft_dir.exists() and not paths.raft_dir.exists():
+    if exists_or_raise(new_paths.raft_dir) and not exists_or_raise(paths.raft_dir):
         new_paths.raft_dir.rename(paths.raft_dir)
         new_paths.root.rmdir()
         sync_directory(paths.root)
@@ -320,6 +321,6 @@ def read_state_offline(data_dir: Path, index: int | None = None) -> StateMachine
 
 
 def _open_read_only_store(paths: DataDir) -> SqliteJournalStore:
-    if not paths.journal_file.is_file():
+    if not exists_or_raise(paths.journal_file):
         raise JournalDamaged(f"{paths.root} does not contain a voter's journal ({paths.journal_file} is missing)")
     return SqliteJournalStore(paths.journal_file, read_only=True)

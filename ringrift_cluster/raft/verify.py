@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from executors.storage.disk_errors import exists_or_raise
 from ringrift_cluster.raft.data_dir import DataDir
 from ringrift_cluster.raft.errors import REPAIR_INSTRUCTIONS, JournalDamaged
 from ringrift_cluster.raft.log import NO_OP
@@ -47,7 +48,7 @@ def verify_data_dir(data_dir: Path) -> DataDirIntegrityReport:
     """
     paths = DataDir(data_dir)
     follower = data_dir / "feed" / "follower.snap"
-    if not paths.raft_dir.is_dir() and not follower.exists():
+    if not exists_or_raise(paths.raft_dir) and not follower.exists():
         raise LookupError(
             f"{data_dir} contains neither voter files ({paths.raft_dir}) nor a follower snapshot ({follower})"
         )
@@ -107,7 +108,7 @@ def _verify_voter_journal_and_snapshots(paths: DataDir, report: DataDirIntegrity
 
 def _verify_journal(paths: DataDir, report: DataDirIntegrityReport) -> dict[int, LogEntry] | None:
     """Verify the journal and return its entries by index, or None if it cannot be read."""
-    if not paths.journal_file.exists():
+    if not exists_or_raise(paths.journal_file):
         report.damages.append(f"the journal {paths.journal_file} is missing; {REPAIR_INSTRUCTIONS}")
         return None
     log: dict[int, LogEntry] = {}
