@@ -15,7 +15,6 @@ from typing import NamedTuple
 from ringrift_cluster.scheduler.avoided_nodes import find_nodes_where_item_failed
 from ringrift_cluster.scheduler.node_selection import (
     Allocation,
-    Demand,
     NodeOffer,
     NodeRank,
     compute_node_sort_key,
@@ -41,9 +40,7 @@ class _GangMemberCandidate(NamedTuple):
     offer: NodeOffer
 
 
-def find_best_gang_allocation[D: Demand](
-    state: State, offers: NodeOfferCache[D], demand: D, item: Work
-) -> Allocation | None:
+def find_best_gang_allocation[D](state: State, offers: NodeOfferCache[D], demand: D, item: Work) -> Allocation | None:
     """Return the best allocation for a work item that needs several nodes, or None if there is none."""
     needs = state.resource_needs(item.spec)
     candidates: dict[GangNodePool, list[_GangMemberCandidate]] = defaultdict(list)

@@ -8,11 +8,11 @@ comes last. Training jobs follow separate rules; see `training_placement`.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Hashable, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from typing import NamedTuple, Protocol
+from typing import NamedTuple
 
-from ringrift_cluster.scheduler.gpu_affinity import GpuPowerRange, infer_board_size_class
+from ringrift_cluster.scheduler.gpu_affinity import is_large_board
 from ringrift_cluster.scheduler.gpu_performance import rate_gpus_of_node
 from ringrift_cluster.scheduler.gpu_sharing import GPU_SHARING_TYPES
 from statemachine.jobs import quarantine
@@ -43,7 +43,7 @@ class Allocation:
     gpus: tuple[str, ...]
     jobs: tuple[Job, ...]
     reason: str
-    #: Whether the GPUs are in the preferred range for the work item's board size.
+    #: Whether the GPUs suit the work item's board size; see `gpu_affinity`.
     suits: bool = True
     #: For a gang, the allocation of each rank. `peer` and `gpus` then describe rank 0, and `jobs` all ranks.
     gang: tuple[Allocation, ...] = ()
@@ -63,8 +63,8 @@ class NodeRequirements(NamedTuple):
     needs: Needs
     #: Whether the item shares a GPU only if sharing was measured to increase throughput.
     is_sharing_measured: bool
-    #: The board size class (see `infer_board_size_class`), or 0 if the item needs no GPU.
-    board_size: int = 0
+    #: None if the size of the board is unknown, or the item needs no GPU.
+    has_large_board: bool | None = None
     #: The required programs that are missing on at least one node.
     missing_programs: tuple[str, ...] = ()
     #: Whether surplus nodes come last; see `surplus`.
@@ -81,7 +81,7 @@ def build_node_requirements(state: State, work_type: str, config: str, needs: Ne
         work_type if has_own_rules else "",
         needs,
         is_sharing_measured,
-        infer_board_size_class(config) if needs.gpus else 0,
+        is_large_board(config) if needs.gpus else None,
         programs_missing_on_nodes(state, template, config),
     )
 
@@ -104,15 +104,8 @@ class NodeOffer(NamedTuple):
     suits: bool = True
 
 
-class Demand(Hashable, Protocol):
-    """The requirements that all items of one node ranking have in common."""
-
-    @property
-    def needs(self) -> Needs: ...
-
-
 #: A function that returns a node's offer for a demand, given the node's current jobs.
-type OfferFunction[D: Demand] = Callable[[State, D, Peer, Sequence[Job]], NodeOffer | None]
+type OfferFunction[D] = Callable[[State, D, Peer, Sequence[Job]], NodeOffer | None]
 #: A node's sort key: (whether it fails often, offer cost), negated free slots, failure count and name.
 NodeRank = tuple[tuple[int, ...], int, int, str]
 
@@ -126,13 +119,13 @@ def compute_node_sort_key(state: State, peer: Peer, jobs: Sequence[Job], offer: 
 
 def build_node_offer_calculator(
     get_max_jobs: Callable[[str], int],
-    get_gpu_range: Callable[[int], GpuPowerRange | None],
+    get_max_small_board_power: Callable[[], int],
     get_surplus_position: Callable[[str], int],
 ) -> OfferFunction[NodeRequirements]:
     """Return a function that computes a node's offer for work that has no reservation.
 
-    `get_max_jobs` returns the maximum number of jobs for a GPU name. `get_gpu_range` returns the preferred GPUs for a
-    board size. `get_surplus_position` returns 0 for a node that is needed.
+    `get_max_jobs` returns the maximum number of jobs for a GPU name. `get_max_small_board_power` returns the rating
+    that divides the GPUs between board sizes, or 0. `get_surplus_position` returns 0 for a node that is needed.
     """
 
     def compute_offer(state: State, demand: NodeRequirements, peer: Peer, jobs: Sequence[Job]) -> NodeOffer | None:
@@ -159,10 +152,9 @@ def build_node_offer_calculator(
             return None
 
         power = rate_gpus_of_node(peer)
-        mismatch = dict.fromkeys(free_gpus, 0)
-        gpu_range = get_gpu_range(demand.board_size)
-        if gpu_range is not None:
-            mismatch = {uuid: gpu_range.measure_distance_from_range(power[uuid]) for uuid in free_gpus}
+        mismatch = dict.fromkeys(free_gpus, False)
+        if demand.has_large_board is not None and (max_power := get_max_small_board_power()):
+            mismatch = {uuid: (power[uuid] > max_power) != demand.has_large_board for uuid in free_gpus}
         best_first = sorted(free_gpus, key=lambda uuid: (job_counts[uuid], mismatch[uuid], -power[uuid]))
         gpus = tuple(best_first[: needs.gpus])
 

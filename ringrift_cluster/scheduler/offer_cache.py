@@ -3,17 +3,16 @@
 from __future__ import annotations
 
 import sys
-from collections import Counter, OrderedDict
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections import Counter
+from collections.abc import Collection, Hashable, Mapping, Sequence
 from dataclasses import dataclass, field
-from itertools import islice
+from itertools import chain, islice
 
 from ringrift_cluster.scheduler.avoided_nodes import AvoidedNodes, find_avoided_nodes, find_nodes_where_item_failed
 from ringrift_cluster.scheduler.evaluation_nodes import find_barred_nodes, find_suitable_nodes
 from ringrift_cluster.scheduler.node_selection import (
     MIN_PENALIZED_FAILURES,
     Allocation,
-    Demand,
     NodeOffer,
     NodeRank,
     OfferFunction,
@@ -44,50 +43,35 @@ SHARED_MEMORY_REASON = (
 )
 #: Maximum number of demands with a cached node ranking. The least recently used ranking is evicted.
 MAX_DEMANDS = 32
-#: Maximum number of node evaluations per pass. If more nodes have changed, such as after a failover, the rest are
-#: evaluated in later passes. A demand for GPUs starts with the nodes that have an idle GPU.
-MAX_NODE_EVALUATIONS = 256
+#: Maximum number of node evaluations per pass, so that the leader of a very large cluster misses no Raft heartbeat.
+#: A demand gets no allocation until later passes have evaluated the remaining nodes.
+MAX_NODE_EVALUATIONS = 4_096
 
 
 @dataclass(slots=True)
 class _SortedNodeOffers:
     """The offers of all nodes for one demand, best first."""
 
+    #: The nodes whose offers must be recomputed.
+    changed: set[str]
     order: SortedTuples[NodeRank] = field(default_factory=SortedTuples)
     offers: dict[str, tuple[NodeRank, NodeOffer]] = field(default_factory=dict)
-    #: The nodes whose offers must be recomputed, each with whether the demand needs a GPU and the node has an idle
-    #: GPU. Those nodes come first.
-    changed: OrderedDict[str, bool] = field(default_factory=OrderedDict)
-
-    def mark_node_changed(self, name: str, *, has_idle_gpu: bool) -> None:
-        """Discard a node's offer and queue the node for evaluation."""
-        entry = self.offers.pop(name, None)
-        if entry is not None:
-            self.order.discard(entry[0])
-        had_idle_gpu = self.changed.get(name, False)
-        self.changed[name] = has_idle_gpu
-        if has_idle_gpu != had_idle_gpu:
-            self.changed.move_to_end(name, last=not has_idle_gpu)
-
-    def has_unevaluated_idle_gpu(self) -> bool:
-        return next(iter(self.changed.values()), False)
 
 
-class NodeOfferCache[D: Demand]:
+class NodeOfferCache[D: Hashable]:
     """Caches each node's offer for each demand. An offer is recomputed only after its node has changed."""
 
-    def __init__(self, compute_offer: OfferFunction[D], *, requires_all_nodes: bool = False) -> None:
+    def __init__(
+        self, compute_offer: OfferFunction[D], peers: Mapping[str, Peer], jobs: Mapping[str, Sequence[Job]]
+    ) -> None:
         self.compute_offer = compute_offer
-        #: Whether `find_best_allocation` returns a result only after all changed nodes have been evaluated.
-        self._requires_all_nodes = requires_all_nodes
-        #: The schedulable nodes.
-        self.peers: dict[str, Peer] = {}
+        #: The schedulable nodes and their jobs. The owner of both mappings calls `invalidate_offers` for each change.
+        self.peers = peers
+        self._jobs = jobs
         #: The gang networks on which a gang holds a reservation in the current pass.
         self.reserved_networks: set[str] = set()
-        self._jobs: dict[str, Sequence[Job]] = {}
         #: The expected jobs of the nodes that the current pass has planned changes for.
         self._planned: dict[str, Sequence[Job]] = {}
-        self._nodes_with_idle_gpu: set[str] = set()
         self._rankings: dict[D, _SortedNodeOffers] = {}
         self._evaluations_left = 0
         self._local_input_counts: dict[tuple[str, ...], Counter[str]] = {}
@@ -96,10 +80,8 @@ class NodeOfferCache[D: Demand]:
 
     def begin_pass(self, *, evaluate_all_nodes: bool = False) -> None:
         """Start a scheduling pass, discarding the previous pass's plans, which have been applied or dropped by now."""
-        planned_nodes = list(self._planned)
+        self.invalidate_offers(self._planned)
         self._planned.clear()
-        for name in planned_nodes:
-            self._invalidate_node(name)
         self._local_input_counts.clear()
         self._avoided.clear()
         self._suitable.clear()
@@ -110,21 +92,13 @@ class NodeOfferCache[D: Demand]:
         """Discard all cached rankings. Call this after the scheduling rules have changed."""
         self._rankings.clear()
 
-    def invalidate_offers(self, names: Iterable[str]) -> None:
-        for name in names:
-            self._invalidate_node(name)
-
-    def store_node(self, name: str, peer: Peer, jobs: Sequence[Job]) -> None:
-        """Add or update a schedulable node and its jobs."""
-        self.peers[name] = peer
-        self._jobs[name] = jobs
-        self._invalidate_node(name)
-
-    def remove_node(self, name: str) -> None:
-        """Remove a node that is no longer schedulable."""
-        if self.peers.pop(name, None) is not None:
-            del self._jobs[name]
-            self._invalidate_node(name)
+    def invalidate_offers(self, names: Collection[str]) -> None:
+        """Discard the offers of nodes that have changed, joined or left."""
+        for ranking in self._rankings.values():
+            ranking.changed.update(names)
+            for name in names:
+                if entry := ranking.offers.pop(name, None):
+                    ranking.order.discard(entry[0])
 
     def get_node_jobs(self, name: str) -> Sequence[Job]:
         """Return a node's jobs, including the changes planned in the current pass."""
@@ -135,7 +109,7 @@ class NodeOfferCache[D: Demand]:
     def set_planned_jobs(self, name: str, jobs: Sequence[Job]) -> None:
         """Record the jobs that a node is expected to have after the current pass."""
         self._planned[name] = jobs
-        self._invalidate_node(name)
+        self.invalidate_offers((name,))
 
     def get_avoided_nodes(self, state: State, item: Work) -> AvoidedNodes:
         """Return the nodes that a work item avoids in the current pass."""
@@ -212,10 +186,11 @@ class NodeOfferCache[D: Demand]:
         node that stores the most inputs.
         """
         ranking = self._refresh_ranking(state, demand)
+        if ranking is None or not ranking.offers:
+            return None
         failure_counts, suspended, _ = self.get_avoided_nodes(state, item)
-
-        barred = {*self.get_barred_nodes(state, item), *excluded} if ranking.offers else set()
-        failed_nodes = find_nodes_where_item_failed(state, item) if ranking.offers else set()
+        barred = {*self.get_barred_nodes(state, item), *excluded}
+        failed_nodes = find_nodes_where_item_failed(state, item)
 
         def is_preferred(name: str) -> bool:
             return name not in failure_counts and name not in failed_nodes and name not in barred
@@ -226,84 +201,45 @@ class NodeOfferCache[D: Demand]:
             best_rank = min(allowed_ranks, key=lambda rank: failure_counts.get(rank[-1], 0), default=None)
         if best_rank is None:
             return None
-        if self._requires_all_nodes and ranking.changed:
-            return None
 
         local_inputs = self._count_local_inputs(state, item.reads)
-        tied_ranks = []
-        for name in local_inputs:
-            if name not in ranking.offers or not is_preferred(name):
-                continue
-            rank, _ = ranking.offers[name]
-            if rank[0] == best_rank[0]:
-                tied_ranks.append(rank)
-                if len(tied_ranks) == MAX_TIED_NODES:
-                    break
-        chosen_rank = min([best_rank, *tied_ranks], key=lambda rank: (-local_inputs.get(rank[-1], 0), rank))
+        holder_ranks = (ranking.offers[name][0] for name in local_inputs if name in ranking.offers)
+        tied_ranks = (rank for rank in holder_ranks if rank[0] == best_rank[0] and is_preferred(rank[-1]))
+        compared_ranks = [best_rank, *islice(tied_ranks, MAX_TIED_NODES)]
+        chosen_rank = min(compared_ranks, key=lambda rank: (-local_inputs.get(rank[-1], 0), rank))
 
         _, negated_slots, failure_count, name = chosen_rank
         _, offer = ranking.offers[name]
-        if ranking.has_unevaluated_idle_gpu() and not self._find_idle_gpus(name).issuperset(offer.gpus):
-            # Waiting for a later pass is better than sharing a GPU while another GPU may be available.
-            return None
         power = -offer.cost[-1]
         input_count = local_inputs.get(name, 0)
         reason = f"power={power} local_inputs={input_count} room={-negated_slots} failures={failure_count}"
         return Allocation(self.peers[name], offer.gpus, offer.jobs, reason, offer.suits)
 
-    def _find_idle_gpus(self, name: str) -> set[str]:
-        """Return the GPUs of a schedulable node that have no running or planned job."""
-        idle_gpus = {gpu.uuid for gpu in self.peers[name].facts.gpus}
-        for job in self.get_node_jobs(name):
-            idle_gpus.difference_update(job.gpus)
-        return idle_gpus
-
-    def _invalidate_node(self, name: str) -> None:
-        has_idle_gpu = name in self.peers and bool(self._find_idle_gpus(name))
-        if has_idle_gpu:
-            self._nodes_with_idle_gpu.add(name)
-        else:
-            self._nodes_with_idle_gpu.discard(name)
-        for demand, ranking in self._rankings.items():
-            ranking.mark_node_changed(name, has_idle_gpu=has_idle_gpu and demand.needs.gpus > 0)
-
-    def _build_empty_ranking(self, demand: D) -> _SortedNodeOffers:
-        """Return a ranking in which every node has yet to be evaluated."""
-        first_nodes = self._nodes_with_idle_gpu if demand.needs.gpus else set()
-        changed = OrderedDict.fromkeys(filter(first_nodes.__contains__, self.peers), True)
-        for name in self.peers:
-            changed.setdefault(name, False)
-        return _SortedNodeOffers(changed=changed)
-
-    def _refresh_ranking(self, state: State, demand: D) -> _SortedNodeOffers:
-        """Return the node ranking for a demand, after re-evaluating the nodes that have changed."""
+    def _refresh_ranking(self, state: State, demand: D) -> _SortedNodeOffers | None:
+        """Return the node ranking for a demand, or None if this pass cannot evaluate all nodes that have changed."""
+        if not self._evaluations_left and demand not in self._rankings:
+            return None  # An empty ranking would evict one that is complete.
         # Reinsert the ranking to keep the dictionary in least-recently-used order.
-        ranking = self._rankings.pop(demand, None) or self._build_empty_ranking(demand)
+        ranking = self._rankings.pop(demand, None) or _SortedNodeOffers(set(self.peers))
         self._rankings[demand] = ranking
         if len(self._rankings) > MAX_DEMANDS:
             del self._rankings[next(iter(self._rankings))]
-        for name in list(islice(ranking.changed, self._evaluations_left)):
-            del ranking.changed[name]
-            peer = self.peers.get(name)
+        while ranking.changed and self._evaluations_left:
+            peer = self.peers.get(ranking.changed.pop())
             if peer is None:
                 continue
             self._evaluations_left -= 1
-            jobs = self.get_node_jobs(name)
+            jobs = self.get_node_jobs(peer.peer)
             offer = self.compute_offer(state, demand, peer, jobs)
             if offer is not None:
                 rank = compute_node_sort_key(state, peer, jobs, offer)
-                ranking.offers[name] = rank, offer
+                ranking.offers[peer.peer] = rank, offer
                 ranking.order.add(rank)
-        return ranking
+        return None if ranking.changed else ranking
 
     def _count_local_inputs(self, state: State, inputs: tuple[str, ...]) -> Mapping[str, int]:
         """Count how many of the given input artifacts each node stores."""
-        counts = self._local_input_counts.get(inputs)
-        if counts is None:
-            holders: list[str] = []
-            for digest in dict.fromkeys(inputs):
-                artifact = state.artifacts.get(digest)
-                if artifact is not None:
-                    holders.extend(artifact.holders)
-            counts = self._local_input_counts[inputs] = Counter(holders)
-        return counts
+        if inputs not in self._local_input_counts:
+            files = (state.artifacts[digest] for digest in dict.fromkeys(inputs) if digest in state.artifacts)
+            self._local_input_counts[inputs] = Counter(chain.from_iterable(file.holders for file in files))
+        return self._local_input_counts[inputs]

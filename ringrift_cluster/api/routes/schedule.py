@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 from itertools import islice
 
 from executors.engines import modes as engine_modes
@@ -32,7 +32,6 @@ from ringrift_cluster.scheduler.fair_share import (
     compute_config_shares,
 )
 from ringrift_cluster.scheduler.gpu_sharing import build_max_jobs_per_gpu_function, compute_selfplay_job_targets_by_node
-from ringrift_cluster.scheduler.node_cache import get_node_cache
 from ringrift_cluster.scheduler.selfplay_failures import find_selfplay_failures
 from statemachine.accounting import speeds
 from statemachine.evaluation.elo import describe_if_target_elo_reached
@@ -72,8 +71,6 @@ def build_schedule_response(state: State) -> Schedule:
         key: estimate_learning_progress(state, key) for key, config in state.configs().items() if config.enabled
     }
     priority_by_config = compute_config_priorities(state, progress_by_config)
-    nodes = get_node_cache(state)
-    nodes.refresh(state)
     balance = FairShareBalance(
         state, RunningJobUsage([job for job in jobs if not job.replaced]), compute_config_shares(priority_by_config)
     )
@@ -89,9 +86,7 @@ def build_schedule_response(state: State) -> Schedule:
             for on_gpu, kinds in balance.types.items()
             for kind, used in sorted(kinds.used.items())
         ],
-        configs=_build_config_shares(
-            state, balance, progress_by_config, priority_by_config, nodes.get_config_gpu_time_multiplier
-        ),
+        configs=_build_config_shares(state, balance, progress_by_config, priority_by_config),
         nodes=_compute_node_job_targets(state),
         jobs_per_gpu={
             name: min(max_jobs(name), state.limits.jobs_per_gpu)
@@ -122,14 +117,13 @@ def _build_config_shares(
     balance: FairShareBalance,
     progress_by_config: Mapping[str, LearningProgress],
     priority_by_config: Mapping[str, ConfigPriority],
-    time: Callable[[str], float],
 ) -> list[ConfigShare]:
     target_shares = compute_config_shares(priority_by_config)
     target_total = sum(target_shares.values())
     usage = Counter[str]()
     for (_, kind), configs in balance.configs.items():
         if kind == "selfplay":
-            usage.update({key: used / time(key) for key, used in configs.used.items()})
+            usage.update(configs.used)
     usage_total = sum(usage[key] for key in priority_by_config) or 1
     shares = []
     for key, priority in priority_by_config.items():

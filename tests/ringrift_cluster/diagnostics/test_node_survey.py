@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from ringrift_cluster.api.routes.pipeline import build_pipeline_status
 from ringrift_cluster.diagnostics import node_survey
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
-from ringrift_cluster.scheduler.gpu_affinity import infer_board_size_class
+from ringrift_cluster.scheduler.gpu_affinity import is_large_board
 from statemachine.schema.work import Work
 from statemachine.state import State
 from tests.support.large_states import ClusterSize, build_large_state
@@ -33,7 +33,7 @@ def count_calls(monkeypatch: pytest.MonkeyPatch, owner: Any, name: str) -> Mock:
 def test_each_node_is_examined_once_per_requirement_class(monkeypatch: pytest.MonkeyPatch) -> None:
     state = build_large_state(SIZE).state
     specs = [item.spec for item in list_pending_items(state)]
-    class_count = len({(spec.work_type, infer_board_size_class(spec.config)) for spec in specs})
+    class_count = len({(spec.work_type, is_large_board(spec.config)) for spec in specs})
     assert 4 * class_count < len(specs)
     idle_checks = count_calls(monkeypatch, node_survey, "copy_node_as_healthy")
     capacity_checks = count_calls(monkeypatch, node_survey, "explain_lack_of_capacity")

@@ -2,16 +2,11 @@
 
 from __future__ import annotations
 
-from itertools import pairwise
-
 import pytest
-from hypothesis import given, settings
-from hypothesis import strategies as st
 
 from ringrift_cluster.config.settings_profiles import Profile
 from ringrift_cluster.diagnostics.node_ranking import rank_nodes_for_work_type
-from ringrift_cluster.scheduler.gpu_affinity import assign_gpu_ranges_to_board_sizes, infer_board_size_class
-from ringrift_cluster.scheduler.node_cache import get_node_cache
+from ringrift_cluster.scheduler.gpu_affinity import is_large_board
 from ringrift_cluster.scheduler.placement import place_work
 from ringrift_cluster.scheduler.queue_order import QueueHeads
 from statemachine.commands import Command
@@ -22,6 +17,7 @@ from statemachine.schema.jobs import Job
 from statemachine.schema.work import Work
 from statemachine.types import Beat, Gpu, MachineLoad, Needs, PeerFacts
 from tests.support.fleet import Fleet
+from tests.support.state_machine import change_setting
 
 GIB = 1 << 30
 ON_GPU = Needs(gpus=1)
@@ -132,43 +128,23 @@ def test_a_loaded_machine_gets_work_last(load: MachineLoad, needs: Needs) -> Non
 
 
 @pytest.mark.parametrize(
-    ("config", "size"),
+    ("configs", "is_large"),
     [
-        ("hex8_2p", 6),
-        ("square8_3p", 6),
-        ("square19_4p", 8),
-        ("hexagonal_3p", 9),
-        ("chess_2p", 0),
-        ("", 0),
-        ("x 0_2p", 0),
+        (["hex7", "go9", "hex8_2p", "square8_3p", "hex-board_size-11", "hex7.depth32", "connect4"], False),
+        (["square19", "go13", "square19_4p", "go-board_size-19", "go19.lr2", "hexagonal_3p", "hexagonal"], True),
+        (["othello", "chess_2p", "chess960", "othello.depth32", "19", ""], None),
     ],
 )
-def test_the_name_of_a_board_tells_its_size(config: str, size: int) -> None:
-    assert infer_board_size_class(config) == size
+def test_the_name_of_a_board_tells_its_size(configs: list[str], is_large: bool | None) -> None:
+    assert {config: is_large_board(config) for config in configs} == dict.fromkeys(configs, is_large)
 
 
-@settings(max_examples=60, deadline=None)
-@given(
-    st.dictionaries(st.sampled_from(["hex8_2p", "square8_2p", "square19_2p", "hexagonal_2p"]), st.integers(0, 1000)),
-    st.dictionaries(st.integers(1, 5_000), st.integers(0, 50), max_size=12),
-)
-def test_each_board_size_gets_gpus_in_proportion_to_its_config_weights(
-    weights: dict[str, int], powers: dict[int, int]
-) -> None:
-    found = assign_gpu_ranges_to_board_sizes(weights, powers)
-    sizes = {infer_board_size_class(config) for config in weights}
-    assert set(found) == (sizes if len(sizes) > 1 and any(powers.values()) else set())
-    ordered = [found[size] for size in sorted(found)]
-    assert all(a.least <= b.least and a.most <= b.most for a, b in pairwise(ordered))
-    if ordered:
-        there = [power for power, count in powers.items() if count]
-        assert (ordered[0].least, ordered[-1].most) == (min(there), max(there))
-        parts = {
-            size: sum(max(weight, 1) for config, weight in weights.items() if infer_board_size_class(config) == size)
-            for size in sizes
-        }
-        whole = sum(parts.values())
-        assert sum(found[size].time * parts[size] / whole for size in sizes) == pytest.approx(1)
+@pytest.mark.parametrize(("other_config", "node"), [("square19", "slow"), ("go9", "fast"), ("othello", "fast")])
+def test_a_small_board_leaves_the_fast_gpu_only_to_a_large_board(other_config: str, node: str) -> None:
+    fleet = fleet_of(Profile.DEMO, fast=with_gpu("NVIDIA H100"), slow=with_gpu("NVIDIA GeForce RTX 3060"))
+    config = Fleet(peers=0, profile=Profile.FLEET).state.stored_configs["hex8_2p"]
+    fleet.apply(*(change_setting(f"config/{key}", config) for key in ("hex7", other_config)))
+    assert placed(fleet, play("hex7")) == [node]
 
 
 def test_the_ranking_is_the_order_in_which_nodes_get_work_and_says_what_is_against_the_others() -> None:
@@ -191,11 +167,3 @@ def test_the_ranking_is_the_order_in_which_nodes_get_work_and_says_what_is_again
     first, last = rank_nodes_for_work_type(fleet.state, "selfplay", "hexagonal_2p")
     assert (first.node, last.node, first.obstacle) == ("small", "h100", "")
     assert "h100" in last.obstacle
-
-
-@pytest.mark.parametrize(("profile", "even"), [(Profile.FLEET, False), (Profile.DEMO, True)])
-def test_only_configs_that_play_on_gpus_get_more_time_for_weak_ones(profile: Profile, even: bool) -> None:
-    fleet = fleet_of(profile, a=with_gpu("NVIDIA H100"), b=with_gpu("NVIDIA GeForce RTX 3060"))
-    nodes = get_node_cache(fleet.state)
-    nodes.refresh(fleet.state)
-    assert {nodes.get_config_gpu_time_multiplier(config) == 1.0 for config in fleet.state.configs()} == {even}

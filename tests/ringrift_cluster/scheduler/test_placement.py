@@ -315,7 +315,7 @@ def test_a_new_leader_gets_to_know_a_large_fleet_in_several_passes(
         add(fleet, f"w{n}")
     fleet.send_heartbeats()
     found = []
-    for _ in range(8):
+    for _ in range(16):
         commands = place_work(fleet.state)
         found.append(len(commands))
         fleet.apply(*commands)
@@ -343,27 +343,20 @@ def test_no_gpu_is_shared_while_the_idle_gpus_of_a_large_fleet_await_evaluation(
         kind = n % demand_count
         add(fleet, f"w{n}", work_type=f"kind{kind}", needs=Needs(gpus=1, vram_bytes=GIB + kind))
     fleet.send_heartbeats()
-    while commands := place_work(fleet.state):
-        fleet.apply(*commands)
+    for _ in range(2 * gpu_count):
+        fleet.apply(*place_work(fleet.state), step_ms=0)
     used_gpus = [uuid for job in fleet.list_live_jobs() for uuid in job.gpus]
     assert len(set(used_gpus)) == len(used_gpus) == gpu_count
 
 
-@pytest.mark.parametrize("vram_bytes", [0, GIB], ids=["exclusive", "shared"])
-def test_the_only_idle_gpu_of_a_large_fleet_is_found_in_the_first_pass(
-    fleet: Fleet, monkeypatch: pytest.MonkeyPatch, vram_bytes: int
-) -> None:
-    needs = Needs(gpus=1, vram_bytes=vram_bytes)
-    for n in range(40):
-        join_with_gpus(fleet, f"busy{n}", 1)
-        add(fleet, f"w{n}", work_type="match", needs=needs)
+def test_many_requirements_that_no_node_meets_do_not_block_a_later_item(fleet: Fleet) -> None:
+    for n in range(50):
+        fleet.join(f"n{n}", PeerFacts(cpu_slots=1))
+    for n in range(2 * offer_cache.MAX_DEMANDS):
+        add(fleet, f"blocked{n}", priority=90, needs=Needs(labels=(f"label{n}",)))
+    add(fleet, "runnable", priority=10)
     fleet.send_heartbeats()
-    fleet.apply(*place_work(fleet.state))
-    assert len(fleet.list_live_jobs()) == 40
-    monkeypatch.setattr(offer_cache, "MAX_NODE_EVALUATIONS", 10)
-    join_with_gpus(fleet, "idle", 1)
-    add(fleet, "last", work_type="match", needs=needs)
-    assert placements(fleet) == [("last", "idle")]
+    assert [work for work, _ in placements(fleet)] == ["runnable"]
 
 
 def test_idle_gpus_that_an_item_cannot_use_only_delay_gpu_sharing(
@@ -375,7 +368,7 @@ def test_idle_gpus_that_an_item_cannot_use_only_delay_gpu_sharing(
         fleet.join(f"small{n}", PeerFacts(cpu_slots=4, gpus=(Gpu(f"GPU-small{n}", "NVIDIA T400", 2 * GIB),)))
     for name in ("first", "second"):
         add(fleet, name, work_type="match", needs=Needs(gpus=1, vram_bytes=4 * GIB))
-    for _ in range(4):
+    for _ in range(8):
         fleet.apply(*place_work(fleet.state))
     assert [job.peer for job in fleet.list_live_jobs()] == ["large", "large"]
 
@@ -413,4 +406,6 @@ def test_idle_gpus_do_not_draw_cpu_items_away_from_cpu_nodes(fleet: Fleet, monke
     for n in range(25):
         join_with_gpus(fleet, f"gpu{n}", 1)
     add(fleet, "w", work_type="match", needs=Needs(cpu_slots=1))
-    assert placements(fleet) == [("w", "a-cpu")]
+    for _ in range(3):
+        fleet.apply(*place_work(fleet.state))
+    assert [job.peer for job in fleet.list_live_jobs()] == ["a-cpu"]
