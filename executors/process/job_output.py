@@ -66,8 +66,7 @@ class JobOutput:
         logged_streams = ("stderr",) if order.get("stdout") else ("stdout", "stderr")
         for stream in logged_streams:
             self.write_ends[stream] = open_stream(stream)
-        #: The names of the pipes in /proc.
-        self.pipe_names = {f"pipe:[{os.fstat(end).st_ino}]" for end in self._streams_by_read_end}
+        self.has_pipes = bool(self._streams_by_read_end)
         self._logs = self._open_logs()
         self._spare_path = f"{job_dir}/output.spare"
         reserve_file(self._spare_path, SPARE_BYTES)

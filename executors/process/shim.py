@@ -93,7 +93,6 @@ def supervise_job_process(
     guard: shim_watchdog.ShimWatchdog,
     output: job_output.JobOutput,
     tmpdir: short_tmpdir.ShortTmpdir,
-    oom_observer: oom_kills.OomKillObserver,
     sampler: memory_samples.MemorySampler,
     cleanup: ExitCleanup,
 ) -> tuple[int, str]:
@@ -147,7 +146,6 @@ def supervise_job_process(
             cause, kill_at = "stop", boot_clock.seconds_since_boot() + grace_s
             output.mark_stop()
             graceful_stop.begin()
-        oom_observer.poll(pid, boot_clock.seconds_since_boot())
         sampler.poll(boot_clock.seconds_since_boot(), guard.pid)
         tmpdir.restore_link()
 
@@ -248,7 +246,7 @@ def main(job_dir: str) -> int:
         os.set_inheritable(order["cache_lock"], False)
     job_output.reserve_file(f"{job_dir}/{shim_files.RESERVED_EXIT_FILE}", shim_files.RESERVED_EXIT_BYTES)
     output = job_output.JobOutput(job_dir, order)
-    started_at, oom_observer = boot_clock.seconds_since_boot(), oom_kills.OomKillObserver(output.pipe_names)
+    started_at, earlier_oom_kills = boot_clock.seconds_since_boot(), oom_kills.read_oom_kill_count()
     record: dict[str, Any] = {"code": 127, "signal": 0, "cause": "spawn", "error": "", "oom": False}
     set_process_name()
     guard = shim_watchdog.ShimWatchdog(job_dir, order["margin_s"], output)
@@ -265,16 +263,13 @@ def main(job_dir: str) -> int:
         ticks = (job_processes.read_proc_stat(pid) or ("", 0))[1]
         shim_files.write_atomically(f"{job_dir}/pids.json", json.dumps({"pid": pid, "pgid": pid, "ticks": ticks}))
         cleanup = ExitCleanup(order, job_dir, reader, guard, output)
-        status, cause = supervise_job_process(
-            order, job_dir, pid, reader, guard, output, tmpdir, oom_observer, sampler, cleanup
-        )
-        oom_observer.poll(pid, boot_clock.seconds_since_boot())
+        status, cause = supervise_job_process(order, job_dir, pid, reader, guard, output, tmpdir, sampler, cleanup)
+        record["oom_kills"] = max(oom_kills.read_oom_kill_count() - earlier_oom_kills, 0)
         code = -os.WTERMSIG(status) if os.WIFSIGNALED(status) else os.WEXITSTATUS(status)
         record.update(code=max(code, 0), signal=max(-code, 0), cause=cause)
         # A shell whose child was killed exits with 128 plus the signal number.
         killed = code in (-signal.SIGKILL, 128 + signal.SIGKILL)
-        record["oom"] = killed and cause == "exited" and oom_observer.kill_count > 0
-        record.update(oom_kills=oom_observer.kill_count, oom_in_pipeline=oom_observer.has_killed_in_pipeline)
+        record["oom"] = killed and cause == "exited" and record["oom_kills"] > 0
         job_processes.kill_adopted_processes(boot_clock.seconds_since_boot() + job_processes.KILL_TIMEOUT_S, guard.pid)
         if not job_processes.kill_process_group(pid, job_dir):
             record["error"] = "some of the job's processes were still running after SIGKILL"
@@ -282,7 +277,7 @@ def main(job_dir: str) -> int:
         if note := cleanup.leftovers.describe_kill():
             output.append_note(note)
         output.close()
-        record["had_pipes"] = bool(output.pipe_names)
+        record["had_pipes"] = output.has_pipes
         record["after_stop"] = output.measure_output_after_stop()
     short_tmpdir.delete_links(job_dir)
     record.update(started_at_s=round(started_at, 3), ended_at_s=round(boot_clock.seconds_since_boot(), 3))

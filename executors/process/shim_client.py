@@ -108,8 +108,6 @@ class ExitRecord(Struct, frozen=True):
     after_stop: OutputAfterStop | None = None
     #: The number of OOM kills during the job, including those of other jobs. `oom` means that the job was the victim.
     oom_kills: int = 0
-    #: Whether a command of a bash pipeline ended at the time of an OOM kill.
-    oom_in_pipeline: bool = False
     #: Whether stdout or stderr was a pipe to the shim.
     had_pipes: bool = False
     killed_writers: tuple[KilledWriter, ...] = ()

@@ -144,7 +144,7 @@ def _diagnose_failure_behind_launcher(
         return None
     stderr = logs.read_last_visible_lines(folder.path, "stderr", launchers.MAX_LINES, launchers.MAX_BYTES)
     stdout = logs.read_last_visible_lines(folder.path, "stdout", launchers.MAX_LINES, launchers.MAX_BYTES)
-    program = launchers.find_program_exit(ended, template.argv, stderr, stdout, was_stopped=was_stopped)
+    program = launchers.find_program_exit(ended, stderr, stdout, was_stopped=was_stopped)
     if program is None or exit_status.has_exited_successfully(program.record, template):
         return None
     stdout_tail = _keep_last_lines(program.stdout)

@@ -59,16 +59,6 @@ def test_killed_data_loader_worker(tmp_path: Path, launcher: tuple[str, ...]) ->
     assert_same_diagnosis(tmp_path, "oom-kill", *launcher, "oom-kill", "--loader")
 
 
-def test_oom_kill_in_a_bash_pipeline_without_pipefail(tmp_path: Path) -> None:
-    script = f"{shlex.join((sys.executable, TRAINER))} oom-kill --slow 2>&1 | tee log"
-    assert_same_diagnosis(tmp_path, "oom-kill", "bash", "-c", script)
-
-
-def test_error_in_a_bash_pipeline_is_not_blamed_on_another_jobs_oom_kill(tmp_path: Path) -> None:
-    script = f"{shlex.join((sys.executable, TRAINER))} error-beside-oom-kill --slow 2>&1 | tee log"
-    assert diagnose(run_under_shim(tmp_path, "bash", "-c", script)).error_class == "no_output"
-
-
 @pytest.mark.parametrize("launcher", [(sys.executable,), (TORCHRUN, *LOOPBACK)], ids=["python", "torchrun"])
 def test_batch_that_exceeds_dev_shm(tmp_path: Path, launcher: tuple[str, ...]) -> None:
     if not shutil.which("unshare") or subprocess.run(["unshare", "-rm", "true"], check=False).returncode:

@@ -2,10 +2,6 @@
 
 from __future__ import annotations
 
-import os
-import signal
-import subprocess
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -42,32 +38,3 @@ def test_own_cgroup_is_preferred_to_the_machine(cgroup: Path, membership: str, c
     (cgroup / counter_file).parent.mkdir(parents=True, exist_ok=True)
     (cgroup / counter_file).write_text("oom_kill_disable 0\noom 9\noom_kill 2\n")
     assert oom_kills.read_oom_kill_count() == count
-
-
-@pytest.fixture
-def pipeline() -> Iterator[tuple[subprocess.Popen[str], int]]:
-    """A running bash pipeline, and the PID of its first command."""
-    if not Path(f"/proc/self/task/{os.getpid()}/children").exists():
-        pytest.skip("this kernel does not list the children of a process")
-    script = "sh -c 'echo $$; exec sleep 60' | cat; exit 0"
-    with subprocess.Popen(["bash", "-c", script], stdout=subprocess.PIPE, text=True, process_group=0) as shell:
-        assert shell.stdout is not None
-        yield shell, int(shell.stdout.readline())
-        if shell.poll() is None:
-            os.killpg(shell.pid, signal.SIGKILL)
-
-
-@pytest.mark.parametrize(("exit_s", "is_blamed"), [(2.0, True), (60.0, False)])
-def test_kill_is_attributed_only_to_a_command_that_ends_with_it(
-    cgroup: Path, pipeline: tuple[subprocess.Popen[str], int], exit_s: float, is_blamed: bool
-) -> None:
-    shell, trainer_pid = pipeline
-    observer = oom_kills.OomKillObserver(set())
-    observer.poll(shell.pid, 0.0)
-    (cgroup / "vmstat").write_text("oom_kill 41\n")
-    observer.poll(shell.pid, 1.0)
-    assert not observer.has_killed_in_pipeline
-    os.kill(trainer_pid, signal.SIGKILL)
-    shell.wait(30)
-    observer.poll(shell.pid, exit_s)
-    assert (observer.kill_count, observer.has_killed_in_pipeline) == (1, is_blamed)

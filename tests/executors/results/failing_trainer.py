@@ -6,7 +6,6 @@ An OOM kill is simulated: the process raises the counter in the file that OOM_CO
 import os
 import signal
 import sys
-import time
 from pathlib import Path
 
 ERRORS = {
@@ -52,8 +51,6 @@ def main():
     if not is_last_worker:
         signal.pause()
     os.write(1, b"step 1\n")
-    if "--slow" in sys.argv:
-        time.sleep(1.5)  # The shim looks for the commands of a pipeline once per second.
     if "--loader" in sys.argv:
         from torch.utils.data import DataLoader
 

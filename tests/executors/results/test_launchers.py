@@ -86,7 +86,7 @@ def test_crash_in_a_script(tmp_path: Path, shell: str, script: str) -> None:
 
 @pytest.mark.parametrize("shell", ["dash", "bash"])
 def test_script_that_kills_its_helper_after_an_error_keeps_the_error(tmp_path: Path, shell: str) -> None:
-    script = "echo 'ValueError: no games' >&2\nTRAIN\nexit 1"
+    script = f"cat >&2 <<END\n{KEY_ERROR}END\nTRAIN\nexit 1"
     assert diagnose(run_script(tmp_path, shell, script, signal.SIGKILL))[:2] == ("user", 1)
 
 
@@ -186,9 +186,9 @@ def test_truncated_report_is_never_read_as_a_kill(tmp_path: Path) -> None:
         (1, "Killed\n" + 100 * "step\n", "", 1),
         (1, "enemies Killed\nAborted!\n", "", 1),
         (1, "Killed\nplayer a cannot play: the engine exited\n", "", 1),
-        (1, read_torchrun_output("killed") + KEY_ERROR, "", 0),
+        (1, read_torchrun_output("killed") + 100 * "step\n", "", 1),
         (139, "Killed\n", "", 1),
-        (1, "", "pieces\nKilled\n", 1),
+        (1, f"Killed\n{TRACEBACK}FileNotFoundError: model.pt\n", "", 0),
         (101, RUST_PANIC, BASH_KILL, 1),
         (101, f"Killed\n{RUST_PANIC}", "", 0),
         (2, "Terminated\ntrain.py: error: unrecognized arguments: --x\n", "", 0),
@@ -204,24 +204,26 @@ def test_programs_own_failure_is_kept(tmp_path: Path, code: int, stderr: str, st
     assert diagnose(store_ended_job(tmp_path, exited(code, oom_kills), stderr, stdout))[:2] == ("user", code)
 
 
-def test_kill_explains_a_later_command_that_misses_its_file(tmp_path: Path) -> None:
-    folder = store_ended_job(tmp_path, exited(1), f"Killed\n{TRACEBACK}FileNotFoundError: model.pt\n")
-    assert diagnose(folder) == diagnose_direct_kill(tmp_path, signal.SIGKILL)
+@pytest.mark.parametrize(
+    "exception",
+    [
+        "subprocess.CalledProcessError: Command 'train' died with <Signals.SIGKILL: 9>.",
+        "subprocess.CalledProcessError: Command 'train' returned non-zero exit status 137.",
+        "torch.multiprocessing.spawn.ProcessExitedException: process 1 terminated with signal SIGKILL",
+        "RuntimeError: DataLoader worker (pid 12) is killed by signal: Killed.",
+    ],
+)
+def test_kill_that_an_exception_names(tmp_path: Path, exception: str) -> None:
+    folder = store_ended_job(tmp_path, exited(1, oom_kills=1), f"{TRACEBACK}{exception}\n", "step 1\n")
+    assert diagnose(folder) == diagnose_direct_kill(tmp_path, signal.SIGKILL, oom_kills=1)
 
 
-@pytest.mark.parametrize(("stdout", "error_class"), [("step 1\n", "oom"), (KEY_ERROR, "no_output")])
-def test_oom_kill_that_only_the_shim_has_seen(tmp_path: Path, stdout: str, error_class: str) -> None:
-    ended = ExitRecord(0, 0, "exited", oom_kills=1, oom_in_pipeline=True)
-    assert diagnose(store_ended_job(tmp_path, ended, stdout=stdout)).error_class == error_class
-
-
-@pytest.mark.parametrize("stream", ["stderr", "stdout"])
-def test_exhausted_shared_memory_in_a_script_that_exits_with_code_0(tmp_path: Path, stream: str) -> None:
-    error = f"{TRACEBACK}RuntimeError: unable to write to file </torch_1_2_0>: No space left on device (28)\n"
-    direct = diagnose(store_ended_job(tmp_path, exited(1), error))
-    assert diagnose(store_ended_job(tmp_path, exited(0), **{stream: error})) == direct
-    survived = store_ended_job(tmp_path, exited(0), **{stream: error + 10 * "step\n"})
-    assert (direct.error_class, diagnose(survived).error_class) == ("shared_memory", "no_output")
+def test_recorded_traceback_replaces_redirected_output(tmp_path: Path) -> None:
+    output = read_torchrun_output("recorded_cuda_oom")
+    launcher_output = output[output.index("failed (exitcode") :]
+    diagnosis = diagnose(store_ended_job(tmp_path, exited(1), launcher_output))
+    assert diagnosis == diagnose(store_ended_job(tmp_path, exited(1), output))
+    assert diagnosis.error_class == "oom"
 
 
 def test_valid_result_is_kept_after_a_kill(tmp_path: Path) -> None:
