@@ -18,7 +18,7 @@ from starlette.types import Message, Receive, Scope, Send
 from ringrift_cluster.api import openapi, reference_page
 from ringrift_cluster.api import routes as route_files
 from ringrift_cluster.api.call import RequestContext, format_route_name
-from ringrift_cluster.api.compression import build_compressible_response
+from ringrift_cluster.api.compression import CompressibleResponse
 from ringrift_cluster.api.context import RouteMetrics, Services
 from ringrift_cluster.api.dependencies import READ
 from ringrift_cluster.api.errors import build_cluster_response_headers, build_problem_response, exception_to_problem
@@ -127,7 +127,7 @@ async def serve_openapi_document(call: RequestContext) -> Response:
     """Serve the OpenAPI document. It is built in a thread, because the first call is slow."""
     services = call.services
     document = await asyncio.to_thread(build_openapi_json, services.process.version, services.extensions)
-    return await build_compressible_response(call, document, "application/json")
+    return CompressibleResponse(document, media_type="application/json")
 
 
 @cache
@@ -146,7 +146,7 @@ async def serve_reference_page(call: RequestContext) -> Response:
     services = call.services
     building = _reference_builder.submit(_build_reference_html, services.process.version, services.extensions)
     page = await asyncio.wrap_future(building)
-    response = await build_compressible_response(call, page, "text/html")
+    response = CompressibleResponse(page, media_type="text/html")
     response.headers["content-security-policy"] = reference_page.CONTENT_SECURITY_POLICY
     return response
 

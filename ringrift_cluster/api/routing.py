@@ -270,7 +270,7 @@ class ApiRoute(APIRoute):
             body = await secret_references.resolve_references(call, body)
         status = call.status or self.status_code or 200
         if len(body) >= compression.MIN_BYTES:
-            response = await compression.build_compressible_response(call, body, "application/json", status)
+            response = compression.CompressibleResponse(body, status, media_type="application/json")
             await response(scope, call.receive, send)
             return
         headers = [(b"content-length", b"%d" % len(body)), (b"content-type", b"application/json")]

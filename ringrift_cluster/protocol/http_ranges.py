@@ -1,35 +1,30 @@
-"""Validates `Range` headers before a file is served. Anything but a single byte range gets the whole file.
-
-RFC 9110 allows a server to ignore multiple ranges. They are cheap to request, but can cost the server a thousand small
-reads.
-"""
+"""Serves a file, or the single byte range of it that a request asks for."""
 
 from __future__ import annotations
 
-import re
+from http import HTTPStatus
+
+from starlette.datastructures import Headers
+from starlette.responses import FileResponse
+from starlette.types import Message, Receive, Scope, Send
 
 from ringrift_cluster.protocol.problems import Problem
 
-_SINGLE_RANGE = re.compile(rb"bytes=(?:([0-9]{1,18})-([0-9]{0,18})|-([0-9]{1,18}))")
 
+class SingleRangeFileResponse(FileResponse):
+    """Raises Problem for an invalid range, before anything is sent, where Starlette would respond with plain text."""
 
-def drop_unsupported_range_header(headers: list[tuple[bytes, bytes]], size_bytes: int, what: str) -> None:
-    """Remove any `Range` header that is not a single byte range from `headers`.
+    #: RFC 9110 lets a server ignore multiple ranges. They are cheap to request, but cost the server many small reads.
+    max_ranges = 1
 
-    Raises Problem if the range is outside the file. `what` is the name of the file in the error message.
-    """
-    range_values = [value for name, value in headers if name == b"range"]
-    if not range_values:
-        return
-    match = _SINGLE_RANGE.fullmatch(range_values[0]) if len(range_values) == 1 else None
-    first, last, suffix = match.groups() if match else (None, None, None)
-    if match is None or (first and last and int(last) < int(first)):
-        headers[:] = [header for header in headers if header[0] != b"range"]
-        return
-    # A suffix range asks for the last bytes of the file.
-    offset = int(first) if first is not None else max(size_bytes - int(suffix or b"0"), 0)
-    if offset >= size_bytes:
-        response_headers = {"content-range": f"bytes */{size_bytes}"}
-        raise Problem(
-            "range_not_satisfiable", f"the range is outside {what}, which has {size_bytes} bytes", response_headers
-        )
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        async def send_unless_refused(message: Message) -> None:
+            if message.get("status") == HTTPStatus.BAD_REQUEST:
+                raise Problem("invalid", "the Range header is malformed; expected bytes=FIRST-LAST")
+            if message.get("status") == HTTPStatus.RANGE_NOT_SATISFIABLE:
+                detail = f"the range is outside the file, which has {self.headers['content-length']} bytes"
+                content_range = Headers(raw=message["headers"])["content-range"]
+                raise Problem("range_not_satisfiable", detail, {"content-range": content_range})
+            await send(message)
+
+        await super().__call__(scope, receive, send_unless_refused)

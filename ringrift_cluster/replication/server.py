@@ -12,10 +12,10 @@ from urllib.parse import parse_qsl
 
 import msgspec
 from starlette.datastructures import Headers
-from starlette.responses import FileResponse, Response, StreamingResponse
+from starlette.responses import Response, StreamingResponse
 
 from ringrift_cluster.connections.limits import BODY_WRITER
-from ringrift_cluster.protocol.http_ranges import drop_unsupported_range_header
+from ringrift_cluster.protocol.http_ranges import SingleRangeFileResponse
 from ringrift_cluster.protocol.problems import (
     ERROR_KINDS,
     MEDIA_TYPE,
@@ -126,8 +126,7 @@ class ReplicationApp:
         if not with_secrets and SECRETS in head.rows:
             chunks = compressed_snapshots.read_snapshot_for_follower(file.path)
             return StreamingResponse(chunks, headers=headers, media_type="application/octet-stream")
-        drop_unsupported_range_header(scope["headers"], size, "the snapshot")
-        return FileResponse(file.path, headers=headers, media_type="application/octet-stream")
+        return SingleRangeFileResponse(file.path, headers=headers, media_type="application/octet-stream")
 
     # Entries
 

@@ -33,7 +33,7 @@ from ringrift_cluster.protocol.artifacts import (
     ArtifactView,
 )
 from ringrift_cluster.protocol.base import View
-from ringrift_cluster.protocol.http_ranges import drop_unsupported_range_header
+from ringrift_cluster.protocol.http_ranges import SingleRangeFileResponse
 from ringrift_cluster.protocol.problems import Problem
 from statemachine import queries
 from statemachine.artifacts.durability import Durability, find_nodes_unheard_since_restore
@@ -168,10 +168,9 @@ async def download_artifact(call: RequestContext, digest: str, query: ArtifactDo
         detail = f"this node has no copy of artifact {digest}; available from: {addresses}{hint}"
         raise Problem(Code.NOT_FOUND, detail, {FETCHED_BYTES_HEADER: str(fetched_bytes)})
     size = path.stat().st_size
-    drop_unsupported_range_header(call.scope["headers"], size, f"the file {digest}")
     headers = {"etag": f'"{digest}"', "cache-control": "private, max-age=31536000, immutable"}
     if call.scope["method"] == "HEAD":
-        return FileResponse(path, media_type="application/octet-stream", headers=headers)
+        return SingleRangeFileResponse(path, media_type="application/octet-stream", headers=headers)
     takes_turns = size > SMALL_FILE_BYTES and services.replica.status().votes
     return RateLimitedFileResponse(path, size, services.files.gate, headers, takes_turns=takes_turns)
 
@@ -208,7 +207,7 @@ async def _authorize_download(call: RequestContext, digest: str) -> None:
         call.authorize(Scope.NODE)
 
 
-class RateLimitedFileResponse(FileResponse):
+class RateLimitedFileResponse(SingleRangeFileResponse):
     """A file response that is rate-limited and tracked by the node's `UploadLimiter`."""
 
     def __init__(

@@ -18,7 +18,7 @@ from msgspec import Meta, Struct, structs
 from starlette.responses import StreamingResponse
 
 from ringrift_cluster.api.call import RequestContext
-from ringrift_cluster.api.compression import build_compressible_stream
+from ringrift_cluster.api.compression import CompressibleStream
 from ringrift_cluster.api.context import Services
 from ringrift_cluster.api.dependencies import READ, STREAM
 from ringrift_cluster.api.openapi import declare_response_media
@@ -69,8 +69,8 @@ async def dump_state(call: RequestContext, query: StateDumpQuery) -> StreamingRe
         raise Problem(Code.NOT_FOUND, f"unknown table {query.table!r}; the tables are {', '.join(TABLES)}")
     index, tables, status = await _snapshot_state_tables(call.services, query.table)
     call.index = index
-    return build_compressible_stream(
-        call, _stream_state_dump_as_json(index, tables, status, call.services.process.exposure), "application/json"
+    return CompressibleStream(
+        _stream_state_dump_as_json(index, tables, status, call.services.process.exposure), media_type="application/json"
     )
 
 
@@ -252,7 +252,7 @@ async def list_or_stream_events(call: RequestContext, query: EventQuery) -> Stre
     )
     headers = {"cache-control": "no-store", "x-accel-buffering": "no"}
     if not length_s and min(len(first.value.events), query.limit) >= MIN_COMPRESSED_EVENTS:
-        return build_compressible_stream(call, stream, NDJSON, headers)
+        return CompressibleStream(stream, media_type=NDJSON, headers=headers)
     return StreamingResponse(stream, media_type=SSE if sse else NDJSON, headers=headers)
 
 

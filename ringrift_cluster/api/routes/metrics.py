@@ -23,7 +23,7 @@ from executors.machine.gpu.nvml import GpuReading
 from executors.machine.host import DiskSpace, read_free_memory_bytes, read_usable_memory_bytes
 from executors.text import numbers
 from ringrift_cluster.api.call import RequestContext
-from ringrift_cluster.api.compression import build_compressible_response
+from ringrift_cluster.api.compression import CompressibleResponse
 from ringrift_cluster.api.context import LATENCY_BUCKETS_S, Services
 from ringrift_cluster.api.dependencies import READ
 from ringrift_cluster.api.openapi import declare_response_media
@@ -361,7 +361,7 @@ async def get_prometheus_metrics(call: RequestContext) -> Response:
         *collect_request_metrics(services),
     )
     registry.register(PrecomputedMetricsCollector(families))
-    return await build_compressible_response(call, generate_latest(registry), CONTENT_TYPE_LATEST)
+    return CompressibleResponse(generate_latest(registry), media_type=CONTENT_TYPE_LATEST)
 
 
 async def _collect_state_metrics(call: RequestContext) -> tuple[Metric, ...]:
