@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import random
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from itertools import count
 from typing import NamedTuple
 
@@ -28,3 +28,9 @@ class Backoff(NamedTuple):
     def retry_delays(self, rng: random.Random | None = None) -> Iterator[float]:
         """Return an infinite iterator of delays, one per consecutive failure. Pass `rng` to add jitter."""
         return (self.compute_delay_s(failures, rng.random() if rng else 1.0) for failures in count(1))
+
+
+def parse_retry_after_s(headers: Mapping[str, str]) -> float:
+    """Return the delay that a response's `Retry-After` header asks for, or 0. Nodes send only whole seconds."""
+    text = headers.get("retry-after", "")
+    return float(text) if text.isdecimal() else 0.0

@@ -13,14 +13,15 @@ import os
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 
+from executors.backoff import Backoff
 from statemachine import queries
 from statemachine.queries import ResolvedInput
 from statemachine.settings.templates import Template
 from statemachine.state import State
 from statemachine.types import MAX_PROGRAMS
 
-#: Initial and maximum delay before a failed template or code version is retried.
-INITIAL_RETRY_DELAY_S, MAX_RETRY_DELAY_S = 60.0, 14_400.0
+#: The delay before a failed template or code version is retried.
+RETRY_BACKOFF = Backoff(60.0, 14_400.0)
 #: Maximum length of a reported reason.
 MAX_CHARS = 500
 
@@ -68,7 +69,7 @@ class ProgramFailureTracker:
         failure_count = previous.earlier_failures + 1 if previous is not None else 0
         retry_at_s = math.inf
         if not lasting:
-            retry_at_s = now_s + min(INITIAL_RETRY_DELAY_S * 2**failure_count, MAX_RETRY_DELAY_S)
+            retry_at_s = now_s + RETRY_BACKOFF.compute_delay_s(failure_count + 1)
         self._program_failures[name] = UnrunnableProgramRecord(
             reason[:MAX_CHARS], template, paths, failure_count, retry_at_s
         )

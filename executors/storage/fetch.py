@@ -26,7 +26,7 @@ from typing import Protocol
 
 import httpx
 
-from executors.backoff import Backoff
+from executors.backoff import Backoff, parse_retry_after_s
 from executors.storage.active_uploads import ActiveUploads
 from executors.storage.bucket_contents import BucketContents
 from executors.storage.download import (
@@ -69,7 +69,7 @@ class HolderBusyError(BlobError):
     """The holder is still fetching the file from an object store, or has reached its limit of batches."""
 
     def __init__(self, response: httpx.Response) -> None:
-        self.retry_after_s = _parse_retry_after_seconds(response)
+        self.retry_after_s = min(parse_retry_after_s(response.headers) or 1.0, 30.0)
         #: The number of bytes that the holder has fetched so far, or None if it has the file.
         self.fetched_bytes = _parse_fetched_bytes(response)
         cause = "has reached its upload limit" if self.fetched_bytes is None else "is still fetching the file"
@@ -80,12 +80,6 @@ def _parse_fetched_bytes(response: httpx.Response) -> int | None:
     with contextlib.suppress(ValueError):
         return int(response.headers.get(FETCHED_BYTES_HEADER, ""))
     return None
-
-
-def _parse_retry_after_seconds(response: httpx.Response) -> float:
-    with contextlib.suppress(ValueError):
-        return min(max(float(response.headers.get("retry-after", "1")), 0.05), 30.0)
-    return 1.0
 
 
 class FetchFailed(BlobError):  # noqa: N818

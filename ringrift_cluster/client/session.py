@@ -13,7 +13,7 @@ from urllib.parse import urlsplit
 from msgspec import Struct
 from msgspec.structs import replace
 
-from executors.backoff import Backoff
+from executors.backoff import Backoff, parse_retry_after_s
 from executors.types import FETCHED_BYTES_HEADER
 from ringrift_cluster.client._queries import build_query_params, count_page_rows, merge_pages
 from ringrift_cluster.client._steps import (
@@ -231,7 +231,8 @@ class Session:
             if fetched_bytes > most_fetched_bytes:
                 # The node is making progress with a large file, which can take longer than any fixed limit.
                 most_fetched_bytes, start_time = fetched_bytes, self._clock()
-            wait_s = self._rng.uniform(0.5, 1.0) * max(next(pauses), _parse_retry_after_seconds(response))
+            requested_s = parse_retry_after_s(response.headers) if isinstance(response, HttpReply) else 0.0
+            wait_s = self._rng.uniform(0.5, 1.0) * max(next(pauses), min(requested_s, _MAX_PAUSE_S))
             # A node that accepts no connection can use up `contact_s` before the other nodes have been tried.
             time_limit_s = self._retry_s if untried_urls else self._get_retry_time_limit_s()
             if not should_retry or self._clock() + wait_s > start_time + time_limit_s:
@@ -401,13 +402,6 @@ def parse_base_url(address: str) -> str:
             f"{address!r} includes an API path; remove /{first_segment} and use {parts.scheme}://{parts.netloc}"
         )
     return url
-
-
-def _parse_retry_after_seconds(response: HttpReply | RequestFailure) -> float:
-    if isinstance(response, RequestFailure):
-        return 0.0
-    text = response.headers.get("retry-after", "")
-    return min(float(text), _MAX_PAUSE_S) if text.isdecimal() else 0.0
 
 
 def _parse_fetched_bytes(response: HttpReply | RequestFailure) -> int:

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from executors.agent.node_programs import INITIAL_RETRY_DELAY_S, ProgramFailureTracker
+from executors.agent.node_programs import RETRY_BACKOFF, ProgramFailureTracker
 from executors.engines import learner_libraries
 from executors.engines.extras import advise_on_extra
 from statemachine.schema.work import WorkStatus
@@ -59,11 +59,11 @@ def test_unverifiable_program_is_retried_with_exponential_backoff() -> None:
     programs = ProgramFailureTracker()
     programs.record_failure("v", "its build failed", 0.0)
     programs.record_failure("v", "duplicate", 1.0)
-    assert programs.list_current_failures(INITIAL_RETRY_DELAY_S - 1) == {"v": "its build failed"}
-    assert not programs.list_current_failures(INITIAL_RETRY_DELAY_S)
-    programs.record_failure("v", "again", INITIAL_RETRY_DELAY_S)
-    assert programs.list_current_failures(3 * INITIAL_RETRY_DELAY_S - 1) == {"v": "again"}
-    assert not programs.list_current_failures(3 * INITIAL_RETRY_DELAY_S)
+    assert programs.list_current_failures(RETRY_BACKOFF.first_s - 1) == {"v": "its build failed"}
+    assert not programs.list_current_failures(RETRY_BACKOFF.first_s)
+    programs.record_failure("v", "again", RETRY_BACKOFF.first_s)
+    assert programs.list_current_failures(3 * RETRY_BACKOFF.first_s - 1) == {"v": "again"}
+    assert not programs.list_current_failures(3 * RETRY_BACKOFF.first_s)
 
 
 BUILT_IN_TRAINER = ("{python}", "-m", "executors.workloads.training", "--openspiel", "hex")

@@ -8,7 +8,7 @@ from zlib import crc32
 from msgspec import UNSET
 from msgspec.structs import replace
 
-from executors.agent.node_programs import INITIAL_RETRY_DELAY_S, MAX_RETRY_DELAY_S
+from executors.agent.node_programs import RETRY_BACKOFF
 from executors.machine.gpu.health import find_gpus_causing_failures
 from executors.results.killed_shims import classify_killed_shim
 from executors.results.outcome import Success
@@ -322,7 +322,7 @@ class Agents:
     def _release_unbuilt_job(self, machine: Machine, job: Job, version: str) -> None:
         failures, retry_at_ms = machine.failed_builds.get(version, (0, 0))
         if retry_at_ms <= self._world.now_ms:
-            delay_ms = int(1_000 * min(INITIAL_RETRY_DELAY_S * 2**failures, MAX_RETRY_DELAY_S))
+            delay_ms = int(1_000 * RETRY_BACKOFF.compute_delay_s(failures + 1))
             machine.failed_builds[version] = (failures + 1, self._world.now_ms + delay_ms)
         self._cluster.apply(RecordHeartbeats((self._build_heartbeat(machine),)))
         self._cluster.apply(ReleaseJob(job.job, job.fence, "cannot prepare the project"))

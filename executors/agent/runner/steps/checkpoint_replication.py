@@ -8,11 +8,13 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 from functools import partial
 
 from executors.agent.artifacts.durable_copies import upload_to_first_accepting_node
 from executors.agent.runner.steps.checkpoints import register_checkpoint, report_checkpoint_not_saved
 from executors.agent.runner.steps.step import JobContext
+from executors.backoff import Backoff
 from executors.jobs.checkpoint_archive import BadCheckpoint
 from executors.jobs.checkpoint_snapshot import SNAPSHOT
 from executors.storage.upload import UploadFailed
@@ -58,7 +60,7 @@ class CheckpointReplicator:
         attempted_s = failing_since_s = self._runner.started_at_s
         failures, reported = 0, False
         while not self._runner.stop_requests.disowned:
-            retry_delay_s = RETRY_S * 2 ** min(failures - 1, 20) if failures else float("inf")
+            retry_delay_s = Backoff(RETRY_S, math.inf).compute_delay_s(failures) if failures else math.inf
             await self._wait_until_checkpoint_is_due(attempted_s, retry_delay_s)
             attempted_s = self._resources.clock.boot_s()
             try:
