@@ -1,4 +1,7 @@
-"""A sorted collection that scales to a million tuples."""
+"""A sorted collection that scales to a million tuples.
+
+`sortedcontainers.SortedList` is slower to change, has no type annotations, and would delay the start of every command.
+"""
 
 from __future__ import annotations
 
@@ -28,9 +31,6 @@ class SortedTuples[Key: tuple[object, ...]]:
     def __reversed__(self) -> Iterator[Key]:
         for block in reversed(self._blocks):
             yield from reversed(block)
-
-    def first(self) -> Key | None:
-        return self._firsts[0] if self._firsts else None
 
     def add(self, key: Key) -> None:
         """Insert `key`, which must not be in the collection."""

@@ -27,12 +27,11 @@ def test_it_is_a_sorted_set_whatever_is_added_and_discarded(monkeypatch, split):
         else:
             collection.discard((key[0], "zz"))
         assert len(collection) == len(kept)
-        assert collection.first() == (min(kept) if kept else None)
     assert list(collection) == sorted(kept)
     assert list(reversed(collection)) == sorted(kept, reverse=True)
     for key in sorted(kept):
         collection.discard(key)
-    assert (list(collection), collection.first()) == ([], None)
+    assert list(collection) == []
 
 
 def test_discarding_from_an_empty_set_or_below_the_minimum_is_a_no_op():
