@@ -26,18 +26,16 @@ def read_game_as_text(path: Path, number: int) -> Position | None:
     """
     with path.open("rb") as binary:
         head = binary.read(_HEAD_BYTES)
-    encoding = text_files.detect_encoding(head)
-    start = head.decode(encoding, "replace").lstrip("\ufeff")
-    if "\0" in start:
+    if text_files.is_binary(head):
         return None
+    start = text_files.decode_text(head, "replace").lstrip("\ufeff")
     split: Callable[[Iterable[str]], Iterator[str]] = iter  # Other formats have one game per line.
     if _PGN_TAG.match(start):
         split = _split_pgn_games
     elif _SGF_START.match(start):
         split = _split_sgf_games
-    with path.open(encoding=encoding, errors="replace") as file:
-        games = (game for game in split(line.lstrip("\ufeff") for line in file) if game.strip())
-        text = next(islice(games, number - 1, None), None)
+    games = filter(str.strip, split(text_files.read_lines(path)))
+    text = next(islice(games, number - 1, None), None)
     if text is None:
         raise InvalidGameRecordError(f"the file has fewer than {number} games")
     lines = (_CONTROL_CHARACTER.sub(" ", line) for line in text.strip().splitlines())

@@ -72,9 +72,9 @@ def detect_format(head: bytes) -> GameFileFormat:
         return GameFileFormat.SQLITE
     if head.startswith(b"PK\x03\x04"):
         return GameFileFormat.ZIP
-    text = head.decode(text_files.detect_encoding(head), "replace")
-    if "\0" in text:
+    if text_files.is_binary(head):
         return GameFileFormat.BINARY
+    text = text_files.decode_text(head, "replace")
     return GameFileFormat.JSON if _JSON_START.match(text) else GameFileFormat.TEXT
 
 

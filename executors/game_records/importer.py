@@ -223,12 +223,9 @@ def _copy_accepted_game_lines(
 ) -> GameFile:
     """Write the accepted lines to `copy`. Duplicates are skipped if `moves_key` locates the moves."""
     expected_fields = _get_fields_identifying_config(config)
-    encoding = text_files.detect_encoding(formats.read_first_bytes(path))
     games, skipped = 0, Counter[str]()
-    with path.open(encoding=encoding, errors="replace") as source, copy.open("w", encoding="utf-8") as output:
-        # Joining files can leave a byte order mark at the start of any line.
-        lines = filter(str.strip, (line.lstrip("\ufeff") for line in source))
-        for line in lines:
+    with copy.open("w", encoding="utf-8") as output:
+        for line in filter(str.strip, text_files.read_lines(path)):
             game = _parse_game_json_line(line)
             if is_json and not games and not skipped:
                 _reject_json_that_is_not_jsonl(path, line, game, declared_games)

@@ -1,74 +1,34 @@
-"""Reads user-written text, JSON and TOML files, with errors that give the location and the fix.
+"""Reads user-written text, JSON and TOML files, with errors that give the line and the column.
 
-    decode_text, read          convert bytes or a file to text, handling byte order marks, UTF-16 and line endings
-    parse_json, parse_toml     parse text into a value; parse_json_lines parses several values
+    decode_text, read, read_lines    convert bytes or a file to text, whatever its byte order mark and line endings
+    parse_json, parse_toml           parse text into a value; parse_json_lines parses several values
 
-Files in a legacy code page are rejected, because the code page cannot be detected. Errors never quote the file's text,
-which may contain secrets.
+`json.detect_encoding` tells UTF-8, UTF-16 and UTF-32 apart in any text that has a byte order mark or starts with ASCII.
+Files in a legacy code page are rejected, because the code page cannot be detected. Errors never quote the file's
+values, which may be secrets.
 """
 
 from __future__ import annotations
 
-import codecs
+import io
 import json
 import re
 import tomllib
 import unicodedata
 from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, NoReturn
 
-#: Encodings by byte order mark. UTF-32 is checked first, because its mark starts with the UTF-16 mark.
-_BYTE_ORDER_MARKS = {
-    codecs.BOM_UTF8: "utf-8-sig",
-    codecs.BOM_UTF32_LE: "utf-32",
-    codecs.BOM_UTF32_BE: "utf-32",
-    codecs.BOM_UTF16_LE: "utf-16",
-    codecs.BOM_UTF16_BE: "utf-16",
-}
-#: Patterns that detect UTF-16 without a byte order mark from two leading ASCII characters.
-_UNMARKED = {
-    "utf-16-le": re.compile(rb"[^\0]\0[^\0]\0"),
-    "utf-16-be": re.compile(rb"\0[^\0]\0[^\0]"),
-}
 #: ASCII replacements for typographic characters that word processors insert and that NFKC does not normalize.
 ASCII_REPLACEMENTS = str.maketrans(
     dict.fromkeys("“”„‟«»", '"') | dict.fromkeys("‘’‚‛‹›", "'") | dict.fromkeys("‐‑‒–—−", "-")  # noqa: RUF001
 )
-_WHITESPACE = re.compile(r"[ \t\n\r]*")
-_TOML_PLACE = re.compile(r"line (\d+), column (\d+)")
-_DECIMAL_COMMA = re.compile(r"\d,\d")
-_TRAILING_COMMA = re.compile(r",\s*[}\]]")
-_PYTHON_WORDS = {"True": "true", "False": "false", "None": "null"}
-_PYTHON = re.compile(r"(True|False|None)\b")
-_VALUE = 'expected a value; strings must be enclosed in double quotes (")'
-#: Maps error messages from the JSON and TOML parsers to messages that explain the fix.
-_PARSER_MESSAGES = {
-    "Expecting property name enclosed in double quotes": 'expected a key in double quotes (")',
-    "Expecting value": _VALUE,
-    "Invalid value": _VALUE,
-    "Expecting ',' delimiter": "expected a comma or a closing bracket",
-    "Unclosed array": "expected a comma or a closing bracket",
-    "Expecting ':' delimiter": "expected a colon",
-    "Expected '=' after a key in a key/value pair": "expected = between a key and its value",
-    "Unterminated string starting at": "the string that starts here has no closing quote",
-    "Illegal character '\\n'": "a string has no closing quote",
-    "Invalid control character at": r"a string contains a line break or a tab; write \n or \t instead",
-    "Invalid \\escape": "a backslash in a string must be written twice",
-    "Unescaped '\\' in a string": "a backslash in a string must be written twice",
-    "Invalid hex value": "a backslash in a string must be written twice",
-    "Extra data": "unexpected text after the end of the value",
-    "Cannot overwrite a value": "this key is defined twice; remove one definition",
-}
-
-
-def has_byte_order_mark(data: bytes) -> bool:
-    """Return whether data starts with a byte order mark, which Windows editors often add."""
-    return data.startswith(tuple(_BYTE_ORDER_MARKS))
+_NOT_WHITESPACE = re.compile(r"[^ \t\n\r]")
 
 
 class InvalidTextError(ValueError):
-    """A text cannot be decoded or parsed. The message gives the location and the fix."""
+    """A text cannot be decoded or parsed. The message gives the location and the cause."""
 
 
 def read(path: Path) -> str:
@@ -76,63 +36,73 @@ def read(path: Path) -> str:
     return decode_text(path.read_bytes())
 
 
-def detect_encoding(data: bytes) -> str:
-    """Detect a text's encoding from its first bytes."""
-    marked = next((name for mark, name in _BYTE_ORDER_MARKS.items() if data.startswith(mark)), "")
-    return marked or next((name for name, pattern in _UNMARKED.items() if pattern.match(data)), "utf-8")
+def read_lines(path: Path) -> Iterator[str]:
+    """Yield the lines of a file of any size, with invalid bytes replaced. Raises OSError."""
+    with path.open("rb") as file, io.TextIOWrapper(file, json.detect_encoding(file.peek(4)), "replace") as lines:
+        for line in lines:
+            yield line.lstrip("\ufeff")  # Joining files can leave a byte order mark at the start of any line.
+
+
+def is_binary(head: bytes) -> bool:
+    """Return whether the first bytes of a file contain zeros that are not part of valid UTF-16 or UTF-32 text."""
+    text = decode_text(head, "replace")
+    # The last character may be incomplete.
+    return "\0" in text or (b"\0" in head and "\ufffd" in text[:-1])
 
 
 def decode_text(data: bytes, errors: str = "strict") -> str:
     """Decode bytes and normalize line endings. Raises InvalidTextError unless `errors` tolerates invalid bytes."""
-    encoding = detect_encoding(data)
+    encoding = json.detect_encoding(data)
     try:
         text = data.decode(encoding, errors)
     except UnicodeDecodeError as error:
-        valid_prefix = error.object[: error.start].decode(encoding, "replace")
-        name = encoding[:6].rstrip("-").upper()
-        raise InvalidTextError(
-            f"{_format_location(valid_prefix, len(valid_prefix))} is not valid {name}; save the file as UTF-8"
-        ) from None
+        valid_lines = error.object[: error.start].decode(encoding, "replace").split("\n")
+        location = f"line {len(valid_lines)}, column {len(valid_lines[-1]) + 1}"
+        raise InvalidTextError(f"{location} is not valid {error.encoding.upper()}; save the file as UTF-8") from None
     return text.replace("\r\n", "\n").replace("\r", "\n")
 
 
 def parse_json(text: str) -> Any:
     """Parse a single JSON value. Raises InvalidTextError."""
-    return parse_json_lines(text, most=1)[0]
+    with _translate_parser_errors():
+        return _JSON_DECODER.decode(text)
 
 
-def parse_json_lines(text: str, most: int | None = None) -> list[Any]:
-    """Parse a sequence of JSON values, which need not be one per line. Raises InvalidTextError."""
+def parse_json_lines(text: str) -> list[Any]:
+    """Parse one or more JSON values, which need not be one per line. Raises InvalidTextError."""
+    values, end = [], 0
+    with _translate_parser_errors():
+        while start := _NOT_WHITESPACE.search(text, end):
+            value, end = _JSON_DECODER.raw_decode(text, start.start())
+            values.append(value)
+    if not values:
+        raise InvalidTextError("the input is empty")
+    return values
+
+
+def parse_toml(text: str) -> dict[str, Any]:
+    """Parse a TOML document. Raises InvalidTextError."""
+    with _translate_parser_errors():
+        return tomllib.loads(text)
+
+
+@contextmanager
+def _translate_parser_errors() -> Iterator[None]:
     try:
-        return list(_parse_json_values(text, most))
-    except json.JSONDecodeError as error:
-        _raise_parse_error(text, error.pos, error.msg, "JSON")
+        yield
+    except (json.JSONDecodeError, tomllib.TOMLDecodeError) as error:
+        message = f"{error.msg}: line {error.lineno}, column {error.colno}"
+        character = error.doc[error.pos : error.pos + 1]
+        if not character.isascii():
+            # A typographic quote or a no-break space looks like the character that the parser expects.
+            message += f", which has U+{ord(character):04X} {unicodedata.name(character, '')}".rstrip()
+        raise InvalidTextError(message) from None
     except RecursionError:
         raise InvalidTextError("brackets are nested too deeply") from None
     except InvalidTextError:
         raise
     except ValueError:
         raise InvalidTextError("a number has too many digits") from None
-
-
-def _parse_json_values(text: str, max_values: int | None) -> Iterator[Any]:
-    decoder = json.JSONDecoder(
-        object_pairs_hook=_build_dict_rejecting_key_conflicts, parse_constant=_reject_nan_or_infinity
-    )
-    position = count = 0
-    while position < len(text) or not count:
-        if count == max_values:
-            raise json.JSONDecodeError("Extra data", text, position)
-        value, position = decoder.raw_decode(text, position + _count_whitespace_at_position(text, position))
-        position += _count_whitespace_at_position(text, position)
-        count += 1
-        yield value
-
-
-def _count_whitespace_at_position(text: str, position: int) -> int:
-    """Return the number of consecutive whitespace characters at a position."""
-    match = _WHITESPACE.match(text, position)
-    return len(match[0]) if match else 0
 
 
 def _build_dict_rejecting_key_conflicts(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
@@ -147,75 +117,6 @@ def _reject_nan_or_infinity(word: str) -> NoReturn:
     raise InvalidTextError(f"{word} is not a valid JSON number")
 
 
-def parse_toml(text: str) -> dict[str, Any]:
-    """Parse a TOML document. Raises InvalidTextError."""
-    try:
-        return tomllib.loads(text)
-    except RecursionError:
-        raise InvalidTextError("brackets are nested too deeply") from None
-    except tomllib.TOMLDecodeError as error:
-        message, _, location = str(error).removesuffix(")").rpartition(" (at ")
-        position = len(text.rstrip())  # An error at the end of the document has no line number.
-        if match := _TOML_PLACE.fullmatch(location):
-            line, column = map(int, match.groups())
-            line_starts = [0, *(end.end() for end in re.finditer("\n", text))]
-            position = line_starts[line - 1] + column - 1
-        _raise_parse_error(text, position, message, "TOML")
-
-
-def _raise_parse_error(text: str, position: int, message: str, file_format: str) -> NoReturn:
-    """Raise InvalidTextError with the location and the likely cause of a parser error."""
-    if not text.strip():
-        raise InvalidTextError("the input is empty")
-    cause = _explain_syntax_mistake(text, position, file_format)
-    if not cause:
-        cause = _PARSER_MESSAGES.get(message, message[:1].lower() + message[1:])
-        line = text[text.rfind("\n", 0, position) + 1 :].partition("\n")[0]
-        quote_column = next(
-            (
-                column
-                for column, character in enumerate(line, 1)
-                if ASCII_REPLACEMENTS.get(ord(character)) in ('"', "'")
-            ),
-            0,
-        )
-        if quote_column:
-            cause += (
-                f" (the typographic quote in column {quote_column} does not delimit a string; use a straight quote)"
-            )
-    raise InvalidTextError(f"{_format_location(text, position)}: {cause}")
-
-
-def _explain_syntax_mistake(text: str, position: int, file_format: str) -> str:
-    """Return an explanation of a common mistake at this position, or an empty string if none is recognized."""
-    character = text[position : position + 1]
-    if not character.isascii():
-        name = f"{unicodedata.name(character, 'a character').lower()} (U+{ord(character):04X})"
-        replacement = ASCII_REPLACEMENTS.get(ord(character)) or unicodedata.normalize("NFKC", character)
-        if len(replacement) == 1 and replacement.isascii():
-            return f"found {name}; replace it with {'a plain space' if replacement == ' ' else replacement}"
-        if unicodedata.category(character) in ("Cf", "Zl", "Zp"):
-            return f"found the invisible character {name}; remove it"
-    if _DECIMAL_COMMA.search(text[max(position - 2, 0) : position + 2]):
-        return "use a decimal point in numbers, not a comma"
-    if text.startswith("```", position):
-        return "found a Markdown code fence; remove this line"
-    if text.startswith(("//", "/*", "#", ";"), position):
-        return (
-            "JSON does not allow comments; remove the comment"
-            if file_format == "JSON"
-            else "comments must start with #"
-        )
-    if file_format == "JSON":
-        # Newer JSON parsers report the position of a trailing comma, and older parsers the position after it.
-        comma = position if character == "," else len(text[:position].rstrip()) - 1
-        if _TRAILING_COMMA.match(text, max(comma, 0)):
-            return "a trailing comma before a closing bracket is not allowed; remove it"
-        if character == "'":
-            return 'keys and strings must be enclosed in double quotes ("), not single quotes'
-    word = _PYTHON.match(text, position)
-    return f"write {_PYTHON_WORDS[word[0]]} instead of {word[0]}" if word else ""
-
-
-def _format_location(text: str, position: int) -> str:
-    return f"line {text.count(chr(10), 0, position) + 1}, column {position - text.rfind(chr(10), 0, position)}"
+_JSON_DECODER = json.JSONDecoder(
+    object_pairs_hook=_build_dict_rejecting_key_conflicts, parse_constant=_reject_nan_or_infinity
+)

@@ -399,10 +399,7 @@ def _read_toml(file: Path) -> dict[str, Any]:
     try:
         return text_files.parse_toml(text_files.read(file))
     except (OSError, text_files.InvalidTextError) as error:
-        hint = "; put all fields of a table under a single header" if "cannot declare" in str(error) else ""
-        if "backslash" in str(error):
-            hint = ", or the string must be enclosed in single quotes ('), which is easier for a regular expression"
-        raise BadProject(f"cannot read {file}: {error}{hint}") from error
+        raise BadProject(f"cannot read {file}: {error}") from error
 
 
 def _build_stage_job_template(name: str, table: Mapping[str, Any], fields: StageTomlOptions, builtin: str) -> Template:

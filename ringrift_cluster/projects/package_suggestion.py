@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-import tomllib
 from contextlib import suppress
 from pathlib import Path
+
+from executors.text import files as text_files
 
 DEFAULT_PACKAGES_FILE = "requirements.txt"
 #: Lock files come first, because they have the exact versions with which the user works.
@@ -18,7 +19,7 @@ def find_packages_file(directory: Path) -> str:
             return name
     # Many projects have this file only to configure their tools.
     with suppress(OSError, ValueError):
-        match tomllib.loads((directory / "pyproject.toml").read_text(encoding="utf-8-sig")):
+        match text_files.parse_toml(text_files.read(directory / "pyproject.toml")):
             case {"project": {"dependencies": [_, *_]}}:
                 return "pyproject.toml"
     return ""

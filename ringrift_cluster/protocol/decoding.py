@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 from collections.abc import Callable, Iterable, Iterator
 from types import UnionType
@@ -35,7 +36,12 @@ class RequestDecodeError(ValueError):
 def decode_json[T](decode: Callable[[bytes], T], raw: bytes, kind: Any) -> T:
     """Decode JSON of type `kind` with `decode`, resolving field aliases. Raises RequestDecodeError."""
     try:
+        if json.detect_encoding(raw) != "utf-8":
+            # Windows saves files with a byte order mark or as UTF-16, and msgspec reads neither.
+            raw = text_files.decode_text(raw).encode()
         return _decode_with_aliases(decode, raw, kind, msgspec.json.decode, msgspec.json.encode)
+    except text_files.InvalidTextError as error:
+        raise RequestDecodeError(f"JSON is malformed: {error}") from error
     except RequestDecodeError as error:
         if isinstance(error.__cause__, msgspec.ValidationError) or len(raw) > MAX_EXPLAINED_BYTES:
             raise
@@ -43,10 +49,6 @@ def decode_json[T](decode: Callable[[bytes], T], raw: bytes, kind: Any) -> T:
             text_files.parse_json(text_files.decode_text(raw))
         except text_files.InvalidTextError as syntax_error:
             raise RequestDecodeError(f"JSON is malformed: {syntax_error}") from error
-        if text_files.has_byte_order_mark(raw):
-            raise RequestDecodeError(
-                "JSON starts with a byte order mark; save or send it as UTF-8 without one"
-            ) from error
         raise
 
 

@@ -1,6 +1,5 @@
 """Limits apply to the right values, and hints refer to the actual problem."""
 
-from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
@@ -10,7 +9,6 @@ from executors.workloads import cma_es
 from ringrift_cluster.api import forward
 from ringrift_cluster.extensions.ssh_hosts.routes import parse_participants
 from ringrift_cluster.monitoring import history_metrics
-from ringrift_cluster.projects import manifest
 from ringrift_cluster.protocol.problems import Problem
 from ringrift_cluster.protocol.ssh_tournaments import SshTournamentRun
 from statemachine.commands.peers import JoinPeer
@@ -18,17 +16,6 @@ from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from statemachine.schema.peers import PeerStatus
 from statemachine.types import PeerFacts
 from tests.support.state_machine import StateMachineCluster
-
-
-@pytest.mark.parametrize(
-    ("text", "has_hint"), [("[a]\n[a]\n", True), ("[twice]\n[twice.x\n", False), ('a = "\\q"', False)]
-)
-def test_only_a_repeated_table_gets_the_hint_about_headers(tmp_path: Path, text: str, has_hint: bool):
-    file = tmp_path / manifest.FILE
-    file.write_text(text)
-    with pytest.raises(manifest.BadProject) as caught:
-        manifest.parse_project_file(file, tmp_path, "python", gpus=False)
-    assert ("single header" in str(caught.value)) == has_hint
 
 
 def test_the_optimizer_usage_names_its_own_module(capsys: pytest.CaptureFixture[str]):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import codecs
 import io
+import json
 import re
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
@@ -15,7 +16,6 @@ from executors.game_records.conversion import MOVE_LINES, PGN, SGF
 from executors.game_records.formats import GameFileFormat, GameImportError
 from executors.game_rules import openspiel_rules
 from executors.storage.compression import detect_compression
-from executors.text import files as text_files
 from executors.workloads._records import lines, pgn, sgf
 from executors.workloads._records.record import PlayedGame, Record
 from executors.workloads.games.base import AnyGame
@@ -84,7 +84,7 @@ def open_text(file: BinaryIO, name: str) -> tuple[TextIO, str]:
 
 def _choose_encoding(head: bytes) -> str:
     """Only the ASCII characters of a record matter, and decoding as UTF-8 preserves those in most encodings."""
-    encoding, charset = text_files.detect_encoding(head), _CHARSET.search(head)
+    encoding, charset = json.detect_encoding(head), _CHARSET.search(head)
     if encoding != "utf-8" or charset is None:
         return encoding
     try:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import json
 from collections.abc import AsyncIterator, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -43,7 +44,7 @@ def load_key_file(path: Path, in_agent: Sequence[asyncssh.SSHKeyPair]) -> list[C
     if data.startswith(b"PuTTY-User-Key-File"):
         raise ValueError(f"{path} is a PuTTY key; export it as an OpenSSH key (PuTTYgen, Conversions)")
     # asyncssh does not read a file with a byte order mark.
-    return [text_files.decode_text(data).encode() if text_files.has_byte_order_mark(data) else str(path)]
+    return [str(path) if json.detect_encoding(data) == "utf-8" else text_files.decode_text(data).encode()]
 
 
 def _find_key_in_agent(path: Path, in_agent: Sequence[asyncssh.SSHKeyPair]) -> list[asyncssh.SSHKeyPair]:

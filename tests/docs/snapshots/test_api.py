@@ -53,7 +53,6 @@ REFUSALS: dict[str, list[Request]] = {
         ("GET /events?kinds=WorkQueud", None),
         ("POST /work/add", {}),
         ("POST /work/add", b'{"work_type": "a",}'),
-        ("POST /work/add", b"\xef\xbb\xbf{}"),
         ("POST /work/add", {"work_type": "self play"}),
         ("POST /work/add", {"work_type": "a", "paramz": {}}),
         ("POST /work/add", {"work_type": "a", "inputs": [{"name": "net", "digest": "abc"}]}),

@@ -25,6 +25,13 @@ def test_a_file_has_the_same_text_whatever_saved_it(data: bytes, tmp_path: Path)
     path = tmp_path / "saved"
     path.write_bytes(data)
     assert text_files.read(path) == TEXT
+    assert "".join(text_files.read_lines(path)) == TEXT
+    assert not text_files.is_binary(data[:-1])
+
+
+@pytest.mark.parametrize("header", [b"\1\0\0\0", b"\1\0", b"\0\1", b"GAME\0"])
+def test_a_binary_file_is_not_taken_for_utf_16_or_utf_32(header: bytes) -> None:
+    assert text_files.is_binary(header + bytes(range(1, 256)))
 
 
 def place(line: int, column: int) -> str:
@@ -48,19 +55,19 @@ INVALID_JSON = {
     "": (),
     " \n": (),
     "{“a”: 1}": (place(1, 2), "201C"),
-    '{"a”: "x"}': (place(1, 8), "column 4"),
+    '{"a”: "x"}': (place(1, 8),),
     '{"a":\u00a01}': (place(1, 6), "00A0"),
     '{"a":\u200b1}': (place(1, 6), "200B"),
     '{"a": 1\uff0c "b": 2}': (place(1, 8), "FF0C"),
     '{"a": \u20131}': (place(1, 7), "2013"),
     '{"a": é}': (place(1, 7),),
     '{"a": 0,5}': (place(1, 9),),
-    '{"a": 1,\n}': (place(2, 1),),
-    "[1, 2, ]": (place(1, 8),),
+    '{"a": 1,\n}': (place(1, 8),),
+    "[1, 2, ]": (place(1, 6),),
     '{\n "a": 1, // why\n "b": 2}': (place(2, 10),),
     '# why\n{"a": 1}': (place(1, 1),),
     "{'a': 1}": (place(1, 2),),
-    '{"a": True}': (place(1, 7), "True", "true"),
+    '{"a": True}': (place(1, 7),),
     "{a: 1}": (place(1, 2),),
     r'{"a": "C:\data"}': (place(1, 10),),
     '{"a": 1\n "b": 2}': (place(2, 2),),
@@ -74,13 +81,13 @@ INVALID_JSON = {
 }
 INVALID_TOML = {
     "a = “x”": (place(1, 5), "201C"),
-    'a = 1\nb = "x”\nc = 1': (place(2, 8), "column 7"),
+    'a = 1\nb = "x”\nc = 1': (place(2, 8),),
     "a\u00a0= 1": (place(1, 2), "00A0"),
     "a = 1\na = 2": (place(2, 6),),
     "a = /srv/x": (place(1, 5),),
     "a = 0,5": (place(1, 6),),
-    "a = False": (place(1, 5), "False", "false"),
-    "; why\na = 1": (place(1, 1), "#"),
+    "a = False": (place(1, 5),),
+    "; why\na = 1": (place(1, 1),),
     'a: "x"': (place(1, 2), "="),
     'a = "C:\\data"': (place(1, 10),),
     "a = [1": (place(1, 7),),
@@ -107,5 +114,5 @@ def test_multiple_json_values_are_accepted_in_json_lines() -> None:
     assert text_files.parse_json_lines('{"a": 1}\n\n{"a": “}”}\n'.replace("“}”", '"“}”"')) == [{"a": 1}, {"a": "“}”"}]
     assert text_files.parse_json_lines(' [{"a": 1}] ') == [[{"a": 1}]]
     assert text_files.parse_json('{"a": 1, "a": 1}') == {"a": 1}
-    with pytest.raises(text_files.InvalidTextError, match=place(2, 8)):
+    with pytest.raises(text_files.InvalidTextError, match=place(2, 7)):
         text_files.parse_json_lines('{"a": 1}\n{"a":1,}')

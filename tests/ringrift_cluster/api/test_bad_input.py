@@ -11,7 +11,6 @@ import msgspec
 import pytest
 
 from ringrift_cluster.api.context import Services
-from ringrift_cluster.protocol.http_ranges import drop_unsupported_range_header
 from tests.support.memory_replica import MemoryReplica
 
 DEEP = 100_000
@@ -36,7 +35,7 @@ PACKED = {"content-type": "application/msgpack"}
         (JSON, b'{"work_type":"a","work_id":"a\\nb"}'),
         (JSON, b'{"work_type":"a","work_id":"../../etc"}'),
         (JSON, b'{"work_type":"a\\u001b[2J"}'),
-        (JSON, b"\xef\xbb\xbf{}"),
+        (JSON, '{"work_type":"a"}'.encode("utf-16")[:-1]),
         (JSON, b"\x00"),
     ],
     ids=[
@@ -48,7 +47,7 @@ PACKED = {"content-type": "application/msgpack"}
             "newline in an id",
             "dots in an id",
             "escape",
-            "byte order mark",
+            "truncated utf-16",
             "nul",
         ),
     ],
@@ -60,6 +59,16 @@ async def test_malformed_body_is_rejected(
     answer = await client.post("/work/add", content=body, headers=headers)
     assert (answer.status_code, answer.json()["code"]) == (400, "invalid")
     assert replica.machine.index == before
+
+
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+async def test_a_body_as_windows_saves_it_is_decoded(
+    encoding: str, client: httpx.AsyncClient, replica: MemoryReplica
+) -> None:
+    body = '{"work_type": "export",\r\n"work_id": "a", "params": {"note": "größe"}}\r\n'.encode(encoding)
+    answer = await client.post("/work/add", content=body, headers=JSON)
+    assert answer.is_success, answer.text
+    assert replica.machine.state.work["a"].spec.params == {"note": "größe"}
 
 
 @pytest.mark.parametrize("path", ["/propose", "/heartbeat"])
@@ -154,10 +163,10 @@ class TestRanges:
             ("bytes=-5", 206, 5),
             ("bytes=0-" + "9" * 18, 206, 100),
             ("bytes=" + ",".join(f"{n}-{n}" for n in range(0, 100, 2)), 200, 100),
-            ("bytes=0-" + "9" * 40, 200, 100),
-            ("bytes=9-1", 200, 100),
-            ("bytes=", 200, 100),
-            ("lines=1-2", 200, 100),
+            ("bytes=0-" + "9" * 40, 206, 100),
+            ("bytes=9-1", 400, None),
+            ("bytes=", 400, None),
+            ("lines=1-2", 400, None),
             ("bytes=100-", 416, None),
             ("bytes=-0", 416, None),
         ],
@@ -167,16 +176,13 @@ class TestRanges:
     ) -> None:
         answer = await client.get(f"/artifacts/{self.DIGEST}", headers={"range": asked})
         assert answer.status_code == status
-        if length is None:
+        if status == 400:
+            assert answer.json()["code"] == "invalid"
+        elif length is None:
             assert answer.json()["code"] == "range_not_satisfiable"
             assert answer.headers["content-range"] == "bytes */100"
         else:
             assert len(answer.content) == length
-
-    async def test_duplicate_range_headers_are_ignored(self) -> None:
-        headers = [(b"range", b"bytes=0-1"), (b"range", b"bytes=2-3"), (b"host", b"x")]
-        drop_unsupported_range_header(headers, 10, "it")
-        assert headers == [(b"host", b"x")]
 
 
 async def test_an_answer_shows_what_was_asked_for_as_text_only(client: httpx.AsyncClient) -> None:

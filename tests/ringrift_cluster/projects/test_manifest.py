@@ -70,10 +70,10 @@ INVALID_VALUES = [
     ("old", "new", "words"),
     [
         *INVALID_VALUES,
-        ("'(?P<wins>\\d+) won, (?P<losses>\\d+) lost, (?P<draws>\\d+) drawn'", '"(?P<wins>\\d+)"', "single quotes"),
+        ("'(?P<wins>\\d+) won, (?P<losses>\\d+) lost, (?P<draws>\\d+) drawn'", '"(?P<wins>\\d+)"', "line column"),
         ("python model.py", "python\u00a0model.py", "[initial] U+00A0"),
         ("model.py --seed", "model.py \u2013seed", "[initial] U+2013"),
-        ("#:schema", "```toml\n#", "Markdown"),
+        ("#:schema", "```toml\n#", "line 1"),
         ("configs =", "configs =\u00a0", "U+00A0"),
         ('glob = "games.jsonl"', 'glob = "{out}/*.jsonl"', "[selfplay] relative {out}"),
         ("model.py --seed", "model.py > log --seed", "[initial] shell"),

@@ -131,9 +131,9 @@ def test_a_setting_names_its_known_fields() -> None:
 @pytest.mark.parametrize(
     ("raw", "said"),
     [
-        (b'{"config": "a",}', r"\b1\b.*\b16\b"),
+        (b'{"config": "a",}', r"\b1\b.*\b15\b"),
         ('{"config": "ü"}'.encode("cp1252"), r"(?=.*UTF-8).*\b1\b.*\b13\b"),
-        (b"\xef\xbb\xbf{}", "UTF-8"),
+        (b'\xef\xbb\xbf{"config": "a",}', r"\b1\b.*\b15\b"),
         (b'{"config": 1}', "a string, not an integer"),
     ],
 )
