@@ -49,8 +49,8 @@ _EXCEPTION_REPORT = re.compile(
     rf"|ProcessExitedException: process \d+ terminated with signal (?P<name>{'|'.join(signal.Signals.__members__)})\b"
     r"|returned non-zero exit status (?P<code>\d{1,3})\.$"
 )
-#: The DataLoader names the signal in the exception that precedes this one.
-_LOST_DATA_LOADER = re.compile(r"DataLoader worker \(pid\(s\) [\d, ]+\) exited unexpectedly")
+#: Exceptions that say that a child process has died, but not how.
+_LOST_CHILD = re.compile(r"DataLoader worker \(pid\(s\) [\d, ]+\) exited unexpectedly|BrokenProcessPool")
 #: A wrapper that calls `sys.exit(child.returncode)` exits with 256 minus the number of the signal.
 _NEGATED_SIGNALS = {256 - signal.SIGKILL: signal.SIGKILL, 256 - signal.SIGTERM: signal.SIGTERM}
 
@@ -97,22 +97,24 @@ def _find_reported_exit(lines: list[str], ended: ExitRecord) -> ReportedExit | N
     number = get_terminating_signal(ended)
     if worker := torchrun.find_failed_worker(lines, -number or ended.code):
         # The worker may itself be the parent of a killed process, such as a DataLoader's.
-        child = _find_child_in_exception(worker.lines) if worker.status > 0 else None
+        child = _find_child_in_exception(worker.lines, ended) if worker.status > 0 else None
         return child or worker
     if tracebacks.find_final_exception(lines):
-        return _find_child_in_exception(lines)
+        return _find_child_in_exception(lines, ended)
     # A script that outlives a kill exits with 0 or 1. Any other code is the failure of another command.
     return _find_shell_report(lines) if ended.code in (0, 1) or number else None
 
 
-def _find_child_in_exception(lines: list[str]) -> ReportedExit | None:
+def _find_child_in_exception(lines: list[str], ended: ExitRecord) -> ReportedExit | None:
     """Return how the child process ended about which the last Python exception complains."""
-    if _LOST_DATA_LOADER.search(tracebacks.find_last_exception(lines)):
+    has_lost_child = _LOST_CHILD.search(tracebacks.find_last_exception(lines)) is not None
+    if has_lost_child:
+        # The DataLoader does not always name the signal. If it does, that is in the preceding exception.
         lines = tracebacks.remove_last_traceback(lines)
     exception = tracebacks.find_last_exception(lines)
     match = _EXCEPTION_REPORT.search(exception)
     if match is None:
-        return None
+        return ReportedExit(-signal.SIGKILL, lines) if has_lost_child and ended.oom_kills else None
     output = tracebacks.remove_last_traceback(lines)
     if match["description"]:
         number = _SIGNALS_BY_DESCRIPTION[match["description"]]

@@ -211,6 +211,7 @@ def test_programs_own_failure_is_kept(tmp_path: Path, code: int, stderr: str, st
         "subprocess.CalledProcessError: Command 'train' returned non-zero exit status 137.",
         "torch.multiprocessing.spawn.ProcessExitedException: process 1 terminated with signal SIGKILL",
         "RuntimeError: DataLoader worker (pid 12) is killed by signal: Killed.",
+        "RuntimeError: DataLoader worker (pid(s) 12) exited unexpectedly",
     ],
 )
 def test_kill_that_an_exception_names(tmp_path: Path, exception: str) -> None:
