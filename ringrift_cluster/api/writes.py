@@ -103,6 +103,11 @@ async def _commit_batch(call: RequestContext, batch: Sequence[bytes], done: int)
     return proposed.results
 
 
+def identify_sender(call: RequestContext) -> Sender:
+    services, request_id = call.services, call.header(REQUEST_ID)
+    return Sender(call.caller.name, services.replica.status().node_id, request_id or services.new_id(), not request_id)
+
+
 def choose_resource_id(call: RequestContext, given: str | None, kind: str) -> str:
     """Return the ID for a new resource: `given`, the request ID (which makes retries idempotent), or a new ID."""
     return given or call.header(REQUEST_ID) or f"{kind}-{call.services.new_id()}"
@@ -142,8 +147,7 @@ async def plan_and_commit(
     """
     plan = partial(planner.function, request=request)
     if "sender" in parameters:
-        request_id = call.header(REQUEST_ID) or call.services.new_id()
-        plan = partial(plan, sender=Sender(call.caller.name, call.services.replica.status().node_id, request_id))
+        plan = partial(plan, sender=identify_sender(call))
     result = await read_state(call, lambda state: plan(state=state), LATEST) if "state" in parameters else plan()
     command = result.command if isinstance(result, Proposal) else result
     if isinstance(request, DeduplicatedWrite):

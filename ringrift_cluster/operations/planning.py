@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import Any, NamedTuple
 
 from ringrift_cluster.protocol.base import Outcome
-from statemachine.commands import Command
+from statemachine.commands import Command, Effect, SignedCommand
 
 
 class Sender(NamedTuple):
@@ -19,6 +19,15 @@ class Sender(NamedTuple):
     node_id: str
     #: The `Request-Id` header, or else a random ID. A resource that is named after it is not duplicated by a retry.
     request_id: str
+    is_request_id_random: bool = False
+
+    def choose_resource_id(self, given: str | None, kind: str) -> str:
+        """Return the ID for a new resource: `given`, the request ID (which makes retries idempotent), or a new ID."""
+        return given or (f"{kind}-{self.request_id}" if self.is_request_id_random else self.request_id)
+
+    def sign(self, command: Effect) -> Command:
+        """Return a command whose event records the name of the caller's token, if there is one."""
+        return SignedCommand(self.token_name, command) if self.token_name else command
 
 
 @dataclass(frozen=True)
