@@ -49,7 +49,8 @@ def read_ignore_rules(root: Path, *more_files: Path) -> IgnoreRules:
         for is_forced, pattern in _read_patterns(file):
             for path in _list_unicode_variants(str(PurePosixPath(pattern.lstrip("/")))):
                 if is_forced:
-                    matches = list(root.glob(path))
+                    # A final `**` matches only directories, so that it does not approve the credentials in them.
+                    matches = list(root.glob(f"{path}/" if path.endswith("**") else path))
                     forced.update(_find_files_below(root, matches))
                     approved.update(str(match.relative_to(root)) for match in matches)
                 else:

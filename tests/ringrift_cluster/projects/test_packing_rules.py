@@ -125,6 +125,8 @@ def test_forcing_a_directory_does_not_approve_its_credentials(checkout: Path) ->
     write(checkout, "data/book", "data/.env")
     write(checkout, packing_rules.FILE, text="!data/")
     assert list_suggested_lines(refuse(checkout)) == ["  /data/.env"]
+    write(checkout, packing_rules.FILE, text="!data/**")
+    assert list_suggested_lines(refuse(checkout)) == ["  /data/.env"]
     write(checkout, packing_rules.FILE, text="!data/\n/data/.env")
     assert pack(checkout)[0] == {"data/book"}
     write(checkout, packing_rules.FILE, text="!data/\n!data/*.env")
