@@ -2,7 +2,12 @@
 # Simulations, fault injection and tests with outside software are in tests/long_checks.mk.
 
 # onnxruntime, which the built-in learner needs, has no build for a later version.
-PYTHON ?= python$(file <.python-version)
+PYTHON_VERSION := $(shell cat .python-version)
+PYTHON ?= python$(PYTHON_VERSION)
+HAS_VERSION := -c 'import sys; sys.exit(not sys.version.startswith("$(PYTHON_VERSION)."))' 2>/dev/null
+REQUIRE_PYTHON := $(PYTHON) $(HAS_VERSION) || { \
+	echo "$(PYTHON) is missing or is not Python $(PYTHON_VERSION); install that version with your package manager or with"; \
+	echo "'uv python install $(PYTHON_VERSION)', or name its interpreter with PYTHON=PATH"; exit 1; } >&2
 VENV := .venv
 BIN := $(VENV)/bin
 DEMO := $(VENV)/.demo
@@ -31,7 +36,7 @@ SHARDS := 1 2 3
 SUITE = $(BIN)/python -m pytest -q --durations 10 --durations-min 2 --shard $*/$(words $(SHARDS)) --suite
 # The output of each process appears when that process ends.
 IN_PARALLEL := --no-print-directory --jobs --keep-going --output-sync
-MERMAID := 12.4.1
+MERMAID := 13.0.0
 # The areas that most changes touch and that finish in seconds.
 QUICK := tests/statemachine tests/docs/snapshots tests/docs/test_architecture.py \
 	$(addprefix tests/ringrift_cluster/,api/routes client config scheduler)
@@ -99,9 +104,11 @@ clean: ## remove the virtual environments, caches and demo data
 .system-%:
 	$(SUITE) test-system
 
-$(DEMO): pyproject.toml constraints.txt executors/machine/torch_builds.py
+$(DEMO): .python-version pyproject.toml constraints.txt executors/machine/torch_builds.py
+	@test ! -e $(VENV)/pyvenv.cfg || $(BIN)/python $(HAS_VERSION) \
+		|| { echo "$(VENV) does not have Python $(PYTHON_VERSION); run 'rm -r $(VENV)', and repeat this command" >&2; exit 1; }
+	@test -x $(BIN)/pip || { $(REQUIRE_PYTHON); $(PYTHON) -m venv $(VENV); }
 	@echo "== installing into $(VENV) (once; torch is the large part)"
-	@test -x $(BIN)/pip || $(PYTHON) -m venv $(VENV)
 	@cp constraints.txt $(PINS)
 	@$(LIBRARIES) gpu-torch || echo "== continuing with torch for the CPU"
 	@ls -d $(VENV)/lib/*/site-packages/torch-$$(sed -n 's/^torch==//p' $(PINS))[+.]* >/dev/null 2>&1 \
@@ -123,11 +130,12 @@ $(VENV)/.bench: $(DEMO)
 	@touch $@
 
 .venv-docs/bin/zensical:
+	@$(REQUIRE_PYTHON)
 	$(PYTHON) -m venv .venv-docs
-	.venv-docs/bin/python -m pip install --quiet --disable-pip-version-check 'zensical>=0.1.6,<0.2'
+	.venv-docs/bin/python -m pip install --quiet --disable-pip-version-check 'zensical>=0.1.9,<0.2'
 
 docs/assets/mermaid.min.js: | .venv-docs/bin/zensical
-	@command -v npm >/dev/null || { echo "npm was not found; install Node.js, which make docs needs to download Mermaid"; exit 1; }
+	@command -v npm >/dev/null || { echo "npm was not found; install Node.js 26, which make docs needs to download Mermaid"; exit 1; }
 	cd .venv-docs && tar -xzf "$$(npm pack --silent mermaid@$(MERMAID))" package/dist/mermaid.min.js
 	mv .venv-docs/package/dist/mermaid.min.js $@
 

@@ -12,7 +12,7 @@ EXAMPLES ?= 100
 ITEMS ?= 500
 REPEAT ?= 20
 LOAD ?= 2
-AXE := 4.14.1
+AXE := 4.14.2
 # Tests that need neither torch nor a cluster of processes.
 IN_PROCESS := tests/statemachine tests/executors --ignore=tests/executors/workloads \
 	$(addprefix tests/ringrift_cluster/,api cli client replication relay raft config security monitoring) \
@@ -188,7 +188,7 @@ test-openapi-client: $(STAMP) .venv-openapi/bin/openapi-python-client ## generat
 	$(LONG_TESTS)
 
 .venv-openapi/bin/openapi-python-client:
-	$(PYTHON) -m venv .venv-openapi
+	$(BIN)/python -m venv .venv-openapi
 	.venv-openapi/bin/python -m pip install --quiet --disable-pip-version-check 'openapi-python-client>=0.29,<1'
 
 ##@ Platforms and dependency versions
@@ -196,7 +196,7 @@ test-openapi-client: $(STAMP) .venv-openapi/bin/openapi-python-client ## generat
 test-python-versions: $(STAMP) ## run a node and jobs on the oldest and newest supported Python; downloads with micromamba
 	$(ISOLATED) tests.external.interpreters $(ARGS)
 
-test-old-python: $(STAMP) ## test fleet install on a machine that has only Python 3.10; downloads (PYTHON310=/usr/bin/python3.10)
+test-old-python: $(STAMP) ## test an installation and an upgrade on a machine that has only Python 3.10; downloads (PYTHON310=/usr/bin/python3.10)
 	RINGRIFT_TEST_PYTHON310=$(or $(PYTHON310),python3.10) $(BIN)/python -m pytest -q --long test-old-python tests/external/test_old_python.py
 
 # The Linux build of torch, which the export needs, does not load on the simulated platform.
@@ -214,6 +214,7 @@ test-lowest-versions: $(STAMP) ## test the in-process code and the learner with 
 	.venv-lowest/bin/python -m pytest -n 2 --dist loadfile -q $(LEARNER_TESTS)
 
 update-constraints: ## update constraints.txt to the newest allowed versions; run make test afterwards
+	@$(REQUIRE_PYTHON)
 	rm -rf .venv-newest
 	$(PYTHON) -m venv .venv-newest
 	grep '^torch==' constraints.txt > .venv-newest/torch.txt

@@ -3,8 +3,8 @@
     python -m tests.external.interpreters [PYTHON ...]
 
 For each interpreter, a voter and a follower talk over TLS, a job runs on the follower and another on an SSH host, and
-`doctor` examines all three. Without arguments the interpreters are conda-forge's oldest and newest supported ones and
-the system's, and the tests of SSH hosts also run with Python 3.8 on the host. Environments are kept in .venv-pythons.
+`doctor` examines all three. Without arguments the interpreters are conda-forge's oldest and newest supported ones,
+and the tests of SSH hosts also run with Python 3.8 on the host. Environments are kept in .venv-pythons.
 """
 
 from __future__ import annotations
@@ -34,8 +34,7 @@ from tests.support.waiting import wait_until
 
 ROOT = Path(__file__).parents[2]
 ENVIRONMENTS = ROOT / ".venv-pythons"
-CONDA_SPECS = {"conda-oldest": "python=3.11", "conda-newest": "python>=3.11"}
-SYSTEM_PYTHON = Path("/usr/bin/python3")
+CONDA_SPECS = {"conda-3.14": "python=3.14", "conda-3.15": "python=3.15"}
 TOKEN = "a-token-for-the-interpreter-test"
 JOB = """
 import json, sys
@@ -174,7 +173,7 @@ def passes_ssh_host_tests(host_python: Path) -> bool:
 def main() -> int:
     interpreters = [Path(shutil.which(name) or name).absolute() for name in sys.argv[1:]]
     if not interpreters:
-        interpreters = [*(conda_python(name, spec) for name, spec in CONDA_SPECS.items()), SYSTEM_PYTHON]
+        interpreters = [conda_python(name, spec) for name, spec in CONDA_SPECS.items()]
     results = [passes(interpreter) for interpreter in interpreters]
     if not sys.argv[1:]:
         results.append(passes_ssh_host_tests(conda_python("conda-host", "python=3.8")))

@@ -70,7 +70,7 @@ def test_a_node_with_a_private_python_3_11_is_upgraded_and_downgraded(operator: 
     old_python, old_files = (node / "current/bin/python").resolve(), read_files(node / "env")
     assert old_python == node / "python/bin/python3.11"
 
-    print(operator.run("fleet", "stop", "--all"), operator.run("fleet", "start", "--all"))
+    print(operator.run("fleet", "stop", "--all"), operator.run("fleet", "start"))
     assert not (node / private_python.DIRECTORY).exists()
 
     update_to(operator, wheel.build_wheel_from_running_code())

@@ -101,7 +101,8 @@ def _find_suspended_machine_type_alerts(rentals: Rentals) -> Iterator[Alarm]:
             if rental.type in machine_types and rental.node == "failed" and rental.blocked
         }
         remedy = (
-            "check the startup output of such a machine (it needs Python 3.11 and must be able to reach the voters)"
+            "check the startup output of such a machine (it needs Python 3.14 or access to conda-forge, and must be "
+            "able to reach the voters)"
         )
         if reasons:
             remedy = f"the batch scheduler did not start them ({', '.join(sorted(reasons))}); fix the cause"

@@ -15,7 +15,7 @@ from ringrift_cluster.protocol.doctor import CheckStatus, DoctorCheck
 
 #: Standard library modules that are missing if Python was compiled without their C libraries.
 OPTIONAL_MODULES = ("ctypes", "sqlite3", "ssl", "zlib")
-REINSTALL = "reinstall ringrift-cluster with Python 3.11 or later from your distribution, conda-forge or uv"
+REINSTALL = "reinstall ringrift-cluster with Python 3.14 from your distribution, conda-forge or uv"
 #: Fixes for a failed test job, keyed by a fragment of the error message. The first match is used.
 JOB_FIXES = {
     "No space left": "free space on the disk of the data directory",

@@ -111,6 +111,6 @@ def test_the_readme_leads_to_a_first_promotion_of_a_game_and_a_project(reader: R
 
 
 def test_the_readme_starts_a_cluster(reader: Reader) -> None:
-    reader.follow("```sh\npython3 -m venv ~/venv\n. ~/venv/bin/activate\npip install .\n```")
+    reader.follow("```sh\npython3.14 -m venv ~/venv\n. ~/venv/bin/activate\npip install .\n```")
     reader.follow(read_readme("Start a cluster by hand"))
     assert "hello-1" in (reader.home / "state.json").read_text()

@@ -5,7 +5,7 @@
 set -eu
 : "${RUNTIME_TESTS_DIRECTORY:?run this script with isolate.sh}"
 here=$(dirname "$(realpath "$0")")
-for program in podman runc debootstrap; do
+for program in podman runc debootstrap micromamba; do
     command -v "$program" >/dev/null || {
         echo "$program was not found; install the packages that docs/internals/testing.md lists for real runtimes" >&2
         exit 1
@@ -16,10 +16,11 @@ podman() { command podman --root "$RUNTIME_TESTS_CACHE/images" --storage-driver 
 exec 9>"$RUNTIME_TESTS_CACHE/build.lock"
 flock 9
 
-if ! podman image exists localhost/base; then
-    TMPDIR=/tmp debootstrap --variant=minbase bookworm "$RUNTIME_TESTS_DIRECTORY/debian"
+if ! podman image exists localhost/base-3.14; then
+    TMPDIR=/tmp debootstrap --variant=minbase --include=ca-certificates bookworm "$RUNTIME_TESTS_DIRECTORY/debian"
+    "$here/../add_python.sh" "$RUNTIME_TESTS_DIRECTORY/debian"
     tar -C "$RUNTIME_TESTS_DIRECTORY/debian" --exclude='*.deb' -cf "$RUNTIME_TESTS_DIRECTORY/debian.tar" .
-    podman import --quiet "$RUNTIME_TESTS_DIRECTORY/debian.tar" localhost/base
+    podman import --quiet "$RUNTIME_TESTS_DIRECTORY/debian.tar" localhost/base-3.14
 fi
 
 # pip in the build uses the same package index and trusts the same CAs as this machine.
@@ -32,7 +33,7 @@ build() {
         --volume /run/pip.conf:/etc/pip.conf:ro --volume /etc/ssl/certs/ca-certificates.crt:/run/host-ca.crt:ro "$@"
 }
 
-build --build-arg BASE=localhost/base --build-arg EXTRAS= -f deploy/Dockerfile -t ringrift-cluster .
+build --build-arg BASE=localhost/base-3.14 --build-arg EXTRAS= -f deploy/Dockerfile -t ringrift-cluster .
 # Kubernetes needs an image whose process holds the namespaces of a pod.
 printf 'FROM localhost/ringrift-cluster\nENTRYPOINT ["sleep", "infinity"]\n' >/run/Containerfile
 build -f /run/Containerfile -t pause "$here"

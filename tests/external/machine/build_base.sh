@@ -11,8 +11,9 @@ in_guest() { env -i PATH=/usr/sbin:/usr/bin chroot root "$@"; }
 
 mirror=$(apt-get indextargets --format '$(REPO_URI)' 'Origin: Debian' 'Codename: bookworm' | sed -n 1p)
 install_debian() {
-    mmdebstrap --variant=apt --include="ca-certificates,python3-venv,$2" --dpkgopt='path-exclude=/usr/share/locale/*' \
+    mmdebstrap --variant=apt --include="ca-certificates,python3,$2" --dpkgopt='path-exclude=/usr/share/locale/*' \
         bookworm "$1" ${mirror:+"$mirror"}
+    "$(dirname "$0")/../add_python.sh" "$1"
     : >"$1/etc/resolv.conf"
     : >"$1/etc/apt/sources.list"
     cp -r wheels "$1/srv/"
@@ -36,11 +37,11 @@ in_guest systemctl disable docker.service docker.socket containerd
 in_guest systemctl mask apt-daily.timer apt-daily-upgrade.timer getty.target
 in_guest useradd --create-home --shell /bin/bash me
 for environment in /opt/ringrift/venv /root/.ringrift-node/system/env /home/me/.ringrift-node/user/env; do
-    in_guest python3 -m venv "$environment"
+    in_guest python3.14 -m venv "$environment"
     in_guest "$environment/bin/pip" install --quiet "$@"
 done
 
-# The base image for deploy/Dockerfile has the Debian packages, which the guest cannot download, and the libraries.
+# The base image for deploy/Dockerfile has Python, which the guest cannot download, and the libraries.
 install_debian root/srv/container apt
 cp -a root/opt/ringrift root/srv/container/opt/
 rm -r wheels

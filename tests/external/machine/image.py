@@ -38,8 +38,8 @@ def build_image(directory: Path) -> Path:
 def _require_suitable_host() -> None:
     problems = [require_root(), require_programs(*PROGRAMS)()]
     # The host downloads the wheels for the guest, and runs the guest's programs in a chroot.
-    if (platform.machine(), sys.version_info[:2]) != ("x86_64", (3, 11)):
-        problems.append(f"needs Python 3.11 on x86_64, not {platform.python_version()} on {platform.machine()}")
+    if (platform.machine(), sys.version_info[:2]) != ("x86_64", (3, 14)):
+        problems.append(f"needs Python 3.14 on x86_64, not {platform.python_version()} on {platform.machine()}")
     if any(problems):
         raise RuntimeError(
             f"cannot build the guest: {'; '.join(filter(None, problems))}; see docs/internals/testing.md"

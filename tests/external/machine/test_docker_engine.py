@@ -20,8 +20,8 @@ VOTER = "voter-1"
 IN_DEPLOY = "cd /srv/source/deploy\n"
 #: `docker import` of the real files takes many minutes under emulation, so they are moved into an empty layer.
 CREATE_BASE_IMAGE = """
-tar -c -C /srv/container --no-recursion . | docker import - debian:bookworm-slim
-mv /srv/container/* "$(docker image inspect --format '{{.GraphDriver.Data.UpperDir}}' debian:bookworm-slim)"
+tar -c -C /srv/container --no-recursion . | docker import - python:3.14-slim
+mv /srv/container/* "$(docker image inspect --format '{{.GraphDriver.Data.UpperDir}}' python:3.14-slim)"
 """
 #: One emulated core cannot keep three voters responsive. `make test-containers` runs all three.
 OVERRIDDEN_SERVICES = {
