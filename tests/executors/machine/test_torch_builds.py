@@ -84,8 +84,8 @@ def test_a_build_runs_on_the_gpus_that_torch_lists_for_it(name, cuda):
     listed = torch.cuda.PYTORCH_RELEASES_CODE_CC[cuda]
     for architecture, kernels in build.kernels.items():
         assert set(kernels) == {divmod(code, 10) for code in listed[architecture]}
-        # Only a CUDA 12 driver reports 10.1 for the GPU that later drivers call 11.0.
-        for device in set(range(30, 140)) - {101}:
+        # Only a CUDA 12 driver reports 10.1 for the GPU that later drivers call 11.0, and no GPU has 11.1.
+        for device in set(range(30, 140)) - {101, *range(111, 120)}:
             is_supported = any(device in torch.cuda.DEVICE_REQUIREMENT[code] for code in listed[architecture])
             assert build.can_run_on_gpu(divmod(device, 10), architecture) == is_supported, (architecture, device)
 
