@@ -1,4 +1,4 @@
-"""Authenticates requests and authorizes commands, using the API tokens in the cluster state.
+"""Authenticates requests, using the API tokens in the cluster state.
 
 The SHA-256 hash of a bearer token selects a record in the `tokens` table, and that record's scope must grant the scope
 that the route requires. Because the table is keyed by hash, lookup time reveals nothing about the secrets. The
@@ -14,37 +14,24 @@ import hashlib
 import hmac
 import logging
 from collections import Counter
-from collections.abc import Callable, Iterable, Mapping
-from dataclasses import dataclass
+from collections.abc import Callable, Mapping
 from typing import Any, Protocol
 
-from msgspec import Struct, structs
+from msgspec import structs
 
 from executors.storage.batches import BATCH_HEADER
 from executors.types import TARGET_HEADER
 from ringrift_cluster.compat.proofs import PROOF_SCHEME, build_proof_header
-from ringrift_cluster.operations.permissions.code_selection import (
-    UnknownTemplateError,
-    UnknownWorkItemError,
-    explain_why_command_needs_admin,
-)
-from ringrift_cluster.operations.permissions.submit_limits import explain_why_command_exceeds_submit_scope
+from ringrift_cluster.operations.permissions.authorization import Caller
 from ringrift_cluster.protocol.problems import Problem
 from ringrift_cluster.protocol.token_ends import get_token_end
 from ringrift_cluster.relay.asgi_request import RELAYED_CALLER
 from ringrift_cluster.relay.protocol import RelayedCaller
 from ringrift_cluster.security.signatures import SIGNATURE_SCHEME, SignedRequest, is_signature_valid
 from statemachine.cluster.tokens import GRANTS, ROOT, find_valid_node_token, node_token_name
-from statemachine.commands import Effect, SignedCommand, UnattributedCommand, unwrap_command
-from statemachine.commands.artifacts import AddHolder, DropHolder
-from statemachine.commands.cluster import RecordAuditEvent
-from statemachine.commands.jobs import RenewJobs
-from statemachine.commands.peers import DrainGpu, RecordHeartbeats
-from statemachine.commands.tokens import RedeemToken, SetNodeKey
 from statemachine.errors import Code
 from statemachine.feature_levels import NODE_KEYS
 from statemachine.replica import Replica
-from statemachine.schema.artifacts import STORE
 from statemachine.schema.tokens import Token
 from statemachine.state import State
 from statemachine.types import Scope
@@ -55,15 +42,6 @@ log = logging.getLogger("ringrift.locks")
 MAX_LEADERLESS_MS = 3_600_000
 #: Minimum interval between log messages about denied requests. Every denial is still counted.
 LOG_INTERVAL_S = 1.0
-
-
-@dataclass(frozen=True, slots=True)
-class Caller:
-    """The identity of a request's token. If `peer` is set, the token may report only for that node."""
-
-    name: str
-    scope: Scope
-    peer: str = ""
 
 
 #: The routes that nodes call on followers, and that therefore accept a signature instead of a token.
@@ -304,111 +282,3 @@ class Authorizer:
         else:
             self._unlogged += 1
         return Problem(code, message, token_end=token_end)
-
-    def authorize_command(self, caller: Caller, command: UnattributedCommand) -> UnattributedCommand:
-        """Authorize a command and return the form to propose. Operator commands are signed with the token's name.
-
-        Raises Problem `forbidden` if the token lacks the required scope, if the command chooses code or decides a
-        test and the token is not an administrator's, or if the command reports for a node other than the token's.
-        """
-        if not caller.name:
-            return command
-        effect = unwrap_command(command)
-        kind = str(effect.__struct_config__.tag)
-        required_scope = effect.required_scope
-        if required_scope not in GRANTS[caller.scope]:
-            raise self._count_and_build_forbidden_error(
-                f"token {caller.name!r} has scope {caller.scope}, but {kind} requires scope {required_scope}"
-            )
-        if isinstance(command, SignedCommand) and command.by != caller.name:
-            raise self._count_and_build_forbidden_error(
-                f"token {caller.name!r} cannot sign a command as {command.by!r}"
-            )
-        if isinstance(effect, RecordAuditEvent) and effect.by != caller.name:
-            raise self._count_and_build_forbidden_error(
-                f"token {caller.name!r} cannot record an action as {effect.by!r}"
-            )
-        if isinstance(effect, RedeemToken) and caller.scope is Scope.JOIN and effect.join != caller.name:
-            raise self._count_and_build_forbidden_error(
-                f"token {caller.name!r} cannot redeem the join token {effect.join!r}"
-            )
-        if required_scope is Scope.SUBMIT and caller.scope is not Scope.ADMIN:
-            self._reject_command_that_selects_code(caller, effect)
-            self._reject_command_that_decides_for_leader(caller, effect)
-        if caller.peer:
-            for peer in self._find_nodes_command_acts_for(effect, caller.peer):
-                if peer != caller.peer and not self._is_gateway_for_ssh_host(caller.peer, peer):
-                    raise self._count_and_build_forbidden_error(
-                        f"token {caller.name!r} belongs to node {caller.peer!r} and cannot act for {peer!r}"
-                    )
-            # A key outlives any other token of the same node, such as that of an external worker.
-            if isinstance(effect, SetNodeKey) and caller.name != node_token_name(effect.peer):
-                raise self._count_and_build_forbidden_error(
-                    f"token {caller.name!r} cannot set the key of the token {node_token_name(effect.peer)!r}"
-                )
-        # A node may drain its own GPUs. Any other caller that drains a GPU is an operator.
-        is_operator_command = required_scope is Scope.ADMIN or (isinstance(effect, DrainGpu) and not caller.peer)
-        if is_operator_command and not isinstance(command, SignedCommand):
-            return SignedCommand(caller.name, command)
-        return command
-
-    def _reject_command_that_selects_code(self, caller: Caller, effect: Effect) -> None:
-        """Raise Problem if a command chooses which code runs, or if this node cannot tell."""
-        try:
-            selection = explain_why_command_needs_admin(self._require_cluster_state(), effect)
-        except UnknownTemplateError as error:
-            message = f"the setting template/{error} does not exist on this node; check the name, or retry if it is new"
-            raise Problem(Code.NOT_FOUND, message) from None
-        except UnknownWorkItemError as error:
-            message = f"no work item {str(error)!r} is known on this node; check the ID, or retry if the item is new"
-            raise Problem(Code.NOT_FOUND, message) from None
-        if selection:
-            raise self._count_and_build_forbidden_error(
-                f"token {caller.name!r} has scope {caller.scope}, but choosing which code runs requires scope "
-                f"{Scope.ADMIN}: {selection}; change the request, or ask an administrator to send it"
-            )
-
-    def _reject_command_that_decides_for_leader(self, caller: Caller, effect: Effect) -> None:
-        if action := explain_why_command_exceeds_submit_scope(self._require_cluster_state(), effect):
-            raise self._count_and_build_forbidden_error(
-                f"token {caller.name!r} has scope {caller.scope}, but {action} requires scope {Scope.ADMIN}; "
-                "change the request, or ask an administrator to send it"
-            )
-
-    def _count_and_build_forbidden_error(self, message: str) -> Problem:
-        self.refused["forbidden"] += 1
-        return Problem("forbidden", message)
-
-    def _find_nodes_command_acts_for(self, effect: Struct, node: str) -> Iterable[str]:
-        """Return the nodes that a command reports for: those that it identifies, or those that run its jobs.
-
-        Any node with access to an object store may report that store's contents.
-        """
-        match effect:
-            case RecordHeartbeats(beats=beats):
-                return [beat.peer for beat in beats]
-            case RenewJobs(jobs=renewals):
-                return self._find_nodes_running_jobs(renewal.job for renewal in renewals)
-            case AddHolder(peer=store) | DropHolder(peer=store) if store.startswith(STORE):
-                return () if self._can_node_access_object_store(node, store) else (store,)
-        # If a command has a `by` field, that field identifies the reporter and `peer` refers to another node.
-        reporter = getattr(effect, "by", "") or getattr(effect, "peer", "")
-        return [reporter] if reporter else self._find_nodes_running_jobs([getattr(effect, "job", "")])
-
-    def _is_gateway_for_ssh_host(self, gateway: str, host: str) -> bool:
-        """Return whether the node `gateway` manages the SSH host `host`."""
-        state = self._replica.live_state()
-        setting = state.host(host) if state is not None else None
-        return setting is not None and setting.gateway == gateway
-
-    def _can_node_access_object_store(self, peer: str, store: str) -> bool:
-        state = self._replica.live_state()
-        return state is not None and peer in state.index.store_nodes.get(store, ())
-
-    def _find_nodes_running_jobs(self, jobs: Iterable[str]) -> list[str]:
-        """Return the nodes that run these jobs. Unknown jobs are skipped; the state machine checks their fencing
-        tokens.
-        """
-        state = self._replica.live_state()
-        rows = (state.jobs.get(job) for job in jobs) if state is not None else ()
-        return [row.peer for row in rows if row is not None]

@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import MutableMapping
 from typing import Any
 
-from ringrift_cluster.api.authorizer import ANONYMOUS, Caller
+from ringrift_cluster.api.authorizer import ANONYMOUS
 from ringrift_cluster.api.context import Services
+from ringrift_cluster.operations.permissions.authorization import Caller
 from ringrift_cluster.protocol.problems import ClientDisconnected, Problem
 from statemachine.replica import caller_authorization
 from statemachine.types import Scope

@@ -10,12 +10,11 @@ from typing import Any, cast
 import msgspec
 
 from executors.text import decoder_errors
-from ringrift_cluster.api.attribution import admit_command
 from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.api.errors import rejection_to_problem
-from ringrift_cluster.api.feature_levels import find_feature_level_errors
 from ringrift_cluster.api.reads import LATEST, read_state
 from ringrift_cluster.controllers.health.heartbeat_batches import split_into_batches
+from ringrift_cluster.operations.permissions.admission import admit_commands
 from ringrift_cluster.operations.planning import Planner, Proposal, Sender
 from ringrift_cluster.protocol.base import Outcome, Outcomes, Settled
 from ringrift_cluster.protocol.problems import Problem
@@ -29,6 +28,7 @@ from statemachine.commands import (
     SignedCommand,
     ValidatedCommandBytes,
     encode_command,
+    unwrap_command,
 )
 from statemachine.commands.base import MAX_COMMAND_BYTES
 from statemachine.commands.cluster import RecordAuditEvent
@@ -48,21 +48,35 @@ AUDIT_TIMEOUT_S = 2.0
 log = logging.getLogger("ringrift.api")
 
 
-def _authorize_and_encode_command(call: RequestContext, command: Command) -> ValidatedCommandBytes:
-    """Authorize and encode a command. An operator command is signed with the name of the caller's token.
-
-    Raises Problem if the token does not permit the command, or if a field is invalid.
-    """
-    services = call.services
-    admitted_command = admit_command(services.authorizer, call.caller, command)
+async def admit(
+    call: RequestContext, commands: Sequence[Command], *, is_encoded: bool = False
+) -> list[Command | Rejected]:
+    """Return, for each command, the form to propose or the reason why it is refused. Raises Problem `forbidden`."""
+    decide = partial(admit_commands, caller=call.caller, commands=commands, is_encoded=is_encoded)
     try:
-        data = ValidatedCommandBytes(encode_command(admitted_command))
+        decisions = decide(call.services.replica.live_state())
+        if Rejected in map(type, decisions):
+            # This node may not have applied a recent change yet, such as a new template or a higher feature level.
+            return await read_state(call, decide, LATEST)
+    except Problem as problem:
+        if problem.code == "forbidden" and call.services.authorizer is not None:
+            call.services.authorizer.refused["forbidden"] += 1
+        raise
+    return decisions
+
+
+def _encode_admitted_command(command: Command) -> ValidatedCommandBytes:
+    """Raises Problem if a field is invalid."""
+    try:
+        data = ValidatedCommandBytes(encode_command(command))
     except (msgspec.MsgspecError, UnicodeEncodeError, OverflowError) as error:
         explanation = decoder_errors.explain(error)
-        if isinstance(admitted_command, AttributedCommand):
+        if isinstance(command, AttributedCommand):
             # The wrapper is not part of the request, so the path of the field omits it.
             explanation = explanation.replace("$.command.", "$.", 1)
-        raise Problem(Code.INVALID, f"invalid {command.__struct_config__.tag} command: {explanation}") from None
+        raise Problem(
+            Code.INVALID, f"invalid {unwrap_command(command).__struct_config__.tag} command: {explanation}"
+        ) from None
     if len(data) > MAX_COMMAND_BYTES:
         raise Problem("too_large", f"the command is {len(data)} bytes; the limit is {MAX_COMMAND_BYTES} bytes")
     return data
@@ -71,22 +85,16 @@ def _authorize_and_encode_command(call: RequestContext, command: Command) -> Val
 async def propose(call: RequestContext, commands: Sequence[Command]) -> list[Result]:
     """Commit commands in order, in as few Raft log entries as possible, and return one result per command.
 
-    Commands that require a higher feature level are rejected here, because an older leader could not decode them.
-
     Raises Problem if the token does not permit one of the commands, and ReplicaError if the proposal fails. If an
     earlier entry was already committed, the error is OutcomeUnknown, because the call partly took effect.
     """
-    encoded = [_authorize_and_encode_command(call, command) for command in commands]
-    level_errors = await find_feature_level_errors(call, (checked.command for checked in encoded))
-    allowed = (
-        [checked for index, checked in enumerate(encoded) if index not in level_errors] if level_errors else encoded
-    )
+    decisions = await admit(call, commands)
+    encoded = [_encode_admitted_command(decision) for decision in decisions if not isinstance(decision, Rejected)]
     results: list[Result] = []
-    for batch in split_into_batches(allowed, len, _BATCH_COMMANDS, _BATCH_BYTES):
+    for batch in split_into_batches(encoded, len, _BATCH_COMMANDS, _BATCH_BYTES):
         results += await _commit_batch(call, batch, len(results))
-    for index, text in level_errors.items():
-        results.insert(index, Rejected(Code.INVALID, text))
-    return results
+    committed = iter(results)
+    return [decision if isinstance(decision, Rejected) else next(committed) for decision in decisions]
 
 
 async def _commit_batch(call: RequestContext, batch: Sequence[bytes], done: int) -> tuple[Result, ...]:

@@ -6,10 +6,12 @@ from fastapi import Response
 
 from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.api.dependencies import NODE, READ
+from ringrift_cluster.api.errors import rejection_to_problem
 from ringrift_cluster.api.forward import ForwardedRequest, forward_request, is_other_node, to_streaming_response
 from ringrift_cluster.api.openapi import declare_error_codes
 from ringrift_cluster.api.reads import read_state
 from ringrift_cluster.api.router import Router
+from ringrift_cluster.api.writes import admit
 from ringrift_cluster.diagnostics.idle_nodes import explain_node
 from ringrift_cluster.diagnostics.machine_time import get_fleet_time
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
@@ -31,7 +33,7 @@ from ringrift_cluster.relay.asgi_request import RELAYED_CALLER
 from statemachine.artifacts import last_copies
 from statemachine.cluster.reliability import is_node_reliable
 from statemachine.commands.peers import RecordHeartbeats
-from statemachine.errors import Code
+from statemachine.errors import Code, Rejected
 from statemachine.queries import count_reliable_nodes
 from statemachine.schema.peers import PeerStatus
 from statemachine.state import State
@@ -126,7 +128,8 @@ async def record_heartbeat(call: RequestContext, body: Beat) -> Taken:
     The error `not_found` means that the node must join again. `stale_incarnation` means that a newer process has
     replaced the sender.
     """
-    if (authorizer := call.services.authorizer) is not None:
-        authorizer.authorize_command(call.caller, RecordHeartbeats((body,)))
+    (decision,) = await admit(call, [RecordHeartbeats((body,))])
+    if isinstance(decision, Rejected):
+        raise rejection_to_problem(decision)
     call.index = await call.services.heartbeats.record(body)
     return Taken(body.peer, call.index)

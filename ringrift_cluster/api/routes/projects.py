@@ -7,10 +7,10 @@ from collections.abc import Callable
 
 from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.api.dependencies import ADMIN, READ
-from ringrift_cluster.api.reads import read_state
+from ringrift_cluster.api.reads import LATEST, read_state
 from ringrift_cluster.api.router import Router
-from ringrift_cluster.api.routes.settings import require_feature_level_for_setting
 from ringrift_cluster.api.writes import commit_deduplicated
+from ringrift_cluster.operations.cluster.feature_levels import require_feature_level_for_setting
 from ringrift_cluster.operations.projects import versions
 from ringrift_cluster.protocol.base import View
 from ringrift_cluster.protocol.problems import Problem
@@ -132,7 +132,7 @@ async def _commit_code_version_list_change(
         call, prepare_version_change, View(consistency=Consistency.LINEARIZABLE)
     )
     name = f"project/{project}"
-    await require_feature_level_for_setting(call, name, new_versions)
+    await read_state(call, lambda state: require_feature_level_for_setting(state, name, new_versions), LATEST)
     if error:
         raise Problem(Code.INVALID, f"project {project}: {error}")
     command = ChangeSetting(

@@ -12,10 +12,11 @@ from msgspec import Meta, Struct
 from executors.text import decoder_errors
 from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.api.dependencies import ADMIN, NODE, READ
-from ringrift_cluster.api.encoded_commands import admit_encoded_command
+from ringrift_cluster.api.errors import rejection_to_problem
 from ringrift_cluster.api.leader_relay import stream_from_voter
 from ringrift_cluster.api.openapi import declare_binary_body, declare_response_media
 from ringrift_cluster.api.router import Router
+from ringrift_cluster.api.writes import admit
 from ringrift_cluster.connections.voters import FORWARDED_HEADER
 from ringrift_cluster.operations.settings.proposed_values import refuse_unusual_numbers
 from ringrift_cluster.protocol.base import build_struct_from_attributes
@@ -26,7 +27,7 @@ from ringrift_cluster.relay.asgi_request import AsgiApp
 from ringrift_cluster.replication.broadcast import TOKEN_VALID
 from statemachine.commands import ValidatedCommandBytes, encode_command
 from statemachine.commands.base import MAX_COMMAND_BYTES
-from statemachine.errors import UNDECODABLE, Code
+from statemachine.errors import UNDECODABLE, Code, Rejected
 from statemachine.replica import CommittedProposal, ReplicaStatus
 
 #: These routes are declared here for the OpenAPI document, but a separate ASGI application serves them.
@@ -135,22 +136,27 @@ async def propose_encoded_commands(call: RequestContext, query: ProposeQueryPara
         raise Problem(Code.INVALID, f"invalid body: expected a msgpack array of binary strings: {error}") from None
     if len(commands) > MAX_COMMANDS:
         raise Problem(Code.INVALID, f"the proposal has {len(commands)} commands; the limit is {MAX_COMMANDS}")
-    authorizer, state = call.services.authorizer, call.services.replica.live_state()
-    for number, data in enumerate(commands):
-        if len(data) > MAX_COMMAND_BYTES:
-            raise Problem("too_large", f"command {number} is {len(data)} bytes; the limit is {MAX_COMMAND_BYTES} bytes")
-        try:
-            checked = commands[number] = ValidatedCommandBytes(data)
-        except msgspec.MsgspecError as error:
-            raise Problem(Code.INVALID, f"command {number}: {decoder_errors.explain(error)}") from None
-        admitted_command = admit_encoded_command(authorizer, call.caller, state, checked.command)
+    validated = [_validate_encoded_command(number, data) for number, data in enumerate(commands)]
+    decisions = await admit(call, [data.command for data in validated], is_encoded=True)
+    state = call.services.replica.live_state()
+    for number, (data, decision) in enumerate(zip(validated, decisions, strict=True)):
+        if isinstance(decision, Rejected):
+            raise rejection_to_problem(decision)
         if state is not None and not call.header(FORWARDED_HEADER.encode()):
-            refuse_unusual_numbers(state, checked.command)
-        if admitted_command is not checked.command:
-            commands[number] = encode_command(admitted_command)
+            refuse_unusual_numbers(state, data.command)
+        commands[number] = data if decision is data.command else encode_command(decision)
     proposed: CommittedProposal = await call.services.replica.propose(commands, timeout_s=query.timeout)
     call.index = proposed.index
     return Response(_encode(proposed), media_type=MSGPACK)
+
+
+def _validate_encoded_command(number: int, data: bytes) -> ValidatedCommandBytes:
+    if len(data) > MAX_COMMAND_BYTES:
+        raise Problem("too_large", f"command {number} is {len(data)} bytes; the limit is {MAX_COMMAND_BYTES} bytes")
+    try:
+        return ValidatedCommandBytes(data)
+    except msgspec.MsgspecError as error:
+        raise Problem(Code.INVALID, f"command {number}: {decoder_errors.explain(error)}") from None
 
 
 @router.get("/election/leader", dependencies=[READ])

@@ -14,21 +14,21 @@ from executors.text.suggestions import similar_ids_hint
 from ringrift_cluster.api import older_clients
 from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.api.dependencies import ADMIN, READ
-from ringrift_cluster.api.feature_levels import read_feature_level
-from ringrift_cluster.api.reads import read_state
+from ringrift_cluster.api.reads import LATEST, read_state
 from ringrift_cluster.api.router import Router
 from ringrift_cluster.api.secret_references import refuse_references
 from ringrift_cluster.api.writes import commit_deduplicated
 from ringrift_cluster.config.prices import normalize_machine_price
 from ringrift_cluster.config.ssh_addresses import parse_host_address
 from ringrift_cluster.controllers import work_defaults
+from ringrift_cluster.operations.cluster.feature_levels import require_feature_level_for_setting
 from ringrift_cluster.operations.configs.config_warnings import list_config_warnings
 from ringrift_cluster.operations.lookups import decode_stored_setting
 from ringrift_cluster.operations.projects import versions
 from ringrift_cluster.operations.settings import setting_names, setting_writes
 from ringrift_cluster.protocol.base import Outcome, Page, View
 from ringrift_cluster.protocol.decoding import decode_untyped_json, decode_written_setting
-from ringrift_cluster.protocol.problems import Problem, format_feature_level_requirement
+from ringrift_cluster.protocol.problems import Problem
 from ringrift_cluster.protocol.settings import Change, SettingChanged, SettingList, SettingRemoval, SettingView
 from ringrift_cluster.protocol.wire import drop_unknown_fields
 from ringrift_cluster.protocol.work import explain_unused_gpu_memory
@@ -44,7 +44,7 @@ from statemachine.settings.projects import ProjectVersions
 from statemachine.settings.templates import Template
 from statemachine.state import State
 from statemachine.types import Needs
-from statemachine.versioned_structs import convert_to_feature_level, find_field_above_feature_level
+from statemachine.versioned_structs import convert_to_feature_level
 
 router = Router("settings")
 
@@ -192,7 +192,7 @@ async def change_setting(call: RequestContext, name: str, body: Change) -> Setti
             call, lambda state: versions.explain_invalid_version_list_change(state, project, project_versions)
         ):
             raise Problem(Code.INVALID, f"setting {name}: {reason}")
-    await require_feature_level_for_setting(call, name, decoded)
+    await read_state(call, lambda state: require_feature_level_for_setting(state, name, decoded), LATEST)
     value = settings_codec.encode(decoded)
     command = ChangeSetting(name=name, value=value, expected_version=body.expected_version, by=body.by)
     outcome = await commit_deduplicated(call, command, body.request_id)
@@ -232,13 +232,3 @@ async def remove_setting(call: RequestContext, body: SettingRemoval) -> Outcome:
     if not stored and (reason := setting_names.explain_misspelled_name(name, controllers)):
         raise Problem(Code.NOT_FOUND, reason)
     return await commit_deduplicated(call, ChangeSetting(name=name, value="", by=body.by), body.request_id)
-
-
-async def require_feature_level_for_setting(call: RequestContext, name: str, value: msgspec.Struct) -> None:
-    """Raise Problem if the setting's value requires a higher feature level than the cluster's."""
-    required_level = settings_codec.required_feature_level(name, value)
-    level = await read_feature_level(call, required_level)
-    if required_level > level:
-        field = find_field_above_feature_level(value, level)
-        subject = f"{field} of the setting {name}" if field else f"the setting {name}"
-        raise Problem(Code.INVALID, f"{subject} {format_feature_level_requirement(required_level, level)}")

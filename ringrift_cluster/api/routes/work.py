@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from itertools import islice
 from typing import Annotated
 
@@ -20,13 +20,11 @@ from ringrift_cluster.diagnostics.why import SchedulingExplainer
 from ringrift_cluster.operations.evaluation.players import build_model_display_names
 from ringrift_cluster.operations.lookups import paginate, split_commas, validate_status_filter
 from ringrift_cluster.operations.work.new_items import (
-    ItemWarningBuilder,
-    apply_config_defaults,
-    build_add_work_command,
+    build_submission_reply,
+    build_submitted_items,
     decode_legacy_selfplay_request,
     decode_submitted_work_items,
     sort_by_dependencies,
-    validate_item_against_template,
 )
 from ringrift_cluster.operations.work.work_names import find_work_name, name_item
 from ringrift_cluster.protocol.base import View
@@ -50,10 +48,9 @@ from ringrift_cluster.protocol.work import (
     fill_in_spec_defaults,
 )
 from statemachine import queries
-from statemachine.commands.work import AddWork, ClaimWork
-from statemachine.errors import Code, Rejected
+from statemachine.commands.work import ClaimWork
+from statemachine.errors import Code, Rejected, Result
 from statemachine.models import lineage
-from statemachine.replica import Consistency
 from statemachine.schema.work import LIVE_WORK, Work, WorkStatus, get_last_job_id
 from statemachine.state import State
 from statemachine.work import gang_members
@@ -83,44 +80,18 @@ async def add_work_items(
     assert isinstance(items, list)  # `decode_submitted_work_items` unwraps the object form into a list.
     if not 0 < len(items) <= services.limits.items:
         raise Problem(Code.INVALID, f"a request must contain 1 to {services.limits.items} items, got {len(items)}")
-    at_ms = services.wall_ms()
-    request_id = call.header(REQUEST_ID)
-    state = services.replica.live_state()
-    commands = [
-        apply_config_defaults(
-            state,
-            build_add_work_command(
-                item, item.work_id or f"{item.work_type}-{_generate_id_suffix(call, request_id, n)}", at_ms
-            ),
-        )
-        for n, item in enumerate(items)
-    ]
-    order, errors = sort_by_dependencies(commands, await find_template_errors(call, commands))
-    proposed = await propose(call, [commands[n] for n in order])
-    notes = ItemWarningBuilder(state)
-    results_by_position = dict(zip(order, proposed, strict=True)) | {
-        n: Rejected(Code.INVALID, reason) for n, reason in errors.items()
-    }
-    results = [results_by_position[n] for n in range(len(commands))]
-    if isinstance(body, NewWork):
-        (first,) = results
-        if isinstance(first, Rejected):
-            raise rejection_to_problem(first)
-        return build_added_item_response(commands[0], first.value, notes.get_item_warnings(commands[0]))
-    item_results = [
-        build_rejected_item_response(command, result)
-        if isinstance(result, Rejected)
-        else build_added_item_response(command, result.value, notes.get_item_warnings(command))
-        for command, result in zip(commands, results, strict=True)
-    ]
-    rejected_count = sum(1 for item_result in item_results if item_result.code)
-    return AddedItems(
-        "added" if not rejected_count else "partial",
-        len(item_results) - rejected_count,
-        rejected_count,
-        item_results,
-        call.index or 0,
-    )
+    state, request_id = services.replica.live_state(), call.header(REQUEST_ID)
+    commands = build_submitted_items(state, items, request_id, services.new_id, services.wall_ms())
+    order, cycle = sort_by_dependencies(commands)
+    results: list[Result] = [Rejected(Code.INVALID, f"the item is blocked by a dependency cycle: {cycle}")] * len(items)
+    for n, result in zip(order, await propose(call, [commands[n] for n in order]), strict=True):
+        results[n] = result
+    reply = build_submission_reply(state, commands, results, call.index or 0)
+    if not isinstance(body, NewWork):
+        return reply
+    if isinstance(results[0], Rejected):
+        raise rejection_to_problem(results[0])
+    return reply.results[0]
 
 
 @router.post("/selfplay/start", dependencies=[SUBMIT])
@@ -134,27 +105,6 @@ async def start_selfplay(
     parameters are top-level fields of the body.
     """
     return await add_work_items(call, body)
-
-
-def _generate_id_suffix(call: RequestContext, request: str, number: int) -> str:
-    return f"{request}.{number}" if request else call.services.new_id()
-
-
-def build_added_item_response(command: AddWork, value: dict[str, object], note: str) -> Added:
-    repeat = bool(value.get("repeat"))
-    return Added("added", command.work, command.work_type, command.priority, command.config, repeat, note=note)
-
-
-def build_rejected_item_response(command: AddWork, result: Rejected) -> Added:
-    return Added(
-        "rejected",
-        command.work,
-        command.work_type,
-        command.priority,
-        command.config,
-        code=result.code,
-        detail=result.detail,
-    )
 
 
 @router.post("/work/claim", dependencies=[NODE], responses=declare_error_codes(Code.INELIGIBLE, Code.PAUSED))
@@ -269,18 +219,3 @@ def get_work_item(state: State, work_id: str, query: View) -> WorkView:
     job = state.jobs.get(item.job)
     currency, name = state.billing.currency, name_item(state, item)
     return WorkView(fill_in_spec_defaults(item), why, job, jobs, derivation, names, members, currency, name)
-
-
-async def find_template_errors(call: RequestContext, commands: Sequence[AddWork]) -> dict[int, str]:
-    """Validate new items against their templates, and return the error messages by item index."""
-    state = call.services.replica.live_state()
-    if state is None or not any(validate_item_against_template(state, command) for command in commands):
-        return {}
-
-    def validate_all_items(state: State) -> dict[int, str]:
-        return {
-            n: text for n, command in enumerate(commands) if (text := validate_item_against_template(state, command))
-        }
-
-    # Check again with a linearizable read, because this node may not have applied a recent template change yet.
-    return await read_state(call, validate_all_items, View(consistency=Consistency.LINEARIZABLE))

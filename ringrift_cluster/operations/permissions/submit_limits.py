@@ -1,7 +1,7 @@
 """Finds the commands with which a `submit` token would decide for the leader. `code_selection` covers choosing code.
 
 The request body of a route lacks some fields of its command, but a command that arrives through `POST /propose` can
-have any value. The authorizer therefore checks the command itself.
+have any value. The command itself is therefore checked.
 """
 
 from __future__ import annotations

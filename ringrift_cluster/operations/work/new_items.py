@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Sequence
 from graphlib import CycleError, TopologicalSorter
 
 import msgspec
@@ -17,9 +17,9 @@ from ringrift_cluster.controllers import work_defaults
 from ringrift_cluster.controllers.work_items import add_upstream_inputs
 from ringrift_cluster.protocol.base import param_to_string
 from ringrift_cluster.protocol.problems import Problem
-from ringrift_cluster.protocol.work import NewItems, NewWork, explain_unused_gpu_memory
+from ringrift_cluster.protocol.work import Added, AddedItems, NewItems, NewWork, explain_unused_gpu_memory
 from statemachine.commands.work import AddWork
-from statemachine.errors import Code
+from statemachine.errors import Code, Rejected, Result
 from statemachine.state import State
 from statemachine.types import Input, Needs, Take
 
@@ -72,6 +72,17 @@ def decode_legacy_selfplay_request(raw: bytes) -> NewWork:
     item_fields = {name: fields.pop(name) for name in NewWork.__struct_fields__ if name in fields}
     fields.pop(IGNORED_WORK_FIELD, None)
     return msgspec.convert({"params": fields, **item_fields, "work_type": "selfplay"}, NewWork)
+
+
+def build_submitted_items(
+    state: State | None, items: Sequence[NewWork], request_id: str, new_id: Callable[[], str], at_ms: int
+) -> list[AddWork]:
+    """Return the commands for a request's items. IDs that derive from `request_id` keep a retry from adding more."""
+    commands = []
+    for number, item in enumerate(items):
+        work_id = item.work_id or f"{item.work_type}-{f'{request_id}.{number}' if request_id else new_id()}"
+        commands.append(apply_config_defaults(state, build_add_work_command(item, work_id, at_ms)))
+    return commands
 
 
 def build_add_work_command(item: NewWork, work_id: str, at_ms: int) -> AddWork:
@@ -129,16 +140,13 @@ def apply_config_defaults(state: State | None, command: AddWork) -> AddWork:
     return command if template is None else replace(command, params=normalize_values(template.argv, command.params))
 
 
-def sort_by_dependencies(
-    commands: Sequence[AddWork], template_errors: Mapping[int, str]
-) -> tuple[list[int], dict[int, str]]:
-    """Sort new items so that each follows its dependencies. Return their indexes and the rejection reasons by index.
+def sort_by_dependencies(commands: Sequence[AddWork]) -> tuple[list[int], str]:
+    """Return the indexes of new items, each after its dependencies, and a dependency cycle or an empty string.
 
-    The rejected items are those in `template_errors`, those that depend on a rejected item, and those blocked by a
-    dependency cycle.
+    The items that a cycle blocks are omitted.
     """
     if not any(command.depends_on for command in commands):
-        return [n for n in range(len(commands)) if n not in template_errors], dict(template_errors)
+        return list(range(len(commands))), ""
     index_by_id = {command.work: n for n, command in enumerate(commands)}
     dependencies = {
         n: [index_by_id[name] for name in command.depends_on if name in index_by_id]
@@ -151,19 +159,10 @@ def sort_by_dependencies(
     except CycleError as error:
         cycle = " -> ".join(commands[n].work for n in reversed(error.args[1]))
     order: list[int] = []
-    rejections = dict(template_errors)
     while ready := sorter.get_ready():
-        for n in sorted(ready):
-            rejected_dependency = next((other for other in dependencies[n] if other in rejections), None)
-            if rejected_dependency is not None:
-                rejections.setdefault(
-                    n, f"the item depends on {commands[rejected_dependency].work!r}, which was rejected"
-                )
-            order.append(n)
+        order += sorted(ready)
         sorter.done(*ready)
-    for n in dependencies.keys() - set(order):
-        rejections.setdefault(n, f"the item is blocked by a dependency cycle: {cycle}")
-    return [n for n in order if n not in rejections], rejections
+    return order, cycle
 
 
 def validate_item_against_template(state: State, command: AddWork) -> str:
@@ -196,6 +195,24 @@ def validate_item_against_template(state: State, command: AddWork) -> str:
     if error := describe_invalid_value(template.argv, command.params):
         return f"template {name!r}: {error}"
     return work_defaults.explain_unsupported_engine(state, name, command.params)
+
+
+def build_submission_reply(
+    state: State | None, commands: Sequence[AddWork], results: Sequence[Result], index: int
+) -> AddedItems:
+    notes = ItemWarningBuilder(state)
+    entries = []
+    for command, result in zip(commands, results, strict=True):
+        identity = command.work, command.work_type, command.priority, command.config
+        if isinstance(result, Rejected):
+            entries.append(Added("rejected", *identity, code=result.code, detail=result.detail))
+        else:
+            is_repeat = bool(result.value.get("repeat"))
+            entries.append(Added("added", *identity, is_repeat, note=notes.get_item_warnings(command)))
+    rejected_count = sum(1 for entry in entries if entry.code)
+    return AddedItems(
+        "partial" if rejected_count else "added", len(entries) - rejected_count, rejected_count, entries, index
+    )
 
 
 class ItemWarningBuilder:

@@ -9,8 +9,8 @@ import msgspec
 import pytest
 
 from ringrift_cluster.api.app import create_app
-from ringrift_cluster.api.authorizer import Caller
 from ringrift_cluster.api.context import Services
+from ringrift_cluster.operations.permissions.authorization import Caller, authorize_command
 from ringrift_cluster.protocol.problems import Problem
 from statemachine.commands import IdempotentCommand, SignedCommand
 from statemachine.commands.cluster import PauseCluster, RecordAuditEvent
@@ -28,13 +28,13 @@ async def test_an_act_is_recorded_under_the_name_of_the_token_that_asks(
     auth_client: httpx.AsyncClient, guarded: Services
 ) -> None:
     caller = Caller("admin", Scope.ADMIN)
-    guarded.authorizer.authorize_command(caller, RecordAuditEvent("admin", "backup", "all"))
+    authorize_command(guarded.replica.live_state(), caller, RecordAuditEvent("admin", "backup", "all"))
     for forged in (
         RecordAuditEvent("alice", "backup", "all"),
         IdempotentCommand("r", 1_000, RecordAuditEvent("alice", "backup", "all")),
     ):
         with pytest.raises(Problem, match="alice") as refusal:
-            guarded.authorizer.authorize_command(caller, forged)
+            authorize_command(guarded.replica.live_state(), caller, forged)
         assert refusal.value.code == "forbidden"
 
 

@@ -13,11 +13,11 @@ from executors.engines import heuristic_weights, version_players
 from executors.jobs import templates
 from executors.jobs.placeholder_roles import JOB_DIRECTORIES, NODE_CODE
 from executors.process.shim_client import ShimJobSpec
-from ringrift_cluster.api.authorizer import Caller
 from ringrift_cluster.api.context import Services
 from ringrift_cluster.config.settings_profiles import builtin_job_templates
 from ringrift_cluster.controllers.search_items import TEMPLATE as OPTIMIZER_TEMPLATE
 from ringrift_cluster.extensions.learner.game_module_settings import build_game_module_templates
+from ringrift_cluster.operations.permissions.authorization import Caller, authorize_command
 from ringrift_cluster.projects import manifest
 from ringrift_cluster.protocol.problems import Problem
 from statemachine.commands import COMMAND_TYPES, Command, IdempotentCommand, SignedCommand
@@ -97,9 +97,8 @@ def rendered(replica: MemoryReplica, template: Template, work: AddWork) -> ShimJ
 
 
 def is_allowed(guarded: Services, command: Command, scope: Scope = Scope.SUBMIT) -> bool:
-    assert guarded.authorizer is not None
     try:
-        guarded.authorizer.authorize_command(Caller("somebody", scope), command)
+        authorize_command(guarded.replica.live_state(), Caller("somebody", scope), command)
     except Problem as problem:
         if problem.code != "forbidden":
             raise
@@ -228,9 +227,9 @@ async def test_a_raw_or_forwarded_proposal_is_checked(
 async def test_an_item_is_refused_by_a_node_that_lacks_its_template(
     auth_client: httpx.AsyncClient, replica: MemoryReplica
 ):
-    index = replica.machine.index
+    replica.proposed.clear()
     response = await propose_with_token(auth_client, "submit", item(template="new"))
-    assert (response.status_code, replica.machine.index) == (404, index)
+    assert (response.status_code, replica.proposed) == (400, [])
 
 
 @pytest.mark.parametrize(

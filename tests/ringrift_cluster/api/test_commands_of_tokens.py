@@ -8,8 +8,8 @@ import httpx
 import msgspec
 import pytest
 
-from ringrift_cluster.api.authorizer import Caller
 from ringrift_cluster.api.context import Services
+from ringrift_cluster.operations.permissions.authorization import Caller, authorize_command
 from ringrift_cluster.protocol.problems import Problem
 from statemachine import settings
 from statemachine.commands import COMMAND_TYPES, Command, Effect, IdempotentCommand, SignedCommand
@@ -66,11 +66,10 @@ from tests.support.memory_replica import MemoryReplica
 
 @pytest.mark.parametrize("kind", [kind for kind in COMMAND_TYPES if kind.required_scope is Scope.ADMIN])
 def test_a_command_that_is_not_listed_is_for_administrators(kind: type[Effect], guarded: Services) -> None:
-    command, authorizer = kind(**dict.fromkeys(kind.__struct_fields__)), guarded.authorizer
-    assert authorizer is not None
+    command = kind(**dict.fromkeys(kind.__struct_fields__))
     for scope in set(Scope) - {Scope.ADMIN}:
         with pytest.raises(Problem, match=Scope.ADMIN) as refusal:
-            authorizer.authorize_command(Caller("somebody", scope), command)
+            authorize_command(guarded.replica.live_state(), Caller("somebody", scope), command)
         assert refusal.value.code == "forbidden"
 
 

@@ -3,15 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from types import SimpleNamespace
 
 import httpx
 import pytest
 from msgspec.structs import asdict, replace
 
-from ringrift_cluster.api.authorizer import Authorizer, Caller
-from ringrift_cluster.api.encoded_commands import admit_encoded_command
 from ringrift_cluster.controllers.evaluation.gauntlets import build_gating_match_command
+from ringrift_cluster.operations.permissions.admission import admit_command
+from ringrift_cluster.operations.permissions.authorization import Caller
 from ringrift_cluster.protocol.problems import Problem
 from statemachine.commands import COMMAND_TYPES, AttributedCommand, Command, unwrap_command
 from statemachine.commands.gauntlets import StartGauntlet
@@ -74,9 +73,8 @@ class Target(StatefulPipeline):
 
     def send(self, command: Command) -> bool:
         """Send a command with a `submit` token, and return whether the API has admitted it."""
-        authorizer = Authorizer("root", SimpleNamespace(live_state=lambda: self.state), lambda: 0.0)
         try:
-            self.apply(admit_encoded_command(authorizer, Caller("bob", Scope.SUBMIT), self.state, command))
+            self.apply(admit_command(self.state, Caller("bob", Scope.SUBMIT), command, is_encoded=True))
         except Problem:
             return False
         return True
@@ -196,10 +194,46 @@ async def test_propose_refuses_what_the_routes_refuse(
     population_round = AttributedCommand(round_origin, replace(PLAN, plan="round"))
     template = change_setting("template/needs-games", Template(("play", "{games}")))
     replica.commit_commands(PLAN, population_round, template)
-    index = replica.machine.index
+    replica.proposed.clear()
     response = await propose_with_token(auth_client, "submit", build_command(replica))
     assert response.status_code == status, response.text
-    assert (replica.machine.index > index) == (status == 200)
+    assert bool(replica.proposed) == (status == 200)
+
+
+REFUSED_REQUESTS = [
+    (
+        "/work/add",
+        {"work_type": "report", "template": "needs-games"},
+        AddWork("mine", "report", template="needs-games"),
+    ),
+    ("/work/add", {"work_type": "report", "template": "selfplai"}, AddWork("mine", "report", template="selfplai")),
+    (
+        "/tournament/start",
+        {"config": CONFIG, "players": PLAN.players, "format": "round-robin", "rounds": 3},
+        replace(PLAN, rounds=3),
+    ),
+]
+
+
+@pytest.mark.parametrize(("path", "body", "command"), REFUSED_REQUESTS)
+async def test_a_route_and_propose_refuse_a_command_for_the_same_reason(
+    path: str, body: dict[str, object], command: Command, auth_client: httpx.AsyncClient, replica: MemoryReplica
+):
+    replica.commit_commands(change_setting("template/needs-games", Template(("play", "{games}"))))
+    replica.proposed.clear()
+    responses = [await auth_client.post(path, json=body, headers=bearer(token)) for token in ("submit", "admin")]
+    responses.append(await propose_with_token(auth_client, "submit", command))
+    assert [response.status_code for response in responses] == [400, 400, 400]
+    assert len({response.json()["detail"] for response in responses}) == 1
+    assert not replica.proposed
+
+
+async def test_an_administrator_can_propose_an_item_that_the_route_refuses(
+    auth_client: httpx.AsyncClient, replica: MemoryReplica
+):
+    replica.commit_commands(change_setting("template/needs-games", Template(("play", "{games}"))))
+    await propose_with_token(auth_client, "admin", replace(ITEM, template="needs-games"))
+    assert ITEM.work in replica.machine.state.work
 
 
 @pytest.mark.parametrize(("token", "creator"), [("submit", Creator.USER), ("admin", Creator.ADMIN)])

@@ -6,11 +6,10 @@ import heapq
 import random
 from collections import Counter
 from collections.abc import Callable
-from types import SimpleNamespace
 
 from executors.storage.metadata import ArtifactMetadata
-from ringrift_cluster.api.authorizer import Authorizer, Caller
-from ringrift_cluster.api.encoded_commands import admit_encoded_command
+from ringrift_cluster.operations.permissions.admission import admit_command
+from ringrift_cluster.operations.permissions.authorization import Caller
 from ringrift_cluster.protocol.problems import Problem
 from statemachine.commands import Command
 from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
@@ -45,8 +44,6 @@ class World:
         self._trace = trace
         self._timers: list[tuple[int, int, Callable[[], object]]] = []
         self._serial = 0
-        replica = SimpleNamespace(live_state=lambda: self.state)
-        self._authorizer = Authorizer("root token", replica, lambda: self.now_ms / 1_000)
 
     @property
     def state(self) -> State:
@@ -87,7 +84,7 @@ class World:
     def _admit_command(self, command: Command, scope: Scope) -> Command:
         if self.state.needs_upgrade:
             return command  # An old release has admitted the command. Today's API never sees such a state.
-        return admit_encoded_command(self._authorizer, Caller(scope, scope), self.state, command)
+        return admit_command(self.state, Caller(scope, scope), command, is_encoded=True)
 
     def is_due_at_random(self, mean_minutes: float) -> bool:
         """Return whether an event that occurs every `mean_minutes` on average occurs in this step."""
