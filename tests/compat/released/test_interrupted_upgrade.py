@@ -13,7 +13,7 @@ from unittest import mock
 
 import pytest
 
-from ringrift_cluster.raft import snapshots, upgrade
+from ringrift_cluster.raft import snapshot_store, upgrade
 from ringrift_cluster.raft.options import VoterConfig
 from ringrift_cluster.raft.recovery import read_state_offline
 from ringrift_cluster.raft.verify import verify_data_dir
@@ -33,7 +33,7 @@ STEPS = {
     "appended": (Voter, "append_command"),
     "backup written": (upgrade, "write_snapshot"),
     "backup renamed": (upgrade, "rename_snapshot"),
-    "snapshot written": (snapshots, "write_snapshot"),
+    "snapshot written": (snapshot_store, "write_snapshot"),
 }
 
 

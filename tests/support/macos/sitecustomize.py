@@ -68,6 +68,7 @@ for module, names in LINUX_ONLY.items():
         vars(module).pop(name, None)
     if hasattr(module, "__all__"):
         module.__all__ = [name for name in module.__all__ if hasattr(module, name)]
+os.process_cpu_count = os.cpu_count  # The Linux version calls `sched_getaffinity`.
 fcntl.F_FULLFSYNC, fcntl.fcntl = F_FULLFSYNC, macos_fcntl
 os.fsync = lambda descriptor: sync("fsync", descriptor)
 platform.system = lambda: "Darwin"
