@@ -4,6 +4,9 @@ from __future__ import annotations
 
 from msgspec import Struct
 
+#: The sentence of a `Why` contains this many of its reasons.
+MAX_LISTED_REASONS = 3
+
 
 class Reason(Struct, frozen=True):
     """A reason code, the number of nodes that it applies to, and the message from one of those nodes."""

@@ -1,6 +1,8 @@
-"""Formats counts with the singular or plural form of their noun."""
+"""Formats counts with the singular or plural form of their noun, and lists of names."""
 
 from __future__ import annotations
+
+from collections.abc import Iterable
 
 
 def format_count(count: int, singular: str, plural: str = "") -> str:
@@ -14,3 +16,10 @@ def format_amount(amount: float, unit: str, *, digits: int = 6) -> str:
     """Round an amount to significant digits and append its unit, such as "1 hour" or "1.5 hours"."""
     number = f"{amount:.{digits}g}"
     return f"{number} {unit}" if number == "1" else f"{number} {unit}s"
+
+
+def format_names(names: Iterable[str], limit: int = 8) -> str:
+    """List the first names and count the others, such as "a, b and 3 more"."""
+    listed = list(names)
+    text = ", ".join(listed[:limit])
+    return f"{text} and {len(listed) - limit} more" if len(listed) > limit else text

@@ -10,11 +10,11 @@ from typing import NamedTuple
 from msgspec import structs
 
 from executors.jobs.templates import derive_seed_from_id
-from ringrift_cluster.controllers.obstacles import StageObstacle, Wait
 from statemachine import generated_ids
 from statemachine.cluster.tombstones import find_config_tombstone
 from statemachine.commands import Command
 from statemachine.commands.work import AddWork, AddWork2, CancelWork
+from statemachine.conditions import Condition, Wait
 from statemachine.reasons import add_reason_code, get_item_reason_code
 from statemachine.schema.artifacts import HEURISTIC, STORE
 from statemachine.schema.work import OPEN_WORK, Work, WorkStatus, get_last_job_id
@@ -152,7 +152,7 @@ def list_numbered_items_and_next_names(state: State, series: ItemSeries, more: i
     return items, list(islice(chain([name], names), max(more, 0)))
 
 
-def choose_next_item_name(state: State, series: ItemSeries) -> str | StageObstacle:
+def choose_next_item_name(state: State, series: ItemSeries) -> str | Condition:
     """Return the name for the next work item of a series.
 
     The item waits while the previous item is unfinished, and for a delay after it ends, which leaves time to fix the
@@ -179,22 +179,22 @@ def choose_next_item_name(state: State, series: ItemSeries) -> str | StageObstac
     cause = f"{item.work} ({item.status}) will be retried in {math.ceil(wait_ms / 60_000)} min"
     item_ids = " ".join(link.work for link in unsuccessful_items)
     remedy = f"to retry now, run `ringrift-node jobs retry {item_ids}`" if item_ids else ""
-    return StageObstacle(Wait.RETRY, cause, remedy, item.reason[:300], item.work)
+    return Condition(Wait.RETRY, cause, remedy, item.reason[:300], work=item.work)
 
 
-def build_wait_for_item(item: Work) -> StageObstacle:
-    return StageObstacle(Wait.WORK, f"waiting for {item.work}", work=item.work)
+def build_wait_for_item(item: Work) -> Condition:
+    return Condition(Wait.WORK, f"waiting for {item.work}", work=item.work)
 
 
-def find_queue_obstacle(state: State, key: str, work_type: str, stage: Stage) -> StageObstacle | None:
+def find_queue_obstacle(state: State, key: str, work_type: str, stage: Stage) -> Condition | None:
     """Return the reason why the state machine would refuse another item of a stage."""
     if state.template(stage.template) is None:
         remedy = f"run `ringrift-node settings set template/{stage.template} JSON`"
-        return StageObstacle(Wait.PERSON, f"the setting template/{stage.template} is missing", remedy)
+        return Condition(Wait.PERSON, f"the setting template/{stage.template} is missing", remedy)
     pending_count = state.index.count_open_items(work_type, key, WorkStatus.PENDING)
     if pending_count >= state.limits.pending_per_class:
         remedy = f"cancel items, or run `ringrift-node settings change limits pending_per_class={2 * pending_count}`"
-        return StageObstacle(Wait.PERSON, f"the {work_type} queue of {key} is full", remedy)
+        return Condition(Wait.PERSON, f"the {work_type} queue of {key} is full", remedy)
     return None
 
 

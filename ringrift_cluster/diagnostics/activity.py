@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import NamedTuple
 
-from ringrift_cluster.controllers.obstacles import Wait, find_pause
+from ringrift_cluster.controllers.obstacles import find_pause
 from ringrift_cluster.diagnostics.growth import describe_attempt_step
 from ringrift_cluster.diagnostics.pipeline import PipelineInspector
 from ringrift_cluster.diagnostics.stages import (
@@ -16,6 +16,7 @@ from ringrift_cluster.diagnostics.stages import (
     shorten_detail,
 )
 from ringrift_cluster.protocol.overview import ConfigState, StageOverview, StageState
+from statemachine.conditions import Wait
 from statemachine.evaluation.elo import describe_if_target_elo_reached
 from statemachine.schema.branches import BranchStatus
 from statemachine.schema.work import WorkStatus
@@ -90,7 +91,7 @@ def _describe_running_work(state: State, key: str, stages: Mapping[str, StageOve
 
 def _describe_wait(state: State, key: str, pipelines: PipelineInspector, get_pipeline: PipelineSource) -> Activity:
     _, obstacle = pipelines.find_origin_of_wait(key)
-    stage = state.work[obstacle.work].spec.work_type if obstacle.wait is Wait.WORK else ""
+    stage = state.work[obstacle.work].spec.work_type if obstacle.code is Wait.WORK else ""
     # Queued matches usually start before self-play, and can remain when a config needs no more models.
     if stage in ("", "selfplay") and state.index.count_open_items("evaluation", key, WorkStatus.PENDING):
         stage = "evaluation"

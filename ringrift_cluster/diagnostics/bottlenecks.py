@@ -10,7 +10,6 @@ from ringrift_cluster.config.settings_profiles import runs_builtin_program
 from ringrift_cluster.controllers.config_advice import is_set_by_branch
 from ringrift_cluster.controllers.health.late_jobs import LateJob, iter_late_jobs
 from ringrift_cluster.controllers.health.replacement import describe_lateness
-from ringrift_cluster.controllers.obstacles import StageObstacle
 from ringrift_cluster.controllers.sizing.fleet import (
     SelfplayFleet,
     compute_mean_games_per_job,
@@ -40,6 +39,7 @@ from ringrift_cluster.scheduler.surplus import get_usable_job_count
 from statemachine import queries
 from statemachine.accounting.pause_limits import has_trained_last_generation
 from statemachine.accounting.program_limits import STEPS, WINDOW_GAMES, find_size_limit
+from statemachine.conditions import Condition, join_clauses
 from statemachine.evaluation.elo import describe_if_target_elo_reached
 from statemachine.schema.figures import Totals
 from statemachine.schema.jobs import Desired
@@ -110,7 +110,9 @@ class BottleneckFinder:
             limit = _describe_late_job(state, self._late_jobs[key])
         if limit is None and (job := self._racing_jobs.get(key)):
             summary = f"its late {job.work_type} job on {job.peer}"
-            limit = BottleneckKind.TRAINING, summary, "the job gets a replacement, and the first result counts"
+            limit = Condition(
+                BottleneckKind.TRAINING, summary, "the job gets a replacement, and the first result counts"
+            )
         if limit is None and key in self._silent_configs:
             return None  # The measures below have only finished jobs, and an alert names the job that may hang.
         if not config.training.is_independent:
@@ -123,18 +125,16 @@ class BottleneckFinder:
             limit = limit or _describe_startup(state, key, config, machine_time)
         if limit is None and machine_time is not None:
             advice = self._loss or advise_on_more_machines(state, key, self._fleets.get(key))
-            limit = BottleneckKind.SELFPLAY, "self-play", advice or "more machines would play more games"
+            limit = Condition(BottleneckKind.SELFPLAY, "self-play", advice or "more machines would play more games")
         if limit is None:
             return None
-        kind, summary, advice = limit
-        if search_advice := advise_on_slow_search(state, key, config):
-            # The advice for self-play is to add machines, which would be wasted on a slow search.
-            advice = search_advice if kind is BottleneckKind.SELFPLAY else f"{advice}; {search_advice}"
-        advice = "; ".join(filter(None, (advice, advise_on_slow_uplink(state, key))))
+        kind, search_advice = BottleneckKind(limit.code), advise_on_slow_search(state, key, config)
+        # The remedy for self-play is to add machines, which would be wasted on a slow search.
+        remedy = "" if search_advice and kind is BottleneckKind.SELFPLAY else limit.remedy
+        advice = join_clauses(remedy, search_advice, advise_on_slow_uplink(state, key))
         surplus_machines = self._nodes.get_surplus(state).machine_counts.get(key, 0)
-        if surplus_machines:
-            summary += f" ({format_count(surplus_machines, 'surplus machine')})"
-        return Bottleneck(kind, summary, advice, machine_time, surplus_machines)
+        surplus_note = f" ({format_count(surplus_machines, 'surplus machine')})" if surplus_machines else ""
+        return Bottleneck(kind, limit.cause + surplus_note, advice, machine_time, surplus_machines)
 
     def _count_idle_slots(self, needs: Needs) -> int:
         if needs not in self._idle_slots:
@@ -150,9 +150,6 @@ class BottleneckFinder:
                     idle_slots += slots - len(jobs)
             self._idle_slots[needs] = idle_slots
         return self._idle_slots[needs]
-
-
-_Limit = tuple[BottleneckKind, str, str]
 
 
 def _count_jobs_allowed_by_sizes(state: State, key: str, config: GameConfig, games_per_job: Mapping[str, float]) -> int:
@@ -175,7 +172,7 @@ def _divide_machine_time(timings: PipelineTimings | None) -> MachineTimeShares |
 
 def _describe_lockstep(
     state: State, key: str, config: GameConfig, idle_text: str, machine_time: MachineTimeShares | None
-) -> _Limit | None:
+) -> Condition | None:
     if idle_text:
         summary = f"its lockstep pacing, with {idle_text}"
     elif _plays_single_games(state, key, config) or _is_mostly_startup(machine_time):
@@ -183,12 +180,12 @@ def _describe_lockstep(
     else:
         return None
     if is_set_by_branch(state, key, "training.pacing"):
-        return BottleneckKind.LOCKSTEP, summary, "the branch sets its own pacing"
+        return Condition(BottleneckKind.LOCKSTEP, summary, "the branch sets its own pacing")
     values = "pacing=independent"
     if runs_builtin_program(state.template(config.selfplay.stage.template), "selfplay"):
         values += " played_by=newest"
     command = f"`ringrift-node configs set {state.index.root_config(key)} {values}`"
-    return BottleneckKind.LOCKSTEP, summary, f"to let its sizes follow the machines, run {command}"
+    return Condition(BottleneckKind.LOCKSTEP, summary, f"to let its sizes follow the machines, run {command}")
 
 
 def _plays_single_games(state: State, key: str, config: GameConfig) -> bool:
@@ -203,7 +200,7 @@ def _is_mostly_startup(machine_time: MachineTimeShares | None) -> bool:
     return machine_time is not None and machine_time.startup >= MAX_STARTUP_PERCENT
 
 
-def _describe_waiting_training(state: State, obstacle: StageObstacle) -> _Limit | None:
+def _describe_waiting_training(state: State, obstacle: Condition) -> Condition | None:
     item = state.work.get(obstacle.work)
     waited_ms = state.now_ms - item.ready_at_ms if item and item.status is WorkStatus.PENDING else 0
     max_wait_ms = MAX_TRAINING_WAIT_MS
@@ -211,17 +208,17 @@ def _describe_waiting_training(state: State, obstacle: StageObstacle) -> _Limit 
         max_wait_ms = max(max_wait_ms, state.timing.yield_after_ms)
     if not obstacle.is_fault and waited_ms <= max_wait_ms:
         return None
-    return (
+    return Condition(
         BottleneckKind.TRAINING,
         f"training, because {obstacle.cause}",
         obstacle.remedy or "the pipeline tries again by itself",
     )
 
 
-def _describe_late_job(state: State, late_job: LateJob) -> _Limit:
+def _describe_late_job(state: State, late_job: LateJob) -> Condition:
     job = late_job.job
     advice = advise_on_enabling_replacement(state, state.work[job.work])
-    return (
+    return Condition(
         BottleneckKind.TRAINING,
         f"its {job.work_type} job on {job.peer}, which {describe_lateness(late_job)}",
         advice or f"to check that machine, run `ringrift-node doctor {job.peer}`",
@@ -237,18 +234,18 @@ def _may_await_previous_node(state: State, item: Work) -> bool:
     return has_queued_selfplay and find_previous_node(state, key, config, "training") is not None
 
 
-def _describe_small_window(state: State, key: str, config: GameConfig) -> _Limit | None:
+def _describe_small_window(state: State, key: str, config: GameConfig) -> Condition | None:
     window_games = count_window_games(state, key, config, totals_with_shared_games(state, key) or Totals(key))
     if window_games >= config.training.games_between:
         return None
     if config.training.is_automatic("window_games") or window_games < config.training.window_games:
         summary = f"training, which can read {window_games} of {config.training.games_between} new games"
-        return BottleneckKind.TRAINING, summary, describe_size_limits(state, key, config)[WINDOW_PATH]
+        return Condition(BottleneckKind.TRAINING, summary, describe_size_limits(state, key, config)[WINDOW_PATH])
     summary = f"its fixed window_games, so training reads {window_games} of {config.training.games_between} new games"
-    return BottleneckKind.SIZES, summary, _advise_automatic_sizes(state, key, config, ("window_games",))
+    return Condition(BottleneckKind.SIZES, summary, _advise_automatic_sizes(state, key, config, ("window_games",)))
 
 
-def _describe_fixed_sizes(state: State, key: str, config: GameConfig, idle_text: str) -> _Limit | None:
+def _describe_fixed_sizes(state: State, key: str, config: GameConfig, idle_text: str) -> Condition | None:
     limiting_sizes: list[SizeName] = ["ahead_games"] if config.selfplay.ahead_games else []
     if not fills_cluster(state, key):
         limiting_sizes.append("stock")
@@ -256,7 +253,9 @@ def _describe_fixed_sizes(state: State, key: str, config: GameConfig, idle_text:
     if not idle_text or not sizes:
         return None
     summary = f"its fixed {' and '.join(sizes)}, with {idle_text}"
-    return BottleneckKind.SIZES, summary, _advise_automatic_sizes(state, key, config, config.training.fixed_sizes)
+    return Condition(
+        BottleneckKind.SIZES, summary, _advise_automatic_sizes(state, key, config, config.training.fixed_sizes)
+    )
 
 
 def _advise_automatic_sizes(state: State, key: str, config: GameConfig, sizes: Iterable[SizeName]) -> str:
@@ -272,7 +271,7 @@ def _advise_automatic_sizes(state: State, key: str, config: GameConfig, sizes: I
 
 def _describe_training(
     state: State, key: str, config: GameConfig, idle_text: str, slots: float, fleet: SelfplayFleet | None, loss: str
-) -> _Limit | None:
+) -> Condition | None:
     usable_jobs = get_usable_job_count(state, key, config)
     if 0 < usable_jobs < slots:
         summary = f"training, which can use the games of {usable_jobs} of its {slots:.0f} slots"
@@ -283,7 +282,7 @@ def _describe_training(
     for size, path in ((WINDOW_GAMES, WINDOW_PATH), (STEPS, STEPS_PATH)):
         if find_size_limit(state, key, size):
             reason = describe_size_limits(state, key, config)[path]
-            return BottleneckKind.TRAINING, summary, f"give training more memory or time; it gets {reason}"
+            return Condition(BottleneckKind.TRAINING, summary, f"give training more memory or time; it gets {reason}")
     remedies = []
     if fleet is not None and (depth_advice := advise_on_automatic_depth(state, key, config, fleet, slots)):
         remedies.append(depth_advice)
@@ -291,18 +290,20 @@ def _describe_training(
         machine_advice = loss or advise_on_more_machines(state, key, fleet)
         remedies.append(machine_advice or advise_on_search_factor(state, key, config, fleet, slots))
         remedies.append(advise_on_more_gpus(state, key, config, fleet))
-    advice = "; ".join(filter(None, remedies)) or "only faster training would use more games"
+    advice = join_clauses(*remedies) or "only faster training would use more games"
     automatic_sizes = _advise_automatic_sizes(state, key, config, ("window_games", "steps_per_thousand_games"))
-    return BottleneckKind.TRAINING, summary, "; ".join(filter(None, (advice, automatic_sizes)))
+    return Condition(BottleneckKind.TRAINING, summary, join_clauses(advice, automatic_sizes))
 
 
 def _describe_startup(
     state: State, key: str, config: GameConfig, machine_time: MachineTimeShares | None
-) -> _Limit | None:
+) -> Condition | None:
     if not _is_mostly_startup(machine_time):
         return None
     fleet = measure_selfplay_fleets(state).get(key)
     seconds = fleet.start_ms / 1_000 if fleet is not None else 0
     summary = "the start-up of its programs" + (f", which is {seconds:.0f} s for self-play" if seconds >= 1 else "")
     advice = _advise_automatic_sizes(state, key, config, ("games_per_job", "games_between", "groups_per_job"))
-    return BottleneckKind.STARTUP, summary, advice or "jobs and generations lengthen as the config plays more games"
+    return Condition(
+        BottleneckKind.STARTUP, summary, advice or "jobs and generations lengthen as the config plays more games"
+    )

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from ringrift_cluster.controllers.experiments.growth import find_running_attempt, list_equal_time_tests, plan_attempt
 from ringrift_cluster.controllers.experiments.growth_rules import decide_growth, find_network_size
-from ringrift_cluster.controllers.obstacles import StageObstacle, Wait
 from ringrift_cluster.controllers.training.train import find_unfinished_training_item
 from ringrift_cluster.protocol.configs import NetworkView
 from statemachine import queries
+from statemachine.conditions import Condition, Wait
 from statemachine.schema.branches import Branch, BranchStatus
 from statemachine.state import State
 from statemachine.tallies import total_games
@@ -34,7 +34,7 @@ def build_network_view(state: State, key: str) -> NetworkView | None:
 def describe_attempt_step(state: State, attempt: Branch) -> str:
     """Say in a few words what a running growth attempt is doing."""
     decision = plan_attempt(state, attempt)
-    if isinstance(decision, StageObstacle) and decision.wait is not Wait.WORK:
+    if isinstance(decision, Condition) and decision.code is not Wait.WORK:
         return decision.cause
     model = state.models.get(queries.champion_digest(state, attempt.branch))
     if model is None:

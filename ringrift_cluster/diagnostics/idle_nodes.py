@@ -5,45 +5,47 @@ from __future__ import annotations
 from collections.abc import Iterator
 from itertools import islice
 
+from msgspec.structs import replace
+
+from executors.text.plurals import format_count
 from ringrift_cluster.diagnostics.excluded_nodes import explain_exclusions_from_selfplay
 from ringrift_cluster.diagnostics.node_survey import (
     SURPLUS_TEXT,
-    append_node_remedy,
+    add_node_remedy,
     find_node_restrictions,
     list_active_jobs_on_node,
     sample_evenly,
 )
 from ringrift_cluster.diagnostics.sprt_limits import explain_sprt_tests_at_game_limit
 from ringrift_cluster.diagnostics.waiting_tests import explain_tests_that_avoid_node
-from ringrift_cluster.diagnostics.why import MAX_ITEMS, SchedulingExplainer, build_explanation
+from ringrift_cluster.diagnostics.why import MAX_ITEMS, SchedulingExplainer, build_explanation, explain_obstacle
+from statemachine.conditions import Condition
 from statemachine.query_results import Why
 from statemachine.schema.peers import Peer
 from statemachine.schema.work import Work
 from statemachine.state import State
 from statemachine.types import Needs
-from statemachine.work.eligibility import Obstacle, find_node_obstacle
+from statemachine.work.eligibility import find_node_obstacle
 
 
 def explain_node(explainer: SchedulingExplainer, peer: Peer) -> Why:
     """Explain why a node is not given more work."""
     state, forecast, name = explainer.state, explainer.forecast, peer.peer
     if obstacle := _find_own_obstacle(state, peer) or explainer.find_cluster_wide_obstacle():
-        return build_explanation(peer.status, obstacle.detail, [obstacle])
+        return explain_obstacle(peer.status, obstacle)
     for work, allocation in forecast.next_pass.allocations.items():
         if not allocation.jobs and any(part.peer.peer == name for part in allocation.parts):
             return Why(peer.status, f"{work} is about to start on {name}")
     count = len(list_active_jobs_on_node(state, name))
-    activity = f"{name} is running {count} job{'s' * (count > 1)}" if count else f"{name} is idle"
+    activity = f"{name} is running {format_count(count, 'job')}" if count else f"{name} is idle"
     if name in forecast.assignment_by_node:
-        text = (
-            f"{activity} and is reserved for {forecast.assignment_by_node[name][0]}, "
-            "which starts when the running jobs finish"
-        )
-        return build_explanation(peer.status, text, [Obstacle("room_kept", text)])
+        work, _ = forecast.assignment_by_node[name]
+        cause = f"{activity} and is reserved for {work}, which starts when the running jobs finish"
+        return explain_obstacle(peer.status, Condition("room_kept", cause))
     obstacles = explain_exclusions_from_selfplay(state, name)
     obstacles += [*explain_tests_that_avoid_node(state, name), *explain_sprt_tests_at_game_limit(state)]
     if name in forecast.next_pass.surplus.positions:
-        obstacles.insert(0, Obstacle("surplus", f"{name} {SURPLUS_TEXT}"))
+        obstacles.insert(0, Condition("surplus", f"{name} {SURPLUS_TEXT}"))
     if pending_items := list(_pick_pending_item_per_queue(explainer)):
         obstacles += _iter_pipeline_faults(explainer)
         obstacles += (_explain_item_not_placed_on_node(explainer, item, peer) for item in pending_items)
@@ -51,22 +53,19 @@ def explain_node(explainer: SchedulingExplainer, peer: Peer) -> Why:
     text = f"{activity}, and no items are pending"
     obstacles += _iter_reasons_for_no_selfplay(explainer)
     if not obstacles:
-        text += "; run `ringrift-node configs show` to see the next step of each config"
-        obstacles.append(Obstacle("no_work", text))
+        remedy = "run `ringrift-node configs show` to see the next step of each config"
+        return explain_obstacle(peer.status, Condition("no_work", text, remedy))
     return build_explanation(peer.status, text, obstacles)
 
 
-def _find_own_obstacle(state: State, peer: Peer) -> Obstacle | None:
+def _find_own_obstacle(state: State, peer: Peer) -> Condition | None:
     """Return the reason why a node accepts no job at all, if there is one."""
     if obstacle := find_node_obstacle(peer, "", Needs(cpu_slots=0), (), state.limits):
-        return append_node_remedy(obstacle, peer)
+        return add_node_remedy(obstacle, peer)
     if peer.facts.cpu_slots or peer.facts.gpus:
         return None
-    text = (
-        f"{peer.peer} offers no GPUs and no CPU slots; to add CPU slots, start it with `--cpu-slots N` or set"
-        " `cpu_slots = N` in its configuration file"
-    )
-    return Obstacle("no_offer", text)
+    remedy = "to add CPU slots, start it with `--cpu-slots N` or set `cpu_slots = N` in its configuration file"
+    return Condition("no_offer", f"{peer.peer} offers no GPUs and no CPU slots", remedy)
 
 
 def _pick_pending_item_per_queue(explainer: SchedulingExplainer) -> Iterator[Work]:
@@ -78,23 +77,24 @@ def _pick_pending_item_per_queue(explainer: SchedulingExplainer) -> Iterator[Wor
         yield next((item for item in items if explainer.find_item_obstacle(item) is None), items[0])
 
 
-def _iter_pipeline_faults(explainer: SchedulingExplainer) -> Iterator[Obstacle]:
+def _iter_pipeline_faults(explainer: SchedulingExplainer) -> Iterator[Condition]:
     for key in sample_evenly([*explainer.state.configs()]):
         _, origin = explainer.pipelines.find_origin_of_wait(key)
         if origin.is_fault:
-            yield Obstacle("no_work", f"{key}: {origin.sentence}")
+            yield replace(origin, code="no_work", cause=f"{key}: {origin.cause}")
 
 
-def _iter_reasons_for_no_selfplay(explainer: SchedulingExplainer) -> Iterator[Obstacle]:
+def _iter_reasons_for_no_selfplay(explainer: SchedulingExplainer) -> Iterator[Condition]:
     for key, config in sample_evenly([*explainer.state.configs().items()]):
         if config.enabled:
-            yield Obstacle("no_work", f"{key}: {explainer.pipelines.explain_idle_stage(key, 'selfplay').sentence}")
+            obstacle = explainer.pipelines.explain_idle_stage(key, "selfplay")
+            yield replace(obstacle, code="no_work", cause=f"{key}: {obstacle.cause}")
 
 
-def _explain_item_not_placed_on_node(explainer: SchedulingExplainer, item: Work, peer: Peer) -> Obstacle:
+def _explain_item_not_placed_on_node(explainer: SchedulingExplainer, item: Work, peer: Peer) -> Condition:
     state = explainer.state
     obstacle = explainer.find_item_obstacle(item)
     if obstacle is None and state.resource_needs(item.spec).nodes > 1:
-        obstacle = Obstacle("gang", explainer.explain_pending_item(item).sentence)
+        obstacle = Condition("gang", explainer.explain_pending_item(item).sentence)
     obstacle = obstacle or explainer.get_survey(item).explain_not_placed(peer, find_node_restrictions(state, item))
-    return Obstacle(obstacle.code, f"{item.work}: {obstacle.detail}")
+    return replace(obstacle, cause=f"{item.work}: {obstacle.cause}")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from ringrift_cluster.controllers.config_advice import describe_champion_replacement
+from statemachine.conditions import Condition
 from statemachine.jobs import input_waits
 from statemachine.origins import is_pipeline_item
 from statemachine.schema.artifacts import Artifact
@@ -10,13 +11,12 @@ from statemachine.schema.jobs import Actual, InputTransfer, Job
 from statemachine.schema.work import Work
 from statemachine.state import State
 from statemachine.work.availability import describe_node_retirement, is_artifact_unavailable
-from statemachine.work.eligibility import Obstacle
 from statemachine.work.gang_members import list_gang_members
 
 MIB = 1024 * 1024
 
 
-def find_input_transfer_obstacle(state: State, first_job: Job) -> Obstacle | None:
+def find_input_transfer_obstacle(state: State, first_job: Job) -> Condition | None:
     """Return the obstacle of a job, or of the first member of its gang, that is waiting for files."""
     for job in list_gang_members(state.jobs, first_job):
         if not input_waits.is_preparing(job) or not (job.actual is Actual.STARTING or job.input_transfer):
@@ -31,12 +31,12 @@ def find_input_transfer_obstacle(state: State, first_job: Job) -> Obstacle | Non
         else:
             text = _describe_unreported_transfer(next(iter(missing_files.values())))
         others = f" (1 of {len(missing_files)} missing files)" if len(missing_files) > 1 else ""
-        advice = advise_on_unavailable_input(state, state.work[job.work])
-        return Obstacle("input_transfer", f"{job.peer} is waiting for {text}{others}{advice}")
+        remedy = advise_on_unavailable_input(state, state.work[job.work])
+        return Condition("input_transfer", f"{job.peer} is waiting for {text}{others}", remedy)
     return None
 
 
-def find_output_upload_obstacle(state: State, job: Job) -> Obstacle | None:
+def find_output_upload_obstacle(state: State, job: Job) -> Condition | None:
     """Return the obstacle of a live job whose program has ended, and that waits for the upload of an output."""
     upload = job.output_upload
     if not upload:
@@ -49,15 +49,15 @@ def find_output_upload_obstacle(state: State, job: Job) -> Obstacle | None:
     else:
         progress = _describe_progress(state, upload.done_bytes, upload.size_bytes, upload.at_ms)
         text = f"its {file} is being uploaded to {upload.target}: {progress}"
-    return Obstacle("output_upload", f"the program has ended, and {text}")
+    return Condition("output_upload", f"the program has ended, and {text}")
 
 
 def advise_on_unavailable_input(state: State, item: Work) -> str:
-    """Return a message suffix with the remedy if no reachable node has one of an item's inputs, or an empty string."""
+    """Return the remedy if no reachable node has one of an item's inputs, or an empty string."""
     digest = next((digest for digest in item.reads if is_artifact_unavailable(state, digest)), "")
     if not digest:
         return ""
-    advice = "; start a node that has the file"
+    advice = "start a node that has the file"
     # The pipeline would replace a cancelled item only after a delay, or with an item that reads the same file.
     if is_pipeline_item(item):
         if digest == state.index.champions.get(item.spec.config):

@@ -66,7 +66,7 @@ def rank_nodes_for_work_type(state: State, work_type: str, config: str) -> list[
             waits_for=len(offer.jobs),
             obstacle=""
             if current_offer
-            else explain_lack_of_capacity(state, peer, work_type, needs, missing_programs).detail,
+            else explain_lack_of_capacity(state, peer, work_type, needs, missing_programs).sentence,
         )
         ranking.append((current_offer is None, sort_key, ranked_node))
     return [ranked_node for _, _, ranked_node in sorted(ranking, key=lambda entry: entry[:2])]

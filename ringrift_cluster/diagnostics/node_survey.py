@@ -14,6 +14,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from executors.text.plurals import format_count
 from ringrift_cluster.scheduler.critical_path import is_urgent_work_about_to_be_queued
 from ringrift_cluster.scheduler.node_cache import get_node_cache
 from ringrift_cluster.scheduler.node_selection import NodeRequirements
@@ -21,6 +22,7 @@ from ringrift_cluster.scheduler.placement import plan_scheduling_pass
 from ringrift_cluster.scheduler.scheduling_pass import SchedulingPass
 from ringrift_cluster.scheduler.shortfalls import Shortfall, describe_shortfall
 from statemachine.cluster.reliability import is_node_reliable
+from statemachine.conditions import Condition, join_clauses
 from statemachine.jobs import start_failures
 from statemachine.reasons import get_not_ready_code
 from statemachine.schema.jobs import LIVE_JOB, Job
@@ -28,7 +30,7 @@ from statemachine.schema.peers import Peer, PeerStatus
 from statemachine.schema.work import Work
 from statemachine.state import State
 from statemachine.types import Gpu, Needs, NotReadyCode
-from statemachine.work.eligibility import Obstacle, find_node_obstacle, find_placement_obstacle
+from statemachine.work.eligibility import find_node_obstacle, find_placement_obstacle
 
 #: Maximum number of nodes examined per item, and of queues examined per node. Larger sets are sampled evenly.
 MAX_SAMPLE_SIZE = 1_000
@@ -72,30 +74,30 @@ class SchedulingForecast:
 class NodeRestrictions(NamedTuple):
     """The nodes that the scheduler keeps one item off, although they may get other items of the same class."""
 
-    barred: dict[str, Obstacle]
+    barred: dict[str, Condition]
     #: The nodes on which jobs fail to start.
-    suspended: dict[str, Obstacle]
+    suspended: dict[str, Condition]
 
 
 def find_node_restrictions(state: State, item: Work) -> NodeRestrictions:
     nodes = get_node_cache(state)
     barred_nodes = nodes.for_work.get_barred_nodes(state, item)
     barred = {
-        name: Obstacle("barred", f"{name} does not get the item, because {reason}")
+        name: Condition("barred", f"{name} does not get the item, because {reason}")
         for name, reason in barred_nodes.items()
     }
     for name in nodes.list_barred_surplus_nodes(state, item):
-        barred.setdefault(name, Obstacle("surplus", f"{name} {SURPLUS_TEXT}"))
+        barred.setdefault(name, Condition("surplus", f"{name} {SURPLUS_TEXT}"))
     return NodeRestrictions(barred, find_suspended_nodes(state, item))
 
 
-def find_suspended_nodes(state: State, item: Work) -> dict[str, Obstacle]:
+def find_suspended_nodes(state: State, item: Work) -> dict[str, Condition]:
     """Return an obstacle for each node that the scheduler keeps an item off because jobs fail to start there."""
     obstacles = {}
     for name, failures in get_node_cache(state).for_work.get_avoided_nodes(state, item).suspended.items():
         wait_s = (start_failures.node_backoff_end_ms(failures) - state.now_ms + 999) // 1000
         text = f"{name} is avoided for another {wait_s} s because jobs fail to start on it ({failures.reason})"
-        obstacles[name] = Obstacle("not_starting", f"{text}; check the node's log and restart the node")
+        obstacles[name] = Condition("not_starting", text, "check the node's log and restart the node")
     return obstacles
 
 
@@ -133,7 +135,7 @@ class NodeSurvey:
         """Return whether a node could start an item beside the given jobs."""
         return self._allocator.compute_offer(self._state, self._demand, peer, jobs) is not None
 
-    def explain_not_placed(self, peer: Peer, restrictions: NodeRestrictions) -> Obstacle:
+    def explain_not_placed(self, peer: Peer, restrictions: NodeRestrictions) -> Condition:
         """Explain why the next scheduling pass does not assign an item to a node."""
         return (
             restrictions.barred.get(peer.peer)
@@ -161,7 +163,7 @@ class NodeSurvey:
         healthy_node = copy_node_as_healthy(peer)
         return replace(healthy_node, facts=replace(healthy_node.facts, disk_free_bytes=free_bytes))
 
-    def _find_obstacle_without_jobs(self, peer: Peer) -> Obstacle | None:
+    def _find_obstacle_without_jobs(self, peer: Peer) -> Condition | None:
         needs, missing_programs = self._demand.needs, self._demand.missing_programs
         return find_placement_obstacle(peer, self._work_type, needs, (), self._state.limits, missing_programs)
 
@@ -175,45 +177,43 @@ class NodeSurvey:
         is_schedulable = peer.peer in self._allocator.peers
         return is_schedulable and self.has_capacity(peer, self._allocator.get_node_jobs(peer.peer))
 
-    def _examine_capacity(self, peer: Peer) -> Obstacle | None:
+    def _examine_capacity(self, peer: Peer) -> Condition | None:
         if self.has_capacity(peer, list_active_jobs_on_node(self._state, peer.peer)):
             return None
         needs, missing_programs = self._demand.needs, self._demand.missing_programs
         return explain_lack_of_capacity(self._state, peer, self._work_type, needs, missing_programs)
 
-    def _examine_next_assignment(self, peer: Peer) -> Obstacle:
+    def _examine_next_assignment(self, peer: Peer) -> Condition:
         name, forecast = peer.peer, self._forecast
         assignment = forecast.assignment_by_node.get(name)
         if (key := forecast.next_pass.awaited_trainers.get(name)) and not self.is_free_after_next_pass(peer):
-            return Obstacle("room_kept", f"{name} keeps room for the next training job of {key}")
+            return Condition("room_kept", f"{name} keeps room for the next training job of {key}")
         if assignment is None or self.is_free_after_next_pass(peer):
             if forecast.expects_urgent_work:
-                return Obstacle("verdict", "training or a new model's next match is about to be queued and runs first")
-            other_count = len(forecast.next_pass.allocations)
-            return Obstacle(
-                "turn", f"{other_count} other {'item is' if other_count == 1 else 'items are'} scheduled first"
-            )
+                return Condition("verdict", "training or a new model's next match is about to be queued and runs first")
+            other_items = format_count(len(forecast.next_pass.allocations), "other item is", "other items are")
+            return Condition("turn", f"{other_items} scheduled first")
         other_item, is_reserved = assignment
         if is_reserved:
-            return Obstacle("room_kept", f"{name} is reserved for {other_item}")
-        return Obstacle("turn", f"{other_item} is scheduled first and takes the free capacity on {name}")
+            return Condition("room_kept", f"{name} is reserved for {other_item}")
+        return Condition("turn", f"{other_item} is scheduled first and takes the free capacity on {name}")
 
 
 def explain_lack_of_capacity(
     state: State, peer: Peer, work_type: str, needs: Needs, missing_programs: tuple[str, ...]
-) -> Obstacle:
+) -> Condition:
     """Explain why a node has no capacity for the given resource needs, and suggest a remedy."""
     name, limits = peer.peer, state.limits
     jobs = list_active_jobs_on_node(state, name)
     obstacle = find_placement_obstacle(peer, work_type, needs, jobs, limits, missing_programs)
     if obstacle is None:
         text = f"measurements show that another job on the GPUs of {name} would not increase their throughput"
-        obstacle = Obstacle("sharing", text)
+        obstacle = Condition("sharing", text)
     else:
-        obstacle = describe_shortfall(obstacle, peer, work_type, needs, jobs, limits).obstacle
+        obstacle = describe_shortfall(obstacle, peer, work_type, needs, jobs, limits)
     if find_placement_obstacle(peer, work_type, needs, (), limits, missing_programs) is None:
-        return Obstacle(obstacle.code, f"{obstacle.detail}; a job on that node must finish first")
-    return append_node_remedy(obstacle, peer)
+        return replace(obstacle, remedy=join_clauses(obstacle.remedy, "a job on that node must finish first"))
+    return add_node_remedy(obstacle, peer)
 
 
 def is_job_on_unreachable_node(state: State, job: Job) -> bool:
@@ -221,16 +221,15 @@ def is_job_on_unreachable_node(state: State, job: Job) -> bool:
     return job.actual in LIVE_JOB and not job.claim and not is_node_reliable(state.peers[job.peer])
 
 
-def append_node_remedy(obstacle: Obstacle, peer: Peer) -> Obstacle:
+def add_node_remedy(obstacle: Condition, peer: Peer) -> Condition:
     if obstacle.code == "not_ready" and get_not_ready_code(peer) is NotReadyCode.STOPPING:
         # The report outlasts its process, because a successor sends no heartbeat during its check for clones.
-        text = (
-            f"{peer.peer} last reported that {peer.facts.not_ready}; if the node was restarted from a copied or moved "
-            "data directory, it waits up to `timing.suspect_after_ms` to rule out a clone"
+        remedy = (
+            "if the node was restarted from a copied or moved data directory, it waits up to "
+            "`timing.suspect_after_ms` to rule out a clone"
         )
-        return Obstacle(obstacle.code, text)
-    remedy = REMEDIES.get(obstacle.code)
-    return Obstacle(obstacle.code, f"{obstacle.detail}; {remedy.format(node=peer.peer)}") if remedy else obstacle
+        return Condition(obstacle.code, f"{peer.peer} last reported that {peer.facts.not_ready}", remedy)
+    return replace(obstacle, remedy=obstacle.remedy or REMEDIES.get(obstacle.code, "").format(node=peer.peer))
 
 
 def list_active_jobs_on_node(state: State, node: str) -> list[Job]:

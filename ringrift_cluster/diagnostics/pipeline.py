@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from dataclasses import replace
 from functools import cached_property
 from itertools import islice
 
+from msgspec.structs import replace
+
 from ringrift_cluster.controllers.experiments.growth import plan_attempt
-from ringrift_cluster.controllers.obstacles import Decision, StageObstacle, Wait, find_pause
+from ringrift_cluster.controllers.obstacles import Decision, find_pause
 from ringrift_cluster.controllers.training.promotion import plan_gating
 from ringrift_cluster.controllers.training.selfplay import plan_first_model, plan_selfplay
 from ringrift_cluster.controllers.training.train import plan_training
@@ -21,6 +22,7 @@ from ringrift_cluster.diagnostics.unreachable_jobs import advise_on_enabling_rep
 from statemachine.accounting.program_limits import get_program_limits
 from statemachine.cluster.reliability import is_node_reliable
 from statemachine.commands.origins import Purpose
+from statemachine.conditions import Condition, Wait, join_clauses
 from statemachine.jobs import input_waits
 from statemachine.origins import has_purpose, is_pipeline_item
 from statemachine.schema.jobs import Job
@@ -30,17 +32,17 @@ from statemachine.work.gang_members import list_gang_members
 
 #: Number of a stage's queued items that are examined.
 MAX_CHECKED_ITEMS = 16
-_ANNOUNCED = StageObstacle(Wait.LEADER, "the leader will queue the next step shortly")
+_ANNOUNCED = Condition(Wait.LEADER, "the leader will queue the next step shortly")
 
 
-def find_stage_obstacle(state: State, key: str, stage: str) -> StageObstacle:
+def find_stage_obstacle(state: State, key: str, stage: str) -> Condition:
     """Return the reason why a stage gets no new work item."""
     try:
         decision = _ask_controller(state, key, stage)
     except Exception as error:  # noqa: BLE001 - the views must report a crashing controller, not crash with it
         remedy = "report the traceback in the leader's log as a bug"
-        return StageObstacle(Wait.RETRY, f"the controller of {stage} crashes", remedy, repr(error))
-    if not isinstance(decision, StageObstacle):
+        return Condition(Wait.RETRY, f"the controller of {stage} crashes", remedy, repr(error))
+    if not isinstance(decision, Condition):
         return _ANNOUNCED
     item = state.work.get(decision.work)
     if item is not None and item.status is WorkStatus.FAILED and has_purpose(item, Purpose.TRAINING):
@@ -50,16 +52,16 @@ def find_stage_obstacle(state: State, key: str, stage: str) -> StageObstacle:
 
 
 def describe_automatic_retry(state: State, item: Work) -> str:
-    """Return a message suffix that says how the pipeline continues after its latest failed item of a stage."""
+    """Say how the pipeline continues after its latest failed item of a stage. Return "" for any other item."""
     key, stage = item.spec.config, item.spec.work_type
     newest_failure = next(reversed(state.index.failed.get((stage, key), ())), None)
     if not newest_failure or newest_failure[1] != item.work or not is_pipeline_item(item) or not state.config(key):
         return ""
     obstacle = find_stage_obstacle(state, key, stage)
     if obstacle.work == item.work:
-        return f"; {replace(obstacle, error='').sentence}"
+        return join_clauses(obstacle.cause, obstacle.remedy)
     if get_program_limits(state, key).failed_work == item.work:
-        return f"; the pipeline retries automatically ({obstacle.cause})"
+        return f"the pipeline retries automatically ({obstacle.cause})"
     return ""
 
 
@@ -68,10 +70,10 @@ def _ask_controller(state: State, key: str, stage: str) -> Decision:
         return pause
     config, parent = state.configs()[key], state.index.growth_parents.get(key)
     if parent and stage == "selfplay":
-        return StageObstacle(Wait.NOTHING, f"the larger network trains on the games of {parent}")
+        return Condition(Wait.NOTHING, f"the larger network trains on the games of {parent}")
     if parent:
         attempt = state.branches[key]
-        return plan_attempt(state, attempt) or StageObstacle(Wait.TURN, describe_attempt_step(state, attempt))
+        return plan_attempt(state, attempt) or Condition(Wait.TURN, describe_attempt_step(state, attempt))
     if stage == "evaluation":
         # Several controllers queue matches.
         obstacle = find_queue_obstacle(state, key, stage, config.gate.stage)
@@ -104,28 +106,28 @@ class PipelineInspector:
         group = self._state.index.group(stage, key)
         return [self._state.work[name] for _, _, name in islice(group.queue, MAX_CHECKED_ITEMS)] if group else []
 
-    def explain_idle_stage(self, key: str, stage: str) -> StageObstacle:
+    def explain_idle_stage(self, key: str, stage: str) -> Condition:
         """Return the obstacle of a stage. Behind a stuck stage, its own remedy would not help, and is replaced."""
         obstacle = find_stage_obstacle(self._state, key, stage)
-        if stage in ("initial", "selfplay") and obstacle.wait is Wait.STAGE:
+        if stage in ("initial", "selfplay") and obstacle.code is Wait.STAGE:
             _, origin = self.find_origin_of_wait(key)
-            if origin.remedy and origin.wait is not Wait.STAGE:
+            if origin.remedy and origin.code is not Wait.STAGE:
                 return replace(obstacle, remedy=origin.sentence)
         return obstacle
 
-    def find_origin_of_wait(self, key: str) -> tuple[str, StageObstacle]:
+    def find_origin_of_wait(self, key: str) -> tuple[str, Condition]:
         """Return the stage on which a config's next model depends now, and the obstacle of that stage."""
         stage = "training" if key in self._state.index.champions else "initial"
         obstacles = {stage: self.examine_stage(key, stage)}
-        while awaited_stage := obstacles[stage].awaited_stage:
+        while awaited_stage := obstacles[stage].subject:
             obstacle = obstacles[awaited_stage] = self.examine_stage(key, awaited_stage)
-            if obstacle.awaited_stage in obstacles:
+            if obstacle.subject in obstacles:
                 # The stages wait for each other.
                 return (awaited_stage, obstacle) if obstacle.remedy else (stage, obstacles[stage])
             stage = awaited_stage
         return stage, obstacles[stage]
 
-    def examine_stage(self, key: str, stage: str) -> StageObstacle:
+    def examine_stage(self, key: str, stage: str) -> Condition:
         """Return the wait for a stage's most promising item or, if it has none, the obstacle of its controller."""
         state = self._state
         if stage in ("selfplay", "evaluation"):
@@ -135,10 +137,10 @@ class PipelineInspector:
                 waits = (_describe_open_item(state, item) for item in items)
                 return next((wait for wait in waits if not wait.is_fault), _describe_open_item(state, items[0]))
         obstacle = find_stage_obstacle(state, key, stage)
-        return _describe_open_item(state, state.work[obstacle.work]) if obstacle.wait is Wait.WORK else obstacle
+        return _describe_open_item(state, state.work[obstacle.work]) if obstacle.code is Wait.WORK else obstacle
 
 
-def _describe_open_item(state: State, last_item: Work) -> StageObstacle:
+def _describe_open_item(state: State, last_item: Work) -> Condition:
     """Describe the first unfinished item of the chain that ends with `last_item`."""
     dependencies = (state.work.get(name) for name in last_item.spec.depends_on)
     if dependency := next((item for item in dependencies if item and item.status in OPEN_WORK), None):
@@ -146,14 +148,14 @@ def _describe_open_item(state: State, last_item: Work) -> StageObstacle:
     name = last_item.work
     remedy = f"run `ringrift-node why {name}`"
     if last_item.status is WorkStatus.PENDING:
-        return StageObstacle(Wait.WORK, f"{name} is queued", remedy, work=name)
+        return Condition(Wait.WORK, f"{name} is queued", remedy, work=name)
     for job in list_gang_members(state.jobs, state.jobs[last_item.job]):
         if is_job_on_unreachable_node(state, job):
             remedy = advise_on_enabling_replacement(state, last_item) or remedy
-            return StageObstacle(Wait.NODE, f"{name} is on {job.peer}, which is unreachable", remedy, work=name)
+            return Condition(Wait.NODE, f"{name} is on {job.peer}, which is unreachable", remedy, work=name)
         if _waits_for_file_of_unreachable_node(state, job):
-            return StageObstacle(Wait.NODE, f"{name} waits for a file of an unreachable node", remedy, work=name)
-    return StageObstacle(Wait.WORK, f"{name} is on {state.jobs[last_item.job].peer}", work=name)
+            return Condition(Wait.NODE, f"{name} waits for a file of an unreachable node", remedy, work=name)
+    return Condition(Wait.WORK, f"{name} is on {state.jobs[last_item.job].peer}", work=name)
 
 
 def _waits_for_file_of_unreachable_node(state: State, job: Job) -> bool:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from statemachine.accounting.omitted_games import list_omissions
 from statemachine.accounting.program_limits import GAMES_PER_JOB, GROUPS_PER_JOB, STEPS, WINDOW_GAMES, find_size_limit
 from statemachine.artifacts.needs import FileNeeds
+from statemachine.conditions import join_clauses
 from statemachine.settings.game_configs import GameConfig
 from statemachine.settings.search_depth import DEPTH_PATH, SIMULATIONS
 from statemachine.state import State
@@ -38,7 +39,7 @@ def describe_size_limits(state: State, key: str, config: GameConfig) -> dict[str
     if omissions and _is_within_retained_windows(state, key, omissions[-1].last_seq):
         games = "the new games" if omissions[-1].after_seq else "all games"
         text = f"without {games} with which {omissions[-1].work} failed"
-        texts[WINDOW_PATH] = "; ".join(filter(None, (texts.get(WINDOW_PATH), text)))
+        texts[WINDOW_PATH] = join_clauses(texts.get(WINDOW_PATH, ""), text)
     return texts
 
 

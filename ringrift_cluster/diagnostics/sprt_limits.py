@@ -11,12 +11,12 @@ from ringrift_cluster.controllers.evaluation.pairings import (
     games_per_group,
     list_active_evaluations,
 )
+from statemachine.conditions import Condition
 from statemachine.schema.work import LIVE_WORK
 from statemachine.state import State
-from statemachine.work.eligibility import Obstacle
 
 
-def explain_sprt_tests_at_game_limit(state: State) -> Iterator[Obstacle]:
+def explain_sprt_tests_at_game_limit(state: State) -> Iterator[Condition]:
     """Yield an obstacle for each running A/B test or gating test whose running jobs exhaust its limit."""
     for name in state.index.gauntlet_work:
         plan, gauntlet = state.plans.get(name), state.gauntlets.get(name)
@@ -39,4 +39,4 @@ def explain_sprt_tests_at_game_limit(state: State) -> Iterator[Obstacle]:
                 "games that finish after its decision are wasted; the limit grows with the length of the test, and "
                 "other tests can use the idle slots"
             )
-            yield Obstacle("test_limit", text)
+            yield Condition("test_limit", text)

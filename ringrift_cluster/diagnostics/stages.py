@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from executors.text.plurals import format_count
 from ringrift_cluster.controllers.evaluation.calibration import compute_seat_calibration
 from ringrift_cluster.controllers.evaluation.pairings import list_evaluations_of_match
-from ringrift_cluster.controllers.obstacles import Wait, find_pause
+from ringrift_cluster.controllers.obstacles import find_pause
 from ringrift_cluster.controllers.training.manual_promotions import describe_withheld_promotion
 from ringrift_cluster.controllers.training.promotion import list_open_gating_matches, list_untested_candidates
 from ringrift_cluster.diagnostics.error_lines import (
@@ -28,6 +28,7 @@ from ringrift_cluster.protocol.pipeline import Pipeline
 from ringrift_cluster.protocol.player_tests import PlayerTestKind, classify_gauntlet_kind
 from ringrift_cluster.scheduler.selfplay_failures import MAX_SCANNED_FAILURES, find_selfplay_failures
 from statemachine.commands.origins import Purpose
+from statemachine.conditions import Wait
 from statemachine.evaluation import sprt
 from statemachine.evaluation.validations import iter_candidates_with_failed_evaluation
 from statemachine.jobs.retries import NO_PROGRAM_ERROR
@@ -180,7 +181,7 @@ class _StageInspector:
             return replace(stage, state=StageState.RETRYING, detail=detail, job=failed_job.job)
         work_type = next((name for name in ("initial", "training") if name in work_types), work_types[0])
         obstacle = self._pipelines.examine_stage(key, work_type)
-        if obstacle.wait in (Wait.NODE, Wait.PERSON):
+        if obstacle.code in (Wait.NODE, Wait.PERSON):
             return replace(stage, state=StageState.BLOCKED, detail=obstacle.sentence)
         if job_count:
             return replace(stage, state=StageState.RUNNING)

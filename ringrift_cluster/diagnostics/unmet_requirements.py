@@ -50,7 +50,7 @@ def _describe_shortage(nodes: Sequence[Peer], stage: str, needs: Needs) -> str:
         else:
             suitable_nodes.append(node)
     if not suitable_nodes:
-        return sort_shortfalls_by_closeness(node_shortfalls, needs)[0].obstacle.detail
+        return sort_shortfalls_by_closeness(node_shortfalls, needs)[0].sentence
     pool_sizes = Counter(pool for node in suitable_nodes for pool, _ in iter_gang_pools_of_node(node, needs))
     largest_size = max(pool_sizes.values(), default=0)
     if needs.nodes > max(largest_size, 1):

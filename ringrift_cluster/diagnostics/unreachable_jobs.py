@@ -9,6 +9,7 @@ from ringrift_cluster.controllers.health.replacement import (
 )
 from ringrift_cluster.diagnostics.node_survey import is_job_on_unreachable_node
 from statemachine.cluster.reliability import describe_node_status
+from statemachine.conditions import join_clauses
 from statemachine.indexes.deadlines import lease_end_ms
 from statemachine.schema.jobs import Job
 from statemachine.schema.peers import PeerStatus
@@ -31,13 +32,13 @@ def advise_on_enabling_replacement(state: State, item: Work) -> str:
 
 
 def describe_wait_for_unreachable_node(state: State, first_job: Job) -> str:
-    """Return a message suffix that says when an item leaves an unreachable node, or "" if there is no such node."""
+    """Say when an item leaves an unreachable node. Return "" if there is no such node."""
     jobs = [job for job in list_gang_members(state.jobs, first_job) if is_job_on_unreachable_node(state, job)]
     if not jobs:
         return ""
     job = max(jobs, key=lambda job: lease_end_ms(job, state.peers))
     node, item = state.peers[job.peer], state.work[job.work]
-    text = f"; {node.peer} is {describe_node_status(node)}, and unless it returns, "
+    text = f"{node.peer} is {describe_node_status(node)}, and unless it returns, "
     if is_replacement_expected(state, item):
         if job.gang:
             return f"{text}the gang is replaced when its other members have stopped"
@@ -45,21 +46,19 @@ def describe_wait_for_unreachable_node(state: State, first_job: Job) -> str:
         return f"{text}the job is replaced within {wait_s + 1} s"
     fate = "the job counts as lost" if item.command or is_pipeline_selfplay(item) else "the item is requeued"
     text += f"{fate} within {_count_seconds_until(state, lease_end_ms(job, state.peers))} s"
-    if advice := advise_on_enabling_replacement(state, item):
-        text += f"; {advice}"
-    if node.status is PeerStatus.DEAD:
-        text += f"; {describe_node_retirement(state, node.peer)} to release the item"
-    return text
+    is_dead = node.status is PeerStatus.DEAD
+    retirement = f"{describe_node_retirement(state, node.peer)} to release the item" if is_dead else ""
+    return join_clauses(text, advise_on_enabling_replacement(state, item), retirement)
 
 
 def describe_replaced_job(state: State, item: Work) -> str:
-    """Return a message suffix that names the latest job to which an item may return, or "" if there is none."""
+    """Name the latest job to which an item may return. Return "" if there is none."""
     jobs = list_reinstatable_jobs(state, item)
     if not jobs:
         return ""
     job = jobs[-1]
     cause = f"it is late on {job.peer}" if job.late else f"{job.peer} stopped responding"
-    return f"; {job.job} was replaced, because {cause}"
+    return f"{job.job} was replaced, because {cause}"
 
 
 def _count_seconds_until(state: State, at_ms: int) -> int:

@@ -5,14 +5,15 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 
 from executors.text.plurals import format_count
+from ringrift_cluster.controllers.obstacles import describe_cluster_pause, describe_config_pause
 from ringrift_cluster.diagnostics.node_survey import is_job_on_unreachable_node
+from statemachine.conditions import Condition
 from statemachine.evaluation import reviews
 from statemachine.origins import is_pipeline_test
 from statemachine.query_results import Why
 from statemachine.schema.gauntlets import Gauntlet
 from statemachine.schema.work import LIVE_WORK, Work, WorkStatus
 from statemachine.state import State
-from statemachine.work.eligibility import Obstacle
 
 
 def describe_test_progress(state: State, test: reviews.TwoPlayerTest, explain_item: Callable[[Work], Why]) -> str:
@@ -32,7 +33,7 @@ def describe_test_progress(state: State, test: reviews.TwoPlayerTest, explain_it
         return f"its next games are queued: {explain_item(pending).sentence}"
     config = state.config(state.index.growth_parents.get(test.spec.config, test.spec.config))
     if isinstance(test, Gauntlet) and config is not None and not config.enabled:
-        return f"its config is paused; run `ringrift-node resume {state.index.root_config(test.spec.config)}`"
+        return describe_config_pause(state, test.spec.config).sentence
     return "none of its games are queued at the moment"
 
 
@@ -41,20 +42,20 @@ def describe_test_pause(state: State, test: reviews.TwoPlayerTest) -> str:
     if not reviews.is_test_running(test):
         return ""
     if state.cluster.paused:
-        return "the cluster is paused; run `ringrift-node resume`"
+        return describe_cluster_pause(state).sentence
     if test.spec.config in state.paused_configs and is_pipeline_test(test):
-        return f"its config is paused; run `ringrift-node resume {state.index.root_config(test.spec.config)}`"
+        return describe_config_pause(state, test.spec.config).sentence
     return ""
 
 
-def explain_tests_that_avoid_node(state: State, node: str) -> Iterator[Obstacle]:
+def explain_tests_that_avoid_node(state: State, node: str) -> Iterator[Condition]:
     """Yield an obstacle for each running test that waits for games from other nodes, or has excluded this node."""
     gauntlets = (state.gauntlets[name] for names in state.index.open_tests.values() for name in names)
     tests: list[reviews.TwoPlayerTest] = [*state.plans.values(), *sorted(gauntlets, key=lambda test: test.seq)]
     for test in filter(reviews.is_test_running, tests):
         name, review = reviews.get_test_name(test), reviews.get_review(test)
         if review.hold is not None and node in review.hold.nodes:
-            yield Obstacle("test_hold", f"the test {name} waits for games from other nodes: {review.hold.reason}")
+            yield Condition("test_hold", f"the test {name} waits for games from other nodes: {review.hold.reason}")
         for exclusion in review.excluded:
             if exclusion.node == node:
-                yield Obstacle("test_exclusion", f"the test {name} has excluded this node: {exclusion.reason}")
+                yield Condition("test_exclusion", f"the test {name} has excluded this node: {exclusion.reason}")

@@ -9,11 +9,12 @@ from collections import Counter
 from collections.abc import Sequence
 from functools import partial
 from itertools import islice
-from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from executors.text.plurals import format_count
 from ringrift_cluster.controllers import work_defaults
+from ringrift_cluster.controllers.obstacles import describe_cluster_pause, describe_config_pause
 from ringrift_cluster.diagnostics import gangs, requirements
 from ringrift_cluster.diagnostics.error_lines import advise_on_item_error, append_advice
 from ringrift_cluster.diagnostics.input_transfers import (
@@ -34,8 +35,9 @@ from ringrift_cluster.diagnostics.unreachable_jobs import describe_replaced_job,
 from ringrift_cluster.scheduler.node_selection import NodeRequirements, build_node_requirements
 from ringrift_cluster.scheduler.shortfalls import Shortfall, sort_shortfalls_by_closeness
 from statemachine.commands.work import AddWork
+from statemachine.conditions import Condition, join_clauses
 from statemachine.jobs.time_limits import describe_stops, find_nodes_short_of_time
-from statemachine.query_results import Reason, Why
+from statemachine.query_results import MAX_LISTED_REASONS, Reason, Why
 from statemachine.schema.jobs import Job
 from statemachine.schema.peers import SSH, Peer
 from statemachine.schema.work import LIVE_WORK, Work, WorkStatus
@@ -43,26 +45,12 @@ from statemachine.settings.game_configs import Stage
 from statemachine.state import State
 from statemachine.types import Needs
 from statemachine.work import availability
-from statemachine.work.eligibility import (
-    Obstacle,
-    find_item_obstacle,
-    find_unavailable_input_obstacle,
-)
+from statemachine.work.eligibility import find_item_obstacle, find_unavailable_input_obstacle
 from statemachine.work.project_versions import describe_build_job_waits_for
 from statemachine.work.shared_memory import find_nodes_short_of_shared_memory
 
 #: Maximum number of items per queue that are searched for one that is waiting only for a node.
 MAX_ITEMS = 16
-#: Maximum number of reasons listed in one message.
-MAX_LISTED_REASONS = 3
-
-
-class _Refusal(NamedTuple):
-    """The reasons why no node accepts an item."""
-
-    explanation: Why
-    #: The requirement to lower. None if the item only waits for busy nodes.
-    shortfall: Shortfall | None = None
 
 
 class SchedulingExplainer:
@@ -77,8 +65,8 @@ class SchedulingExplainer:
         self.forecast = SchedulingForecast(state)
         self.pipelines = PipelineInspector(state)
         self._surveys: dict[tuple[str, NodeRequirements], NodeSurvey] = {}
-        #: The refusals of the items that have no node restrictions.
-        self._refusals: dict[NodeSurvey, _Refusal] = {}
+        #: The explanation and the requirement to lower, for the items that have no node restrictions.
+        self._refusals: dict[NodeSurvey, tuple[Why, Shortfall | None]] = {}
 
     def get_survey(self, item: Work) -> NodeSurvey:
         return self.get_survey_of_class(item.spec.work_type, item.spec.config, item.spec)
@@ -93,39 +81,39 @@ class SchedulingExplainer:
 
     def explain_item(self, item: Work) -> Why:
         """Explain a work item's current status."""
+        state = self.state
         if item.status is WorkStatus.PENDING:
             explanation = self.explain_pending_item(item)
-            sentence = explanation.sentence + describe_replaced_job(self.state, item)
-            if explanation.reasons and (wait := describe_stops(self.state, item)) not in sentence:
-                sentence += f"; {wait}"
-            if explanation.reasons and self.is_postponed(item):
-                remaining_ms = self.forecast.next_pass.postponed_training[item.spec.config].until_ms - self.state.now_ms
-                sentence += (
-                    f"; the job is postponed for at most {remaining_ms // 60_000 + 1} min, "
-                    "because it needs more machines than its config's share"
-                )
+            delays = self._describe_delays(item, explanation) if explanation.reasons else ""
+            sentence = join_clauses(explanation.sentence, describe_replaced_job(state, item), delays)
             return replace(explanation, sentence=sentence)
         if item.status not in LIVE_WORK:
             reason = item.reason or f"it is {item.status}"
             if item.status is WorkStatus.FAILED:
-                reason = append_advice(reason, advise_on_item_error(self.state, item))
-            return Why(item.status, reason + describe_automatic_retry(self.state, item))
-        job = self.state.jobs[item.job]
-        if job.gang:
-            message = f"{item.status} {gangs.describe_live_gang(self.state, job)}"
-            return self._explain_live_item(item, job, message)
-        verb = "was last reported as" if is_job_on_unreachable_node(self.state, job) else "is"
-        message = f"{item.status} as job {job.job} on {job.peer}, which {verb} {job.actual}"
-        if build := describe_build_job_waits_for(self.state, job):
-            message += f" ({build})"
-        if job.desired == "stop":
-            message += f" and has been asked to stop: {job.reason}"
-        if restarts := job.restarts:
-            message += (
-                f"; its process failed and was restarted {restarts.count} time{'s' * (restarts.count != 1)} on that"
-                f" node, last error ({restarts.error_class}): {restarts.error}"
+                reason = append_advice(reason, advise_on_item_error(state, item))
+            return Why(item.status, join_clauses(reason, describe_automatic_retry(state, item)))
+        job = state.jobs[item.job]
+        obstacle = find_input_transfer_obstacle(state, job) or find_output_upload_obstacle(state, job)
+        sentence = join_clauses(
+            f"{item.status} {gangs.describe_live_gang(state, job) if job.gang else _describe_live_job(state, job)}",
+            obstacle.sentence if obstacle else "",
+            describe_wait_for_unreachable_node(state, job),
+            describe_replaced_job(state, item),
+        )
+        return Why(item.status, sentence, explain_obstacle(item.status, obstacle).reasons if obstacle else ())
+
+    def _describe_delays(self, item: Work, explanation: Why) -> str:
+        """Describe an item's wait for a node with more time, and for its config's share."""
+        # The reason of a node that is barred for its time limit is this same text.
+        stops = describe_stops(self.state, item)
+        clauses = [] if stops in explanation.sentence else [stops]
+        if self.is_postponed(item):
+            remaining_ms = self.forecast.next_pass.postponed_training[item.spec.config].until_ms - self.state.now_ms
+            clauses.append(
+                f"the job is postponed for at most {remaining_ms // 60_000 + 1} min, "
+                "because it needs more machines than its config's share"
             )
-        return self._explain_live_item(item, job, message)
+        return join_clauses(*clauses)
 
     def is_postponed(self, item: Work) -> bool:
         """Return whether a training item gives way to the shares of other configs."""
@@ -134,20 +122,10 @@ class SchedulingExplainer:
         postponement = self.forecast.next_pass.postponed_training.get(item.spec.config)
         return postponement is not None and postponement.item is item
 
-    def _explain_live_item(self, item: Work, job: Job, message: str) -> Why:
-        """Complete the description of a live job with the file and the node that it waits for."""
-        reasons: tuple[Reason, ...] = ()
-        if obstacle := find_input_transfer_obstacle(self.state, job) or find_output_upload_obstacle(self.state, job):
-            message += f"; {obstacle.detail}"
-            reasons = (Reason(obstacle.code, 1, obstacle.detail),)
-        message += describe_wait_for_unreachable_node(self.state, job)
-        message += describe_replaced_job(self.state, item)
-        return Why(item.status, message, reasons)
-
     def explain_pending_item(self, item: Work) -> Why:
         obstacle = self.find_cluster_wide_obstacle() or self.find_item_obstacle(item)
         if obstacle is not None:
-            return build_explanation(item.status, obstacle.detail, [obstacle])
+            return explain_obstacle(item.status, obstacle)
         allocation = self.forecast.next_pass.allocations.get(item.work)
         if allocation is None:
             return self._explain_why_no_node_accepts_item(item)
@@ -157,77 +135,62 @@ class SchedulingExplainer:
         location = f"{' and '.join(allocation.gpus)} of {node}" if allocation.gpus and not allocation.gang else node
         others = f" and {len(allocation.jobs) - 1} more" if len(allocation.jobs) > 1 else ""
         text = f"the item has reserved {location} and is waiting for {allocation.jobs[0].job}{others} to finish"
-        return build_explanation(item.status, text, [Obstacle("room_kept", text)])
+        return explain_obstacle(item.status, Condition("room_kept", text))
 
-    def find_cluster_wide_obstacle(self) -> Obstacle | None:
+    def find_cluster_wide_obstacle(self) -> Condition | None:
         """Return the obstacle that blocks all scheduling, if there is one."""
-        cluster = self.state.cluster
-        if cluster.paused:
-            reason = cluster.pause_reason or "by an operator"
-            return Obstacle("paused", f"the cluster is paused: {reason}; run `ringrift-node resume` to continue")
+        if self.state.cluster.paused:
+            return replace(describe_cluster_pause(self.state), code="paused")
         if not self.state.controller("placement").enabled:
-            text = (
-                "scheduling is disabled; to enable it, run "
-                "`ringrift-node settings change controller/placement enabled=true`"
-            )
-            return Obstacle("placement_off", text)
+            remedy = "to enable it, run `ringrift-node settings change controller/placement enabled=true`"
+            return Condition("placement_off", "scheduling is disabled", remedy)
         return None
 
-    def find_item_obstacle(self, item: Work) -> Obstacle | None:
+    def find_item_obstacle(self, item: Work) -> Condition | None:
         """Return the obstacle that blocks an item regardless of the available nodes, if there is one."""
         state = self.state
         obstacle = find_item_obstacle(state, item, state.now_ms)
         if obstacle is not None and obstacle.code == "config_paused":
             # Only the parent of a branch can be resumed. The state machine's text names the branch, and must not
             # change, because it is stored with refused commands.
-            config = state.index.root_config(item.spec.config)
-            return replace(obstacle, detail=f"{config} is paused; run `ringrift-node resume {config}` to continue")
+            return replace(describe_config_pause(state, item.spec.config), code=obstacle.code)
         if obstacle is not None and obstacle.code == "job_returned":
-            return replace(obstacle, detail=f"{obstacle.detail}; the item is about to continue with that job")
+            return replace(obstacle, remedy="the item is about to continue with that job")
         if obstacle is None and not item.spec.template:
-            messages = [
-                work_defaults.explain_wait_for_external_worker(state, item.spec),
-                *work_defaults.list_typo_warnings(state, item.spec),
-            ]
-            return Obstacle("unclaimed", "; ".join(messages))
+            cause = work_defaults.explain_wait_for_external_worker(state, item.spec)
+            return Condition("unclaimed", cause, join_clauses(*work_defaults.list_typo_warnings(state, item.spec)))
         if obstacle is not None:
             return obstacle
         if obstacle := find_unavailable_input_obstacle(item, partial(availability.lacks_reliable_copy, state)):
-            return replace(obstacle, detail=obstacle.detail + advise_on_unavailable_input(state, item))
+            return replace(obstacle, remedy=advise_on_unavailable_input(state, item))
         return self._find_exclusive_item_conflict(item)
 
-    def _find_exclusive_item_conflict(self, item: Work) -> Obstacle | None:
+    def _find_exclusive_item_conflict(self, item: Work) -> Condition | None:
         if item.work in self.forecast.next_pass.allocations or self.forecast.next_pass.is_runnable(item):
             return None
         spec = item.spec
         scope = f"for {spec.config}" if spec.config else "without a config"
-        return Obstacle("exclusive", f"another {spec.work_type} item {scope} starts first")
+        return Condition("exclusive", f"another {spec.work_type} item {scope} starts first")
 
     def _explain_why_no_node_accepts_item(self, item: Work) -> Why:
         """Explain why no node can accept an item that is otherwise ready to run."""
-        state, needs = self.state, self.state.resource_needs(item.spec)
-        if not state.peers:
-            text = "no node has joined the cluster"
-            return build_explanation(item.status, text, [Obstacle("no_peers", text)])
-        survey, restrictions = self.get_survey(item), find_node_restrictions(state, item)
-        if restrictions.barred or restrictions.suspended:
-            refusal = self._collect_refusal(item, needs, survey, restrictions)
-        elif survey in self._refusals:
-            refusal = self._refusals[survey]
-        else:
-            refusal = self._refusals[survey] = self._collect_refusal(item, needs, survey, restrictions)
-        if refusal.shortfall is None:
-            return refusal.explanation
-        advice = requirements.describe_requirement_change(state, item, refusal.shortfall)
-        return replace(refusal.explanation, sentence=f"{refusal.explanation.sentence}; {advice}")
-
-    def _collect_refusal(
-        self, item: Work, needs: Needs, survey: NodeSurvey, restrictions: NodeRestrictions
-    ) -> _Refusal:
         state = self.state
+        if not state.peers:
+            return explain_obstacle(item.status, Condition("no_peers", "no node has joined the cluster"))
+        survey, restrictions = self.get_survey(item), find_node_restrictions(state, item)
+        refusals = {} if restrictions.barred or restrictions.suspended else self._refusals
+        if survey not in refusals:
+            text, obstacles, shortfall = self._collect_refusal(item, survey, restrictions)
+            refusals[survey] = build_explanation(item.status, text, obstacles), shortfall
+        explanation, shortfall = refusals[survey]
+        remedy = requirements.describe_requirement_change(state, item, shortfall) if shortfall else ""
+        return replace(explanation, sentence=join_clauses(explanation.sentence, remedy))
+
+    def _collect_refusal(self, item: Work, survey: NodeSurvey, restrictions: NodeRestrictions) -> gangs.Refusal:
+        state, needs = self.state, self.state.resource_needs(item.spec)
         if needs.nodes > 1:
             return self._collect_gang_refusal(item, needs, survey, restrictions)
-        temporary: list[Obstacle] = []
+        temporary: list[Condition] = []
         permanent: list[tuple[Peer, Shortfall]] = []
         nodes = _choose_nodes_to_examine(state, survey)
         for peer in nodes:
@@ -236,32 +199,26 @@ class SchedulingExplainer:
                 temporary.append(survey.explain_not_placed(peer, restrictions))
             else:
                 permanent.append((peer, shortfall))
-        absent = [Obstacle("host_absent", text) for text in _describe_never_reached_ssh_hosts(state, needs)]
+        absent = [Condition("host_absent", text) for text in _describe_never_reached_ssh_hosts(state, needs)]
         sample_note = f" (reasons of {len(nodes)} of {len(state.peers)} nodes)" if len(nodes) < len(state.peers) else ""
         if absent or temporary:
-            text = f"no node has free capacity for the item{sample_note}"
-            return _Refusal(build_explanation(item.status, text, [*absent, *temporary]))
+            return gangs.Refusal(f"no node has free capacity for the item{sample_note}", [*absent, *temporary])
         shortfalls = sort_shortfalls_by_closeness(permanent, needs)
-        obstacles = [shortfall.obstacle for shortfall in shortfalls]
-        explanation = build_explanation(
-            item.status, f"no node could run the item, even if idle{sample_note}", obstacles
-        )
-        return _Refusal(explanation, shortfalls[0])
+        return gangs.Refusal(f"no node could run the item, even if idle{sample_note}", shortfalls, shortfalls[0])
 
     def _collect_gang_refusal(
         self, item: Work, needs: Needs, survey: NodeSurvey, restrictions: NodeRestrictions
-    ) -> _Refusal:
+    ) -> gangs.Refusal:
         short_nodes = find_nodes_short_of_shared_memory(self.state, item).union(
             find_nodes_short_of_time(self.state, item)
         )
 
-        def find_member_obstacle(peer: Peer) -> Obstacle | None:
+        def find_member_obstacle(peer: Peer) -> Condition | None:
             if peer.peer not in short_nodes and survey.is_free_after_next_pass(peer):
                 return restrictions.suspended.get(peer.peer)
             return survey.explain_not_placed(peer, restrictions)
 
-        gang = gangs.explain_unplaced_gang(self.state, needs, survey.find_idle_shortfall, find_member_obstacle)
-        return _Refusal(build_explanation(item.status, gang.text, gang.obstacles), gang.shortfall)
+        return gangs.explain_unplaced_gang(self.state, needs, survey.find_idle_shortfall, find_member_obstacle)
 
 
 def _choose_nodes_to_examine(state: State, survey: NodeSurvey) -> list[Peer]:
@@ -273,22 +230,38 @@ def _choose_nodes_to_examine(state: State, survey: NodeSurvey) -> list[Peer]:
     return [*sample, *islice(filter(survey.is_capable, nodes), 1)]
 
 
-def build_explanation(status: str, text: str, obstacles: Sequence[Obstacle]) -> Why:
+def _describe_live_job(state: State, job: Job) -> str:
+    verb = "was last reported as" if is_job_on_unreachable_node(state, job) else "is"
+    text = f"as job {job.job} on {job.peer}, which {verb} {job.actual}"
+    if build := describe_build_job_waits_for(state, job):
+        text += f" ({build})"
+    if job.desired == "stop":
+        text += f" and has been asked to stop: {job.reason}"
+    if restarts := job.restarts:
+        text += (
+            f"; its process failed and was restarted {format_count(restarts.count, 'time')} on that node, "
+            f"last error ({restarts.error_class}): {restarts.error}"
+        )
+    return text
+
+
+def explain_obstacle(status: str, obstacle: Condition) -> Why:
+    return build_explanation(status, obstacle.sentence, [obstacle])
+
+
+def build_explanation(status: str, text: str, obstacles: Sequence[Condition]) -> Why:
     """Build an explanation that lists the most frequent obstacles, with temporary obstacles first."""
-    first_details = {entry.code: entry.detail for entry in reversed(obstacles)}
-    reasons = [
-        Reason(code, count, first_details[code]) for code, count in Counter(entry.code for entry in obstacles).items()
-    ]
-    order = sorted(reasons, key=lambda entry: (entry.code not in ("turn", "room_kept", "host_absent"), -entry.count))
-    summary = "; ".join(map(_format_reason, order[:MAX_LISTED_REASONS]))
-    return Why(status, text if summary == text else f"{text}: {summary}", tuple(order))
+    examples = {obstacle.code: obstacle for obstacle in reversed(obstacles)}
+    counts = Counter(obstacle.code for obstacle in obstacles)
+    codes = sorted(counts, key=lambda code: (code not in ("turn", "room_kept", "host_absent"), -counts[code]))
+    summary = join_clauses(*(_format_obstacle(examples[code], counts[code]) for code in codes[:MAX_LISTED_REASONS]))
+    reasons = tuple(Reason(code, counts[code], examples[code].sentence) for code in codes)
+    return Why(status, text if summary == text else f"{text}: {summary}", reasons)
 
 
-def _format_reason(reason: Reason) -> str:
-    """Format a reason, including the number of similar obstacles."""
-    problem, semicolon, remedy = reason.detail.partition("; ")
-    others = f" (and {reason.count - 1} similar)" if reason.count > 1 else ""
-    return f"{problem}{others}{semicolon}{remedy}"
+def _format_obstacle(example: Condition, count: int) -> str:
+    others = f" (and {count - 1} similar)" if count > 1 else ""
+    return replace(example, cause=example.cause + others).sentence
 
 
 def _describe_never_reached_ssh_hosts(state: State, needs: Needs) -> list[str]:

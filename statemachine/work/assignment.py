@@ -194,7 +194,7 @@ def check_placement(txn: Txn, item: Work, cmd: PlaceWork) -> Needs:
         missing_programs = project_versions.programs_missing_on_nodes(state, item.spec.template, item.spec.config)
         obstacle = find_node_obstacle(peer, item.spec.work_type, needs, live_jobs, state.limits, missing_programs)
     if obstacle is not None:
-        raise Refused(Code.INELIGIBLE, f"work item {cmd.work!r} cannot run on {cmd.peer!r}: {obstacle.detail}")
+        raise Refused(Code.INELIGIBLE, f"work item {cmd.work!r} cannot run on {cmd.peer!r}: {obstacle.sentence}")
     gpu_count = needs.gpus
     free = free_gpus(peer, item.spec.work_type, needs, live_jobs, state.limits) if gpu_count else []
     if len(cmd.gpus) != gpu_count or len(set(cmd.gpus)) != gpu_count or not set(free).issuperset(cmd.gpus):

@@ -1,16 +1,16 @@
 """The rules that decide whether a work item can run now, and whether a given node can run it.
 
 The state machine refuses placements that violate these rules, the scheduler filters by them, and the `why` command
-displays them, so all three always agree. Each rule returns a reason code and a message.
+displays them, so all three always agree. The state machine stores the text of a refusal, so the
+sentences of `find_item_obstacle` and `find_node_obstacle` must not change.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Sequence
 
-from msgspec import Struct
-
 from statemachine.cluster.reliability import is_node_reliable
+from statemachine.conditions import Condition
 from statemachine.feature_levels import OBSOLETE_ITEM_CHECKS
 from statemachine.origins import is_pipeline_item
 from statemachine.schema.jobs import LIVE_JOB, Desired, Job
@@ -30,16 +30,9 @@ WHOLE_GPU_TYPES = frozenset({"training"})
 TOURNAMENT = "tournament"
 
 
-class Obstacle(Struct, frozen=True):
-    """A reason that a work item cannot run: a code for aggregation, and a human-readable message."""
-
-    code: str
-    detail: str
-
-
 def find_item_obstacle(
     state: State, work: Work, now_ms: int, count_live_jobs: Callable[[str, str], int] | None = None
-) -> Obstacle | None:
+) -> Condition | None:
     """Return the reason that a pending item cannot run on any node, if any.
 
     `count_live_jobs` counts the jobs of a work type and config. A scheduling pass uses it to include its planned jobs.
@@ -47,30 +40,30 @@ def find_item_obstacle(
     spec = work.spec
     count_live_jobs = count_live_jobs or state.index.count_live_jobs
     if spec.config in state.paused_configs and is_pipeline_item(work):
-        return Obstacle(
-            "config_paused", f"{spec.config} is paused; run `ringrift-node resume {spec.config}` to continue"
+        return Condition(
+            "config_paused", f"{spec.config} is paused", f"run `ringrift-node resume {spec.config}` to continue"
         )
     if work.ready_at_ms > now_ms:
         wait_s = (work.ready_at_ms - now_ms + 999) // 1000
-        return Obstacle("backoff", f"the next attempt is delayed for {wait_s} s; last error: {work.reason}")
+        return Condition("backoff", f"the next attempt is delayed for {wait_s} s; last error: {work.reason}")
     for name in spec.depends_on:
         dependency = state.work.get(name)
         if dependency is None:
-            return Obstacle("dependency_missing", f"it depends on {name!r}, which does not exist")
+            return Condition("dependency_missing", f"it depends on {name!r}, which does not exist")
         if dependency.status is not WorkStatus.COMPLETED:
-            return Obstacle("dependency", f"it depends on {name!r}, which is {dependency.status}")
+            return Condition("dependency", f"it depends on {name!r}, which is {dependency.status}")
     for job in list_competing_jobs(state, work):
         # A job that has returned after its loss may be about to deliver its result, even if it must stop.
         may_deliver = job.desired is Desired.RUN or job.returned_at_ms
         if may_deliver and is_node_reliable(state.peers[job.peer]) and not awaits_replacement(state, work, job):
             detail = f"{job.peer} still runs" if job.late else f"{job.peer} has returned, and still runs"
-            return Obstacle("job_returned", f"{detail} {job.job}")
+            return Condition("job_returned", f"{detail} {job.job}")
     if spec.work_type in EXCLUSIVE_TYPES and count_live_jobs(spec.work_type, spec.config):
-        return Obstacle(
+        return Condition(
             "exclusive", f"another {spec.work_type} job for {spec.config or 'no config'} is already running"
         )
     if spec.work_type in EXCLUSIVE_TYPES and (rival := _find_returnable_job_of_other_item(state, work)):
-        return Obstacle("exclusive", f"the {spec.work_type} job {rival.job} continues if {rival.peer} returns")
+        return Condition("exclusive", f"the {spec.work_type} job {rival.job} continues if {rival.peer} returns")
     return None
 
 
@@ -83,7 +76,7 @@ def _find_returnable_job_of_other_item(state: State, work: Work) -> Job | None:
     return None
 
 
-def find_unavailable_input_obstacle(work: Work, unserved: Callable[[str], bool]) -> Obstacle | None:
+def find_unavailable_input_obstacle(work: Work, unserved: Callable[[str], bool]) -> Condition | None:
     """Return an obstacle if one of an item's inputs is registered but no reachable node can serve it.
 
     This applies only to agents. Claims are not refused, because an external worker may have its own copy of the file.
@@ -91,10 +84,10 @@ def find_unavailable_input_obstacle(work: Work, unserved: Callable[[str], bool])
     for required_input in work.spec.inputs:
         if unserved(required_input.digest):
             text = f"no live node has its input {required_input.name!r} (artifact {required_input.digest[:12]})"
-            return Obstacle("input_unserved", text)
+            return Condition("input_unserved", text)
     if unavailable := next(filter(unserved, work.window or ()), ""):
         text = f"artifact {unavailable[:12]} in its training window is not available on any live node"
-        return Obstacle("input_unserved", text)
+        return Condition("input_unserved", text)
     return None
 
 
@@ -113,61 +106,61 @@ def missing_input_error(state: State, item: Work) -> str:
 
 def find_node_obstacle(
     peer: Peer, work_type: str, needs: Needs, held: Iterable[Job], limits: Limits, lacked: Collection[str] = ()
-) -> Obstacle | None:
+) -> Condition | None:
     """Return the reason that a node cannot run a job with these requirements in addition to its `held` jobs, if any.
 
     `lacked` lists the programs that the job needs and that are missing on at least one node.
     """
     facts = peer.facts
     if peer.left:
-        return Obstacle("peer_left", f"{peer.peer} has left: {peer.left}")
+        return Condition("peer_left", f"{peer.peer} has left: {peer.left}")
     if peer.status is not PeerStatus.ALIVE:
-        return Obstacle(f"peer_{peer.status}", f"{peer.peer} is {peer.status}")
+        return Condition(f"peer_{peer.status}", f"{peer.peer} is {peer.status}")
     if not is_node_reliable(peer):
-        return Obstacle("peer_disconnected", f"the leader has no connection to {peer.peer}")
+        return Condition("peer_disconnected", f"the leader has no connection to {peer.peer}")
     if peer.draining:
-        return Obstacle("draining", f"{peer.peer} is being drained: {peer.drain_reason or 'requested by an operator'}")
+        return Condition("draining", f"{peer.peer} is being drained: {peer.drain_reason or 'requested by an operator'}")
     if peer.held_until_ms:
-        return Obstacle("held", f"{peer.peer} is temporarily quarantined: {peer.held_reason}")
+        return Condition("held", f"{peer.peer} is temporarily quarantined: {peer.held_reason}")
     if facts.not_ready:
-        return Obstacle("not_ready", f"{peer.peer} is not accepting jobs: {facts.not_ready}")
+        return Condition("not_ready", f"{peer.peer} is not accepting jobs: {facts.not_ready}")
     if needs.peers and peer.peer not in needs.peers:
-        return Obstacle("not_chosen", f"{peer.peer} is not in the list of allowed nodes: {', '.join(needs.peers)}")
+        return Condition("not_chosen", f"{peer.peer} is not in the list of allowed nodes: {', '.join(needs.peers)}")
     missing = [label for label in needs.labels if label not in facts.labels]
     if missing:
-        return Obstacle("label", f"{peer.peer} lacks required labels: {', '.join(missing)}")
+        return Condition("label", f"{peer.peer} lacks required labels: {', '.join(missing)}")
     for name in lacked:
         if reason := peer.lacking.get(name):
-            return Obstacle("program", f"{peer.peer} cannot run the item's program: {reason}")
+            return Condition("program", f"{peer.peer} cannot run the item's program: {reason}")
     jobs = [job for job in held if job.actual in LIVE_JOB]
     if len(jobs) >= limits.jobs_per_peer:
-        return Obstacle("job_cap", f"{peer.peer} has reached its job limit (running: {len(jobs)})")
+        return Condition("job_cap", f"{peer.peer} has reached its job limit (running: {len(jobs)})")
     slots = sum(job.needs.cpu_slots for job in jobs if not job.needs.gpus)
     if not needs.gpus and slots + needs.cpu_slots > facts.cpu_slots:
         required = f", and the item needs {needs.cpu_slots}" if needs.cpu_slots > 1 else ""
-        return Obstacle("slots", f"{peer.peer} is using {slots} of {facts.cpu_slots} CPU slots{required}")
+        return Condition("slots", f"{peer.peer} is using {slots} of {facts.cpu_slots} CPU slots{required}")
     ram = sum(job.needs.ram_bytes for job in jobs)
     if needs.ram_bytes and ram + needs.ram_bytes > facts.ram_bytes:
         text = f"{peer.peer} has {_format_gib(ram)} of {_format_gib(facts.ram_bytes)} GiB of RAM reserved"
-        return Obstacle("ram", f"{text}, and the item needs {_format_gib(needs.ram_bytes)} GiB")
+        return Condition("ram", f"{text}, and the item needs {_format_gib(needs.ram_bytes)} GiB")
     disk = sum(job.needs.disk_bytes for job in jobs)
     if needs.disk_bytes and disk + needs.disk_bytes > facts.disk_free_bytes:
         text = (
             f"{peer.peer} has {_format_gib(disk)} of {_format_gib(facts.disk_free_bytes)} GiB "
             "of free disk space reserved"
         )
-        return Obstacle("disk", f"{text}, and the item needs {_format_gib(needs.disk_bytes)} GiB")
+        return Condition("disk", f"{text}, and the item needs {_format_gib(needs.disk_bytes)} GiB")
     if needs.gpus:
         free = free_gpus(peer, work_type, needs, jobs, limits)
         if len(free) < needs.gpus:
             text = f"{peer.peer} has too few suitable GPUs ({len(free)} free, {needs.gpus} needed)"
-            return Obstacle("gpu", text + _describe_out_of_service_gpus(peer))
+            return Condition("gpu", text + _describe_out_of_service_gpus(peer))
     return None
 
 
 def find_placement_obstacle(
     peer: Peer, work_type: str, needs: Needs, held: Iterable[Job], limits: Limits, lacked: Collection[str] = ()
-) -> Obstacle | None:
+) -> Condition | None:
     """Return the reason that the scheduler will not place a job with these requirements on a node, if any.
 
     This adds three rules to `find_node_obstacle`, none of which the state machine enforces. A tournament host gets
@@ -176,19 +169,19 @@ def find_placement_obstacle(
     """
     is_tournament_host = peer.role == SSH and TOURNAMENT in peer.facts.labels
     if is_tournament_host and peer.peer not in needs.peers and not {SSH, TOURNAMENT}.intersection(needs.labels):
-        text = f"{peer.peer} is reserved for tournaments by its label; list it in `peers` to run other work on it"
-        return Obstacle("tournament_host", text)
+        cause = f"{peer.peer} is reserved for tournaments by its label"
+        return Condition("tournament_host", cause, "list it in `peers` to run other work on it")
     jobs = list(held)
     obstacle = find_node_obstacle(peer, work_type, needs, jobs, limits, lacked)
     if obstacle is None and needs.gpus > 1:
         whole_gpus = len(list_schedulable_free_gpus(peer, work_type, needs, jobs, limits))
         if whole_gpus < needs.gpus:
             text = f"{peer.peer} has too few suitable whole GPUs ({whole_gpus} free, {needs.gpus} needed)"
-            return Obstacle("gpu", f"{text}; a program can use only one MIG instance")
+            return Condition("gpu", f"{text}; a program can use only one MIG instance")
     if obstacle is None:
         live_jobs = [job for job in jobs if job.actual in LIVE_JOB]
         if shortage := describe_core_shortage(peer.facts, work_type, needs, live_jobs):
-            return Obstacle("cores", f"{peer.peer} has too few free cores: {shortage}")
+            return Condition("cores", f"{peer.peer} has too few free cores: {shortage}")
     return obstacle
 
 

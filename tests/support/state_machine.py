@@ -142,7 +142,7 @@ class StateMachineCluster:
         )
         assert obstacle is not None, detail
         assert obstacle.code == reason, obstacle
-        assert obstacle.detail in detail
+        assert obstacle.sentence in detail
 
     def advance_time(self, ms: int, beating: Iterable[str] = ()) -> StateMachineCluster:
         """Advance cluster time in steps of at most 2 s. The peers in `beating` send a heartbeat at each step."""

@@ -17,7 +17,6 @@ from ringrift_cluster.api.router import Router
 from ringrift_cluster.api.routes.elo import DAY_MS
 from ringrift_cluster.api.routes.pipeline import build_pipeline_status
 from ringrift_cluster.controllers.evaluation.rating_sources import RatingSource
-from ringrift_cluster.controllers.obstacles import Wait
 from ringrift_cluster.controllers.rating_cache import RatingCache
 from ringrift_cluster.controllers.training.manual_promotions import describe_withheld_promotion
 from ringrift_cluster.diagnostics.activity import Activity, describe_activity
@@ -40,6 +39,7 @@ from statemachine import queries
 from statemachine.accounting import prices
 from statemachine.artifacts.shortfall import count_files_without_holder
 from statemachine.cluster.reliability import is_node_reliable
+from statemachine.conditions import Wait
 from statemachine.schema.figures import Totals
 from statemachine.state import State
 
@@ -83,7 +83,7 @@ async def get_training_overview(call: RequestContext, query: OverviewQuery) -> O
         if activity.state in (ConfigState.RUNNING, ConfigState.WAITING):
             row = replace(row, bottleneck=get_bottleneck_finder(state).find_bottleneck(key, config))
         _, obstacle = pipelines.find_origin_of_wait(key)
-        request = obstacle.sentence if obstacle.wait is Wait.PERSON else describe_withheld_promotion(state, key)
+        request = obstacle.sentence if obstacle.code is Wait.PERSON else describe_withheld_promotion(state, key)
         row = replace(row, required_action=request)
         if query.stages:
             row = replace(row, stages=describe_stages(state, key, pipelines, get_pipeline))

@@ -20,7 +20,7 @@ from ringrift_cluster.cli.render.player_tests import format_test_headline
 from ringrift_cluster.cli.render.table import Printable
 from ringrift_cluster.client import Client, ClientError, NotFound
 from statemachine.cluster.reliability import is_node_reliable
-from statemachine.query_results import Why
+from statemachine.query_results import MAX_LISTED_REASONS, Why
 from statemachine.schema.peers import Peer
 from statemachine.schema.work import WorkStatus
 
@@ -105,6 +105,5 @@ def _format_gpu_memory_usage(call: CliContext, peer: Peer) -> Iterable[Printable
 def format_explanation(value: Why) -> Iterable[str]:
     """Yield the summary, followed by each reason that the summary does not already mention."""
     yield get_first_line(value.sentence)
-    for reason in value.reasons:
-        if reason.detail.partition("; ")[0] not in value.sentence:
-            yield f"  {reason.code} ({reason.count}): {get_first_line(reason.detail)}"
+    for reason in value.reasons[MAX_LISTED_REASONS:]:
+        yield f"  {reason.code} ({reason.count}): {get_first_line(reason.detail)}"

@@ -21,7 +21,6 @@ from ringrift_cluster.controllers.evaluation.pairings import (
     rated_player_name,
 )
 from ringrift_cluster.controllers.evaluation.rating_pairs import choose_most_informative_pair
-from ringrift_cluster.controllers.obstacles import StageObstacle
 from ringrift_cluster.controllers.work_items import (
     ItemSeries,
     cancel_item_with_lost_input,
@@ -35,6 +34,7 @@ from statemachine import generated_ids, queries
 from statemachine.champions.periods import iter_stored_periods_newest_first
 from statemachine.commands import Command
 from statemachine.commands.origins import Purpose
+from statemachine.conditions import Condition
 from statemachine.evaluation.elo import collect_promotion_match_results
 from statemachine.evaluation.pair_results import IMPARTIAL_GAMES, select_rated_games
 from statemachine.origins import has_purpose
@@ -113,7 +113,7 @@ def _queue_baseline_games(state: State, key: str, config: GameConfig, champion: 
     for baseline in config.gate.baselines:
         _, games = get_head_to_head_score(state, key, player, baseline)
         name = choose_next_item_name(state, ItemSeries(generated_ids.build_rating_stem(key, champion, baseline, games)))
-        if isinstance(name, StageObstacle):
+        if isinstance(name, Condition):
             continue
         missing_games = config.gate.baseline_games - games
         # The baseline check compares a candidate with the champion's score against the first baseline.
@@ -138,7 +138,7 @@ def _queue_rating_games_for_next_pair(state: State, key: str, config: GameConfig
     a, b = pair
     _, played_games = get_head_to_head_score(state, key, a, b)
     name = choose_next_item_name(state, ItemSeries(generated_ids.build_rating_stem(key, a, b[:12], played_games)))
-    if isinstance(name, StageObstacle):
+    if isinstance(name, Condition):
         return []
     games = config.gate.groups_per_job * games_per_group(config)
     pairing = Pairing(key, a, b, games, priority=get_rating_game_priority(config))

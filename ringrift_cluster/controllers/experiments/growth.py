@@ -25,7 +25,7 @@ from ringrift_cluster.controllers.experiments.growth_rules import (
     decide_growth,
     explain_growth_hold,
 )
-from ringrift_cluster.controllers.obstacles import Decision, StageObstacle, Wait, find_disabled_controller, get_commands
+from ringrift_cluster.controllers.obstacles import Decision, find_disabled_controller, get_commands
 from ringrift_cluster.controllers.training.promotion import RETEST_AFTER_MS, UNREACHABLE_CANDIDATE
 from ringrift_cluster.controllers.training.selfplay import queue_initial_model_creation
 from ringrift_cluster.controllers.training.train import (
@@ -41,6 +41,7 @@ from statemachine.commands.gauntlets import ConcludeGauntlet
 from statemachine.commands.growth import SwitchNetwork
 from statemachine.commands.models import PromoteModel
 from statemachine.commands.origins import Purpose
+from statemachine.conditions import Condition, Wait
 from statemachine.evaluation.equal_time import is_equal_time_test
 from statemachine.evaluation.reviews import get_review
 from statemachine.models.networks import list_growth_attempts
@@ -100,7 +101,7 @@ def plan_attempt(state: State, attempt: Branch) -> Decision:
     if not state.configs()[parent].grows:
         return _end_attempt(attempt, BranchStatus.CANCELLED, "growth was turned off")
     if hold := explain_growth_hold(state, parent):
-        return StageObstacle(Wait.NOTHING, hold)
+        return Condition(Wait.NOTHING, hold)
     if obstacle := find_disabled_controller(state, "growth"):
         return obstacle
     config, champion = state.configs()[key], queries.champion_digest(state, key)
@@ -140,7 +141,7 @@ def _test_or_train_again(state: State, attempt: Branch, config: GameConfig, mode
             return _advance_test(state, config, test, model, rival)
     tests = list_equal_time_tests(state, model.digest)
     if any(get_review(test).needs_recheck for test in tests):
-        return StageObstacle(Wait.TURN, "a verdict with voided games is being checked")
+        return Condition(Wait.TURN, "a verdict with voided games is being checked")
     won_test = _find_win_against_champion(tests, rival)
     head = _find_head_beyond_champion(state, parent)
     if won_test is not None and (not head or (_is_head_test(tests[-1]) and _is_won(tests[-1]))):
@@ -154,11 +155,11 @@ def _test_or_train_again(state: State, attempt: Branch, config: GameConfig, mode
                 note = latest.evidence.note if latest.evidence else ""
                 return _end_attempt(attempt, BranchStatus.FAILED, f"the equal-time test could not be played: {note}")
             if state.now_ms < latest.finished_at_ms + RETEST_AFTER_MS:
-                return StageObstacle(Wait.RETRY, "equal-time test failed; retrying")
+                return Condition(Wait.RETRY, "equal-time test failed; retrying")
     if won_test is not None:
         rival = head
     if not is_available(state, rival):
-        return StageObstacle(Wait.NODE, "no reachable node has the opponent's model")
+        return Condition(Wait.NODE, "no reachable node has the opponent's model")
     test_id = generated_ids.build_equal_time_test_id(attempt.branch, model.generation, len(tests))
     name = generated_ids.skip_taken_id(test_id, state.gauntlets, state.plans)
     opponent = f"{rival}@gumbel-mcts:{_choose_simulations(config)}"
@@ -223,4 +224,4 @@ def _train_again_or_give_up(
         return _end_attempt(attempt, BranchStatus.COMPLETED, reason)
     new_games = state.totals[attempt.spec.parent].games - state.totals[attempt.branch].games_at_training
     is_due = new_games >= state.configs()[attempt.spec.parent].training.games_between
-    return _queue_training(state, attempt, config) if is_due else StageObstacle(Wait.TURN, "waiting for new games")
+    return _queue_training(state, attempt, config) if is_due else Condition(Wait.TURN, "waiting for new games")

@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from itertools import islice
 
-from ringrift_cluster.controllers.obstacles import Decision, StageObstacle, Wait
+from ringrift_cluster.controllers.obstacles import Decision
 from ringrift_cluster.controllers.training.validation import explain_baseline_check_failure
 from ringrift_cluster.controllers.work_items import compute_retry_time_ms, have_settings_changed_since, is_available
 from ringrift_cluster.scheduler.selfplay_failures import MAX_BACKOFF_MS, MAX_REASON, MIN_BACKOFF_MS
@@ -13,6 +13,7 @@ from statemachine.accounting.program_limits import STEPS, WINDOW_GAMES, find_siz
 from statemachine.artifacts.removals import list_training_and_preprocessing_items
 from statemachine.commands import Command
 from statemachine.commands.work import CancelWork, RetryWork
+from statemachine.conditions import Condition, Wait
 from statemachine.models.rejections import was_skipped
 from statemachine.reasons import add_reason_code
 from statemachine.schema.models import Model, ModelStatus
@@ -31,13 +32,13 @@ MAX_REFUSED_MODELS = 3
 MAX_CHECKED_MODELS = 16
 
 
-def find_training_failure(state: State, key: str, config: GameConfig) -> StageObstacle | None:
+def find_training_failure(state: State, key: str, config: GameConfig) -> Condition | None:
     """Return the reason why more games would not help a config. The reason also holds while a retry is running."""
     if work := get_program_limits(state, key).failed_work:
         cause = f"no model has been trained since {work} failed"
-        return StageObstacle(Wait.RETRY, cause, f"run `ringrift-node why {work}`", work=work)
+        return Condition(Wait.RETRY, cause, f"run `ringrift-node why {work}`", work=work)
     if count := _count_refused_models(state, key, config):
-        return StageObstacle(Wait.RETRY, f"the last {count} checked models have failed their baseline check")
+        return Condition(Wait.RETRY, f"the last {count} checked models have failed their baseline check")
     return None
 
 
@@ -65,7 +66,7 @@ def plan_export_retry(state: State, key: str) -> Decision:
         return [RetryWork(name, "the pipeline retries the stages after training") for name in names]
     cause = f"{item.work} (failed) will be retried in {math.ceil(wait_ms / 60_000)} min"
     remedy = f"to retry now, run `ringrift-node jobs retry {' '.join(names)}`"
-    return StageObstacle(Wait.RETRY, cause, remedy, item.reason[:MAX_REASON], item.work)
+    return Condition(Wait.RETRY, cause, remedy, item.reason[:MAX_REASON], work=item.work)
 
 
 def has_lowered_size(state: State, training: Work) -> bool:
@@ -96,7 +97,7 @@ def _has_caused_limit(state: State, item: Work) -> bool:
     return any(limit is not None and limit.work == item.work for limit in limits)
 
 
-def find_delay_after_refused_models(state: State, key: str, config: GameConfig) -> StageObstacle | None:
+def find_delay_after_refused_models(state: State, key: str, config: GameConfig) -> Condition | None:
     """Delay training while its models cannot play. The loop does not stop, because new games may be the cure."""
     count = _count_refused_models(state, key, config)
     if not count:
@@ -112,7 +113,7 @@ def find_delay_after_refused_models(state: State, key: str, config: GameConfig) 
         f"the last {count} checked models have failed their baseline check, so the next training job starts in "
         f"{math.ceil(wait_ms / 60_000)} min or when the settings change"
     )
-    return StageObstacle(Wait.RETRY, cause)
+    return Condition(Wait.RETRY, cause)
 
 
 def _count_refused_models(state: State, key: str, config: GameConfig) -> int:

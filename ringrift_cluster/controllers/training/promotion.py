@@ -28,8 +28,6 @@ from ringrift_cluster.controllers.evaluation.pairings import (
 from ringrift_cluster.controllers.obstacles import (
     NO_FIRST_MODEL,
     Decision,
-    StageObstacle,
-    Wait,
     are_promotions_manual,
     find_disabled_controller,
     get_commands,
@@ -50,6 +48,7 @@ from statemachine.commands.gauntlets import ConcludeGauntlet, ResumeGauntlet
 from statemachine.commands.models import PromoteModel
 from statemachine.commands.origins import Purpose
 from statemachine.commands.work import CancelWork
+from statemachine.conditions import Condition, Wait
 from statemachine.evaluation.conditions import build_current_conditions
 from statemachine.evaluation.equal_time import is_equal_time_test
 from statemachine.evaluation.gauntlets import get_regression_check_name_and_opponent
@@ -77,12 +76,10 @@ RETEST_AFTER_MS = 600_000
 #: a match.
 MAX_TESTS = 5
 
-_NO_CANDIDATE = StageObstacle(Wait.STAGE, "waiting for a candidate", awaited_stage="training")
-UNREACHABLE_CANDIDATE = StageObstacle(
-    Wait.NODE, "no reachable node has the new model", "start a node that has the file"
-)
-_NO_BASELINE_RESULT = StageObstacle(Wait.TURN, "waiting for the baseline check of a candidate")
-_NO_MATCH_TIME = StageObstacle(
+_NO_CANDIDATE = Condition(Wait.STAGE, "waiting for a candidate", subject="training")
+UNREACHABLE_CANDIDATE = Condition(Wait.NODE, "no reachable node has the new model", "start a node that has the file")
+_NO_BASELINE_RESULT = Condition(Wait.TURN, "waiting for the baseline check of a candidate")
+_NO_MATCH_TIME = Condition(
     Wait.TURN, "matches have used their share of the machine time; the newest candidate is tested later"
 )
 
@@ -130,7 +127,7 @@ def plan_gating(state: State, key: str, config: GameConfig) -> Decision:
     if tests:
         name, hold = tests[0].spec.gauntlet, get_review(tests[0]).hold
         cause = f"{name} waits for games" + (f" from other nodes: {hold.reason}" if hold else "")
-        return commands or StageObstacle(Wait.TURN, cause, f"see `ringrift-node tests show {name}`")
+        return commands or Condition(Wait.TURN, cause, f"see `ringrift-node tests show {name}`")
     decision = _promote_first_model_or_start_gating(state, key, config, contenders)
     return [*commands, *get_commands(decision)] or decision
 

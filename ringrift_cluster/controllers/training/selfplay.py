@@ -13,7 +13,7 @@ from collections import Counter
 from collections.abc import Mapping
 
 from executors.jobs.templates import derive_seed_from_id
-from ringrift_cluster.controllers.obstacles import Decision, StageObstacle, Wait, find_disabled_controller, get_commands
+from ringrift_cluster.controllers.obstacles import Decision, find_disabled_controller, get_commands
 from ringrift_cluster.controllers.sizing.fleet import compute_mean_games_per_job
 from ringrift_cluster.controllers.training.selfplay_limits import (
     compute_selfplay_job_limit,
@@ -42,6 +42,7 @@ from statemachine.cluster.reliability import is_node_reliable
 from statemachine.commands import Command
 from statemachine.commands.origins import Purpose
 from statemachine.commands.work import CancelWork
+from statemachine.conditions import Condition, Wait
 from statemachine.origins import add_item_origin, build_pipeline_origin, has_purpose
 from statemachine.reasons import add_reason_code
 from statemachine.schema.work import LIVE_WORK, WorkStatus
@@ -82,7 +83,7 @@ def queue_selfplay(state: State) -> list[Command]:
 def plan_selfplay(state: State, key: str, config: GameConfig) -> Decision:
     """Return the item that a config gets whatever its share is, if it has no unfinished self-play."""
     limit = compute_selfplay_job_limit(state, key, config, config.selfplay.games_per_job)
-    if isinstance(limit, StageObstacle):
+    if isinstance(limit, Condition):
         return limit
     return _refill_queue(state, key, config, choose_selfplay_model(state, key, config), target=1, cancelled_count=0)
 
@@ -90,7 +91,7 @@ def plan_selfplay(state: State, key: str, config: GameConfig) -> Decision:
 def plan_first_model(state: State, key: str, config: GameConfig) -> Decision:
     """Return the item that creates the model of a config without a champion."""
     if any(may_become_first_champion(state, key, digest) for digest in queries.candidate_digests(state, key)):
-        return StageObstacle(Wait.STAGE, "the first model is not the champion yet", awaited_stage="evaluation")
+        return Condition(Wait.STAGE, "the first model is not the champion yet", subject="evaluation")
     return find_disabled_controller(state, "population") or queue_initial_model_creation(state, key, config)
 
 
@@ -126,7 +127,7 @@ def _compute_target_queue_depths(state: State, configs: Mapping[str, GameConfig]
         for key, config in group.items():
             job_games = games_per_job.get(key, config.selfplay.games_per_job)
             limit = compute_selfplay_job_limit(state, key, config, job_games)
-            limits[key] = 0 if isinstance(limit, StageObstacle) else limit
+            limits[key] = 0 if isinstance(limit, Condition) else limit
         total = sum(config.selfplay.stock for config in group.values())
         if any(fills_cluster(state, key) for key in group):
             capacity = nodes.count_selfplay_job_capacity(state, needs)
@@ -178,7 +179,7 @@ def divide_items_among_configs_by_share(
 def queue_initial_model_creation(state: State, key: str, config: GameConfig) -> Decision:
     series = build_initial_series(state, key)
     name = choose_next_item_name(state, series)
-    if isinstance(name, StageObstacle):
+    if isinstance(name, Condition):
         return name
     if obstacle := find_queue_obstacle(state, key, "initial", config.initial):
         return obstacle
@@ -248,7 +249,7 @@ def _refill_queue(
         queue_depth += group.pending_pipeline_items - cancelled_count
     missing_count = min(target - queue_depth, state.limits.pending_per_class - pending_count)
     if missing_count <= 0:
-        return StageObstacle(Wait.TURN, "enough self-play items are queued or running")
+        return Condition(Wait.TURN, "enough self-play items are queued or running")
 
     totals = state.totals.get(key)
     params = get_params_scheduled_at_game_count(selfplay.params_by_games, totals.champion_game_count if totals else 0)

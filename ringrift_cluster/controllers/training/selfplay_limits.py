@@ -5,18 +5,13 @@ from __future__ import annotations
 import math
 
 from ringrift_cluster.controllers.config_advice import describe_config_change, is_set_by_branch
-from ringrift_cluster.controllers.obstacles import (
-    NO_FIRST_MODEL,
-    StageObstacle,
-    Wait,
-    find_disabled_controller,
-    find_generation_limit,
-)
+from ringrift_cluster.controllers.obstacles import NO_FIRST_MODEL, find_disabled_controller, find_generation_limit
 from ringrift_cluster.controllers.training.failed_generations import find_training_failure, is_export_failing
 from ringrift_cluster.scheduler.selfplay_failures import MAX_REASON, find_selfplay_failures
 from ringrift_cluster.scheduler.surplus import get_usable_job_count
 from statemachine import generated_ids, queries
 from statemachine.accounting.program_limits import get_program_limits
+from statemachine.conditions import Condition, Wait
 from statemachine.evaluation.elo import describe_if_target_elo_reached
 from statemachine.schema.figures import Totals
 from statemachine.settings.game_configs import GameConfig
@@ -24,9 +19,7 @@ from statemachine.state import State
 from statemachine.work.window import select_training_window, totals_with_shared_games
 
 
-def compute_selfplay_job_limit(
-    state: State, key: str, config: GameConfig, games_per_job: float
-) -> float | StageObstacle:
+def compute_selfplay_job_limit(state: State, key: str, config: GameConfig, games_per_job: float) -> float | Condition:
     """Return the maximum number of unfinished self-play items, or the reason why a config may have none."""
     if not queries.champion_digest(state, key):
         return NO_FIRST_MODEL
@@ -35,15 +28,15 @@ def compute_selfplay_job_limit(
     if not config.selfplay.stock:
         accepts_auto = config.training.is_independent and not is_set_by_branch(state, key, "selfplay.stock")
         remedy = describe_config_change(state, key, "selfplay.stock", "auto" if accepts_auto else "2")
-        return StageObstacle(Wait.PERSON, "selfplay.stock is set to 0", f"to play games, {remedy}")
+        return Condition(Wait.PERSON, "selfplay.stock is set to 0", f"to play games, {remedy}")
     if target_message := describe_if_target_elo_reached(state, key):
-        return StageObstacle(Wait.NOTHING, target_message)
+        return Condition(Wait.NOTHING, target_message)
     if failing := find_selfplay_failures(state, key):
         if state.now_ms >= failing.retry_at_ms:
             return 1
         remedy = f"to retry now, run `ringrift-node jobs retry {failing.work}`"
         cause = failing.describe_throttling(state.now_ms)
-        return StageObstacle(Wait.RETRY, cause, remedy, failing.reason[:MAX_REASON], failing.work)
+        return Condition(Wait.RETRY, cause, remedy, failing.reason[:MAX_REASON], work=failing.work)
     ahead_games = config.selfplay.ahead_games
     if not ahead_games:
         return math.inf
@@ -61,12 +54,12 @@ def compute_selfplay_job_limit(
             ahead_games = config.training.games_between
         if waiting_games >= ahead_games or is_export_failing(state, key):
             cause = f"self-play waits for training, because {failure.cause}"
-            return StageObstacle(Wait.STAGE, cause, awaited_stage="training")
+            return Condition(Wait.STAGE, cause, subject="training")
     if waiting_games >= ahead_games:
         cause = f"self-play waits for the next training job (new games: {waiting_games}, ahead_games: {ahead_games})"
         change = describe_config_change(state, key, "selfplay.ahead_games", str(2 * waiting_games))
         remedy = "" if config.training.is_automatic("ahead_games") else f"to raise the limit, {change}"
-        return StageObstacle(Wait.STAGE, cause, remedy, awaited_stage="training")
+        return Condition(Wait.STAGE, cause, remedy, subject="training")
     limit = math.ceil((ahead_games - waiting_games) / games_per_job)
     return min(limit, get_usable_job_count(state, key, config) or limit)
 

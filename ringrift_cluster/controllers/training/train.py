@@ -27,8 +27,6 @@ from ringrift_cluster.controllers.config_advice import describe_champion_replace
 from ringrift_cluster.controllers.obstacles import (
     NO_FIRST_MODEL,
     Decision,
-    StageObstacle,
-    Wait,
     find_disabled_controller,
     find_generation_limit,
     get_commands,
@@ -59,6 +57,7 @@ from statemachine.artifacts.removals import list_training_and_preprocessing_item
 from statemachine.commands import Command
 from statemachine.commands.origins import Purpose, RowOrigin
 from statemachine.commands.work import AddWork, AddWork4, CancelWork
+from statemachine.conditions import Condition, Wait
 from statemachine.models.training_line import find_head, starts_from_head
 from statemachine.models.training_states import (
     explain_if_newer_states_may_exist,
@@ -110,11 +109,11 @@ def plan_training(state: State, key: str, config: GameConfig) -> Decision:
     if obstacle := lack_of_games or _find_wait_for_gate(state, key, config):
         # A fault outlasts a routine wait, so a person should learn of it now.
         name = _choose_next_training_item_id(state, key)
-        return name if isinstance(name, StageObstacle) else obstacle
+        return name if isinstance(name, Condition) else obstacle
     return build_training_items(state, key, config, totals)
 
 
-def _find_lack_of_games(state: State, key: str, config: GameConfig, totals: Totals) -> StageObstacle | None:
+def _find_lack_of_games(state: State, key: str, config: GameConfig, totals: Totals) -> Condition | None:
     missing_games = config.training.games_between - totals.untrained_game_count
     if missing_games <= 0 or imported_games.is_starting_from_imports(state, key, totals):
         return None
@@ -126,7 +125,7 @@ def _find_lack_of_games(state: State, key: str, config: GameConfig, totals: Tota
         if have_settings_changed_since(state, items[-1]):
             return None  # The same games may produce a new model now.
         cause += f", or for a change of the config; in {items[-1].work}, {items[-1].reason}"
-    return StageObstacle(Wait.STAGE, cause, awaited_stage="selfplay")
+    return Condition(Wait.STAGE, cause, subject="selfplay")
 
 
 def _was_last_result_lost(state: State, key: str) -> bool:
@@ -136,16 +135,16 @@ def _was_last_result_lost(state: State, key: str) -> bool:
     return bool(completed_items) and was_chain_cancelled_for_lost_input(state, completed_items[-1])
 
 
-def _find_wait_for_gate(state: State, key: str, config: GameConfig) -> StageObstacle | None:
+def _find_wait_for_gate(state: State, key: str, config: GameConfig) -> Condition | None:
     if imported_games.waits_for_baseline_check(state, key, config):
-        return StageObstacle(Wait.TURN, "the baseline check of the newest model starts first")
+        return Condition(Wait.TURN, "the baseline check of the newest model starts first")
     if config.training.is_independent:
         return None
     candidate_count = len(list_untested_candidates(state, key))
     if candidate_count < config.training.max_candidates:
         return None
     cause = f"waiting for the gating decision on {format_count(candidate_count, 'candidate model')}"
-    return StageObstacle(Wait.STAGE, cause, awaited_stage="evaluation")
+    return Condition(Wait.STAGE, cause, subject="evaluation")
 
 
 def find_unfinished_training_item(state: State, key: str) -> Work | None:
@@ -185,12 +184,12 @@ def build_training_items(state: State, key: str, config: GameConfig, totals: Tot
     settings = config.training
     series = build_training_series(state, key)
     name = _choose_next_training_item_id(state, key)
-    if isinstance(name, StageObstacle):
+    if isinstance(name, Condition):
         return name
     head = find_head(state, key)
     if head is None and key in state.index.champions:
         remedy = f"start a node that has one, or {describe_champion_replacement(state, key)}"
-        return StageObstacle(Wait.PERSON, "no reachable node has a model from which training can continue", remedy)
+        return Condition(Wait.PERSON, "no reachable node has a model from which training can continue", remedy)
     if head is None:
         # Games can exist before the first model, such as in a branch with a new architecture.
         return NO_FIRST_MODEL
@@ -244,7 +243,7 @@ def build_training_items(state: State, key: str, config: GameConfig, totals: Tot
         return [_attach_game_files(state, items[0], import_generation.files), *items[1:]]
     first_item = _attach_training_window(state, items[0], count_window_games(state, key, config, totals))
     if first_item is None:
-        return StageObstacle(Wait.STAGE, "no reachable node has games to train on", awaited_stage="selfplay")
+        return Condition(Wait.STAGE, "no reachable node has games to train on", subject="selfplay")
     return [first_item, *items[1:]]
 
 
@@ -352,13 +351,13 @@ def _attach_game_files(state: State, item: AddWork, files: list[Artifact]) -> Ad
     return structs.replace(item, inputs=(*inputs, *item.inputs))
 
 
-def _choose_next_training_item_id(state: State, key: str) -> str | StageObstacle:
+def _choose_next_training_item_id(state: State, key: str) -> str | Condition:
     """Return the name of the next training item, unless the item must wait for its state or after a failure.
 
     The delay after a failure is skipped if the next item is smaller, or an input of the failed item has been removed.
     """
     if wait := find_reason_training_must_wait(state, key):
-        return StageObstacle(Wait.PERSON, wait.cause, wait.advice)
+        return wait
     series = build_training_series(state, key)
     earlier_items, (name,) = list_numbered_items_and_next_names(state, series)
     if earlier_items and earlier_items[-1].status not in OPEN_WORK:

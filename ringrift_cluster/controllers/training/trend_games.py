@@ -15,7 +15,6 @@ from ringrift_cluster.controllers.evaluation.pairings import (
     rated_player_name,
 )
 from ringrift_cluster.controllers.evaluation.trend_points import add_measurement, replace_reference
-from ringrift_cluster.controllers.obstacles import StageObstacle
 from ringrift_cluster.controllers.training.promotion import list_untested_candidates
 from ringrift_cluster.controllers.training.selfplay_model import can_model_play
 from ringrift_cluster.controllers.work_items import (
@@ -29,6 +28,7 @@ from statemachine import generated_ids, queries
 from statemachine.commands import Command
 from statemachine.commands.origins import Purpose
 from statemachine.commands.trends import RecordTrend, Trend
+from statemachine.conditions import Condition
 from statemachine.evaluation.samples import build_sample
 from statemachine.models.training_line import list_models_after
 from statemachine.schema.matches import pair_key
@@ -90,7 +90,7 @@ def _queue_watch_games(state: State, key: str, config: GameConfig, model: str, r
         return []
     played_games = _count_games(state, key, config, model, reference)
     name = choose_next_item_name(state, ItemSeries(generated_ids.build_watch_stem(key, model, reference, played_games)))
-    if isinstance(name, StageObstacle):
+    if isinstance(name, Condition):
         return []
     player, opponent = rated_player_name(model, config), rated_player_name(reference, config)
     games = config.gate.watch_games - played_games

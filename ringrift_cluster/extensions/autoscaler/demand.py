@@ -12,7 +12,6 @@ from typing import NamedTuple
 from msgspec import Struct
 from msgspec.structs import replace
 
-from ringrift_cluster.controllers.obstacles import StageObstacle
 from ringrift_cluster.controllers.sizing.fleet import compute_mean_games_per_job, measure_selfplay_fleets
 from ringrift_cluster.controllers.sizing.search import count_jobs_of_deeper_search, is_deepened_item
 from ringrift_cluster.controllers.sizing.shares import compute_machine_shares, compute_max_share
@@ -21,6 +20,7 @@ from ringrift_cluster.controllers.training.selfplay_limits import compute_selfpl
 from ringrift_cluster.scheduler.gpu_sharing import build_max_jobs_per_gpu_function, count_selfplay_jobs_fitting_node
 from ringrift_cluster.scheduler.selfplay_failures import find_selfplay_failures
 from ringrift_cluster.scheduler.surplus import get_usable_job_count
+from statemachine.conditions import Condition
 from statemachine.jobs.time_limits import has_outlasted_node
 from statemachine.schema.peers import Peer, PeerStatus
 from statemachine.schema.work import WorkStatus
@@ -252,7 +252,7 @@ class SelfplayDemand:
         for key, config in configs.items():
             job_games = games_per_job.get(key, config.selfplay.games_per_job)
             jobs = compute_selfplay_job_limit(state, key, config, job_games)
-            if isinstance(jobs, StageObstacle):
+            if isinstance(jobs, Condition):
                 reasons.append(f"{key}: {jobs.cause}")
             elif find_selfplay_failures(state, key) is not None:
                 reasons.append(f"self-play of {key} is failing")

@@ -51,9 +51,8 @@ def describe_shortfall_of_closest_offer(
         node = replace(offer.build_hypothetical_idle_node(), peer=f"type {offer.type}")
         if obstacle := find_placement_obstacle(node, work_type, needs, (), limits):
             node_shortfalls.append((node, describe_shortfall(obstacle, node, work_type, needs, (), limits)))
-    closest = sort_shortfalls_by_closeness(node_shortfalls, needs)[0]
-    # The remedies that follow the semicolon apply only to existing nodes.
-    return closest.obstacle.detail.partition("; ")[0]
+    # The remedy applies only to existing nodes.
+    return sort_shortfalls_by_closeness(node_shortfalls, needs)[0].cause
 
 
 def extract_machine_size(facts: PeerFacts) -> MachineSize:

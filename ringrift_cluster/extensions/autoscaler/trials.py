@@ -212,7 +212,7 @@ class _RentedMachineAssessor:
                 peer, demand.work_type, demand.needs, (), self._state.limits, required
             ):
                 shortfall = describe_shortfall(obstacle, peer, demand.work_type, demand.needs, (), self._state.limits)
-                yield demand, shortfall.obstacle.detail.partition("; ")[0] if shortfall.requirement else obstacle.detail
+                yield demand, shortfall.cause
 
     def _select_programs_fitting_machine(self, demands: Sequence[WaitingDemand]) -> set[JobProgramIdentity]:
         """Return the programs of the demands for which the machine is large enough."""

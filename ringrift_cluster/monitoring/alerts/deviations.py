@@ -15,7 +15,7 @@ from itertools import islice
 from operator import attrgetter, itemgetter
 
 from executors.text.plurals import format_count
-from ringrift_cluster.diagnostics.excluded_nodes import describe_readmission
+from ringrift_cluster.diagnostics.excluded_nodes import describe_exclusion
 from ringrift_cluster.monitoring.alerts.kinds import AlertKind, format_other_nodes
 from statemachine.evaluation.equal_time import is_equal_time_pairing
 from statemachine.query_results import Alarm, Deviation, Repeated
@@ -197,7 +197,7 @@ def find_selfplay_deviation_alerts(state: State) -> Iterator[Alarm]:
     other_nodes = sorted({row.node for row in exclusions} - {latest.node})
     text = f"{latest.node} is excluded from the self-play of {latest.config}, because {latest.reason}"
     details = f"; training omits {format_count(latest.games, 'game')} of that node{format_other_nodes(other_nodes)}"
-    advice = f"; {describe_readmission(latest.node)}"
+    advice = f"; {describe_exclusion(latest.node, latest.config, latest.reason).remedy}"
     count = 1 + len(other_nodes)
     yield DEVIATING_NODES.build_alert(count, text, details + advice, work_type="selfplay", faulty_node=latest.node)
 

@@ -8,7 +8,6 @@ from itertools import islice
 
 from msgspec.structs import replace
 
-from ringrift_cluster.controllers.obstacles import Wait
 from ringrift_cluster.diagnostics.error_lines import advise_on_item_error, append_advice, summarize_error
 from ringrift_cluster.diagnostics.waits import PrecedenceCheck, is_item_blocked
 from ringrift_cluster.diagnostics.why import MAX_ITEMS, SchedulingExplainer
@@ -19,6 +18,7 @@ from ringrift_cluster.monitoring.alerts.silent_jobs import find_silent_job_alert
 from ringrift_cluster.monitoring.alerts.time_limits import find_time_limit_alerts
 from ringrift_cluster.projects.missing_modules import find_missing_module
 from ringrift_cluster.scheduler.aging import STARVATION_THRESHOLD_MS
+from statemachine.conditions import Wait
 from statemachine.query_results import Alarm, Reason
 from statemachine.schema.work import LIVE_WORK, Work, WorkStatus
 from statemachine.state import State
@@ -134,13 +134,13 @@ def _find_stalled_config_alerts(state: State, reasons: SchedulingExplainer) -> I
         waited_ms, obstacle = stall
         cause = "; ".join(filter(None, (obstacle.cause, obstacle.remedy)))
         item = state.work.get(obstacle.work)
-        remedy = advise_on_item_error(state, item) if item is not None and obstacle.error else ""
-        module = find_missing_module(obstacle.error) if remedy else ""
-        details = append_advice(summarize_error(obstacle.error), remedy)
-        if obstacle.wait in (Wait.WORK, Wait.NODE):
+        remedy = advise_on_item_error(state, item) if item is not None and obstacle.detail else ""
+        module = find_missing_module(obstacle.detail) if remedy else ""
+        details = append_advice(summarize_error(obstacle.detail), remedy)
+        if obstacle.code in (Wait.WORK, Wait.NODE):
             details = reasons.explain_item(state.work[obstacle.work]).sentence
         text = f"{key} has made no progress for {waited_ms // 60_000} min: {cause}"
-        reason = Reason(obstacle.wait.name.lower(), 1, obstacle.cause)
+        reason = Reason(obstacle.code, 1, obstacle.cause)
         alert = STALLED.build_alert(1, text, details and f"; {details}", waited_ms=waited_ms, reasons=(reason,))
         node = state.jobs[item.job].peer if item is not None and item.status in LIVE_WORK else ""
         yield replace(alert, config=key, work=obstacle.work if node else "", faulty_node=node, missing_module=module)

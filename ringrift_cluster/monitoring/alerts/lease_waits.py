@@ -34,7 +34,7 @@ def find_lease_wait_alerts(state: State) -> Iterator[Alarm]:
     for key, jobs in sorted(jobs_by_config.items()):
         job = max(jobs, key=lambda job: (job.lease_ms, job.fence))
         headline = f"{key} waits for the lease of its {job.work_type} job on {job.peer}"
-        alert = LEASE_WAIT.build_alert(len(jobs), headline, describe_wait_for_unreachable_node(state, job))
+        alert = LEASE_WAIT.build_alert(len(jobs), headline, f"; {describe_wait_for_unreachable_node(state, job)}")
         yield replace(alert, config=key, faulty_node=job.peer)
 
 

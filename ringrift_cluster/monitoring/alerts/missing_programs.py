@@ -8,10 +8,11 @@ from ringrift_cluster.diagnostics.node_survey import copy_node_as_healthy
 from ringrift_cluster.monitoring.alerts.kinds import AlertKind, format_other_nodes
 from statemachine.cluster.pinned_versions import list_pinned_templates_in_use
 from statemachine.cluster.reliability import is_node_reliable
+from statemachine.conditions import Condition
 from statemachine.query_results import Alarm
 from statemachine.schema.peers import PeerStatus
 from statemachine.state import State
-from statemachine.work.eligibility import Obstacle, find_placement_obstacle
+from statemachine.work.eligibility import find_placement_obstacle
 from statemachine.work.project_versions import programs_missing_on_nodes
 
 NO_PROGRAM = AlertKind("no_program", "No node has, or can build, the program of a job template.")
@@ -28,7 +29,7 @@ def find_missing_program_alerts(state: State) -> Iterator[Alarm]:
     for name in (*state.templates(), *pinned_names):
         missing = programs_missing_on_nodes(state, name)
         obstacles = _find_obstacles_by_node(state, name, missing) if missing else {}
-        errors = {node: entry.detail for node, entry in obstacles.items() if entry and entry.code == "program"}
+        errors = {node: entry.cause for node, entry in obstacles.items() if entry and entry.code == "program"}
         if errors and None not in obstacles.values():
             unrunnable.append((name, next(iter(errors.values()))))
             continue
@@ -48,7 +49,7 @@ def find_missing_program_alerts(state: State) -> Iterator[Alarm]:
         yield BUILD_FAILING.build_alert(len(build_errors), headline, details, faulty_node=first)
 
 
-def _find_obstacles_by_node(state: State, template: str, missing: tuple[str, ...]) -> dict[str, Obstacle | None]:
+def _find_obstacles_by_node(state: State, template: str, missing: tuple[str, ...]) -> dict[str, Condition | None]:
     needs = state.needs_of_template(template)
     # An absent node that has never built the code must not hide that all others have failed.
     return {

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from dataclasses import replace
 from itertools import islice
 
-from ringrift_cluster.controllers.obstacles import StageObstacle, Wait
+from msgspec.structs import replace
+
 from ringrift_cluster.diagnostics.node_survey import is_job_on_unreachable_node
 from ringrift_cluster.diagnostics.pipeline import PipelineInspector
 from ringrift_cluster.diagnostics.silent_jobs import is_unusually_silent
@@ -14,6 +14,7 @@ from ringrift_cluster.diagnostics.waits import has_idle_node, is_item_blocked
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
 from statemachine import queries
 from statemachine.accounting.usage import has_run_long_enough
+from statemachine.conditions import Condition, Wait
 from statemachine.origins import is_pipeline_item
 from statemachine.schema.gauntlets import GauntletStatus
 from statemachine.schema.jobs import Job
@@ -26,18 +27,18 @@ from statemachine.work.project_versions import describe_build_job_waits_for
 _BRIEF_WAITS = frozenset({"backoff", "turn", "verdict", "job_returned"})
 
 
-def find_stall(state: State, key: str, explainer: SchedulingExplainer) -> tuple[int, StageObstacle] | None:
+def find_stall(state: State, key: str, explainer: SchedulingExplainer) -> tuple[int, Condition] | None:
     """Return the time without progress and its obstacle, if that time is too long."""
     stage, obstacle = explainer.pipelines.find_origin_of_wait(key)
     times_ms = _iter_progress_times_ms(state, key, stage, obstacle, explainer.pipelines)
     waited_ms = state.now_ms - max([_find_latest_start_ms(state, key), *times_ms])
-    if waited_ms < state.timing.alarm_after_ms or obstacle.wait is Wait.NOTHING:
+    if waited_ms < state.timing.alarm_after_ms or obstacle.code is Wait.NOTHING:
         return None
-    if obstacle.wait is Wait.LEADER:
+    if obstacle.code is Wait.LEADER:
         if _has_test_just_been_superseded(state, key):
             return None
         return waited_ms, replace(obstacle, cause="the leader has not queued the next step", remedy="check its log")
-    if obstacle.wait is not Wait.WORK:
+    if obstacle.code is not Wait.WORK:
         return waited_ms, obstacle
     item = state.work[obstacle.work]
     if item.status is not WorkStatus.PENDING:
@@ -81,7 +82,7 @@ def _find_latest_start_ms(state: State, key: str) -> int:
 
 
 def _iter_progress_times_ms(
-    state: State, key: str, awaited_stage: str, obstacle: StageObstacle, pipelines: PipelineInspector
+    state: State, key: str, awaited_stage: str, obstacle: Condition, pipelines: PipelineInspector
 ) -> Iterator[int]:
     """Yield the last progress of each stage."""
     item = state.work.get(obstacle.work)

@@ -20,4 +20,4 @@ def find_unavailable_training_state_alerts(state: State) -> Iterator[Alarm]:
         return
     key, wait = waits[0]
     text = f"training of {key} is waiting: {wait.cause}{format_other_configs(key, dict(waits))}"
-    yield TRAINING_STATE_UNAVAILABLE.build_alert(len(waits), text, f"; {wait.advice}")
+    yield TRAINING_STATE_UNAVAILABLE.build_alert(len(waits), text, f"; {wait.remedy}")

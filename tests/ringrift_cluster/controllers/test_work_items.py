@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from ringrift_cluster.controllers.obstacles import Wait
 from ringrift_cluster.controllers.work_items import ItemSeries, add_upstream_inputs, choose_next_item_name
 from statemachine.commands.work import CancelWork
+from statemachine.conditions import Wait
 from statemachine.settings.projects import ProjectVersion
 from statemachine.types import Take
 from tests.support.state_machine import (
@@ -42,7 +42,7 @@ def test_a_change_that_may_fix_a_failure_skips_the_delay(failed_item, change, ne
     cluster.apply_steps(assign_work(failed_item, "a"), fail_job(failed_item))
     cluster.advance_time(1)
     obstacle = choose_next_item_name(cluster.state, ItemSeries("t"))
-    assert (obstacle.wait, obstacle.work) == (Wait.RETRY, failed_item)
+    assert (obstacle.code, obstacle.work) == (Wait.RETRY, failed_item)
     cluster.apply_steps(change)
     assert choose_next_item_name(cluster.state, ItemSeries("t")) == (next_name or obstacle)
 
@@ -59,4 +59,4 @@ def test_a_cancellation_for_a_missing_output_is_delayed_like_a_failure():
     cluster = given(join_node("a"), add_work("prepare", "report"), training)
     cluster.apply_steps(assign_work("prepare", "a"), complete_job("prepare"))
     assert cluster.status("t-0") == "cancelled"
-    assert choose_next_item_name(cluster.state, ItemSeries("t")).wait is Wait.RETRY
+    assert choose_next_item_name(cluster.state, ItemSeries("t")).code is Wait.RETRY

@@ -291,7 +291,7 @@ def test_a_job_for_two_gpus_is_placed_on_two_whole_ones_and_on_no_parts_of_one()
         peer = replace(peer, facts=replace(peer.facts, gpus=gpus))
         found = find_placement_obstacle(peer, "selfplay", Needs(gpus=needed), (), Limits())
         assert (found.code if found else "") == why, gpus
-        assert found is None or mentions(found.detail, 1, 2)
+        assert found is None or mentions(found.cause, 1, 2)
         assert len(list_schedulable_free_gpus(peer, "selfplay", Needs(gpus=1), (), Limits())) == len(gpus)
 
 

@@ -6,13 +6,13 @@ import pytest
 from msgspec.structs import replace
 
 from ringrift_cluster.api.routes.pipeline import build_pipeline_status
-from ringrift_cluster.controllers.obstacles import Wait
 from ringrift_cluster.controllers.training.train import queue_training
 from ringrift_cluster.diagnostics.pipeline import find_stage_obstacle
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
 from statemachine.commands.artifacts import AddHolder, RegisterArtifact
 from statemachine.commands.cluster import PauseCluster
 from statemachine.commands.models import PromoteModel
+from statemachine.conditions import Wait
 from statemachine.settings.game_configs import GameConfig, Step
 from statemachine.types import Evidence
 from tests.ringrift_cluster.api.refusals import assert_mentions
@@ -57,10 +57,10 @@ def test_a_new_config_waits_for_its_first_model() -> None:
 
 def test_a_first_model_is_validated_before_the_loop_plays_with_it() -> None:
     cluster = given(define_template(), define_game_config(), join_node("a"))
-    assert find_stage_obstacle(cluster.state, CONFIG, "initial").wait is Wait.LEADER
+    assert find_stage_obstacle(cluster.state, CONFIG, "initial").code is Wait.LEADER
     cluster.apply_steps(RegisterArtifact(digest_of("m"), 1_000, "model", CONFIG, "a"))
     obstacle = find_stage_obstacle(cluster.state, CONFIG, "initial")
-    assert (obstacle.awaited_stage, states(cluster)["initial"]) == ("evaluation", obstacle.sentence)
+    assert (obstacle.subject, states(cluster)["initial"]) == ("evaluation", obstacle.sentence)
 
 
 def exporting() -> StateMachineCluster:

@@ -9,7 +9,6 @@ from msgspec.structs import replace
 
 from ringrift_cluster.controllers.evaluation.pairings import get_evaluation_settings_change_time_ms
 from ringrift_cluster.controllers.experiments.branches import explain_why_branch_is_stalled
-from ringrift_cluster.controllers.obstacles import Wait
 from ringrift_cluster.controllers.work_items import ItemSeries, choose_next_item_name
 from ringrift_cluster.diagnostics.pipeline import find_stage_obstacle
 from ringrift_cluster.scheduler.selfplay_failures import find_selfplay_failures
@@ -17,6 +16,7 @@ from statemachine import queries
 from statemachine.accounting import spending
 from statemachine.commands.branches import BranchSpec, EndBranch, StartBranches, TakeBackBranch, TakeOverBranch
 from statemachine.commands.jobs import FailJob, ReportJob
+from statemachine.conditions import Wait
 from statemachine.models.registry import participant_model_digest
 from statemachine.schema.branches import BranchStatus
 from tests.statemachine.experiments import test_branches as branch_tests
@@ -148,10 +148,10 @@ def test_a_restarted_branch_trains_without_the_failure_backoff():
     cluster.apply_steps(add_work(f"{keys[1]}-0", "training", keys[1], max_attempts=1))
     cluster.apply_steps(claim_work("c", work_types=("training",)), fail_job(f"{keys[1]}-0"))
     cluster.apply_steps(add_work(f"{keys[0]}-0", "training", keys[0]))
-    assert [choose_next_item_name(cluster.state, ItemSeries(key)).wait for key in keys] == [Wait.WORK, Wait.RETRY]
+    assert [choose_next_item_name(cluster.state, ItemSeries(key)).code for key in keys] == [Wait.WORK, Wait.RETRY]
     cluster.apply_steps(populations.restart())
     assert choose_next_item_name(cluster.state, ItemSeries(keys[0])) == f"{keys[0]}-1"
-    assert choose_next_item_name(cluster.state, ItemSeries(keys[1])).wait is Wait.RETRY
+    assert choose_next_item_name(cluster.state, ItemSeries(keys[1])).code is Wait.RETRY
     cluster.apply_steps(TakeOverBranch(keys[1], "it won"), TakeBackBranch(keys[1], "it was chance"))
     assert choose_next_item_name(cluster.state, ItemSeries(keys[1])) == f"{keys[1]}-1"
 

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from ringrift_cluster.controllers.obstacles import Wait
 from ringrift_cluster.diagnostics.pipeline import PipelineInspector
 from statemachine import queries
 from statemachine.commands.cluster import UpgradeOldCluster
+from statemachine.conditions import Wait
 from statemachine.feature_levels import (
     MANUAL_PROMOTIONS,
     MINIMUM_FEATURE_LEVEL,
@@ -42,7 +42,7 @@ def test_a_disabled_promotion_controller_keeps_its_meaning_until_it_changes(leve
     fleet.policies["promotion"] = run_gauntlets
     run_rounds(fleet, 20)
     assert (states <= fleet.stored_states(), not fleet.state.gauntlets) == (stays_off, stays_off)
-    assert (PipelineInspector(fleet.state).examine_stage(fleet.key, "evaluation").wait is Wait.PERSON) == stays_off
+    assert (PipelineInspector(fleet.state).examine_stage(fleet.key, "evaluation").code is Wait.PERSON) == stays_off
 
     fleet.apply(change_setting("controller/promotion", Controller()), DISABLE_PROMOTIONS)
     fleet.run_until(lambda: fleet.state.gauntlets)

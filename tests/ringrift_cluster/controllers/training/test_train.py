@@ -5,7 +5,6 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from ringrift_cluster.controllers.obstacles import Wait
 from ringrift_cluster.controllers.training.selfplay import queue_selfplay
 from ringrift_cluster.controllers.training.train import compute_scheduled_training_params, queue_training
 from ringrift_cluster.controllers.work_items import RETRY_AFTER_MS
@@ -18,6 +17,7 @@ from statemachine.commands.gauntlets import ConcludeGauntlet, StartGauntlet
 from statemachine.commands.models import PromoteModel, RefuseModel, RollbackModel
 from statemachine.commands.origins import Purpose
 from statemachine.commands.work import AddWork, AddWork2, CancelWork
+from statemachine.conditions import Wait
 from statemachine.feature_levels import STRICT_DEPENDENCIES, SUPPORTED_FEATURE_LEVEL
 from statemachine.origins import add_item_origin, build_pipeline_origin
 from statemachine.schema.artifacts import STORE
@@ -117,10 +117,10 @@ def test_training_waits_for_an_imported_champion_instead_of_returning_to_the_rep
     cluster.apply_steps(RegisterArtifact(digest_of("later"), 1_000, "model", CONFIG, "b"))
     cluster.apply_steps(PromoteModel(CONFIG, digest_of("later"), digest_of("m"), Evidence("operator", note="by hand")))
     assert inputs(wanted(cluster))[1] == digest_of("later")
-    assert find_stage_obstacle(cluster.state, CONFIG, "training").wait is Wait.LEADER
+    assert find_stage_obstacle(cluster.state, CONFIG, "training").code is Wait.LEADER
     cluster.advance_time(200_000, beating=("a",))
     assert queue_training(cluster.state) == []
-    assert find_stage_obstacle(cluster.state, CONFIG, "training").wait is Wait.PERSON
+    assert find_stage_obstacle(cluster.state, CONFIG, "training").code is Wait.PERSON
     assert "unserved_champion" in {alarm.kind for alarm in find_state_alerts(cluster.state)}
     cluster.apply_steps(RollbackModel(CONFIG, digest_of("m"), digest_of("later"), "its file is lost"))
     assert inputs(wanted(cluster))[1] == digest_of("m")
@@ -132,7 +132,7 @@ def test_where_games_come_before_the_first_model_training_waits_for_it() -> None
     cluster.apply_steps(complete_job("g", 5_000, outputs=(games_file("g", 5_000),)))
     assert queue_training(cluster.state) == []
     for stage in ("training", "selfplay"):
-        assert find_stage_obstacle(cluster.state, CONFIG, stage).awaited_stage == "initial"
+        assert find_stage_obstacle(cluster.state, CONFIG, stage).subject == "initial"
     cluster.apply_steps(RegisterArtifact(digest_of("m"), 1_000, "model", CONFIG, "a"))
     cluster.apply_steps(PromoteModel(CONFIG, digest_of("m"), "", Evidence("initial")))
     assert inputs(wanted(cluster))[1] == digest_of("m")
@@ -202,7 +202,7 @@ def test_a_stage_reports_missing_files_for_as_long_as_they_are_missing() -> None
     cluster.apply_steps(*queue_training(cluster.state))
     for _ in range(2):
         assert queue_training(cluster.state) == []
-        assert find_stage_obstacle(cluster.state, CONFIG, "training").awaited_stage == "selfplay"
+        assert find_stage_obstacle(cluster.state, CONFIG, "training").subject == "selfplay"
         cluster.advance_time(2 * RETRY_AFTER_MS, beating=("a",))
 
 

@@ -64,7 +64,7 @@ async def test_both_legs_of_the_transfer_are_reported_and_explained(
             await wait_until_async(is_reported)
             obstacle = find_input_transfer_obstacle(cluster.state, cluster.state.jobs[job_id])
             assert obstacle is not None
-            return obstacle.detail
+            return obstacle.sentence
 
         assert mentions(await wait_for_report("holder", CHUNK_BYTES), DIGEST[:12], "holder", 25)
         download_may_end.set()

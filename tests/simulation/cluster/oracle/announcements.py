@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
-from ringrift_cluster.controllers.obstacles import StageObstacle, Wait
 from ringrift_cluster.diagnostics.pipeline import find_stage_obstacle
 from statemachine.commands import Command
 from statemachine.commands.work import AddWork, RetryWork
+from statemachine.conditions import Condition, Wait
 from statemachine.errors import Done, Result
 from statemachine.schema.work import OPEN_WORK
 from tests.simulation.cluster.findings import Rule
@@ -61,15 +61,15 @@ class AnnouncementOracle:
             if not gets_item and not examines_all_stages:
                 continue
             obstacle = find_stage_obstacle(self._world.state, key, stage)
-            if obstacle.wait is Wait.LEADER:
+            if obstacle.code is Wait.LEADER:
                 self._announced_stages[key] = stage
             elif gets_item and not self._is_selfplay_under_way(key, stage, obstacle):
                 self._report(f"{stage} of {key} gets an item despite its obstacle: {obstacle.sentence}")
 
-    def _is_selfplay_under_way(self, key: str, stage: str, obstacle: StageObstacle) -> bool:
+    def _is_selfplay_under_way(self, key: str, stage: str, obstacle: Condition) -> bool:
         """Only the first self-play item is announced, because further items depend on the shares of all configs."""
         has_items = any(self._world.state.index.count_open_items(stage, key, status) for status in OPEN_WORK)
-        return stage == "selfplay" and obstacle.wait is Wait.TURN and has_items
+        return stage == "selfplay" and obstacle.code is Wait.TURN and has_items
 
     def _observe_results(self, controller: str, results: Sequence[tuple[Command, Result]]) -> None:
         for key, stage in list(self._announced_stages.items()):

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from ringrift_cluster.controllers.obstacles import NO_FIRST_MODEL, StageObstacle, Wait
+from ringrift_cluster.controllers.obstacles import NO_FIRST_MODEL
 from ringrift_cluster.controllers.training import lost_inputs
+from statemachine.conditions import Condition, Wait
 from statemachine.state import State
 from tests.simulation.cluster.directed import (
     configs,
@@ -19,8 +20,8 @@ from tests.simulation.cluster.reverts.revert import CONTROLLERS, NEVER, Revert
 _sample_unreadable_files = lost_inputs._sample_unreadable_files
 
 
-def _stop_with_disabled_controller(state: State, name: str) -> StageObstacle | None:
-    return None if state.controller(name).enabled else StageObstacle(Wait.PERSON, f"{name} is disabled")
+def _stop_with_disabled_controller(state: State, name: str) -> Condition | None:
+    return None if state.controller(name).enabled else Condition(Wait.PERSON, f"{name} is disabled")
 
 
 REVERTS = {
