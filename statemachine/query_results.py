@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from msgspec import Struct
 
+from statemachine.conditions import Condition
+
 #: The sentence of a `Why` contains this many of its reasons.
 MAX_LISTED_REASONS = 3
 
@@ -14,6 +16,10 @@ class Reason(Struct, frozen=True):
     code: str
     count: int
     detail: str
+
+    @classmethod
+    def from_condition(cls, condition: Condition, count: int = 1) -> Reason:
+        return cls(str(condition.code), count, condition.sentence)
 
 
 class Why(Struct, frozen=True):
@@ -54,21 +60,6 @@ class Alarm(Struct, frozen=True):
     faulty_node: str = ""
     #: The Python module whose absence makes jobs fail. `status` shows a config's alerts about one module as one alert.
     missing_module: str = ""
-
-    @classmethod
-    def of(
-        cls,
-        kind: str,
-        count: int,
-        headline: str,
-        details: str = "",
-        *,
-        work_type: str = "",
-        waited_ms: int = 0,
-        reasons: tuple[Reason, ...] = (),
-    ) -> Alarm:
-        """Build an alert. `details` must start with the punctuation that separates it from the headline."""
-        return cls(kind, work_type, count, waited_ms, headline + details, reasons, headline)
 
 
 class Deviation(Struct, frozen=True):

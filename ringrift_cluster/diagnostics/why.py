@@ -100,7 +100,7 @@ class SchedulingExplainer:
             describe_wait_for_unreachable_node(state, job),
             describe_replaced_job(state, item),
         )
-        return Why(item.status, sentence, explain_obstacle(item.status, obstacle).reasons if obstacle else ())
+        return Why(item.status, sentence, (Reason.from_condition(obstacle),) if obstacle else ())
 
     def _describe_delays(self, item: Work, explanation: Why) -> str:
         """Describe an item's wait for a node with more time, and for its config's share."""
@@ -255,7 +255,7 @@ def build_explanation(status: str, text: str, obstacles: Sequence[Condition]) ->
     counts = Counter(obstacle.code for obstacle in obstacles)
     codes = sorted(counts, key=lambda code: (code not in ("turn", "room_kept", "host_absent"), -counts[code]))
     summary = join_clauses(*(_format_obstacle(examples[code], counts[code]) for code in codes[:MAX_LISTED_REASONS]))
-    reasons = tuple(Reason(code, counts[code], examples[code].sentence) for code in codes)
+    reasons = tuple(Reason.from_condition(examples[code], counts[code]) for code in codes)
     return Why(status, text if summary == text else f"{text}: {summary}", reasons)
 
 

@@ -8,8 +8,9 @@ from ringrift_cluster.api.dependencies import ADMIN, READ
 from ringrift_cluster.api.reads import read_state, read_state_per_key, split_into_chunks
 from ringrift_cluster.api.router import Router
 from ringrift_cluster.api.writes import commit_command
-from ringrift_cluster.monitoring.alerts.copies import find_single_machine_alerts
-from ringrift_cluster.monitoring.alerts.node_problems import TRANSFER_PROBLEMS, find_node_problem_alerts
+from ringrift_cluster.monitoring.alerts.copies import find_files_on_one_machine
+from ringrift_cluster.monitoring.alerts.grouping import group_into_alerts
+from ringrift_cluster.monitoring.alerts.node_problems import TRANSFER_PROBLEMS, find_node_problems
 from ringrift_cluster.operations.lookups import paginate
 from ringrift_cluster.protocol.artifacts import (
     DoubtedCopy,
@@ -103,7 +104,8 @@ def _build_sync_status(
         sync_state = "SYNCING"
     else:
         sync_state = "SYNCED"
-    transfer_alerts = (alert for alert in find_node_problem_alerts(state) if alert.kind in TRANSFER_PROBLEMS)
+    transfer_problems = (problem for problem in find_node_problems(state) if problem.code in TRANSFER_PROBLEMS)
+    alerts = group_into_alerts((*transfer_problems, *find_files_on_one_machine(state)))
     return SyncStatus(
         state=sync_state,
         missing=missing,
@@ -127,7 +129,7 @@ def _build_sync_status(
         missing_copies=shortfall.copies,
         lost_files=len(shortfall.lost),
         obstacle=shortfall.obstacle,
-        failures=tuple(alert.headline for alert in (*transfer_alerts, *find_single_machine_alerts(state))),
+        failures=tuple(alert.headline for alert in alerts),
     )
 
 

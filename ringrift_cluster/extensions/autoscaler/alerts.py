@@ -5,8 +5,10 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections.abc import Iterator, Sequence
 
-from ringrift_cluster.monitoring.alerts.kinds import AlertKind
+from executors.text.plurals import format_count
+from ringrift_cluster.monitoring.alerts.kinds import AlertCondition, AlertKind
 from statemachine.artifacts import last_copies
+from statemachine.conditions import join_clauses
 from statemachine.nodes.rental_use import (
     HOUR_MS,
     compute_recent_cost_cents,
@@ -20,7 +22,6 @@ from statemachine.nodes.rentals import (
     suspended_machine_types,
     untracked_machines,
 )
-from statemachine.query_results import Alarm
 from statemachine.settings.autoscaling import MachineSize, MachineTypeRecord, Rental, Rentals
 from statemachine.state import State
 
@@ -32,13 +33,13 @@ UNUSED_TIMEOUT_MS = HOUR_MS
 HELD_TIMEOUT_MS = 600_000
 
 
-def find_rented_machine_alerts(state: State) -> Iterator[Alarm]:
-    yield from _find_untracked_machine_alerts(state)
-    yield from _find_overdue_termination_alerts(state)
-    yield from _find_suspended_machine_type_alerts(state.rentals)
-    yield from _find_held_pilot_alerts(state)
-    yield from _find_unsuitable_machine_type_alerts(state.rentals)
-    yield from _find_idle_machine_alerts(state)
+def find_rented_machine_conditions(state: State) -> Iterator[AlertCondition]:
+    yield from _find_untracked_machines(state)
+    yield from _find_overdue_terminations(state)
+    yield from _find_suspended_machine_types(state.rentals)
+    yield from _find_held_pilots(state)
+    yield from _find_unsuitable_machine_types(state.rentals)
+    yield from _find_idle_machines(state)
 
 
 UNKNOWN_MACHINES = AlertKind(
@@ -46,20 +47,18 @@ UNKNOWN_MACHINES = AlertKind(
 )
 
 
-def _find_untracked_machine_alerts(state: State) -> Iterator[Alarm]:
+def _find_untracked_machines(state: State) -> Iterator[AlertCondition]:
     machines = state.machines() if state.rentals.machines else {}
     if names := untracked_machines(state.rentals, machines):
-        subject = "machine is" if len(names) == 1 else "machines are"
         cents = sum(state.rentals.machines[name].cents for name in names)
-        text = (
-            f"{len(names)} rented {subject} billed but not in the inventory, at {cents} cents per hour; "
-            f"{names[0]} will not be terminated"
+        yield AlertCondition(
+            UNKNOWN_MACHINES.name,
+            f"{format_count(len(names), 'rented machine is', 'rented machines are')} billed but not in the inventory, "
+            f"at {cents} cents per hour; {names[0]} will not be terminated",
+            "if no other cluster uses it and you need none of its files, "
+            f"terminate it with `ringrift-node fleet terminate {names[0]}`",
+            count=len(names),
         )
-        advice = (
-            "; if no other cluster uses it and you need none of its files, "
-            f"terminate it with `ringrift-node fleet terminate {names[0]}`"
-        )
-        yield UNKNOWN_MACHINES.build_alert(len(names), text, advice)
 
 
 MACHINES_NOT_ENDED = AlertKind(
@@ -67,7 +66,7 @@ MACHINES_NOT_ENDED = AlertKind(
 )
 
 
-def _find_overdue_termination_alerts(state: State) -> Iterator[Alarm]:
+def _find_overdue_terminations(state: State) -> Iterator[AlertCondition]:
     overdue = []
     for name, rental in state.rentals.machines.items():
         is_terminating = rental.ending_ms and not rental.gone and name in state.machines()
@@ -77,15 +76,14 @@ def _find_overdue_termination_alerts(state: State) -> Iterator[Alarm]:
         # A machine that is kept for its files raises `last_copies` instead, and must not be terminated at the provider.
         if waited_ms >= TERMINATION_TIMEOUT_MS and not last_copies.last_copies_on_node(state, name):
             overdue.append((waited_ms, name))
-    if overdue:
-        waited_ms, name = max(overdue)
-        subject = "machine still exists" if len(overdue) == 1 else "machines still exist"
-        text = (
-            f"{len(overdue)} {subject} after termination was requested; {name} has been terminating for "
-            f"{waited_ms // 60_000} min: run `ringrift-node fleet scaling` to see why"
+    for waited_ms, name in sorted(overdue, reverse=True):
+        yield AlertCondition(
+            MACHINES_NOT_ENDED.name,
+            f"{name} still exists {waited_ms // 60_000} min after its termination was requested",
+            "run `ringrift-node fleet scaling` to see why; terminate such machines at the provider",
+            subject=name,
+            waited_ms=waited_ms,
         )
-        advice = "; terminate such machines at the provider"
-        yield MACHINES_NOT_ENDED.build_alert(len(overdue), text, advice, waited_ms=waited_ms)
 
 
 MACHINES_WITHOUT_NODE = AlertKind(
@@ -93,12 +91,12 @@ MACHINES_WITHOUT_NODE = AlertKind(
 )
 
 
-def _find_suspended_machine_type_alerts(rentals: Rentals) -> Iterator[Alarm]:
-    if machine_types := suspended_machine_types(rentals):
+def _find_suspended_machine_types(rentals: Rentals) -> Iterator[AlertCondition]:
+    for machine_type in suspended_machine_types(rentals):
         reasons = {
             rental.blocked
             for rental in rentals.machines.values()
-            if rental.type in machine_types and rental.node == "failed" and rental.blocked
+            if rental.type == machine_type and rental.node == "failed" and rental.blocked
         }
         remedy = (
             "check the startup output of such a machine (it needs Python 3.14 or access to conda-forge, and must be "
@@ -106,12 +104,12 @@ def _find_suspended_machine_type_alerts(rentals: Rentals) -> Iterator[Alarm]:
         )
         if reasons:
             remedy = f"the batch scheduler did not start them ({', '.join(sorted(reasons))}); fix the cause"
-        text = (
-            f"the last machines of type {', '.join(machine_types)} never joined the cluster, so no more are rented: "
-            f"{remedy}, "
-            f"then run `ringrift-node fleet scaling --retry {machine_types[0]}`"
+        yield AlertCondition(
+            MACHINES_WITHOUT_NODE.name,
+            f"the last machines of type {machine_type} never joined the cluster, so no more are rented",
+            f"{remedy}, then run `ringrift-node fleet scaling --retry {machine_type}`",
+            subject=machine_type,
         )
-        yield MACHINES_WITHOUT_NODE.build_alert(len(machine_types), text)
 
 
 HELD_PILOTS = AlertKind(
@@ -119,23 +117,23 @@ HELD_PILOTS = AlertKind(
 )
 
 
-def _find_held_pilot_alerts(state: State) -> Iterator[Alarm]:
+def _find_held_pilots(state: State) -> Iterator[AlertCondition]:
     """Report pilots that wait for a person. The records are not updated while the autoscaler is disabled."""
     held = [
         (state.now_ms - rental.blocked_ms, name, rental.blocked)
         for name, rental in state.rentals.machines.items()
         if rental.blocked and not (rental.gone or rental.ending_ms) and name in state.machines()
     ]
-    overdue = [entry for entry in held if entry[0] >= HELD_TIMEOUT_MS]
-    if overdue and state.autoscaling.enabled:
-        waited_ms, name, reason = max(overdue)
-        subject = "pilot is" if len(overdue) == 1 else "pilots are"
-        text = (
-            f"{len(overdue)} {subject} held in the batch scheduler and not replaced; {name} has been held for "
-            f"{waited_ms // 60_000} min ({reason})"
-        )
-        advice = f"; have it released, or replace it with `ringrift-node fleet terminate {name}`"
-        yield HELD_PILOTS.build_alert(len(overdue), text, advice, waited_ms=waited_ms)
+    for waited_ms, name, reason in sorted(held, reverse=True):
+        if waited_ms >= HELD_TIMEOUT_MS and state.autoscaling.enabled:
+            yield AlertCondition(
+                HELD_PILOTS.name,
+                f"the pilot {name} has been held in the batch scheduler for {waited_ms // 60_000} min ({reason}), "
+                "and is not replaced",
+                f"have it released, or replace it with `ringrift-node fleet terminate {name}`",
+                subject=name,
+                waited_ms=waited_ms,
+            )
 
 
 UNSUITABLE_MACHINES = AlertKind(
@@ -143,19 +141,18 @@ UNSUITABLE_MACHINES = AlertKind(
 )
 
 
-def _find_unsuitable_machine_type_alerts(rentals: Rentals) -> Iterator[Alarm]:
+def _find_unsuitable_machine_types(rentals: Rentals) -> Iterator[AlertCondition]:
     if descriptions := describe_unsuitable_machine_types(rentals):
         cents = sum(rentals.types[machine_type].wasted_cents for machine_type in descriptions)
-        text = (
+        yield AlertCondition(
+            UNSUITABLE_MACHINES.name,
             f"rented machines of type {', '.join(descriptions)} do not run the work that the type is offered for, "
-            f"so no more are rented for that work; such machines have cost {cents} cents"
-        )
-        advice = (
+            f"so no more are rented for that work; such machines have cost {cents} cents",
             "correct the provider's offer, or fix the machines and run "
-            f"`ringrift-node fleet scaling --retry {next(iter(descriptions))}`"
+            f"`ringrift-node fleet scaling --retry {next(iter(descriptions))}`",
+            join_clauses(*descriptions.values()),
+            count=len(descriptions),
         )
-        findings = "; ".join(descriptions.values())
-        yield UNSUITABLE_MACHINES.build_alert(len(descriptions), text, f"; {findings}; {advice}")
 
 
 def describe_unsuitable_machine_types(rentals: Rentals) -> dict[str, str]:
@@ -199,7 +196,7 @@ def _describe_resources_below_advertised(record: MachineTypeRecord) -> str:
 IDLE_MACHINES = AlertKind("idle_machines", "Paid rented machines have run no job for an hour.")
 
 
-def _find_idle_machine_alerts(state: State) -> Iterator[Alarm]:
+def _find_idle_machines(state: State) -> Iterator[AlertCondition]:
     """Report paid machines that have run no job for long. This works even while the autoscaler is disabled."""
     idle = []
     rentals = state.rentals.machines
@@ -217,18 +214,17 @@ def _find_idle_machine_alerts(state: State) -> Iterator[Alarm]:
         return
     longest_ms, name, _ = max(idle, key=lambda entry: entry[:2])
     waited_ms = state.cost_clock.compute_age_ms(state.now_ms - longest_ms)
-    subject = "machine has" if len(idle) == 1 else "machines have"
     spent_cents = sum(compute_recent_cost_cents(state, rental, duration_ms) for duration_ms, _, rental in idle)
     hourly_cents = sum(rental.cents for _, _, rental in idle)
-    text = (
-        f"{len(idle)} rented {subject} run no job for up to {waited_ms // 60_000} min, which has cost "
-        f"{spent_cents} cents and costs {hourly_cents} cents per hour"
+    yield AlertCondition(
+        IDLE_MACHINES.name,
+        f"{format_count(len(idle), 'rented machine has', 'rented machines have')} run no job for up to "
+        f"{waited_ms // 60_000} min, which has cost {spent_cents} cents and costs {hourly_cents} cents per hour",
+        "run `ringrift-node fleet scaling` to see the autoscaler's decision, or terminate the machine that has been "
+        f"unused the longest with `ringrift-node fleet terminate {name}`",
+        count=len(idle),
+        waited_ms=waited_ms,
     )
-    advice = (
-        f"; run `ringrift-node fleet scaling` to see the autoscaler's decision, or terminate the machine that has been "
-        f"unused the longest with `ringrift-node fleet terminate {name}`"
-    )
-    yield IDLE_MACHINES.build_alert(len(idle), text, advice, waited_ms=waited_ms)
 
 
 def _is_machine_awaiting_scale_down(

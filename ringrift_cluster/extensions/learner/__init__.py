@@ -32,10 +32,10 @@ class LearnerExtension(Extension):
 
     def load_parts(self) -> ExtensionParts:
         from ringrift_cluster.api.extension_parts import ExtensionParts
-        from ringrift_cluster.extensions.learner.game_defects import find_game_defect_alerts, list_game_defects
-        from ringrift_cluster.extensions.learner.unreadable_games import find_unreadable_game_alerts
+        from ringrift_cluster.extensions.learner.game_defects import find_defective_games, list_game_defects
+        from ringrift_cluster.extensions.learner.unreadable_games import find_unreadable_games
 
-        alert_sources = [find_game_defect_alerts, find_unreadable_game_alerts]
+        alert_sources = [find_defective_games, find_unreadable_games]
         return ExtensionParts(alert_sources=alert_sources, config_checks=[list_game_defects])
 
     def update_project(

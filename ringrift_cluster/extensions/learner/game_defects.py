@@ -5,8 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from executors.game_rules.openspiel_defects import find_defect
-from ringrift_cluster.monitoring.alerts.kinds import AlertKind, format_other_configs
-from statemachine.query_results import Alarm
+from ringrift_cluster.monitoring.alerts.kinds import AlertCondition, AlertKind
 from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
 
@@ -20,15 +19,11 @@ def list_game_defects(config: GameConfig) -> list[str]:
 DEFECTIVE_GAME = AlertKind("defective_game", "A config trains an OpenSpiel game that is known to be played wrongly.")
 
 
-def find_game_defect_alerts(state: State) -> Iterator[Alarm]:
+def find_defective_games(state: State) -> Iterator[AlertCondition]:
     """Report the configs that are training a defective game. A branch is covered by its parent."""
-    defects = {
-        key: sentences[0]
-        for key, config in state.configs().items()
-        if config.enabled and key not in state.branches and (sentences := list_game_defects(config))
-    }
-    if defects:
-        key = min(defects)
-        headline = f"OpenSpiel plays the game of {key} wrongly{format_other_configs(key, defects)}"
-        details = f"; {defects[key]}; run `ringrift-node pause {key}`, and create another config"
-        yield DEFECTIVE_GAME.build_alert(len(defects), headline, details)
+    for key, config in sorted(state.configs().items()):
+        if config.enabled and key not in state.branches and (defects := list_game_defects(config)):
+            remedy = f"run `ringrift-node pause {key}`, and create another config"
+            yield AlertCondition(
+                DEFECTIVE_GAME.name, f"OpenSpiel plays the game of {key} wrongly", remedy, defects[0], subject=key
+            )

@@ -11,8 +11,7 @@ from ringrift_cluster.controllers.work_items import (
     get_next_generation,
     list_numbered_items_and_next_names,
 )
-from ringrift_cluster.monitoring.alerts.kinds import MAX_EXPLAINED, AlertKind, format_other_configs
-from statemachine.query_results import Alarm
+from ringrift_cluster.monitoring.alerts.kinds import MAX_EXPLAINED, AlertCondition, AlertKind
 from statemachine.schema.artifacts import Artifact
 from statemachine.schema.work import Work
 from statemachine.state import State
@@ -24,18 +23,21 @@ MAX_CHECKED_GENERATIONS = 20
 UNREADABLE_GAMES = AlertKind("unreadable_games", "The built-in trainer has omitted a game file that it cannot read.")
 
 
-def find_unreadable_game_alerts(state: State) -> Iterator[Alarm]:
+def find_unreadable_games(state: State) -> Iterator[AlertCondition]:
+    # A branch reads the files of its parent.
     files = {file.digest: file for key in state.configs() for file in _iter_unreadable_files(state, key)}
-    if not files:
-        return
-    key = next(iter(files.values())).config
-    shown_files = [file for file in files.values() if file.config == key][:MAX_EXPLAINED]
-    names = ", ".join(f"{file.digest[:12]} ({file.name!r})" for file in shown_files)
-    headline = f"training has omitted {format_count(len(files), 'unreadable game file')}; in {key}: {names}"
-    headline += format_other_configs(key, (file.config for file in files.values()))
-    digests = " ".join(file.digest[:12] for file in shown_files)
-    advice = f"; the training job's log has the reason; run `ringrift-node games remove {key} {digests}`"
-    yield UNREADABLE_GAMES.build_alert(len(files), headline, advice, work_type="training")
+    for key in dict.fromkeys(file.config for file in files.values()):
+        own_files = [file for file in files.values() if file.config == key]
+        names = ", ".join(f"{file.digest[:12]} ({file.name!r})" for file in own_files[:MAX_EXPLAINED])
+        digests = " ".join(file.digest[:12] for file in own_files[:MAX_EXPLAINED])
+        yield AlertCondition(
+            UNREADABLE_GAMES.name,
+            f"training has omitted {format_count(len(own_files), 'unreadable game file')} of {key}: {names}",
+            f"the training job's log has the reason; run `ringrift-node games remove {key} {digests}`",
+            subject=key,
+            count=len(own_files),
+            work_type="training",
+        )
 
 
 def _iter_unreadable_files(state: State, key: str) -> Iterator[Artifact]:

@@ -7,14 +7,14 @@ from itertools import islice
 
 from msgspec.structs import replace
 
-from ringrift_cluster.monitoring.alerts.kinds import AlertKind
+from executors.text.plurals import format_count
+from ringrift_cluster.monitoring.alerts.kinds import AlertCondition, AlertKind
 from statemachine.accounting import costs
 from statemachine.artifacts import last_copies
 from statemachine.artifacts.durability import Durability, count_copies, designated_storage_nodes
 from statemachine.artifacts.last_copies import COPY_MS
 from statemachine.artifacts.second_copies import SecondCopies, has_two_permanent_holders
 from statemachine.models.names import format_model_name
-from statemachine.query_results import Alarm
 from statemachine.schema.artifacts import Artifact
 from statemachine.schema.peers import Peer, PeerStatus
 from statemachine.state import State
@@ -26,15 +26,10 @@ MAX_READ_FILES = 1_000
 OUTPUT_COPY_MS = 120_000
 
 
-def find_replication_alerts(state: State) -> Iterator[Alarm]:
-    yield from _find_blocked_node_removal_alerts(state)
-    yield from _find_under_replicated_model_alerts(state)
-
-
 LAST_COPIES = AlertKind("last_copies", "A node that is leaving has the last copy of files that could not be copied.")
 
 
-def _find_blocked_node_removal_alerts(state: State) -> Iterator[Alarm]:
+def find_blocked_node_removals(state: State) -> Iterator[AlertCondition]:
     """Report nodes that cannot be removed because their files could not be copied, and what they cost."""
     stuck = []
     for name in sorted(state.index.draining_or_dead):
@@ -54,13 +49,16 @@ def _find_blocked_node_removal_alerts(state: State) -> Iterator[Alarm]:
         return
     _, node, waited_ms, copies = max(stuck, key=lambda entry: entry[:2])
     cents = sum(entry[0] for entry in stuck)
-    subject = f"{len(stuck)} nodes hold" if len(stuck) > 1 else "1 node holds"
     cost = f", at a cost of {cents} cents per hour" if cents else ""
-    headline = f"{subject} files that could not be copied elsewhere{cost}"
-    cause = copies.obstacle or f"copying has not finished after {waited_ms // 60_000} min"
-    advice = _advise_on_last_copies(state.peers[node])
-    details = f": {node} has the last copy of {last_copies.describe_last_copies(copies)}, and {cause}; {advice}"
-    yield LAST_COPIES.build_alert(len(stuck), headline, details, waited_ms=waited_ms)
+    obstacle = copies.obstacle or f"copying has not finished after {waited_ms // 60_000} min"
+    yield AlertCondition(
+        LAST_COPIES.name,
+        f"{format_count(len(stuck), 'node holds', 'nodes hold')} files that could not be copied elsewhere{cost}",
+        _advise_on_last_copies(state.peers[node]),
+        f"{node} has the last copy of {last_copies.describe_last_copies(copies)}, and {obstacle}",
+        count=len(stuck),
+        waited_ms=waited_ms,
+    )
 
 
 def _advise_on_last_copies(peer: Peer) -> str:
@@ -100,7 +98,7 @@ UNDER_REPLICATED_MODELS = AlertKind(
 )
 
 
-def _find_under_replicated_model_alerts(state: State) -> Iterator[Alarm]:
+def find_under_replicated_models(state: State) -> Iterator[AlertCondition]:
     """Report models with too few copies: fewer than configured, although more storage nodes could hold one.
 
     New models and new storage nodes get `COPY_MS` to catch up. A model without any holder is lost, not
@@ -120,15 +118,15 @@ def _find_under_replicated_model_alerts(state: State) -> Iterator[Alarm]:
         model = next(champions, under_replicated[0])
         name = format_model_name(state, model.config, model.digest)
         count = count_copies(model, holders)
-        subject = "model is" if len(under_replicated) == 1 else "models are"
-        headline = (
-            f"{len(under_replicated)} {subject} under-replicated; {name} of {model.config} has {count} of "
-            f"{required_copies} copies on storage nodes (holders: {', '.join(model.holders)})"
+        cause = (
+            f"{format_count(len(under_replicated), 'model is', 'models are')} under-replicated; {name} of "
+            f"{model.config} has {count} of {required_copies} copies on storage nodes "
+            f"(holders: {', '.join(model.holders)})"
         )
-        advice = "; start or retire dead storage nodes, or free space on full ones: `ringrift-node artifacts status`"
-        yield UNDER_REPLICATED_MODELS.build_alert(len(under_replicated), headline, advice)
+        remedy = "start or retire dead storage nodes, or free space on full ones: `ringrift-node artifacts status`"
+        yield AlertCondition(UNDER_REPLICATED_MODELS.name, cause, remedy, count=len(under_replicated))
     else:
-        yield from find_single_machine_alerts(state)
+        yield from find_files_on_one_machine(state)
 
 
 def _is_second_copy_overdue(state: State, row: Artifact) -> bool:
@@ -142,7 +140,7 @@ def _is_second_copy_overdue(state: State, row: Artifact) -> bool:
     return not has_second_machine or state.now_ms - row.created_at_ms >= (OUTPUT_COPY_MS if row.job else COPY_MS)
 
 
-def find_single_machine_alerts(state: State) -> Iterator[Alarm]:
+def find_files_on_one_machine(state: State) -> Iterator[AlertCondition]:
     """Report the files from which training continues, if they depend on one of several permanent machines."""
     second_copies = SecondCopies(state)
     rows = map(state.artifacts.__getitem__, sorted(second_copies.essential_digests))
@@ -153,13 +151,12 @@ def find_single_machine_alerts(state: State) -> Iterator[Alarm]:
     file = next((row for row in files if state.index.champions.get(row.config) == row.digest), files[0])
     name = format_model_name(state, file.config, file.digest) if file.kind == "model" else file.digest[:12]
     of_config = f" of {file.config}" if file.config else ""
-    subject = "file that training needs has" if len(files) == 1 else "files that training needs have"
-    headline = (
-        f"{len(files)} {subject} no second copy on a live permanent machine, such as {file.kind} {name}{of_config} "
-        f"(holders: {', '.join(file.holders)})"
+    cause = (
+        f"{format_count(len(files), 'file that training needs has', 'files that training needs have')} no second copy "
+        f"on a live permanent machine, such as {file.kind} {name}{of_config} (holders: {', '.join(file.holders)})"
     )
-    advice = "; start or retire dead nodes, or free space on full ones: `ringrift-node nodes`"
-    yield UNDER_REPLICATED_MODELS.build_alert(len(files), headline, advice)
+    remedy = "start or retire dead nodes, or free space on full ones: `ringrift-node nodes`"
+    yield AlertCondition(UNDER_REPLICATED_MODELS.name, cause, remedy, count=len(files))
 
 
 def _collect_stored_models(state: State) -> set[str]:

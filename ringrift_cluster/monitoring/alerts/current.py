@@ -18,29 +18,35 @@ from ringrift_cluster.monitoring.alerts import (
     upgrades,
     verdicts,
 )
+from ringrift_cluster.monitoring.alerts.grouping import group_into_alerts
 from statemachine.query_results import Alarm
 from statemachine.state import State
+
+#: Each function yields its most important condition first.
+FINDERS = (
+    failed_work.find_failed_work,
+    champions.find_unavailable_champions,
+    training_states.find_unavailable_training_states,
+    lease_waits.find_lease_waits,
+    copies.find_blocked_node_removals,
+    copies.find_under_replicated_models,
+    node_problems.find_unready_nodes,
+    node_problems.find_node_problems,
+    displaced_nodes.find_displaced_nodes,
+    gpus.find_gpu_faults,
+    orphans.find_orphaned_files,
+    champions.find_undecided_candidates,
+    champions.find_rollbacks,
+    failing_selfplay.find_failing_selfplay,
+    learning.find_learning_problems,
+    deviations.find_selfplay_deviations,
+    deviations.find_match_deviations,
+    verdicts.find_doubtful_verdicts,
+    failed_work.find_missing_templates,
+    upgrades.find_upgrade_obstacles,
+)
 
 
 def find_state_alerts(state: State) -> tuple[Alarm, ...]:
     """Return the active alerts, except those about delayed work. Runs in O(work types + configs + nodes)."""
-    alerts = list(failed_work.find_failed_work_alerts(state))
-    alerts += champions.find_unavailable_champion_alerts(state)
-    alerts += training_states.find_unavailable_training_state_alerts(state)
-    alerts += lease_waits.find_lease_wait_alerts(state)
-    alerts += copies.find_replication_alerts(state)
-    alerts += node_problems.find_unready_node_alerts(state)
-    alerts += node_problems.find_node_problem_alerts(state)
-    alerts += displaced_nodes.find_displaced_node_alerts(state)
-    alerts += gpus.find_gpu_fault_alerts(state)
-    alerts += orphans.find_orphaned_file_alerts(state)
-    alerts += champions.find_failed_gating_alerts(state)
-    alerts += champions.find_rollback_alerts(state)
-    alerts += failing_selfplay.find_failing_selfplay_alerts(state)
-    alerts += learning.find_training_progress_alerts(state)
-    alerts += deviations.find_selfplay_deviation_alerts(state)
-    alerts += deviations.find_match_deviation_alerts(state)
-    alerts += verdicts.find_doubtful_verdict_alerts(state)
-    alerts += failed_work.find_missing_template_alerts(state)
-    alerts += upgrades.find_upgrade_alerts(state)
-    return tuple(alerts)
+    return group_into_alerts(condition for find in FINDERS for condition in find(state))

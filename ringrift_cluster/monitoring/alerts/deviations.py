@@ -16,9 +16,9 @@ from operator import attrgetter, itemgetter
 
 from executors.text.plurals import format_count
 from ringrift_cluster.diagnostics.excluded_nodes import describe_exclusion
-from ringrift_cluster.monitoring.alerts.kinds import AlertKind, format_other_nodes
+from ringrift_cluster.monitoring.alerts.kinds import AlertCondition, AlertKind
 from statemachine.evaluation.equal_time import is_equal_time_pairing
-from statemachine.query_results import Alarm, Deviation, Repeated
+from statemachine.query_results import Deviation, Repeated
 from statemachine.state import State
 from statemachine.tallies import score_histogram, sum_histograms
 from statemachine.work.excluded_nodes import is_node_in_service, list_exclusions
@@ -188,21 +188,19 @@ DIFFERING_AUDITS = AlertKind(
 )
 
 
-def find_selfplay_deviation_alerts(state: State) -> Iterator[Alarm]:
+def find_selfplay_deviations(state: State) -> Iterator[AlertCondition]:
     """Report the nodes that are excluded from self-play, unless they are drained or gone."""
-    exclusions = [row for row in list_exclusions(state) if is_node_in_service(state, row.node)]
-    if not exclusions:
-        return
-    latest = max(exclusions, key=attrgetter("at_ms", "config", "node"))
-    other_nodes = sorted({row.node for row in exclusions} - {latest.node})
-    text = f"{latest.node} is excluded from the self-play of {latest.config}, because {latest.reason}"
-    details = f"; training omits {format_count(latest.games, 'game')} of that node{format_other_nodes(other_nodes)}"
-    advice = f"; {describe_exclusion(latest.node, latest.config, latest.reason).remedy}"
-    count = 1 + len(other_nodes)
-    yield DEVIATING_NODES.build_alert(count, text, details + advice, work_type="selfplay", faulty_node=latest.node)
+    exclusions = sorted(list_exclusions(state), key=attrgetter("at_ms", "config", "node"))
+    latest_by_node = {row.node: row for row in exclusions if is_node_in_service(state, row.node)}
+    for row in sorted(latest_by_node.values(), key=attrgetter("at_ms", "config", "node"), reverse=True):
+        exclusion = describe_exclusion(row.node, row.config, row.reason)
+        remedy = f"training omits {format_count(row.games, 'game')} of that node; {exclusion.remedy}"
+        yield AlertCondition(
+            DEVIATING_NODES.name, exclusion.cause, remedy, scope="selfplay", node=row.node, work_type="selfplay"
+        )
 
 
-def find_match_deviation_alerts(state: State) -> Iterator[Alarm]:
+def find_match_deviations(state: State) -> Iterator[AlertCondition]:
     """Report nodes whose match results should not be trusted until an operator has checked them."""
     outliers = [
         row
@@ -214,26 +212,21 @@ def find_match_deviation_alerts(state: State) -> Iterator[Alarm]:
     nodes = list(dict.fromkeys(row.node_id for row in outliers))
     if outliers:
         row = outliers[0]
-        text = (
+        cause = (
             f"match results on {', '.join(nodes[:3])} differ significantly from those on other nodes: in {row.config}, "
             f"{row.a[:20]} scores {row.score:.0%} against {row.b[:20]} on {row.node_id} "
             f"but {row.others_score:.0%} elsewhere"
         )
-        advice = (
-            f"; to discard that node's matches, run `ringrift-node matches void --node {row.node_id} --reason TEXT`"
-        )
+        remedy = f"to discard that node's matches, run `ringrift-node matches void --node {row.node_id} --reason TEXT`"
         suspects = [
             other.node_id for other in outliers if (other.config, other.a, other.b) == (row.config, row.a, row.b)
         ]
         if len(set(suspects)) > 1:
-            advice = f"; {suspects[0]} and {suspects[1]} cannot be told apart, so check both, or let a third node play"
-        yield DEVIATING_NODES.build_alert(len(nodes), text, advice)
-    differing = [audit for audit in compare_repeated_evaluations(state) if audit.verdict == "different"]
-    if differing:
-        audit = differing[0]
-        text = (
-            f"{len(differing)} {'evaluation' if len(differing) == 1 else 'evaluations'} gave a different result when "
-            f"repeated on another node (latest: match {audit.match} on {audit.node_id}, "
-            f"repeated on {audit.repeated_by})"
-        )
-        yield DIFFERING_AUDITS.build_alert(len(differing), text, "; see `ringrift-node matches nodes`")
+            remedy = f"{suspects[0]} and {suspects[1]} cannot be told apart, so check both, or let a third node play"
+        yield AlertCondition(DEVIATING_NODES.name, cause, remedy, count=len(nodes))
+    for audit in compare_repeated_evaluations(state):
+        if audit.verdict == "different":
+            cause = (
+                f"match {audit.match} on {audit.node_id} gave a different result when {audit.repeated_by} repeated it"
+            )
+            yield AlertCondition(DIFFERING_AUDITS.name, cause, "see `ringrift-node matches nodes`")

@@ -6,16 +6,15 @@ from collections.abc import Iterator
 from itertools import islice
 from typing import NamedTuple
 
-from msgspec.structs import replace
-
+from executors.text.plurals import format_count
 from ringrift_cluster.diagnostics.bad_games import suggest_game_files_to_remove
 from ringrift_cluster.diagnostics.error_lines import advise_on_item_error, find_last_job, summarize_item_error
-from ringrift_cluster.monitoring.alerts.kinds import AlertKind, format_other_configs
+from ringrift_cluster.monitoring.alerts.kinds import AlertCondition, AlertKind
 from ringrift_cluster.projects.missing_modules import find_missing_module
 from statemachine.commands.origins import Purpose
+from statemachine.conditions import join_clauses
 from statemachine.origins import has_purpose, is_pipeline_item
 from statemachine.queries import champion_digest
-from statemachine.query_results import Alarm
 from statemachine.reasons import get_test_reason_code
 from statemachine.schema.gauntlets import Gauntlet
 from statemachine.schema.work import Work
@@ -38,16 +37,15 @@ DEAD_LETTERS = AlertKind(
 )
 
 
-def find_failed_work_alerts(state: State) -> Iterator[Alarm]:
+def find_failed_work(state: State) -> Iterator[AlertCondition]:
     """Report the open failures, newest first. The counts of the alerts add up to the number of these items."""
     stages = sorted(_iter_failing_stages(state), key=lambda stage: (-stage.latest.finished_at_ms, stage.latest.seq))
     for stage in stages[:MAX_LISTED_STAGES]:
-        yield _build_stage_alert(state, stage)
+        yield _describe_stage_failures(state, stage)
     if other_count := sum(stage.item_count for stage in stages[MAX_LISTED_STAGES:]):
-        text = f"{other_count} more work {'item' if other_count == 1 else 'items'} failed"
-        yield DEAD_LETTERS.build_alert(
-            other_count, text, "; run `ringrift-node jobs list --status failed` to see the errors"
-        )
+        cause = f"{format_count(other_count, 'more work item')} failed"
+        remedy = "run `ringrift-node jobs list --status failed` to see the errors"
+        yield AlertCondition(DEAD_LETTERS.name, cause, remedy, count=other_count)
 
 
 def _iter_failing_stages(state: State) -> Iterator[StageFailures]:
@@ -77,21 +75,29 @@ def _is_work_no_longer_needed(state: State, item: Work) -> bool:
     return is_in_training_chain and config is not None and spec.work_type not in config.stages
 
 
-def _build_stage_alert(state: State, stage: StageFailures) -> Alarm:
+def _describe_stage_failures(state: State, stage: StageFailures) -> AlertCondition:
     item, count = stage
     spec = item.spec
     subject = f"{spec.config}: {spec.work_type}" if spec.config else spec.work_type
-    headline = f"{subject} failed" if count == 1 else f"{subject} failed in {count} work items"
-    module, next_step = advise_on_failed_item(state, item)
-    details = f": {summarize_item_error(state, item)}; {next_step}"
-    if not module and has_purpose(item, Purpose.TRAINING) and (advice := suggest_game_files_to_remove(state, item)):
-        details += f"; {advice}"
+    module, remedy = advise_on_failed_item(state, item)
+    if not module and has_purpose(item, Purpose.TRAINING):
+        remedy = join_clauses(remedy, suggest_game_files_to_remove(state, item))
     # The pipeline repeats its work after the remedy, which ends the alert.
     if not (module and is_pipeline_item(item)):
         selection = item.work if count == 1 else f"{spec.config} --type {spec.work_type}".lstrip()
-        details += f"; to clear this alert, run `ringrift-node jobs dismiss {selection}`"
-    alert = DEAD_LETTERS.build_alert(count, headline, details, work_type=spec.work_type)
-    return replace(alert, config=spec.config, work=item.work, missing_module=module)
+        remedy += f"; to clear this alert, run `ringrift-node jobs dismiss {selection}`"
+    return AlertCondition(
+        DEAD_LETTERS.name,
+        f"{subject} failed" if count == 1 else f"{subject} failed in {count} work items",
+        remedy,
+        summarize_item_error(state, item),
+        work=item.work,
+        scope=subject,
+        count=count,
+        config=spec.config,
+        work_type=spec.work_type,
+        missing_module=module,
+    )
 
 
 def advise_on_failed_item(state: State, item: Work) -> tuple[str, str]:
@@ -111,26 +117,13 @@ def _format_next_commands(item: Work) -> str:
 NO_TEMPLATE = AlertKind("no_template", "A pipeline stage names a job template that does not exist.")
 
 
-def find_missing_template_alerts(state: State) -> Iterator[Alarm]:
-    missing_templates = list(_find_stages_without_template(state))
-    if missing_templates:
-        config, template = missing_templates[0]
-        subject = "stage has" if len(missing_templates) == 1 else "stages have"
-        text = (
-            f"{len(missing_templates)} pipeline {subject} no job template; {config} needs the missing setting "
-            f"template/{template}, so no work is queued for that stage"
-        )
-        text += format_other_configs(config, dict(missing_templates))
-        advice = f"; add it with `ringrift-node settings set template/{template} VALUE`"
-        yield NO_TEMPLATE.build_alert(len(missing_templates), text, advice)
-
-
-def _find_stages_without_template(state: State) -> Iterator[tuple[str, str]]:
-    """Yield (config, template) for each pipeline stage whose template does not exist."""
+def find_missing_templates(state: State) -> Iterator[AlertCondition]:
     for key, config in state.configs().items():
         if not config.enabled:
             continue
         for name, stage in config.stages.items():
             is_done = name == "initial" and champion_digest(state, key)
             if not is_done and state.template(stage.template) is None:
-                yield key, stage.template
+                cause = f"{key} needs the missing setting template/{stage.template}, so its {name} stage gets no work"
+                remedy = f"add it with `ringrift-node settings set template/{stage.template} VALUE`"
+                yield AlertCondition(NO_TEMPLATE.name, cause, remedy, subject=key)

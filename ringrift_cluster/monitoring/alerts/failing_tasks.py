@@ -4,8 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 
-from ringrift_cluster.monitoring.alerts.kinds import AlertKind, format_other_nodes
-from statemachine.query_results import Alarm
+from ringrift_cluster.monitoring.alerts.kinds import AlertCondition, AlertKind
 
 TASK_FAILING = AlertKind(
     "task_failing",
@@ -14,11 +13,9 @@ TASK_FAILING = AlertKind(
 )
 
 
-def find_failing_task_alerts(errors_by_node: Mapping[str, Mapping[str, str]]) -> Iterator[Alarm]:
-    """Yield an alert for each task. `errors_by_node` has each node's last errors by task name."""
-    for task in sorted({task for errors in errors_by_node.values() for task in errors}):
-        node, *other_nodes = sorted(name for name, errors in errors_by_node.items() if task in errors)
-        headline = f"the task {task} is failing on node {node}{format_other_nodes(other_nodes)}"
-        # The error may quote a provider's output, which must not reach the webhook.
-        details = f": {errors_by_node[node][task]}; see that node's log"
-        yield TASK_FAILING.build_alert(1 + len(other_nodes), headline, details)
+def find_failing_tasks(errors_by_node: Mapping[str, Mapping[str, str]]) -> Iterator[AlertCondition]:
+    """`errors_by_node` has each node's last errors by task name. An error may quote a provider's output."""
+    failures = sorted((task, node, error) for node, errors in errors_by_node.items() for task, error in errors.items())
+    for task, node, error in failures:
+        cause = f"the task {task} is failing on node {node}"
+        yield AlertCondition(TASK_FAILING.name, cause, "see that node's log", error, subject=node, scope=task)

@@ -11,17 +11,20 @@ from collections.abc import Iterator
 from functools import lru_cache
 from itertools import islice, pairwise
 
+from msgspec.structs import replace
+
 from ringrift_cluster.controllers.evaluation.trend_verdicts import describe_finding
 from ringrift_cluster.diagnostics.error_lines import summarize_error
-from ringrift_cluster.monitoring.alerts.kinds import AlertKind, format_other_configs
+from ringrift_cluster.monitoring.alerts.kinds import AlertCondition, AlertKind
 from statemachine.accounting.pause_limits import has_trained_last_generation
 from statemachine.commands.trends import Trend, TrendVerdict
+from statemachine.conditions import join_clauses
 from statemachine.evaluation.elo import describe_if_target_elo_reached
 from statemachine.models.collapses import find_collapse_series
 from statemachine.models.registry import is_initial_champion
 from statemachine.models.rejections import was_skipped
 from statemachine.models.trends import get_trend, get_trend_with_verdict
-from statemachine.query_results import Alarm, Reason
+from statemachine.query_results import Reason
 from statemachine.schema.models import Model, ModelStatus
 from statemachine.schema.training_lines import CollapseSeries
 from statemachine.state import State
@@ -56,53 +59,59 @@ WORSE_THAN_GUESSING = AlertKind(
 NOT_LEARNING = AlertKind("not_learning", "The models of a config no longer improve.")
 
 
-def find_training_progress_alerts(state: State) -> Iterator[Alarm]:
+def find_learning_problems(state: State) -> Iterator[AlertCondition]:
     """Report configs whose models are worse than a constant prediction or do not improve. Runs in O(configs).
 
     Branches raise no alert, because they are experiments whose purpose is to measure how well they learn.
     """
     enabled = [key for key, config in state.configs().items() if config.enabled and key not in state.branches]
-    worse = [(key, losses) for key in enabled if (losses := _find_losses_worse_than_guessing(state, key))]
-    if worse:
-        key, (loss, constant_loss) = worse[0]
-        # A larger window has no effect while training omits the games that do not fit into its memory.
-        is_limited_by_memory = "omitted_positions" in latest_training_metrics(state, key)
-        window_setting = "training.stage.needs.ram_bytes" if is_limited_by_memory else "training.window_games"
-        text = (
-            f"{_format_config_count(len(worse), 'has', 'have')} models that predict the results of new games "
-            "worse than a constant "
-            f"prediction; {key} has been worse for {WORSE_IN_A_ROW} training runs "
-            f"(loss {loss} versus {constant_loss}). The models are overfitting: increase `{window_setting}`, "
-            "train for fewer steps, or lower `learning_rate`"
-        )
-        text += format_other_configs(key, dict(worse))
-        yield WORSE_THAN_GUESSING.build_alert(len(worse), text, work_type="training")
-    yield from _find_decline_alerts(state, enabled)
-    yield from _find_collapse_alerts(state, enabled)
-    stuck = [(key, reasons) for key in enabled if (reasons := tuple(_find_stall_reasons(state, key)))]
-    if stuck:
-        key, reasons = stuck[0]
-        text = f"{_format_config_count(len(stuck), 'is', 'are')} not improving; {key}: {reasons[0].detail}"
-        text += format_other_configs(key, dict(stuck))
-        other_reasons = "".join(f"; {reason.detail}" for reason in reasons[1:])
-        yield NOT_LEARNING.build_alert(len(stuck), text, other_reasons, work_type="training", reasons=reasons)
+    for describe in (_describe_overfitting, _describe_decline, _describe_collapse, _describe_stall):
+        for key in enabled:
+            if condition := describe(state, key):
+                yield replace(condition, subject=key, work_type="training")
+
+
+def _describe_overfitting(state: State, key: str) -> AlertCondition | None:
+    recent_runs = list(islice(_iterate_training_metrics(state, key), WORSE_IN_A_ROW))
+    pairs = [_parse_validation_and_baseline_loss(metrics, "value") for metrics in recent_runs]
+    if len(recent_runs) < WORSE_IN_A_ROW or not all(pair and pair[0] > pair[1] for pair in pairs):
+        return None
+    metrics = recent_runs[0]
+    # A larger window has no effect while training omits the games that do not fit into its memory.
+    window_setting = "training.stage.needs.ram_bytes" if "omitted_positions" in metrics else "training.window_games"
+    return AlertCondition(
+        WORSE_THAN_GUESSING.name,
+        f"for {WORSE_IN_A_ROW} training runs, the models of {key} have predicted the results of new games worse than "
+        f"a constant prediction (loss {metrics['validation_value_loss']} versus {metrics['constant_value_loss']})",
+        f"the models are overfitting: increase `{window_setting}`, train for fewer steps, or lower `learning_rate`",
+    )
+
+
+def _describe_stall(state: State, key: str) -> AlertCondition | None:
+    signs = list(_find_stall_reasons(state, key))
+    if not signs:
+        return None
+    return AlertCondition(
+        NOT_LEARNING.name,
+        f"{key} is not improving: {signs[0].cause}",
+        join_clauses(signs[0].remedy, *(sign.sentence for sign in signs[1:])),
+        reasons=tuple(Reason.from_condition(sign, sign.count) for sign in signs),
+    )
 
 
 REGRESSION = AlertKind("regression", "The recent models of a config are clearly weaker than its earlier models.")
 
 
-def _find_decline_alerts(state: State, keys: list[str]) -> Iterator[Alarm]:
-    declines = [(key, trend) for key in keys if (trend := get_trend_with_verdict(state, key, TrendVerdict.DECLINING))]
-    if declines:
-        key, trend = declines[0]
-        count = _format_config_count(len(declines), "has", "have")
-        text = f"{count} become weaker; {key}: {describe_finding(trend.finding)}"
-        text += format_other_configs(key, dict(declines))
-        yield REGRESSION.build_alert(len(declines), text, _advise_on_decline(state, key, trend), work_type="training")
+def _describe_decline(state: State, key: str) -> AlertCondition | None:
+    trend = get_trend_with_verdict(state, key, TrendVerdict.DECLINING)
+    if trend is None:
+        return None
+    cause = f"{key} has become weaker: {describe_finding(trend.finding)}"
+    return AlertCondition(REGRESSION.name, cause, _advise_on_decline(state, key, trend))
 
 
 def _advise_on_decline(state: State, key: str, trend: Trend) -> str:
-    advice = "; check its loss curves, and lower the learning rate"
+    advice = "check its loss curves, and lower the learning rate"
     best = state.models.get(trend.best)
     if best is None or best.digest not in state.artifacts:
         return advice
@@ -117,25 +126,25 @@ def _advise_on_decline(state: State, key: str, trend: Trend) -> str:
 COLLAPSE = AlertKind("collapse", "A trained model cannot play, or is much weaker than the champion.")
 
 
-def _find_collapse_alerts(state: State, keys: list[str]) -> Iterator[Alarm]:
-    collapses = [(key, series) for key in keys if (series := _find_collapses_to_report(state, key))]
-    if not collapses:
-        return
-    key, series = collapses[0]
+def _describe_collapse(state: State, key: str) -> AlertCondition | None:
+    series = _find_collapses_to_report(state, key)
+    if series is None:
+        return None
     name = f"g{state.models[series.latest.model].generation}"
-    text = f"{_format_config_count(len(collapses), 'has', 'have')} a model that collapsed; {name} of {key}"
-    text += format_other_configs(key, dict(collapses))
-    advice = f": {summarize_error(series.latest.reason)}"
+    remedy = f"see `ringrift-node models show {key} {name}`"
     if state.training_lines[key].collapse is not None:
-        advice += "; the champion plays all games until a later model finishes a gating match without a large loss"
-    advice += f"; see `ringrift-node models show {key} {name}`"
+        remedy = (
+            f"the champion plays all games until a later model finishes a gating match without a large loss; {remedy}"
+        )
     if series.count >= COLLAPSES_FOR_LASTING_ALERT:
-        advice += f"; training has collapsed {series.count} times without a promotion, so lower the learning rate"
+        remedy += f"; training has collapsed {series.count} times without a promotion, so lower the learning rate"
     else:
-        advice += "; if this recurs, lower the learning rate"
+        remedy += "; if this recurs, lower the learning rate"
     if state.keeps_training_state(key):
-        advice += ", and remove the damaged training states with `ringrift-node artifacts remove`"
-    yield COLLAPSE.build_alert(len(collapses), text, advice, work_type="training")
+        remedy += ", and remove the damaged training states with `ringrift-node artifacts remove`"
+    return AlertCondition(
+        COLLAPSE.name, f"the model {name} of {key} has collapsed", remedy, summarize_error(series.latest.reason)
+    )
 
 
 def _find_collapses_to_report(state: State, key: str) -> CollapseSeries | None:
@@ -145,10 +154,6 @@ def _find_collapses_to_report(state: State, key: str) -> CollapseSeries | None:
     if row is not None and row.collapse is not None:
         return CollapseSeries(count, row.collapse)
     return series if count >= COLLAPSES_FOR_LASTING_ALERT else None
-
-
-def _format_config_count(count: int, singular: str, plural: str) -> str:
-    return f"1 config {singular}" if count == 1 else f"{count} configs {plural}"
 
 
 def _iterate_models_newest_first(state: State, config: str) -> Iterator[Model]:
@@ -179,40 +184,34 @@ def _parse_validation_and_baseline_loss(metrics: dict[str, str], head: str) -> t
     return None if loss is None or constant_loss is None else (loss, constant_loss)
 
 
-def _find_losses_worse_than_guessing(state: State, config: str) -> tuple[str, str] | None:
-    """Return the latest value loss and constant-prediction loss as strings, if all recent training runs were worse."""
-    recent_runs = list(islice(_iterate_training_metrics(state, config), WORSE_IN_A_ROW))
-    pairs = [_parse_validation_and_baseline_loss(metrics, "value") for metrics in recent_runs]
-    if len(recent_runs) < WORSE_IN_A_ROW or not all(pair and pair[0] > pair[1] for pair in pairs):
-        return None
-    return recent_runs[0]["validation_value_loss"], recent_runs[0]["constant_value_loss"]
-
-
-def _find_stall_reasons(state: State, config: str) -> Iterator[Reason]:
+def _find_stall_reasons(state: State, config: str) -> Iterator[AlertCondition]:
     """Yield the signs that a config is not improving, each with advice on what to check."""
     if trend := get_trend_with_verdict(state, config, TrendVerdict.PLATEAU):
-        text = f"{describe_finding(trend.finding)}; lower the learning rate, or use a deeper search or a larger network"
-        yield Reason("plateau", trend.generation - trend.finding.since_generation, text)
+        remedy = "lower the learning rate, or use a deeper search or a larger network"
+        generations = trend.generation - trend.finding.since_generation
+        yield AlertCondition("plateau", describe_finding(trend.finding), remedy, count=generations)
     elif _do_rejections_show_stall(state, config):
-        text = (
-            f"the last {REJECTED_IN_A_ROW} candidate models were rejected; to see their scores, run "
-            f"`ringrift-node tests list --config {config}`"
+        yield AlertCondition(
+            "rejected",
+            f"the last {REJECTED_IN_A_ROW} candidate models were rejected",
+            f"to see their scores, run `ringrift-node tests list --config {config}`",
+            count=REJECTED_IN_A_ROW,
         )
-        yield Reason("rejected", REJECTED_IN_A_ROW, text)
     recent_runs = list(islice(_iterate_training_metrics(state, config), FLAT_IN_A_ROW))
     if len(recent_runs) == FLAT_IN_A_ROW and all(_is_loss_flat(metrics) for metrics in recent_runs):
-        text = (
+        yield AlertCondition(
+            "flat",
             f"in the last {FLAT_IN_A_ROW} training runs, neither the policy nor the value loss on validation games "
-            "beat a constant prediction; check that the games belong to this config and that their outcomes "
-            "depend on the moves played"
+            "beat a constant prediction",
+            "check that the games belong to this config and that their outcomes depend on the moves played",
+            count=FLAT_IN_A_ROW,
         )
-        yield Reason("flat", FLAT_IN_A_ROW, text)
     dead_units = _DEAD.fullmatch(recent_runs[0].get("dead_units", "")) if recent_runs else None
     if dead_units:
         dead_count, unit_count = map(int, dead_units.groups())
         if unit_count and 2 * dead_count > unit_count:
-            text = f"{dead_units[0]} units of the score head are dead; lower `learning_rate`"
-            yield Reason("dead_units", dead_count, text)
+            cause = f"{dead_units[0]} units of the score head are dead"
+            yield AlertCondition("dead_units", cause, "lower `learning_rate`", count=dead_count)
     created_times_ms = [
         model.created_at_ms for model in islice(_iterate_models_newest_first(state, config), RECENT_MODELS)
     ]
@@ -229,11 +228,8 @@ def _find_stall_reasons(state: State, config: str) -> Iterator[Reason]:
     if expects_models and idle_ms >= max(
         IDLE_FACTOR * max_interval_ms, IDLE_ALERT_DELAYS * state.timing.alarm_after_ms
     ):
-        text = (
-            f"no model has been trained for {idle_ms // 60_000} min; check its self-play and training items with "
-            f"`ringrift-node work list --config {config}`"
-        )
-        yield Reason("idle", 1, text)
+        remedy = f"check its self-play and training items with `ringrift-node work list --config {config}`"
+        yield AlertCondition("idle", f"no model has been trained for {idle_ms // 60_000} min", remedy)
 
 
 def _do_rejections_show_stall(state: State, config: str) -> bool:

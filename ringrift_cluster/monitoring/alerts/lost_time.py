@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from executors.text.plurals import format_names
 from ringrift_cluster.diagnostics.lost_time import LOSS_NAMES, advise_on_loss
 from ringrift_cluster.diagnostics.machine_time import LOSSES, PERIOD_MS, get_fleet_time, sum_machine_time
-from ringrift_cluster.monitoring.alerts.kinds import MAX_NAMED, AlertKind
+from ringrift_cluster.monitoring.alerts.grouping import MAX_NAMED_NODES
+from ringrift_cluster.monitoring.alerts.kinds import AlertCondition, AlertKind
 from ringrift_cluster.monitoring.bill import get_hourly_price_cents
-from statemachine.query_results import Alarm
 from statemachine.state import State
 
 LOST_TIME = AlertKind(
@@ -17,8 +18,8 @@ LOST_TIME = AlertKind(
 )
 
 
-def find_lost_time_alerts(state: State) -> Iterator[Alarm]:
-    """Yield one alert for the nodes that share their largest loss."""
+def find_lost_time(state: State) -> Iterator[AlertCondition]:
+    """Yield one condition for the nodes that share their largest loss."""
     fleet_time = get_fleet_time(state)
     for account in LOSSES:
         nodes = [name for name in fleet_time.wasteful_nodes if fleet_time.by_node[name].largest_fault is account]
@@ -26,15 +27,14 @@ def find_lost_time_alerts(state: State) -> Iterator[Alarm]:
             continue
         times = [fleet_time.by_node[name] for name in nodes]
         total = sum_machine_time(times)
-        names = ", ".join(nodes[:MAX_NAMED]) + (f" and {len(nodes) - MAX_NAMED} more" if len(nodes) > MAX_NAMED else "")
-        headline = (
-            f"{names} lost {total.lost_ms / sum(total.account_ms):.0%} of the last {PERIOD_MS // 60_000} min, "
-            f"mostly to {LOSS_NAMES[account]}"
-        )
         cents = sum(
             (get_hourly_price_cents(state, name) or 0) * time.lost_ms / sum(time.account_ms)
             for name, time in zip(nodes, times, strict=True)
         )
         cost = f", which costs {cents / 100:.2f} {state.billing.currency}/h" if cents >= 1 else ""
-        details = f"{cost}; {advise_on_loss(account, nodes[0])}"
-        yield LOST_TIME.build_alert(len(nodes), headline, details, faulty_node=nodes[0])
+        cause = (
+            f"{format_names(nodes, MAX_NAMED_NODES)} lost {total.lost_ms / sum(total.account_ms):.0%} of the last "
+            f"{PERIOD_MS // 60_000} min, mostly to {LOSS_NAMES[account]}{cost}"
+        )
+        remedy = advise_on_loss(account, nodes[0])
+        yield AlertCondition(LOST_TIME.name, cause, remedy, scope=account.name, count=len(nodes), node=nodes[0])

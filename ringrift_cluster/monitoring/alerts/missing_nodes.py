@@ -5,8 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from ringrift_cluster.fleet.inventory import list_machines_without_node
-from ringrift_cluster.monitoring.alerts.kinds import AlertKind, format_other_nodes
-from statemachine.query_results import Alarm
+from ringrift_cluster.monitoring.alerts.kinds import AlertCondition, AlertKind
 from statemachine.state import State
 
 NODE_MISSING = AlertKind(
@@ -14,10 +13,7 @@ NODE_MISSING = AlertKind(
 )
 
 
-def find_missing_node_alerts(state: State) -> Iterator[Alarm]:
-    if names := list_machines_without_node(state):
-        headline = f"machine {names[0]} should run a node but does not{format_other_nodes(names[1:])}"
-        advice = (
-            f"; run `ringrift-node fleet install {names[0]}`, or `ringrift-node fleet start {names[0]}` after a stop"
-        )
-        yield NODE_MISSING.build_alert(len(names), headline, advice)
+def find_missing_nodes(state: State) -> Iterator[AlertCondition]:
+    for name in list_machines_without_node(state):
+        remedy = f"run `ringrift-node fleet install {name}`, or `ringrift-node fleet start {name}` after a stop"
+        yield AlertCondition(NODE_MISSING.name, f"machine {name} should run a node but does not", remedy, subject=name)

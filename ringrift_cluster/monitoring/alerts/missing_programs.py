@@ -5,11 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from ringrift_cluster.diagnostics.node_survey import copy_node_as_healthy
-from ringrift_cluster.monitoring.alerts.kinds import AlertKind, format_other_nodes
+from ringrift_cluster.monitoring.alerts.kinds import AlertCondition, AlertKind
 from statemachine.cluster.pinned_versions import list_pinned_templates_in_use
 from statemachine.cluster.reliability import is_node_reliable
 from statemachine.conditions import Condition
-from statemachine.query_results import Alarm
 from statemachine.schema.peers import PeerStatus
 from statemachine.state import State
 from statemachine.work.eligibility import find_placement_obstacle
@@ -19,11 +18,10 @@ NO_PROGRAM = AlertKind("no_program", "No node has, or can build, the program of 
 BUILD_FAILING = AlertKind("build_failing", "Some nodes cannot build a project's code, so they get none of its jobs.")
 
 
-def find_missing_program_alerts(state: State) -> Iterator[Alarm]:
+def find_missing_programs(state: State) -> Iterator[AlertCondition]:
     """Report the job templates that no node can run, and the nodes that fail to build code that others can run."""
     if not state.index.lacking:
         return
-    unrunnable = []
     build_errors: dict[str, str] = {}
     pinned_names = [pinned.name for pinned in list_pinned_templates_in_use(state)]
     for name in (*state.templates(), *pinned_names):
@@ -31,22 +29,16 @@ def find_missing_program_alerts(state: State) -> Iterator[Alarm]:
         obstacles = _find_obstacles_by_node(state, name, missing) if missing else {}
         errors = {node: entry.cause for node, entry in obstacles.items() if entry and entry.code == "program"}
         if errors and None not in obstacles.values():
-            unrunnable.append((name, next(iter(errors.values()))))
+            cause = f"the job template {name} cannot run on any node"
+            yield AlertCondition(NO_PROGRAM.name, cause, detail=next(iter(errors.values())), subject=name)
             continue
         # It is normal that only some machines have the files of a template without a project.
         for node in map(state.peers.__getitem__, errors):
             if name not in node.lacking and is_node_reliable(node) and not node.draining:
                 build_errors.setdefault(node.peer, errors[node.peer])
-    if unrunnable:
-        name, reason = unrunnable[0]
-        noun = "template" if len(unrunnable) == 1 else "templates"
-        text = f"{len(unrunnable)} job {noun} cannot run on any node, starting with {name}"
-        yield NO_PROGRAM.build_alert(len(unrunnable), text, f": {reason}")
-    if build_errors:
-        first, *others = sorted(build_errors)
-        headline = f"a project's build fails on {first}{format_other_nodes(others)}"
-        details = f": {build_errors[first]}; repair the node, or run `ringrift-node nodes drain {first}`"
-        yield BUILD_FAILING.build_alert(len(build_errors), headline, details, faulty_node=first)
+    for name, error in sorted(build_errors.items()):
+        remedy = f"repair the node, or run `ringrift-node nodes drain {name}`"
+        yield AlertCondition(BUILD_FAILING.name, f"a project's build fails on {name}", remedy, error, node=name)
 
 
 def _find_obstacles_by_node(state: State, template: str, missing: tuple[str, ...]) -> dict[str, Condition | None]:

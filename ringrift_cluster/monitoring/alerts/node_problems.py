@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from ringrift_cluster.monitoring.alerts.kinds import MAX_EXPLAINED, AlertKind, format_other_nodes
+from ringrift_cluster.monitoring.alerts.kinds import AlertCondition, AlertKind
 from statemachine.cluster.reliability import is_node_reliable
-from statemachine.query_results import Alarm
+from statemachine.conditions import join_clauses
 from statemachine.reasons import get_not_ready_code
 from statemachine.schema.peers import Peer
 from statemachine.state import State
@@ -30,19 +30,14 @@ _CONDITIONS = {
 NODE_PROBLEM_KINDS = {code: AlertKind(code.value, _CONDITIONS[code]) for code in NodeProblemCode}
 
 
-def find_node_problem_alerts(state: State) -> Iterator[Alarm]:
-    """Yield one alert for each code that reachable nodes report, with the text of the first of those nodes."""
-    texts_by_code: dict[NodeProblemCode, dict[str, list[str]]] = {}
-    for name in sorted(state.index.with_problems):
-        peer = state.peers[name]
-        for problem in peer.problems or ():
-            if _is_problem_current(peer, problem.code):
-                texts_by_code.setdefault(problem.code, {}).setdefault(name, []).append(problem.text)
-    for code, texts_by_node in sorted(texts_by_code.items()):
-        first_node, *other_nodes = texts_by_node
-        # The webhook receives only the headline, so the headline includes the advice.
-        headline = f"node {first_node}: {'; '.join(texts_by_node[first_node])}{format_other_nodes(other_nodes)}"
-        yield NODE_PROBLEM_KINDS[code].build_alert(len(texts_by_node), headline, faulty_node=first_node)
+def find_node_problems(state: State) -> Iterator[AlertCondition]:
+    """Report the problems of reachable nodes. A stored problem has its cause and its remedy in one text."""
+    for peer in map(state.peers.__getitem__, sorted(state.index.with_problems)):
+        for code in sorted({problem.code for problem in peer.problems or ()}):
+            if _is_problem_current(peer, code):
+                texts = [problem.text for problem in peer.problems or () if problem.code is code]
+                cause = f"node {peer.peer}: {join_clauses(*texts)}"
+                yield AlertCondition(NODE_PROBLEM_KINDS[code].name, cause, node=peer.peer)
 
 
 def _is_problem_current(peer: Peer, code: NodeProblemCode) -> bool:
@@ -55,18 +50,13 @@ def _is_problem_current(peer: Peer, code: NodeProblemCode) -> bool:
 NOT_READY = AlertKind("not_ready", "Reachable nodes do not accept jobs, for example because of low disk space.")
 
 
-def find_unready_node_alerts(state: State) -> Iterator[Alarm]:
+def find_unready_nodes(state: State) -> Iterator[AlertCondition]:
     """Report reachable nodes that do not accept jobs, for example because of low disk space or a preemption notice."""
-    peers = [state.peers[name] for name in sorted(state.index.not_ready)]
-    unready = [peer for peer in peers if peer.status in REACHABLE and not _is_node_intentionally_unready(peer)]
-    if unready:
-        first, *others = (f"{peer.peer}: {peer.facts.not_ready}" for peer in unready[:MAX_EXPLAINED])
-        if len(unready) > MAX_EXPLAINED:
-            others.append(f"and {len(unready) - MAX_EXPLAINED} more")
-        subject = "node is" if len(unready) == 1 else "nodes are"
-        text = f"{len(unready)} {subject} not accepting jobs: {first}"
-        details = "".join(f"; {other}" for other in others)
-        yield NOT_READY.build_alert(len(unready), text, details, faulty_node=unready[0].peer)
+    for peer in map(state.peers.__getitem__, sorted(state.index.not_ready)):
+        if peer.status in REACHABLE and not _is_node_intentionally_unready(peer):
+            yield AlertCondition(
+                NOT_READY.name, f"{peer.peer} is not accepting jobs: {peer.facts.not_ready}", node=peer.peer
+            )
 
 
 def _is_node_intentionally_unready(peer: Peer) -> bool:

@@ -7,7 +7,8 @@ from functools import cache
 from typing import NamedTuple
 
 from ringrift_cluster.controllers.evaluation.rating_fit import RatingFit
-from ringrift_cluster.monitoring.alerts.kinds import AlertKind, format_other_configs
+from ringrift_cluster.monitoring.alerts.grouping import group_into_alerts
+from ringrift_cluster.monitoring.alerts.kinds import AlertCondition, AlertKind
 from ringrift_cluster.monitoring.champion_history import Periods, find_position_at
 from statemachine.evaluation.abtests import critical_z_value
 from statemachine.models.registry import UNGATED, participant_model_digest
@@ -99,15 +100,15 @@ STRENGTH_FALLING = AlertKind(
 
 def build_decline_alerts(declines: Iterable[RatingDecline | None]) -> tuple[Alarm, ...]:
     """Return one alert that describes the largest decline of all configs, or no alert."""
-    found_declines = [decline for decline in declines if decline is not None]
-    if not found_declines:
-        return ()
-    elo, config, champion_elo, peak_generation = max(found_declines)
-    text = (
-        f"the champion of {config} is rated {champion_elo:.0f}, which is {elo:.0f} Elo below the 24-hour peak "
-        f"(g{peak_generation})"
+    return group_into_alerts(map(_describe_decline, sorted(filter(None, declines), reverse=True)))
+
+
+def _describe_decline(decline: RatingDecline) -> AlertCondition:
+    return AlertCondition(
+        STRENGTH_FALLING.name,
+        f"the champion of {decline.config} is rated {decline.champion_elo:.0f}, which is {decline.elo:.0f} Elo below "
+        f"the 24-hour peak (g{decline.peak_generation})",
+        f"compare the models with `ringrift-node elo {decline.config}`, and restore an earlier champion with "
+        "`ringrift-node models rollback`",
+        subject=decline.config,
     )
-    text += format_other_configs(config, (decline.config for decline in found_declines))
-    compare = f"compare the models with `ringrift-node elo {config}`"
-    advice = f"; {compare}, and restore an earlier champion with `ringrift-node models rollback`"
-    return (STRENGTH_FALLING.build_alert(len(found_declines), text, advice),)

@@ -6,8 +6,10 @@ from collections.abc import Iterator
 
 from msgspec.structs import replace
 
-from ringrift_cluster.monitoring.alerts.kinds import AlertKind
+from ringrift_cluster.monitoring.alerts.grouping import render_alert
+from ringrift_cluster.monitoring.alerts.kinds import AlertCondition, AlertKind
 from ringrift_cluster.protocol.status import Status
+from statemachine.conditions import Severity
 from statemachine.query_results import Alarm
 
 NODE_DEGRADED = AlertKind(
@@ -18,11 +20,11 @@ NODE_DEGRADED = AlertKind(
 
 
 def find_responding_node_alerts(status: Status) -> Iterator[Alarm]:
+    conditions = [AlertCondition(NODE_DEGRADED.name, text) for text in _describe_problems(status)]
     if status.halted:
-        alert = NODE_DEGRADED.build_alert(1, status.halted, "; a restart does not fix this error, see the node's log")
-        yield replace(alert, node=status.node_id, critical=True)
-    for text in _describe_problems(status):
-        yield replace(NODE_DEGRADED.build_alert(1, text), node=status.node_id)
+        remedy = "a restart does not fix this error, see the node's log"
+        conditions.insert(0, AlertCondition(NODE_DEGRADED.name, status.halted, remedy, severity=Severity.FAILED))
+    return (replace(render_alert([condition]), node=status.node_id) for condition in conditions)
 
 
 def _describe_problems(status: Status) -> Iterator[str]:

@@ -3,34 +3,33 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator
-
-from msgspec.structs import replace
+from operator import attrgetter
 
 from ringrift_cluster.diagnostics.silent_jobs import iter_silent_jobs
-from ringrift_cluster.monitoring.alerts.kinds import AlertKind
-from statemachine.query_results import Alarm
-from statemachine.schema.jobs import Job
+from ringrift_cluster.monitoring.alerts.kinds import AlertCondition, AlertKind
 from statemachine.state import State
 
 SILENT_JOB = AlertKind("silent_job", "A running job of a config has reported no progress for unusually long.")
 
 
-def find_silent_job_alerts(state: State, reported_items: Collection[str]) -> Iterator[Alarm]:
-    """Yield an alert for each stage with silent jobs, apart from the items that other alerts already name."""
-    jobs_by_stage: dict[tuple[str, str], list[Job]] = {}
-    for job in iter_silent_jobs(state):
-        if job.work not in reported_items:
-            jobs_by_stage.setdefault((job.config, job.work_type), []).append(job)
-    for (key, stage), jobs in sorted(jobs_by_stage.items()):
-        job = min(jobs, key=lambda job: (job.progress_at_ms, job.job))
+def find_silent_jobs(state: State, reported_items: Collection[str]) -> Iterator[AlertCondition]:
+    """Each stage with silent jobs gets an alert. The items that other alerts already name are omitted."""
+    jobs = [job for job in iter_silent_jobs(state) if job.work not in reported_items]
+    for job in sorted(jobs, key=attrgetter("config", "work_type", "progress_at_ms", "job")):
         silence_ms = state.now_ms - job.progress_at_ms
-        headline = f"{key}: the {stage} job {job.job} on {job.peer} has been silent for {silence_ms // 60_000} min"
-        if len(jobs) > 1:
-            headline += f" (silent {stage} jobs: {len(jobs)})"
-        details = (
-            f"; run `ringrift-node logs {job.work}`, and if the program hangs, `ringrift-node jobs cancel {job.work}`"
+        remedy = (
+            f"run `ringrift-node logs {job.work}`, and if the program hangs, `ringrift-node jobs cancel {job.work}`"
         )
         if not job.counts:
-            details += "; if it is working, set `progress` in its template or raise timing.hung_floor_ms"
-        alert = SILENT_JOB.build_alert(len(jobs), headline, details, work_type=stage, waited_ms=silence_ms)
-        yield replace(alert, config=key, work=job.work)
+            remedy += "; if it is working, set `progress` in its template or raise timing.hung_floor_ms"
+        yield AlertCondition(
+            SILENT_JOB.name,
+            f"{job.config}: the {job.work_type} job {job.job} on {job.peer} has been silent for "
+            f"{silence_ms // 60_000} min",
+            remedy,
+            work=job.work,
+            scope=f"{job.config}/{job.work_type}",
+            config=job.config,
+            work_type=job.work_type,
+            waited_ms=silence_ms,
+        )

@@ -6,14 +6,17 @@ import logging
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
+from ringrift_cluster.controllers.obstacles import describe_cluster_pause
 from ringrift_cluster.diagnostics.waits import explain_stalled_queue
 from ringrift_cluster.monitoring.alerts import availability, current
-from ringrift_cluster.monitoring.alerts.failed_starts import find_failed_start_alerts
-from ringrift_cluster.monitoring.alerts.failing_tasks import find_failing_task_alerts
-from ringrift_cluster.monitoring.alerts.gpus import find_idle_gpu_alerts
+from ringrift_cluster.monitoring.alerts.failed_starts import find_failed_starts
+from ringrift_cluster.monitoring.alerts.failing_tasks import find_failing_tasks
+from ringrift_cluster.monitoring.alerts.gpus import find_idle_gpus
+from ringrift_cluster.monitoring.alerts.grouping import group_into_alerts, render_alert
+from ringrift_cluster.monitoring.alerts.kinds import AlertCondition, AlertKind
 from ringrift_cluster.monitoring.alerts.late_work import find_late_work_alerts
-from ringrift_cluster.monitoring.alerts.lost_time import find_lost_time_alerts
-from ringrift_cluster.monitoring.alerts.missing_nodes import find_missing_node_alerts
+from ringrift_cluster.monitoring.alerts.lost_time import find_lost_time
+from ringrift_cluster.monitoring.alerts.missing_nodes import find_missing_nodes
 from ringrift_cluster.monitoring.ttl_cache import TtlCache
 from statemachine.cluster.reliability import is_node_reliable
 from statemachine.queries import count_reliable_nodes
@@ -23,19 +26,19 @@ from statemachine.state import State
 
 log = logging.getLogger("ringrift.alerts")
 
-AlertSource = Callable[[State], Iterable[Alarm]]
+AlertSource = Callable[[State], Iterable[AlertCondition]]
+
+CLUSTER_PAUSED = AlertKind("cluster_paused", "Scheduling is paused in the whole cluster.")
 
 
 def collect_active_alerts(state: State, extension_sources: Sequence[AlertSource] = ()) -> tuple[Alarm, ...]:
     """Return the alerts that depend only on the cluster state, and may be cached."""
+    sources = (*extension_sources, find_idle_gpus, find_lost_time, find_missing_nodes)
     return (
         *(_run_scheduler_query(find_late_work_alerts, state) or ()),
-        *find_failed_start_alerts(state),
+        *group_into_alerts(find_failed_starts(state)),
         *current.find_state_alerts(state),
-        *(alert for source in extension_sources for alert in source(state)),
-        *find_idle_gpu_alerts(state),
-        *find_lost_time_alerts(state),
-        *find_missing_node_alerts(state),
+        *group_into_alerts(condition for source in sources for condition in source(state)),
     )
 
 
@@ -58,13 +61,14 @@ def find_health_alerts(state: State, status: ReplicaStatus, own_failing_tasks: M
         # Nobody can restart a machine that its provider has taken away, and the autoscaler retires its node.
         gone_names = {name for name, rental in state.rentals.machines.items() if rental.gone}
         expected_nodes = (node for node in state.peers.values() if node.peer not in gone_names)
-        yield from availability.find_unreachable_node_alerts(expected_nodes, silent_voters, state.now_ms)
+        yield from group_into_alerts(availability.find_unreachable_nodes(expected_nodes, silent_voters, state.now_ms))
     # A silent node cannot withdraw its report, and its controllers have moved to another leader.
     nodes = [state.peers[name] for name in state.index.with_problems if name not in silent_voters]
     reported_tasks = {node.peer: node.failing_tasks or {} for node in nodes if is_node_reliable(node)}
-    yield from find_failing_task_alerts({**reported_tasks, status.node_id: own_failing_tasks})
+    yield from group_into_alerts(find_failing_tasks({**reported_tasks, status.node_id: own_failing_tasks}))
     if state.cluster.paused:
-        yield availability.build_pause_alert(state.cluster.pause_reason)
+        pause = describe_cluster_pause(state)
+        yield render_alert([AlertCondition(CLUSTER_PAUSED.name, pause.cause, pause.remedy)])
 
 
 def _is_voter_silent(state: State, status: ReplicaStatus, voter: str) -> bool:

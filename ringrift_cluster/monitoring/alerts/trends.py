@@ -6,7 +6,8 @@ from collections.abc import Iterator, Mapping, Sequence
 from itertools import pairwise
 from statistics import linear_regression
 
-from ringrift_cluster.monitoring.alerts.kinds import AlertKind
+from ringrift_cluster.monitoring.alerts.grouping import group_into_alerts
+from ringrift_cluster.monitoring.alerts.kinds import AlertCondition, AlertKind
 from statemachine.query_results import Alarm
 
 #: Trends are computed from means over `STEP_MIN` within the last `WINDOW_MIN`.
@@ -43,24 +44,22 @@ def find_trend_alerts(recent: Series, latest: Mapping[str, float] | None = None)
 
     `recent` has means over `STEP_MIN`, and `latest` has each series' newest sample.
     """
-    return (
-        *_forecast_disk_and_memory_alerts(recent, latest or {}),
-        *_find_queue_growth_alerts(recent.get("pending", ())),
-    )
+    shortages = _forecast_shortages(recent, latest or {})
+    return group_into_alerts((*shortages, *_find_queue_growth(recent.get("pending", ()))))
 
 
 DISK_FILLING = AlertKind("disk_filling", "A node's disk will be full within hours at the current rate.")
 MEMORY_FILLING = AlertKind("memory_filling", "A node's memory will be exhausted within hours at the current rate.")
 
 
-def _forecast_disk_and_memory_alerts(recent: Series, latest: Mapping[str, float]) -> Iterator[Alarm]:
-    for metric, kind, advice in (
-        ("disk_free", DISK_FILLING, "free up disk space, or the node will stop accepting jobs"),
-        ("memory_free", MEMORY_FILLING, "a process on that node may be leaking memory"),
+def _forecast_shortages(recent: Series, latest: Mapping[str, float]) -> Iterator[AlertCondition]:
+    for resource, kind, remedy in (
+        ("disk", DISK_FILLING, "free up disk space, or the node will stop accepting jobs"),
+        ("memory", MEMORY_FILLING, "a process on that node may be leaking memory"),
     ):
-        forecasts: dict[str, tuple[float, float]] = {}
+        forecasts = []
         for name, values in recent.items():
-            if not name.endswith(f"/{metric}"):
+            if not name.endswith(f"/{resource}_free"):
                 continue
             last_mean = next((value for value in reversed(values) if value is not None), 0.0)
             free_bytes = latest.get(name, last_mean)
@@ -68,32 +67,28 @@ def _forecast_disk_and_memory_alerts(recent: Series, latest: Mapping[str, float]
             if hours is not None and hours <= FORECAST_HORIZON_H:
                 # The series is named `node/NODE/METRIC`.
                 node = name.split("/", 1)[1].rpartition("/")[0]
-                forecasts[node] = (hours, free_bytes)
-        if forecasts:
-            soonest_node = min(forecasts, key=lambda name: forecasts[name][0])
-            hours, free_bytes = forecasts[soonest_node]
-            resource = "disk" if metric == "disk_free" else "memory"
-            other_nodes_note = f"; other nodes with the same trend: {len(forecasts) - 1}" if len(forecasts) > 1 else ""
-            text = (
-                f"the {resource} of {soonest_node} will be full in {max(hours, 0.1):.1f} h at the current rate "
+                forecasts.append((hours, node, free_bytes))
+        for hours, node, free_bytes in sorted(forecasts):
+            cause = (
+                f"the {resource} of {node} will be full in {max(hours, 0.1):.1f} h at the current rate "
                 f"({free_bytes / GIB:.0f} GiB free)"
             )
-            yield kind.build_alert(len(forecasts), text, f"; {advice}{other_nodes_note}", faulty_node=soonest_node)
+            yield AlertCondition(kind.name, cause, remedy, node=node)
 
 
 QUEUE_GROWING = AlertKind("queue_growing", "The number of pending work items keeps growing.")
 
 
-def _find_queue_growth_alerts(pending: Sequence[float | None]) -> Iterator[Alarm]:
-    """Yield an alert if the work queue grew in every 30-minute interval of the window."""
+def _find_queue_growth(pending: Sequence[float | None]) -> Iterator[AlertCondition]:
+    """Report a work queue that grew in every 30-minute interval of the window."""
     samples = [value for value in pending if value is not None]
     if len(samples) < WINDOW_MIN // STEP_MIN:
         return
     half_hour_means = [sum(samples[n : n + 3]) / 3 for n in range(0, len(samples) - 2, 3)]
     first, last = half_hour_means[0], half_hour_means[-1]
     if all(b > a for a, b in pairwise(half_hour_means)) and last >= max(2 * first, first + MIN_QUEUE_GROWTH):
-        text = (
+        cause = (
             f"the work queue keeps growing: the average number of pending items rose from {first:.0f} to {last:.0f} "
             f"in {WINDOW_MIN // 60} h"
         )
-        yield QUEUE_GROWING.build_alert(round(last), text, "; add machines or submit less work")
+        yield AlertCondition(QUEUE_GROWING.name, cause, "add machines or submit less work", count=round(last))

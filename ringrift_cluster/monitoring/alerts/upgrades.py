@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
+from operator import attrgetter
 
 from ringrift_cluster.controllers.upgrade import RAISE_DELAY_MS, UPGRADE_CONTROLLER, explain_delay, list_delaying_nodes
-from ringrift_cluster.monitoring.alerts.kinds import AlertKind, format_other_nodes
+from ringrift_cluster.monitoring.alerts.kinds import AlertCondition, AlertKind
 from statemachine.cluster.control import nodes_below_feature_level
 from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
-from statemachine.query_results import Alarm
 from statemachine.schema.peers import SSH, Peer
 from statemachine.state import State
 
@@ -22,31 +22,30 @@ NODE_OUTDATED = AlertKind("node_outdated", "A permanent node's release is too ol
 _UPGRADE_ADVICE = "upgrade the node, for example with `ringrift-node fleet update --restart`, or retire it"
 
 
-def find_upgrade_alerts(state: State) -> Iterator[Alarm]:
+def find_upgrade_obstacles(state: State) -> Iterator[AlertCondition]:
     level = state.cluster.feature_level
     older_groups = (names for highest_level, names in state.index.peers_by_level.items() if highest_level < level)
-    older_nodes = (state.peers[name] for names in older_groups for name in names)
-    if nodes := [node for node in older_nodes if _has_missed_upgrade(state, node)]:
-        headline = _describe_nodes(nodes, f"cannot join the cluster at feature level {level}")
-        advice = f"; {_UPGRADE_ADVICE}; the cluster forgets the files of a dead node after `retention.dead_peer_ms`"
-        yield NODE_OUTDATED.build_alert(len(nodes), headline, advice)
+    for node in map(state.peers.__getitem__, sorted(name for names in older_groups for name in names)):
+        if _has_missed_upgrade(state, node):
+            remedy = f"{_UPGRADE_ADVICE}; the cluster forgets the files of a dead node after `retention.dead_peer_ms`"
+            yield _describe_node(NODE_OUTDATED, node, f"cannot join the cluster at feature level {level}", remedy)
     if level >= SUPPORTED_FEATURE_LEVEL:
         return
     is_held = not state.controller(UPGRADE_CONTROLLER).enabled
     if is_held:
-        headline = f"the cluster is held at feature level {level}, so it lacks the corrections of level {level + 1}"
-        advice = (
-            "; when you no longer need a downgrade, run "
-            f"`ringrift-node settings change controller/{UPGRADE_CONTROLLER} enabled=true`"
+        yield AlertCondition(
+            UPGRADE_HELD.name,
+            f"the cluster is held at feature level {level}, so it lacks the corrections of level {level + 1}",
+            "when you no longer need a downgrade, run "
+            f"`ringrift-node settings change controller/{UPGRADE_CONTROLLER} enabled=true`",
         )
-        yield UPGRADE_HELD.build_alert(1, headline, advice)
     if nodes := nodes_below_feature_level(state, level + 1):
-        headline = _describe_nodes(nodes, f"keeps the cluster at feature level {level}")
-        yield UPGRADE_BLOCKED.build_alert(len(nodes), headline, f"; {_UPGRADE_ADVICE}")
-    elif not is_held and _is_raise_overdue(state) and (nodes := list_delaying_nodes(state)):
-        cause = explain_delay(state, min(nodes, key=lambda node: node.peer))
-        advice = f", which delays feature level {level + 1}; repair the node, or retire it"
-        yield UPGRADE_BLOCKED.build_alert(len(nodes), _describe_nodes(nodes, cause), advice)
+        for node in sorted(nodes, key=attrgetter("peer")):
+            yield _describe_node(UPGRADE_BLOCKED, node, f"keeps the cluster at feature level {level}", _UPGRADE_ADVICE)
+    elif not is_held and _is_raise_overdue(state):
+        for node in sorted(list_delaying_nodes(state), key=attrgetter("peer")):
+            predicate = f"{explain_delay(state, node)}, which delays feature level {level + 1}"
+            yield _describe_node(UPGRADE_BLOCKED, node, predicate, "repair the node, or retire it")
 
 
 def _has_missed_upgrade(state: State, node: Peer) -> bool:
@@ -61,7 +60,6 @@ def _is_raise_overdue(state: State) -> bool:
     return any(state.peers[name].joined_at_ms < cutoff_ms for name in state.index.voter_peers)
 
 
-def _describe_nodes(nodes: Sequence[Peer], predicate: str) -> str:
-    first, *others = sorted(nodes, key=lambda node: node.peer)
-    other_names = format_other_nodes([node.peer for node in others])
-    return f"{first.peer} runs release {first.facts.release or 'unknown'} and {predicate}{other_names}"
+def _describe_node(kind: AlertKind, node: Peer, predicate: str, remedy: str) -> AlertCondition:
+    cause = f"{node.peer} runs release {node.facts.release or 'unknown'} and {predicate}"
+    return AlertCondition(kind.name, cause, remedy, subject=node.peer)

@@ -5,15 +5,14 @@ from __future__ import annotations
 from collections.abc import Iterator
 from itertools import islice, pairwise
 
-from ringrift_cluster.monitoring.alerts.kinds import AlertKind, format_other_configs
+from ringrift_cluster.monitoring.alerts.kinds import AlertCondition, AlertKind
 from statemachine.champions.periods import iter_stored_periods_newest_first
 from statemachine.evaluation import reviews
 from statemachine.evaluation.node_comparison import count_faults
-from statemachine.evaluation.reviews import TwoPlayerTest, format_node_names, get_review, get_test_name, is_test_running
+from statemachine.evaluation.reviews import TwoPlayerTest, get_review, get_test_name, is_test_running
 from statemachine.models.names import format_model_name
 from statemachine.models.registry import find_gauntlet_that_promoted_model
 from statemachine.origins import is_pipeline_test
-from statemachine.query_results import Alarm
 from statemachine.reasons import get_test_reason, get_test_reason_code
 from statemachine.schema.champions import PeriodCause
 from statemachine.schema.gauntlets import Gauntlet, GauntletStatus
@@ -35,14 +34,14 @@ MIN_FAULTS, GAMES_PER_FAULT = 3, 100
 MIN_FAILURES = 2
 
 
-def find_doubtful_verdict_alerts(state: State) -> Iterator[Alarm]:
+def find_doubtful_verdicts(state: State) -> Iterator[AlertCondition]:
     tests = _list_running_and_recent_tests(state)
-    yield from _find_excluded_node_alerts(state, tests)
-    yield from _find_failing_node_alerts(state, tests)
-    yield from _find_postponed_verdict_alerts(state, tests)
-    yield from _find_crashing_player_alerts(state, tests)
-    yield from _find_exhausted_book_alerts(tests)
-    yield from _find_withdrawn_verdict_alerts(state)
+    yield from _find_excluded_nodes(state, tests)
+    yield from _find_failing_nodes(state, tests)
+    yield from _find_postponed_verdicts(state, tests)
+    yield from _find_crashing_players(state, tests)
+    yield from _find_exhausted_books(tests)
+    yield from _find_withdrawn_verdicts(state)
 
 
 def _list_running_and_recent_tests(state: State) -> list[TwoPlayerTest]:
@@ -57,10 +56,6 @@ def _list_newest_gauntlets(state: State) -> list[Gauntlet]:
     return [state.gauntlets[name] for name in islice(reversed(state.gauntlets), MAX_GAUNTLETS)]
 
 
-def _format_show_command(test: TwoPlayerTest) -> str:
-    return f"`ringrift-node tests show {get_test_name(test)}`"
-
-
 def _is_node_in_service(state: State, node: str) -> bool:
     peer = state.peers.get(node)
     return peer is not None and not peer.left and not peer.draining
@@ -71,25 +66,22 @@ EXCLUDED_NODES = AlertKind(
 )
 
 
-def _find_excluded_node_alerts(state: State, tests: list[TwoPlayerTest]) -> Iterator[Alarm]:
-    exclusions = []
+def _find_excluded_nodes(state: State, tests: list[TwoPlayerTest]) -> Iterator[AlertCondition]:
+    """Report the latest exclusion of each node."""
+    reported_nodes = set()
     for test in tests:
         for entry in get_review(test).excluded:
-            is_external_worker = entry.node not in state.peers and is_test_running(test)
-            if is_external_worker or _is_node_in_service(state, entry.node):
-                exclusions.append((test, entry))
-    if exclusions:
-        test, latest = exclusions[0]
-        nodes = list(dict.fromkeys(entry.node for _, entry in exclusions))
-        text = (
-            f"results on {format_node_names(nodes)} deviate; {latest.node} is excluded from test "
-            f"{get_test_name(test)}, and its games there are void: {latest.reason}"
-        )
-        advice = (
-            f"; check the node, or run `ringrift-node nodes drain {latest.node}`; to discard its other games too, run "
-            f"`ringrift-node matches void --node {latest.node} --reason TEXT`"
-        )
-        yield EXCLUDED_NODES.build_alert(len(nodes), text, advice)
+            node = entry.node
+            is_external_worker = node not in state.peers and is_test_running(test)
+            if node not in reported_nodes and (is_external_worker or _is_node_in_service(state, node)):
+                reported_nodes.add(node)
+                yield AlertCondition(
+                    EXCLUDED_NODES.name,
+                    f"{node} is excluded from test {get_test_name(test)}, and its games there are void: {entry.reason}",
+                    f"check the node, or run `ringrift-node nodes drain {node}`; to discard its other games too, run "
+                    f"`ringrift-node matches void --node {node} --reason TEXT`",
+                    subject=node,
+                )
 
 
 NODES_FAILING_TESTS = AlertKind(
@@ -97,24 +89,24 @@ NODES_FAILING_TESTS = AlertKind(
 )
 
 
-def _find_failing_node_alerts(state: State, tests: list[TwoPlayerTest]) -> Iterator[Alarm]:
+def _find_failing_nodes(state: State, tests: list[TwoPlayerTest]) -> Iterator[AlertCondition]:
     """Report the nodes on which a test's jobs keep failing, although another node has played for that test."""
-    failures = []
+    reported_nodes = set()
     for test in tests:
         failing = {entry.node: entry for entry in get_review(test).failing}
         if not failing or reviews.get_results_by_node(state, test).keys() <= {"", *failing}:
             continue
-        repeated = [entry for entry in failing.values() if entry.count >= MIN_FAILURES]
-        failures += [(test, entry) for entry in repeated if _is_node_in_service(state, entry.node)]
-    if failures:
-        test, latest = failures[0]
-        nodes = list(dict.fromkeys(entry.node for _, entry in failures))
-        text = f"test jobs fail on {format_node_names(nodes)} but succeed on other nodes"
-        details = (
-            f"; the last {latest.count} jobs of test {get_test_name(test)} on {latest.node} failed: {latest.error}; "
-            f"check the node, or run `ringrift-node nodes drain {latest.node}`"
-        )
-        yield NODES_FAILING_TESTS.build_alert(len(nodes), text, details)
+        for node, entry in failing.items():
+            if node not in reported_nodes and entry.count >= MIN_FAILURES and _is_node_in_service(state, node):
+                reported_nodes.add(node)
+                yield AlertCondition(
+                    NODES_FAILING_TESTS.name,
+                    f"jobs of test {get_test_name(test)} succeed on other nodes, but the last {entry.count} "
+                    f"on {node} failed",
+                    f"check the node, or run `ringrift-node nodes drain {node}`",
+                    entry.error,
+                    subject=node,
+                )
 
 
 POSTPONED_VERDICTS = AlertKind(
@@ -122,25 +114,21 @@ POSTPONED_VERDICTS = AlertKind(
 )
 
 
-def _find_postponed_verdict_alerts(state: State, tests: list[TwoPlayerTest]) -> Iterator[Alarm]:
-    holds = []
+def _find_postponed_verdicts(state: State, tests: list[TwoPlayerTest]) -> Iterator[AlertCondition]:
     for test in filter(is_test_running, tests):
         hold = get_review(test).hold
         is_paused = test.spec.config in state.paused_configs and is_pipeline_test(test)
         if hold is None or is_paused:
             continue
-        has_long_waited = state.now_ms >= hold.since_ms + LONG_HOLD_MS and not _has_recent_match(state, test)
-        if hold.kind is HoldKind.CONFLICTING_NODES or has_long_waited:
-            holds.append((test, hold))
-    if not holds:
-        return
-    test, hold = holds[0]
-    text = f"test {get_test_name(test)} waits for games from another node: {hold.reason}"
-    advice = "; free or add a node that can run its jobs"
-    if hold.kind is HoldKind.CONFLICTING_NODES:
-        text = f"{' and '.join(hold.nodes)} cannot be told apart, so {text}"
-        advice = "; add a third node, or find the faulty node, drain it and void its matches"
-    yield POSTPONED_VERDICTS.build_alert(len(holds), text, advice)
+        cause = f"test {get_test_name(test)} waits for games from another node: {hold.reason}"
+        if hold.kind is HoldKind.CONFLICTING_NODES:
+            yield AlertCondition(
+                POSTPONED_VERDICTS.name,
+                f"{' and '.join(hold.nodes)} cannot be told apart, so {cause}",
+                "add a third node, or find the faulty node, drain it and void its matches",
+            )
+        elif state.now_ms >= hold.since_ms + LONG_HOLD_MS and not _has_recent_match(state, test):
+            yield AlertCondition(POSTPONED_VERDICTS.name, cause, "free or add a node that can run its jobs")
 
 
 def _has_recent_match(state: State, test: TwoPlayerTest) -> bool:
@@ -153,8 +141,7 @@ CRASHING_PLAYERS = AlertKind(
 )
 
 
-def _find_crashing_player_alerts(state: State, tests: list[TwoPlayerTest]) -> Iterator[Alarm]:
-    affected = []
+def _find_crashing_players(state: State, tests: list[TwoPlayerTest]) -> Iterator[AlertCondition]:
     for test in tests:
         if not is_test_running(test) and test.finished_at_ms <= state.now_ms - RECENT_FAULTS_MS:
             continue
@@ -164,11 +151,9 @@ def _find_crashing_player_alerts(state: State, tests: list[TwoPlayerTest]) -> It
             continue
         games = total_games(sum_node_results(node_results).tally)
         if fault_count * GAMES_PER_FAULT >= games:
-            affected.append((test, fault_count, games))
-    if affected:
-        test, fault_count, games = affected[0]
-        text = f"test {get_test_name(test)} has {fault_count} crashes and time losses in {games} games"
-        yield CRASHING_PLAYERS.build_alert(len(affected), text, f"; see {_format_show_command(test)}")
+            name = get_test_name(test)
+            cause = f"test {name} has {fault_count} crashes and time losses in {games} games"
+            yield AlertCondition(CRASHING_PLAYERS.name, cause, f"see `ringrift-node tests show {name}`")
 
 
 EXHAUSTED_BOOKS = AlertKind(
@@ -176,19 +161,16 @@ EXHAUSTED_BOOKS = AlertKind(
 )
 
 
-def _find_exhausted_book_alerts(tests: list[TwoPlayerTest]) -> Iterator[Alarm]:
+def _find_exhausted_books(tests: list[TwoPlayerTest]) -> Iterator[AlertCondition]:
     """Report configs whose latest gating test ran out of openings, which the next test will probably do too."""
     latest_by_config: dict[str, Gauntlet] = {}
     for test in tests:
         if isinstance(test, Gauntlet) and not is_test_running(test):
             latest_by_config.setdefault(test.spec.config, test)
-    notes: dict[str, str] = {}
     for config, test in latest_by_config.items():
         if test.status is GauntletStatus.INCONCLUSIVE and get_test_reason_code(test) is ReasonCode.BOOK_EXHAUSTED:
-            notes[config] = f"gating test {test.spec.gauntlet} of {config} is {get_test_reason(test)}"
-    if notes:
-        config = next(iter(notes))
-        yield EXHAUSTED_BOOKS.build_alert(len(notes), notes[config] + format_other_configs(config, notes))
+            cause = f"gating test {test.spec.gauntlet} of {config} is {get_test_reason(test)}"
+            yield AlertCondition(EXHAUSTED_BOOKS.name, cause, subject=config)
 
 
 WITHDRAWN_VERDICTS = AlertKind(
@@ -196,7 +178,7 @@ WITHDRAWN_VERDICTS = AlertKind(
 )
 
 
-def _find_withdrawn_verdict_alerts(state: State) -> Iterator[Alarm]:
+def _find_withdrawn_verdicts(state: State) -> Iterator[AlertCondition]:
     """Report withdrawn verdicts that promoted a model or rolled it back. For a champion, the alert does not expire."""
     gauntlets = {}
     for digest in state.index.champions.values():
@@ -207,21 +189,19 @@ def _find_withdrawn_verdict_alerts(state: State) -> Iterator[Alarm]:
         withdrawn_at_ms = get_review(gauntlet).withdrawn_at_ms
         if withdrawn_at_ms > max(state.now_ms - RECENT_MS, 0) and _has_changed_champion(state, gauntlet):
             gauntlets[gauntlet.spec.gauntlet] = gauntlet
-    if not gauntlets:
-        return
-    gauntlet = next(iter(gauntlets.values()))
-    spec, model = gauntlet.spec, state.models[gauntlet.spec.candidate]
-    action = "promoted" if gauntlet.status is GauntletStatus.ACCEPTED else "rolled back"
-    text = f"the verdict of {spec.gauntlet}, which {action} g{model.generation} of {spec.config}, is withdrawn"
-    text += format_other_configs(spec.config, (other.spec.config for other in gauntlets.values()))
-    digests = (model.digest, spec.opponent.partition("@")[0])
-    players = " ".join(format_model_name(state, spec.config, digest) for digest in digests)
-    advice = (
-        f", because its games were voided; the champion was not changed; test the model again with `ringrift-node "
-        f"tests start {spec.config} {players}`, and use "
-        "`ringrift-node models rollback` if needed"
-    )
-    yield WITHDRAWN_VERDICTS.build_alert(len(gauntlets), text, advice)
+    for name, gauntlet in gauntlets.items():
+        key, model = gauntlet.spec.config, state.models[gauntlet.spec.candidate]
+        action = "promoted" if gauntlet.status is GauntletStatus.ACCEPTED else "rolled back"
+        digests = (model.digest, gauntlet.spec.opponent.partition("@")[0])
+        players = " ".join(format_model_name(state, key, digest) for digest in digests)
+        yield AlertCondition(
+            WITHDRAWN_VERDICTS.name,
+            f"the verdict of {name}, which {action} g{model.generation} of {key}, is withdrawn, because its games "
+            "were voided",
+            f"the champion was not changed; test the model again with `ringrift-node tests start {key} {players}`, "
+            "and use `ringrift-node models rollback` if needed",
+            subject=key,
+        )
 
 
 def _has_changed_champion(state: State, gauntlet: Gauntlet) -> bool:

@@ -16,10 +16,10 @@ from dataclasses import dataclass
 import httpx
 
 from executors.backoff import Backoff
-from ringrift_cluster.monitoring.alerts.availability import CLUSTER_PAUSED, NODE_UNREACHABLE, build_no_leader_alert
+from ringrift_cluster.monitoring.alerts.availability import NODE_UNREACHABLE, build_no_leader_alert
 from ringrift_cluster.monitoring.alerts.failed_work import DEAD_LETTERS
 from ringrift_cluster.monitoring.alerts.late_work import STALLED
-from ringrift_cluster.monitoring.alerts.summary import AlertSummary
+from ringrift_cluster.monitoring.alerts.summary import CLUSTER_PAUSED, AlertSummary
 from ringrift_cluster.security.trust import accept_private_authorities
 from statemachine.query_results import Alarm
 from statemachine.replica import Replica, ReplicaError

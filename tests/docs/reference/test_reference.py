@@ -59,7 +59,7 @@ def test_every_type_of_the_openapi_document_is_described() -> None:
 def test_every_alert_kind_is_described(source: str) -> None:
     names = [kind.name for kind in list_alert_kinds()]
     assert len(names) == len(set(names))
-    assert source.count("Alarm.of(") == 1, "only `AlertKind.build_alert` builds an alert"
+    assert len(re.findall(r"(?<!class )\bAlarm\(", source)) == 1, "only `render_alert` builds an alert"
     constants = re.findall(r"^(\w+) = AlertKind\(", source, flags=re.MULTILINE)
     mentions = Counter(re.findall(r"\b[A-Z_]+\b", source))
     assert [name for name in constants if mentions[name] < 2] == []

@@ -18,7 +18,8 @@ from executors.agent.runner import job_runner
 from executors.machine.gpu import memory_use
 from executors.machine.gpu.memory_tracker import LEAK_FAULT_S, SETTLE_S
 from executors.machine.gpu.nvml import GpuScanResult, NvmlScanner
-from ringrift_cluster.monitoring.alerts.gpus import find_gpu_fault_alerts
+from ringrift_cluster.monitoring.alerts.gpus import find_gpu_faults
+from ringrift_cluster.monitoring.alerts.grouping import group_into_alerts
 from statemachine.schema.jobs import Job
 from statemachine.schema.work import WorkStatus
 from statemachine.settings import Limits
@@ -128,7 +129,7 @@ async def test_a_leak_raises_the_alert_and_frees_the_waiting_job_until_the_fault
         station.place_job("second")
         station.cluster.advance_clock(SETTLE_S)
         await wait_until_async(lambda: station.cluster.work("second").status is WorkStatus.PENDING)
-        await wait_until_async(lambda: list(find_gpu_fault_alerts(station.cluster.state)))
+        await wait_until_async(lambda: group_into_alerts(find_gpu_faults(station.cluster.state)))
         assert (station.node.agent.status().started, station.cluster.work("second").attempts) == (1, 0)
         station.cluster.advance_clock(LEAK_FAULT_S)
         await wait_until_async(lambda: (station.gpu.fault, station.gpu.foreign_bytes) == ("", 9 * GIB))
@@ -146,7 +147,7 @@ async def test_the_command_in_the_alert_ends_the_fault_of_a_leftover_process(tmp
             await station.finish_job(job)
             station.cluster.advance_clock(SETTLE_S)
             await wait_until_async(lambda: station.gpu.fault)
-            (alert,) = find_gpu_fault_alerts(station.cluster.state)
+            (alert,) = group_into_alerts(find_gpu_faults(station.cluster.state))
             command = re.findall(r"`(.+?)`", alert.sentence)[0]
             assert command.split() == ["kill", "-9", str(leftover.pid)]
             await asyncio.to_thread(subprocess.run, ["/bin/sh", "-c", command], check=True)

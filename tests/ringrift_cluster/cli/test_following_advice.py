@@ -27,7 +27,8 @@ from ringrift_cluster.controllers.work_items import RETRY_AFTER_MS
 from ringrift_cluster.diagnostics.bottlenecks import MAX_TRAINING_WAIT_MS
 from ringrift_cluster.diagnostics.pipeline import find_stage_obstacle
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
-from ringrift_cluster.monitoring.alerts.learning import find_training_progress_alerts
+from ringrift_cluster.monitoring.alerts.grouping import group_into_alerts
+from ringrift_cluster.monitoring.alerts.learning import find_learning_problems
 from ringrift_cluster.monitoring.alerts.progress import find_stall
 from ringrift_cluster.protocol.overview import ConfigOverview, Overview
 from ringrift_cluster.scheduler.selfplay_failures import find_selfplay_failures
@@ -201,11 +202,11 @@ def test_a_decline(connect: Connect) -> None:
     fleet.change_config(gate=replace(fleet.config.gate, promote="always"))
     fleet.score = lambda work: 0
     operator = connect(fleet, next(iter(fleet.state.configs())))
-    operator.run_until(lambda: any(find_training_progress_alerts(fleet.state)))
-    (alert,) = find_training_progress_alerts(fleet.state)
+    operator.run_until(lambda: any(group_into_alerts(find_learning_problems(fleet.state))))
+    (alert,) = group_into_alerts(find_learning_problems(fleet.state))
     operator.follow(alert.sentence)
     assert fleet.state.models[fleet.champion].generation == 0
-    assert not any(find_training_progress_alerts(fleet.state))
+    assert not any(group_into_alerts(find_learning_problems(fleet.state)))
 
 
 @pytest.mark.parametrize("controller", ["population", "training"])

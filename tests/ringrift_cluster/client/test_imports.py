@@ -61,6 +61,7 @@ LIGHT = {
     "ringrift_cluster.monitoring.alerts",
     "ringrift_cluster.monitoring.alerts.availability",
     "ringrift_cluster.monitoring.alerts.failing_tasks",
+    "ringrift_cluster.monitoring.alerts.grouping",
     "ringrift_cluster.monitoring.alerts.kinds",
     "ringrift_cluster.monitoring.alerts.responding_node",
     "ringrift_cluster.protocol.decoding",

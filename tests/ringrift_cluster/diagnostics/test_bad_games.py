@@ -8,7 +8,8 @@ from msgspec.structs import replace
 from ringrift_cluster.controllers.training.train import queue_training
 from ringrift_cluster.diagnostics.pipeline import PipelineInspector
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
-from ringrift_cluster.monitoring.alerts.failed_work import find_failed_work_alerts
+from ringrift_cluster.monitoring.alerts.failed_work import find_failed_work
+from ringrift_cluster.monitoring.alerts.grouping import group_into_alerts
 from statemachine.commands.artifacts import AddGames, QueueGames, RemoveArtifacts
 from statemachine.commands.models import PromoteModel
 from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage, Step, Training
@@ -79,7 +80,7 @@ def test_the_alert_names_a_queued_import_that_is_older_than_the_last_model() -> 
     cluster.apply_steps(QueueGames(digest, 9, CONFIG, "a", 10))
     cluster.succeed(100)
     cluster.fail_item(add_work("reader", "training", inputs=(Input("games-0000.npz", digest),)), "ab", "user")
-    (alert,) = find_failed_work_alerts(cluster.state)
+    (alert,) = group_into_alerts(find_failed_work(cluster.state))
     assert f"games remove {CONFIG} {digest[:12]}" in alert.sentence
 
 

@@ -10,7 +10,8 @@ from msgspec.structs import asdict
 from ringrift_cluster.diagnostics import machine_time
 from ringrift_cluster.diagnostics.lost_time import describe_obstacle_to_more_machines, is_fleet_waiting_for_files
 from ringrift_cluster.diagnostics.machine_time import PERIOD_MS, get_fleet_time
-from ringrift_cluster.monitoring.alerts.lost_time import find_lost_time_alerts
+from ringrift_cluster.monitoring.alerts.grouping import group_into_alerts
+from ringrift_cluster.monitoring.alerts.lost_time import find_lost_time
 from statemachine.commands.artifacts import AddHolder, RegisterArtifact
 from statemachine.commands.jobs import (
     CompleteJob,
@@ -201,7 +202,7 @@ RACE = TRAINING, assign_work("w", "b"), start_job("w"), address_job(ReplaceLateJ
 def test_the_nodes_that_raise_the_alert(story: tuple[Step | float, ...], nodes: list[str]) -> None:
     state = live_through(*story, nodes="ab").state
     assert get_fleet_time(state).wasteful_nodes == nodes
-    assert [alert.count for alert in find_lost_time_alerts(state)] == [1] * len(nodes)
+    assert [alert.count for alert in group_into_alerts(find_lost_time(state))] == [1] * len(nodes)
 
 
 def test_very_short_jobs_raise_no_alert_but_more_machines_are_not_recommended() -> None:
@@ -214,7 +215,7 @@ def test_very_short_jobs_raise_no_alert_but_more_machines_are_not_recommended() 
 
 def test_the_alert_names_the_node_and_the_hourly_cost_of_the_loss() -> None:
     cluster = live_through(change_setting("machine/a", Machine(cents=200)), 2, *ASSIGN, 8)
-    (alert,) = find_lost_time_alerts(cluster.state)
+    (alert,) = group_into_alerts(find_lost_time(cluster.state))
     assert mentions(alert.sentence, "a", 80, "1.60")
 
 
@@ -233,7 +234,7 @@ def test_an_outage_is_idle_time_once_the_program_has_ended(run_minutes: int, acc
     pass_outage(cluster, 16 * MINUTE_MS)
     cluster.apply_steps(complete_job("w", run_ms=run_minutes * MINUTE_MS, output_ms=(17 - run_minutes) * MINUTE_MS))
     assert read_accounts(cluster) == accounts
-    assert not list(find_lost_time_alerts(cluster.state))
+    assert not group_into_alerts(find_lost_time(cluster.state))
 
 
 def test_a_job_that_outlasts_an_outage_has_worked_during_it() -> None:

@@ -12,7 +12,8 @@ from ringrift_cluster.diagnostics.pipeline import PipelineInspector
 from ringrift_cluster.diagnostics.waits import explain_stalled_queue, is_item_blocked
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
 from ringrift_cluster.extensions.learner.game_module_settings import build_game_module_templates
-from ringrift_cluster.monitoring.alerts.lease_waits import find_lease_wait_alerts
+from ringrift_cluster.monitoring.alerts.grouping import group_into_alerts
+from ringrift_cluster.monitoring.alerts.lease_waits import find_lease_waits
 from ringrift_cluster.protocol.base import View
 from statemachine.commands.jobs import ReinstateJob, ReplaceJob
 from statemachine.commands.origins import Purpose
@@ -48,7 +49,7 @@ def test_a_replaced_job_holds_no_item(cluster: StateMachineCluster) -> None:
     assert mentions(SchedulingExplainer(state).explain_item(state.work["w"]).sentence, "w.1", "w.2")
     assert [item.job for item in PipelineInspector(state).iter_live_items(CONFIG, "training")] == ["w.2"]
     assert not find_stale_jobs(state, 0)
-    assert not list(find_lease_wait_alerts(state))
+    assert not group_into_alerts(find_lease_waits(state))
 
 
 def test_a_replaced_job_does_not_hide_a_stalled_queue(cluster: StateMachineCluster) -> None:
@@ -82,9 +83,9 @@ def test_only_a_pipeline_that_waits_for_a_lease_has_the_alert(
 ) -> None:
     cluster = create_cluster(define_game_config(), item, *START_ON_A)
     cluster.apply_steps(change_setting(f"config/{CONFIG}", replace(cluster.state.config(CONFIG), replace_jobs=setting)))
-    assert not list(find_lease_wait_alerts(cluster.state))
+    assert not group_into_alerts(find_lease_waits(cluster.state))
     silence_nodes(cluster, "a")
-    names_setting = ["replace_jobs" in alert.sentence for alert in find_lease_wait_alerts(cluster.state)]
+    names_setting = ["replace_jobs" in alert.sentence for alert in group_into_alerts(find_lease_waits(cluster.state))]
     assert names_setting == [True] * alert_count
 
 

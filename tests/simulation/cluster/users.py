@@ -6,7 +6,8 @@ from functools import partial
 
 from msgspec.structs import replace
 
-from ringrift_cluster.monitoring.alerts.failed_work import find_failed_work_alerts
+from ringrift_cluster.monitoring.alerts.failed_work import find_failed_work
+from ringrift_cluster.monitoring.alerts.grouping import group_into_alerts
 from statemachine import queries
 from statemachine.commands import Command
 from statemachine.commands.artifacts import AddGames, QueueGames, RemoveArtifacts
@@ -109,7 +110,7 @@ class Users:
 
     def _dismiss_failures(self) -> None:
         """Dismiss alerts without fixing their cause, which must not hide a stalled config for long."""
-        if alerts := list(find_failed_work_alerts(self._world.state)):
+        if alerts := group_into_alerts(find_failed_work(self._world.state)):
             alert = self._rng.choice(alerts)
             selections = (DismissFailures(alert.work), DismissFailures(config=alert.config), DismissFailures())
             self._send(self._rng.choice(selections))

@@ -6,7 +6,8 @@ import pytest
 
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
 from ringrift_cluster.extensions.autoscaler.demand import group_pending_items_into_demands
-from ringrift_cluster.monitoring.alerts.time_limits import find_time_limit_alerts
+from ringrift_cluster.monitoring.alerts.grouping import group_into_alerts
+from ringrift_cluster.monitoring.alerts.time_limits import find_items_beyond_time_limits
 from ringrift_cluster.scheduler.placement import place_work
 from statemachine.commands.checkpoints import CheckpointContents, SaveCheckpoint2
 from statemachine.commands.peers import LeavePeer, RecordHeartbeats
@@ -54,7 +55,7 @@ def run_until_time_limit(cluster: StateMachineCluster, run_ms: int = ALLOCATION_
 def outlast_two_pilots(work_type: str = "training") -> StateMachineCluster:
     cluster = given(add_work("w", work_type))
     run_until_time_limit(cluster)
-    assert not list(find_time_limit_alerts(cluster.state))
+    assert not group_into_alerts(find_items_beyond_time_limits(cluster.state))
     run_until_time_limit(cluster)
     return cluster
 
@@ -69,7 +70,7 @@ def test_after_the_second_try_an_item_says_so_and_uses_no_further_allocation(wor
     item = cluster.state.work["w"]
     assert (item.status, item.attempts) == ("pending", 0)
     assert mentions(item.reason, 2, 100, cluster.state.jobs["w.2"].peer)
-    (alert,) = find_time_limit_alerts(cluster.state)
+    (alert,) = group_into_alerts(find_items_beyond_time_limits(cluster.state))
     assert alert.work == "w"
     assert mentions(SchedulingExplainer(cluster.state).explain_item(item).sentence, 110)
     assert group_pending_items_into_demands(cluster.state) == []
@@ -83,14 +84,14 @@ def test_a_node_with_more_time_gets_the_item(time_ms):
     start_pilot(cluster)
     cluster.apply_steps(join_node("long"), *([report_time("long", time_ms)] if time_ms else []))
     assert plan_placements(cluster) == {"w": "long"}
-    assert not list(find_time_limit_alerts(cluster.state))
+    assert not group_into_alerts(find_items_beyond_time_limits(cluster.state))
 
 
 def test_an_item_that_started_late_gets_a_new_pilot_without_an_alert():
     cluster = given(add_work("w"))
     for run_ms in (60_000, 20_000, 30_000):
         run_until_time_limit(cluster, run_ms)
-    assert not list(find_time_limit_alerts(cluster.state))
+    assert not group_into_alerts(find_items_beyond_time_limits(cluster.state))
     assert len(group_pending_items_into_demands(cluster.state)) == 1
     start_pilot(cluster, 50_000)
     assert plan_placements(cluster) == {}
@@ -109,7 +110,7 @@ def test_a_new_checkpoint_starts_the_count_again():
 @pytest.mark.parametrize("steps", [(define_template(nice=1),), (CancelWork("w"), RetryWork("w"))])
 def test_a_change_of_the_program_or_a_manual_retry_ends_the_wait(steps):
     cluster = outlast_two_pilots().when(*steps)
-    assert not list(find_time_limit_alerts(cluster.state))
+    assert not group_into_alerts(find_items_beyond_time_limits(cluster.state))
     run_until_time_limit(cluster)
     pilot = start_pilot(cluster)
     assert plan_placements(cluster) == {"w": pilot}

@@ -17,7 +17,8 @@ from ringrift_cluster.cli.render.status import format_cluster_status
 from ringrift_cluster.client import Client, Problem, Unavailable
 from ringrift_cluster.monitoring.alerts.champions import UNSERVED_CHAMPION
 from ringrift_cluster.monitoring.alerts.deviations import DEVIATING_NODES
-from ringrift_cluster.monitoring.alerts.kinds import AlertKind
+from ringrift_cluster.monitoring.alerts.grouping import render_alert
+from ringrift_cluster.monitoring.alerts.kinds import AlertCondition, AlertKind
 from ringrift_cluster.monitoring.alerts.missing_programs import BUILD_FAILING
 from ringrift_cluster.monitoring.alerts.silent_jobs import SILENT_JOB
 from ringrift_cluster.protocol.event_kinds import KINDS
@@ -86,7 +87,9 @@ def test_an_event_says_how_long_ago_it_was() -> None:
 
 @pytest.mark.parametrize("kind", [UNSERVED_CHAMPION, BUILD_FAILING, DEVIATING_NODES, SILENT_JOB])
 def test_a_cluster_with_a_faulty_node_job_or_champion_is_degraded(kind: AlertKind) -> None:
-    status = replace(build_example_response(Status, ()), halted=None, alarms=(kind.build_alert(1, "", ""),))
+    status = replace(
+        build_example_response(Status, ()), halted=None, alarms=(render_alert([AlertCondition(kind.name, "")]),)
+    )
     headline, *_ = format_cluster_status(status, Overview(configs=[]), "http://a:1")
     assert "degraded" in next(iter(headline.render_lines()))
 
@@ -94,7 +97,7 @@ def test_a_cluster_with_a_faulty_node_job_or_champion_is_degraded(kind: AlertKin
 def test_alerts_about_one_node_or_config_are_listed_together() -> None:
     subjects = [("w1", "go"), ("", "go"), ("", ""), ("w2", ""), ("w1", ""), ("", ""), ("", "go")]
     alerts = tuple(
-        replace(UNSERVED_CHAMPION.build_alert(1, f"#{number}", faulty_node=node), config=config)
+        render_alert([AlertCondition(UNSERVED_CHAMPION.name, f"#{number}", node=node, config=config)])
         for number, (node, config) in enumerate(subjects)
     )
     status = replace(build_example_response(Status, ()), alarms=alerts)

@@ -14,6 +14,7 @@ from ringrift_cluster.monitoring.alerts.deviations import (
     homogeneity_p_value,
     list_recent_match_results_by_node,
 )
+from ringrift_cluster.monitoring.alerts.grouping import group_into_alerts
 from statemachine.commands.gauntlets import StartGauntlet
 from statemachine.commands.matches import RecordMatch, VoidNodeMatches
 from statemachine.errors import Halt
@@ -111,19 +112,19 @@ def test_voiding_is_not_advised_until_a_third_node_shows_which_of_two_nodes_is_w
     cluster = given(match(1, "good", 70, 30), match(2, "bad", 50, 950))
     if third_node_pairs:
         cluster.apply_steps(match(3, "third", third_node_pairs, 0))
-    (alarm,) = deviations.find_match_deviation_alerts(cluster.state)
+    (alarm,) = group_into_alerts(deviations.find_match_deviations(cluster.state))
     assert {"good", "bad"} <= set(words_in(alarm.sentence))
     assert "matches void" not in alarm.sentence
 
     cluster.apply_steps(match(4, "third", 70, 30))
-    (alarm,) = deviations.find_match_deviation_alerts(cluster.state)
+    (alarm,) = group_into_alerts(deviations.find_match_deviations(cluster.state))
     assert "matches void --node bad" in alarm.sentence
     assert "good" not in words_in(alarm.sentence)
 
 
 def test_a_node_with_few_games_is_not_compared():
     cluster = given(match(1, "odd", 0, 40), *(match(number, f"node{number}", 4, 0) for number in range(2, 30)))
-    (alarm,) = deviations.find_match_deviation_alerts(cluster.state)
+    (alarm,) = group_into_alerts(deviations.find_match_deviations(cluster.state))
     assert alarm.count == 1
     assert "matches void --node odd" in alarm.sentence
 
@@ -218,5 +219,5 @@ def test_a_large_fleet_is_compared_over_several_iterations(monkeypatch):
         others = tuple((f"n{n:02}", (10 + number, 20, 10)) for n in range(60))
         odd = (("odd", (900, 5, number)),) if number == 0 else ()
         state.index.results_by_node[CONFIG, "a", f"b{number}", 3] = (*others, *odd)
-    looks = [[alarm.kind for alarm in deviations.find_match_deviation_alerts(state)] for _ in range(3)]
+    looks = [[alarm.kind for alarm in group_into_alerts(deviations.find_match_deviations(state))] for _ in range(3)]
     assert looks == [[], ["deviating_nodes"], ["deviating_nodes"]]

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from ringrift_cluster.monitoring.alerts.gpus import find_idle_gpu_alerts
+from ringrift_cluster.monitoring.alerts.gpus import find_idle_gpus
+from ringrift_cluster.monitoring.alerts.grouping import group_into_alerts
 from statemachine.commands.peers import RecordHeartbeats
 from statemachine.types import Beat, Needs
 from tests.support.state_machine import (
@@ -28,12 +29,12 @@ def running() -> StateMachineCluster:
 
 
 def counts(cluster: StateMachineCluster) -> list[int]:
-    return [alarm.count for alarm in find_idle_gpu_alerts(cluster.state)]
+    return [alarm.count for alarm in group_into_alerts(find_idle_gpus(cluster.state))]
 
 
 def test_the_alert_names_an_assigned_idle_gpu_until_it_is_used_or_released() -> None:
     cluster = running().when(report("gpu0", "gpu1"), send_heartbeats("a"))
-    (alarm,) = find_idle_gpu_alerts(cluster.copy_via_snapshot().state)
+    (alarm,) = group_into_alerts(find_idle_gpus(cluster.copy_via_snapshot().state))
     assert (alarm.kind, alarm.count) == ("idle_gpus", 1)
     assert all(name in alarm.sentence for name in ("gpu0", "w.1"))
     assert counts(cluster.when(report())) == []

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
+from ringrift_cluster.monitoring.alerts.grouping import group_into_alerts
 from ringrift_cluster.monitoring.alerts.learning import (
     FLAT_IN_A_ROW,
     IDLE_ALERT_DELAYS,
     IDLE_FACTOR,
     REJECTED_IN_A_ROW,
     WORSE_IN_A_ROW,
-    find_training_progress_alerts,
+    find_learning_problems,
     latest_training_metrics,
 )
 from statemachine import settings as st
@@ -73,7 +74,7 @@ def reject(cluster: StateMachineCluster, name: str) -> None:
 
 
 def found(cluster: StateMachineCluster) -> dict[str, Alarm]:
-    return {alarm.kind: alarm for alarm in find_training_progress_alerts(cluster.state)}
+    return {alarm.kind: alarm for alarm in group_into_alerts(find_learning_problems(cluster.state))}
 
 
 def test_models_that_know_less_than_a_constant_guess_are_an_alert_with_their_loss() -> None:

@@ -7,6 +7,7 @@ from msgspec.structs import replace
 
 from ringrift_cluster.monitoring.alerts import verdicts
 from ringrift_cluster.monitoring.alerts.current import find_state_alerts
+from ringrift_cluster.monitoring.alerts.grouping import group_into_alerts
 from statemachine.commands.configs import PauseConfig, ResumeConfig
 from statemachine.commands.gauntlets import ConcludeGauntlet2, StartGauntlet
 from statemachine.commands.models import PromoteModel, RollbackModel
@@ -53,7 +54,7 @@ def list_named_nodes(alert):
 def test_an_excluded_node_is_reported_until_some_time_after_its_test(test):
     cluster = start_tests()
     play_match(cluster, test, "node1")
-    assert list(verdicts.find_doubtful_verdict_alerts(cluster.state)) == []
+    assert list(group_into_alerts(verdicts.find_doubtful_verdicts(cluster.state))) == []
     cluster.apply_steps(ExcludeNode(test, "node2", "it deviates"))
     conclude_test(cluster, test)
     alert = find_alert(cluster, "excluded_nodes")
@@ -70,9 +71,9 @@ def test_a_node_that_is_out_of_service_is_not_reported(remedy):
     fail_evaluation(cluster, AB_TEST, "node2")
     fail_evaluation(cluster, AB_TEST, "node2")
     cluster.apply_steps(ExcludeNode(GATE, "node2", "it deviates"))
-    assert len(list(verdicts.find_doubtful_verdict_alerts(cluster.state))) == 2
+    assert len(group_into_alerts(verdicts.find_doubtful_verdicts(cluster.state))) == 2
     cluster.apply_steps(remedy)
-    assert list(verdicts.find_doubtful_verdict_alerts(cluster.state)) == []
+    assert list(group_into_alerts(verdicts.find_doubtful_verdicts(cluster.state))) == []
 
 
 def test_an_external_worker_is_counted_once_and_only_while_its_tests_run():

@@ -15,6 +15,8 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 
 from ringrift_cluster.api.context import Services
+from ringrift_cluster.monitoring.alerts.grouping import render_alert
+from ringrift_cluster.monitoring.alerts.kinds import AlertCondition
 from ringrift_cluster.monitoring.alerts.webhook import DEBOUNCE_S, POLL_INTERVAL_S, AlertNotifier, create_webhook_client
 from ringrift_cluster.security.certs import KeyPair, create_ca_key_pair, issue_certificate, load_ca_certificate_and_key
 from statemachine.commands.cluster import PauseCluster
@@ -24,8 +26,8 @@ from tests.ringrift_cluster.api.conftest import orders, services  # noqa: F401 -
 from tests.support.memory_replica import MemoryReplica
 from tests.support.state_machine import join_node
 
-DISK = Alarm.of("disk_filling", 1, "the disk of gpu-1 is full in 2.0 h", "; free some")
-FAILED = Alarm.of("failed_tests", 1, "1 candidates have no verdict", ": password=hunter2; more")
+DISK = render_alert([AlertCondition("disk_filling", "the disk of gpu-1 is full in 2.0 h", "free some")])
+FAILED = render_alert([AlertCondition("failed_tests", "1 candidates have no verdict", "more", "password=hunter2")])
 
 
 class Webhook:
@@ -97,7 +99,8 @@ async def test_an_alert_is_told_once_when_it_lasts_and_once_when_it_is_over(told
 
 async def test_the_failures_of_several_stages_are_one_alert(told: Told) -> None:
     told.alarms = tuple(
-        Alarm.of("dead_letters", 1, f"{stage} failed", work_type=stage) for stage in ("pack", "training")
+        render_alert([AlertCondition("dead_letters", f"{stage} failed", work_type=stage)])
+        for stage in ("pack", "training")
     )
     await told.wait(2 * DEBOUNCE_S)
     assert told.webhook.told == [("dead_letters", "firing")]
@@ -105,7 +108,9 @@ async def test_the_failures_of_several_stages_are_one_alert(told: Told) -> None:
 
 
 async def test_the_alerts_of_twelve_configs_fit_into_a_chat_message(told: Told) -> None:
-    told.alarms = tuple(Alarm.of("failed_tests", 1, f"config-{number}: ".ljust(200, "x")) for number in range(12))
+    told.alarms = tuple(
+        render_alert([AlertCondition("failed_tests", f"config-{number}: ".ljust(200, "x"))]) for number in range(12)
+    )
     await told.wait(2 * DEBOUNCE_S)
     [message] = told.webhook.got
     assert len(message["text"]) <= 2_000

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from ringrift_cluster.monitoring.alerts.failed_work import find_failed_work_alerts
+from ringrift_cluster.monitoring.alerts.failed_work import find_failed_work
+from ringrift_cluster.monitoring.alerts.grouping import group_into_alerts
 from statemachine.commands.jobs import StopJob
 from statemachine.commands.work import AddWork, RunCommand
 from statemachine.schema.jobs import Job
@@ -118,6 +119,6 @@ def break_and_repair_stage(run: DirectedRun) -> None:
     run.start_cluster()
     run.add_config(has_stages=True)
     run.agents.broken_stages.add((SOLO_CONFIG, SHUFFLE))
-    run.wait_until(lambda: list(find_failed_work_alerts(run.state)))
+    run.wait_until(lambda: group_into_alerts(find_failed_work(run.state)))
     run.agents.broken_stages.clear()
     run.require_new_models()

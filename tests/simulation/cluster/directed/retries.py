@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from ringrift_cluster.monitoring.alerts.time_limits import find_time_limit_alerts
+from ringrift_cluster.monitoring.alerts.grouping import group_into_alerts
+from ringrift_cluster.monitoring.alerts.time_limits import find_items_beyond_time_limits
 from statemachine.commands.work import AddWork, CancelWork
 from statemachine.jobs.retries import GRANTS_PER_ATTEMPT
 from statemachine.types import Needs
@@ -34,7 +35,7 @@ def outlast_pilots(run: DirectedRun) -> None:
         run.wait_until(lambda ends_at_ms=ends_at_ms: run.world.now_ms >= ends_at_ms)
         run.agents.hand_over(pilot)
         del run.world.machines[name]
-    assert list(find_time_limit_alerts(run.state))
+    assert group_into_alerts(find_items_beyond_time_limits(run.state))
     run.add_node(Machine("server", build_facts("server", gpus=1)))
     run.wait_until(lambda: run.state.work["long"].status == "completed")
 

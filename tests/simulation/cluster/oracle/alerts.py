@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from ringrift_cluster.monitoring.alerts.failed_work import find_failed_work_alerts
+from ringrift_cluster.monitoring.alerts.failed_work import find_failed_work
+from ringrift_cluster.monitoring.alerts.grouping import group_into_alerts
 from statemachine.cluster.reliability import is_node_reliable
 from statemachine.commands import Command
 from statemachine.commands.jobs import CompleteJob, FailJob
@@ -39,7 +40,7 @@ class AlertsOracle:
 
     def _list_reported_stages(self) -> set[tuple[str, str]]:
         """Return the config and work type of each alert. Both are empty for the alert that counts further stages."""
-        return {(alert.config, alert.work_type) for alert in find_failed_work_alerts(self._world.state)}
+        return {(alert.config, alert.work_type) for alert in group_into_alerts(find_failed_work(self._world.state))}
 
     def _observe_command(self, command: Command) -> None:
         state = self._world.state

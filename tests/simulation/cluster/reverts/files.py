@@ -143,7 +143,10 @@ REVERTS = {
     "missing-copies-raise-no-alert": Revert(
         Rule.COPIES,
         transfers.train_with_full_storage_node,
-        {"ringrift_cluster.monitoring.alerts.copies._find_under_replicated_model_alerts": lambda state: ()},
+        {
+            "ringrift_cluster.monitoring.alerts.copies._collect_stored_models": lambda state: set(),
+            "ringrift_cluster.monitoring.alerts.copies.find_files_on_one_machine": lambda state: (),
+        },
     ),
     "full-storage-strands-files": Revert(
         Rule.COPIES,
@@ -193,7 +196,7 @@ REVERTS = {
     "single-machine-raises-no-alert": Revert(
         Rule.COPIES,
         copies.fill_disk_of_only_follower,
-        {"ringrift_cluster.monitoring.alerts.copies.find_single_machine_alerts": lambda *_: ()},
+        {"ringrift_cluster.monitoring.alerts.copies.find_files_on_one_machine": lambda *_: ()},
     ),
     "games-get-no-spare-copy": Revert(
         Rule.COPIES,

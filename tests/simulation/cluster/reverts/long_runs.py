@@ -7,12 +7,12 @@ from statistics import mean
 
 from ringrift_cluster.controllers.training.selfplay_limits import count_games_waiting_for_training
 from ringrift_cluster.controllers.training.train import find_unfinished_training_item
+from ringrift_cluster.monitoring.alerts.kinds import AlertCondition
 from ringrift_cluster.scheduler.fair_share import ShareTracker
 from ringrift_cluster.scheduler.surplus import Surplus
 from statemachine.accounting.durations import estimate_duration
 from statemachine.accounting.job_sizes import count_regular_job_games
 from statemachine.jobs.timings import MAX_TRAINING_START_MS
-from statemachine.query_results import Reason
 from statemachine.replica import ReplicaError
 from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
@@ -41,10 +41,10 @@ def _average_jobs_of_all_device_types(state: State, nodes: object = None) -> dic
     return games
 
 
-def _report_rejections_as_plateau(state: State, config: str) -> Iterator[Reason]:
+def _report_rejections_as_plateau(state: State, config: str) -> Iterator[AlertCondition]:
     count = sum(model.config == config and model.status == "rejected" for model in state.models.values())
     if count >= 8:
-        yield Reason("plateau", count, f"{count} candidates were rejected")
+        yield AlertCondition("plateau", f"{count} candidates were rejected", count=count)
 
 
 REVERTS = {

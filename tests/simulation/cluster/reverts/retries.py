@@ -33,6 +33,6 @@ REVERTS = {
     "silent-match-is-not-named": Revert(
         Rule.STALLS,
         retries.hang_first_match,
-        {"ringrift_cluster.monitoring.alerts.late_work.find_silent_job_alerts": lambda *_: ()},
+        {"ringrift_cluster.monitoring.alerts.late_work.find_silent_jobs": lambda *_: ()},
     ),
 }
