@@ -54,8 +54,9 @@ from ringrift_cluster.protocol.voters import Learner
 from ringrift_cluster.raft.voter_replica import RaftReplica
 from ringrift_cluster.replication.follower_replica import FollowerReplica
 from ringrift_cluster.security.tls import NodeTlsContexts
+from statemachine.conditions import Condition
 from statemachine.replica import ChangeRefused
-from statemachine.types import NodeProblem, NodeProblemCode
+from statemachine.types import NodeProblemCode
 
 
 class LoadedExtensions(NamedTuple):
@@ -234,7 +235,7 @@ class NodeAssembly:
                 failing_tasks=self._collect_failing_tasks,
                 counters=self._collect_metrics,
                 exposure=config.exposure,
-                collect_warnings=lambda: tuple(problem.text for problem in self._collect_problems(replica)),
+                collect_warnings=lambda: tuple(problem.sentence for problem in self._collect_problems(replica)),
             ),
             extensions=self.extensions.parts,
             links=InterNodeConnections(http),
@@ -255,7 +256,7 @@ class NodeAssembly:
             raise ChangeRefused(f"{self.config.node_id} is ephemeral, but a voter needs a permanent disk")
         return await self.learner_log.start_if_eligible_as_voter(replica, self.tls, joined=self.auth.used_join_token)
 
-    def _collect_problems(self, replica: RaftReplica | FollowerReplica) -> list[NodeProblem]:
+    def _collect_problems(self, replica: RaftReplica | FollowerReplica) -> list[Condition]:
         """Return the problems of this node's settings, certificate and Raft log."""
         texts = [(NodeProblemCode.INSECURE_SETTINGS, text) for text in self.config.problems]
         if self.auth.owner:
@@ -265,7 +266,7 @@ class NodeAssembly:
             texts.append((NodeProblemCode.TLS_FILES_INVALID, self.tls.warning_message))
             texts.append((NodeProblemCode.CERTIFICATE_EXPIRING, self.tls.expiry_warning))
         voter_problems = replica.collect_problems() if isinstance(replica, RaftReplica) else []
-        return [*(NodeProblem(code, text) for code, text in texts if text), *voter_problems]
+        return [*(Condition(code, text) for code, text in texts if text), *voter_problems]
 
     def _collect_background_task_statuses(self) -> Mapping[str, LoopStatus]:
         """Return the status of each background task, for `/status`."""

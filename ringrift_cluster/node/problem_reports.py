@@ -10,6 +10,7 @@ from collections.abc import Callable, Mapping, Sequence
 from executors.types import StorageStatus
 from statemachine.commands import encode_command
 from statemachine.commands.peers import MAX_NODE_PROBLEMS, ReportNodeProblems
+from statemachine.conditions import Condition
 from statemachine.errors import Rejected
 from statemachine.replica import Replica, ReplicaError
 from statemachine.schema.artifacts import STORE
@@ -33,7 +34,7 @@ class NodeProblemReporter:
         self,
         node_id: str,
         replica: Replica,
-        collect_problems: Callable[[], Sequence[NodeProblem]],
+        collect_problems: Callable[[], Sequence[Condition]],
         read_storage_status: Callable[[], StorageStatus | None],
         monotonic_s: Callable[[], float] = time.monotonic,
         collect_failing_tasks: Callable[[], Mapping[str, str]] = dict,
@@ -57,7 +58,9 @@ class NodeProblemReporter:
     async def report_changes(self) -> None:
         """Propose this node's problems if the cluster state lists others. The next call repeats a failed report."""
         found = [*self._collect_problems(), *self._collect_storage_problems()][:MAX_NODE_PROBLEMS]
-        problems = tuple(NodeProblem(problem.code, _make_storable(problem.text)) for problem in found)
+        problems = tuple(
+            NodeProblem(NodeProblemCode(problem.code), _make_storable(problem.sentence)) for problem in found
+        )
         state = self._replica.live_state()
         if state is None or not self._replica.status().ready:
             return
@@ -87,7 +90,7 @@ class NodeProblemReporter:
         has_new_texts = stored_problems != report.problems or stored_tasks != tasks
         return has_new_texts and self._monotonic_s() - self._reported_s >= TEXT_UPDATE_INTERVAL_S
 
-    def _collect_storage_problems(self) -> list[NodeProblem]:
+    def _collect_storage_problems(self) -> list[Condition]:
         storage = self._read_storage_status() or StorageStatus()
         now_s = self._monotonic_s()
         # An upload's error outlasts the recovery by a pass, and must not raise a second alert during that time.
@@ -99,13 +102,12 @@ class NodeProblemReporter:
         if storage.failing_uploads:
             targets = ", ".join(storage.failing_uploads)
             target, error = next(iter(storage.failing_uploads.items()))
-            text = f"uploads to {targets} keep failing ({error})"
-            if not target.startswith(STORE):
-                text += "; unless that error names the cause, check this node's uplink and the route to the receiver"
-            return [NodeProblem(NodeProblemCode.UPLOADS_FAILING, text)]
+            cause = f"uploads to {targets} keep failing ({error})"
+            remedy = "unless that error names the cause, check this node's uplink and the route to the receiver"
+            return [Condition(NodeProblemCode.UPLOADS_FAILING, cause, "" if target.startswith(STORE) else remedy)]
         if self._storage_error_duration_s >= STORAGE_ERROR_GRACE_S:
-            text = f"storing or copying files keeps failing ({storage.last_error}); see the node's log"
-            return [NodeProblem(NodeProblemCode.STORAGE_FAILING, text)]
+            cause = f"storing or copying files keeps failing ({storage.last_error})"
+            return [Condition(NodeProblemCode.STORAGE_FAILING, cause, "see the node's log")]
         return []
 
 

@@ -7,6 +7,7 @@ from enum import StrEnum
 
 from msgspec import Struct
 
+from statemachine.conditions import Condition
 from statemachine.types import Id
 
 
@@ -38,6 +39,10 @@ class DoctorCheck(Struct, frozen=True):
     detail: str
     #: The recommended fix. Present for every warning and failure.
     fix: str = ""
+
+    @classmethod
+    def from_condition(cls, condition: Condition) -> DoctorCheck:
+        return cls(condition.code, CheckStatus(condition.severity), condition.cause, condition.remedy)
 
 
 class DoctorReport(Struct, frozen=True):

@@ -24,6 +24,7 @@ from ringrift_cluster.raft.event_loop import ConsensusThread
 from ringrift_cluster.raft.options import VoterConfig
 from ringrift_cluster.raft.snapshot_store import SnapshotFile
 from ringrift_cluster.raft.voter import Voter
+from statemachine.conditions import Condition
 from statemachine.machine import StateMachine
 from statemachine.replica import (
     Busy,
@@ -39,7 +40,7 @@ from statemachine.replica import (
     VoterState,
 )
 from statemachine.state import State
-from statemachine.types import NodeProblem, NodeProblemCode, VoterInfo
+from statemachine.types import NodeProblemCode, VoterInfo
 
 
 class _QueryFailure(NamedTuple):
@@ -227,17 +228,17 @@ class RaftReplica:
         """The disk fault, if this voter has stopped because it currently cannot write."""
         return self._thread.disk_error
 
-    def collect_problems(self) -> list[NodeProblem]:
+    def collect_problems(self) -> list[Condition]:
         """Return a running voter's disk problems and internal state machine errors."""
         machine = self._voter.machine
         disk_texts = (self._thread.low_disk, self._voter.compaction.last_error)
-        problems = [NodeProblem(NodeProblemCode.RAFT_DISK, text) for text in disk_texts if text]
+        problems = [Condition(NodeProblemCode.RAFT_DISK, text) for text in disk_texts if text]
         if machine.internal_errors:
             text = (
                 f"a bug in this release caused changes to be dropped (count: {machine.internal_errors}); please "
                 f"report it; last error: {machine.last_internal_error}"
             )
-            problems.append(NodeProblem(NodeProblemCode.CHANGES_DROPPED, text))
+            problems.append(Condition(NodeProblemCode.CHANGES_DROPPED, text))
         return problems
 
     async def stop(self) -> None:

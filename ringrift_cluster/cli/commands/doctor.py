@@ -21,6 +21,7 @@ from ringrift_cluster.cli.render.styles import join_styled, style_state
 from ringrift_cluster.cli.render.table import wrap_text
 from ringrift_cluster.client import ClientError
 from ringrift_cluster.protocol.doctor import CheckStatus, DoctorCheck, DoctorReport
+from statemachine.conditions import Condition, Severity
 
 #: Not 1, which means that the cluster refused the request.
 EXIT_CHECK_FAILED = 6
@@ -72,10 +73,11 @@ def run_diagnostic_checks(
         if config is None and cluster is None and (saved_cluster := call.saved_cluster):
             from ringrift_cluster.cli.commands.doctor_saved_cluster import check_saved_cluster
 
-            checks = [*report.checks, check_saved_cluster(call, saved_cluster)]
+            checks = [*report.checks, DoctorCheck.from_condition(check_saved_cluster(call, saved_cluster))]
             report = DoctorReport.from_checks(report.node_id, checks)
         elif list_given_parameters() & {"--api", "--token-file"}:
-            report = DoctorReport.from_checks(report.node_id, [*report.checks, _check_named_cluster(call)])
+            check = DoctorCheck.from_condition(_check_named_cluster(call))
+            report = DoctorReport.from_checks(report.node_id, [*report.checks, check])
     else:
         report = call.client.doctor(node)
     call.emit(report, _format_doctor_report)
@@ -83,14 +85,14 @@ def run_diagnostic_checks(
         raise Exit(EXIT_CHECK_FAILED)
 
 
-def _check_named_cluster(call: CliContext) -> DoctorCheck:
+def _check_named_cluster(call: CliContext) -> Condition:
     with call.connect(retry_s=0) as client:
         try:
             client.status()
         except ClientError as error:
-            fix = "start the node, or correct --api and the token"
-            return DoctorCheck("cluster", CheckStatus.FAILED, call.describe_client_error(error), fix)
-        return DoctorCheck("cluster", CheckStatus.OK, f"{client.session.current_url} responds")
+            remedy = "start the node, or correct --api and the token"
+            return Condition("cluster", call.describe_client_error(error), remedy, severity=Severity.FAILED)
+        return Condition("cluster", f"{client.session.current_url} responds", severity=Severity.OK)
 
 
 def _test_local_gpus(call: CliContext, file: Path | None, gpus: str | None) -> None:

@@ -9,14 +9,14 @@ from ringrift_cluster.cli.core.connection_hints import describe_saved_cluster
 from ringrift_cluster.cli.core.context import CliContext, default_to_https
 from ringrift_cluster.client import Client, ClientError, Unreachable
 from ringrift_cluster.client.defaults import SavedClusterDirectory
-from ringrift_cluster.protocol.doctor import CheckStatus, DoctorCheck
 from ringrift_cluster.security.secret_text import UnusableSecret
 from ringrift_cluster.security.tls import TlsError
+from statemachine.conditions import Condition, Severity
 
 TIMEOUT_S = 5.0
 
 
-def check_saved_cluster(call: CliContext, saved_cluster: SavedClusterDirectory) -> DoctorCheck:
+def check_saved_cluster(call: CliContext, saved_cluster: SavedClusterDirectory) -> Condition:
     """Send a request with the operator's token to each voter. One working voter is enough for commands."""
     origin = describe_saved_cluster(saved_cluster)
     urls = default_to_https(call.api).split(",")
@@ -35,12 +35,14 @@ def check_saved_cluster(call: CliContext, saved_cluster: SavedClusterDirectory) 
         with ThreadPoolExecutor(len(urls)) as pool:
             errors = [error for error in pool.map(request_status, urls) if error is not None]
     except (OSError, ValueError, text_files.InvalidTextError, TlsError, UnusableSecret) as error:
-        fix = f"restore the file, or repeat an interrupted `fleet create`; {origin}"
-        return DoctorCheck("cluster", CheckStatus.FAILED, f"the saved files are unusable: {error}", fix)
+        remedy = f"restore the file, or repeat an interrupted `fleet create`; {origin}"
+        return Condition("cluster", f"the saved files are unusable: {error}", remedy, severity=Severity.FAILED)
     if not errors:
-        return DoctorCheck("cluster", CheckStatus.OK, f"every voter that is saved in {saved_cluster.folder} responds")
+        return Condition(
+            "cluster", f"every voter that is saved in {saved_cluster.folder} responds", severity=Severity.OK
+        )
     remedy = "pass or save a valid token"
     if any(isinstance(error, Unreachable) for error in errors):
         remedy = "start the voters with `ringrift-node fleet start`, and check that no firewall blocks their port"
-    status = CheckStatus.FAILED if len(errors) == len(urls) else CheckStatus.WARNING
-    return DoctorCheck("cluster", status, "; ".join(dict.fromkeys(map(str, errors))), f"{remedy}; {origin}")
+    severity = Severity.FAILED if len(errors) == len(urls) else Severity.WARNING
+    return Condition("cluster", "; ".join(dict.fromkeys(map(str, errors))), f"{remedy}; {origin}", severity=severity)

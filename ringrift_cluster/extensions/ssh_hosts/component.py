@@ -9,7 +9,7 @@ from ringrift_cluster.extensions.ssh_hosts.gateway import Gateway, SshOptions
 from ringrift_cluster.node.doctor import disk
 from ringrift_cluster.node.doctor.reports import check_agent_can_run_jobs
 from ringrift_cluster.node.parts import NodeComponent, NodeContext, SupervisedTask
-from ringrift_cluster.protocol.doctor import CheckStatus, DoctorCheck
+from statemachine.conditions import Condition, Severity
 
 
 def create_components(node: NodeContext) -> list[NodeComponent]:
@@ -29,14 +29,14 @@ class SshHostsComponent(SupervisedTask):
         if request.stop_jobs:
             await self._gateway.stop()
 
-    async def _run_host_checks(self, name: str) -> list[DoctorCheck]:
+    async def _run_host_checks(self, name: str) -> list[Condition]:
         host = self._gateway.hosts.get(name)
         agent = host.agent if host is not None else None
         if agent is None or not agent.resources.driver.is_reachable() or not agent.status().joined:
             gateway = self._node.config.node_id
-            detail = f"the gateway {gateway} has no SSH connection to {name}"
-            fix = f"check the host and the setting host/{name}; the log of {gateway} has the SSH error"
-            return [DoctorCheck("job", CheckStatus.FAILED, detail, fix)]
+            cause = f"the gateway {gateway} has no SSH connection to {name}"
+            remedy = f"check the host and the setting host/{name}; the log of {gateway} has the SSH error"
+            return [Condition("job", cause, remedy, severity=Severity.FAILED)]
         disk_floor = self._node.agent_setup.options.disk_floor
         space = disk.check_free_space(agent.resources.driver.measure_disk_space()[0], disk_floor, name)
         return [*await check_agent_can_run_jobs(agent), space]

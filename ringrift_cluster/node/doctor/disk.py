@@ -16,7 +16,7 @@ from executors.machine.disk_floor import FreeSpaceThreshold
 from executors.machine.host import GIB, DiskSpace
 from executors.storage.disk_errors import diagnose_error
 from executors.storage.durable_files import sync_directory, write_atomically
-from ringrift_cluster.protocol.doctor import CheckStatus, DoctorCheck
+from statemachine.conditions import Condition, Severity
 
 #: Network file systems, on which SQLite's write-ahead log is unsafe.
 NETWORK_TYPES = frozenset(
@@ -44,16 +44,16 @@ MIN_FREE_INODES = 50_000
 MOVE_DATA_DIR_FIX = "set data_dir to a directory on a local disk (ext4, XFS or APFS, for example)"
 
 
-def check_free_space(disk: DiskSpace, floor: FreeSpaceThreshold, place: str) -> DoctorCheck:
+def check_free_space(disk: DiskSpace, floor: FreeSpaceThreshold, place: str) -> Condition:
     """Compare a disk's free space with the threshold below which a node accepts no jobs."""
     if shortage := floor.describe_disk_shortage(disk.free_bytes, disk.total_bytes):
-        fix = "free up space on that disk, or lower disk_floor_gib or disk_floor_percent"
-        return DoctorCheck("disk", CheckStatus.FAILED, f"{place}: {shortage}", fix)
-    detail = f"{place}: {disk.free_bytes / GIB:.1f} of {disk.total_bytes / GIB:.1f} GiB free"
-    return DoctorCheck("disk", CheckStatus.OK, detail)
+        remedy = "free up space on that disk, or lower disk_floor_gib or disk_floor_percent"
+        return Condition("disk", f"{place}: {shortage}", remedy, severity=Severity.FAILED)
+    cause = f"{place}: {disk.free_bytes / GIB:.1f} of {disk.total_bytes / GIB:.1f} GiB free"
+    return Condition("disk", cause, severity=Severity.OK)
 
 
-def check_file_system(directory: Path, *, is_voter: bool) -> list[DoctorCheck]:
+def check_file_system(directory: Path, *, is_voter: bool) -> list[Condition]:
     """Test file operations in a temporary subdirectory of `directory`, and inspect its mount. This call blocks."""
     fs_type, options = find_mount(directory)
     place = f"{directory} ({fs_type})" if fs_type else str(directory)
@@ -64,10 +64,12 @@ def check_file_system(directory: Path, *, is_voter: bool) -> list[DoctorCheck]:
     with contextlib.suppress(OSError):  # `_try_file_operations` has already reported an unusable directory.
         usage = os.statvfs(directory)
         if usage.f_files and usage.f_favail < MIN_FREE_INODES:  # Some file systems have no inode limit.
-            status = CheckStatus.WARNING if usage.f_favail else CheckStatus.FAILED
-            fix = "delete small files on that file system; find them with `du --inodes`"
-            checks.append(DoctorCheck("filesystem", status, f"{place} has only {usage.f_favail} free inodes", fix))
-    return checks or [DoctorCheck("filesystem", CheckStatus.OK, f"{place} supports syncs, locks, links and SQLite")]
+            severity = Severity.WARNING if usage.f_favail else Severity.FAILED
+            remedy = "delete small files on that file system; find them with `du --inodes`"
+            checks.append(
+                Condition("filesystem", f"{place} has only {usage.f_favail} free inodes", remedy, severity=severity)
+            )
+    return checks or [Condition("filesystem", f"{place} supports syncs, locks, links and SQLite", severity=Severity.OK)]
 
 
 def find_mount(directory: Path) -> tuple[str, list[str]]:
@@ -93,28 +95,31 @@ def describe_network_risk(fs_type: str) -> str:
 
 def _check_mount_type_and_options(
     place: str, fs_type: str, options: list[str], *, is_voter: bool
-) -> Iterable[DoctorCheck]:
+) -> Iterable[Condition]:
     # A follower can fetch its state again, but a voter's log is part of the cluster's only copy.
-    status = CheckStatus.FAILED if is_voter else CheckStatus.WARNING
+    severity = Severity.FAILED if is_voter else Severity.WARNING
     if risk := describe_network_risk(fs_type):
         # An unknown FUSE file system may be local, so even a voter gets only a warning.
-        network_status = status if fs_type in NETWORK_TYPES else CheckStatus.WARNING
-        yield DoctorCheck("filesystem", network_status, f"{place} is {risk}", MOVE_DATA_DIR_FIX)
+        network_severity = severity if fs_type in NETWORK_TYPES else Severity.WARNING
+        yield Condition("filesystem", f"{place} is {risk}", MOVE_DATA_DIR_FIX, severity=network_severity)
     if fs_type in MEMORY_TYPES:
-        yield DoctorCheck(
-            "filesystem", status, f"{place} is in memory and loses its content at a reboot", MOVE_DATA_DIR_FIX
+        yield Condition(
+            "filesystem",
+            f"{place} is in memory and loses its content at a reboot",
+            MOVE_DATA_DIR_FIX,
+            severity=severity,
         )
     if "noexec" in options:
-        detail = f"{place} is mounted noexec, so programs and environments of projects cannot run from it"
-        yield DoctorCheck("filesystem", CheckStatus.WARNING, detail, f"remount it with `exec`, or {MOVE_DATA_DIR_FIX}")
+        cause = f"{place} is mounted noexec, so programs and environments of projects cannot run from it"
+        yield Condition("filesystem", cause, f"remount it with `exec`, or {MOVE_DATA_DIR_FIX}")
 
 
-def _try_file_operations(directory: Path, place: str) -> Iterable[DoctorCheck]:
+def _try_file_operations(directory: Path, place: str) -> Iterable[Condition]:
     try:
         scratch = tempfile.TemporaryDirectory(prefix="doctor-", dir=directory, ignore_cleanup_errors=True)
     except OSError as error:
-        detail = f"{place} is not writable: {error.strerror}"
-        yield DoctorCheck("filesystem", CheckStatus.FAILED, detail, str(diagnose_error(directory, error)))
+        cause = f"{place} is not writable: {error.strerror}"
+        yield Condition("filesystem", cause, str(diagnose_error(directory, error)), severity=Severity.FAILED)
         return
     operations = {
         "sync a file": _try_fsync,
@@ -127,9 +132,9 @@ def _try_file_operations(directory: Path, place: str) -> Iterable[DoctorCheck]:
             try:
                 operation(Path(name))
             except (OSError, sqlite3.Error) as error:
-                detail = f"cannot {description} in {place}: {error}"
-                yield DoctorCheck(
-                    "filesystem", CheckStatus.FAILED, detail, f"unless the disk is full, {MOVE_DATA_DIR_FIX}"
+                cause = f"cannot {description} in {place}: {error}"
+                yield Condition(
+                    "filesystem", cause, f"unless the disk is full, {MOVE_DATA_DIR_FIX}", severity=Severity.FAILED
                 )
 
 

@@ -25,7 +25,7 @@ from ringrift_cluster.config.node_settings import Settings
 from ringrift_cluster.node.doctor import gpus
 from ringrift_cluster.node.doctor.gpu_report import GpuReport, GpuTestReport, StepReport, Verdict
 from ringrift_cluster.node.doctor.gpus import GpuFinding
-from ringrift_cluster.protocol.doctor import CheckStatus
+from statemachine.conditions import Severity
 from statemachine.types import Gpu
 
 #: The limit for all steps on one device. The driver may first have to compile kernels for a very new GPU.
@@ -114,11 +114,11 @@ class _WorkerRunner:
 
 def _report_startup(finding: GpuFinding) -> StepReport:
     check = finding.check
-    if check.status is CheckStatus.OK:
+    if check.severity is Severity.OK:
         return StepReport("startup", Verdict.PASSED)
     names_no_gpu = finding.gpu.fault.startswith("grant:")
-    verdict = Verdict.FAILED if check.status is CheckStatus.FAILED and not names_no_gpu else Verdict.NOT_TESTED
-    return StepReport("startup", verdict, error=check.detail, fix=check.fix)
+    verdict = Verdict.FAILED if check.severity is Severity.FAILED and not names_no_gpu else Verdict.NOT_TESTED
+    return StepReport("startup", verdict, error=check.cause, fix=check.remedy)
 
 
 def report_steps(records: Sequence[Record], process_error: str) -> list[StepReport]:

@@ -18,7 +18,7 @@ from executors.machine.gpu.grant import AllowedGpuScanner, GpuAllowlist
 from executors.machine.gpu.nvml import GpuScannerWithTimeout, GpuScanResult, NvmlScanner
 from executors.machine.torch_builds import Capability
 from executors.machine.torch_probe import TORCH_PROBE, is_build_error, is_busy_error
-from ringrift_cluster.protocol.doctor import CheckStatus, DoctorCheck
+from statemachine.conditions import Condition, Severity
 from statemachine.errors import UNDECODABLE
 from statemachine.types import Gpu, PeerFacts
 
@@ -53,18 +53,18 @@ class GpuFinding(msgspec.Struct, frozen=True):
     """The check of one GPU, and the result of its torch probe if that finished."""
 
     gpu: Gpu
-    check: DoctorCheck
+    check: Condition
     probe: TorchProbeResult | None = None
 
 
-async def check_gpus(facts: PeerFacts, probes: ProbeRunner | None) -> list[DoctorCheck]:
+async def check_gpus(facts: PeerFacts, probes: ProbeRunner | None) -> list[Condition]:
     """Check each GPU in `facts`. `probes` is None if no job can start."""
     gpus = [gpu for gpu in facts.gpus if not gpu.uuid.startswith("MPS-")]
     if not gpus:
-        return [DoctorCheck("gpu", CheckStatus.SKIPPED, "the node offers no NVIDIA GPU")]
+        return [Condition("gpu", "the node offers no NVIDIA GPU", severity=Severity.SKIPPED)]
     if probes is None:
         checks = [_report_gpu_fault(gpu) for gpu in gpus if gpu.fault]
-        return [*checks, DoctorCheck("gpu", CheckStatus.SKIPPED, "torch was not tested, because no job can start")]
+        return [*checks, Condition("gpu", "torch was not tested, because no job can start", severity=Severity.SKIPPED)]
     return [finding.check for finding in await examine_gpus(gpus, facts, probes)]
 
 
@@ -79,7 +79,9 @@ async def examine_gpus(gpus: Sequence[Gpu], facts: PeerFacts, probes: ProbeRunne
             line = await probes.run(TORCH_PROBE, TORCH_TIMEOUT_S, {"CUDA_VISIBLE_DEVICES": gpu.uuid})
             result = msgspec.json.decode(line, type=TorchProbeResult)
         except (ProbeError, *UNDECODABLE) as error:
-            check = DoctorCheck("gpu", CheckStatus.FAILED, f"{_describe_gpu(gpu)}: testing torch: {error}", DRIVER_FIX)
+            check = Condition(
+                "gpu", f"{_describe_gpu(gpu)}: testing torch: {error}", DRIVER_FIX, severity=Severity.FAILED
+            )
             findings.append(GpuFinding(gpu, check))
             continue
         results.append((gpu, result))
@@ -91,8 +93,10 @@ async def examine_gpus(gpus: Sequence[Gpu], facts: PeerFacts, probes: ProbeRunne
     return [*findings, *_evaluate_torch_probes(results, facts, sorted(capabilities))]
 
 
-def _report_gpu_fault(gpu: Gpu) -> DoctorCheck:
-    return DoctorCheck("gpu", CheckStatus.FAILED, f"{_describe_gpu(gpu)}: {gpu.fault}", _suggest_fix_for_gpu_fault(gpu))
+def _report_gpu_fault(gpu: Gpu) -> Condition:
+    return Condition(
+        "gpu", f"{_describe_gpu(gpu)}: {gpu.fault}", _suggest_fix_for_gpu_fault(gpu), severity=Severity.FAILED
+    )
 
 
 def scan_allowed_gpus(gpus_setting: str) -> tuple[GpuScanResult, PeerFacts]:
@@ -130,26 +134,26 @@ def _evaluate_torch_probes(
         torch = f"torch {result.version} (CUDA {result.cuda})"
         failure = f"{_describe_gpu(gpu)}: {torch} fails with {driver}: {result.error}"
         if result.computed:
-            status, detail, fix = (
-                CheckStatus.OK,
+            severity, cause, remedy = (
+                Severity.OK,
                 f"{_describe_gpu(gpu)}: {torch} computes with {driver}",
                 "",
             )
         elif not result.installed:
-            status, detail = CheckStatus.WARNING, f"torch is not installed for {result.python}"
-            fix = f"unless all GPU jobs use their own environment, {install}"
+            severity, cause = Severity.WARNING, f"torch is not installed for {result.python}"
+            remedy = f"unless all GPU jobs use their own environment, {install}"
         elif not result.version:
-            status, detail, fix = CheckStatus.FAILED, f"{result.python} cannot import torch: {result.error}", install
+            severity, cause, remedy = Severity.FAILED, f"{result.python} cannot import torch: {result.error}", install
         elif not result.cuda:
-            detail = f"{result.python} has torch {result.version}, a build without CUDA, so it cannot use any GPU"
-            status, fix = CheckStatus.FAILED, install
+            cause = f"{result.python} has torch {result.version}, a build without CUDA, so it cannot use any GPU"
+            severity, remedy = Severity.FAILED, install
         elif is_busy_error(result.error):
-            status, detail, fix = CheckStatus.WARNING, failure, BUSY_FIX
+            severity, cause, remedy = Severity.WARNING, failure, BUSY_FIX
         else:
             is_too_new = _parse_major_version(result.cuda) > _parse_major_version(driver_cuda)
             is_wrong_build = is_too_new or is_build_error(result.error)
-            status, detail, fix = CheckStatus.FAILED, failure, install if is_wrong_build else DRIVER_FIX
-        yield GpuFinding(gpu, DoctorCheck("gpu", status, detail, fix), result)
+            severity, cause, remedy = Severity.FAILED, failure, install if is_wrong_build else DRIVER_FIX
+        yield GpuFinding(gpu, Condition("gpu", cause, remedy, severity=severity), result)
 
 
 def _parse_major_version(version: str) -> int:

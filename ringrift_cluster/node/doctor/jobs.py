@@ -11,7 +11,7 @@ from pathlib import Path
 
 from executors.agent.probe_jobs import ProbeError
 from executors.jobs import secrets_file
-from ringrift_cluster.protocol.doctor import CheckStatus, DoctorCheck
+from statemachine.conditions import Condition, Severity
 
 #: Standard library modules that are missing if Python was compiled without their C libraries.
 OPTIONAL_MODULES = ("ctypes", "sqlite3", "ssl", "zlib")
@@ -36,16 +36,16 @@ DEFAULT_JOB_FIX = (
 )
 
 
-def check_interpreter(executable: str = sys.executable) -> DoctorCheck:
+def check_interpreter(executable: str = sys.executable) -> Condition:
     """Check that this process's interpreter has all required modules and can still be used to start job shims."""
     description = f"Python {platform.python_version()} at {executable}"
     if not os.access(executable, os.X_OK):
-        detail = f"{description} has been deleted or is not executable"
-        return DoctorCheck("interpreter", CheckStatus.FAILED, detail, f"{REINSTALL}, then restart the node")
+        cause = f"{description} has been deleted or is not executable"
+        return Condition("interpreter", cause, f"{REINSTALL}, then restart the node", severity=Severity.FAILED)
     if missing := [name for name in OPTIONAL_MODULES if not _is_importable(name)]:
-        detail = f"{description} was built without {', '.join(missing)}"
-        return DoctorCheck("interpreter", CheckStatus.FAILED, detail, REINSTALL)
-    return DoctorCheck("interpreter", CheckStatus.OK, description)
+        cause = f"{description} was built without {', '.join(missing)}"
+        return Condition("interpreter", cause, REINSTALL, severity=Severity.FAILED)
+    return Condition("interpreter", description, severity=Severity.OK)
 
 
 def _is_importable(module: str) -> bool:
@@ -56,13 +56,13 @@ def _is_importable(module: str) -> bool:
     return True
 
 
-async def check_test_job(test_job: Awaitable[str], env_file: Path | None) -> DoctorCheck:
+async def check_test_job(test_job: Awaitable[str], env_file: Path | None) -> Condition:
     """Wait for the test job, which returns the version of its interpreter, and describe the result."""
     try:
         version = await test_job
     except ProbeError as error:
-        fix = next((fix for phrase, fix in JOB_FIXES.items() if phrase in str(error)), DEFAULT_JOB_FIX)
-        return DoctorCheck("job", CheckStatus.FAILED, str(error), fix)
+        remedy = next((remedy for phrase, remedy in JOB_FIXES.items() if phrase in str(error)), DEFAULT_JOB_FIX)
+        return Condition("job", str(error), remedy, severity=Severity.FAILED)
     if problem := secrets_file.describe_secrets_file_error(env_file):
-        return DoctorCheck("job", CheckStatus.FAILED, problem, f"correct {env_file}; the node needs no restart")
-    return DoctorCheck("job", CheckStatus.OK, f"a test job ran with {version}")
+        return Condition("job", problem, f"correct {env_file}; the node needs no restart", severity=Severity.FAILED)
+    return Condition("job", f"a test job ran with {version}", severity=Severity.OK)

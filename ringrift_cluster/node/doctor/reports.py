@@ -32,9 +32,10 @@ from ringrift_cluster.node.doctor.certificate import check_certificate
 from ringrift_cluster.node.doctor.network import VoterAddress, check_network
 from ringrift_cluster.node.doctor.shared_memory import check_shared_memory
 from ringrift_cluster.node.role import load_known_voter_urls, voter_urls
-from ringrift_cluster.protocol.doctor import CheckStatus, DoctorCheck, DoctorReport
+from ringrift_cluster.protocol.doctor import DoctorCheck, DoctorReport
 from ringrift_cluster.security.tls import NodeTlsContexts
 from ringrift_cluster.security.trust import accept_private_authorities
+from statemachine.conditions import Condition, Severity
 from statemachine.replica import Replica
 from statemachine.types import PeerFacts
 
@@ -56,7 +57,7 @@ class NodeDiagnosticsRunner:
         self._http = http
         self._tls = tls
         #: Runs the checks of one SSH host. The gateway sets it.
-        self.run_ssh_host_checks: Callable[[str], Awaitable[list[DoctorCheck]]] | None = None
+        self.run_ssh_host_checks: Callable[[str], Awaitable[list[Condition]]] | None = None
         #: Allows only one run at a time, because each run may load torch.
         self._lock = asyncio.Lock()
 
@@ -68,14 +69,14 @@ class NodeDiagnosticsRunner:
             elif self.run_ssh_host_checks is not None:
                 checks = await self.run_ssh_host_checks(node_id)
             else:
-                checks = [DoctorCheck("job", CheckStatus.SKIPPED, "this node runs no jobs on SSH hosts")]
-        return DoctorReport.from_checks(node_id, checks)
+                checks = [Condition("job", "this node runs no jobs on SSH hosts", severity=Severity.SKIPPED)]
+        return DoctorReport.from_checks(node_id, map(DoctorCheck.from_condition, checks))
 
-    async def _run_local_node_checks(self) -> list[DoctorCheck]:
+    async def _run_local_node_checks(self) -> list[Condition]:
         supervisor, is_voter = self._supervisor, self._replica.status().votes
         if supervisor.agent is None:
-            fix = "fix the other failures in this report; the node's log has details"
-            job_checks = [DoctorCheck("job", CheckStatus.FAILED, build_agent_status(supervisor).not_ready, fix)]
+            remedy = "fix the other failures in this report; the node's log has details"
+            job_checks = [Condition("job", build_agent_status(supervisor).not_ready, remedy, severity=Severity.FAILED)]
         else:
             job_checks = await check_agent_can_run_jobs(supervisor.agent)
         return [
@@ -99,31 +100,29 @@ class NodeDiagnosticsRunner:
         ]
 
 
-async def check_agent_can_run_jobs(agent: Agent) -> list[DoctorCheck]:
+async def check_agent_can_run_jobs(agent: Agent) -> list[Condition]:
     facts = agent.heartbeat.facts
     if not facts.cpu_slots and not facts.gpus:
         return [
-            DoctorCheck(name, CheckStatus.SKIPPED, "the node offers no slots and no GPUs")
+            Condition(name, "the node offers no slots and no GPUs", severity=Severity.SKIPPED)
             for name in ("job", "gpu", "shm")
         ]
     return await _check_test_job_and_gpus(agent.self_check.run_check_now(), agent.self_check.probes, facts)
 
 
-async def _check_test_job_and_gpus(
-    test_job: Awaitable[str], probes: ProbeRunner, facts: PeerFacts
-) -> list[DoctorCheck]:
+async def _check_test_job_and_gpus(test_job: Awaitable[str], probes: ProbeRunner, facts: PeerFacts) -> list[Condition]:
     job = await jobs.check_test_job(test_job, probes.env_file)
-    working_probes = probes if job.status is CheckStatus.OK else None
+    working_probes = probes if job.severity is Severity.OK else None
     return [job, *await gpus.check_gpus(facts, working_probes), await check_shared_memory(working_probes)]
 
 
-def _check_disk_space_and_file_system(config: Settings, directory: Path, is_voter: bool) -> list[DoctorCheck]:
+def _check_disk_space_and_file_system(config: Settings, directory: Path, is_voter: bool) -> list[Condition]:
     floor = FreeSpaceThreshold(config.disk_floor_percent, int(config.disk_floor_gib * GIB))
     try:
         usage = shutil.disk_usage(directory)
     except OSError as error:
-        fix = "mount the disk of the data directory, or correct data_dir, and restart the node"
-        return [DoctorCheck("disk", CheckStatus.FAILED, f"{directory}: {error.strerror}", fix)]
+        remedy = "mount the disk of the data directory, or correct data_dir, and restart the node"
+        return [Condition("disk", f"{directory}: {error.strerror}", remedy, severity=Severity.FAILED)]
     space = disk.check_free_space(DiskSpace(usage.free, usage.total), floor, str(directory))
     return [space, *disk.check_file_system(directory, is_voter=is_voter)]
 
@@ -168,16 +167,16 @@ async def run_local_machine_diagnostics(
             *check_certificate(tls, dt.datetime.now(dt.UTC)),
             *await check_network(http, voters),
         ]
-    return DoctorReport.from_checks(node_id, checks)
+    return DoctorReport.from_checks(node_id, map(DoctorCheck.from_condition, checks))
 
 
-async def _check_machine_can_run_jobs(config: Settings, directory: Path, python: str) -> list[DoctorCheck]:
+async def _check_machine_can_run_jobs(config: Settings, directory: Path, python: str) -> list[Condition]:
     _, facts = gpus.scan_allowed_gpus(config.gpus)
     # Use a separate directory so that the probes do not interfere with a running node.
     try:
         scratch = tempfile.TemporaryDirectory(prefix="doctor-", dir=directory, ignore_cleanup_errors=True)
     except OSError:
-        job = DoctorCheck("job", CheckStatus.SKIPPED, f"{directory} is not writable")
+        job = Condition("job", f"{directory} is not writable", severity=Severity.SKIPPED)
         return [job, *await gpus.check_gpus(facts, None)]
     with scratch as name, ThreadPoolExecutor(2) as threads:
         driver = LocalDriver(Path(name), threads, threads)

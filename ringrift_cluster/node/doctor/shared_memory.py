@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from executors.agent.probe_jobs import ProbeError, ProbeRunner
 from executors.agent.self_check import TEST_JOB_TIMEOUT_S
-from ringrift_cluster.protocol.doctor import CheckStatus, DoctorCheck
+from statemachine.conditions import Condition, Severity
 
 NAME = "shm"
 MIB = 2**20
@@ -23,26 +23,26 @@ if os.path.isdir("/dev/shm"):
 """
 
 
-async def check_shared_memory(probes: ProbeRunner | None) -> DoctorCheck:
+async def check_shared_memory(probes: ProbeRunner | None) -> Condition:
     """Measure /dev/shm as a job sees it. `probes` is None if the machine cannot run jobs."""
     if probes is None:
-        return DoctorCheck(NAME, CheckStatus.SKIPPED, "no test job ran")
+        return Condition(NAME, "no test job ran", severity=Severity.SKIPPED)
     try:
         total_bytes, free_bytes = map(int, (await probes.run(PROBE, TEST_JOB_TIMEOUT_S)).split())
     except ProbeError as error:
-        return DoctorCheck(NAME, CheckStatus.SKIPPED, f"cannot measure /dev/shm: {error}")
+        return Condition(NAME, f"cannot measure /dev/shm: {error}", severity=Severity.SKIPPED)
     except ValueError:
-        return DoctorCheck(NAME, CheckStatus.SKIPPED, "the machine has no /dev/shm")
+        return Condition(NAME, "the machine has no /dev/shm", severity=Severity.SKIPPED)
     return judge_shared_memory(total_bytes, free_bytes)
 
 
-def judge_shared_memory(total_bytes: int, free_bytes: int) -> DoctorCheck:
+def judge_shared_memory(total_bytes: int, free_bytes: int) -> Condition:
     if not total_bytes:  # A tmpfs that is mounted with size=0 reports no size.
-        return DoctorCheck(NAME, CheckStatus.OK, "the size of /dev/shm is not limited")
-    detail = f"{free_bytes // MIB} of {total_bytes // MIB} MiB free in /dev/shm"
+        return Condition(NAME, "the size of /dev/shm is not limited", severity=Severity.OK)
+    cause = f"{free_bytes // MIB} of {total_bytes // MIB} MiB free in /dev/shm"
     if free_bytes >= MIN_FREE_BYTES:
-        return DoctorCheck(NAME, CheckStatus.OK, detail)
-    detail += f"; with less than {MIN_FREE_BYTES // MIB} MiB, DataLoader workers and multi-GPU training may fail"
+        return Condition(NAME, cause, severity=Severity.OK)
+    cause += f"; with less than {MIN_FREE_BYTES // MIB} MiB, DataLoader workers and multi-GPU training may fail"
     is_occupied = total_bytes >= 2 * MIN_FREE_BYTES
-    fix = "delete the files that ended programs have left in /dev/shm, or enlarge it" if is_occupied else ENLARGE
-    return DoctorCheck(NAME, CheckStatus.WARNING, detail, fix)
+    remedy = "delete the files that ended programs have left in /dev/shm, or enlarge it" if is_occupied else ENLARGE
+    return Condition(NAME, cause, remedy)

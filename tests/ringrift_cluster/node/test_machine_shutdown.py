@@ -83,13 +83,13 @@ async def test_a_missing_or_hanging_systemctl_keeps_the_jobs(fakes, monkeypatch)
 async def test_doctor_warns_about_a_short_timeout_of_the_user_manager(fakes, monkeypatch, timeout, status):
     monkeypatch.setenv("MANAGERPID", "7")
     (fakes / "stop-timeout").write_text(timeout)
-    assert (await service.check_graceful_shutdown()).status == status
+    assert (await service.check_graceful_shutdown()).severity == status
 
 
 async def test_doctor_warns_if_a_service_cannot_ask_systemd(fakes, monkeypatch):
-    assert (await service.check_graceful_shutdown()).status == "ok"
+    assert (await service.check_graceful_shutdown()).severity == "ok"
     (fakes / "no-bus").touch()
-    assert (await service.check_graceful_shutdown()).status == "warning"
+    assert (await service.check_graceful_shutdown()).severity == "warning"
 
 
 @pytest.mark.parametrize(
@@ -104,12 +104,12 @@ async def test_doctor_warns_if_a_service_cannot_ask_systemd(fakes, monkeypatch):
 async def test_doctor_checks_only_a_service(fakes, membership, unit):
     (fakes / "cgroup").write_text(membership)
     assert systemd.find_own_service() == unit
-    assert (await service.check_graceful_shutdown()).status == ("ok" if unit else "skipped")
+    assert (await service.check_graceful_shutdown()).severity == ("ok" if unit else "skipped")
 
 
 async def test_doctor_does_not_check_the_service_of_another_program(fakes):
     (fakes / "node.service.pid").write_text(str(os.getppid()))
-    assert (await service.check_graceful_shutdown()).status == "skipped"
+    assert (await service.check_graceful_shutdown()).severity == "skipped"
 
 
 @pytest.mark.parametrize("scope", ["", "user-"])
@@ -128,7 +128,7 @@ async def test_doctor_checks_the_settings_of_the_unit(fakes, monkeypatch, scope,
     (fakes / "stop-timeout").write_text("2min")
     (fakes / f"{scope}unit-kill-mode").write_text(kill_mode)
     (fakes / f"{scope}unit-timeout").write_text(timeout)
-    assert (await service.check_graceful_shutdown()).status == status
+    assert (await service.check_graceful_shutdown()).severity == status
 
 
 def test_doctor_warns_about_an_unusable_home_directory(fakes, monkeypatch):
@@ -139,4 +139,4 @@ def test_doctor_warns_about_an_unusable_home_directory(fakes, monkeypatch):
         ("", "warning"),
     ):
         monkeypatch.setenv("HOME", str(home))
-        assert service.check_home_directory().status == status
+        assert service.check_home_directory().severity == status

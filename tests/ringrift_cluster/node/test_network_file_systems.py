@@ -10,8 +10,8 @@ import pytest
 from ringrift_cluster.config.members import SettingsError
 from ringrift_cluster.node.doctor.disk import check_file_system
 from ringrift_cluster.node.network_file_systems import check_data_dir_mount
-from ringrift_cluster.protocol.doctor import CheckStatus
 from ringrift_cluster.raft.data_dir import DataDir
+from statemachine.conditions import Severity
 
 
 def mount(monkeypatch, path, fs_type):
@@ -42,15 +42,15 @@ def test_other_file_systems_are_accepted(tmp_path, monkeypatch, caplog, fs_type,
 @pytest.mark.parametrize(
     ("fs_type", "status"),
     [
-        ("fuse", CheckStatus.WARNING),
-        ("fuse.juicefs", CheckStatus.WARNING),
-        ("fuse.sshfs", CheckStatus.FAILED),
-        ("fuse.fuse-overlayfs", CheckStatus.OK),
-        ("fuseblk", CheckStatus.OK),
+        ("fuse", Severity.WARNING),
+        ("fuse.juicefs", Severity.WARNING),
+        ("fuse.sshfs", Severity.FAILED),
+        ("fuse.fuse-overlayfs", Severity.OK),
+        ("fuseblk", Severity.OK),
     ],
 )
 def test_a_voter_starts_on_fuse_and_warns_unless_the_type_is_local(tmp_path, monkeypatch, caplog, fs_type, status):
     mount(monkeypatch, tmp_path, fs_type)
     check_data_dir_mount(tmp_path, is_voter=True)
-    assert bool(caplog.records) == (status is not CheckStatus.OK)
+    assert bool(caplog.records) == (status is not Severity.OK)
     assert [check.status for check in check_file_system(tmp_path, is_voter=True)] == [status]

@@ -15,13 +15,14 @@ from executors.storage.upload_failures import FAILING_AFTER_S, FORGET_AFTER_S
 from executors.types import StorageStatus
 from ringrift_cluster.node.problem_reports import STORAGE_ERROR_GRACE_S, TEXT_UPDATE_INTERVAL_S, NodeProblemReporter
 from statemachine.artifacts.replication import PlannedCopy
+from statemachine.conditions import Condition
 from statemachine.replica import NoLeader
-from statemachine.types import NodeProblem, NodeProblemCode
+from statemachine.types import NodeProblemCode
 from tests.support.extensions import collect_all_alerts
 from tests.support.memory_replica import MemoryReplica
 from tests.support.state_machine import join_node
 
-EXPIRY = NodeProblem(NodeProblemCode.CERTIFICATE_EXPIRING, "renew it")
+EXPIRY = Condition(NodeProblemCode.CERTIFICATE_EXPIRING, "renew it")
 
 
 class ReportingNode:
@@ -31,7 +32,7 @@ class ReportingNode:
         self.replica = MemoryReplica()
         self.replica.commit_commands(join_node("a"))
         self.replica.proposed.clear()
-        self.problems: list[NodeProblem] = []
+        self.problems: list[Condition] = []
         self.storage: StorageStatus | None = None
         self.now_s = 0.0
         self._reporter = NodeProblemReporter(
@@ -48,7 +49,7 @@ class ReportingNode:
 @pytest.mark.parametrize("code", NodeProblemCode)
 async def test_a_problem_is_an_alert_for_as_long_as_it_lasts(code: NodeProblemCode) -> None:
     node = ReportingNode()
-    node.problems = [NodeProblem(code, "the advice")]
+    node.problems = [Condition(code, "the advice")]
     assert "the advice" in (await node.report_after())[code]
     node.problems = []
     assert await node.report_after() == {}
@@ -59,7 +60,7 @@ async def test_only_changes_are_written_and_changing_texts_rarely() -> None:
     await node.report_after()
     assert not node.replica.proposed
     for free_mib in (90, 80, 70):
-        node.problems = [NodeProblem(NodeProblemCode.RAFT_DISK, f"{free_mib} MiB")]
+        node.problems = [Condition(NodeProblemCode.RAFT_DISK, f"{free_mib} MiB")]
         await node.report_after(1)
     assert len(node.replica.proposed) == 1
     assert "70 MiB" in (await node.report_after(TEXT_UPDATE_INTERVAL_S))["raft_disk"]
@@ -77,7 +78,7 @@ async def test_a_failed_report_is_repeated() -> None:
 
 async def test_many_long_or_undecodable_texts_are_still_reported() -> None:
     node = ReportingNode()
-    node.problems = [NodeProblem(NodeProblemCode.INSECURE_SETTINGS, "\udcff" * 5_000)] * 50
+    node.problems = [Condition(NodeProblemCode.INSECURE_SETTINGS, "\udcff" * 5_000)] * 50
     assert list(await node.report_after()) == ["insecure_settings"]
 
 

@@ -282,7 +282,7 @@ async def test_change_dropped_because_of_a_bug_is_shown_in_the_status(tmp_path, 
         await leader.propose([encode_add_work("w")])
         (problem,) = leader.collect_problems()
         assert problem.code == "changes_dropped"
-        assert mentions(problem.text, 1, "AddWork", "KeyError", "fail")
+        assert mentions(problem.sentence, 1, "AddWork", "KeyError", "fail")
 
 
 async def test_a_query_that_fails_fails_its_caller_alone(tmp_path):

@@ -51,13 +51,13 @@ def test_the_advice_fits_the_installation(authority: Authority, file_name: str, 
     tls = NodeTlsContexts(replace(files, cert=files.cert.rename(authority.directory / file_name)))
     (check,) = check_certificate(tls, dt.datetime.now(dt.UTC))
     assert command in tls.expiry_warning
-    assert command in check.fix
+    assert command in check.remedy
 
 
 @pytest.mark.parametrize(("days_later", "status"), [(0, "ok"), (25, "warning"), (31, "failed")])
 def test_doctor_reports_the_remaining_time(authority: Authority, days_later: int, status: str) -> None:
     now = dt.datetime.now(dt.UTC) + dt.timedelta(days=days_later)
-    assert [check.status for check in check_certificate(NodeTlsContexts(authority.issue("v1")), now)] == [status]
+    assert [check.severity for check in check_certificate(NodeTlsContexts(authority.issue("v1")), now)] == [status]
     assert check_certificate(NodeTlsContexts(TlsFiles(authority.ca)), now) == []
 
 
@@ -71,6 +71,6 @@ async def test_an_expired_certificate_is_not_blamed_on_the_ca(expiry_error: ssl.
     cli_hint = format_connection_error_hint(
         Unreachable(Problem(detail=str(expiry_error))), "https://v1", Path("ca.crt")
     )
-    for advice in (doctor_check.fix, node_message, cli_hint):
+    for advice in (doctor_check.remedy, node_message, cli_hint):
         assert RENEWAL_ADVICE in advice
         assert "ca.crt" not in advice

@@ -12,7 +12,7 @@ from executors.machine.gpu.nvml import GpuScanResult, NvmlScanner
 from ringrift_cluster.cli.app import app
 from ringrift_cluster.cli.commands.doctor import EXIT_CHECK_FAILED
 from ringrift_cluster.cli.core.exit_codes import EXIT_NOT_FOUND, EXIT_USAGE
-from ringrift_cluster.protocol.doctor import DoctorCheck
+from statemachine.conditions import Condition
 from statemachine.types import Gpu, PeerFacts
 from tests.support.node_processes import TestCluster, free_ports
 from tests.support.waiting import wait_until
@@ -73,7 +73,7 @@ def test_a_machine_without_a_node_or_settings_is_examined_and_left_unchanged(tmp
 def test_only_granted_gpus_are_examined(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, visible: str, granted: list[str]
 ) -> None:
-    async def record(facts: PeerFacts, _: object) -> list[DoctorCheck]:
+    async def record(facts: PeerFacts, _: object) -> list[Condition]:
         offered.extend(gpu.uuid for gpu in facts.gpus)
         return []
 

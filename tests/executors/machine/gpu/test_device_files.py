@@ -13,7 +13,7 @@ from executors.machine.gpu.device_files import MISSING_LIBRARY_FAULT
 from executors.machine.gpu.grant import AllowedGpuScanner, GpuAllowlist
 from executors.machine.gpu.nvml import NvmlScanner
 from ringrift_cluster.node.doctor import gpus
-from ringrift_cluster.protocol.doctor import CheckStatus
+from statemachine.conditions import Severity
 from statemachine.types import Gpu, PeerFacts
 from tests.executors.nvml import Driver
 from tests.support.gpu_cards import L4, build_nvml_script
@@ -92,4 +92,4 @@ def test_the_fault_ends_when_the_library_appears(
 
 async def test_doctor_fails_with_the_fix_for_a_missing_library() -> None:
     check, *_ = await gpus.check_gpus(PeerFacts(gpus=FAULTY_PLACEHOLDER), None)
-    assert (check.status, check.fix) == (CheckStatus.FAILED, gpus.LIBRARY_FIX)
+    assert (check.severity, check.remedy) == (Severity.FAILED, gpus.LIBRARY_FIX)

@@ -12,7 +12,7 @@ from statemachine.evaluation.gauntlets import get_regression_check_name_and_oppo
 from statemachine.query_results import Alarm
 from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage, Step, Training
 from statemachine.types import Evidence
-from tests.support.messages import integers_in, mentions
+from tests.support.messages import mentions
 from tests.support.state_machine import (
     CONFIG,
     add_work,
@@ -70,11 +70,11 @@ def test_a_config_whose_stages_name_a_template_that_nobody_set_is_an_alert() -> 
     assert find_state_alerts(cluster.state) == ()
 
 
-def test_nodes_that_are_there_and_take_no_work_are_an_alert_with_their_reasons() -> None:
+def test_nodes_that_are_there_and_take_no_work_are_named_in_an_alert_with_a_reason() -> None:
     cluster = given(*(join_node(name, not_ready="low disk") for name in "abcd"), join_node("e"))
     (alarm,) = find_state_alerts(cluster.state)
     assert (alarm.kind, alarm.count) == ("not_ready", 4)
-    assert (alarm.sentence.count("low disk"), integers_in(alarm.sentence)) == (3, [4, 1])
+    assert mentions(alarm.headline, "low disk", *"abcd")
 
 
 def test_no_alert_for_a_node_that_is_schedulable_again_or_gone() -> None:

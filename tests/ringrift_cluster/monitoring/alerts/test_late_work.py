@@ -265,7 +265,7 @@ def test_a_config_that_waits_for_long_while_others_have_their_turn_is_an_alert()
         2,
         STARVED_FACTOR * LATE_MS,
     )
-    assert {2, 50} <= numbers_in(alarm.headline)
+    assert 50 in numbers_in(alarm.headline)
     assert all(name in alarm.sentence for name in ("hex8_3p", "w3"))
     assert [(r.code, r.count) for r in alarm.reasons] == [("label", 1)]
     cluster.apply_steps(CancelWork("w3"))

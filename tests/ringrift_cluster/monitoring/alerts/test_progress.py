@@ -15,7 +15,6 @@ from ringrift_cluster.diagnostics import node_survey
 from ringrift_cluster.diagnostics.idle_nodes import explain_node
 from ringrift_cluster.diagnostics.waits import has_idle_node
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
-from ringrift_cluster.monitoring.alerts.grouping import render_alert
 from ringrift_cluster.monitoring.alerts.kinds import AlertCondition
 from ringrift_cluster.monitoring.alerts.late_work import STALLED, find_late_work_alerts
 from ringrift_cluster.monitoring.alerts.summary import AlertSummaryCache
@@ -135,8 +134,8 @@ def test_the_views_outlast_a_crashing_controller(fleet: Fleet, monkeypatch: pyte
     assert format_alert_name(find_alert(fleet)) == f"stalled/{CONFIG}"
 
     monkeypatch.setattr(node_survey, "plan_scheduling_pass", Mock(side_effect=KeyError("defect")))
-    other_alert = render_alert([AlertCondition("other", "")])
-    assert other_alert in AlertSummaryCache([lambda state: [other_alert]]).get_summary(fleet.state).alerts
+    alerts = AlertSummaryCache([lambda state: [AlertCondition("other", "")]]).get_summary(fleet.state).alerts
+    assert "other" in {alert.kind for alert in alerts}
 
 
 def test_a_job_on_a_silent_node_is_no_progress(fleet: Fleet) -> None:

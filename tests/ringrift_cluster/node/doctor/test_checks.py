@@ -24,21 +24,21 @@ from executors.machine.disk_floor import FreeSpaceThreshold
 from executors.machine.host import GIB, DiskSpace
 from ringrift_cluster.node.doctor import disk, gpus, jobs
 from ringrift_cluster.node.doctor.network import VoterAddress, check_clock, check_network
-from ringrift_cluster.protocol.doctor import CheckStatus, DoctorCheck
 from ringrift_cluster.protocol.status import Health
+from statemachine.conditions import Condition, Severity
 from statemachine.types import Gpu, PeerFacts
 from tests.support.fake_torch import build_fake_torch
 from tests.support.node_processes import free_ports
 
 pytestmark = pytest.mark.system
 
-OK, WARNING, FAILED, SKIPPED = CheckStatus
+OK, SKIPPED, WARNING, FAILED = Severity
 ONE_GPU_CHECK = 'import os; assert os.environ["CUDA_VISIBLE_DEVICES"] in ("GPU-0", "GPU-1")'
 
 
-def statuses(checks: list[DoctorCheck]) -> list[CheckStatus]:
-    assert all(bool(check.fix) == (check.status in (WARNING, FAILED)) for check in checks)
-    return [check.status for check in checks]
+def statuses(checks: list[Condition]) -> list[Severity]:
+    assert all(bool(check.remedy) == (check.severity in (WARNING, FAILED)) for check in checks)
+    return [check.severity for check in checks]
 
 
 @pytest.fixture
@@ -86,15 +86,15 @@ async def test_torch_is_tested_against_the_driver_and_the_gpu(
     capability: tuple[int, int],
     failing: str,
     error: str,
-    status: CheckStatus,
+    status: Severity,
     fix: str,
 ) -> None:
     source = ONE_GPU_CHECK + build_fake_torch(cuda, capability, failing, error)
     (probes.data_dir / "torch.py").write_text(source)
     checks = await gpus.check_gpus(facts, probes)
     assert statuses(checks) == [status]
-    assert fix in checks[0].fix
-    assert error in checks[0].detail
+    assert fix in checks[0].remedy
+    assert error in checks[0].cause
 
 
 async def test_the_repair_uninstalls_the_cuda_packages_of_the_wrong_build(probes: ProbeRunner) -> None:
@@ -104,7 +104,7 @@ async def test_the_repair_uninstalls_the_cuda_packages_of_the_wrong_build(probes
     metadata.parent.mkdir()
     metadata.write_text("Name: torch\nRequires-Dist: nvidia-cudnn-cu13==9; os_name == 'posix'\nRequires-Dist: sympy\n")
     (check,) = await gpus.check_gpus(machine("570.1", "12.8"), probes)
-    assert "uninstall --yes nvidia-cudnn-cu12 nvidia-cudnn-cu13 &&" in check.fix
+    assert "uninstall --yes nvidia-cudnn-cu12 nvidia-cudnn-cu13 &&" in check.remedy
 
 
 async def test_a_missing_torch_is_one_warning_and_a_faulty_gpu_a_failure(probes: ProbeRunner) -> None:
@@ -140,7 +140,7 @@ def test_free_space_is_compared_with_the_floor() -> None:
     ],
 )
 def test_the_innermost_mount_is_judged(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, kind: str, options: str, voter: CheckStatus, follower: CheckStatus
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, kind: str, options: str, voter: Severity, follower: Severity
 ) -> None:
     mounts = [
         ("/", "nfs", "rw"),
@@ -179,7 +179,7 @@ def test_a_file_system_without_links_or_a_file_in_the_way_fails(
         ([3600, 3601], FAILED),
     ],
 )
-def test_the_clock_is_compared_with_most_voters(offsets_s: list[float], status: CheckStatus) -> None:
+def test_the_clock_is_compared_with_most_voters(offsets_s: list[float], status: Severity) -> None:
     assert statuses([check_clock(offsets_s)]) == [status]
 
 
@@ -197,7 +197,7 @@ def voter_response(request: httpx.Request) -> httpx.Response:
     return httpx.Response(200, content=msgspec.json.encode(health))
 
 
-async def network(*voters: VoterAddress) -> list[DoctorCheck]:
+async def network(*voters: VoterAddress) -> list[Condition]:
     async with httpx.AsyncClient(transport=httpx.MockTransport(voter_response)) as http:
         return await check_network(http, voters)
 
@@ -206,7 +206,7 @@ async def test_each_kind_of_connection_failure_has_its_own_fix() -> None:
     hosts = ("unknown", "down", "tls", "far", "web", "stuck")
     checks = await network(*(VoterAddress("a", (f"http://{host}",)) for host in hosts))
     assert statuses(checks) == [SKIPPED, *[FAILED] * len(hosts)]
-    assert len({check.fix for check in checks[1:]}) == len(hosts)
+    assert len({check.remedy for check in checks[1:]}) == len(hosts)
 
 
 async def test_a_voter_is_checked_by_name_clock_and_raft_port() -> None:

@@ -9,7 +9,7 @@ import yaml
 
 import ringrift_cluster
 from ringrift_cluster.node.doctor.shared_memory import MIB, judge_shared_memory
-from ringrift_cluster.protocol.doctor import CheckStatus
+from statemachine.conditions import Severity
 
 DEPLOY = Path(ringrift_cluster.__file__).with_name("deploy")
 
@@ -20,7 +20,7 @@ DEPLOY = Path(ringrift_cluster.__file__).with_name("deploy")
 )
 def test_small_or_full_shared_memory_is_a_warning(total_mib: int, free_mib: int, status: str) -> None:
     check = judge_shared_memory(total_mib * MIB, free_mib * MIB)
-    assert (check.status, bool(check.fix)) == (status, status == "warning")
+    assert (check.severity, bool(check.remedy)) == (status, status == "warning")
 
 
 def test_shipped_followers_pass_the_check() -> None:
@@ -31,4 +31,4 @@ def test_shipped_followers_pass_the_check() -> None:
     volume = next(volume["emptyDir"] for volume in pod["volumes"] if volume["name"] == name)
     assert volume["medium"] == "Memory"
     for gib in (compose_size.removesuffix("gb"), volume["sizeLimit"].removesuffix("Gi")):
-        assert judge_shared_memory(int(gib) * 2**30, int(gib) * 2**30).status is CheckStatus.OK
+        assert judge_shared_memory(int(gib) * 2**30, int(gib) * 2**30).severity is Severity.OK
