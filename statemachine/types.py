@@ -210,6 +210,11 @@ class Gpu(Value, frozen=True):
     #: Temperature in degrees Celsius, also coarsely rounded.
     temperature_c: Natural = 0
 
+    @property
+    def fault_code(self) -> str:
+        """The kind of the fault, such as `lost` or `grant`. A fault is stored as `CODE: MESSAGE`."""
+        return self.fault.partition(":")[0]
+
 
 class GpuSharing(Value, frozen=True):
     """The properties of a GPU that decide whether jobs can use it together with other processes."""

@@ -119,7 +119,8 @@ class PipelineInspector:
         """Return the stage on which a config's next model depends now, and the obstacle of that stage."""
         stage = "training" if key in self._state.index.champions else "initial"
         obstacles = {stage: self.examine_stage(key, stage)}
-        while awaited_stage := obstacles[stage].subject:
+        while obstacles[stage].code is Wait.STAGE:
+            awaited_stage = obstacles[stage].subject
             obstacle = obstacles[awaited_stage] = self.examine_stage(key, awaited_stage)
             if obstacle.subject in obstacles:
                 # The stages wait for each other.

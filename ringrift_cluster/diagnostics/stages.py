@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from itertools import islice, takewhile
-from typing import NamedTuple
 
 from msgspec.structs import replace
 
@@ -28,7 +27,7 @@ from ringrift_cluster.protocol.pipeline import Pipeline
 from ringrift_cluster.protocol.player_tests import PlayerTestKind, classify_gauntlet_kind
 from ringrift_cluster.scheduler.selfplay_failures import MAX_SCANNED_FAILURES, find_selfplay_failures
 from statemachine.commands.origins import Purpose
-from statemachine.conditions import Wait
+from statemachine.conditions import Condition, Wait
 from statemachine.evaluation import sprt
 from statemachine.evaluation.validations import iter_candidates_with_failed_evaluation
 from statemachine.jobs.retries import NO_PROGRAM_ERROR
@@ -50,12 +49,6 @@ MAX_DETAIL = 600
 STAGE_LABELS = {"selfplay": "self-play", "initial": "first model"}
 
 PipelineSource = Callable[[], Pipeline]
-
-
-class _Failure(NamedTuple):
-    summary: str
-    error: str
-    job: str = ""
 
 
 def describe_stages(
@@ -153,7 +146,9 @@ class _StageInspector:
         failure = None
         undecided = next(iter_candidates_with_failed_evaluation(state, key, MAX_CHECKED_MODELS), None)
         if undecided is not None and not tests:
-            failure = _Failure(f"gating {self._name_model(undecided.digest)} failed", undecided.reason)
+            failure = Condition(
+                Wait.RETRY, f"gating {self._name_model(undecided.digest)} failed", detail=undecided.reason
+            )
         stage = self._add_condition(stage, ["evaluation"], failure, since_ms)
         if stage.state in (StageState.FAILING, StageState.RETRYING, StageState.BLOCKED):
             return stage
@@ -164,7 +159,7 @@ class _StageInspector:
         return f"g{model.generation}" if model else digest[:12]
 
     def _add_condition(
-        self, stage: StageOverview, work_types: Sequence[str], failure: _Failure | None, succeeded_at_ms: int
+        self, stage: StageOverview, work_types: Sequence[str], failure: Condition | None, succeeded_at_ms: int
     ) -> StageOverview:
         """Add the most important condition of a stage, which consists of `work_types` in pipeline order."""
         state, key = self._state, self._key
@@ -173,9 +168,8 @@ class _StageInspector:
         if not job_count and find_pause(state, key):
             return replace(stage, state=StageState.PAUSED)
         if failure is not None:
-            return replace(
-                stage, state=StageState.FAILING, summary=failure.summary, detail=failure.error, job=failure.job
-            )
+            detail = append_advice(failure.detail, failure.remedy)
+            return replace(stage, state=StageState.FAILING, summary=failure.cause, detail=detail, job=failure.subject)
         if failed_job := self._find_failed_attempt(work_types, succeeded_at_ms):
             detail = append_advice(summarize_error(failed_job.error), advise_on_job_error(state, failed_job))
             return replace(stage, state=StageState.RETRYING, detail=detail, job=failed_job.job)
@@ -244,12 +238,12 @@ def _list_failed_model_items(state: State, key: str, stages: Sequence[str], sinc
     return failed_items
 
 
-def _describe_failed_item(state: State, item: Work, failure_count: int) -> _Failure:
+def _describe_failed_item(state: State, item: Work, failure_count: int) -> Condition:
     label = STAGE_LABELS.get(item.spec.work_type, item.spec.work_type)
     repetitions = f" {failure_count} times" if failure_count > 1 else ""
     job = find_last_job(state, item).job if item.grants else ""
-    error = append_advice(summarize_item_error(state, item), advise_on_item_error(state, item))
-    return _Failure(f"{label} failed{repetitions}", error, job)
+    remedy, error = advise_on_item_error(state, item), summarize_item_error(state, item)
+    return Condition(Wait.RETRY, f"{label} failed{repetitions}", remedy, error, subject=job)
 
 
 def _find_job_with_program_error(state: State, item: Work) -> Job | None:

@@ -15,7 +15,7 @@ OWNERS = ("statemachine/earlier_levels/", "statemachine/generated_ids.py")
 #: The names of variables and fields that hold the ID of an item, job or test.
 ID_NAME = re.compile(r"(.*_)?(work|job|gauntlet|plan|search|unique|(work|job|item|test|match)_(id|name))s?")
 #: The names of variables and fields that hold a message of the cluster. The output of a program is an `error`.
-MESSAGE_NAME = re.compile(r"(.*_)?(reason|note|not_ready|voided|detail|sentence|headline)")
+MESSAGE_NAME = re.compile(r"(.*_)?(reason|note|not_ready|voided|detail|sentence|headline|remedy|fault)")
 #: The first words of generated IDs.
 GENERATED_PREFIX = re.compile(
     r"\^?(?:(?:selfplay|initial|training|gauntlet|watch|rating|validation|equal)-|audit/|search/)"

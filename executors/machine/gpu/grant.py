@@ -118,7 +118,7 @@ class AllowedGpuScanner:
         if is_unrestricted or all(gpu.uuid == PLACEHOLDER_UUID for gpu in scan.gpus):
             return scan
         order = self._pci_order or list(dict.fromkeys(gpu.part_of or gpu.uuid for gpu in scan.gpus))
-        if not any(gpu.fault.startswith("lost") for gpu in scan.gpus):
+        if not any(gpu.fault_code == "lost" for gpu in scan.gpus):
             self._pci_order = order
         by_setting, setting_fault = self._find_gpus_allowed_by_setting(scan, order)
         by_variable, variable_fault = self._find_cuda_visible_gpus(scan, order)

@@ -199,7 +199,7 @@ class NvmlScanner:
                 )
             driver = _decode_nvml_string(self._call_nvml("nvmlSystemGetDriverVersion") or "")
             cuda = int(self._call_nvml("nvmlSystemGetCudaDriverVersion_v2") or 0)
-            self._stale = any(gpu.fault.startswith("lost") for gpu in gpus)
+            self._stale = any(gpu.fault_code == "lost" for gpu in gpus)
             return GpuScanResult(
                 tuple(gpus), readings, "", driver, _format_cuda_version(cuda), xids, dict(self._mig_names)
             )

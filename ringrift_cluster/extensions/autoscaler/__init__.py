@@ -23,10 +23,10 @@ class AutoscalerExtension(Extension):
 
     def load_parts(self) -> ExtensionParts:
         from ringrift_cluster.api.extension_parts import ExtensionParts
-        from ringrift_cluster.extensions.autoscaler.alerts import find_rented_machine_conditions
+        from ringrift_cluster.extensions.autoscaler.alerts import FINDERS
         from ringrift_cluster.extensions.autoscaler.routes import router
 
-        return ExtensionParts(routers=[router], alert_sources=[find_rented_machine_conditions])
+        return ExtensionParts(routers=[router], alert_sources=FINDERS)
 
     def load_component_factory(self) -> ComponentFactory:
         from ringrift_cluster.extensions.autoscaler.component import create_components

@@ -33,15 +33,6 @@ UNUSED_TIMEOUT_MS = HOUR_MS
 HELD_TIMEOUT_MS = 600_000
 
 
-def find_rented_machine_conditions(state: State) -> Iterator[AlertCondition]:
-    yield from _find_untracked_machines(state)
-    yield from _find_overdue_terminations(state)
-    yield from _find_suspended_machine_types(state.rentals)
-    yield from _find_held_pilots(state)
-    yield from _find_unsuitable_machine_types(state.rentals)
-    yield from _find_idle_machines(state)
-
-
 UNKNOWN_MACHINES = AlertKind(
     "unknown_machines", "The provider lists machines under this cluster's names that are not in the inventory."
 )
@@ -91,11 +82,11 @@ MACHINES_WITHOUT_NODE = AlertKind(
 )
 
 
-def _find_suspended_machine_types(rentals: Rentals) -> Iterator[AlertCondition]:
-    for machine_type in suspended_machine_types(rentals):
+def _find_suspended_machine_types(state: State) -> Iterator[AlertCondition]:
+    for machine_type in suspended_machine_types(state.rentals):
         reasons = {
             rental.blocked
-            for rental in rentals.machines.values()
+            for rental in state.rentals.machines.values()
             if rental.type == machine_type and rental.node == "failed" and rental.blocked
         }
         remedy = (
@@ -141,9 +132,9 @@ UNSUITABLE_MACHINES = AlertKind(
 )
 
 
-def _find_unsuitable_machine_types(rentals: Rentals) -> Iterator[AlertCondition]:
-    if descriptions := describe_unsuitable_machine_types(rentals):
-        cents = sum(rentals.types[machine_type].wasted_cents for machine_type in descriptions)
+def _find_unsuitable_machine_types(state: State) -> Iterator[AlertCondition]:
+    if descriptions := describe_unsuitable_machine_types(state.rentals):
+        cents = sum(state.rentals.types[machine_type].wasted_cents for machine_type in descriptions)
         yield AlertCondition(
             UNSUITABLE_MACHINES.name,
             f"rented machines of type {', '.join(descriptions)} do not run the work that the type is offered for, "
@@ -245,3 +236,13 @@ def _is_machine_awaiting_scale_down(
     machine_count = len(last_seen_ms) - bisect_right(last_seen_ms, since_ms)
     turn_ms = UNUSED_TIMEOUT_MS + policy.down_pause_ms * machine_count
     return bool(rental.ending_ms) or (policy.enabled and not policy.dry_run and waited_ms < turn_ms)
+
+
+FINDERS = (
+    _find_untracked_machines,
+    _find_overdue_terminations,
+    _find_suspended_machine_types,
+    _find_held_pilots,
+    _find_unsuitable_machine_types,
+    _find_idle_machines,
+)

@@ -20,7 +20,7 @@ from ringrift_cluster.monitoring.alerts.silent_jobs import find_silent_jobs
 from ringrift_cluster.monitoring.alerts.time_limits import find_items_beyond_time_limits
 from ringrift_cluster.projects.missing_modules import find_missing_module
 from ringrift_cluster.scheduler.aging import STARVATION_THRESHOLD_MS
-from statemachine.conditions import Condition, Wait
+from statemachine.conditions import Wait
 from statemachine.query_results import Alarm, Reason
 from statemachine.schema.work import LIVE_WORK, Work, WorkStatus
 from statemachine.state import State
@@ -153,6 +153,6 @@ def _find_stalled_configs(state: State, reasons: SchedulingExplainer) -> Iterato
             node=node,
             config=key,
             waited_ms=waited_ms,
-            reasons=(Reason.from_condition(Condition(obstacle.code, obstacle.cause)),),
+            reasons=(Reason.from_condition(replace(obstacle, remedy="", detail="")),),
             missing_module=find_missing_module(obstacle.detail) if module_remedy else "",
         )

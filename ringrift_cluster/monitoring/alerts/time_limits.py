@@ -22,7 +22,8 @@ def find_items_beyond_time_limits(state: State) -> Iterator[AlertCondition]:
         if time_limits.has_outlasted_node(state, item):
             items_by_stage.setdefault((item.spec.config, item.spec.work_type), []).append(item)
     for (key, stage), items in sorted(items_by_stage.items()):
-        if item := next((item for item in items[:MAX_EXPLAINED] if not _can_wait_for_busy_node(state, item)), None):
+        stuck_items = [item for item in items[:MAX_EXPLAINED] if not _can_wait_for_busy_node(state, item)]
+        for item in stuck_items[:1]:
             others = f" (affected {stage} items: {len(items)})" if len(items) > 1 else ""
             yield AlertCondition(
                 NODE_TIME_LIMIT.name,

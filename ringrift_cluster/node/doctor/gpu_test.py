@@ -18,7 +18,7 @@ from executors.agent.probe_jobs import ProbeError, ProbeRunner
 from executors.drivers.local import LocalDriver
 from executors.engines.extras import advise_on_extra
 from executors.gpu_test.records import STEP_NAMES, DeviceRecord, Record, StepRecord, read_records
-from executors.machine.gpu.nvml import PROHIBITED_MODE_FAULT, GpuReading
+from executors.machine.gpu.nvml import GpuReading
 from executors.machine.torch_probe import is_busy_error
 from ringrift_cluster import __version__
 from ringrift_cluster.config.node_settings import Settings
@@ -116,7 +116,7 @@ def _report_startup(finding: GpuFinding) -> StepReport:
     check = finding.check
     if check.severity is Severity.OK:
         return StepReport("startup", Verdict.PASSED)
-    names_no_gpu = finding.gpu.fault.startswith("grant:")
+    names_no_gpu = finding.gpu.fault_code == "grant"
     verdict = Verdict.FAILED if check.severity is Severity.FAILED and not names_no_gpu else Verdict.NOT_TESTED
     return StepReport("startup", verdict, error=check.cause, fix=check.remedy)
 
@@ -171,7 +171,7 @@ def _build_gpu_report(
 
 
 def _describe_compute_mode(gpu: Gpu, reading: GpuReading | None) -> str:
-    if gpu.fault == PROHIBITED_MODE_FAULT:
+    if gpu.fault_code == "compute mode":
         return "prohibited"
     if reading is None:
         return ""

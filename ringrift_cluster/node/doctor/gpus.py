@@ -30,7 +30,7 @@ LIBRARY_FIX = (
     "in a container, start it with `docker run --gpus all` or `apptainer run --nv`, or on GKE add "
     "/usr/local/nvidia/lib64 to LD_LIBRARY_PATH; elsewhere, install the driver's package for libnvidia-ml.so.1"
 )
-#: Fixes by the category with which a fault begins. All other faults get DRIVER_FIX.
+#: Fixes by the code of a fault. All other faults get DRIVER_FIX.
 FAULT_FIXES = {"grant": "correct the gpus setting or CUDA_VISIBLE_DEVICES", "library": LIBRARY_FIX}
 
 
@@ -94,9 +94,8 @@ async def examine_gpus(gpus: Sequence[Gpu], facts: PeerFacts, probes: ProbeRunne
 
 
 def _report_gpu_fault(gpu: Gpu) -> Condition:
-    return Condition(
-        "gpu", f"{_describe_gpu(gpu)}: {gpu.fault}", _suggest_fix_for_gpu_fault(gpu), severity=Severity.FAILED
-    )
+    remedy = FAULT_FIXES.get(gpu.fault_code, DRIVER_FIX)
+    return Condition("gpu", f"{_describe_gpu(gpu)}: {gpu.fault}", remedy, severity=Severity.FAILED)
 
 
 def scan_allowed_gpus(gpus_setting: str) -> tuple[GpuScanResult, PeerFacts]:
@@ -110,11 +109,6 @@ def scan_allowed_gpus(gpus_setting: str) -> tuple[GpuScanResult, PeerFacts]:
 
 def _describe_gpu(gpu: Gpu) -> str:
     return f"{gpu.name} ({gpu.uuid})" if gpu.name else gpu.uuid
-
-
-def _suggest_fix_for_gpu_fault(gpu: Gpu) -> str:
-    category = gpu.fault.partition(":")[0]
-    return FAULT_FIXES.get(category, DRIVER_FIX)
 
 
 def _query_compute_capabilities(gpus: Sequence[Gpu]) -> list[Capability]:

@@ -53,4 +53,4 @@ def test_a_voter_starts_on_fuse_and_warns_unless_the_type_is_local(tmp_path, mon
     mount(monkeypatch, tmp_path, fs_type)
     check_data_dir_mount(tmp_path, is_voter=True)
     assert bool(caplog.records) == (status is not Severity.OK)
-    assert [check.status for check in check_file_system(tmp_path, is_voter=True)] == [status]
+    assert [check.severity for check in check_file_system(tmp_path, is_voter=True)] == [status]
