@@ -17,30 +17,22 @@ from ringrift_cluster.protocol import (
     admin,
     artifacts,
     branches,
-    configs,
-    deletions,
     doctor,
-    fleet,
     games,
     gauntlets,
-    jobs,
     matches,
     models,
     orphans,
-    projects,
     removals,
     searches,
-    secrets,
     settings,
     ssh_tournaments,
-    tokens,
     tournaments,
     trials,
     voters,
     work,
 )
 from ringrift_cluster.protocol.base import Outcome, to_plain_data
-from ringrift_cluster.protocol.command_runs import NewCommand
 from ringrift_cluster.protocol.writes import Write
 from statemachine import settings as st
 from statemachine.commands.jobs import CompleteJob, FailJob, ReleaseJob, RenewJobs, StopJob
@@ -48,7 +40,7 @@ from statemachine.commands.matches import RecordMatch
 from statemachine.commands.orphans import RegisterOrphan
 from statemachine.schema.peers import Peer, PeerStatus
 from statemachine.settings.projects import ProjectVersion
-from statemachine.types import Beat, Gpu, JobProgress, MatchResult, Output, PeerFacts, Scope, Tally
+from statemachine.types import Beat, Gpu, JobProgress, MatchResult, Output, PeerFacts, Tally
 
 DIGEST = "3f2a" * 16
 CHAMPION = "91c0" * 16
@@ -98,7 +90,6 @@ _COMMANDS: tuple[tuple[object, object], ...] = (
         gauntlets.GauntletRun(config=CONFIG, mode=gauntlets.Thoroughness.STANDARD, gauntlet_id="g-2"),
         {"gauntlet": "g-2", "status": "running"},
     ),
-    (jobs.Start("sp-1.1", 12), "run"),
     (RenewJobs(jobs=(PROGRESS,)), {"over": [], "stop": []}),
     (COMPLETION, {"published": True}),
     (FailJob(job="sp-1.1", fence=12, error_class="user", error="exit code 1: no such option"), "pending"),
@@ -138,8 +129,6 @@ _COMMANDS: tuple[tuple[object, object], ...] = (
     (searches.SearchCancel("lr-1", "good enough"), "cancelled"),
     (searches.SearchApply(search_id="lr-1", setting=f"config/{CONFIG}", path="training.stage.params"), {"version": 3}),
     (settings.Change(value=Raw(b'{"enabled":false}'), expected_version=1, by="cli"), {"version": 2}),
-    (settings.SettingRemoval(name="controller/watch", by="cli"), {"version": 0}),
-    (tokens.Revocation("grafana", "it was in a screenshot"), True),
     (
         tournaments.MatchGames(
             tournament_id="cup-1", game_id="arena-77", a="g4", b="random", wins_a=13, draws=2, wins_b=5
@@ -150,7 +139,6 @@ _COMMANDS: tuple[tuple[object, object], ...] = (
 )
 #: Request bodies of all other routes.
 _BODIES = (
-    secrets.SecretRequest(("1204.0",)),
     artifacts.ArtifactBatch((DIGEST, CHAMPION)),
     abtests.NewAbTest(test_id="deeper-1", config=CONFIG, model_a="champion", model_b="random"),
     admin.Shutdown("kernel update"),
@@ -162,38 +150,25 @@ _BODIES = (
         parent=CONFIG, vary={"training.stage.params.learning_rate": "1e-4..1e-2,log"}, gpu_hours=40.0
     ),
     branches.BranchChange(parent=CONFIG, name="slow", reason="it learns faster"),
-    configs.NewConfig(config="connect-four-long", copy_of=CONFIG, values={"window_games": 20_000}),
-    configs.ConfigChange(config=CONFIG, values={"weight": 20, "pause_after": "8h"}),
-    configs.ConfigPause(config=CONFIG, reason="the GPUs are needed elsewhere"),
-    configs.ConfigResumption(config=CONFIG, limits={"pause_after_generations": 10}),
     voters.Transfer("b"),
-    fleet.MachineChanges([fleet.MachineChange("gpu-1", MACHINE, 0)], by="cli"),
     BEAT,
     ForwardBody("a", "/health"),
     games.Playing(config=CONFIG, moves=("5", "5")),
     models.Remaking(model=DIGEST, config=CONFIG),
     ssh_tournaments.SshTournamentRun(run_id="tiers-7", board="square8", tiers="D1-D3", games_per_matchup=20),
     ssh_tournaments.SshTournamentCancel("tiers-7", "the wrong model"),
-    tokens.NewToken(name="grafana", scope=Scope.READ),
-    tokens.Joining("gpu-1", DIGEST),
     tournaments.NewTournament(
         tournament_id="cup-1",
         config=CONFIG,
         players=("champion", "heuristic", "random"),
         format="single-elimination",
     ),
-    projects.NewVersion(project="othello", version=VERSION, checkout="/home/ada/othello"),
-    projects.Selection(version=VERSION.commit[:7]),
-    deletions.ConfigDeletionRequest(name=CONFIG, dry_run=True),
-    deletions.DeletionRequest(name="othello", dry_run=True),
     doctor.DoctorRequest("gpu-1"),
     trials.Try(Raw(b'{"argv": ["true"]}'), stop_after_seconds=10.0),
     voters.VoterChange(node_id="d"),
     voters.LearnFor("demo"),
-    # Both submissions work on a new cluster, which has no project, config or template. `Claim` takes the work item.
-    NewCommand(("echo", "hello"), work_id="hello-1"),
+    # This item is accepted by a new cluster, which has no config or template. The example of `Claim` takes it.
     work.NewWork(work_type="selfplay", work_id="sp-1", params={"games": 50}),
-    work.Claim(node_id="worker-1", claim_id="c-1", work_types=("selfplay",), max_items=2),
     orphans.OrphanRegistration([RegisterOrphan(DIGEST, 9_000, "model", ("gpu-1",), CONFIG)]),
     orphans.OrphanPurge("gpu-1", [DIGEST]),
     orphans.BucketClaim("store:models/ringrift"),

@@ -1,16 +1,14 @@
-"""Shows administrators the secret values in responses, and refuses requests that contain only a reference."""
+"""Shows administrators the secret values in responses."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from functools import partial
 
 import msgspec
 
 from ringrift_cluster.api.call import RequestContext
-from ringrift_cluster.protocol.problems import Problem
 from statemachine import secret_values
-from statemachine.errors import Code
 from statemachine.replica import ReplicaError
 from statemachine.types import Scope
 
@@ -43,13 +41,3 @@ def _resolve_nested_references(data: object, values: Mapping[str, str]) -> None:
     for child in data.values() if isinstance(data, dict) else data if isinstance(data, list) else ():
         if isinstance(child, dict | list):
             _resolve_nested_references(child, values)
-
-
-def refuse_references(subject: str, texts: Iterable[str]) -> None:
-    """Raise Problem for a reference, which can come from another cluster or stand for a value that has been deleted."""
-    for text in filter(secret_values.parse_reference, texts):
-        raise Problem(
-            Code.INVALID,
-            f"{subject} contains {text!r}, which stands for a hidden value; give the value itself, which a token with "
-            f"scope {Scope.ADMIN} can read from a voter",
-        )

@@ -113,7 +113,13 @@ async def _commit_batch(call: RequestContext, batch: Sequence[bytes], done: int)
 
 def identify_sender(call: RequestContext) -> Sender:
     services, request_id = call.services, call.header(REQUEST_ID)
-    return Sender(call.caller.name, services.replica.status().node_id, request_id or services.new_id(), not request_id)
+    return Sender(
+        call.caller.name,
+        services.replica.status().node_id,
+        request_id or services.new_id(),
+        not request_id,
+        services.wall_ms(),
+    )
 
 
 def choose_resource_id(call: RequestContext, given: str | None, kind: str) -> str:

@@ -22,7 +22,7 @@ import msgspec
 from executors.backoff import Backoff
 from ringrift_cluster.protocol.http_errors import NOT_SENT, describe_error
 from ringrift_cluster.protocol.problems import ERROR_KINDS, ProblemDocument, decode_problem_document
-from ringrift_cluster.protocol.secrets import SECRETS_PATH, SecretRequest, SecretValues
+from ringrift_cluster.protocol.secrets import SecretRequest, SecretValues
 from ringrift_cluster.protocol.voters import Transferred
 from statemachine import replica as rp
 from statemachine.errors import UNDECODABLE, Code, Refused
@@ -180,7 +180,7 @@ class VoterConnection:
         body = _encode(request)
 
         async def send_request(voter: str, remaining_s: float) -> SecretValues:
-            return await self._post_to_voter(voter, SECRETS_PATH, body, _decode_secrets, remaining_s)
+            return await self._post_to_voter(voter, request.route.path, body, _decode_secrets, remaining_s)
 
         return (await self._request_with_failover(self._order.copy, send_request, timeout_s)).values
 

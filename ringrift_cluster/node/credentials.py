@@ -261,7 +261,9 @@ async def join_cluster(
                 if stored_token is not None and await _is_token_accepted_by_voter(http, url, stored_token):
                     pending_path.unlink()
                     return stored_token
-                response = await http.post(f"{url}/tokens/join", content=body, headers=headers, timeout=JOIN_TIMEOUT_S)
+                response = await http.post(
+                    url + Joining.route.path, content=body, headers=headers, timeout=JOIN_TIMEOUT_S
+                )
             except httpx.HTTPError as error:
                 report_failure(voter, safe_error_text(error), f"voter {voter} is unreachable ({describe_error(error)})")
                 continue

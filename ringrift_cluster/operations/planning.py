@@ -20,6 +20,8 @@ class Sender(NamedTuple):
     #: The `Request-Id` header, or else a random ID. A resource that is named after it is not duplicated by a retry.
     request_id: str
     is_request_id_random: bool = False
+    #: The wall-clock time at which the node has received the request.
+    wall_ms: int = 0
 
     def choose_resource_id(self, given: str | None, kind: str) -> str:
         """Return the ID for a new resource: `given`, the request ID (which makes retries idempotent), or a new ID."""

@@ -6,17 +6,34 @@ from typing import Annotated
 
 from msgspec import Meta, Struct
 
+from ringrift_cluster.protocol.writes import Post, Write
 from statemachine.commands.work import Argv, CommandId
 from statemachine.quantities import TIME_LIMIT_IN_SECONDS
 from statemachine.query_results import Why
 from statemachine.schema.work import WorkStatus
-from statemachine.types import Needs, Params, Priority, Short
+from statemachine.types import Needs, Params, Priority, Scope, Short
 
 DEFAULT_TIMEOUT_S = 7 * 86_400
 
 
-class NewCommand(Struct, frozen=True, forbid_unknown_fields=True):
-    """A command to run on one node, at most once. If `work_id` is set, repeating the request is idempotent."""
+class QueuedCommand(Struct, frozen=True):
+    """The work item of a command that the cluster has accepted."""
+
+    work_id: str
+    #: True if an identical command with this ID already existed, so that nothing new was queued.
+    repeat: bool
+
+
+class NewCommand(Write[QueuedCommand], frozen=True):
+    """Run a command on one node.
+
+    The command is queued as a work item and runs at most once: it is not repeated after a failure, a preemption or
+    the loss of its node. Poll `GET /commands/{work_id}` for its job and exit code, read its output with
+    `GET /jobs/{job_id}/log`, and cancel it with `POST /work/cancel`. If `work_id` is set, repeating the request is
+    idempotent.
+    """
+
+    route = Post("/commands", Scope.ADMIN, "work", example={"argv": ["echo", "hello"], "work_id": "hello-1"})
 
     #: The program and its arguments. They are passed exactly, without a shell or placeholders.
     argv: Argv
@@ -32,14 +49,6 @@ class NewCommand(Struct, frozen=True, forbid_unknown_fields=True):
     timeout_seconds: Annotated[float, Meta(ge=0.001, le=10**9), TIME_LIMIT_IN_SECONDS] = DEFAULT_TIMEOUT_S
     #: 1000 asks for the next free slot, and becomes 50 for the later commands of a batch. Other values are kept.
     priority: Priority = 50
-
-
-class QueuedCommand(Struct, frozen=True):
-    """The work item of a command that the cluster has accepted."""
-
-    work_id: str
-    #: True if an identical command with this ID already existed, so that nothing new was queued.
-    repeat: bool
 
 
 class CommandStatus(Struct, frozen=True):

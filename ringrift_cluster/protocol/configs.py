@@ -7,9 +7,9 @@ from typing import Annotated, Any
 
 from msgspec import Meta, Struct
 
-from ringrift_cluster.protocol.base import DeduplicatedRequest
+from ringrift_cluster.protocol.writes import DeduplicatedWrite, Post
 from statemachine.commands.configs import LimitKind
-from statemachine.types import Id, Short
+from statemachine.types import Id, Scope, Short
 
 #: The author of the pause with which `train` ends. `fleet create` resumes such a config.
 PAUSED_BY_TRAIN = "train"
@@ -178,53 +178,6 @@ class ConfigList(Struct, frozen=True):
     configs: list[ConfigView]
 
 
-class ConfigChange(DeduplicatedRequest, frozen=True, kw_only=True):
-    """New values for a config. Either all of them are set, or none."""
-
-    config: Id
-    values: Values
-    #: Whether to let the project overwrite all earlier changes of the config. They remain in effect until the project's
-    #: settings are next written. `values` may then be empty.
-    clear_overrides: bool = False
-    #: If given, the change is refused unless the setting has this version.
-    expected_version: Annotated[int, Meta(ge=-1, le=2**53)] = -1
-    #: The author of the change, which is recorded with it.
-    by: Short = ""
-
-
-class NewConfig(DeduplicatedRequest, frozen=True, kw_only=True):
-    """A new config, which is defined by either `copy_of` or `setting`."""
-
-    config: Id
-    #: An existing config whose settings are copied. Its models and games are not.
-    copy_of: Short = ""
-    #: The complete value of the setting config/KEY.
-    setting: dict[str, Any] | None = None
-    #: Values that differ from that definition, and limits.
-    values: Values = {}
-    #: The author of the change, which is recorded with it.
-    by: Short = ""
-
-
-class ConfigPause(DeduplicatedRequest, frozen=True, kw_only=True):
-    """A request to pause a config."""
-
-    config: Id
-    reason: Short = ""
-    #: The author of the change, which is recorded with it.
-    by: Short = ""
-
-
-class ConfigResumption(DeduplicatedRequest, frozen=True, kw_only=True):
-    """A request to resume a config."""
-
-    config: Id
-    #: New limits, by name: `pause_after_generations`, `pause_after` or `pause_after_cost`.
-    limits: Values = {}
-    #: The author of the change, which is recorded with it.
-    by: Short = ""
-
-
 class ChangedValue(Struct, frozen=True):
     """One value before and after a change, as it can be typed. Null means that there is no value."""
 
@@ -243,3 +196,89 @@ class ConfigChanged(Struct, frozen=True, kw_only=True):
     changed: bool
     values: list[ChangedValue] = []
     warnings: list[str] = []
+
+
+class ConfigChange(DeduplicatedWrite[ConfigChanged], frozen=True, kw_only=True):
+    """Set parameters, fields or limits of a config by name.
+
+    A name can omit any leading parts of its path. An unknown or ambiguous name is refused with the candidates, and
+    nothing changes. Concurrent changes of other values are preserved.
+    """
+
+    route = Post(
+        "/configs/set",
+        Scope.ADMIN,
+        "configs",
+        example={"config": "connect-four", "values": {"weight": 20, "pause_after": "8h"}},
+    )
+
+    config: Id
+    values: Values
+    #: Whether to let the project overwrite all earlier changes of the config. They remain in effect until the project's
+    #: settings are next written. `values` may then be empty.
+    clear_overrides: bool = False
+    #: If given, the change is refused unless the setting has this version.
+    expected_version: Annotated[int, Meta(ge=-1, le=2**53)] = -1
+    #: The author of the change, which is recorded with it.
+    by: Short = ""
+
+
+class NewConfig(DeduplicatedWrite[ConfigChanged], frozen=True, kw_only=True):
+    """Create a config, as a copy of another or from a complete setting. Its training starts immediately."""
+
+    route = Post(
+        "/configs/create",
+        Scope.ADMIN,
+        "configs",
+        example={"config": "connect-four-long", "copy_of": "connect-four", "values": {"window_games": 20_000}},
+    )
+
+    config: Id
+    #: An existing config whose settings are copied. Its models and games are not.
+    copy_of: Short = ""
+    #: The complete value of the setting config/KEY.
+    setting: dict[str, Any] | None = None
+    #: Values that differ from that definition, and limits.
+    values: Values = {}
+    #: The author of the change, which is recorded with it.
+    by: Short = ""
+
+
+class ConfigPause(DeduplicatedWrite[ConfigChanged], frozen=True, kw_only=True):
+    """Pause the training pipeline of a config and of its branches.
+
+    Running jobs finish, and the pipeline's queued items wait. Tests, tournaments and the items of users still run.
+    """
+
+    route = Post(
+        "/configs/pause",
+        Scope.ADMIN,
+        "configs",
+        client_method="config_pause",
+        example={"config": "connect-four", "reason": "the GPUs are needed elsewhere"},
+    )
+
+    config: Id
+    reason: Short = ""
+    #: The author of the change, which is recorded with it.
+    by: Short = ""
+
+
+class ConfigResumption(DeduplicatedWrite[ConfigChanged], frozen=True, kw_only=True):
+    """Resume a config, and enable it if it is disabled.
+
+    The limits that the config has reached are removed. Its other limits keep their remaining amounts.
+    """
+
+    route = Post(
+        "/configs/resume",
+        Scope.ADMIN,
+        "configs",
+        example={"config": "connect-four", "limits": {"pause_after_generations": 10}},
+    )
+
+    config: Id
+    #: New limits, by name: `pause_after_generations`, `pause_after` or `pause_after_cost`.
+    limits: Values = {}
+    #: The author of the change, which is recorded with it.
+    by: Short = ""

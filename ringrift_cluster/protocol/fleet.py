@@ -6,8 +6,10 @@ from typing import Annotated
 
 from msgspec import Meta, Struct
 
+from ringrift_cluster.protocol.base import Outcomes
+from ringrift_cluster.protocol.writes import Post, Write
 from statemachine.settings import Machine
-from statemachine.types import Id, Natural, Short
+from statemachine.types import Id, Natural, Scope, Short
 
 
 class MachineView(Struct, frozen=True):
@@ -59,8 +61,27 @@ class ChangedMachine(Struct, frozen=True):
     fields: dict[str, tuple[str, str]] = {}
 
 
-class MachineChanges(Struct, frozen=True, forbid_unknown_fields=True):
-    """A request to add, change or remove entries of the machine inventory."""
+class MachineChanges(Write[Outcomes], frozen=True):
+    """Add, update or remove machines in the inventory.
+
+    Each change has its own result. A change is rejected with `conflict` if another client modified that machine first.
+    """
+
+    route = Post(
+        "/fleet/machines",
+        Scope.ADMIN,
+        "fleet",
+        example={
+            "changes": [
+                {
+                    "name": "gpu-1",
+                    "machine": {"address": "10.0.0.21", "user": "root", "role": "gpu_selfplay"},
+                    "expected_version": 0,
+                }
+            ],
+            "by": "cli",
+        },
+    )
 
     changes: Annotated[list[MachineChange], Meta(min_length=1)]
     #: The author of the change, which is recorded with it.

@@ -7,14 +7,21 @@ from typing import Annotated
 from msgspec import Meta, Struct
 
 from executors.types import Curve
-from ringrift_cluster.protocol.base import Cursor
+from ringrift_cluster.protocol.base import Cursor, Outcome
+from ringrift_cluster.protocol.writes import Post, Write
 from statemachine.schema.jobs import Actual, Job
 from statemachine.schema.work import Work
-from statemachine.types import Id, Natural, Short
+from statemachine.types import Id, Natural, Scope, Short
 
 
-class Start(Struct, frozen=True, forbid_unknown_fields=True):
-    """A report that a job's process is being launched (`starting`) or is running (`running`)."""
+class Start(Write[Outcome], frozen=True):
+    """Report that a job is starting or running.
+
+    Reporting `running` counts against the work item's `max_attempts`. The result is the job's desired state: `run` or
+    `stop`.
+    """
+
+    route = Post("/work/start", Scope.NODE, "work", example={"job": "sp-1.1", "fence": 12}, example_result="run")
 
     job: Id
     fence: Natural

@@ -6,9 +6,9 @@ from typing import Annotated
 
 from msgspec import Meta, Struct
 
-from ringrift_cluster.protocol.base import DeduplicatedRequest
+from ringrift_cluster.protocol.writes import DeduplicatedWrite, Post
 from statemachine.settings.projects import ProjectVersion
-from statemachine.types import Short, Text
+from statemachine.types import Scope, Short, Text
 
 
 class VersionView(Struct, frozen=True):
@@ -48,8 +48,32 @@ class ProjectList(Struct, frozen=True):
     projects: list[ProjectView]
 
 
-class NewVersion(DeduplicatedRequest, frozen=True, kw_only=True):
-    """Registers a code version that was uploaded as an artifact of kind `project`."""
+class Selected(Struct, frozen=True):
+    """The result of registering or selecting a code version of a project."""
+
+    project: str
+    version: ProjectVersion
+    #: The previously selected version. Empty for a new project.
+    previous: str
+    index: int
+
+
+class NewVersion(DeduplicatedWrite[Selected], frozen=True, kw_only=True):
+    """Add a code version to a project and, unless `select` is false, use it for new jobs.
+
+    First upload the code archive as an artifact of kind `project`. Running jobs keep their current version.
+    """
+
+    route = Post(
+        "/projects/add",
+        Scope.ADMIN,
+        "projects",
+        example={
+            "project": "othello",
+            "version": {"digest": "3f2a" * 16, "commit": "3f2a9c41d07be58c66c1a0f9e4b7d2350a8e6f11"},
+            "checkout": "/home/ada/othello",
+        },
+    )
 
     project: Annotated[str, Meta(min_length=1, max_length=32)]
     version: ProjectVersion
@@ -59,19 +83,17 @@ class NewVersion(DeduplicatedRequest, frozen=True, kw_only=True):
     select: bool = True
 
 
-class Selection(DeduplicatedRequest, frozen=True, kw_only=True):
-    """Selects the code version that new jobs use. `version` is a commit or digest prefix, `previous` or `newest`."""
+class Selection(DeduplicatedWrite[Selected], frozen=True, kw_only=True):
+    """Select the code version that new jobs run, for example to roll back.
+
+    `version` is a commit or digest prefix, `previous` or `newest`. The change applies to all pipeline stages at the
+    same time. Running jobs keep their current version.
+    """
+
+    route = Post(
+        "/projects/select", Scope.ADMIN, "projects", client_method="select_version", example={"version": "3f2a9c4"}
+    )
 
     version: Short
     #: Required if `version` matches in several projects.
     project: Short = ""
-
-
-class Selected(Struct, frozen=True):
-    """The result of registering or selecting a code version of a project."""
-
-    project: str
-    version: ProjectVersion
-    #: The previously selected version. Empty for a new project.
-    previous: str
-    index: int

@@ -7,7 +7,8 @@ from typing import Annotated
 from msgspec import Meta, Raw, Struct
 
 from ringrift_cluster.protocol.base import DeduplicatedRequest, Outcome
-from statemachine.types import Id
+from ringrift_cluster.protocol.writes import DeduplicatedWrite, Post
+from statemachine.types import Id, Scope
 
 
 class SettingView(Struct, frozen=True):
@@ -44,8 +45,20 @@ class SettingChanged(Outcome, frozen=True, omit_defaults=True):
     warnings: list[str] = []
 
 
-class SettingRemoval(DeduplicatedRequest, frozen=True, kw_only=True):
-    """A request to remove a setting. `name` has the form controller/NAME."""
+class SettingRemoval(DeduplicatedWrite[Outcome], frozen=True, kw_only=True):
+    """Remove a controller's setting.
+
+    The controller then runs with its defaults. `name` has the form controller/NAME, and may be misspelled.
+    """
+
+    route = Post(
+        "/settings/remove",
+        Scope.ADMIN,
+        "settings",
+        client_method="remove_setting",
+        example={"name": "controller/watch", "by": "cli"},
+        example_result={"version": 0},
+    )
 
     name: Id
     #: The author of the change, which is recorded with it.

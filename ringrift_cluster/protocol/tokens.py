@@ -6,6 +6,8 @@ from typing import Annotated
 
 from msgspec import UNSET, Meta, Struct, UnsetType
 
+from ringrift_cluster.protocol.base import Outcome
+from ringrift_cluster.protocol.writes import Post, Write
 from statemachine.quantities import TOKEN_LIFETIME_IN_SECONDS
 from statemachine.types import Count, Digest, Id, Scope, Short, TokenName
 
@@ -47,8 +49,24 @@ class OwnToken(Struct, frozen=True):
     grants: list[Scope]
 
 
-class NewToken(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """A request to create an API token."""
+class Made(Struct, frozen=True):
+    """A new token. `secret` is shown only in this response, and is empty if the client generated it."""
+
+    name: str
+    scope: Scope
+    secret: str
+    expires_at_ms: int
+    index: int
+
+
+class NewToken(Write[Made], frozen=True, kw_only=True):
+    """Create a token.
+
+    The secret appears only in the response and is never logged. If the response is lost, revoke the token and create
+    another.
+    """
+
+    route = Post("/tokens", Scope.ADMIN, "tokens", example={"name": "grafana", "scope": "read"})
 
     name: TokenName
     scope: Scope
@@ -64,33 +82,21 @@ class NewToken(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     ephemeral: bool | UnsetType = UNSET
 
 
-class Made(Struct, frozen=True):
-    """A new token. `secret` is shown only in this response, and is empty if the client generated it."""
+class Revocation(Write[Outcome], frozen=True):
+    """Revoke a token immediately.
 
-    name: str
-    scope: Scope
-    secret: str
-    expires_at_ms: int
-    index: int
+    Each node rejects the token as soon as it has applied the Raft log index in the response. The result is false if the
+    token was already invalid. With `nodes`, the result lists the nodes whose tokens were revoked.
+    """
 
-
-class Revocation(Struct, frozen=True, forbid_unknown_fields=True):
-    """A request to revoke an API token."""
+    route = Post(
+        "/tokens/revoke", Scope.ADMIN, "tokens", example={"name": "grafana", "reason": "it was in a screenshot"}
+    )
 
     name: TokenName
     reason: Short = ""
     #: For a join token: also revoke the tokens of the nodes that joined with it.
     nodes: bool | UnsetType = UNSET
-
-
-class Joining(Struct, frozen=True, forbid_unknown_fields=True):
-    """A node's request to join. `sha256` is the hash of a secret that the node generated.
-
-    The node keeps the secret, and sends it only as its token.
-    """
-
-    node_id: Id
-    sha256: Digest
 
 
 class Joined(Struct, frozen=True):
@@ -99,3 +105,17 @@ class Joined(Struct, frozen=True):
     #: The name of the new node token.
     name: str
     index: int
+
+
+class Joining(Write[Joined], frozen=True):
+    """Exchange a join token for a node token.
+
+    Send this request to a voter, with the join token as the bearer token. Repeating the request with the same hash does
+    not consume another use of the join token.
+    """
+
+    route = Post("/tokens/join", Scope.JOIN, "tokens", example={"node_id": "gpu-1", "sha256": "3f2a" * 16})
+
+    node_id: Id
+    #: The hash of a secret that the node has generated. The node keeps the secret, and sends it only as its token.
+    sha256: Digest

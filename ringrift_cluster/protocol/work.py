@@ -8,6 +8,7 @@ from msgspec import Meta, Struct, structs
 
 from ringrift_cluster.protocol.base import Config, Cursor, Outcome, Page, Scalar, Seconds, View
 from ringrift_cluster.protocol.writes import DeduplicatedWrite, ItemId, Post, Reason, Write
+from statemachine.errors import Code
 from statemachine.quantities import TIME_LIMIT_IN_SECONDS
 from statemachine.query_results import Why
 from statemachine.schema.jobs import Job
@@ -105,21 +106,6 @@ class AddedItems(Struct, frozen=True):
     index: int
 
 
-class Claim(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """An external worker's request for work items. A retry with the same `claim_id` returns the same items."""
-
-    #: The name of the worker.
-    node_id: Id
-    claim_id: Id | None = None
-    #: The work types that the worker can run.
-    work_types: tuple[Id, ...] = ()
-    #: Alias of `work_types`.
-    capabilities: tuple[Id, ...] = ()
-    #: Claim only items of these configs.
-    configs: tuple[Id, ...] = ()
-    max_items: Annotated[int, Meta(ge=1, le=256)] = 1
-
-
 class Grant(Struct, frozen=True):
     """A work item assigned to a worker. Every report about the item must include the fencing token `fence`."""
 
@@ -149,6 +135,33 @@ class Claimed(Struct, frozen=True):
     work: Grant | None
     items: list[Grant]
     index: int
+
+
+class Claim(Write[Claimed], frozen=True, kw_only=True):
+    """Claim the highest-priority pending work items.
+
+    This route is for external workers, which run the items themselves and renew their leases with `POST /work/renew`.
+    A retry with the same `claim_id` returns the same items.
+    """
+
+    route = Post(
+        "/work/claim",
+        Scope.NODE,
+        "work",
+        example={"node_id": "worker-1", "claim_id": "c-1", "work_types": ["selfplay"], "max_items": 2},
+        errors=(Code.INELIGIBLE, Code.PAUSED),
+    )
+
+    #: The name of the worker.
+    node_id: Id
+    claim_id: Id | None = None
+    #: The work types that the worker can run.
+    work_types: tuple[Id, ...] = ()
+    #: Alias of `work_types`.
+    capabilities: tuple[Id, ...] = ()
+    #: Claim only items of these configs.
+    configs: tuple[Id, ...] = ()
+    max_items: Annotated[int, Meta(ge=1, le=256)] = 1
 
 
 class Cancel(Write[Outcome], frozen=True):

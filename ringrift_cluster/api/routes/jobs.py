@@ -5,13 +5,11 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import aclosing
-from itertools import islice
 from typing import Annotated
 from urllib.parse import urlencode
 
 from fastapi import Response
 from msgspec import Meta, Struct
-from msgspec.structs import replace
 from starlette.responses import StreamingResponse
 
 from executors.jobs.logs import JobLogReader, JobLogsNotFound, Stream
@@ -32,56 +30,19 @@ from ringrift_cluster.api.reads import read_state
 from ringrift_cluster.api.router import Router
 from ringrift_cluster.api.writes import commit_command, commit_commands
 from ringrift_cluster.compat import reports as old_reports
-from ringrift_cluster.diagnostics.error_lines import advise_on_job_error
 from ringrift_cluster.diagnostics.reruns import build_rerun_spec
-from ringrift_cluster.operations.lookups import paginate
+from ringrift_cluster.operations.work.job_views import get_job, list_jobs, require_node_storing_logs
 from ringrift_cluster.protocol.base import Outcome, Outcomes, View
-from ringrift_cluster.protocol.jobs import JobFilter, JobList, JobLosses, JobView, LossQuery, Start
+from ringrift_cluster.protocol.jobs import JobLosses, LossQuery, Start
 from ringrift_cluster.protocol.problems import Problem, StreamInterrupted
 from ringrift_cluster.protocol.reruns import RerunSpec
 from ringrift_cluster.relay.asgi_request import RELAYED_CALLER
 from statemachine.commands.jobs import CompleteJob, FailJob, ReleaseJob, RenewJobs, ReportJob, StopJob
 from statemachine.errors import Code
-from statemachine.schema.jobs import LIVE_JOB, Job
 from statemachine.state import State
-from statemachine.work.project_versions import describe_build_job_waits_for
 
 router = Router("jobs")
 reports = Router("work")
-
-
-@router.get("/jobs", dependencies=[READ])
-def list_jobs(state: State, query: JobFilter) -> JobList:
-    """List active jobs and, optionally, finished jobs."""
-
-    def matches_query(job_record: Job) -> bool:
-        return (
-            query.peer in ("", job_record.peer)
-            and query.work_type in ("", job_record.work_type)
-            and query.config in ("", job_record.config)
-            and query.status in (None, job_record.actual)
-        )
-
-    live_jobs = state.index.live_jobs
-    names = live_jobs.get(query.peer, {}) if query.peer else (name for jobs in live_jobs.values() for name in jobs)
-    total = state.index.total_live_jobs
-    if not query.ended and query.status in (None, *LIVE_JOB):
-        # Sort by job ID so that pagination is stable while jobs start and finish.
-        sorted_jobs = (state.jobs[name] for name in sorted(name for name in names if name > query.after))
-        matches = list(islice(filter(matches_query, sorted_jobs), query.limit + 1))
-        active = [_annotate_job_waiting_for_build(state, job) for job in matches[: query.limit]]
-        return JobList(active, total, [], active[-1].job if len(matches) > query.limit else "")
-    active = [] if query.after else list(islice(filter(matches_query, map(state.jobs.__getitem__, names)), query.limit))
-    ended, after = paginate(
-        state.jobs, query, lambda job_record: job_record.actual not in LIVE_JOB and matches_query(job_record)
-    )
-    return JobList([_annotate_job_waiting_for_build(state, job) for job in active], total, ended, after)
-
-
-def _annotate_job_waiting_for_build(state: State, job: Job) -> Job:
-    """Return the job, with the build that it waits for as its `reason` unless it has another."""
-    build = "" if job.reason else describe_build_job_waits_for(state, job)
-    return replace(job, reason=build) if build else job
 
 
 class JobLogQuery(Struct, frozen=True, forbid_unknown_fields=True):
@@ -141,7 +102,7 @@ async def _read_local_log(logs: JobLogReader, job_id: str, query: JobLogQuery) -
 
 async def _fetch_remote_log(call: RequestContext, job_id: str, query: JobLogQuery) -> ForwardedResponse:
     """Fetch a job's log from the node that ran the job."""
-    node = await read_state(call, lambda state: _require_node_storing_logs(state, _require_job(state, job_id)))
+    node = await read_state(call, lambda state: require_node_storing_logs(state, job_id))
     if RELAYED_CALLER in call.scope or node == call.services.replica.status().node_id:
         raise Problem(Code.NOT_FOUND, f"node {node!r} has no log for job {job_id!r}; the log may have expired")
     params = {"stream": query.stream, "tail": str(query.tail), "follow": "true" if query.follow else "false"}
@@ -175,47 +136,15 @@ def get_rerun_spec(state: State, job_id: str, query: View) -> RerunSpec:
     return build_rerun_spec(state, job_id)
 
 
-@router.get("/jobs/{job_id:any}", dependencies=[READ])
-def get_job(state: State, job_id: str, query: View) -> JobView:
-    """Get a job and its work item."""
-    job = _require_job(state, job_id)
-    return JobView(
-        _annotate_job_waiting_for_build(state, job), state.work.get(job.work), advise_on_job_error(state, job)
-    )
+router.add_reads({"/jobs": list_jobs, "/jobs/{job_id:any}": get_job})
 
 
-def _require_node_storing_logs(state: State, job: Job) -> str:
-    """Return the node that stores a job's logs. For an SSH host, this is the host's gateway node."""
-    host = state.host(job.peer)
-    if host is not None:
-        return host.gateway
-    if job.peer not in state.peers and not job.claim:
-        raise Problem(
-            Code.NOT_FOUND,
-            f"the logs of job {job.job!r} were stored on {job.peer!r}, which is no longer part of the cluster; "
-            f"`ringrift-node jobs show {job.job}` still shows the job's outcome",
-        )
-    return job.peer
-
-
-def _require_job(state: State, job_id: str) -> Job:
-    job = state.jobs.get(job_id)
-    if job is None:
-        raise Problem(Code.NOT_FOUND, f"no job {job_id!r} is known; its retention period may have expired")
-    return job
+@reports.write
+async def report_job_start(call: RequestContext, body: Annotated[Start, old_reports.START]) -> Outcome:
+    return await commit_command(call, ReportJob(job=body.job, fence=body.fence, actual=body.actual, at_ms=body.at_ms))
 
 
 # The request bodies of the following job report routes are state machine commands.
-
-
-@reports.post("/work/start", dependencies=[NODE])
-async def report_job_start(call: RequestContext, body: Annotated[Start, old_reports.START]) -> Outcome:
-    """Report that a job is starting or running.
-
-    Reporting `running` counts against the work item's `max_attempts`. The result is the job's desired state: `run` or
-    `stop`.
-    """
-    return await commit_command(call, ReportJob(job=body.job, fence=body.fence, actual=body.actual, at_ms=body.at_ms))
 
 
 @reports.post("/work/renew", dependencies=[NODE])

@@ -9,14 +9,12 @@ from ringrift_cluster.api.dependencies import ADMIN, STREAM
 from ringrift_cluster.api.forward import ForwardedResponse, is_other_node, post_to_node
 from ringrift_cluster.api.openapi import declare_response_media
 from ringrift_cluster.api.router import Router
-from ringrift_cluster.api.secret_references import refuse_references
 from ringrift_cluster.api.trials import TemplateTrial
 from ringrift_cluster.api.writes import record_audit_event
-from ringrift_cluster.protocol.decoding import decode_written_setting
+from ringrift_cluster.operations.settings.setting_writes import decode_trial_template
 from ringrift_cluster.protocol.problems import Problem
 from ringrift_cluster.protocol.trials import Try
-from statemachine.errors import UNDECODABLE, Code
-from statemachine.settings.templates import Template
+from statemachine.errors import Code
 from statemachine.types import Needs
 
 router = Router("workload")
@@ -45,7 +43,7 @@ async def try_template(call: RequestContext, body: Try) -> ForwardedResponse:
     if files.trials is None:
         raise Problem(Code.NOT_FOUND, "cannot run the template: this node runs no jobs")
     _reject_concurrent_trial(services)
-    node, template = services.replica.status().node_id, _decode_template(body)
+    node, template = services.replica.status().node_id, decode_trial_template(body)
     needs = template.needs or Needs()
     gpus = await services.replica.read(lambda state: choose_trial_gpus_of_node(state, node, needs))
     await record_audit_event(call, "workload.try", node)
@@ -59,14 +57,3 @@ async def try_template(call: RequestContext, body: Try) -> ForwardedResponse:
 def _reject_concurrent_trial(services: Services) -> None:
     if services.trial is not None and services.trial.is_running():
         raise Problem("busy", "another template trial is running on this node; wait for it to finish")
-
-
-def _decode_template(body: Try) -> Template:
-    """Decode the job template in the request. Raises Problem if it is invalid."""
-    try:
-        template = decode_written_setting("template/tried", bytes(body.template).decode())
-    except (ValueError, *UNDECODABLE) as error:
-        raise Problem(Code.INVALID, f"invalid template: {error}") from None
-    assert isinstance(template, Template)  # Settings under `template/` always decode to a Template.
-    refuse_references("the template's env", template.env.values())
-    return template

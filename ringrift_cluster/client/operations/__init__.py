@@ -6,7 +6,6 @@ from ringrift_cluster.client.operations.branches import BranchOperations
 from ringrift_cluster.client.operations.cluster import ClusterOperations
 from ringrift_cluster.client.operations.command_runs import CommandOperations
 from ringrift_cluster.client.operations.configs import ConfigOperations
-from ringrift_cluster.client.operations.deletions import DeletionOperations
 from ringrift_cluster.client.operations.files import FileOperations
 from ringrift_cluster.client.operations.models import ModelOperations
 from ringrift_cluster.client.operations.nodes import NodeOperations
@@ -36,7 +35,6 @@ class Operations(
     RemovalOperations,
     OrphanOperations,
     ProjectOperations,
-    DeletionOperations,
     TokenOperations,
     WriteOperations,
 ):

@@ -10,11 +10,7 @@ from msgspec import Raw, Struct
 from ringrift_cluster.client.errors import Unreachable
 from ringrift_cluster.client.operations._event_stream import stream_events
 from ringrift_cluster.client.operations.filters import filter_operation
-from ringrift_cluster.client.operations.operation import (
-    OperationGroup,
-    operation,
-    stream_operation,
-)
+from ringrift_cluster.client.operations.operation import OperationGroup, operation, stream_operation
 from ringrift_cluster.client.paths import build_resource_path
 from ringrift_cluster.client.session import EmitValueStep, Flow, Next, RequestFailure, StreamFlow
 from ringrift_cluster.protocol.base import Outcome, View
@@ -23,7 +19,7 @@ from ringrift_cluster.protocol.events import EventQuery
 from ringrift_cluster.protocol.history import DEFAULT_SERIES, History, HistoryQuery
 from ringrift_cluster.protocol.overview import Overview, OverviewQuery
 from ringrift_cluster.protocol.problems import ProblemDocument
-from ringrift_cluster.protocol.settings import Change, SettingChanged, SettingList, SettingRemoval, SettingView
+from ringrift_cluster.protocol.settings import Change, SettingChanged, SettingList, SettingView
 from ringrift_cluster.protocol.status import Status
 from ringrift_cluster.protocol.voters import FeatureLevel, Leader, Raise, Transfer, Transferred
 from ringrift_cluster.protocol.wire import encode_request
@@ -111,11 +107,6 @@ class ClusterOperations(OperationGroup):
         encoded = value if isinstance(value, Raw) else Raw(encode_request(value))
         body = Change(value=encoded, expected_version=expected_version, by=by)
         return self.session.send_write(build_resource_path("settings", name), SettingChanged, body, method="PUT")
-
-    @operation
-    def remove_setting(self, name: str, *, by: str = "") -> Flow[Outcome]:
-        """Remove a controller's setting, so that the controller uses its defaults."""
-        return self.session.send_write("/settings/remove", Outcome, SettingRemoval(name=name, by=by))
 
     @operation
     def history(self, *series: str, begin: int = -86_400, end: int = 0, step: int = 0) -> Flow[History]:

@@ -13,9 +13,7 @@ class CommandOperations(OperationGroup):
     @operation
     def run_command(self, command: NewCommand) -> Flow[QueuedCommand]:
         """Queue a command that runs at most once. An ID is generated if none is given, so that retries are safe."""
-        return self.session.send_write(
-            "/commands", QueuedCommand, fill_in_missing_id(self.session, command, "work_id", "run")
-        )
+        return self.session.send(fill_in_missing_id(self.session, command, "work_id", "run"))
 
     @operation
     def command_status(self, work_id: str, view: View = View()) -> Flow[CommandStatus]:

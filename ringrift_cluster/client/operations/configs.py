@@ -13,7 +13,6 @@ from ringrift_cluster.protocol.configs import (
     ConfigChange,
     ConfigChanged,
     ConfigList,
-    ConfigPause,
     ConfigResumption,
     ConfigView,
     NewConfig,
@@ -43,7 +42,7 @@ class ConfigOperations(OperationGroup):
     ) -> Flow[ConfigChanged]:
         """Create a config as a copy of another, or from a complete setting. `values` are as in `config_set`."""
         body = NewConfig(config=config, copy_of=copy_of, setting=setting, values=dict(values or {}), by=by)
-        return self.session.send_write("/configs/create", ConfigChanged, body)
+        return self.session.send(body)
 
     @operation
     def config_set(
@@ -66,14 +65,7 @@ class ConfigOperations(OperationGroup):
             expected_version=expected_version,
             by=by,
         )
-        return self.session.send_write("/configs/set", ConfigChanged, body)
-
-    @operation
-    def config_pause(self, config: str, reason: str = "", *, by: str = "") -> Flow[ConfigChanged]:
-        """Pause a config's training pipeline. Running jobs finish, and queued items wait."""
-        return self.session.send_write(
-            "/configs/pause", ConfigChanged, ConfigPause(config=config, reason=reason, by=by)
-        )
+        return self.session.send(body)
 
     @operation
     def config_resume(
@@ -81,4 +73,4 @@ class ConfigOperations(OperationGroup):
     ) -> Flow[ConfigChanged]:
         """Resume a config, optionally with new limits such as `{"pause_after_generations": 5}`."""
         body = ConfigResumption(config=config, limits=dict(limits or {}), by=by)
-        return self.session.send_write("/configs/resume", ConfigChanged, body)
+        return self.session.send(body)

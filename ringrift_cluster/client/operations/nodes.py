@@ -11,7 +11,7 @@ from ringrift_cluster.client.operations.operation import OperationGroup, operati
 from ringrift_cluster.client.paths import build_resource_path
 from ringrift_cluster.client.session import Flow, Session
 from ringrift_cluster.protocol.admin import RestartOrder, Shutdown, ShuttingDown
-from ringrift_cluster.protocol.base import ALL_ROWS, Outcome, Outcomes, Settled, View
+from ringrift_cluster.protocol.base import ALL_ROWS, Outcome, Settled, View
 from ringrift_cluster.protocol.doctor import DoctorReport, DoctorRequest
 from ringrift_cluster.protocol.fleet import Fleet, MachineChange, MachineChanges, Recommendations
 from ringrift_cluster.protocol.peers import (
@@ -122,7 +122,7 @@ class NodeOperations(OperationGroup):
         results: list[Settled] = []
         for offset in range(0, len(changes), MACHINES_IN_A_CALL):
             body = MachineChanges(list(changes[offset : offset + MACHINES_IN_A_CALL]), by)
-            response = yield from self.session.send_write("/fleet/machines", Outcomes, body)
+            response = yield from self.session.send(body)
             results += response.results
         return results
 

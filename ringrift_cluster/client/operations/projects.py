@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from ringrift_cluster.client.operations.operation import OperationGroup, operation
 from ringrift_cluster.client.session import Flow
-from ringrift_cluster.protocol.projects import NewVersion, ProjectList, Selected, Selection
+from ringrift_cluster.protocol.projects import NewVersion, ProjectList, Selected
 
 
 class ProjectOperations(OperationGroup):
@@ -16,9 +16,4 @@ class ProjectOperations(OperationGroup):
     @operation
     def add_version(self, new: NewVersion) -> Flow[Selected]:
         """Register a code version and select it for new jobs. Upload its archive first, with the kind `project`."""
-        return self.session.send_write("/projects/add", Selected, new)
-
-    @operation
-    def select_version(self, version: str, project: str = "") -> Flow[Selected]:
-        """Select the code version for new jobs, by commit prefix, digest prefix, `previous` or `newest`."""
-        return self.session.send_write("/projects/select", Selected, Selection(version=version, project=project))
+        return self.session.send(new)

@@ -30,7 +30,7 @@ class TokenOperations(OperationGroup):
         """
         secret = generate_secret()
         body = msgspec.structs.replace(token, sha256=hash_secret(secret))
-        response = yield from self.session.send_write("/tokens", Made, body)
+        response = yield from self.session.send(body)
         return msgspec.structs.replace(response, secret=secret)
 
     @operation
@@ -39,4 +39,4 @@ class TokenOperations(OperationGroup):
 
         With `nodes`, also revoke the nodes that joined with a join token. The result then lists these nodes.
         """
-        return self.session.send_command("/tokens/revoke", Revocation(name, reason, nodes or msgspec.UNSET))
+        return self.session.send(Revocation(name, reason, nodes or msgspec.UNSET))

@@ -103,12 +103,12 @@ class WorkOperations(OperationGroup):
             configs=tuple(configs),
             max_items=max_items,
         )
-        return self.session.send_write("/work/claim", Claimed, claim)
+        return self.session.send(claim)
 
     @operation
     def work_start(self, job: str, fence: int) -> Flow[Outcome]:
         """Report that a claimed job's process has started."""
-        return self.session.send_command("/work/start", Start(job, fence))
+        return self.session.send(Start(job, fence))
 
     @operation
     def work_renew(self, held: Sequence[JobProgress]) -> Flow[Outcome]:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from ringrift_cluster.client.operations.operation import OperationGroup, operation
 from ringrift_cluster.client.session import Flow
-from ringrift_cluster.protocol import admin, base, peers, work
+from ringrift_cluster.protocol import admin, base, configs, deletions, peers, projects, settings, work
 
 
 class WriteOperations(OperationGroup):
@@ -34,6 +34,49 @@ class WriteOperations(OperationGroup):
         return self.session.send(peers.Removal(node_id=node_id, reason=reason, force=force))
 
     @operation
+    def config_pause(self, config: str, reason: str = "", by: str = "") -> Flow[configs.ConfigChanged]:
+        """Pause the training pipeline of a config and of its branches.
+
+        Running jobs finish, and the pipeline's queued items wait. Tests, tournaments and the items of users still run.
+        """
+        return self.session.send(configs.ConfigPause(config=config, reason=reason, by=by))
+
+    @operation
+    def delete_config(
+        self, name: str, dry_run: bool = False, confirmation: str = "", stop: bool = False
+    ) -> Flow[deletions.Deletion]:
+        """Delete a config with its models, games, results, work items and finished branches.
+
+        First send `dry_run`, and then the `confirmation` from its response. The deletion is rejected if there are
+        obstacles, or if a user has changed the config or added to it since the dry run.
+        """
+        return self.session.send(
+            deletions.ConfigDeletionRequest(name=name, dry_run=dry_run, confirmation=confirmation, stop=stop)
+        )
+
+    @operation
+    def delete_project(self, name: str, dry_run: bool = False, confirmation: str = "") -> Flow[deletions.Deletion]:
+        """Delete a project with its code versions and templates.
+
+        First send `dry_run`, and then the `confirmation` from its response. The deletion is rejected while a config,
+        test, search, unfinished work item or pinned model uses the project.
+        """
+        return self.session.send(
+            deletions.ProjectDeletionRequest(name=name, dry_run=dry_run, confirmation=confirmation)
+        )
+
+    @operation
+    def delete_template(self, name: str, dry_run: bool = False, confirmation: str = "") -> Flow[deletions.Deletion]:
+        """Delete a job template.
+
+        First send `dry_run`, and then the `confirmation` from its response. The deletion is rejected while a config,
+        search, unfinished work item or pinned model uses the template.
+        """
+        return self.session.send(
+            deletions.TemplateDeletionRequest(name=name, dry_run=dry_run, confirmation=confirmation)
+        )
+
+    @operation
     def drain_gpu(self, node_id: str, gpu: str, reason: str = "", for_s: float = 0) -> Flow[base.Outcome]:
         """Stop scheduling jobs on one GPU.
 
@@ -49,6 +92,23 @@ class WriteOperations(OperationGroup):
         the node still detects a fault.
         """
         return self.session.send(peers.UndrainedGpu(node_id=node_id, gpu=gpu))
+
+    @operation
+    def select_version(self, version: str, project: str = "") -> Flow[projects.Selected]:
+        """Select the code version that new jobs run, for example to roll back.
+
+        `version` is a commit or digest prefix, `previous` or `newest`. The change applies to all pipeline stages at the
+        same time. Running jobs keep their current version.
+        """
+        return self.session.send(projects.Selection(version=version, project=project))
+
+    @operation
+    def remove_setting(self, name: str, by: str = "") -> Flow[base.Outcome]:
+        """Remove a controller's setting.
+
+        The controller then runs with its defaults. `name` has the form controller/NAME, and may be misspelled.
+        """
+        return self.session.send(settings.SettingRemoval(name=name, by=by))
 
     @operation
     def work_cancel(self, work_id: str, reason: str = "") -> Flow[base.Outcome]:

@@ -1,9 +1,9 @@
-"""Turns requests to create or change a config into validated commands."""
+"""Turns requests to create, change or resume a config into validated commands."""
 
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
 import msgspec
@@ -17,9 +17,7 @@ from ringrift_cluster.operations.configs import (
     learner_values,
     trainer_resources,
 )
-from ringrift_cluster.operations.configs.config_parameters import (
-    ConfigParameters,
-)
+from ringrift_cluster.operations.configs.config_parameters import ConfigParameters
 from ringrift_cluster.operations.configs.config_warnings import (
     list_changed_value_warnings,
     list_config_warnings,
@@ -29,11 +27,11 @@ from ringrift_cluster.operations.configs.ineffective_values import refuse_ineffe
 from ringrift_cluster.operations.lookups import build_unknown_config_error
 from ringrift_cluster.projects.setting_changes import AUTOMATIC_AUTHORS
 from ringrift_cluster.protocol import setting_fields
-from ringrift_cluster.protocol.configs import ChangedValue, ConfigChange, NewConfig
+from ringrift_cluster.protocol.configs import LIMIT_NAMES, ChangedValue, ConfigChange, ConfigResumption, NewConfig
 from ringrift_cluster.protocol.decoding import decode_setting
 from ringrift_cluster.protocol.problems import Problem
 from ringrift_cluster.protocol.unit_fields import parse_units
-from statemachine.commands.configs import ChangeConfig, NewLimit
+from statemachine.commands.configs import ChangeConfig, NewLimit, ResumeConfig
 from statemachine.errors import Code
 from statemachine.schema.cluster import Setting
 from statemachine.settings import codec as settings_codec
@@ -47,6 +45,13 @@ class PreparedChange(NamedTuple):
     command: ChangeConfig
     values: list[ChangedValue]
     warnings: list[str]
+
+    @property
+    def has_effect(self) -> bool:
+        # A limit starts counting again even if its amount is the same.
+        return any(
+            value.old != value.new or (value.new and value.path in LIMIT_NAMES.values()) for value in self.values
+        )
 
 
 class _Edit(NamedTuple):
@@ -84,7 +89,7 @@ def list_overrides(state: State, key: str) -> dict[str, str]:
     control = state.config_controls.get(key)
     if control is None or not control.overrides:
         return {}
-    data = _convert_to_plain_data(decode_config(key, state.settings[f"config/{key}"].value))
+    data = convert_to_plain_data(decode_config(key, state.settings[f"config/{key}"].value))
     return {path: text for path, text in control.overrides.items() if _encode_field(data, path) == text}
 
 
@@ -121,7 +126,7 @@ def _merge_overrides(earlier_overrides: Mapping[str, str], old: GameConfig, edit
     }
     sizes_of_project = set(old.training.fixed_sizes).difference(list_sizes_of_paths(earlier_overrides))
     if FIXED_SIZES in overrides or any(map(training.is_automatic, sizes_of_project)):
-        overrides[FIXED_SIZES] = _encode_field(_convert_to_plain_data(edit.config), FIXED_SIZES)
+        overrides[FIXED_SIZES] = _encode_field(convert_to_plain_data(edit.config), FIXED_SIZES)
     return overrides
 
 
@@ -179,7 +184,7 @@ def _edit_config(state: State, key: str, config: GameConfig, values: Mapping[str
     values_by_path = {path: value for path, value in values_by_path.items() if path not in auto_paths}
     values_by_path = learner_values.complete_values(parameters, values_by_path)
     values_by_path |= config_sizes.choose_implied_values(state, key, config, values_by_path, auto_paths)
-    data = _convert_to_plain_data(config)
+    data = convert_to_plain_data(config)
     for path, value in values_by_path.items():
         setting_fields.copy_inherited_needs(data, path, state.template)
         try:
@@ -187,7 +192,7 @@ def _edit_config(state: State, key: str, config: GameConfig, values: Mapping[str
             setting_fields.change_field(f"config/{key}", data, path, value)
         except ValueError as error:
             raise Problem(Code.INVALID, str(error)) from None
-    data = _convert_to_plain_data(decode_config(key, msgspec.json.encode(data).decode()))
+    data = convert_to_plain_data(decode_config(key, msgspec.json.encode(data).decode()))
     # A stage's requirements replace those of its template as a whole, so they are also recorded as a whole.
     override_paths = (re.sub(r"(?<=\.needs)\.\w+$", "", path) for path in values_by_path)
     overrides = {path: _encode_field(data, path) for path in override_paths}
@@ -197,7 +202,7 @@ def _edit_config(state: State, key: str, config: GameConfig, values: Mapping[str
     new_config = config_sizes.update_fixed_sizes(key, config, new_config, auto_paths, earlier_paths)
     if trainer_overrides := trainer_resources.derive_trainer_overrides(state, config, new_config, values_by_path):
         new_config = decode_config(key, apply_config_overrides(settings_codec.encode(new_config), trainer_overrides))
-        new_data = _convert_to_plain_data(new_config)
+        new_data = convert_to_plain_data(new_config)
         overrides = {path: _encode_field(new_data, path) for path in overrides}
     old_templates, new_templates = (
         {stage.template for stage in entry.stages.values()} for entry in (config, new_config)
@@ -205,20 +210,29 @@ def _edit_config(state: State, key: str, config: GameConfig, values: Mapping[str
     _require_templates(state, new_templates - old_templates)
     if reason := work_defaults.describe_invalid_stage_params(state, new_config, state.stored_configs.get(key)):
         raise Problem(Code.INVALID, reason)
-    old_texts, new_texts = parameters.texts, ConfigParameters(state, new_config).texts
+    changes, warnings = review_config_change(state, config, new_config, requested_paths)
+    changes = config_sizes.describe_size_changes(config, new_config, changes, parameters.texts)
+    return _Edit(new_config, overrides, changes, [*warnings, *list_config_warnings(state, key, new_config)])
+
+
+def review_config_change(
+    state: State, old: GameConfig, new: GameConfig, requested_paths: Sequence[str]
+) -> tuple[list[ChangedValue], list[str]]:
+    """Return the requested and the changed values, and their warnings. Raises Problem if a change has no effect."""
+    old_texts, new_texts = ConfigParameters(state, old).texts, ConfigParameters(state, new).texts
     refuse_ineffective_values(
-        state, new_config, [path for path in requested_paths if old_texts.get(path) != new_texts.get(path)]
+        state, new, [path for path in requested_paths if old_texts.get(path) != new_texts.get(path)]
     )
     changed_paths = [path for path, text in old_texts.items() if new_texts.get(path) != text]
     changes = [
         ChangedValue(path, old_texts.get(path), new_texts.get(path))
         for path in dict.fromkeys([*requested_paths, *changed_paths])
     ]
-    warnings = list_changed_value_warnings(state, new_config, changes)
-    changes = config_sizes.describe_size_changes(config, new_config, changes, old_texts)
-    warnings += list_pacing_warnings(state, config, new_config)
-    warnings += config_depth.list_depth_warnings(new_config, requested_paths)
-    return _Edit(new_config, overrides, changes, [*warnings, *list_config_warnings(state, key, new_config)])
+    return changes, [
+        *list_changed_value_warnings(state, new, changes),
+        *list_pacing_warnings(state, old, new),
+        *config_depth.list_depth_warnings(new, requested_paths),
+    ]
 
 
 def _require_templates(state: State, names: set[str]) -> None:
@@ -227,10 +241,30 @@ def _require_templates(state: State, names: set[str]) -> None:
         raise Problem(Code.INVALID, f"the template {name!r} does not exist{known_names_hint(name, state.templates())}")
 
 
-def _convert_to_plain_data(config: GameConfig) -> dict[str, Any]:
+def convert_to_plain_data(config: GameConfig) -> dict[str, Any]:
     return msgspec.json.decode(settings_codec.encode_all_fields(config), type=dict[str, Any])
 
 
 def _encode_field(data: dict[str, Any], path: str) -> str:
     parent = setting_fields.find_parent_object(data, path) or {}
     return msgspec.json.encode(parent.get(path.rpartition(".")[2]), order="sorted").decode()
+
+
+def require_training_pipeline(state: State, key: str) -> None:
+    require_config_setting(state, key)
+    if state.configs()[key].evaluation_only:
+        raise Problem(Code.INVALID, f"{key} only plays tests, so it has no training pipeline to pause or resume")
+
+
+def prepare_resumption(state: State, request: ConfigResumption) -> tuple[ResumeConfig, list[ChangedValue], list[str]]:
+    """Return the command that resumes a config, the changes of its limits, and the warnings. Raises Problem."""
+    key = request.config
+    limits, other_values = config_limits.split_limits_from_values(request.limits)
+    if other_values:
+        raise Problem(Code.INVALID, f"unknown limit {min(other_values)!r}; expected {', '.join(LIMIT_NAMES.values())}")
+    require_training_pipeline(state, key)
+    warnings = config_limits.check_limits(state, key, limits)
+    if state.cluster.paused:
+        warnings.append("no job starts while the whole cluster is paused; run `ringrift-node resume`")
+    values = config_limits.describe_limit_changes(state, key, limits, is_resuming=True)
+    return ResumeConfig(key, limits, request.by), values, warnings

@@ -1,4 +1,4 @@
-"""Decides whether the caller's token permits a command."""
+"""Decides whether the caller's token permits a command, or the reading of a secret."""
 
 from __future__ import annotations
 
@@ -25,6 +25,7 @@ from statemachine.errors import Code
 from statemachine.schema.artifacts import STORE
 from statemachine.state import State
 from statemachine.types import Scope
+from statemachine.work.secret_access import list_secret_ids_of_node
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,6 +64,18 @@ def authorize_command(state: State | None, caller: Caller, command: Unattributed
     if is_operator_command and not isinstance(command, SignedCommand):
         return SignedCommand(caller.name, command)
     return command
+
+
+def authorize_secret_read(state: State, caller: Caller, secret_ids: Iterable[str]) -> None:
+    """Raise Problem unless the caller is an administrator, or a node whose programs use all of these secrets."""
+    if caller.scope is not Scope.ADMIN and (
+        refused_ids := set(secret_ids) - list_secret_ids_of_node(state, caller.peer)
+    ):
+        _forbid(
+            caller,
+            f"cannot read the secret {min(refused_ids)}, because no job of node {caller.peer!r} uses it; "
+            f"use a token with scope {Scope.ADMIN}",
+        )
 
 
 def _forbid(caller: Caller, reason: str) -> NoReturn:

@@ -6,6 +6,7 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
+from executors.text.suggestions import known_names_hint
 from ringrift_cluster.controllers.search_items import build_sample_evaluation
 from ringrift_cluster.operations.lookups import build_unknown_config_error
 from ringrift_cluster.operations.work.new_items import validate_item_against_template
@@ -13,7 +14,7 @@ from ringrift_cluster.protocol.problems import Problem
 from statemachine.commands import Effect
 from statemachine.commands.plans import RecordPlanGames, StartPlan
 from statemachine.commands.searches import StartOptionSearch, StartSearch, StartSearch2
-from statemachine.commands.work import AddWork
+from statemachine.commands.work import AddWork, RunCommand
 from statemachine.errors import Code
 from statemachine.evaluation.progress import get_plan_results, list_playable_matches
 from statemachine.schema.plans import PlanStatus
@@ -26,6 +27,8 @@ def check_command(state: State, command: Effect) -> None:
     match command:
         case AddWork():
             _check_item(state, command)
+        case RunCommand() if command.work not in state.work:
+            _require_known_names(state, command)
         case StartOptionSearch():
             pass  # Its matches get their openings and options when they are queued.
         case StartSearch(evaluation=AddWork() as evaluation) if command.search not in state.searches:
@@ -37,6 +40,16 @@ def check_command(state: State, command: Effect) -> None:
 def _check_item(state: State, item: AddWork) -> None:
     if error := validate_item_against_template(state, item):
         raise Problem(Code.INVALID, error)
+
+
+def _require_known_names(state: State, command: RunCommand) -> None:
+    """Raise Problem for an unknown project, and for an unknown node, for which the command would wait forever."""
+    if command.project and state.project(command.project) is None:
+        hint = known_names_hint(command.project, state.projects())
+        raise Problem(Code.NOT_FOUND, f"project {command.project!r} does not exist{hint}")
+    for node in command.needs.peers:
+        if node not in state.peers:
+            raise Problem(Code.NOT_FOUND, f"node {node!r} is not in the cluster{known_names_hint(node, state.peers)}")
 
 
 def _list_named_dimensions(search: StartSearch) -> Sequence[Dimension]:

@@ -1,54 +1,120 @@
-"""Applies the rules for changed values to a request that replaces a whole config or template."""
+"""Validates the settings in requests, and builds the commands that replace or remove them."""
 
 from __future__ import annotations
 
-from typing import Any, NamedTuple
+from collections.abc import Collection
+from typing import NamedTuple
 
 import msgspec
 
-from executors.engines.learner_checks import normalize_values
-from ringrift_cluster.controllers.work_defaults import list_unused_names
-from ringrift_cluster.operations.configs import config_depth, config_sizes
-from ringrift_cluster.operations.configs.config_changes import decode_config
-from ringrift_cluster.operations.configs.config_parameters import ConfigParameters, flatten_config
-from ringrift_cluster.operations.configs.config_warnings import list_changed_value_warnings, list_pacing_warnings
-from ringrift_cluster.operations.configs.ineffective_values import refuse_ineffective_values
+from executors.engines.learner_checks import describe_invalid_value, normalize_values
+from executors.jobs import templates
+from ringrift_cluster.config.prices import normalize_machine_price
+from ringrift_cluster.config.ssh_addresses import parse_host_address
+from ringrift_cluster.controllers import work_defaults
+from ringrift_cluster.fleet import inventory
+from ringrift_cluster.operations.cluster.feature_levels import require_feature_level_for_setting
+from ringrift_cluster.operations.configs.config_warnings import list_config_warnings
+from ringrift_cluster.operations.configs.replaced_configs import prepare_replacement
+from ringrift_cluster.operations.lookups import decode_stored_setting
+from ringrift_cluster.operations.projects import versions
+from ringrift_cluster.operations.settings import setting_names
+from ringrift_cluster.operations.settings.hidden_fields import restore_hidden_fields
+from ringrift_cluster.operations.settings.secret_references import refuse_references
 from ringrift_cluster.projects.setting_changes import AUTOMATIC_AUTHORS
-from ringrift_cluster.protocol import setting_fields
-from ringrift_cluster.protocol.configs import ChangedValue
+from ringrift_cluster.protocol.decoding import decode_untyped_json, decode_written_setting
+from ringrift_cluster.protocol.fleet import MachineChange
 from ringrift_cluster.protocol.problems import Problem
-from ringrift_cluster.protocol.settings import Change
-from statemachine.errors import Code
-from statemachine.settings import Artifacts
+from ringrift_cluster.protocol.settings import Change, SettingRemoval
+from ringrift_cluster.protocol.trials import Try
+from ringrift_cluster.protocol.unit_fields import parse_units
+from ringrift_cluster.protocol.work import explain_unused_gpu_memory
+from statemachine.commands.cluster import ChangeSetting
+from statemachine.errors import UNDECODABLE, Code
+from statemachine.settings import Artifacts, Autoscaling, Host, Machine
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.game_configs import GameConfig
+from statemachine.settings.projects import ProjectVersions
 from statemachine.settings.templates import Template
 from statemachine.state import State
+from statemachine.types import Needs
 
 
 class PreparedWrite(NamedTuple):
+    command: ChangeSetting
     value: msgspec.Struct
     warnings: list[str]
-    #: The version of the stored setting to which the warnings refer.
-    compared_version: int = 0
+    #: The warnings about the differences from the stored value, which has the version `compared_version`.
+    change_warnings: list[str]
+    compared_version: int
 
 
-def prepare_write(state: State, name: str, value: msgspec.Struct, change: Change) -> PreparedWrite:
-    """Return the value to store for a setting, and the warnings about its differences from the stored value.
+def prepare_write(
+    state: State, name: str, change: Change, controllers: Collection[str], client_level: int
+) -> PreparedWrite:
+    """Return the command that replaces a setting, with its warnings. Raises Problem.
 
-    Raises Problem if one of the differences is a mistake.
+    `state` must be current: a comparison with an outdated config would fix sizes that the request does not change.
     """
-    if change.by in AUTOMATIC_AUTHORS:
-        # The registration of a project sends measured initial sizes, which no user has chosen.
-        return PreparedWrite(value, [])
-    if isinstance(value, Template):
-        defaults = normalize_values(value.argv, value.defaults)
-        return PreparedWrite(msgspec.structs.replace(value, defaults=defaults), [])
-    if isinstance(value, Artifacts):
-        _refuse_copies_per_holder(state, value)
-    if not isinstance(value, GameConfig):
-        return PreparedWrite(value, [])
-    return _prepare_config_write(state, name, value, change.expected_version)
+    setting, key = state.settings.get(name), name.partition("/")[2]
+    if reason := setting_names.explain_misspelled_name(name, controllers):
+        cleanup = f"; `ringrift-node settings remove {name}` removes the stored setting" if setting else ""
+        raise Problem(Code.INVALID, reason + cleanup)
+    stored_value = decode_stored_setting(state, name)
+    try:
+        text = restore_hidden_fields(state, name, bytes(change.value).decode(), client_level)
+        value = decode_written_setting(name, _normalize_machine_price_in_json(name, text), stored_value)
+    except ValueError as error:
+        raise Problem(Code.INVALID, str(error)) from None
+    change_warnings: list[str] = []
+    # The registration of a project sends measured initial sizes, which no user has chosen.
+    if change.by not in AUTOMATIC_AUTHORS:
+        match value:
+            case Template():
+                value = msgspec.structs.replace(value, defaults=normalize_values(value.argv, value.defaults))
+            case Artifacts():
+                _refuse_copies_per_holder(state, value)
+            case GameConfig():
+                value, change_warnings = prepare_replacement(state, key, value, change.expected_version)
+    reason = setting_names.explain_misspelled_work_or_file_type(state, name, value)
+    if reason := reason or _explain_invalid_value(state, name, value, stored_value):
+        raise Problem(Code.INVALID, f"setting {name}: {reason}")
+    require_feature_level_for_setting(state, name, value)
+    command = ChangeSetting(name, settings_codec.encode(value), change.expected_version, change.by)
+    warnings = list_config_warnings(state, key, value) if isinstance(value, GameConfig) else []
+    return PreparedWrite(command, value, warnings, change_warnings, setting.version if setting else 0)
+
+
+def _explain_invalid_value(state: State, name: str, value: msgspec.Struct, stored_value: msgspec.Struct | None) -> str:
+    """Return why a value is refused although the state machine would store it, or an empty string."""
+    key = name.partition("/")[2]
+    match value:
+        case Autoscaling():
+            refuse_references(f"setting {name}: provider", value.provider)
+        case Template():
+            refuse_references(f"setting {name}: env", value.env.values())
+            return _explain_invalid_template(value, stored_value.needs if isinstance(stored_value, Template) else None)
+        case Host():
+            try:
+                parse_host_address(value)
+            except ValueError as error:
+                return str(error)
+        case GameConfig():
+            return work_defaults.describe_invalid_stage_params(state, value, state.stored_configs.get(key))
+        case ProjectVersions():
+            return versions.explain_invalid_version_list_change(state, key, value)
+    return ""
+
+
+def _explain_invalid_template(template: Template, stored_needs: Needs | None) -> str:
+    # The state machine validates a template's fields, but only the executor code can check that it is runnable.
+    if errors := templates.find_template_errors(template):
+        return "; ".join(errors)
+    is_vram_changed = (template.needs or Needs()).vram_bytes != (stored_needs or Needs()).vram_bytes
+    if is_vram_changed and (reason := explain_unused_gpu_memory(template.needs)):
+        return reason
+    reason = describe_invalid_value(template.argv, template.defaults)
+    return f"the default of {reason}" if reason else ""
 
 
 def _refuse_copies_per_holder(state: State, value: Artifacts) -> None:
@@ -60,72 +126,48 @@ def _refuse_copies_per_holder(state: State, value: Artifacts) -> None:
         )
 
 
-def _prepare_config_write(state: State, name: str, value: GameConfig, expected_version: int) -> PreparedWrite:
-    key = name.removeprefix("config/")
-    config = _normalize_job_parameters(state, key, value)
-    setting = state.settings.get(name)
-    if setting is None:
-        return PreparedWrite(config, [])
-    stored_config = decode_config(key, setting.value)
-    config = config_sizes.fix_changed_sizes(stored_config, config)
-    config = config_depth.fix_changed_depth(stored_config, config)
-    # A request for another version ends in a conflict, and its differences from this version mean nothing.
-    if expected_version in (-1, setting.version):
-        _refuse_mistaken_changes(state, stored_config, config)
-    return PreparedWrite(config, _list_warnings(state, stored_config, config), setting.version)
+def _normalize_machine_price_in_json(name: str, text: str) -> str:
+    """Return a setting's JSON with a machine's price in the stored form. Raises ValueError."""
+    if not name.startswith("machine/") or not isinstance(value := decode_untyped_json(text.encode()), dict):
+        return text
+    try:
+        return msgspec.json.encode(normalize_machine_price(value)).decode()
+    except ValueError as error:
+        raise ValueError(f"setting {name}: {error}") from None
 
 
-def _normalize_job_parameters(state: State, key: str, config: GameConfig) -> GameConfig:
-    data = msgspec.json.decode(settings_codec.encode_all_fields(config), type=dict[str, Any])
-    for path, value in flatten_config(data).items():
-        parent = setting_fields.find_parent_object(data, path)
-        if parent is not None and isinstance(value, str):
-            parent[path.rpartition(".")[2]] = setting_fields.normalize_job_parameter(data, path, value, state.template)
-    return decode_config(key, msgspec.json.encode(data).decode())
+def plan_removal(state: State, request: SettingRemoval, controllers: Collection[str]) -> ChangeSetting:
+    name = request.name
+    group, _, key = name.partition("/")
+    if group in ("config", "project", "template") and key:
+        raise Problem(Code.INVALID, f"cannot remove {name!r} alone; run `ringrift-node {group}s delete {key}`")
+    if not name.startswith("controller/"):
+        message = (
+            f"cannot remove {name!r}: only controller/NAME settings can be removed; change it or set enabled=false"
+        )
+        raise Problem(Code.INVALID, f"{message}; to remove a machine, use `ringrift-node fleet remove`")
+    if name not in state.settings and (reason := setting_names.explain_misspelled_name(name, controllers)):
+        raise Problem(Code.NOT_FOUND, reason)
+    return ChangeSetting(name=name, value="", by=request.by)
 
 
-def _refuse_mistaken_changes(state: State, old: GameConfig, new: GameConfig) -> None:
-    """Apply the checks of `configs set` to the values that differ, without those that a stage only inherits."""
-    old_data, new_data = (msgspec.json.decode(settings_codec.encode_all_fields(config)) for config in (old, new))
-    old_texts, new_texts = (ConfigParameters(state, config).texts for config in (old, new))
-    changed_values = {
-        path: value for path, value in flatten_config(new_data).items() if old_texts.get(path) != new_texts.get(path)
-    }
-    for path, value in changed_values.items():
+def plan_machine_change(state: State, change: MachineChange, by: str, client_level: int) -> ChangeSetting:
+    name, value = f"{inventory.PREFIX}{change.name}", ""
+    if change.machine is not None:
         try:
-            if path in old_texts:
-                setting_fields.reject_default_for_number(old_data, path, value, state.template)
+            parse_units(change.machine, Machine, stored=decode_stored_setting(state, name))
         except ValueError as error:
-            raise Problem(Code.INVALID, str(error)) from None
-    refuse_ineffective_values(state, new, changed_values)
+            raise Problem(Code.INVALID, f"setting {name}: {error}") from None
+        value = restore_hidden_fields(state, name, settings_codec.encode(change.machine), client_level)
+    return ChangeSetting(name, value, change.expected_version, by)
 
 
-def _list_warnings(state: State, old: GameConfig, new: GameConfig) -> list[str]:
-    old_texts = ConfigParameters(state, old).texts
-    new_texts = ConfigParameters(state, new).texts
-    changes = [
-        ChangedValue(path, old_texts.get(path), text) for path, text in new_texts.items() if old_texts.get(path) != text
-    ]
-    return [
-        *list_changed_value_warnings(state, new, changes),
-        *list_pacing_warnings(state, old, new),
-        *config_sizes.list_automatic_size_warnings(old, new),
-        *config_depth.list_depth_warnings(new, [change.path for change in changes]),
-        *_list_new_parameter_warnings(state, old, new),
-    ]
-
-
-def _list_new_parameter_warnings(state: State, old: GameConfig, new: GameConfig) -> list[str]:
-    """Return a warning for each added parameter that the template of its stage does not use."""
-    warnings = []
-    for stage_name, stage in new.stages.items():
-        template = state.template(stage.template)
-        if template is None:
-            continue
-        old_params = old.stages[stage_name].params if stage_name in old.stages else {}
-        added_names = sorted(stage.params.keys() - old_params.keys())
-        for name in list_unused_names(template, added_names):
-            problem = setting_fields.explain_unused_template_parameter(name, stage.template, template)
-            if problem:
-                warnings.append(f"{name} has no effect on {stage_name} unless its program reads spec.json: {problem}")
-    return warnings
+def decode_trial_template(body: Try) -> Template:
+    """Decode the job template in the request. Raises Problem if it is invalid."""
+    try:
+        template = decode_written_setting("template/tried", bytes(body.template).decode())
+    except (ValueError, *UNDECODABLE) as error:
+        raise Problem(Code.INVALID, f"invalid template: {error}") from None
+    assert isinstance(template, Template)  # Settings under `template/` always decode to a Template.
+    refuse_references("the template's env", template.env.values())
+    return template

@@ -1,12 +1,34 @@
-"""Cancels, retries and dismisses work items."""
+"""Claims, cancels, retries and dismisses work items."""
 
 from __future__ import annotations
 
-from ringrift_cluster.operations.planning import Planner
+import msgspec
+
+from ringrift_cluster.operations.planning import Planner, Proposal, Sender
+from ringrift_cluster.protocol.base import Outcome
 from ringrift_cluster.protocol.problems import Problem
-from ringrift_cluster.protocol.work import Cancel, Dismiss, Retry
-from statemachine.commands.work import CancelWork, DismissFailures, RetryWork
+from ringrift_cluster.protocol.work import Cancel, Claim, Claimed, Dismiss, Grant, Retry
+from statemachine.commands.work import CancelWork, ClaimWork, DismissFailures, RetryWork
 from statemachine.errors import Code
+
+
+@Planner
+def claim_work_items(request: Claim, sender: Sender) -> Proposal[Claimed]:
+    claim_id = sender.choose_resource_id(request.claim_id, "claim")
+
+    def build_reply(outcome: Outcome) -> Claimed:
+        items = [msgspec.convert({**grant, "work_id": grant["work"]}, Grant) for grant in outcome.result]
+        first = items[0] if items else None
+        return Claimed("claimed" if items else "no_work_available", claim_id, first, items, outcome.index)
+
+    command = ClaimWork(
+        claim=claim_id,
+        peer=request.node_id,
+        work_types=request.work_types or request.capabilities,
+        configs=request.configs,
+        limit=request.max_items,
+    )
+    return Proposal(command, build_reply)
 
 
 @Planner

@@ -170,10 +170,22 @@ async def test_path_parameters_of_the_document_are_those_of_the_handlers(documen
         assert {p["name"] for p in parameters if p["in"] == "path"} == set(endpoint.route.param_convertors)
 
 
+def assert_contains(complete: object, example: object) -> None:
+    """An example may omit the fields that have defaults, at any depth."""
+    if isinstance(example, dict):
+        for name, value in example.items():
+            assert_contains(complete[name], value)
+    elif isinstance(example, list):
+        for complete_element, element in zip(complete, example, strict=True):
+            assert_contains(complete_element, element)
+    else:
+        assert complete == example
+
+
 @pytest.mark.parametrize("endpoint", [e for e in ENDPOINTS if e.bodies], ids=str)
 def test_the_example_of_a_body_is_one_that_the_route_takes(endpoint: Endpoint) -> None:
     raw = msgspec.json.encode(endpoint.example)
-    assert to_plain_data(msgspec.json.decode(raw, type=endpoint.bodies[0])).items() >= endpoint.example.items()
+    assert_contains(to_plain_data(msgspec.json.decode(raw, type=endpoint.bodies[0])), endpoint.example)
 
 
 @pytest.mark.parametrize("endpoint", [e for e in ENDPOINTS if e.answers], ids=str)

@@ -1,10 +1,9 @@
-"""The route that lists the output files of a work item or a test."""
+"""Lists the output files of a work item or a test."""
 
 from __future__ import annotations
 
-from ringrift_cluster.api.dependencies import READ
-from ringrift_cluster.api.router import Router
 from ringrift_cluster.operations.lookups import paginate
+from ringrift_cluster.operations.work.item_views import require_work_item
 from ringrift_cluster.protocol.outputs import OutputFile, OutputFilter, OutputList
 from ringrift_cluster.protocol.problems import Problem
 from statemachine.errors import Code
@@ -12,10 +11,7 @@ from statemachine.schema.work import Work, WorkStatus
 from statemachine.state import State
 from statemachine.tallies import total_games
 
-router = Router("artifacts")
 
-
-@router.get("/outputs", dependencies=[READ])
 def list_output_files(state: State, query: OutputFilter) -> OutputList:
     """List the output files of a work item or a test.
 
@@ -25,11 +21,7 @@ def list_output_files(state: State, query: OutputFilter) -> OutputList:
     if bool(query.work_id) == bool(query.test_id):
         raise Problem(Code.INVALID, "set exactly one of `work_id` and `test_id`")
     if query.work_id:
-        item = state.work.get(query.work_id)
-        if item is None:
-            raise Problem(
-                Code.NOT_FOUND, f"no work item {query.work_id!r} is known; its retention period may have expired"
-            )
+        item = require_work_item(state, query.work_id)
         _check_config_matches_query(query, item.spec.config)
         return OutputList(_list_item_outputs(state, item), "")
     test = state.plans.get(query.test_id) or state.gauntlets.get(query.test_id)

@@ -1,62 +1,45 @@
-"""Routes that run a command on the cluster and report its outcome."""
+"""Runs a command on the cluster and reports its outcome."""
 
 from __future__ import annotations
 
 from msgspec.structs import replace
 
-from executors.text.suggestions import known_names_hint
-from ringrift_cluster.api.call import RequestContext
-from ringrift_cluster.api.dependencies import ADMIN, READ
-from ringrift_cluster.api.reads import read_state
-from ringrift_cluster.api.router import Router
-from ringrift_cluster.api.secret_references import refuse_references
-from ringrift_cluster.api.writes import choose_resource_id, commit_command
 from ringrift_cluster.diagnostics.waits import is_item_blocked
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
+from ringrift_cluster.operations.planning import Planner, Proposal, Sender
+from ringrift_cluster.operations.settings.secret_references import refuse_references
 from ringrift_cluster.protocol.base import View
 from ringrift_cluster.protocol.command_runs import CommandStatus, NewCommand, QueuedCommand
 from ringrift_cluster.protocol.problems import Problem
 from ringrift_cluster.protocol.work import explain_unused_gpu_memory
 from statemachine.commands.work import RunCommand
 from statemachine.errors import Code
-from statemachine.replica import Consistency
 from statemachine.schema.jobs import LIVE_JOB, Job
 from statemachine.schema.work import OPEN_WORK, Work, WorkStatus
 from statemachine.state import State
 from statemachine.work.project_versions import describe_build_job_waits_for
-
-router = Router("work")
 
 #: The error classes of a command that did not end by itself. Its exit code is then only its response to a signal.
 INTERRUPTIONS = frozenset({"stopped", "timeout", "lost", "preempted"})
 MAX_NAMED_JOBS = 2
 
 
-@router.post("/commands", dependencies=[ADMIN])
-async def run_command(call: RequestContext, body: NewCommand) -> QueuedCommand:
-    """Run a command on one node.
-
-    The command is queued as a work item and runs at most once: it is not repeated after a failure, a preemption or
-    the loss of its node. Poll `GET /commands/{work_id}` for its job and exit code, read its output with
-    `GET /jobs/{job_id}/log`, and cancel it with `POST /work/cancel`.
-    """
-    if problem := _describe_invalid_command(body):
+@Planner
+def run_command(request: NewCommand, sender: Sender) -> Proposal[QueuedCommand]:
+    if problem := _describe_invalid_command(request):
         raise Problem(Code.INVALID, problem)
-    refuse_references("env", body.env.values())
-    await _require_known_names(call, body)
-    work_id = choose_resource_id(call, body.work_id, "run")
+    refuse_references("env", request.env.values())
     command = RunCommand(
-        work=work_id,
-        argv=body.argv,
-        timeout_ms=round(body.timeout_seconds * 1000),
-        env=body.env,
-        project=body.project,
-        needs=body.needs,
-        priority=body.priority,
-        at_ms=call.services.wall_ms(),
+        work=sender.choose_resource_id(request.work_id, "run"),
+        argv=request.argv,
+        timeout_ms=round(request.timeout_seconds * 1000),
+        env=request.env,
+        project=request.project,
+        needs=request.needs,
+        priority=request.priority,
+        at_ms=sender.wall_ms,
     )
-    outcome = await commit_command(call, command)
-    return QueuedCommand(command.work, bool(outcome.result.get("repeat")))
+    return Proposal(command, lambda outcome: QueuedCommand(command.work, bool(outcome.result.get("repeat"))))
 
 
 def _describe_invalid_command(command: NewCommand) -> str:
@@ -73,26 +56,6 @@ def _describe_invalid_command(command: NewCommand) -> str:
     return explain_unused_gpu_memory(command.needs)
 
 
-async def _require_known_names(call: RequestContext, command: NewCommand) -> None:
-    """Raise Problem for an unknown project, and for an unknown node, for which the command would wait forever."""
-
-    def describe_unknown_name(state: State) -> str:
-        if command.work_id in state.work:
-            return ""  # A repeated request must succeed even if the node has since been removed.
-        if command.project and state.project(command.project) is None:
-            return f"project {command.project!r} does not exist{known_names_hint(command.project, state.projects())}"
-        for node in command.needs.peers:
-            if node not in state.peers:
-                return f"node {node!r} is not in the cluster{known_names_hint(node, state.peers)}"
-        return ""
-
-    if not command.project and not command.needs.peers:
-        return
-    if problem := await read_state(call, describe_unknown_name, View(consistency=Consistency.LINEARIZABLE)):
-        raise Problem(Code.NOT_FOUND, problem)
-
-
-@router.get("/commands/{work_id:any}", dependencies=[READ])
 def get_command_status(state: State, work_id: str, query: View) -> CommandStatus:
     """Get the status and the exit code of a command."""
     item = state.work.get(work_id)
