@@ -20,7 +20,7 @@ from ringrift_cluster.scheduler.node_cache import get_node_cache
 from ringrift_cluster.scheduler.node_selection import NodeRequirements
 from ringrift_cluster.scheduler.placement import plan_scheduling_pass
 from ringrift_cluster.scheduler.scheduling_pass import SchedulingPass
-from ringrift_cluster.scheduler.shortfalls import Shortfall, describe_shortfall
+from ringrift_cluster.scheduler.shortfalls import Shortfall, find_shortfall
 from statemachine.cluster.reliability import is_node_reliable
 from statemachine.conditions import Condition, join_clauses
 from statemachine.jobs import start_failures
@@ -146,15 +146,15 @@ class NodeSurvey:
 
     def is_capable(self, peer: Peer) -> bool:
         """Return whether a node could run an item if the node were healthy and had no jobs."""
-        return self._find_obstacle_without_jobs(self._copy_node_as_idle(peer)) is None
+        needs, missing_programs = self._demand.needs, self._demand.missing_programs
+        idle_node = self._copy_node_as_idle(peer)
+        return not find_placement_obstacle(idle_node, self._work_type, needs, (), self._state.limits, missing_programs)
 
     def _find_idle_shortfall(self, peer: Peer) -> Shortfall | None:
         """Return what a node would lack for an item if the node were healthy and had no jobs."""
+        needs, missing_programs = self._demand.needs, self._demand.missing_programs
         idle_node = self._copy_node_as_idle(peer)
-        obstacle = self._find_obstacle_without_jobs(idle_node)
-        if obstacle is None:
-            return None
-        return describe_shortfall(obstacle, idle_node, self._work_type, self._demand.needs, (), self._state.limits)
+        return find_shortfall(idle_node, self._work_type, needs, (), self._state.limits, missing_programs)
 
     def _copy_node_as_idle(self, peer: Peer) -> Peer:
         # Only the disk space that jobs have reserved can be expected to become free.
@@ -162,10 +162,6 @@ class NodeSurvey:
         free_bytes = min(peer.facts.disk_free_bytes + reserved_bytes, peer.facts.disk_bytes)
         healthy_node = copy_node_as_healthy(peer)
         return replace(healthy_node, facts=replace(healthy_node.facts, disk_free_bytes=free_bytes))
-
-    def _find_obstacle_without_jobs(self, peer: Peer) -> Condition | None:
-        needs, missing_programs = self._demand.needs, self._demand.missing_programs
-        return find_placement_obstacle(peer, self._work_type, needs, (), self._state.limits, missing_programs)
 
     def _is_usable(self, peer: Peer) -> bool:
         """Return whether a node in its present health could run an item once its jobs have finished."""
@@ -205,12 +201,10 @@ def explain_lack_of_capacity(
     """Explain why a node has no capacity for the given resource needs, and suggest a remedy."""
     name, limits = peer.peer, state.limits
     jobs = list_active_jobs_on_node(state, name)
-    obstacle = find_placement_obstacle(peer, work_type, needs, jobs, limits, missing_programs)
+    obstacle: Condition | None = find_shortfall(peer, work_type, needs, jobs, limits, missing_programs)
     if obstacle is None:
         text = f"measurements show that another job on the GPUs of {name} would not increase their throughput"
         obstacle = Condition("sharing", text)
-    else:
-        obstacle = describe_shortfall(obstacle, peer, work_type, needs, jobs, limits)
     if find_placement_obstacle(peer, work_type, needs, (), limits, missing_programs) is None:
         return replace(obstacle, remedy=join_clauses(obstacle.remedy, "a job on that node must finish first"))
     return add_node_remedy(obstacle, peer)

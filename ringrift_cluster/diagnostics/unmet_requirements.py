@@ -9,7 +9,9 @@ from ringrift_cluster.projects.manifest import PLAY, SHOW
 from ringrift_cluster.projects.requirements import (
     list_idle_nodes,
 )
-from ringrift_cluster.scheduler.shortfalls import describe_shortfall, sort_shortfalls_by_closeness
+from ringrift_cluster.scheduler.shortfalls import (
+    find_closest_shortfall,
+)
 from statemachine.schema.peers import Peer
 from statemachine.settings import Limits
 from statemachine.types import Needs
@@ -43,14 +45,9 @@ def _describe_shortage(nodes: Sequence[Peer], stage: str, needs: Needs) -> str:
         return "no node accepts jobs"
     if needs.gpus and not any(node.facts.gpus for node in nodes):
         return "none has a GPU"
-    suitable_nodes, node_shortfalls = [], []
-    for node in nodes:
-        if obstacle := find_placement_obstacle(node, stage, needs, (), Limits()):
-            node_shortfalls.append((node, describe_shortfall(obstacle, node, stage, needs, (), Limits())))
-        else:
-            suitable_nodes.append(node)
+    suitable_nodes = [node for node in nodes if not find_placement_obstacle(node, stage, needs, (), Limits())]
     if not suitable_nodes:
-        return sort_shortfalls_by_closeness(node_shortfalls, needs)[0].sentence
+        return find_closest_shortfall(nodes, stage, needs, Limits()).sentence
     pool_sizes = Counter(pool for node in suitable_nodes for pool, _ in iter_gang_pools_of_node(node, needs))
     largest_size = max(pool_sizes.values(), default=0)
     if needs.nodes > max(largest_size, 1):

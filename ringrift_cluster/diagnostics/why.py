@@ -6,7 +6,7 @@ The explanations come from computing the scheduler's next pass. If no reason is 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from functools import partial
 from itertools import islice
 
@@ -199,7 +199,7 @@ class SchedulingExplainer:
                 temporary.append(survey.explain_not_placed(peer, restrictions))
             else:
                 permanent.append((peer, shortfall))
-        absent = [Condition("host_absent", text) for text in _describe_never_reached_ssh_hosts(state, needs)]
+        absent = list(_find_never_reached_ssh_hosts(state, needs))
         sample_note = f" (reasons of {len(nodes)} of {len(state.peers)} nodes)" if len(nodes) < len(state.peers) else ""
         if absent or temporary:
             return gangs.Refusal(f"no node has free capacity for the item{sample_note}", [*absent, *temporary])
@@ -264,14 +264,13 @@ def _format_obstacle(example: Condition, count: int) -> str:
     return replace(example, cause=example.cause + others).sentence
 
 
-def _describe_never_reached_ssh_hosts(state: State, needs: Needs) -> list[str]:
+def _find_never_reached_ssh_hosts(state: State, needs: Needs) -> Iterator[Condition]:
     """Describe each SSH host that could run an item but that its gateway has never reached."""
-    messages = []
     for name, setting in state.hosts().items():
         if not setting.enabled or name in state.peers:
             continue
         # An SSH host runs only the items that request it, by name or through the SSH label.
         is_requested = name in needs.peers if needs.peers else SSH in needs.labels
         if is_requested and {SSH, *setting.labels}.issuperset(needs.labels):
-            messages.append(f"gateway {setting.gateway} has never reached SSH host {name} (see the gateway's node log)")
-    return messages
+            cause = f"gateway {setting.gateway} has never reached SSH host {name}"
+            yield Condition("host_absent", cause, "see the gateway's node log")

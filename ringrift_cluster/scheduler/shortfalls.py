@@ -5,14 +5,19 @@ Required sizes are rounded up and available sizes down to whole MiB, so a shortf
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 
 from statemachine.conditions import Condition, join_clauses
 from statemachine.schema.jobs import Job
 from statemachine.schema.peers import Peer
 from statemachine.settings import Limits
 from statemachine.types import Gpu, Needs
-from statemachine.work.eligibility import is_taken_by_other_programs, list_schedulable_free_gpus, needs_whole_gpu
+from statemachine.work.eligibility import (
+    find_placement_obstacle,
+    is_taken_by_other_programs,
+    list_schedulable_free_gpus,
+    needs_whole_gpu,
+)
 
 MIB = 1 << 20
 #: Maximum number of GPUs that one message describes.
@@ -32,10 +37,13 @@ class Shortfall(Condition, frozen=True, kw_only=True):
     labels: tuple[str, ...] = ()
 
 
-def describe_shortfall(
-    obstacle: Condition, peer: Peer, work_type: str, needs: Needs, jobs: Sequence[Job], limits: Limits
-) -> Shortfall:
-    """Add the amounts to the obstacle that `find_placement_obstacle` returned for the same arguments."""
+def find_shortfall(
+    peer: Peer, work_type: str, needs: Needs, jobs: Sequence[Job], limits: Limits, lacked: Collection[str] = ()
+) -> Shortfall | None:
+    """Return the obstacle of `find_placement_obstacle` with its amounts, which are too slow for a scheduling pass."""
+    obstacle = find_placement_obstacle(peer, work_type, needs, jobs, limits, lacked)
+    if obstacle is None:
+        return None
     name, facts, code = peer.peer, peer.facts, obstacle.code
     match code:
         case "gpu":
@@ -73,6 +81,12 @@ def sort_shortfalls_by_closeness(node_shortfalls: Iterable[tuple[Peer, Shortfall
         return has_enough_gpus, CHECK_ORDER.index(shortfall.requirement), shortfall.available
 
     return [shortfall for _, shortfall in sorted(node_shortfalls, key=measure_closeness, reverse=True)]
+
+
+def find_closest_shortfall(idle_nodes: Iterable[Peer], work_type: str, needs: Needs, limits: Limits) -> Shortfall:
+    """Return the shortfall of the closest node, for work that none of these nodes can run."""
+    shortfalls = [(node, found) for node in idle_nodes if (found := find_shortfall(node, work_type, needs, (), limits))]
+    return sort_shortfalls_by_closeness(shortfalls, needs)[0]
 
 
 def _compare_sizes(node: str, resource: str, total_bytes: int, reserved_bytes: int, required_bytes: int) -> str:

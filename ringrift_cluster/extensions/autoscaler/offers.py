@@ -7,12 +7,13 @@ from collections.abc import Sequence
 from msgspec import Struct
 from msgspec.structs import replace
 
-from ringrift_cluster.scheduler.shortfalls import describe_shortfall, sort_shortfalls_by_closeness
+from ringrift_cluster.scheduler.shortfalls import (
+    find_closest_shortfall,
+)
 from statemachine.schema.peers import Peer, PeerStatus
 from statemachine.settings import Limits
 from statemachine.settings.autoscaling import MachineSize
 from statemachine.types import Gpu, Needs, PeerFacts
-from statemachine.work.eligibility import find_placement_obstacle
 
 
 class MachineOffer(Struct, frozen=True):
@@ -46,13 +47,9 @@ def describe_shortfall_of_closest_offer(
     offers: Sequence[MachineOffer], work_type: str, needs: Needs, limits: Limits
 ) -> str:
     """Give the required and the offered amount for the type that comes closest to work that no type can run."""
-    node_shortfalls = []
-    for offer in offers:
-        node = replace(offer.build_hypothetical_idle_node(), peer=f"type {offer.type}")
-        if obstacle := find_placement_obstacle(node, work_type, needs, (), limits):
-            node_shortfalls.append((node, describe_shortfall(obstacle, node, work_type, needs, (), limits)))
+    nodes = (replace(offer.build_hypothetical_idle_node(), peer=f"type {offer.type}") for offer in offers)
     # The remedy applies only to existing nodes.
-    return sort_shortfalls_by_closeness(node_shortfalls, needs)[0].cause
+    return find_closest_shortfall(nodes, work_type, needs, limits).cause
 
 
 def extract_machine_size(facts: PeerFacts) -> MachineSize:

@@ -19,7 +19,7 @@ from ringrift_cluster.extensions.autoscaler.offers import (
     build_hypothetical_node_of_size,
     extract_machine_size,
 )
-from ringrift_cluster.scheduler.shortfalls import describe_shortfall
+from ringrift_cluster.scheduler.shortfalls import find_shortfall
 from statemachine.indexes.rented_jobs import MIN_USEFUL_RUN_MS
 from statemachine.jobs.outages import find_current_outage
 from statemachine.nodes.rental_use import (
@@ -38,7 +38,6 @@ from statemachine.settings import Autoscaling, Rental, Rentals, Rented
 from statemachine.settings.autoscaling import MachineSize
 from statemachine.state import State
 from statemachine.types import NotReadyCode
-from statemachine.work.eligibility import find_placement_obstacle
 
 #: Time that a new node is given to become able to accept the waiting work.
 READY_TIMEOUT_MS = 600_000
@@ -208,10 +207,7 @@ class _RentedMachineAssessor:
         peer = replace(peer, held_until_ms=0)
         for demand in demands:
             required = (demand.program.template, demand.program.version)
-            if obstacle := find_placement_obstacle(
-                peer, demand.work_type, demand.needs, (), self._state.limits, required
-            ):
-                shortfall = describe_shortfall(obstacle, peer, demand.work_type, demand.needs, (), self._state.limits)
+            if shortfall := find_shortfall(peer, demand.work_type, demand.needs, (), self._state.limits, required):
                 yield demand, shortfall.cause
 
     def _select_programs_fitting_machine(self, demands: Sequence[WaitingDemand]) -> set[JobProgramIdentity]:
