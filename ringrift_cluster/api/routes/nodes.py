@@ -128,7 +128,8 @@ async def record_heartbeat(call: RequestContext, body: Beat) -> Taken:
     The error `not_found` means that the node must join again. `stale_incarnation` means that a newer process has
     replaced the sender.
     """
-    (decision,) = await admit(call, [RecordHeartbeats((body,))])
+    # The heartbeat reaches the log in a batch, so it is not checked against the feature level here.
+    (decision,) = await admit(call, [RecordHeartbeats((body,))], is_encoded=True)
     if isinstance(decision, Rejected):
         raise rejection_to_problem(decision)
     call.index = await call.services.heartbeats.record(body)
