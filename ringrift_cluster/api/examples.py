@@ -13,21 +13,13 @@ from msgspec import Raw, inspect
 
 from ringrift_cluster.api.forward import ForwardBody
 from ringrift_cluster.protocol import (
-    abtests,
     admin,
     artifacts,
-    branches,
     doctor,
     games,
-    gauntlets,
-    matches,
-    models,
     orphans,
     removals,
-    searches,
     settings,
-    ssh_tournaments,
-    tournaments,
     trials,
     voters,
     work,
@@ -79,90 +71,29 @@ MACHINE = st.Machine(address="10.0.0.21", user="root", role="gpu_selfplay", gpu=
 
 #: Request bodies of the routes that respond with an `Outcome`, each paired with its result.
 _COMMANDS: tuple[tuple[object, object], ...] = (
-    (abtests.AbTestGames(test_id="deeper-1", game_id="arena-78", winner="model_a"), {"match": "arena-78"}),
-    (abtests.AbTestCancel("deeper-1", "the wrong models"), "cancelled"),
-    (gauntlets.GauntletCancel("g-0", "the wrong opponent"), "abandoned"),
     (voters.Raise(2), 2),
     (artifacts.Sync("after the move"), 1),
     (RecordMatch(match="m-1", config=CONFIG, result=RESULT, peer="arena-1"), {"match": "m-1"}),
-    (matches.Voiding("m-1", "its engine was broken"), True),
-    (
-        gauntlets.GauntletRun(config=CONFIG, mode=gauntlets.Thoroughness.STANDARD, gauntlet_id="g-2"),
-        {"gauntlet": "g-2", "status": "running"},
-    ),
     (RenewJobs(jobs=(PROGRESS,)), {"over": [], "stop": []}),
     (COMPLETION, {"published": True}),
     (FailJob(job="sp-1.1", fence=12, error_class="user", error="exit code 1: no such option"), "pending"),
     (ReleaseJob(job="sp-1.1", fence=12, reason="not enough disk space"), "pending"),
     (StopJob(job="sp-1.1", fence=12, reason="the node is needed elsewhere"), True),
-    (matches.NodeVoiding(node_id="gpu-1", reason="faulty memory", max_age_seconds=86_400), 12),
-    (
-        models.Promotion(config=CONFIG, model=DIGEST, reason="wins in the arena", previous=CHAMPION),
-        {"model": DIGEST, "previous": CHAMPION},
-    ),
-    (
-        models.Rollback(config=CONFIG, model=DIGEST, reason="loses to random", previous=CHAMPION),
-        {"model": DIGEST, "previous": CHAMPION},
-    ),
     (
         removals.FileRemoval(files=(DIGEST,), kind="games", config=CONFIG, reason="it is truncated"),
         {"removed": [DIGEST], "cancelled": []},
     ),
-    (models.Keeping(model=DIGEST, config=CONFIG), True),
-    (
-        searches.SearchStart(
-            search_id="lr-1",
-            space={
-                "learning_rate": searches.Range(1e-5, 1e-2, log=True),
-                "steps": searches.Range(200, 2_000, integer=True),
-            },
-            evaluation=work.NewWork(work_type="search", template="probe"),
-            measure="loss",
-            generations=30,
-        ),
-        {"search": "lr-1", "status": "running"},
-    ),
-    (
-        searches.SearchReport(search_id="lr-1", generation=2, individual_idx=0, fitness=1.7, worker_id="desk"),
-        {"search": "lr-1", "best": "1.43"},
-    ),
-    (searches.SearchCancel("lr-1", "good enough"), "cancelled"),
-    (searches.SearchApply(search_id="lr-1", setting=f"config/{CONFIG}", path="training.stage.params"), {"version": 3}),
     (settings.Change(value=Raw(b'{"enabled":false}'), expected_version=1, by="cli"), {"version": 2}),
-    (
-        tournaments.MatchGames(
-            tournament_id="cup-1", game_id="arena-77", a="g4", b="random", wins_a=13, draws=2, wins_b=5
-        ),
-        {"match": "arena-77"},
-    ),
-    (tournaments.TournamentCancel("cup-1", "the wrong models"), "cancelled"),
 )
 #: Request bodies of all other routes.
 _BODIES = (
     artifacts.ArtifactBatch((DIGEST, CHAMPION)),
-    abtests.NewAbTest(test_id="deeper-1", config=CONFIG, model_a="champion", model_b="random"),
     admin.Shutdown("kernel update"),
     admin.RestartOrder("new release"),
-    branches.BranchStart(
-        parent=CONFIG, name="slow", changes={"training.stage.params.learning_rate": "3e-4"}, gpu_hours=40.0, runs=3
-    ),
-    branches.PopulationStart(
-        parent=CONFIG, vary={"training.stage.params.learning_rate": "1e-4..1e-2,log"}, gpu_hours=40.0
-    ),
-    branches.BranchChange(parent=CONFIG, name="slow", reason="it learns faster"),
     voters.Transfer("b"),
     BEAT,
     ForwardBody("a", "/health"),
     games.Playing(config=CONFIG, moves=("5", "5")),
-    models.Remaking(model=DIGEST, config=CONFIG),
-    ssh_tournaments.SshTournamentRun(run_id="tiers-7", board="square8", tiers="D1-D3", games_per_matchup=20),
-    ssh_tournaments.SshTournamentCancel("tiers-7", "the wrong model"),
-    tournaments.NewTournament(
-        tournament_id="cup-1",
-        config=CONFIG,
-        players=("champion", "heuristic", "random"),
-        format="single-elimination",
-    ),
     doctor.DoctorRequest("gpu-1"),
     trials.Try(Raw(b'{"argv": ["true"]}'), stop_after_seconds=10.0),
     voters.VoterChange(node_id="d"),

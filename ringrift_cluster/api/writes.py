@@ -25,7 +25,6 @@ from statemachine.commands import (
     Command,
     Effect,
     IdempotentCommand,
-    SignedCommand,
     ValidatedCommandBytes,
     encode_command,
     unwrap_command,
@@ -127,17 +126,20 @@ def choose_resource_id(call: RequestContext, given: str | None, kind: str) -> st
     return given or call.header(REQUEST_ID) or f"{kind}-{call.services.new_id()}"
 
 
+async def commit_all(call: RequestContext, commands: Sequence[Command]) -> list[Any]:
+    """Commit commands that are idempotent by their own IDs, and return their values. Raises Problem for a rejection."""
+    values = []
+    for result in await propose(call, commands):
+        if isinstance(result, Rejected):
+            raise rejection_to_problem(result)
+        values.append(result.value)
+    return values
+
+
 async def commit_command(call: RequestContext, command: Command) -> Outcome:
     """Commit one command that is idempotent by its own ID. Raises Problem if it is rejected."""
-    (result,) = await propose(call, [command])
-    if isinstance(result, Rejected):
-        raise rejection_to_problem(result)
-    return Outcome(result.value, call.index or 0)
-
-
-async def commit_with_audit_event(call: RequestContext, command: Effect) -> Outcome:
-    """Commit one command. If the caller has a token, an event records the token's name."""
-    return await commit_command(call, SignedCommand(call.caller.name, command) if call.caller.name else command)
+    (value,) = await commit_all(call, [command])
+    return Outcome(value, call.index or 0)
 
 
 async def commit_deduplicated(call: RequestContext, command: Effect, request_id: str) -> Outcome:

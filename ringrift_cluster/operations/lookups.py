@@ -38,10 +38,10 @@ def resolve_config_filter(state: State, config: str) -> list[str]:
     return [config] if config else known_configs
 
 
-def validate_status_filter(status: str, known: type[StrEnum]) -> None:
-    """Raise Problem if a filter's `status` is not a member of the enum `known`."""
-    if status and status not in set(known):
-        raise Problem(Code.INVALID, f"unknown status {status!r}; expected one of {', '.join(known)}")
+def validate_status_filter(value: str, known: type[StrEnum], field: str = "status") -> None:
+    """Raise Problem if the value of a filter is not a member of the enum `known`."""
+    if value and value not in set(known):
+        raise Problem(Code.INVALID, f"unknown {field} {value!r}; expected one of {', '.join(known)}")
 
 
 def paginate[R](rows: dict[str, R], cursor: Cursor, keep: Callable[[R], bool]) -> tuple[list[R], str]:

@@ -6,44 +6,16 @@ from typing import Annotated
 
 from msgspec import UNSET, Meta, Struct, UnsetType
 
-from ringrift_cluster.protocol.base import Scalar, View
+from ringrift_cluster.protocol.base import Outcome, Scalar, View
 from ringrift_cluster.protocol.conditions import PlayingConditions
 from ringrift_cluster.protocol.match_plans import ExternalGameResults, NewPlan, PlanReason
 from ringrift_cluster.protocol.reviews import VerdictReview
 from ringrift_cluster.protocol.sprt import SprtBounds, SprtStatus
-from statemachine.types import GauntletId, Short, Text
+from ringrift_cluster.protocol.writes import Post, Write
+from statemachine.types import GauntletId, Scope, Short, Text
 
 #: The smallest Elo difference that a two-sided test detects by default.
 DEFAULT_ELO = 35
-
-
-class NewAbTest(NewPlan, frozen=True, kw_only=True):
-    """A request to start an A/B test.
-
-    `model_a` and `model_b` are player names as in a tournament, such as `g12` and `champion`, or `g12@gumbel-mcts:16`
-    and `g12@gumbel-mcts:64`. `git:COMMIT` is a code version that has been uploaded, and options follow a comma, as in
-    `current,Hash=64`.
-
-    The test stops as soon as it shows that one player is stronger, or that the difference is less than `elo`. If
-    `fixed` is true, all games are played. If `sprt` is set, a one-sided SPRT decides between its two hypotheses.
-    """
-
-    test_id: GauntletId | None = None
-    #: The first player.
-    model_a: Text
-    #: The second player.
-    model_b: Text
-    #: The maximum number of games, or the exact number if `fixed` is true. Default: 1,000, or 1,000,000 with `sprt`.
-    target_games: Annotated[int, Meta(ge=2, le=10**6)] | UnsetType = UNSET
-    #: Play all `target_games` instead of stopping as soon as the result is significant.
-    fixed: bool = False
-    #: The smallest Elo difference to detect. Halving it requires about four times as many games.
-    elo: Annotated[int, Meta(ge=1, le=4_000)] = DEFAULT_ELO
-    #: The required confidence level of the result.
-    confidence_threshold: Annotated[float, Meta(ge=0.501, le=0.999)] = 0.95
-    #: The hypotheses of a one-sided SPRT. They replace `elo`, and `confidence_threshold` then applies only to the
-    #: reported confidence interval.
-    sprt: SprtBounds | UnsetType = UNSET
 
 
 class AbTest(Struct, frozen=True):
@@ -102,6 +74,45 @@ class AbTest(Struct, frozen=True):
     review: VerdictReview | None = None
 
 
+class NewAbTest(NewPlan, Write[AbTest], frozen=True, kw_only=True):
+    """Start an A/B test between two players.
+
+    Each player plays both sides of every opening. The A/B test runs in parallel with other evaluations and is not
+    stopped by a promotion. Repeating the same request has no effect.
+
+    `model_a` and `model_b` are player names as in a tournament, such as `g12` and `champion`, or `g12@gumbel-mcts:16`
+    and `g12@gumbel-mcts:64`. `git:COMMIT` is a code version that has been uploaded, and options follow a comma, as in
+    `current,Hash=64`.
+
+    The test stops as soon as it shows that one player is stronger, or that the difference is less than `elo`. If
+    `fixed` is true, all games are played. If `sprt` is set, a one-sided SPRT decides between its two hypotheses.
+    """
+
+    route = Post(
+        "/abtest/create",
+        Scope.SUBMIT,
+        "abtests",
+        example={"config": "connect-four", "test_id": "deeper-1", "model_a": "champion", "model_b": "random"},
+    )
+
+    test_id: GauntletId | None = None
+    #: The first player.
+    model_a: Text
+    #: The second player.
+    model_b: Text
+    #: The maximum number of games, or the exact number if `fixed` is true. Default: 1,000, or 1,000,000 with `sprt`.
+    target_games: Annotated[int, Meta(ge=2, le=10**6)] | UnsetType = UNSET
+    #: Play all `target_games` instead of stopping as soon as the result is significant.
+    fixed: bool = False
+    #: The smallest Elo difference to detect. Halving it requires about four times as many games.
+    elo: Annotated[int, Meta(ge=1, le=4_000)] = DEFAULT_ELO
+    #: The required confidence level of the result.
+    confidence_threshold: Annotated[float, Meta(ge=0.501, le=0.999)] = 0.95
+    #: The hypotheses of a one-sided SPRT. They replace `elo`, and `confidence_threshold` then applies only to the
+    #: reported confidence interval.
+    sprt: SprtBounds | UnsetType = UNSET
+
+
 class AbTestQuery(View, frozen=True, kw_only=True):
     test_id: Annotated[str, Meta(max_length=80, description="The ID of the A/B test. Default: the newest test.")] = ""
 
@@ -113,8 +124,20 @@ class AbTestList(Struct, frozen=True):
     next: str
 
 
-class AbTestGames(ExternalGameResults, frozen=True, kw_only=True):
-    """Externally played games to record for an A/B test. `winner` is model_a, model_b or draw."""
+class AbTestGames(ExternalGameResults, Write[Outcome], frozen=True, kw_only=True):
+    """Record A/B test games that were played outside the cluster.
+
+    The games count toward the A/B test and the ratings. Submissions are deduplicated by `game_id`. `winner` is model_a,
+    model_b or draw.
+    """
+
+    route = Post(
+        "/abtest/result",
+        Scope.SUBMIT,
+        "abtests",
+        example={"test_id": "deeper-1", "game_id": "arena-78", "winner": "model_a"},
+        example_result={"match": "arena-78"},
+    )
 
     test_id: GauntletId
     #: Accepted for compatibility with older scripts, but not stored.
@@ -123,8 +146,20 @@ class AbTestGames(ExternalGameResults, frozen=True, kw_only=True):
     metadata: dict[Short, Scalar] = {}
 
 
-class AbTestCancel(Struct, frozen=True, forbid_unknown_fields=True):
-    """A request to cancel an A/B test."""
+class AbTestCancel(Write[Outcome], frozen=True):
+    """Cancel an A/B test.
+
+    Pending work items are removed from the queue. Games that were already recorded still count toward the ratings.
+    """
+
+    route = Post(
+        "/abtest/cancel",
+        Scope.SUBMIT,
+        "abtests",
+        client_method="abtest_cancel",
+        example={"test_id": "deeper-1", "reason": "the wrong models"},
+        example_result="cancelled",
+    )
 
     test_id: GauntletId
     reason: PlanReason = ""

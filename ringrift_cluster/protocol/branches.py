@@ -7,8 +7,9 @@ from typing import Annotated, Any, Literal
 from msgspec import Meta, Struct
 
 from ringrift_cluster.protocol.base import Cursor
+from ringrift_cluster.protocol.writes import Post, Write
 from statemachine.quantities import HOURS
-from statemachine.types import NamePart, Short
+from statemachine.types import NamePart, Scope, Short
 
 #: Maximum number of runs per experiment. One command starts them together with an equal number of control runs.
 MAX_RUNS = 32
@@ -16,44 +17,6 @@ MAX_RUNS = 32
 MAX_MEMBERS = 16
 #: Minimum budget. A smaller value is assumed to be a mistake.
 MIN_GPU_HOURS = 0.001
-
-
-class BranchStart(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """A request to start an experiment branch from the config `parent`.
-
-    `changes` maps field paths of that config to new values, given as strings or as JSON:
-    `{"training.stage.params.learning_rate": "3e-4"}`.
-    """
-
-    parent: NamePart
-    #: The full name of the branch is PARENT.NAME.
-    name: NamePart
-    changes: Annotated[dict[Short, Any], Meta(max_length=64)] = {}
-    #: The code version to use, as a prefix of its commit or digest.
-    version: Short = ""
-    #: Budget per run, in hours on the fastest machine that plays the game. 0 means no limit.
-    gpu_hours: Annotated[float, Meta(ge=0, le=10**6), HOURS] = 0
-    #: Number of independent runs. Several runs show whether the settings are better, rather than one champion being
-    #: stronger by chance.
-    runs: Annotated[int, Meta(ge=1, le=MAX_RUNS)] = 1
-
-
-class PopulationStart(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """A request to start population-based training (PBT) from the config `parent`.
-
-    The members are branches that train on each other's games. Weak members restart from the strongest member.
-
-    `vary` maps field paths to ranges: `{"training.stage.params.learning_rate": "1e-4..1e-2,log"}`. Use `2..8` for
-    integers, or `64|128` for a choice of values. A parameter that only one stage has needs no path.
-    """
-
-    parent: NamePart
-    name: NamePart = "population"
-    #: Number of members.
-    size: Annotated[int, Meta(ge=2, le=MAX_MEMBERS)] = 4
-    vary: Annotated[dict[Short, Short], Meta(min_length=1, max_length=16)]
-    #: Total budget of all members, in hours on the fastest machine that plays the game.
-    gpu_hours: Annotated[float, Meta(ge=MIN_GPU_HOURS, le=10**6), HOURS]
 
 
 class PopulationStarted(Struct, frozen=True):
@@ -88,8 +51,76 @@ class BranchesStarted(Struct, frozen=True):
     warnings: list[str] = []
 
 
+class BranchStart(Write[BranchesStarted], frozen=True, kw_only=True):
+    """Start an experiment branch of the config `parent`.
+
+    The branch starts from the parent config's champion and games, or from scratch if it uses a different network
+    architecture. If there are several runs or the architecture differs, the same number of control runs with unchanged
+    settings is also started. Repeating the same request has no effect.
+
+    `changes` maps field paths of that config to new values, given as strings or as JSON:
+    `{"training.stage.params.learning_rate": "3e-4"}`.
+    """
+
+    route = Post(
+        "/branches/start",
+        Scope.ADMIN,
+        "branches",
+        example={
+            "parent": "connect-four",
+            "name": "slow",
+            "changes": {"training.stage.params.learning_rate": "3e-4"},
+            "gpu_hours": 40.0,
+            "runs": 3,
+        },
+    )
+
+    parent: NamePart
+    #: The full name of the branch is PARENT.NAME.
+    name: NamePart
+    changes: Annotated[dict[Short, Any], Meta(max_length=64)] = {}
+    #: The code version to use, as a prefix of its commit or digest.
+    version: Short = ""
+    #: Budget per run, in hours on the fastest machine that plays the game. 0 means no limit.
+    gpu_hours: Annotated[float, Meta(ge=0, le=10**6), HOURS] = 0
+    #: Number of independent runs. Several runs show whether the settings are better, rather than one champion being
+    #: stronger by chance.
+    runs: Annotated[int, Meta(ge=1, le=MAX_RUNS)] = 1
+
+
+class PopulationStart(Write[PopulationStarted], frozen=True, kw_only=True):
+    """Start population-based training (PBT) for the config `parent`.
+
+    The members are branches that train on each other's games. Their initial settings are spread over the ranges in
+    `vary`. The members' champions play each other in 20 rounds. If the weakest member is clearly weaker than the
+    strongest, it continues from the strongest member's champion, with a perturbed copy of that member's settings.
+
+    `vary` maps field paths to ranges: `{"training.stage.params.learning_rate": "1e-4..1e-2,log"}`. Use `2..8` for
+    integers, or `64|128` for a choice of values. A parameter that only one stage has needs no path.
+    """
+
+    route = Post(
+        "/branches/population",
+        Scope.ADMIN,
+        "branches",
+        example={
+            "parent": "connect-four",
+            "vary": {"training.stage.params.learning_rate": "1e-4..1e-2,log"},
+            "gpu_hours": 40.0,
+        },
+    )
+
+    parent: NamePart
+    name: NamePart = "population"
+    #: Number of members.
+    size: Annotated[int, Meta(ge=2, le=MAX_MEMBERS)] = 4
+    vary: Annotated[dict[Short, Short], Meta(min_length=1, max_length=16)]
+    #: Total budget of all members, in hours on the fastest machine that plays the game.
+    gpu_hours: Annotated[float, Meta(ge=MIN_GPU_HOURS, le=10**6), HOURS]
+
+
 class BranchChange(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """A request to end a branch, to apply it to its parent (take over), or to undo that (take back)."""
+    """Base class for the requests that change an existing branch."""
 
     #: The config from which the branch was started.
     parent: NamePart
@@ -116,6 +147,45 @@ class BranchMoved(Struct, frozen=True):
     #: The settings that changed.
     settings: list[str]
     index: int
+
+
+class BranchEnd(BranchChange, Write[BranchesEnded], frozen=True):
+    """Stop an experiment branch, including its control runs, or stop a single run.
+
+    Unfinished work items are cancelled. Models and games are kept.
+    """
+
+    route = Post(
+        "/branches/end",
+        Scope.ADMIN,
+        "branches",
+        client_method="branch_end",
+        example={"parent": "connect-four", "name": "slow", "reason": "it learns more slowly"},
+    )
+
+
+class BranchTakeOver(BranchChange, Write[BranchMoved], frozen=True):
+    """Apply a branch's settings, code version, champion and games to its parent config."""
+
+    route = Post(
+        "/branches/take-over",
+        Scope.ADMIN,
+        "branches",
+        client_method="branch_take_over",
+        example={"parent": "connect-four", "name": "slow", "reason": "it learns faster"},
+    )
+
+
+class BranchTakeBack(BranchChange, Write[BranchMoved], frozen=True):
+    """Undo a take-over, restoring the parent config to its state before the branch was applied."""
+
+    route = Post(
+        "/branches/take-back",
+        Scope.ADMIN,
+        "branches",
+        client_method="branch_take_back",
+        example={"parent": "connect-four", "name": "slow", "reason": "it stopped improving"},
+    )
 
 
 class BranchFilter(Cursor, frozen=True, kw_only=True):

@@ -7,13 +7,14 @@ from typing import Annotated
 
 from msgspec import Meta, Struct
 
-from ringrift_cluster.protocol.base import View
+from ringrift_cluster.protocol.base import Outcome, View
 from ringrift_cluster.protocol.conditions import PlayingConditions
 from ringrift_cluster.protocol.match_plans import PlanFilter, PlanReason
 from ringrift_cluster.protocol.models import ModelName
 from ringrift_cluster.protocol.reviews import VerdictReview
+from ringrift_cluster.protocol.writes import Post, Write
 from statemachine.schema.gauntlets import Gauntlet
-from statemachine.types import GauntletId, Id
+from statemachine.types import GauntletId, Id, Scope
 
 
 class Thoroughness(StrEnum):
@@ -27,8 +28,26 @@ class Thoroughness(StrEnum):
     THOROUGH = "thorough"
 
 
-class GauntletRun(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """A request to start a gauntlet. Defaults: the newest candidate, the champion and the config's gate bounds."""
+class GauntletRun(Write[Outcome], frozen=True, kw_only=True):
+    """Start a gating test for a candidate model.
+
+    The defaults are the newest candidate, the champion and the config's gate bounds. Mode `quick` plays 40 games,
+    `standard` 50, and `thorough` 100, plus the remaining games of the last opening.
+
+    The test is `inconclusive` if its SPRT has not reached a bound by then. Mode `quick` detects only large Elo
+    differences.
+
+    A test with fewer games than `gate.floor_games`, or against an opponent other than the champion, neither promotes
+    nor rejects the candidate, which still plays its regular gating test.
+    """
+
+    route = Post(
+        "/gauntlet/run",
+        Scope.SUBMIT,
+        "gauntlets",
+        example={"config": "connect-four", "gauntlet_id": "g-2", "mode": "standard"},
+        example_result={"gauntlet": "g-2", "status": "running"},
+    )
 
     config: Id
     gauntlet_id: GauntletId | None = None
@@ -57,8 +76,21 @@ class GauntletQuery(View, frozen=True, kw_only=True):
     gauntlet_id: Annotated[str, Meta(max_length=80, description="The ID of the gauntlet. Default: the newest.")] = ""
 
 
-class GauntletCancel(Struct, frozen=True, forbid_unknown_fields=True):
-    """A request to cancel a gauntlet (gating test)."""
+class GauntletCancel(Write[Outcome], frozen=True):
+    """Cancel a running gating test.
+
+    The test becomes `abandoned`, and its unfinished evaluations are cancelled. The candidate is neither promoted nor
+    rejected. If the opponent was the champion, the candidate is tested again later, as after a failed test.
+    """
+
+    route = Post(
+        "/gauntlet/cancel",
+        Scope.ADMIN,
+        "gauntlets",
+        client_method="gauntlet_cancel",
+        example={"gauntlet_id": "g-0", "reason": "the wrong opponent"},
+        example_result="abandoned",
+    )
 
     gauntlet_id: GauntletId
     reason: PlanReason = ""

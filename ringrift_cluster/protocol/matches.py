@@ -6,10 +6,11 @@ from typing import Annotated
 
 from msgspec import Meta, Struct
 
-from ringrift_cluster.protocol.base import Cursor, DeduplicatedRequest, Seconds
+from ringrift_cluster.protocol.base import Cursor, Outcome, Seconds
+from ringrift_cluster.protocol.writes import DeduplicatedWrite, Post, Write
 from statemachine.query_results import Deviation, Repeated
 from statemachine.schema.matches import Match
-from statemachine.types import Id, Short
+from statemachine.types import Id, Scope, Short
 
 
 class NodeResults(Struct, frozen=True):
@@ -24,8 +25,22 @@ class NodeResults(Struct, frozen=True):
     audits: list[Repeated]
 
 
-class NodeVoiding(DeduplicatedRequest, frozen=True, kw_only=True):
-    """A request to exclude a node's matches from the ratings."""
+class NodeVoiding(DeduplicatedWrite[Outcome], frozen=True, kw_only=True):
+    """Exclude a node's matches from the ratings.
+
+    The games of these matches are atomically removed from the totals and from evaluations that are still running. With
+    `max_age_seconds`, only matches up to that age are excluded. `result` is the number of matches voided. Expired
+    matches cannot be voided; see `expired` of `GET /matches`.
+    """
+
+    route = Post(
+        "/matches/void",
+        Scope.ADMIN,
+        "elo",
+        client_method="void_node_matches",
+        example={"node_id": "gpu-1", "reason": "faulty memory", "max_age_seconds": 86_400},
+        example_result=12,
+    )
 
     node_id: Id
     reason: Annotated[str, Meta(min_length=1, max_length=256)]
@@ -50,8 +65,19 @@ class MatchList(Struct, frozen=True):
     expired: int = 0
 
 
-class Voiding(Struct, frozen=True, forbid_unknown_fields=True):
-    """A request to exclude a match result from the ratings."""
+class Voiding(Write[Outcome], frozen=True):
+    """Exclude a match from the ratings.
+
+    Only the games of this match are subtracted from the totals. `result` is false if the match was already voided.
+    """
+
+    route = Post(
+        "/elo/void",
+        Scope.ADMIN,
+        "elo",
+        client_method="void_match",
+        example={"match_id": "m-1", "reason": "its engine was broken"},
+    )
 
     match_id: Id
     reason: Short

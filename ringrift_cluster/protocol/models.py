@@ -6,12 +6,14 @@ from typing import Annotated
 
 from msgspec import Meta, Struct
 
-from ringrift_cluster.protocol.base import Cursor, DeduplicatedRequest, View
+from ringrift_cluster.protocol.base import Cursor, Outcome, View
 from ringrift_cluster.protocol.champions import ChampionPeriodView
 from ringrift_cluster.protocol.configs import HeadView
+from ringrift_cluster.protocol.writes import DeduplicatedWrite, Post, Write
+from statemachine.errors import Code
 from statemachine.schema.gauntlets import Gauntlet
 from statemachine.schema.models import Derivation, Model
-from statemachine.types import Digest, Id, Short
+from statemachine.types import Digest, Id, Scope, Short
 
 
 class ModelFilter(Cursor, frozen=True, kw_only=True):
@@ -100,10 +102,26 @@ class ModelView(Struct, frozen=True):
 
 #: A model name: `champion`, a generation such as `g12`, or at least 6 leading digits of a sha256.
 ModelName = Annotated[str, Meta(min_length=1, max_length=64)]
+_EXAMPLE_CHANGE = {"model": "3f2a" * 16, "previous": "91c0" * 16}
 
 
-class Promotion(DeduplicatedRequest, frozen=True, kw_only=True):
-    """A request to promote a candidate or rejected model. `previous` guards against a concurrent change of champion."""
+class Promotion(DeduplicatedWrite[Outcome], frozen=True, kw_only=True):
+    """Manually promote a model to champion.
+
+    A manual promotion overrides any gating decision, so even a rejected model can be promoted. The `reason` is stored
+    as the evidence for the promotion and appears in the event. `previous` guards against a concurrent change of
+    champion.
+    """
+
+    route = Post(
+        "/models/promote",
+        Scope.ADMIN,
+        "models",
+        client_method="promote",
+        example={"config": "connect-four", "reason": "wins in the arena", **_EXAMPLE_CHANGE},
+        example_result=_EXAMPLE_CHANGE,
+        errors=(Code.EVIDENCE,),
+    )
 
     config: Id
     #: The name or digest of the model that becomes the champion.
@@ -114,11 +132,29 @@ class Promotion(DeduplicatedRequest, frozen=True, kw_only=True):
 
 
 class Rollback(Promotion, frozen=True, kw_only=True):
-    """A request to restore the former champion `model`. `previous` guards against a concurrent change of champion."""
+    """Restore a former champion.
+
+    `previous` guards against a concurrent change of champion.
+    """
+
+    route = Post(
+        "/models/rollback",
+        Scope.ADMIN,
+        "models",
+        client_method="rollback",
+        example={"config": "connect-four", "reason": "loses to random", **_EXAMPLE_CHANGE},
+        example_result=_EXAMPLE_CHANGE,
+    )
 
 
-class Keeping(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """A request to pin or unpin a model, along with the games, parent model and code version needed to reproduce it."""
+class Keeping(Write[Outcome], frozen=True, kw_only=True):
+    """Pin or unpin a model and the data needed to reproduce it.
+
+    The data consists of the work item that trained the model, that item's input artifacts, and the code version. Pinned
+    data is exempt from retention limits.
+    """
+
+    route = Post("/models/keep", Scope.ADMIN, "models", example={"model": "3f2a" * 16, "config": "connect-four"})
 
     #: The name or digest of the model.
     model: ModelName
@@ -130,19 +166,6 @@ class Keeping(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     reason: Short = ""
 
 
-class Remaking(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """A request to reproduce a model by running its training job again."""
-
-    #: The name or digest of the model.
-    model: ModelName
-    #: Required if the model name exists in several configs.
-    config: Annotated[str, Meta(max_length=64)] = ""
-    #: The ID of the new work item. Default: a generated ID.
-    work_id: Id | None = None
-    #: If true, the new model is evaluated like any other candidate. Otherwise it is only stored as an artifact.
-    candidate: bool = False
-
-
 class Remade(Struct, frozen=True):
     """The work item that reproduces a model."""
 
@@ -152,3 +175,23 @@ class Remade(Struct, frozen=True):
     #: Differences from the conditions of the original training job.
     notes: list[str]
     index: int
+
+
+class Remaking(Write[Remade], frozen=True, kw_only=True):
+    """Retrain a model to reproduce it.
+
+    The new job uses the same code version, template, parameters, inputs and seed. The request is rejected, with a list
+    of what is missing, if any of these were deleted. The job does not count toward the config's training pipeline. Its
+    output is stored only as an artifact unless `candidate` is set.
+    """
+
+    route = Post("/models/reproduce", Scope.SUBMIT, "models", example={"model": "3f2a" * 16, "config": "connect-four"})
+
+    #: The name or digest of the model.
+    model: ModelName
+    #: Required if the model name exists in several configs.
+    config: Annotated[str, Meta(max_length=64)] = ""
+    #: The ID of the new work item. Default: a generated ID.
+    work_id: Id | None = None
+    #: If true, the new model is evaluated like any other candidate. Otherwise it is only stored as an artifact.
+    candidate: bool = False

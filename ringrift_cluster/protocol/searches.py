@@ -6,11 +6,13 @@ from typing import Annotated
 
 from msgspec import UNSET, Meta, Struct, UnsetType
 
-from ringrift_cluster.protocol.base import Cursor, GameConfigSelector, Scalar
+from ringrift_cluster.protocol.base import Cursor, GameConfigSelector, Outcome, Scalar
 from ringrift_cluster.protocol.conditions import PlayingConditions
+from ringrift_cluster.protocol.settings import SettingChanged
 from ringrift_cluster.protocol.work import NewWork
+from ringrift_cluster.protocol.writes import Post, Write
 from statemachine.commands.searches import MAX_CONFIRMATIONS, OptionName
-from statemachine.types import Id, Natural, Priority, SearchId, Short, Text
+from statemachine.types import Id, Natural, Priority, Scope, SearchId, Short, Text
 
 
 class Range(Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
@@ -27,18 +29,39 @@ class Range(Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True)
     choices: tuple[Scalar, ...] = ()
 
 
-class SearchStart(GameConfigSelector, frozen=True, kw_only=True):
-    """A request to search for the parameters that minimize or maximize `measure`.
+class SearchStart(GameConfigSelector, Write[Outcome], frozen=True, kw_only=True):
+    """Start a CMA-ES search for the parameters that minimize or maximize `measure`.
 
-    `evaluation` is the work item that evaluates one candidate. If it is omitted, external workers evaluate the
-    candidates and report the results with `POST /cmaes/report`.
+    Each candidate is evaluated by a copy of the work item in `evaluation`, extended with the candidate's parameters. A
+    job template reads these parameters as `{name}`, and a parameter that the program would not receive is refused. If
+    `evaluation` is omitted, external workers evaluate the candidates and report the results with `POST /cmaes/report`.
 
     If an engine's config or a `base` is given instead of `evaluation`, the parameters are options of a player. Each
     candidate is the base with other options, and plays a match against the base.
 
-    With any other config, the search tunes the weights of the config's heuristic.
-    Candidates play against the current weights, and self-play uses the best weights after they win a test.
+    With any other config, the search tunes the weights of the config's heuristic. Candidates play against the current
+    weights, and self-play uses the best weights after they win a test.
+
+    Repeating the same request with the same search ID has no effect. The result has a `note` if the search waits for
+    external workers or reports, or relies on spec.json.
     """
+
+    route = Post(
+        "/cmaes/start",
+        Scope.SUBMIT,
+        "searches",
+        example={
+            "search_id": "lr-1",
+            "space": {
+                "learning_rate": {"low": 1e-5, "high": 1e-2, "log": True},
+                "steps": {"low": 200, "high": 2_000, "integer": True},
+            },
+            "evaluation": {"work_type": "search", "template": "probe"},
+            "measure": "loss",
+            "generations": 30,
+        },
+        example_result={"search": "lr-1", "status": "running"},
+    )
 
     #: The range of each parameter, by name. Optional if the weights of the config's heuristic are known. A parameter
     #: name may contain spaces.
@@ -187,8 +210,20 @@ class SearchList(Struct, frozen=True):
     next: str
 
 
-class SearchReport(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """The fitness of one candidate, or the `error` that prevented its evaluation."""
+class SearchReport(Write[Outcome], frozen=True, kw_only=True):
+    """Report the fitness value of a search candidate, or the `error` that prevented its evaluation.
+
+    Repeated reports are deduplicated. A value is rejected if it is for an earlier generation or differs from the value
+    already reported.
+    """
+
+    route = Post(
+        "/cmaes/report",
+        Scope.SUBMIT,
+        "searches",
+        example={"search_id": "lr-1", "generation": 2, "individual_idx": 0, "fitness": 1.7, "worker_id": "desk"},
+        example_result={"search": "lr-1", "best": "1.43"},
+    )
 
     search_id: SearchId
     generation: Natural
@@ -199,18 +234,42 @@ class SearchReport(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True
     worker_id: Short = ""
 
 
-class SearchCancel(Struct, frozen=True, forbid_unknown_fields=True):
-    """A request to cancel a parameter search."""
+class SearchCancel(Write[Outcome], frozen=True):
+    """Cancel a parameter search.
+
+    Its unfinished evaluations are cancelled. The best parameters found so far are kept.
+    """
+
+    route = Post(
+        "/cmaes/cancel",
+        Scope.SUBMIT,
+        "searches",
+        client_method="search_cancel",
+        example={"search_id": "lr-1", "reason": "good enough"},
+        example_result="cancelled",
+    )
 
     search_id: SearchId
     reason: Short = ""
 
 
-class SearchApply(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """A request to write the best parameters of a search into a setting.
+class SearchApply(Write[SettingChanged], frozen=True, kw_only=True):
+    """Write a search's best parameters to a cluster setting.
+
+    These are the parameters in `optimum` if the search has one, and otherwise those in `best`. Other parameters in the
+    setting are preserved. A parameter that the template does not use, or that a schedule overrides, is written too,
+    with a warning.
 
     `path` is the object within the setting that receives them, such as `selfplay.stage.params` in `config/KEY`.
     """
+
+    route = Post(
+        "/cmaes/apply",
+        Scope.ADMIN,
+        "searches",
+        client_method="search_apply",
+        example={"search_id": "lr-1", "setting": "config/connect-four", "path": "training.stage.params"},
+    )
 
     search_id: SearchId
     #: The name of the cluster setting to change.

@@ -7,8 +7,9 @@ from typing import Annotated
 from msgspec import Meta, Struct
 
 from ringrift_cluster.protocol.base import Cursor, Scalar
+from ringrift_cluster.protocol.writes import Post, Write
 from statemachine.quantities import TIME_LIMIT_IN_SECONDS
-from statemachine.types import Id, NamePart, Needs, PlayerCount, Priority, Short
+from statemachine.types import Id, NamePart, Needs, PlayerCount, Priority, Scope, Short
 
 
 class ItemState(Struct, frozen=True, omit_defaults=True):
@@ -78,8 +79,47 @@ WORK_TYPE = "tournament"
 RunId = Annotated[str, Meta(min_length=1, max_length=64, pattern=r"^[A-Za-z0-9][A-Za-z0-9._:@+-]*$(?!\n)")]
 
 
-class SshTournamentRun(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """A request to run a tournament on SSH hosts. Put any additional parameters of the template in `params`."""
+class Shard(Struct, frozen=True, omit_defaults=True):
+    """One work item, which plays a batch of one pair's games."""
+
+    work_id: str
+    a: str
+    b: str
+    games: int
+    #: True if the item already existed.
+    repeat: bool = False
+
+
+class SshTournamentStarted(Struct, frozen=True):
+    """The work items of a new tournament run on SSH hosts."""
+
+    run_id: str
+    #: `started`, `repeated` if all items already existed, or `planned` for a dry run.
+    status: str
+    hosts: list[str]
+    #: Number of pairs of participants.
+    matchups: int
+    items: list[Shard]
+    index: int
+
+
+class SshTournamentRun(Write[SshTournamentStarted], frozen=True, kw_only=True):
+    """Start a tournament on SSH hosts.
+
+    Every pair of participants plays `games_per_matchup` games, in one or more work items. Put any additional parameters
+    of the template in `params`.
+
+    Repeating the same request adds no items and returns the same plan. A different request with the same run ID is
+    rejected. A failed item is retried up to `retries` times, preferably on another host. With `dry_run`, the items are
+    listed but not queued.
+    """
+
+    route = Post(
+        "/ssh_tournament/run",
+        Scope.SUBMIT,
+        "ssh-tournaments",
+        example={"run_id": "tiers-7", "board": "square8", "tiers": "D1-D3", "games_per_matchup": 20},
+    )
 
     run_id: RunId
     board: NamePart
@@ -117,30 +157,6 @@ class SshTournamentRun(Struct, frozen=True, forbid_unknown_fields=True, kw_only=
     dry_run: bool = False
 
 
-class Shard(Struct, frozen=True, omit_defaults=True):
-    """One work item, which plays a batch of one pair's games."""
-
-    work_id: str
-    a: str
-    b: str
-    games: int
-    #: True if the item already existed.
-    repeat: bool = False
-
-
-class SshTournamentStarted(Struct, frozen=True):
-    """The work items of a new tournament run on SSH hosts."""
-
-    run_id: str
-    #: `started`, `repeated` if all items already existed, or `planned` for a dry run.
-    status: str
-    hosts: list[str]
-    #: Number of pairs of participants.
-    matchups: int
-    items: list[Shard]
-    index: int
-
-
 class SshTournamentQuery(Cursor, frozen=True, kw_only=True):
     run_id: Annotated[str, Meta(max_length=64, description="The ID of the tournament run. Default: all runs.")] = ""
 
@@ -163,13 +179,6 @@ class SshTournamentList(Struct, frozen=True):
     next: str
 
 
-class SshTournamentCancel(Struct, frozen=True, forbid_unknown_fields=True):
-    """A request to cancel a tournament run on SSH hosts."""
-
-    run_id: RunId
-    reason: Short = ""
-
-
 class SshTournamentCancelled(Struct, frozen=True):
     """The result of cancelling a tournament run. `status` is the status of the run.
 
@@ -182,3 +191,25 @@ class SshTournamentCancelled(Struct, frozen=True):
     cancelled: int
     stopping: int
     index: int
+
+
+class SshTournamentCancel(Write[SshTournamentCancelled], frozen=True):
+    """Cancel a tournament on SSH hosts.
+
+    Pending work items are cancelled and running jobs are asked to stop. Games from completed items still count.
+
+    Cancelling a tournament that is already cancelled or finished has no effect. If the request uses a token, an event
+    with the token's name is recorded for each item. Items that a concurrent `POST /ssh_tournament/run` adds may be
+    missed. In that case the status is still `running`, and you should cancel again.
+    """
+
+    route = Post(
+        "/ssh_tournament/cancel",
+        Scope.SUBMIT,
+        "ssh-tournaments",
+        client_method="ssh_tournament_cancel",
+        example={"run_id": "tiers-7", "reason": "the wrong model"},
+    )
+
+    run_id: RunId
+    reason: Short = ""

@@ -6,31 +6,15 @@ from typing import Annotated
 
 from msgspec import Meta, Struct
 
-from ringrift_cluster.protocol.base import View
+from ringrift_cluster.protocol.base import Outcome, View
 from ringrift_cluster.protocol.conditions import PlayingConditions
 from ringrift_cluster.protocol.match_plans import ExternalGameResults, NewPlan, PlanReason
-from statemachine.types import GauntletId, Id, Text
+from ringrift_cluster.protocol.writes import Post, Write
+from statemachine.types import GauntletId, Id, Scope, Text
 
 TournamentName = Annotated[
     str, Meta(max_length=80, description="The ID of the tournament. Default: the newest tournament.")
 ]
-
-
-class NewTournament(NewPlan, frozen=True, kw_only=True):
-    """A request to start a tournament. List `players` strongest first: higher seeds get an easier bracket and win ties.
-
-    A player is `champion`, a generation such as `g12`, a prefix of a model's sha256, or a baseline such as `random`.
-    `g12-g5` selects a range of generations, and `g12@gumbel-mcts:64` sets a model's search settings.
-    """
-
-    tournament_id: GauntletId | None = None
-    players: Annotated[str, Meta(max_length=40_000)] | Annotated[tuple[Text, ...], Meta(max_length=256)]
-    #: One of: round-robin, single-elimination, double-elimination, swiss.
-    format: Annotated[str, Meta(max_length=32)] = "round-robin"
-    #: Number of games per match. Games are played in pairs, with the seats swapped.
-    games: Annotated[int, Meta(ge=1, le=10**6)] = 20
-    #: Number of rounds in a Swiss tournament. 0 selects enough rounds to determine a single winner.
-    rounds: Annotated[int, Meta(ge=0, le=256)] = 0
 
 
 class TournamentStarted(Struct, frozen=True):
@@ -43,6 +27,40 @@ class TournamentStarted(Struct, frozen=True):
     index: int
     #: The conditions of all games. Null if the tournament recorded none.
     conditions: PlayingConditions | None = None
+
+
+class NewTournament(NewPlan, Write[TournamentStarted], frozen=True, kw_only=True):
+    """Start a tournament.
+
+    Its matches run as ordinary evaluation jobs, at a slightly lower priority than gating tests. List `players`
+    strongest first: higher seeds get an easier bracket and win ties.
+
+    A player is `champion`, a generation such as `g12`, a prefix of a model's sha256, or a baseline such as `random`.
+    `g12-g5` selects a range of generations, and `g12@gumbel-mcts:64` sets a model's search settings.
+
+    Repeating the same request has no effect. If a player is unknown, the error suggests similar names.
+    """
+
+    route = Post(
+        "/tournament/start",
+        Scope.SUBMIT,
+        "tournaments",
+        example={
+            "config": "connect-four",
+            "tournament_id": "cup-1",
+            "players": ["champion", "heuristic", "random"],
+            "format": "single-elimination",
+        },
+    )
+
+    tournament_id: GauntletId | None = None
+    players: Annotated[str, Meta(max_length=40_000)] | Annotated[tuple[Text, ...], Meta(max_length=256)]
+    #: One of: round-robin, single-elimination, double-elimination, swiss.
+    format: Annotated[str, Meta(max_length=32)] = "round-robin"
+    #: Number of games per match. Games are played in pairs, with the seats swapped.
+    games: Annotated[int, Meta(ge=1, le=10**6)] = 20
+    #: Number of rounds in a Swiss tournament. 0 selects enough rounds to determine a single winner.
+    rounds: Annotated[int, Meta(ge=0, le=256)] = 0
 
 
 class MatchView(Struct, frozen=True):
@@ -146,8 +164,20 @@ class TournamentList(Struct, frozen=True):
     next: str
 
 
-class MatchGames(ExternalGameResults, frozen=True, kw_only=True):
-    """Externally played games to record for an open tournament match. `winner` is one of the players, or `draw`."""
+class MatchGames(ExternalGameResults, Write[Outcome], frozen=True, kw_only=True):
+    """Record tournament games that were played outside the cluster.
+
+    The games count toward the standings and the ratings. Submissions are deduplicated by `game_id`. The match must
+    still be open. `winner` is one of the players, or `draw`.
+    """
+
+    route = Post(
+        "/tournament/result",
+        Scope.SUBMIT,
+        "tournaments",
+        example={"tournament_id": "cup-1", "game_id": "arena-77", "a": "g4", "b": "random", "wins_a": 13, "wins_b": 5},
+        example_result={"match": "arena-77"},
+    )
 
     tournament_id: GauntletId
     #: The first player.
@@ -158,8 +188,20 @@ class MatchGames(ExternalGameResults, frozen=True, kw_only=True):
     match: Annotated[str, Meta(max_length=32)] = ""
 
 
-class TournamentCancel(Struct, frozen=True, forbid_unknown_fields=True):
-    """A request to cancel a tournament."""
+class TournamentCancel(Write[Outcome], frozen=True):
+    """Cancel a tournament.
+
+    Pending work items are removed from the queue. Games that were already recorded still count toward the ratings.
+    """
+
+    route = Post(
+        "/tournament/cancel",
+        Scope.SUBMIT,
+        "tournaments",
+        client_method="tournament_cancel",
+        example={"tournament_id": "cup-1", "reason": "the wrong models"},
+        example_result="cancelled",
+    )
 
     tournament_id: GauntletId
     reason: PlanReason = ""

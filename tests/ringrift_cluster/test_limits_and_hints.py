@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from executors.workloads import cma_es
 from ringrift_cluster.api import forward
-from ringrift_cluster.extensions.ssh_hosts.routes import parse_participants
+from ringrift_cluster.extensions.ssh_hosts.new_tournaments import parse_participants
 from ringrift_cluster.monitoring import history_metrics
 from ringrift_cluster.protocol.problems import Problem
 from ringrift_cluster.protocol.ssh_tournaments import SshTournamentRun

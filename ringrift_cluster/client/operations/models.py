@@ -11,8 +11,8 @@ from ringrift_cluster.client.session import Flow
 from ringrift_cluster.protocol.base import Outcome, View
 from ringrift_cluster.protocol.champions import ChampionHistory, ChampionHistoryQuery
 from ringrift_cluster.protocol.elo import EloHistory, RankingQuery, RankingTable
-from ringrift_cluster.protocol.gauntlets import GauntletCancel, GauntletFilter, GauntletList, GauntletQuery, GauntletRun
-from ringrift_cluster.protocol.matches import MatchFilter, MatchList, NodeResults, NodeVoiding, Voiding
+from ringrift_cluster.protocol.gauntlets import GauntletFilter, GauntletList, GauntletQuery, GauntletRun
+from ringrift_cluster.protocol.matches import MatchFilter, MatchList, NodeResults
 from ringrift_cluster.protocol.models import (
     Keeping,
     ModelFilter,
@@ -20,10 +20,8 @@ from ringrift_cluster.protocol.models import (
     ModelView,
     PlayerNames,
     PlayerNamesQuery,
-    Promotion,
     Remade,
     Remaking,
-    Rollback,
 )
 from ringrift_cluster.protocol.sprt import SprtHistory
 from ringrift_cluster.protocol.tables import ModelSearch, ModelTable
@@ -54,12 +52,12 @@ class ModelOperations(OperationGroup):
     @operation
     def pin_model(self, model: str, config: str = "") -> Flow[Outcome]:
         """Protect a model, and the inputs needed to reproduce it, from deletion."""
-        return self.session.send_command("/models/keep", Keeping(model=model, config=config, keep=True))
+        return self.session.send(Keeping(model=model, config=config, keep=True))
 
     @operation
     def unpin_model(self, model: str, config: str = "") -> Flow[Outcome]:
         """Undo `pin_model`, so that normal retention applies."""
-        return self.session.send_command("/models/keep", Keeping(model=model, config=config, keep=False))
+        return self.session.send(Keeping(model=model, config=config, keep=False))
 
     @operation
     def player_names(self, players: Iterable[str], config: str = "") -> Flow[dict[str, str]]:
@@ -77,24 +75,12 @@ class ModelOperations(OperationGroup):
     @operation
     def reproduce(self, body: Remaking) -> Flow[Remade]:
         """Reproduce a model by repeating its training."""
-        return self.session.send_write("/models/reproduce", Remade, body)
-
-    @operation
-    def promote(self, config: str, model: str, reason: str) -> Flow[Outcome]:
-        """Promote a candidate model to champion, regardless of any gating test result."""
-        return self.session.send_command("/models/promote", Promotion(config=config, model=model, reason=reason))
-
-    @operation
-    def rollback(self, config: str, model: str, reason: str) -> Flow[Outcome]:
-        """Restore a former champion model as the current champion."""
-        return self.session.send_command("/models/rollback", Rollback(config=config, model=model, reason=reason))
+        return self.session.send(body)
 
     @operation
     def gauntlet_run(self, run: GauntletRun) -> Flow[Outcome]:
         """Start a gating test (gauntlet) for a candidate model. An ID is generated if none is given."""
-        return self.session.send_command(
-            "/gauntlet/run", fill_in_missing_id(self.session, run, "gauntlet_id", "gauntlet")
-        )
+        return self.session.send(fill_in_missing_id(self.session, run, "gauntlet_id", "gauntlet"))
 
     @filter_operation(GauntletFilter)
     def gauntlet_results(self, query: GauntletFilter = GauntletFilter()) -> Flow[GauntletList]:
@@ -105,11 +91,6 @@ class ModelOperations(OperationGroup):
     def gauntlet_history(self, gauntlet_id: str = "") -> Flow[SprtHistory]:
         """Return the log-likelihood ratio and the Elo estimate of a gating test over time (default: the newest)."""
         return self.session.get("/gauntlet/history", SprtHistory, GauntletQuery(gauntlet_id=gauntlet_id))
-
-    @operation
-    def gauntlet_cancel(self, gauntlet_id: str, reason: str = "") -> Flow[Outcome]:
-        """Cancel a running gating test. Its candidate is neither promoted nor rejected."""
-        return self.session.send_command("/gauntlet/cancel", GauntletCancel(gauntlet_id, reason))
 
     @filter_operation(RankingQuery)
     def elo(self, query: RankingQuery = RankingQuery()) -> Flow[RankingTable]:
@@ -135,14 +116,3 @@ class ModelOperations(OperationGroup):
     def node_results(self, view: View = View()) -> Flow[NodeResults]:
         """Compare each node's match results with those of the other nodes."""
         return self.session.get("/matches/nodes", NodeResults, view)
-
-    @operation
-    def void_match(self, match_id: str, reason: str) -> Flow[Outcome]:
-        """Exclude a match from the ratings."""
-        return self.session.send_command("/elo/void", Voiding(match_id, reason))
-
-    @operation
-    def void_node_matches(self, node_id: str, reason: str, *, max_age_s: float = 0) -> Flow[Outcome]:
-        """Exclude a node's matches from the ratings. With `max_age_s`, exclude only matches up to that age."""
-        body = NodeVoiding(node_id=node_id, reason=reason, max_age_seconds=max_age_s)
-        return self.session.send_command("/matches/void", body)

@@ -50,9 +50,8 @@ class PlayerTestOperations(OperationGroup):
     def test_cancel(self, test_id: str, reason: str = "") -> Flow[Outcome]:
         """Cancel a running test of any kind. A gating or regression test requires the admin scope."""
         test = yield from self._read_test(test_id, PlayerTestQuery(progress=False))
-        if test.kind is PlayerTestKind.AB:
-            return (yield from self.session.send_command("/abtest/cancel", AbTestCancel(test.test_id, reason)))
-        return (yield from self.session.send_command("/gauntlet/cancel", GauntletCancel(test.test_id, reason)))
+        request_type = AbTestCancel if test.kind is PlayerTestKind.AB else GauntletCancel
+        return (yield from self.session.send(request_type(test.test_id, reason)))
 
     @operation
     def test_wait(

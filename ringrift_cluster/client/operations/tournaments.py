@@ -5,23 +5,18 @@ from __future__ import annotations
 from ringrift_cluster.client.operations.filters import filter_operation
 from ringrift_cluster.client.operations.operation import OperationGroup, fill_in_missing_id, operation
 from ringrift_cluster.client.session import Flow
-from ringrift_cluster.protocol.abtests import AbTest, AbTestCancel, AbTestGames, AbTestList, AbTestQuery, NewAbTest
+from ringrift_cluster.protocol.abtests import AbTest, AbTestGames, AbTestList, AbTestQuery, NewAbTest
 from ringrift_cluster.protocol.base import Outcome, View
 from ringrift_cluster.protocol.match_plans import PlanFilter
 from ringrift_cluster.protocol.searches import (
-    SearchApply,
-    SearchCancel,
     SearchFilter,
     SearchList,
     SearchReport,
     SearchStart,
 )
-from ringrift_cluster.protocol.settings import SettingChanged
 from ringrift_cluster.protocol.sprt import SprtHistory
 from ringrift_cluster.protocol.ssh_tournaments import (
     SshTournament,
-    SshTournamentCancel,
-    SshTournamentCancelled,
     SshTournamentList,
     SshTournamentQuery,
     SshTournamentRun,
@@ -31,7 +26,6 @@ from ringrift_cluster.protocol.tournaments import (
     MatchGames,
     NewTournament,
     Tournament,
-    TournamentCancel,
     TournamentList,
     TournamentQuery,
     TournamentStarted,
@@ -42,8 +36,7 @@ class TournamentOperations(OperationGroup):
     @operation
     def tournament_start(self, new: NewTournament) -> Flow[TournamentStarted]:
         """Start a tournament. An ID is generated if none is given."""
-        request = fill_in_missing_id(self.session, new, "tournament_id", "cup")
-        return self.session.send_write("/tournament/start", TournamentStarted, request)
+        return self.session.send(fill_in_missing_id(self.session, new, "tournament_id", "cup"))
 
     @operation
     def tournament(self, tournament_id: str = "") -> Flow[Tournament]:
@@ -58,20 +51,12 @@ class TournamentOperations(OperationGroup):
     @operation
     def tournament_result(self, games: MatchGames) -> Flow[Outcome]:
         """Record tournament games that were played externally. Reports are deduplicated by ID."""
-        return self.session.send_command("/tournament/result", games)
-
-    @operation
-    def tournament_cancel(self, tournament_id: str, reason: str = "") -> Flow[Outcome]:
-        """Cancel a tournament. Results that were already recorded are kept."""
-        body = TournamentCancel(tournament_id, reason)
-        return self.session.send_command("/tournament/cancel", body)
+        return self.session.send(games)
 
     @operation
     def abtest_start(self, new: NewAbTest) -> Flow[AbTest]:
         """Start an A/B test between two players. An ID is generated if none is given."""
-        return self.session.send_write(
-            "/abtest/create", AbTest, fill_in_missing_id(self.session, new, "test_id", "test")
-        )
+        return self.session.send(fill_in_missing_id(self.session, new, "test_id", "test"))
 
     @operation
     def abtest(self, test_id: str = "") -> Flow[AbTest]:
@@ -91,17 +76,12 @@ class TournamentOperations(OperationGroup):
     @operation
     def abtest_result(self, games: AbTestGames) -> Flow[Outcome]:
         """Record A/B test games that were played externally. Reports are deduplicated by ID."""
-        return self.session.send_command("/abtest/result", games)
-
-    @operation
-    def abtest_cancel(self, test_id: str, reason: str = "") -> Flow[Outcome]:
-        """Cancel an A/B test. Results that were already recorded are kept."""
-        return self.session.send_command("/abtest/cancel", AbTestCancel(test_id, reason))
+        return self.session.send(games)
 
     @operation
     def ssh_tournament_run(self, run: SshTournamentRun) -> Flow[SshTournamentStarted]:
         """Start a tournament on SSH hosts. Submitting the same run again has no effect."""
-        return self.session.send_write("/ssh_tournament/run", SshTournamentStarted, run)
+        return self.session.send(run)
 
     @operation
     def ssh_tournament_status(self, run_id: str) -> Flow[SshTournament]:
@@ -114,17 +94,9 @@ class TournamentOperations(OperationGroup):
         return self.session.get("/ssh_tournament/status", SshTournamentList, query)
 
     @operation
-    def ssh_tournament_cancel(self, run_id: str, reason: str = "") -> Flow[SshTournamentCancelled]:
-        """Cancel a tournament on SSH hosts. Results that were already recorded are kept."""
-        body = SshTournamentCancel(run_id, reason)
-        return self.session.send_write("/ssh_tournament/cancel", SshTournamentCancelled, body)
-
-    @operation
     def search_start(self, search: SearchStart) -> Flow[Outcome]:
         """Start a CMA-ES search for a program's best parameters. An ID is generated if none is given."""
-        return self.session.send_command(
-            "/cmaes/start", fill_in_missing_id(self.session, search, "search_id", "search")
-        )
+        return self.session.send(fill_in_missing_id(self.session, search, "search_id", "search"))
 
     @filter_operation(SearchFilter)
     def searches(self, query: SearchFilter = SearchFilter()) -> Flow[SearchList]:
@@ -134,15 +106,4 @@ class TournamentOperations(OperationGroup):
     @operation
     def search_report(self, report: SearchReport) -> Flow[Outcome]:
         """Report the objective value of a candidate in a parameter search."""
-        return self.session.send_command("/cmaes/report", report)
-
-    @operation
-    def search_cancel(self, search_id: str, reason: str = "") -> Flow[Outcome]:
-        """Cancel a parameter search and its unfinished evaluations."""
-        return self.session.send_command("/cmaes/cancel", SearchCancel(search_id, reason))
-
-    @operation
-    def search_apply(self, search_id: str, setting: str, path: str = "defaults") -> Flow[SettingChanged]:
-        """Write the best parameters found by a search into a cluster setting."""
-        body = SearchApply(search_id=search_id, setting=setting, path=path)
-        return self.session.send_write("/cmaes/apply", SettingChanged, body)
+        return self.session.send(report)

@@ -4,10 +4,35 @@ from __future__ import annotations
 
 from ringrift_cluster.client.operations.operation import OperationGroup, operation
 from ringrift_cluster.client.session import Flow
-from ringrift_cluster.protocol import admin, base, configs, deletions, peers, projects, settings, work
+from ringrift_cluster.protocol import (
+    abtests,
+    admin,
+    base,
+    branches,
+    configs,
+    deletions,
+    gauntlets,
+    matches,
+    models,
+    peers,
+    projects,
+    searches,
+    settings,
+    ssh_tournaments,
+    tournaments,
+    work,
+)
 
 
 class WriteOperations(OperationGroup):
+    @operation
+    def abtest_cancel(self, test_id: str, reason: str = "") -> Flow[base.Outcome]:
+        """Cancel an A/B test.
+
+        Pending work items are removed from the queue. Games that were already recorded still count toward the ratings.
+        """
+        return self.session.send(abtests.AbTestCancel(test_id=test_id, reason=reason))
+
     @operation
     def pause(self, paused: bool, reason: str = "") -> Flow[base.Outcome]:
         """Pause or resume the cluster.
@@ -32,6 +57,24 @@ class WriteOperations(OperationGroup):
         Unless `force` is set, the request is rejected if the node is not dead and stores the last copy of an artifact.
         """
         return self.session.send(peers.Removal(node_id=node_id, reason=reason, force=force))
+
+    @operation
+    def branch_end(self, parent: str, name: str, reason: str) -> Flow[branches.BranchesEnded]:
+        """Stop an experiment branch, including its control runs, or stop a single run.
+
+        Unfinished work items are cancelled. Models and games are kept.
+        """
+        return self.session.send(branches.BranchEnd(parent=parent, name=name, reason=reason))
+
+    @operation
+    def branch_take_back(self, parent: str, name: str, reason: str) -> Flow[branches.BranchMoved]:
+        """Undo a take-over, restoring the parent config to its state before the branch was applied."""
+        return self.session.send(branches.BranchTakeBack(parent=parent, name=name, reason=reason))
+
+    @operation
+    def branch_take_over(self, parent: str, name: str, reason: str) -> Flow[branches.BranchMoved]:
+        """Apply a branch's settings, code version, champion and games to its parent config."""
+        return self.session.send(branches.BranchTakeOver(parent=parent, name=name, reason=reason))
 
     @operation
     def config_pause(self, config: str, reason: str = "", by: str = "") -> Flow[configs.ConfigChanged]:
@@ -77,6 +120,33 @@ class WriteOperations(OperationGroup):
         )
 
     @operation
+    def void_match(self, match_id: str, reason: str) -> Flow[base.Outcome]:
+        """Exclude a match from the ratings.
+
+        Only the games of this match are subtracted from the totals. `result` is false if the match was already voided.
+        """
+        return self.session.send(matches.Voiding(match_id=match_id, reason=reason))
+
+    @operation
+    def void_node_matches(self, node_id: str, reason: str, max_age_s: float = 0) -> Flow[base.Outcome]:
+        """Exclude a node's matches from the ratings.
+
+        The games of these matches are atomically removed from the totals and from evaluations that are still running.
+        With `max_age_s`, only matches up to that age are excluded. `result` is the number of matches voided. Expired
+        matches cannot be voided; see `expired` of `GET /matches`.
+        """
+        return self.session.send(matches.NodeVoiding(node_id=node_id, reason=reason, max_age_seconds=max_age_s))
+
+    @operation
+    def gauntlet_cancel(self, gauntlet_id: str, reason: str = "") -> Flow[base.Outcome]:
+        """Cancel a running gating test.
+
+        The test becomes `abandoned`, and its unfinished evaluations are cancelled. The candidate is neither promoted
+        nor rejected. If the opponent was the champion, the candidate is tested again later, as after a failed test.
+        """
+        return self.session.send(gauntlets.GauntletCancel(gauntlet_id=gauntlet_id, reason=reason))
+
+    @operation
     def drain_gpu(self, node_id: str, gpu: str, reason: str = "", for_s: float = 0) -> Flow[base.Outcome]:
         """Stop scheduling jobs on one GPU.
 
@@ -94,6 +164,24 @@ class WriteOperations(OperationGroup):
         return self.session.send(peers.UndrainedGpu(node_id=node_id, gpu=gpu))
 
     @operation
+    def promote(self, config: str, model: str, reason: str, previous: str | None = None) -> Flow[base.Outcome]:
+        """Manually promote a model to champion.
+
+        A manual promotion overrides any gating decision, so even a rejected model can be promoted. The `reason` is
+        stored as the evidence for the promotion and appears in the event. `previous` guards against a concurrent change
+        of champion.
+        """
+        return self.session.send(models.Promotion(config=config, model=model, reason=reason, previous=previous))
+
+    @operation
+    def rollback(self, config: str, model: str, reason: str, previous: str | None = None) -> Flow[base.Outcome]:
+        """Restore a former champion.
+
+        `previous` guards against a concurrent change of champion.
+        """
+        return self.session.send(models.Rollback(config=config, model=model, reason=reason, previous=previous))
+
+    @operation
     def select_version(self, version: str, project: str = "") -> Flow[projects.Selected]:
         """Select the code version that new jobs run, for example to roll back.
 
@@ -103,12 +191,52 @@ class WriteOperations(OperationGroup):
         return self.session.send(projects.Selection(version=version, project=project))
 
     @operation
+    def search_apply(self, search_id: str, setting: str, path: str = "defaults") -> Flow[settings.SettingChanged]:
+        """Write a search's best parameters to a cluster setting.
+
+        These are the parameters in `optimum` if the search has one, and otherwise those in `best`. Other parameters in
+        the setting are preserved. A parameter that the template does not use, or that a schedule overrides, is written
+        too, with a warning.
+
+        `path` is the object within the setting that receives them, such as `selfplay.stage.params` in `config/KEY`.
+        """
+        return self.session.send(searches.SearchApply(search_id=search_id, setting=setting, path=path))
+
+    @operation
+    def search_cancel(self, search_id: str, reason: str = "") -> Flow[base.Outcome]:
+        """Cancel a parameter search.
+
+        Its unfinished evaluations are cancelled. The best parameters found so far are kept.
+        """
+        return self.session.send(searches.SearchCancel(search_id=search_id, reason=reason))
+
+    @operation
     def remove_setting(self, name: str, by: str = "") -> Flow[base.Outcome]:
         """Remove a controller's setting.
 
         The controller then runs with its defaults. `name` has the form controller/NAME, and may be misspelled.
         """
         return self.session.send(settings.SettingRemoval(name=name, by=by))
+
+    @operation
+    def ssh_tournament_cancel(self, run_id: str, reason: str = "") -> Flow[ssh_tournaments.SshTournamentCancelled]:
+        """Cancel a tournament on SSH hosts.
+
+        Pending work items are cancelled and running jobs are asked to stop. Games from completed items still count.
+
+        Cancelling a tournament that is already cancelled or finished has no effect. If the request uses a token, an
+        event with the token's name is recorded for each item. Items that a concurrent `POST /ssh_tournament/run` adds
+        may be missed. In that case the status is still `running`, and you should cancel again.
+        """
+        return self.session.send(ssh_tournaments.SshTournamentCancel(run_id=run_id, reason=reason))
+
+    @operation
+    def tournament_cancel(self, tournament_id: str, reason: str = "") -> Flow[base.Outcome]:
+        """Cancel a tournament.
+
+        Pending work items are removed from the queue. Games that were already recorded still count toward the ratings.
+        """
+        return self.session.send(tournaments.TournamentCancel(tournament_id=tournament_id, reason=reason))
 
     @operation
     def work_cancel(self, work_id: str, reason: str = "") -> Flow[base.Outcome]:

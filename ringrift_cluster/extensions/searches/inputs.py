@@ -1,17 +1,30 @@
-"""Refuses a dimension or a fixed parameter of a search that the evaluation program would never receive."""
+"""Determines who evaluates the candidates of a search, and refuses parameters that the program would never receive."""
 
 from __future__ import annotations
 
 from collections.abc import Collection, Sequence
 
+from msgspec.structs import replace
+
 from executors.jobs import templates
 from executors.text.suggestions import known_names_hint
-from ringrift_cluster.controllers.search_items import WEIGHTS
+from ringrift_cluster.controllers.search_items import (
+    WEIGHTS,
+    build_candidate_evaluation_params,
+)
 from ringrift_cluster.controllers.work_defaults import list_unused_names
+from ringrift_cluster.operations.work.new_items import (
+    apply_config_defaults,
+)
 from ringrift_cluster.protocol.problems import Problem
+from statemachine.commands.searches import (
+    StartOptionSearch,
+    StartSearch,
+)
 from statemachine.commands.work import AddWork
 from statemachine.errors import Code
 from statemachine.settings.templates import Template
+from statemachine.state import State
 from statemachine.work.project_versions import BUILT_IN
 
 #: Texts with which a template shows that its program reads spec.json.
@@ -75,3 +88,19 @@ def _may_read_spec_file(template: Template, *, uses_no_dimension: bool) -> bool:
     # placeholders, the others are more likely to be typing errors.
     writes_result_file = not (template.summary or template.result or template.outputs)
     return writes_result_file and uses_no_dimension and "options_a" not in templates.used_parameter_names(template)
+
+
+def describe_external_evaluation(state: State, search: StartSearch) -> str:
+    """Explain what a search waits for if the cluster's nodes do not evaluate its candidates, or return ""."""
+    if isinstance(search, StartOptionSearch):
+        return ""
+    if search.evaluation is None:
+        return (
+            "no job evaluates the candidates, so the search waits for external reports; send them with "
+            "`ringrift-node search report`, or start a search with --template"
+        )
+    placeholder_values = {dimension.name: "0" for dimension in search.space}
+    params = build_candidate_evaluation_params(search.evaluation, placeholder_values)
+    if apply_config_defaults(state, replace(search.evaluation, params=params)).template:
+        return ""
+    return "the evaluation has no template, so the search waits for external workers to claim its work items"

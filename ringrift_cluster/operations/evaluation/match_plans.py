@@ -1,33 +1,35 @@
-"""Operations shared by the tournament and A/B test routes: start, find or cancel a match plan, and record games."""
+"""Finds, lists and cancels match plans: tournaments and A/B tests."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from functools import cache, partial
 
 from msgspec import Struct
 
 from executors.text.suggestions import similar_ids_hint
-from ringrift_cluster.operations.evaluation.conditions import (
-    build_conditions_view,
-)
+from ringrift_cluster.operations.evaluation.conditions import build_conditions_view
 from ringrift_cluster.operations.evaluation.players import PlayerNameResolver
 from ringrift_cluster.operations.evaluation.review_views import build_verdict_review, sum_faults_by_player
-from ringrift_cluster.operations.lookups import paginate
+from ringrift_cluster.operations.lookups import paginate, validate_status_filter
+from ringrift_cluster.operations.planning import Planner, Sender
+from ringrift_cluster.protocol.abtests import AbTestCancel
 from ringrift_cluster.protocol.conditions import PlayingConditions
 from ringrift_cluster.protocol.match_plans import PlanFilter
 from ringrift_cluster.protocol.problems import Problem
 from ringrift_cluster.protocol.reviews import VerdictReview
+from ringrift_cluster.protocol.tournaments import TournamentCancel
+from statemachine.commands import Command
+from statemachine.commands.plans import EndPlan
 from statemachine.errors import Code
 from statemachine.evaluation.meetings import Results
 from statemachine.evaluation.progress import get_plan_results
 from statemachine.schema.gauntlets import Gauntlet
 from statemachine.schema.matches import Faults
-from statemachine.schema.plans import Plan
+from statemachine.schema.plans import Plan, PlanStatus
 from statemachine.schema.work import LIVE_WORK
 from statemachine.state import State
-from statemachine.types import AB_TEST_FORMATS, Format
-
-MAX_PLAYERS = 256
+from statemachine.types import AB_TEST_FORMATS
 
 
 class MatchPlanDisplayData(Struct, frozen=True):
@@ -83,18 +85,16 @@ def paginate_gauntlets_or_plans[T: (Gauntlet, Plan)](
 
 def paginate_tournaments_or_abtests(state: State, query: PlanFilter, *, tests: bool) -> tuple[list[Plan], str]:
     """Return a page of tournaments or A/B tests, newest first, and the cursor of the next page."""
+    validate_status_filter(query.status, PlanStatus)
     return paginate_gauntlets_or_plans(state.plans, query, lambda row: is_ab_test(row) is tests)
 
 
 def copy_plans_for_display(state: State, rows: Iterable[Plan]) -> list[MatchPlanDisplayData]:
     """Return the plans with copies of their results, which are safe to read outside the state machine's thread."""
-    rosters: dict[str, PlayerNameResolver] = {}
+    get_roster = cache(partial(PlayerNameResolver, state))
     plan_rows = []
     for plan in rows:
-        key = plan.spec.config
-        if key not in rosters:
-            rosters[key] = PlayerNameResolver(state, key)
-        names = rosters[key].build_display_names(plan.spec.players)
+        names = get_roster(plan.spec.config).build_display_names(plan.spec.players)
         running_jobs = sum(
             state.work[item].status in LIVE_WORK for item in state.index.gauntlet_work.get(plan.spec.plan, ())
         )
@@ -110,15 +110,18 @@ def copy_plans_for_display(state: State, rows: Iterable[Plan]) -> list[MatchPlan
     return plan_rows
 
 
-def parse_tournament_format(text: str) -> Format:
-    """Parse a tournament format, accepting variants such as `Round_Robin` or `single`. Raises Problem if invalid."""
-    letters = "".join(char for char in text.lower() if char.isalpha())
-    matches = [
-        candidate
-        for candidate in Format
-        if candidate not in AB_TEST_FORMATS and letters and candidate.replace("-", "").startswith(letters)
-    ]
-    if len(matches) != 1:
-        valid_formats = ", ".join(candidate for candidate in Format if candidate not in AB_TEST_FORMATS)
-        raise Problem(Code.INVALID, f"unknown tournament format {text!r}; expected one of {valid_formats}")
-    return matches[0]
+def read_plan_for_display(state: State, name: str, *, tests: bool) -> MatchPlanDisplayData:
+    """Return the tournament or A/B test with ID `name`, or the newest one if `name` is empty. Raises Problem."""
+    return copy_plans_for_display(state, [find_tournament_or_abtest(state, name, tests=tests)])[0]
+
+
+@Planner
+def cancel_tournament(request: TournamentCancel, state: State, sender: Sender) -> Command:
+    find_tournament_or_abtest(state, request.tournament_id, tests=False)
+    return sender.sign(EndPlan(request.tournament_id, PlanStatus.CANCELLED, request.reason or "cancelled"))
+
+
+@Planner
+def cancel_abtest(request: AbTestCancel, state: State, sender: Sender) -> Command:
+    find_tournament_or_abtest(state, request.test_id, tests=True)
+    return sender.sign(EndPlan(request.test_id, PlanStatus.CANCELLED, request.reason or "cancelled"))

@@ -11,7 +11,12 @@ from ringrift_cluster.operations.evaluation import player_inputs
 from ringrift_cluster.operations.evaluation.conditions import omit_reserved_params
 from ringrift_cluster.operations.evaluation.players import CHAMPION, PlayerNameResolver
 from ringrift_cluster.protocol.gauntlets import Thoroughness
-from ringrift_cluster.protocol.player_tests import CodeVersionChoice, GatingLength, PlayerTestChoices
+from ringrift_cluster.protocol.player_tests import (
+    CodeVersionChoice,
+    GatingLength,
+    PlayerTestChoices,
+    PlayerTestChoicesQuery,
+)
 from statemachine.settings.game_configs import GameConfig
 from statemachine.settings.projects import ProjectVersions
 from statemachine.state import State
@@ -21,9 +26,9 @@ from statemachine.state import State
 CAP_GAMES = {Thoroughness.QUICK: 40, Thoroughness.STANDARD: 50, Thoroughness.THOROUGH: 100}
 
 
-def list_test_choices(state: State, key: str) -> PlayerTestChoices:
-    """Return what a new test of a config can use. Raises Problem if the config does not exist."""
-    config = PlayerNameResolver(state, key).require_config()
+def list_test_choices(state: State, query: PlayerTestChoicesQuery) -> PlayerTestChoices:
+    """List the baselines, code versions, parameters and gating lengths that a new test of a config can use."""
+    config = PlayerNameResolver(state, query.config).require_config()
     template = state.template(config.gate.stage.template)
     project = state.project(template.project) if template is not None and template.project else None
     is_built_in = runs_builtin_program(template, "evaluation")

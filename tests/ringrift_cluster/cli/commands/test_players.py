@@ -13,10 +13,10 @@ import pytest
 from msgspec.structs import replace
 
 from executors.engines import player_options
-from ringrift_cluster.api.routes.gauntlets import build_start_gauntlet_command
 from ringrift_cluster.controllers.evaluation.match_plans import advance_match_plans
 from ringrift_cluster.diagnostics.idle_nodes import explain_node
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
+from ringrift_cluster.operations.evaluation.gauntlets import build_start_gauntlet_command
 from ringrift_cluster.operations.evaluation.players import PlayerNameResolver
 from ringrift_cluster.operations.projects.versions import find_versions_to_keep
 from ringrift_cluster.projects import git_revisions, manifest

@@ -7,8 +7,8 @@ from random import Random
 
 import pytest
 
-from ringrift_cluster.api.routes.tournaments import build_match_view
 from ringrift_cluster.cli.render.brackets import draw_bracket
+from ringrift_cluster.operations.evaluation.tournament_views import build_match_view
 from ringrift_cluster.protocol.tournaments import MatchView
 from statemachine.evaluation.progress import compute_plan_state
 from statemachine.schema.plans import ForfeitedMatch

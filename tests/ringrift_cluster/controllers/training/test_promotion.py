@@ -6,7 +6,6 @@ import pytest
 from msgspec import UNSET
 from msgspec.structs import replace
 
-from ringrift_cluster.api.routes.gauntlets import build_start_gauntlet_command
 from ringrift_cluster.controllers.evaluation.ratings import queue_missing_rating_games
 from ringrift_cluster.controllers.training.promotion import (
     MAX_TESTS,
@@ -14,6 +13,7 @@ from ringrift_cluster.controllers.training.promotion import (
     list_untested_candidates,
     run_gauntlets,
 )
+from ringrift_cluster.operations.evaluation.gauntlets import build_start_gauntlet_command
 from ringrift_cluster.protocol.gauntlets import GauntletRun, Thoroughness
 from statemachine import settings as st
 from statemachine.commands.artifacts import AddHolder, DropHolder

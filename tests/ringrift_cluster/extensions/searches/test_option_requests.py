@@ -18,7 +18,7 @@ from executors.jobs.search_messages import (
 from executors.workloads.cma_es import answer
 from ringrift_cluster.controllers.search_items import TEMPLATE as OPTIMIZER
 from ringrift_cluster.extensions.searches.option_requests import build_option_search, find_base_of_request
-from ringrift_cluster.extensions.searches.routes import build_search_view
+from ringrift_cluster.extensions.searches.views import build_search_view
 from ringrift_cluster.operations.evaluation.players import PlayerNameResolver
 from ringrift_cluster.operations.permissions.code_selection import explain_why_command_needs_admin
 from ringrift_cluster.operations.projects.versions import find_versions_to_keep

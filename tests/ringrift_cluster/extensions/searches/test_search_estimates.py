@@ -9,7 +9,8 @@ import pytest
 
 from ringrift_cluster.extensions.searches import generations
 from ringrift_cluster.extensions.searches.generations import advance_parameter_searches
-from ringrift_cluster.extensions.searches.routes import DEFAULT_CONFIRMATIONS, build_search_view
+from ringrift_cluster.extensions.searches.planners import DEFAULT_CONFIRMATIONS
+from ringrift_cluster.extensions.searches.views import build_search_view
 from ringrift_cluster.protocol.searches import SearchState
 from statemachine.commands.searches import BeginGeneration, StartSearch2
 from statemachine.commands.work import CancelWork

@@ -15,7 +15,7 @@ from executors.workloads.cma_es import answer
 from ringrift_cluster.controllers.search_items import TEMPLATE
 from ringrift_cluster.extensions.searches import generations
 from ringrift_cluster.extensions.searches.generations import advance_parameter_searches
-from ringrift_cluster.extensions.searches.routes import build_search_view
+from ringrift_cluster.extensions.searches.views import build_search_view
 from ringrift_cluster.protocol.searches import SearchState
 from ringrift_cluster.scheduler.placement import place_work
 from statemachine.commands.jobs import CompleteJob

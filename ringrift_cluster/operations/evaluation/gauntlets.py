@@ -1,17 +1,10 @@
-"""Routes that start and cancel gating tests (gauntlets) and list their results."""
+"""Starts, cancels and describes gating tests (gauntlets)."""
 
 from __future__ import annotations
-
-import asyncio
 
 from msgspec.structs import replace
 
 from executors.text.suggestions import similar_ids_hint
-from ringrift_cluster.api.call import RequestContext
-from ringrift_cluster.api.dependencies import ADMIN, READ, SUBMIT
-from ringrift_cluster.api.reads import read_state
-from ringrift_cluster.api.router import Router
-from ringrift_cluster.api.writes import choose_resource_id, commit_command, commit_with_audit_event, record_audit_event
 from ringrift_cluster.controllers.evaluation import calibration
 from ringrift_cluster.controllers.evaluation.gauntlets import build_gating_match_command, conclude_without_verdict
 from ringrift_cluster.monitoring.ratings import INTERVAL_ERROR
@@ -27,12 +20,11 @@ from ringrift_cluster.operations.evaluation.sprt_views import (
     list_recorded_matches,
 )
 from ringrift_cluster.operations.lookups import validate_status_filter
-from ringrift_cluster.protocol.base import Outcome
+from ringrift_cluster.operations.planning import Planner, Sender
 from ringrift_cluster.protocol.gauntlets import (
     GauntletCancel,
     GauntletFilter,
     GauntletList,
-    GauntletQuery,
     GauntletRun,
     Statistic,
 )
@@ -40,7 +32,7 @@ from ringrift_cluster.protocol.player_tests import CANCELLED_NOTE
 from ringrift_cluster.protocol.problems import Problem
 from ringrift_cluster.protocol.sprt import SprtHistory
 from statemachine import queries
-from statemachine.commands import Effect
+from statemachine.commands import Command
 from statemachine.commands.gauntlets import StartGauntlet
 from statemachine.errors import Code
 from statemachine.evaluation import sprt
@@ -52,8 +44,6 @@ from statemachine.schema.matches import Match
 from statemachine.state import State
 from statemachine.types import ReasonCode
 
-router = Router("gauntlets")
-
 
 def _read_seat_calibration_scores(state: State, gauntlet: Gauntlet) -> ScoreSample | None:
     config = state.config(gauntlet.spec.config)
@@ -61,11 +51,9 @@ def _read_seat_calibration_scores(state: State, gauntlet: Gauntlet) -> ScoreSamp
     return calibrated.self_play_sample if calibrated else None
 
 
-def compute_sprt_statistic(state: State, gauntlet: Gauntlet) -> Statistic:
-    test, sample = (
-        sprt.build_gauntlet_sprt(gauntlet),
-        sprt.build_gauntlet_score_sample(gauntlet, _read_seat_calibration_scores(state, gauntlet)),
-    )
+def _compute_sprt_statistic(state: State, gauntlet: Gauntlet) -> Statistic:
+    test = sprt.build_gauntlet_sprt(gauntlet)
+    sample = sprt.build_gauntlet_score_sample(gauntlet, _read_seat_calibration_scores(state, gauntlet))
     estimate = estimate_elo_difference(sample, INTERVAL_ERROR)
     llr, lower, upper = (round(x, 3) for x in (test.llr(sample), *test.bounds))
     elo, low, high = (round(x, 1) for x in (estimate.elo, estimate.low, estimate.high))
@@ -99,28 +87,13 @@ def build_start_gauntlet_command(state: State, body: GauntletRun, name: str) -> 
     return replace(test, baselines=gate.baselines, baseline_games=min(gate.baseline_games, max_games))
 
 
-@router.post("/gauntlet/run", dependencies=[SUBMIT])
-async def start_gauntlet(call: RequestContext, body: GauntletRun) -> Outcome:
-    """Start a gating test for a candidate model.
-
-    Mode `quick` plays 40 games, `standard` 50, and `thorough` 100, plus the remaining games of the last opening.
-
-    The test is `inconclusive` if its SPRT has not reached a bound by then. Mode `quick` detects only large Elo
-    differences.
-
-    A test with fewer games than `gate.floor_games`, or against an opponent other than the champion, neither promotes
-    nor rejects the candidate, which still plays its regular gating test.
-    """
-    name = choose_resource_id(call, body.gauntlet_id, "gauntlet")
-    outcome = await commit_command(
-        call, await read_state(call, lambda state: build_start_gauntlet_command(state, body, name))
-    )
-    if body.reason and "repeat" not in outcome.result:
-        await record_audit_event(call, "gauntlet.start", f"{name}: {body.reason}", unnamed="somebody")
-    return outcome
+@Planner
+def cancel_gauntlet(request: GauntletCancel, state: State, sender: Sender) -> Command:
+    note = f"{CANCELLED_NOTE}: {request.reason}" if request.reason else CANCELLED_NOTE
+    conclusion = conclude_without_verdict(_find_gauntlet(state, request.gauntlet_id), GauntletStatus.ABANDONED, note)
+    return sender.sign(add_reason_code(conclusion, ReasonCode.CANCELLED))
 
 
-@router.get("/gauntlet/results", dependencies=[READ])
 def list_gauntlets(state: State, query: GauntletFilter) -> GauntletList:
     """List gating tests, newest first."""
     validate_status_filter(query.status, GauntletStatus)
@@ -134,7 +107,7 @@ def build_gauntlet_page(state: State, gauntlets: list[Gauntlet], after: str) -> 
         for gauntlet in gauntlets
         for player in (gauntlet.spec.candidate, gauntlet.spec.opponent)
     }
-    readings = {gauntlet.spec.gauntlet: compute_sprt_statistic(state, gauntlet) for gauntlet in gauntlets}
+    readings = {gauntlet.spec.gauntlet: _compute_sprt_statistic(state, gauntlet) for gauntlet in gauntlets}
     conditions = {gauntlet.spec.gauntlet: build_conditions_view(state, gauntlet) for gauntlet in gauntlets}
     reviews = {
         gauntlet.spec.gauntlet: build_verdict_review(state, gauntlet, "the candidate", "the opponent")
@@ -152,42 +125,23 @@ def _find_gauntlet(state: State, name: str) -> Gauntlet:
     return gauntlet
 
 
-@router.get("/gauntlet/history", dependencies=[READ])
-async def get_gauntlet_history(call: RequestContext, query: GauntletQuery) -> SprtHistory:
-    """Get the log-likelihood ratio and the Elo estimate of a gating test over time."""
+def read_gauntlet_games(state: State, name: str) -> tuple[Gauntlet, ScoreSample | None, list[Match]]:
+    """Return the arguments of `build_gauntlet_history`."""
+    gauntlet = _find_gauntlet(state, name)
+    return (
+        gauntlet,
+        _read_seat_calibration_scores(state, gauntlet),
+        list_recorded_matches(state, gauntlet.spec.gauntlet),
+    )
 
-    def read_gauntlet_and_matches(state: State) -> tuple[Gauntlet, ScoreSample | None, list[Match]]:
-        gauntlet = _find_gauntlet(state, query.gauntlet_id)
-        return (
-            gauntlet,
-            _read_seat_calibration_scores(state, gauntlet),
-            list_recorded_matches(state, gauntlet.spec.gauntlet),
-        )
 
-    gauntlet, equal, matches = await read_state(call, read_gauntlet_and_matches, query)
+def build_gauntlet_history(gauntlet: Gauntlet, equal: ScoreSample | None, matches: list[Match]) -> SprtHistory:
+    """Replay the matches of a gating test. This is too slow for the state machine's thread."""
     test, sample = sprt.build_gauntlet_sprt(gauntlet), sprt.build_gauntlet_score_sample(gauntlet, equal)
-    points = await asyncio.to_thread(compute_llr_history, matches, gauntlet.spec.opponent, test, INTERVAL_ERROR, equal)
     return SprtHistory(
         gauntlet.spec.gauntlet,
         build_sprt_status(test, sample),
         count_game_groups_by_score(sample),
-        points,
+        compute_llr_history(matches, gauntlet.spec.opponent, test, INTERVAL_ERROR, equal),
         has_expired=bool(gauntlet.matches_expired),
     )
-
-
-@router.post("/gauntlet/cancel", dependencies=[ADMIN])
-async def cancel_gauntlet(call: RequestContext, body: GauntletCancel) -> Outcome:
-    """Cancel a running gating test.
-
-    The test becomes `abandoned`, and its unfinished evaluations are cancelled. The candidate is neither promoted nor
-    rejected. If the opponent was the champion, the candidate is tested again later, as after a failed test.
-    """
-
-    def build_command(state: State) -> Effect:
-        gauntlet = _find_gauntlet(state, body.gauntlet_id)
-        note = f"{CANCELLED_NOTE}: {body.reason}" if body.reason else CANCELLED_NOTE
-        conclusion = conclude_without_verdict(gauntlet, GauntletStatus.ABANDONED, note)
-        return add_reason_code(conclusion, ReasonCode.CANCELLED)
-
-    return await commit_with_audit_event(call, await read_state(call, build_command))
