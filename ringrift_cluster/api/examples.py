@@ -13,15 +13,9 @@ from msgspec import Raw, inspect
 
 from ringrift_cluster.api.forward import ForwardBody
 from ringrift_cluster.protocol import (
-    admin,
     artifacts,
-    doctor,
-    games,
-    orphans,
-    removals,
     settings,
     trials,
-    voters,
     work,
 )
 from ringrift_cluster.protocol.base import Outcome, to_plain_data
@@ -29,7 +23,6 @@ from ringrift_cluster.protocol.writes import Write
 from statemachine import settings as st
 from statemachine.commands.jobs import CompleteJob, FailJob, ReleaseJob, RenewJobs, StopJob
 from statemachine.commands.matches import RecordMatch
-from statemachine.commands.orphans import RegisterOrphan
 from statemachine.schema.peers import Peer, PeerStatus
 from statemachine.settings.projects import ProjectVersion
 from statemachine.types import Beat, Gpu, JobProgress, MatchResult, Output, PeerFacts, Tally
@@ -71,38 +64,22 @@ MACHINE = st.Machine(address="10.0.0.21", user="root", role="gpu_selfplay", gpu=
 
 #: Request bodies of the routes that respond with an `Outcome`, each paired with its result.
 _COMMANDS: tuple[tuple[object, object], ...] = (
-    (voters.Raise(2), 2),
-    (artifacts.Sync("after the move"), 1),
     (RecordMatch(match="m-1", config=CONFIG, result=RESULT, peer="arena-1"), {"match": "m-1"}),
     (RenewJobs(jobs=(PROGRESS,)), {"over": [], "stop": []}),
     (COMPLETION, {"published": True}),
     (FailJob(job="sp-1.1", fence=12, error_class="user", error="exit code 1: no such option"), "pending"),
     (ReleaseJob(job="sp-1.1", fence=12, reason="not enough disk space"), "pending"),
     (StopJob(job="sp-1.1", fence=12, reason="the node is needed elsewhere"), True),
-    (
-        removals.FileRemoval(files=(DIGEST,), kind="games", config=CONFIG, reason="it is truncated"),
-        {"removed": [DIGEST], "cancelled": []},
-    ),
     (settings.Change(value=Raw(b'{"enabled":false}'), expected_version=1, by="cli"), {"version": 2}),
 )
 #: Request bodies of all other routes.
 _BODIES = (
     artifacts.ArtifactBatch((DIGEST, CHAMPION)),
-    admin.Shutdown("kernel update"),
-    admin.RestartOrder("new release"),
-    voters.Transfer("b"),
     BEAT,
     ForwardBody("a", "/health"),
-    games.Playing(config=CONFIG, moves=("5", "5")),
-    doctor.DoctorRequest("gpu-1"),
     trials.Try(Raw(b'{"argv": ["true"]}'), stop_after_seconds=10.0),
-    voters.VoterChange(node_id="d"),
-    voters.LearnFor("demo"),
     # This item is accepted by a new cluster, which has no config or template. The example of `Claim` takes it.
     work.NewWork(work_type="selfplay", work_id="sp-1", params={"games": 50}),
-    orphans.OrphanRegistration([RegisterOrphan(DIGEST, 9_000, "model", ("gpu-1",), CONFIG)]),
-    orphans.OrphanPurge("gpu-1", [DIGEST]),
-    orphans.BucketClaim("store:models/ringrift"),
 )
 #: Example values of response fields, by field name. A name with a trailing dot applies to the values of a map. Other
 #: fields get `...`, a number or true. Fields that have a default are omitted.

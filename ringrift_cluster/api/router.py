@@ -34,7 +34,7 @@ class Router(APIRouter):
         for path, function in functions.items():
             self.get(path, dependencies=[READ])(function)
 
-    def write[F: Callable[..., Any]](self, handler: F, status_code: int | None = None) -> F:
+    def write[F: Callable[..., Any]](self, handler: F) -> F:
         """A decorator for the handler of a write operation that needs more than a planner. `body` names the route."""
         request_type: type[Write[Any]] = get_type_hints(handler)["body"]
         route = request_type.route
@@ -44,7 +44,7 @@ class Router(APIRouter):
             tags=[route.tag],
             dependencies=[require_scope(route.scope)],
             responses=declare_error_codes(*route.errors),
-            status_code=status_code,
+            status_code=route.status_code,
         )(handler)
 
     def add_planners(self, module: ModuleType) -> None:

@@ -162,6 +162,16 @@ class Session:
         """Send a write whose response contains only an Outcome."""
         return self.send_write(path, Outcome, body)
 
+    def send_to_any_node[Reply](
+        self, request: Write[Reply], *, retry: bool = True, timeout_s: float = 0.0
+    ) -> Flow[Reply]:
+        """Send a request that commits no command, and so needs neither the leader nor a request ID."""
+        body, headers = encode_request(request), {"content-type": "application/json"}
+        response = yield from self.send_request(
+            "POST", request.route.path, body=body, headers=headers, retry=retry, timeout_s=timeout_s
+        )
+        return _decode_reply(response, get_reply_type(type(request)))
+
     def send_write[T](
         self, path: str, kind: type[T], body: object, *, method: str = "POST", request_id: str = "", retry: bool = True
     ) -> Flow[T]:

@@ -11,16 +11,6 @@ from statemachine.replica import ReplicaStatus
 from statemachine.types import Id, Scope, Short
 
 
-class Shutdown(Struct, frozen=True, forbid_unknown_fields=True):
-    """A request to stop a node's process."""
-
-    reason: Short = ""
-    #: Default: the node that receives the request.
-    node_id: Id | None = None
-    #: Stop the node's jobs gracefully, instead of leaving them running to be reattached after a restart.
-    stop_jobs: bool = False
-
-
 class ShuttingDown(Struct, frozen=True):
     """Confirms that a node has begun to shut down or restart."""
 
@@ -29,8 +19,43 @@ class ShuttingDown(Struct, frozen=True):
     detail: str
 
 
-class RestartOrder(Struct, frozen=True, forbid_unknown_fields=True):
-    """A request to restart a node's process."""
+class Shutdown(Write[ShuttingDown], frozen=True):
+    """Stop a node.
+
+    If the node is the leader, it transfers leadership first. Unless `stop_jobs` is set, its jobs keep running, and the
+    node reattaches to them when it starts again.
+    """
+
+    route = Post(
+        "/admin/shutdown",
+        Scope.ADMIN,
+        "admin",
+        example={"reason": "kernel update"},
+        errors=("unreachable",),
+        status_code=202,
+    )
+
+    reason: Short = ""
+    #: Default: the node that receives the request.
+    node_id: Id | None = None
+    #: Stop the node's jobs gracefully, instead of leaving them running to be reattached after a restart.
+    stop_jobs: bool = False
+
+
+class RestartOrder(Write[ShuttingDown], frozen=True):
+    """Restart a node's process.
+
+    The node shuts down gracefully and replaces itself with a new process, which runs the currently installed release.
+    """
+
+    route = Post(
+        "/admin/restart",
+        Scope.ADMIN,
+        "admin",
+        example={"reason": "new release"},
+        errors=("unreachable",),
+        status_code=202,
+    )
 
     reason: Short = ""
     #: Default: the node that receives the request.

@@ -7,11 +7,12 @@ from typing import Annotated
 from msgspec import Meta, Struct
 
 from executors.types import MAX_BATCH_FILES, StorageStatus
-from ringrift_cluster.protocol.base import Cursor, View
+from ringrift_cluster.protocol.base import Cursor, Outcome, View
+from ringrift_cluster.protocol.writes import Post, Reason, Write
 from statemachine.query_results import File, Manifest
 from statemachine.schema.artifacts import Artifact
 from statemachine.settings import Artifacts
-from statemachine.types import Digest, Short
+from statemachine.types import Digest, Scope
 
 #: The size of the largest file that a node accepts.
 MAX_UPLOAD_BYTES = 4 * 1024 * 1024 * 1024
@@ -124,10 +125,16 @@ class SyncStatus(Struct, frozen=True):
     failures: tuple[str, ...] = ()
 
 
-class Sync(Struct, frozen=True, forbid_unknown_fields=True):
-    """A request that all nodes replicate artifacts now."""
+class Sync(Write[Outcome], frozen=True):
+    """Make every node synchronize its artifacts now.
 
-    reason: Short = ""
+    Each node rescans its artifact directory, clears its record of unresponsive nodes, and immediately transfers missing
+    copies. The result is the total number of synchronizations requested so far.
+    """
+
+    route = Post("/admin/sync/trigger", Scope.ADMIN, "sync", example={"reason": "after the move"}, example_result=1)
+
+    reason: Reason = ""
 
 
 class ArtifactInfoQuery(View, frozen=True, kw_only=True):

@@ -7,15 +7,10 @@ from enum import StrEnum
 
 from msgspec import Struct
 
+from ringrift_cluster.protocol.writes import Post, Write
 from statemachine.conditions import Condition
-from statemachine.types import Id
-
-
-class DoctorRequest(Struct, frozen=True, forbid_unknown_fields=True):
-    """A request to run diagnostic checks on a machine."""
-
-    #: A node or an SSH host. Default: the node that receives the request.
-    node_id: Id | None = None
+from statemachine.errors import Code
+from statemachine.types import Id, Scope
 
 
 class CheckStatus(StrEnum):
@@ -58,3 +53,18 @@ class DoctorReport(Struct, frozen=True):
         """Build the report for these findings."""
         findings = list(checks)
         return cls(node_id, all(check.status is not CheckStatus.FAILED for check in findings), findings)
+
+
+class DoctorRequest(Write[DoctorReport], frozen=True):
+    """Check a node's Python interpreter, job startup, GPUs, disk, clock and connections to the voters.
+
+    The response status is 200 even if a check fails; see the `healthy` field. Testing torch can take minutes, during
+    which the node sends blank lines before the JSON document. An SSH host is checked by its gateway node.
+    """
+
+    route = Post(
+        "/admin/doctor", Scope.ADMIN, "admin", example={"node_id": "gpu-1"}, errors=("unreachable", Code.NOT_FOUND)
+    )
+
+    #: A node or an SSH host. Default: the node that receives the request.
+    node_id: Id | None = None

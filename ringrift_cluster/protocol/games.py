@@ -9,7 +9,9 @@ from msgspec import Meta, Struct
 from executors.engines.positions import MAX_POSITIONS, Position
 from executors.engines.protocol import MAX_MOVES, Move, Turn
 from ringrift_cluster.protocol.base import Cursor, View
-from statemachine.types import Short
+from ringrift_cluster.protocol.writes import Post, Write
+from statemachine.errors import Code
+from statemachine.types import Scope, Short
 
 
 class GamesFilter(Cursor, frozen=True, kw_only=True):
@@ -76,21 +78,6 @@ class ShownGame(Struct, frozen=True):
     positions: tuple[Position, ...]
 
 
-class Playing(Struct, frozen=True, forbid_unknown_fields=True):
-    """An interactive game against a model, with all moves so far. The model plays for every other player.
-
-    Nodes store no game state. To undo a move, omit it from the next request.
-    """
-
-    #: `champion`, a generation such as `g12`, or a prefix of the model's sha256.
-    model: Short = "champion"
-    config: Short = ""
-    #: The names of all moves so far, in order.
-    moves: Annotated[tuple[Move, ...], Meta(max_length=MAX_MOVES)] = ()
-    #: The human's player number, starting at 1.
-    player: Annotated[int, Meta(ge=1, le=9)] = 1
-
-
 class Played(Struct, frozen=True):
     """The position after the submitted moves, followed by the position after each of the model's replies.
 
@@ -105,3 +92,29 @@ class Played(Struct, frozen=True):
     moves: list[str]
     result: str
     positions: tuple[Turn, ...]
+
+
+class Playing(Write[Played], frozen=True):
+    """Get a model's reply to a human player's moves.
+
+    The model runs on a schedulable node and bypasses the work queue. If the move takes more than a few seconds, the
+    response is 503 `saturated`; retry the request to get the move.
+
+    The model plays for every other player. Nodes store no game state. To undo a move, omit it from the next request.
+    """
+
+    route = Post(
+        "/games/play",
+        Scope.SUBMIT,
+        "games",
+        example={"config": "connect-four", "moves": ["5", "5"]},
+        errors=("unreachable", "saturated", "busy", "not_played", "bad_move", Code.INELIGIBLE),
+    )
+
+    #: `champion`, a generation such as `g12`, or a prefix of the model's sha256.
+    model: Short = "champion"
+    config: Short = ""
+    #: The names of all moves so far, in order.
+    moves: Annotated[tuple[Move, ...], Meta(max_length=MAX_MOVES)] = ()
+    #: The human's player number, starting at 1.
+    player: Annotated[int, Meta(ge=1, le=9)] = 1

@@ -9,9 +9,11 @@ from msgspec import Meta, Struct
 from msgspec.structs import asdict, astuple
 
 from executors.storage.metadata import OrphanedCopy
+from ringrift_cluster.protocol.base import Outcomes
+from ringrift_cluster.protocol.writes import Post, Write
 from statemachine.commands.origins import RowOrigin
 from statemachine.commands.orphans import Origin, RegisterOrphan, RegisterOrphan2, RegisterOrphan3
-from statemachine.types import Digest, Id
+from statemachine.types import Digest, Id, Scope
 
 #: Maximum number of files per request.
 PAGE_FILES = 200
@@ -33,8 +35,19 @@ class OrphanPage(Struct, frozen=True):
     other_owner: str = ""
 
 
-class OrphanRegistration(Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
-    """A request to register files that another cluster left on this cluster's nodes or buckets."""
+class OrphanRegistration(Write[Outcomes], frozen=True, omit_defaults=True):
+    """Register files from another cluster as artifacts.
+
+    Each result is false if the file was already registered. Within seconds, the nodes that have the files restore them
+    to their artifact stores.
+    """
+
+    route = Post(
+        "/sync/orphans/register",
+        Scope.ADMIN,
+        "sync",
+        example={"files": [RegisterOrphan("3f2a" * 16, 9_000, "model", ("gpu-1",), "connect-four")]},
+    )
 
     files: Annotated[list[RegisterOrphan], Meta(min_length=1, max_length=PAGE_FILES)]
     #: The origins of the files, by digest.
@@ -70,8 +83,25 @@ class OrphanRegistration(Struct, frozen=True, forbid_unknown_fields=True, omit_d
         return RegisterOrphan3(**asdict(file), origin=origin, row_origin=row_origin)
 
 
-class OrphanPurge(Struct, frozen=True, forbid_unknown_fields=True):
-    """A request to delete orphaned files, which belong to another cluster."""
+class PurgedOrphans(Struct, frozen=True):
+    """The files that were deleted. Requested files that are not orphans are omitted."""
+
+    digests: list[str]
+
+
+class OrphanPurge(Write[PurgedOrphans], frozen=True):
+    """Delete files from other clusters that are stored on this node or in its bucket.
+
+    Files that are registered in this cluster are never deleted.
+    """
+
+    route = Post(
+        "/sync/orphans/purge",
+        Scope.ADMIN,
+        "sync",
+        example={"holder": "gpu-1", "digests": ["3f2a" * 16]},
+        errors=("unreachable",),
+    )
 
     #: This node, or a bucket that this node audits.
     holder: Id
@@ -79,21 +109,23 @@ class OrphanPurge(Struct, frozen=True, forbid_unknown_fields=True):
     digests: Annotated[list[Digest], Meta(min_length=1, max_length=PAGE_FILES)]
 
 
-class PurgedOrphans(Struct, frozen=True):
-    """The files that were deleted. Requested files that are not orphans are omitted."""
-
-    digests: list[str]
-
-
-class BucketClaim(Struct, frozen=True, forbid_unknown_fields=True):
-    """A request to make this cluster the owner of a bucket."""
-
-    #: The bucket, as `store:...`.
-    holder: Id
-
-
 class ClaimedBucket(Struct, frozen=True):
     """The bucket that this cluster now owns."""
 
     #: The bucket, as `store:...`.
     holder: str
+
+
+class BucketClaim(Write[ClaimedBucket], frozen=True):
+    """Take over this node's bucket from another cluster.
+
+    The other cluster can no longer write to the bucket. Its files are kept as orphans unless they are registered in
+    this cluster.
+    """
+
+    route = Post(
+        "/sync/bucket/claim", Scope.ADMIN, "sync", example={"holder": "store:models/ringrift"}, errors=("unreachable",)
+    )
+
+    #: The bucket, as `store:...`.
+    holder: Id

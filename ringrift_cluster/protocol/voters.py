@@ -6,9 +6,10 @@ from typing import Annotated
 
 from msgspec import Meta, Struct
 
-from ringrift_cluster.protocol.base import DeduplicatedRequest
+from ringrift_cluster.protocol.base import Outcome
 from ringrift_cluster.protocol.status import NotReady
-from statemachine.types import Id
+from ringrift_cluster.protocol.writes import DeduplicatedWrite, Post, Write
+from statemachine.types import Id, Scope
 
 
 class Leader(Struct, frozen=True):
@@ -104,12 +105,6 @@ class Quorum(Struct, frozen=True):
     releases: dict[str, int]
 
 
-class VoterChange(DeduplicatedRequest, frozen=True, kw_only=True):
-    """A request to add or remove a Raft voter."""
-
-    node_id: Id
-
-
 class VotersChanged(Struct, frozen=True):
     """The voters after a membership change, the index of its Raft log entry, and a warning if one applies."""
 
@@ -118,17 +113,51 @@ class VotersChanged(Struct, frozen=True):
     warning: str = ""
 
 
-class Transfer(Struct, frozen=True, forbid_unknown_fields=True):
-    """A request to transfer the Raft leadership to another voter."""
+class VoterChange(DeduplicatedWrite[VotersChanged], frozen=True, kw_only=True):
+    """Base class for a request to add or remove a Raft voter."""
 
-    #: The voter that becomes the leader. Default: the most up-to-date voter.
-    target: Id | None = None
+    node_id: Id
+
+
+class VoterAddition(VoterChange, frozen=True):
+    """Promote a follower to a voter.
+
+    The follower creates a Raft log and catches up over its Raft port. It counts toward the quorum once it has caught
+    up. For an existing voter that has moved, this request updates its addresses. Retries with the same request ID take
+    effect only once.
+    """
+
+    route = Post(
+        "/admin/voters/add", Scope.ADMIN, "voters", example={"node_id": "d"}, errors=("change_refused", "unreachable")
+    )
+
+
+class VoterRemoval(VoterChange, frozen=True):
+    """Demote a voter to a follower.
+
+    If the voter is the leader, it transfers leadership first. The node keeps running as a follower, and its Raft log is
+    moved aside.
+    """
+
+    route = Post("/admin/voters/remove", Scope.ADMIN, "voters", example={"node_id": "d"}, errors=("change_refused",))
 
 
 class Transferred(Struct, frozen=True):
     """The leader after a leadership transfer."""
 
     leader_id: str
+
+
+class Transfer(Write[Transferred], frozen=True):
+    """Transfer leadership to another voter.
+
+    The leader stops proposing commands, waits for the target voter to catch up, and then lets that voter take over.
+    """
+
+    route = Post("/admin/election/start", Scope.ADMIN, "admin", example={"target": "b"})
+
+    #: The voter that becomes the leader. Default: the most up-to-date voter.
+    target: Id | None = None
 
 
 class FeatureLevel(Struct, frozen=True):
@@ -146,8 +175,21 @@ class FeatureLevel(Struct, frozen=True):
     delays: dict[str, str] = {}
 
 
-class Raise(Struct, frozen=True, forbid_unknown_fields=True):
-    """A request to raise the cluster's feature level."""
+class Raise(Write[Outcome], frozen=True):
+    """Raise the feature level at once, even if it is held.
+
+    This node, all voters and all live nodes must support the new level. The level cannot be lowered, so a request for
+    a level that the cluster has already reached succeeds and changes nothing. `result` is the cluster's level.
+    """
+
+    route = Post(
+        "/admin/feature-level",
+        Scope.ADMIN,
+        "admin",
+        client_method="raise_feature_level",
+        example={"level": 2},
+        example_result=2,
+    )
 
     #: Must be one above the current level. Requesting the current level has no effect.
     level: Annotated[int, Meta(ge=1, le=1000)]
@@ -164,8 +206,14 @@ class Learner(Struct, frozen=True):
     log_id: str
 
 
-class LearnFor(Struct, frozen=True, forbid_unknown_fields=True):
-    """Identifies the cluster that wants to add this node as a voter."""
+class LearnFor(Write[Learner], frozen=True):
+    """Create a Raft log on this node so that it can become a voter.
+
+    The leader sends this request to the node that it is adding. The request does not itself change the cluster's
+    membership.
+    """
+
+    route = Post("/raft/learn", Scope.NODE, "voters", example={"cluster_id": "demo"}, errors=("change_refused",))
 
     cluster_id: Annotated[str, Meta(max_length=128)]
 

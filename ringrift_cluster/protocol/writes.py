@@ -36,6 +36,8 @@ class Post(NamedTuple):
     client_method: str = ""
     #: The error codes that are specific to this operation.
     errors: tuple[str, ...] = ()
+    #: The HTTP status of a successful response, if it is not 200.
+    status_code: int | None = None
 
 
 class Write[Reply](Struct, frozen=True, forbid_unknown_fields=True):

@@ -17,7 +17,7 @@ from executors.agent.artifacts import bucket_audit
 from executors.agent.artifacts.object_store import OWNER_OBJECT, Bucket, S3ObjectStore
 from executors.storage.errors import BlobError
 from executors.storage.metadata import ArtifactMetadata, OrphanedCopy
-from ringrift_cluster.api.routes import orphans as routes
+from ringrift_cluster.api.routes import artifact_replication as routes
 from ringrift_cluster.cli.app import app
 from ringrift_cluster.cli.commands.orphan_survey import build_registration_commands, merge_orphan_copies
 from ringrift_cluster.client import Client, Refused

@@ -1,136 +1,65 @@
-"""Routes that show which nodes store each artifact, and that start the replication of missing copies."""
+"""Routes for the artifacts on each node, their missing copies, and orphans: stored files from another cluster."""
 
 from __future__ import annotations
 
-from executors.types import StorageStatus
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+from executors.agent.artifacts.object_store import StoreMisconfigured
+from executors.agent.artifacts.orphans import OrphanedFileStore
+from executors.storage.errors import BlobError
 from ringrift_cluster.api.call import RequestContext
-from ringrift_cluster.api.dependencies import ADMIN, READ
+from ringrift_cluster.api.dependencies import READ
+from ringrift_cluster.api.openapi import declare_error_codes
 from ringrift_cluster.api.reads import read_state, read_state_per_key, split_into_chunks
 from ringrift_cluster.api.router import Router
-from ringrift_cluster.api.writes import commit_command
-from ringrift_cluster.monitoring.alerts.copies import find_files_on_one_machine
-from ringrift_cluster.monitoring.alerts.grouping import group_into_alerts
-from ringrift_cluster.monitoring.alerts.node_problems import TRANSFER_PROBLEMS, find_node_problems
-from ringrift_cluster.operations.lookups import paginate
+from ringrift_cluster.api.writes import commit_commands, record_audit_event
+from ringrift_cluster.operations.artifacts.listings import build_file_page, get_cluster_manifest, list_node_files
+from ringrift_cluster.operations.artifacts.replication import build_sync_status
 from ringrift_cluster.protocol.artifacts import (
-    DoubtedCopy,
-    ManifestList,
-    MissingCopy,
     NodeFiles,
-    Room,
-    Sync,
     SyncStatus,
     SyncStatusQuery,
 )
-from ringrift_cluster.protocol.base import Cursor, Outcome
+from ringrift_cluster.protocol.base import Cursor, Outcomes
+from ringrift_cluster.protocol.orphans import (
+    PAGE_FILES,
+    BucketClaim,
+    ClaimedBucket,
+    OrphanPage,
+    OrphanPurge,
+    OrphanQuery,
+    OrphanRegistration,
+    PurgedOrphans,
+)
 from ringrift_cluster.protocol.problems import Problem
-from statemachine.artifacts import registry as artifact_registry
-from statemachine.artifacts import replication
-from statemachine.artifacts.durability import storage_nodes
-from statemachine.artifacts.shortfall import Shortfall, combine_shortfalls, measure_shortfall
-from statemachine.commands.artifacts import RequestSync
+from statemachine.artifacts.shortfall import combine_shortfalls, measure_shortfall
 from statemachine.errors import Code
-from statemachine.state import State
+from statemachine.replica import caller_authorization
 
 router = Router("sync")
+router.add_reads({"/manifest": get_cluster_manifest})
 
-#: Maximum number of artifacts listed in one `/sync/status` response.
-SYNC_PAGE_SIZE = 1_000
 #: Number of artifacts that are checked for missing copies at a time, so that Raft entries are applied in between.
 FILES_PER_CHUNK = 1_000
-
-
-@router.get("/manifest", dependencies=[READ])
-def get_cluster_manifest(state: State, query: Cursor) -> ManifestList:
-    """Summarize the artifacts on each node by kind and config.
-
-    The list includes object stores, whose names start with `store:`. The totals come from counters, so no scan is
-    needed.
-    """
-    nodes, after = artifact_registry.list_holder_manifests(state, query.after, query.limit)
-    return ManifestList(nodes, len(state.artifacts), after)
-
-
-async def _read_node_file_page(call: RequestContext, name: str, query: Cursor) -> NodeFiles:
-    def build_file_page(state: State) -> NodeFiles:
-        own_node_id = call.services.replica.status().node_id
-        if name != own_node_id and name not in state.peers and name not in state.index.held:
-            raise Problem(Code.NOT_FOUND, f"no node {name!r} is known, and no artifacts are stored under that name")
-        artifacts, after = paginate(state.artifacts, query, lambda artifact: name in artifact.holders)
-        return NodeFiles(
-            artifact_registry.build_holder_manifest(state, name),
-            [artifact_registry.build_manifest_entry(artifact, name) for artifact in artifacts],
-            after,
-        )
-
-    return await read_state(call, build_file_page, query)
 
 
 @router.get("/data_manifest", dependencies=[READ])
 async def list_local_files(call: RequestContext, query: Cursor) -> NodeFiles:
     """List the artifacts on this node."""
-    return await _read_node_file_page(call, call.services.replica.status().node_id, query)
+    own_node_id = call.services.replica.status().node_id
+    return await read_state(call, lambda state: build_file_page(state, own_node_id, query), query)
 
 
 @router.get("/manifest/{peer_id:any}", dependencies=[READ])
-async def list_node_files(call: RequestContext, peer_id: str, query: Cursor) -> NodeFiles:
+async def list_files_of_holder(call: RequestContext, peer_id: str, query: Cursor) -> NodeFiles:
     """List the artifacts on a node or in an object store.
 
     Specify an object store by its name, `store:...`.
     """
-    return await _read_node_file_page(call, peer_id, query)
-
-
-def _build_sync_status(
-    state: State, shortfall: Shortfall, after: int, node_id: str, node: StorageStatus | None
-) -> SyncStatus:
-    page_end = after + SYNC_PAGE_SIZE
-    plan = replication.plan_copies_of_files(state, shortfall.digests[after:page_end])
-    spare_copies = replication.plan_spare_copies(state, shortfall.digests[after:page_end])
-    missing = [
-        MissingCopy(
-            planned.digest,
-            planned.kind,
-            planned.size_bytes,
-            planned.target,
-            planned.via,
-            tuple(name for name, _ in (*planned.sources, *planned.store_nodes)),
-        )
-        for planned in (*plan.copies, *spare_copies)
-    ]
-    if shortfall.lost:
-        sync_state = "LOST"
-    elif shortfall.digests:
-        sync_state = "SYNCING"
-    else:
-        sync_state = "SYNCED"
-    transfer_problems = (problem for problem in find_node_problems(state) if problem.code in TRANSFER_PROBLEMS)
-    alerts = group_into_alerts((*transfer_problems, *find_files_on_one_machine(state)))
-    return SyncStatus(
-        state=sync_state,
-        missing=missing,
-        missing_bytes=shortfall.size_bytes,
-        lost=tuple(digest for digest in shortfall.digests[after:page_end] if digest in shortfall.lost),
-        doubted=[
-            DoubtedCopy(digest, state.artifacts[digest].doubted)
-            for digest in sorted(state.index.doubted)[:SYNC_PAGE_SIZE]
-        ],
-        storage_nodes=[
-            Room(name, state.index.held_bytes(name), peer.facts.store_bytes)
-            for name, peer in sorted(storage_nodes(state).items())
-        ],
-        stores=sorted(state.index.store_nodes),
-        asked=state.cluster.syncs,
-        rules=state.artifact_rules,
-        total_files=len(state.artifacts),
-        next=page_end if page_end < len(shortfall.digests) else 0,
-        node_id=node_id,
-        node=node,
-        missing_copies=shortfall.copies,
-        lost_files=len(shortfall.lost),
-        obstacle=shortfall.obstacle,
-        failures=tuple(alert.headline for alert in alerts),
-    )
+    # This node may not have joined the cluster yet.
+    build_page = build_file_page if peer_id == call.services.replica.status().node_id else list_node_files
+    return await read_state(call, lambda state: build_page(state, peer_id, query), query)
 
 
 @router.get("/sync/status", dependencies=[READ])
@@ -151,15 +80,64 @@ async def get_sync_status(call: RequestContext, query: SyncStatusQuery) -> SyncS
     )
     shortfall = combine_shortfalls(parts)
     return await read_state(
-        call, lambda state: _build_sync_status(state, shortfall, query.after, node_id, storage_status)
+        call, lambda state: build_sync_status(state, shortfall, query.after, node_id, storage_status)
     )
 
 
-@router.post("/admin/sync/trigger", dependencies=[ADMIN])
-async def trigger_artifact_sync(call: RequestContext, body: Sync) -> Outcome:
-    """Make every node synchronize its artifacts now.
+@router.get("/sync/orphans", dependencies=[READ], responses=declare_error_codes("unreachable"))
+async def list_orphaned_files(call: RequestContext, query: OrphanQuery) -> OrphanPage:
+    """List the files from other clusters that this node stores.
 
-    Each node rescans its artifact directory, clears its record of unresponsive nodes, and immediately transfers missing
-    copies. The result is the total number of synchronizations requested so far.
+    Use `POST /relay/forward` to query another node. To list a bucket, query the node that audits it.
     """
-    return await commit_command(call, RequestSync(reason=body.reason))
+    holder = _find_local_store_by_name(call, query.holder or call.services.replica.status().node_id)
+    if holder is None:
+        return OrphanPage(examined=False)
+    digests = sorted(digest for digest in await holder.list_orphans() if digest > query.after)
+    with _translate_bucket_errors():
+        page = await holder.describe_orphans(digests[:PAGE_FILES])
+    return OrphanPage(True, page, digests[PAGE_FILES - 1] if len(digests) > PAGE_FILES else "", holder.other_owner)
+
+
+@router.write
+async def register_orphaned_files(call: RequestContext, body: OrphanRegistration) -> Outcomes:
+    return await commit_commands(call, body.to_commands())
+
+
+@router.write
+async def purge_orphaned_files(call: RequestContext, body: OrphanPurge) -> PurgedOrphans:
+    holder = _find_local_store_by_name(call, body.holder)
+    if holder is None:
+        raise Problem(Code.NOT_FOUND, f"this node manages no orphaned files for {body.holder!r}; see GET /sync/orphans")
+    await record_audit_event(call, "purge orphans", body.holder)
+    # The node uses its own token, not the caller's, to verify that the files are unregistered.
+    caller_authorization.set("")
+    with _translate_bucket_errors():
+        return PurgedOrphans(await holder.purge_orphans(body.digests))
+
+
+@router.write
+async def claim_bucket(call: RequestContext, body: BucketClaim) -> ClaimedBucket:
+    storage = call.services.files.storage()
+    bucket = storage.orphans.bucket if storage is not None else None
+    if bucket is None or bucket.name != body.holder:
+        raise Problem(Code.NOT_FOUND, f"this node has no access to {body.holder!r}; check its `object_store` setting")
+    await record_audit_event(call, "claim bucket", body.holder)
+    with _translate_bucket_errors():
+        await bucket.take_over_bucket()
+    return ClaimedBucket(body.holder)
+
+
+def _find_local_store_by_name(call: RequestContext, name: str) -> OrphanedFileStore | None:
+    storage = call.services.files.storage()
+    return storage.orphans.get_scanned_stores().get(name) if storage is not None else None
+
+
+@contextmanager
+def _translate_bucket_errors() -> Iterator[None]:
+    try:
+        yield
+    except StoreMisconfigured as error:
+        raise Problem(Code.CONFLICT, str(error)) from None
+    except BlobError as error:
+        raise Problem("unreachable", str(error)) from None

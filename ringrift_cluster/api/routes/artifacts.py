@@ -1,9 +1,8 @@
-"""Routes for artifacts, addressed by SHA-256 digest: metadata and downloads."""
+"""Routes for artifacts, addressed by SHA-256 digest: metadata, downloads and removal."""
 
 from __future__ import annotations
 
 import asyncio
-import re
 from contextlib import nullcontext
 from pathlib import Path
 from typing import Annotated
@@ -22,86 +21,42 @@ from ringrift_cluster.api.context import Services
 from ringrift_cluster.api.dependencies import READ
 from ringrift_cluster.api.file_arrival import fetch_file_and_wait
 from ringrift_cluster.api.openapi import declare_response_media
-from ringrift_cluster.api.reads import read_state
+from ringrift_cluster.api.reads import LATEST, read_state
 from ringrift_cluster.api.router import Router
-from ringrift_cluster.api.routes.removals import MIN_DIGITS
-from ringrift_cluster.operations.lookups import paginate
-from ringrift_cluster.protocol.artifacts import (
-    ArtifactFilter,
-    ArtifactInfoQuery,
-    ArtifactList,
-    ArtifactView,
+from ringrift_cluster.api.writes import commit_command, commit_deduplicated
+from ringrift_cluster.operations.artifacts.listings import (
+    get_artifact_info,
+    list_artifacts,
+    validate_digest,
 )
-from ringrift_cluster.protocol.base import View
+from ringrift_cluster.operations.artifacts.removals import (
+    plan_removal,
+    read_removal_candidates,
+    validate_selection,
+)
+from ringrift_cluster.operations.artifacts.transfers import (
+    explain_missing_copy,
+    is_artifact_available,
+    list_holders_from_before_restore,
+)
+from ringrift_cluster.protocol.base import Outcome
 from ringrift_cluster.protocol.http_ranges import SingleRangeFileResponse
 from ringrift_cluster.protocol.problems import Problem
+from ringrift_cluster.protocol.removals import FileRemoval
 from statemachine import queries
-from statemachine.artifacts.durability import Durability, find_nodes_unheard_since_restore
-from statemachine.artifacts.needs import FileNeeds
 from statemachine.cluster.tokens import GRANTS
 from statemachine.errors import Code
-from statemachine.replica import Consistency
-from statemachine.schema.artifacts import Artifact
-from statemachine.state import State
-from statemachine.types import HEX, Scope
-from statemachine.work import availability
+from statemachine.types import Scope
 from statemachine.work.project_versions import PROJECT
 
 router = Router("artifacts")
+router.add_reads({"/artifacts": list_artifacts, "/artifacts/{digest}/info": get_artifact_info})
 
 MIN_PIECES_PER_FILE = 32
 
 
-@router.get("/artifacts", dependencies=[READ])
-def list_artifacts(state: State, query: ArtifactFilter) -> ArtifactList:
-    """List artifacts, newest first."""
-
-    def matches_query(artifact: Artifact) -> bool:
-        return (
-            query.kind in ("", artifact.kind)
-            and query.config in ("", artifact.config)
-            and (not query.peer or query.peer in artifact.holders)
-        )
-
-    artifacts, after = paginate(state.artifacts, query, matches_query)
-    return ArtifactList(artifacts, len(state.artifacts), after)
-
-
-def validate_digest(digest: str) -> str:
-    if not re.fullmatch(HEX, digest):
-        raise Problem(Code.INVALID, f"invalid digest {digest[:80]!r}: expected 64 lower-case hex digits")
-    return digest
-
-
 class ArtifactDownloadQuery(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     bring: Annotated[bool, Meta(description="Fetch the artifact from other nodes if this node has no copy.")] = False
-
-
-@router.get("/artifacts/{digest}/info", dependencies=[READ])
-def get_artifact_info(state: State, digest: str, query: ArtifactInfoQuery) -> ArtifactView:
-    """Get an artifact's metadata, the nodes that store it, and what needs it.
-
-    The first 8 or more digits of the digest are sufficient.
-    """
-    artifact = _find_artifact_by_prefix(state, digest)
-    # Every download starts with this request, and finding the needs reads a whole training window.
-    needs = FileNeeds(state).iter_needs(artifact)
-    roles = tuple(dict.fromkeys(need.role for need in needs)) if query.needs else None
-    missing_copies = Durability(state).count_missing_copies(artifact)
-    return ArtifactView(artifact, availability.reachable_holders(state, artifact), roles, missing_copies)
-
-
-def _find_artifact_by_prefix(state: State, prefix: str) -> Artifact:
-    if not re.fullmatch(f"[0-9a-f]{{{MIN_DIGITS},64}}", prefix):
-        raise Problem(
-            Code.INVALID, f"invalid digest {prefix[:80]!r}: expected {MIN_DIGITS} to 64 lower-case hex digits"
-        )
-    matches = [prefix] if prefix in state.artifacts else [key for key in state.artifacts if key.startswith(prefix)]
-    if not matches:
-        raise Problem(Code.NOT_FOUND, f"unknown artifact {prefix}")
-    if len(matches) > 1:
-        raise Problem(Code.INVALID, f"{prefix!r} matches both {matches[0]} and {matches[1]}; specify the full digest")
-    return state.artifacts[matches[0]]
 
 
 @router.get(
@@ -136,8 +91,8 @@ async def download_artifact(call: RequestContext, digest: str, query: ArtifactDo
     own_node_id = services.replica.status().node_id
     absent_holders: list[str] = []
     if path is None and query.bring:
-        absent_holders = await read_state(call, lambda state: _list_holders_from_before_restore(state, digest))
-        is_available = await read_state(call, lambda state: _is_available(state, digest))
+        absent_holders = await read_state(call, lambda state: list_holders_from_before_restore(state, digest))
+        is_available = await read_state(call, lambda state: is_artifact_available(state, digest))
         # Most files arrive within milliseconds, but a client would pause for a second before it retries each one.
         # A holder from before a restore may be running again.
         if absent_holders or is_available:
@@ -162,10 +117,7 @@ async def download_artifact(call: RequestContext, digest: str, query: ArtifactDo
             source = " or ".join(name for name, _ in locations.holders if name != own_node_id) or "the bucket"
             detail = f"this node is still fetching artifact {digest} from {source}; retry shortly"
             raise Problem("saturated", detail, {FETCHED_BYTES_HEADER: str(fetched_bytes)})
-        sources = locations.holders if has_other_holder else locations.store_nodes
-        addresses = ", ".join(address for name, address in sources if name != own_node_id) or "no live node"
-        hint = "; add `?bring=true` to fetch it through this node" if has_other_holder and not query.bring else ""
-        detail = f"this node has no copy of artifact {digest}; available from: {addresses}{hint}"
+        detail = explain_missing_copy(digest, locations, own_node_id, bring=query.bring)
         raise Problem(Code.NOT_FOUND, detail, {FETCHED_BYTES_HEADER: str(fetched_bytes)})
     size = path.stat().st_size
     headers = {"etag": f'"{digest}"', "cache-control": "private, max-age=31536000, immutable"}
@@ -173,16 +125,6 @@ async def download_artifact(call: RequestContext, digest: str, query: ArtifactDo
         return SingleRangeFileResponse(path, media_type="application/octet-stream", headers=headers)
     takes_turns = size > SMALL_FILE_BYTES and services.replica.status().votes
     return RateLimitedFileResponse(path, size, services.files.gate, headers, takes_turns=takes_turns)
-
-
-def _list_holders_from_before_restore(state: State, digest: str) -> list[str]:
-    """Return a file's holders if none has reported its files since a restore. Such nodes still count as alive."""
-    holders = state.artifacts[digest].holders if digest in state.artifacts else ()
-    return list(holders) if find_nodes_unheard_since_restore(state).issuperset(holders) else []
-
-
-def _is_available(state: State, digest: str) -> bool:
-    return digest in state.artifacts and not availability.lacks_reliable_copy(state, digest)
 
 
 def _count_arrived_bytes(services: Services, digest: str) -> int:
@@ -199,8 +141,7 @@ async def _authorize_download(call: RequestContext, digest: str) -> None:
     artifact = state.artifacts.get(digest) if state is not None else None
     if artifact is None:
         # This node may store a new output before its replica lists that output.
-        latest = View(consistency=Consistency.LINEARIZABLE)
-        artifact = await read_state(call, lambda state: state.artifacts.get(digest), latest)
+        artifact = await read_state(call, lambda state: state.artifacts.get(digest), LATEST)
     if artifact is None:
         raise Problem(Code.NOT_FOUND, f"unknown artifact {digest}")
     if artifact.kind == PROJECT:
@@ -233,3 +174,14 @@ class RateLimitedFileResponse(SingleRangeFileResponse):
                 self.chunk_size = min(gate.choose_piece_bytes(), self._max_piece_bytes) if has_turn else MIN_PIECE_BYTES
 
             await super().__call__(scope, receive, send_with_rate_limit)
+
+
+@router.write
+async def remove_artifacts(call: RequestContext, body: FileRemoval) -> Outcome:
+    validate_selection(body)
+    artifacts, since_ms = await read_state(call, lambda state: read_removal_candidates(state, body), LATEST)
+    *earlier_commands, last_command = plan_removal(artifacts, since_ms, body)
+    outcomes = [await commit_command(call, command) for command in earlier_commands]
+    outcomes.append(await commit_deduplicated(call, last_command, body.request_id))
+    lists = {name: [value for outcome in outcomes for value in outcome.result[name]] for name in outcomes[0].result}
+    return Outcome(lists, outcomes[-1].index)

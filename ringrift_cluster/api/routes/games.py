@@ -1,11 +1,7 @@
-"""Routes that list stored game files, show the positions of a game, and let a user play against a model."""
+"""Routes for game files and their statistics, the positions of a game, and playing against a model."""
 
 from __future__ import annotations
 
-import zlib
-from collections.abc import Iterator
-from heapq import merge
-from itertools import dropwhile, islice
 from urllib.parse import urlencode
 
 from fastapi import Response
@@ -15,101 +11,40 @@ from executors.agent.interactive.play import TooManyPlayRequests
 from executors.agent.interactive.show import GameDisplayError, TooManyGameViewRequestsError
 from executors.engines import positions
 from executors.engines.protocol import BadMove, EngineResponseError
-from executors.engines.version_players import extract_code_version_prefix
 from ringrift_cluster.api.call import RequestContext
-from ringrift_cluster.api.dependencies import READ, SUBMIT
+from ringrift_cluster.api.dependencies import READ
 from ringrift_cluster.api.forward import (
     ForwardedRequest,
     forward_request,
     to_streaming_response,
 )
 from ringrift_cluster.api.openapi import declare_error_codes
-from ringrift_cluster.api.reads import read_state
+from ringrift_cluster.api.reads import read_state, read_state_per_key
 from ringrift_cluster.api.router import Router
-from ringrift_cluster.api.routes.artifacts import validate_digest
-from ringrift_cluster.operations.evaluation.players import PlayerNameResolver, build_model_display_names, resolve_model
-from ringrift_cluster.protocol.games import GameQuery, GamesFile, GamesFiles, GamesFilter, Played, Playing, ShownGame
+from ringrift_cluster.operations.artifacts.game_statistics import (
+    list_spans,
+)
+from ringrift_cluster.operations.artifacts.games import (
+    find_model_and_nodes,
+    list_game_files,
+    name_players,
+    rank_nodes_to_read_game_file,
+)
+from ringrift_cluster.operations.artifacts.listings import validate_digest
+from ringrift_cluster.operations.lookups import resolve_config_filter
+from ringrift_cluster.protocol.game_statistics import SelfplayStatistics, SelfplayStatisticsQuery
+from ringrift_cluster.protocol.games import GameQuery, Played, Playing, ShownGame
 from ringrift_cluster.protocol.problems import Problem
 from ringrift_cluster.protocol.wire import encode_request
 from ringrift_cluster.relay.asgi_request import RELAYED_CALLER
-from statemachine.cluster.reliability import is_node_reliable
 from statemachine.errors import Code
-from statemachine.schema.artifacts import DEDUCTED_GAMES, DUPLICATE_GAMES, RECORDS
 from statemachine.schema.models import Model
-from statemachine.schema.peers import Peer
-from statemachine.state import State
 
 router = Router("games")
+router.add_reads({"/games": list_game_files})
 
 #: Time that a request waits for the game process. It is shorter than a voter's timeout for forwarded requests.
 WAIT_S = 6.0
-#: Maximum number of nodes to try for one request.
-MAX_NODES_TRIED = 3
-
-
-@router.get("/games", dependencies=[READ])
-def list_game_files(state: State, query: GamesFilter) -> GamesFiles:
-    """List a config's stored game files, newest first."""
-    kinds = (query.kind,) if query.kind else _choose_game_artifact_kinds(state, query.config)
-    newest_first: Iterator[tuple[int, str]] = merge(
-        *(reversed(state.index.artifacts.get((kind, query.config), ())) for kind in kinds), reverse=True
-    )
-    if query.after:
-        if (last := state.artifacts.get(query.after)) is None:
-            raise Problem(Code.EXPIRED, f"the cursor's file {query.after!r} is no longer stored; restart the listing")
-        newest_first = dropwhile(lambda key: key[0] >= last.seq, newest_first)
-    artifacts = [state.artifacts[digest] for _, digest in islice(newest_first, query.limit)]
-    names = build_model_display_names(state, {artifact.parent for artifact in artifacts}, None)
-    files = [
-        GamesFile(
-            artifact.digest,
-            artifact.config,
-            artifact.counts.get("games", 0),
-            artifact.created_at_ms,
-            names.get(artifact.parent, ""),
-            artifact.name,
-            artifact.kind,
-            artifact.counts.get(DUPLICATE_GAMES, 0),
-            artifact.counts.get(DEDUCTED_GAMES, 0),
-            artifact.node,
-            artifact.is_excluded,
-        )
-        for artifact in artifacts
-    ]
-    after = artifacts[-1].digest if len(artifacts) == query.limit else ""
-    return GamesFiles(files, after, *_count_games_by_kind(state, query.config, kinds))
-
-
-def _choose_game_artifact_kinds(state: State, key: str) -> tuple[str, ...]:
-    """Return the artifact kinds that contain each of a config's games once."""
-    config = state.config(key)
-    has_records = config is not None and RECORDS in _list_output_kinds(state, config.selfplay.stage.template)
-    return (RECORDS,) if has_records else ("games", RECORDS)
-
-
-def _list_output_kinds(state: State, template_name: str) -> set[str]:
-    template = state.template(template_name)
-    return {rule.kind for rule in template.outputs} if template is not None else set()
-
-
-def _count_games_by_kind(state: State, key: str, kinds: tuple[str, ...]) -> tuple[int, int]:
-    """Return how many of a config's games were stored as one of `kinds`, and how many only as training data."""
-    totals, config = state.totals.get(key), state.config(key)
-    if totals is None:
-        return 0, 0
-    if "games" in kinds:
-        games = totals.games
-    else:
-        games = 0 if "games" in _choose_game_artifact_kinds(state, key) else totals.played_game_count
-    other_kind_games = totals.games - games
-    # Both kinds of output are stored as records if an evaluation writes them.
-    if (
-        RECORDS in kinds
-        and config is not None
-        and {"games", RECORDS} & _list_output_kinds(state, config.gate.stage.template)
-    ):
-        games += totals.evaluation_games
-    return games, other_kind_games
 
 
 @router.get(
@@ -125,7 +60,7 @@ async def get_game_positions(call: RequestContext, digest: str, query: GameQuery
     """
     own_node_id = call.services.replica.status().node_id
     nodes = await read_state(
-        call, lambda state: _rank_nodes_to_read_game_file(state, validate_digest(digest), own_node_id), query
+        call, lambda state: rank_nodes_to_read_game_file(state, validate_digest(digest), own_node_id), query
     )
     if RELAYED_CALLER not in call.scope:
         request = ForwardedRequest("GET", f"/games/{digest}", urlencode({"number": query.number, "last": query.last}))
@@ -150,46 +85,19 @@ async def get_game_positions(call: RequestContext, digest: str, query: GameQuery
         raise Problem("not_shown", f"game {query.number} cannot be shown: {error}") from None
     if game_positions[0].players:
         first = game_positions[0]
-        names = await read_state(call, lambda state: _name_players(state, digest, first.players))
+        names = await read_state(call, lambda state: name_players(state, digest, first.players))
         game_positions = (replace(first, players=names), *game_positions[1:])
     game = ShownGame(digest, query.number, positions.describe_game_result(game_positions[-1]), game_positions)
     return replace(game, positions=positions.keep_last_positions(game_positions, query.last)) if query.last else game
 
 
-def _name_players(state: State, digest: str, players: tuple[str, ...]) -> tuple[str, ...]:
-    """Replace the stored names that a referee has copied into a game record by the names that tests show."""
-    artifact = state.artifacts.get(digest)
-    if artifact is None:
-        return players
-    known_players = [name for name in players if extract_code_version_prefix(name) or name[:64] in state.models]
-    names = PlayerNameResolver(state, artifact.config).build_display_names(known_players)
-    return tuple(names.get(name, name)[: positions.MAX_PLAYER_NAME_LENGTH] for name in players)
-
-
-@router.post(
-    "/games/play",
-    dependencies=[SUBMIT],
-    responses=declare_error_codes("unreachable", "saturated", "busy", "not_played", "bad_move", Code.INELIGIBLE),
-)
+@router.write
 async def play_model_move(call: RequestContext, body: Playing) -> Played | Response:
-    """Get a model's reply to a human player's moves.
-
-    The model runs on a schedulable node and bypasses the work queue. If the move takes more than a few seconds, the
-    response is 503 `saturated`; retry the request to get the move.
-    """
     own_node_id = call.services.replica.status().node_id
-
-    def find_model_and_nodes(state: State) -> tuple[Model, list[str]]:
-        model = state.models[resolve_model(state, body.model, body.config)]
-        config = state.config(model.config)
-        if config is not None and body.player > config.players:
-            raise Problem(Code.INVALID, f"invalid player {body.player}: {model.config} has {config.players} players")
-        return model, _rank_nodes_to_run_model(state, model)
-
-    model, nodes = await read_state(call, find_model_and_nodes)
+    model, nodes = await read_state(call, lambda state: find_model_and_nodes(state, body))
     if RELAYED_CALLER in call.scope or nodes == [own_node_id]:
         return await _compute_move_on_this_node(call, model, body)
-    request = ForwardedRequest("POST", "/games/play", body=encode_request(replace(body, model=model.digest)))
+    request = ForwardedRequest("POST", body.route.path, body=encode_request(replace(body, model=model.digest)))
     problem = Problem(Code.INELIGIBLE, "no schedulable node can run the model; run `ringrift-node nodes` to see why")
     for node in nodes:
         try:
@@ -224,44 +132,12 @@ async def _compute_move_on_this_node(call: RequestContext, model: Model, body: P
     return Played(model.digest, model.config, f"g{model.generation}", moves, result, turns)
 
 
-def _rank_nodes_to_run_model(state: State, model: Model) -> list[str]:
-    """Return schedulable nodes that can run a model, preferring those that store its file.
+@router.get("/metrics/selfplay", tags=["configs"], dependencies=[READ])
+async def get_selfplay_statistics(call: RequestContext, query: SelfplayStatisticsQuery) -> SelfplayStatistics:
+    """Get the game length, the draws and the score of each seat in self-play.
 
-    The order is deterministic, so every node forwards requests for a model to the same nodes.
+    A config has at most 100 spans, which cover its whole run. It has none if its self-play program reports no
+    statistics.
     """
-    artifact = state.artifacts.get(model.digest)
-    if artifact is None:
-        raise Problem(Code.CONFLICT, f"the model file of {model.config} g{model.generation} is no longer stored")
-    candidates = [peer for peer in state.peers.values() if is_node_reliable(peer) and _is_node_schedulable(peer)]
-
-    def node_sort_key(peer: Peer) -> tuple[bool, int]:
-        return peer.peer not in artifact.holders, zlib.crc32(f"{peer.peer} {model.digest}".encode())
-
-    return [peer.peer for peer in sorted(candidates, key=node_sort_key) if state.host(peer.peer) is None][
-        :MAX_NODES_TRIED
-    ]
-
-
-def _is_node_schedulable(peer: Peer) -> bool:
-    return peer.facts.cpu_slots > 0 and not peer.draining and not peer.facts.not_ready
-
-
-def _rank_nodes_to_read_game_file(state: State, digest: str, own_node_id: str) -> list[str]:
-    """Return nodes that can read a game file, best first: live nodes that store it, or else schedulable nodes."""
-    artifact = state.artifacts.get(digest)
-    if artifact is None or artifact.kind not in ("games", RECORDS):
-        raise Problem(
-            Code.NOT_FOUND, f"game file {digest} is unknown or was deleted; GET /games lists the stored files"
-        )
-
-    def node_sort_key(peer: Peer) -> tuple[bool, bool, str]:
-        return not _is_node_schedulable(peer), peer.peer != own_node_id, peer.peer
-
-    holders = [state.peers[name] for name in artifact.holders if name in state.peers]
-    candidates = [peer for peer in holders if is_node_reliable(peer)]
-    candidates = candidates or [
-        peer for peer in state.peers.values() if is_node_reliable(peer) and _is_node_schedulable(peer)
-    ]
-    return [peer.peer for peer in sorted(candidates, key=node_sort_key) if state.host(peer.peer) is None][
-        :MAX_NODES_TRIED
-    ]
+    rows = await read_state_per_key(call, lambda state: resolve_config_filter(state, query.config), list_spans, query)
+    return SelfplayStatistics(dict(rows))

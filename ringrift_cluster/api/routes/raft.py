@@ -18,6 +18,7 @@ from ringrift_cluster.api.openapi import declare_binary_body, declare_response_m
 from ringrift_cluster.api.router import Router
 from ringrift_cluster.api.writes import admit
 from ringrift_cluster.connections.voters import FORWARDED_HEADER
+from ringrift_cluster.operations.cluster.voters import classify_connectivity
 from ringrift_cluster.operations.settings.proposed_values import refuse_unusual_numbers
 from ringrift_cluster.protocol.base import build_struct_from_attributes
 from ringrift_cluster.protocol.problems import Problem
@@ -178,21 +179,6 @@ async def get_replica_status(call: RequestContext) -> ReplicaStatus:
     The response contains the most recently published values, so the request is cheap and never blocks.
     """
     return call.services.get_replica_status()
-
-
-def classify_connectivity(status: ReplicaStatus) -> str:
-    """Classify this node's connectivity to the cluster as healthy, partial or unavailable."""
-    if status.leader_id is None or status.halted:
-        return "unavailable"
-    reachable = set(status.voters_heard)
-    if status.node_id in status.voters:
-        reachable.add(status.node_id)
-    elif status.role == "follower":
-        # A follower is connected to only one voter. If that voter knows a leader, the cluster has a quorum.
-        return "healthy" if status.ready else "partial"
-    if len(reachable) >= len(status.voters):
-        return "healthy"
-    return "partial" if len(reachable) > len(status.voters) // 2 else "unavailable"
 
 
 @router.get("/raft/status", dependencies=[READ])

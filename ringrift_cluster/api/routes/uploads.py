@@ -5,11 +5,7 @@ from __future__ import annotations
 import asyncio
 import re
 from collections.abc import AsyncIterator
-from typing import Annotated
 
-from msgspec import Meta, Struct
-
-from executors.engines.learner_checks import uses_builtin_trainer
 from executors.storage.download import write_stream_chunks
 from executors.storage.errors import FileTooLarge, WrongDigest
 from executors.storage.reservations import NoRoom
@@ -21,55 +17,30 @@ from ringrift_cluster.api.dependencies import NODE
 from ringrift_cluster.api.openapi import declare_binary_body, declare_error_codes
 from ringrift_cluster.api.reads import read_state
 from ringrift_cluster.api.router import Router
-from ringrift_cluster.api.routes.artifacts import validate_digest
 from ringrift_cluster.api.writes import commit_command
+from ringrift_cluster.operations.artifacts.listings import validate_digest
+from ringrift_cluster.operations.artifacts.transfers import (
+    UploadQuery,
+    plan_registration,
+    queues_imported_games,
+    validate_upload_parameters,
+)
 from ringrift_cluster.protocol.artifacts import (
     Received,
     Stored,
 )
 from ringrift_cluster.protocol.problems import ClientDisconnected, Problem
 from statemachine.commands.artifacts import (
-    AddGames,
     AddHolder,
-    AddInitialModel,
-    AddModel,
-    QueueGames,
-    RegisterArtifact,
 )
 from statemachine.errors import Code
 from statemachine.replica import caller_authorization
-from statemachine.state import State
-from statemachine.types import MAX_COUNT, Scope
+from statemachine.types import Scope
 
 router = Router("artifacts")
 
 _CONTENT_RANGE = re.compile(r"bytes ([0-9]{1,18})-([0-9]{1,18})/([0-9]{1,18})")
 _SIZE_ONLY_RANGE = re.compile(r"bytes \*/([0-9]{1,18})")
-
-
-class UploadQuery(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    kind: Annotated[
-        str,
-        Meta(
-            max_length=128,
-            description="Kind of a new artifact, such as model or games. Not needed for a copy of a known artifact.",
-        ),
-    ] = ""
-    config: Annotated[str, Meta(max_length=64, description="Config that the artifact belongs to, if any.")] = ""
-    staged: Annotated[
-        bool, Meta(description="Store an output that its job has not reported yet, without registering it.")
-    ] = False
-    games: Annotated[
-        int,
-        Meta(ge=0, le=MAX_COUNT, description="For kind `games`: number of games to add to the config as newly played."),
-    ] = 0
-    name: Annotated[
-        str,
-        Meta(max_length=256, description="File name of games or of a model. Its extension identifies the format."),
-    ] = ""
-    initial: Annotated[
-        bool, Meta(description="For kind `model`: the model is untrained, so it is `g0` if its config has no model.")
-    ] = False
 
 
 @router.get("/artifacts/{digest}/upload", dependencies=[NODE], responses=declare_error_codes(Code.CONFLICT))
@@ -123,7 +94,7 @@ async def upload_artifact(call: RequestContext, digest: str, query: UploadQuery)
     validate_digest(digest)
     services = call.services
     check_intended_receiver(call, services.replica.status().node_id)
-    await _validate_upload_query(call, digest, query)
+    _validate_upload_query(call, digest, query)
     if query.staged:
         # This removes a corrupt copy, which the upload then replaces.
         await asyncio.to_thread(services.files.blobs.keep_file_if_already_stored, digest)
@@ -146,44 +117,27 @@ async def upload_artifact(call: RequestContext, digest: str, query: UploadQuery)
         call.status = 202
         return Received(size, True)
     node = services.replica.status().node_id
-    if _is_registered_artifact(services, digest) and not query.kind:
-        command: AddHolder | RegisterArtifact | AddGames | AddModel = AddHolder(digest, node)
-    elif query.games:
-        is_queued = await read_state(call, lambda state: _queues_imported_games(state, query.config))
-        command = (QueueGames if is_queued else AddGames)(digest, size, query.config, node, query.games, query.name)
-    elif query.initial:
-        command = AddInitialModel(digest, size, query.config, node, query.name)
-    elif query.kind == "model" and query.name:
-        command = AddModel(digest, size, query.config, node, query.name)
-    else:
-        kind = query.kind or "file"
-        command = RegisterArtifact(digest=digest, size_bytes=size, artifact_kind=kind, config=query.config, peer=node)
+    is_queued = bool(query.games) and await read_state(call, lambda state: queues_imported_games(state, query.config))
+    is_copy = _is_registered_artifact(services, digest) and not query.kind
+    command = AddHolder(digest, node) if is_copy else plan_registration(digest, size, node, query, is_queued=is_queued)
     # The node registers its copy under its own identity, but a follower's token is not enough to add a model.
     if not (command.required_scope is Scope.ADMIN and call.caller.scope is Scope.ADMIN):
         call.caller = ANONYMOUS
         caller_authorization.set("")
     outcome = await commit_command(call, command)
     services.files.blobs.mark_as_listed([digest])
-    is_new = not isinstance(command, AddHolder) and bool(outcome.result)
-    return Stored(digest, size, is_new, outcome.index)
+    return Stored(digest, size, not is_copy and bool(outcome.result), outcome.index)
 
 
-async def _validate_upload_query(call: RequestContext, digest: str, query: UploadQuery) -> None:
+def _validate_upload_query(call: RequestContext, digest: str, query: UploadQuery) -> None:
     """Raise Problem before the node receives gigabytes that it would then reject."""
     if is_signed_by_node(call):
         if query.kind:
             raise Problem("unauthorized", "a signed upload cannot register an artifact; omit `kind`, or send a token")
         if not query.staged and not _is_registered_artifact(call.services, digest):
             raise Problem(Code.NOT_FOUND, f"this node does not know artifact {digest} yet; retry later")
-    if query.staged and (query.kind or query.config or query.games):
-        raise Problem(
-            Code.INVALID, "a staged upload is described by its job's result; omit `kind`, `config` and `games`"
-        )
-    if query.games and (query.kind != "games" or not query.config):
-        raise Problem(Code.INVALID, "the `games` parameter requires `kind=games` and a `config`")
+    validate_upload_parameters(query)
     if query.initial:
-        if query.kind != "model" or not query.config:
-            raise Problem(Code.INVALID, "the `initial` parameter requires `kind=model` and a `config`")
         call.authorize(Scope.ADMIN)
     is_named_model = query.kind == "model" and query.name
     if is_named_model and call.caller.scope is not Scope.ADMIN and call.services.replica.status().role == "follower":
@@ -192,13 +146,6 @@ async def _validate_upload_query(call: RequestContext, digest: str, query: Uploa
             f"token {call.caller.name!r} has scope {call.caller.scope}, but a follower adds a model with a `name` "
             "only for scope admin; omit `name`, or upload the model to a voter",
         )
-
-
-def _queues_imported_games(state: State, key: str) -> bool:
-    config = state.stored_configs.get(key)
-    if config is None or key in state.branches:
-        return False
-    return uses_builtin_trainer(config, state.template(config.training.stage.template))
 
 
 def _is_registered_artifact(services: Services, digest: str) -> bool:

@@ -11,13 +11,12 @@ from ringrift_cluster.cli.commands.removals import remove_artifacts
 from ringrift_cluster.cli.core.command import Group
 from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.core.parameters import Argument, Option
-from ringrift_cluster.cli.core.shared_options import Limit, Reason
+from ringrift_cluster.cli.core.shared_options import Limit
 from ringrift_cluster.cli.core.unknown_names import warn_unknown_filter
 from ringrift_cluster.cli.render.format import format_byte_size, shorten_digest
-from ringrift_cluster.cli.render.output import make_outcome_renderer
 from ringrift_cluster.cli.render.styles import join_styled, style_state
 from ringrift_cluster.cli.render.table import Cells, Printable, Table
-from ringrift_cluster.protocol.artifacts import ArtifactView, NodeFiles, SyncStatus
+from ringrift_cluster.protocol.artifacts import ArtifactView, NodeFiles, Sync, SyncStatus
 
 app = Group(help="Manage stored files and their copies.")
 app.command("remove")(remove_artifacts)
@@ -161,9 +160,9 @@ def _format_sync_status(value: SyncStatus) -> Iterable[Printable]:
 
 
 @app.command("sync")
-def trigger_artifact_sync(call: CliContext, reason: Reason = "") -> None:
+def trigger_artifact_sync(call: CliContext, request: Sync) -> None:
     """Check files on all nodes now and create missing copies."""
-    call.emit(call.client.sync(reason=reason), make_outcome_renderer("every node is checking its files"))
+    call.send(request, "every node is checking its files")
 
 
 app.command("orphans")(orphans.list_orphaned_files)

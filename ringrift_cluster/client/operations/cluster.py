@@ -13,7 +13,7 @@ from ringrift_cluster.client.operations.filters import filter_operation
 from ringrift_cluster.client.operations.operation import OperationGroup, operation, stream_operation
 from ringrift_cluster.client.paths import build_resource_path
 from ringrift_cluster.client.session import EmitValueStep, Flow, Next, RequestFailure, StreamFlow
-from ringrift_cluster.protocol.base import Outcome, View
+from ringrift_cluster.protocol.base import View
 from ringrift_cluster.protocol.costs import CostQuery, CostTable
 from ringrift_cluster.protocol.events import EventQuery
 from ringrift_cluster.protocol.history import DEFAULT_SERIES, History, HistoryQuery
@@ -21,7 +21,7 @@ from ringrift_cluster.protocol.overview import Overview, OverviewQuery
 from ringrift_cluster.protocol.problems import ProblemDocument
 from ringrift_cluster.protocol.settings import Change, SettingChanged, SettingList, SettingView
 from ringrift_cluster.protocol.status import Status
-from ringrift_cluster.protocol.voters import FeatureLevel, Leader, Raise, Transfer, Transferred
+from ringrift_cluster.protocol.voters import FeatureLevel, Leader, Transfer, Transferred
 from ringrift_cluster.protocol.wire import encode_request
 from ringrift_cluster.protocol.writes import Write
 from statemachine.replica import ReplicaStatus
@@ -71,9 +71,7 @@ class ClusterOperations(OperationGroup):
     @operation
     def transfer_leadership(self, target: str | None = None) -> Flow[Transferred]:
         """Transfer leadership to a voter. The request is not retried, because a retry would start a second transfer."""
-        response = yield from self.session.send_write(
-            "/admin/election/start", Transferred, Transfer(target), retry=False
-        )
+        response = yield from self.session.send(Transfer(target), retry=False)
         self.session.leader_url = None
         return response
 
@@ -81,11 +79,6 @@ class ClusterOperations(OperationGroup):
     def feature_level(self) -> Flow[FeatureLevel]:
         """Return the cluster's feature level and the levels that its nodes support."""
         return self.session.get("/admin/feature-level", FeatureLevel)
-
-    @operation
-    def raise_feature_level(self, level: int) -> Flow[Outcome]:
-        """Raise the cluster's feature level to enable that level's features. Every node must support the level."""
-        return self.session.send_command("/admin/feature-level", Raise(level))
 
     @operation
     def settings(self) -> Flow[SettingList]:

@@ -29,7 +29,7 @@ from ringrift_cluster.protocol.artifacts import (
 from ringrift_cluster.protocol.base import Cursor, Outcome
 from ringrift_cluster.protocol.games import GameQuery, GamesFiles, GamesFilter, Played, Playing, ShownGame
 from ringrift_cluster.protocol.problems import ProblemDocument
-from ringrift_cluster.protocol.wire import decode_response, encode_request
+from ringrift_cluster.protocol.wire import encode_request
 
 #: Chunk size for uploads and downloads.
 PIECE_BYTES = 4 * 1024 * 1024
@@ -118,10 +118,7 @@ class FileOperations(OperationGroup):
         The last of the response's `positions` lists the legal `moves` by name. To continue, append one of them to the
         response's `moves` and pass that list to the next call.
         """
-        body = encode_request(Playing(model=model, config=config, moves=tuple(moves), player=player))
-        headers = {"content-type": "application/json"}
-        response = yield from self.session.send_request("POST", "/games/play", body=body, headers=headers)
-        return decode_response(response.body, Played)
+        return self.session.send_to_any_node(Playing(model=model, config=config, moves=tuple(moves), player=player))
 
     def _upload_chunks(self, path: Path, query: dict[str, str]) -> Flow[Stored]:
         # Imported lazily because it loads OpenSSL, which most commands do not need.
@@ -171,4 +168,4 @@ class FileOperations(OperationGroup):
     @operation
     def sync(self, *, reason: str = "") -> Flow[Outcome]:
         """Make every node check its stored artifacts now."""
-        return self.session.send_command("/admin/sync/trigger", Sync(reason))
+        return self.session.send(Sync(reason))

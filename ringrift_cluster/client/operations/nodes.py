@@ -4,12 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from msgspec import Struct
-
 from ringrift_cluster.client.operations.filters import filter_operation
 from ringrift_cluster.client.operations.operation import OperationGroup, operation
 from ringrift_cluster.client.paths import build_resource_path
-from ringrift_cluster.client.session import Flow, Session
+from ringrift_cluster.client.session import Flow
 from ringrift_cluster.protocol.admin import RestartOrder, Shutdown, ShuttingDown
 from ringrift_cluster.protocol.base import ALL_ROWS, Outcome, Settled, View
 from ringrift_cluster.protocol.doctor import DoctorReport, DoctorRequest
@@ -25,8 +23,7 @@ from ringrift_cluster.protocol.peers import (
     Undrain,
 )
 from ringrift_cluster.protocol.relay import RelayStatus
-from ringrift_cluster.protocol.voters import VoterChange, VoterList, VotersChanged
-from ringrift_cluster.protocol.wire import decode_response, encode_request
+from ringrift_cluster.protocol.voters import VoterAddition, VoterList, VoterRemoval, VotersChanged
 
 #: Additional timeout for requests that may be relayed to the target node through other nodes.
 RELAYED_S = 20.0
@@ -48,11 +45,7 @@ class NodeOperations(OperationGroup):
     @operation
     def doctor(self, node_id: str | None = None) -> Flow[DoctorReport]:
         """Run diagnostics on a node or SSH host (default: the contacted node). A failed check does not raise."""
-        body, headers = encode_request(DoctorRequest(node_id)), {"content-type": "application/json"}
-        response = yield from self.session.send_request(
-            "POST", "/admin/doctor", body=body, headers=headers, timeout_s=RELAYED_S
-        )
-        return decode_response(response.body, DoctorReport)
+        return self.session.send_to_any_node(DoctorRequest(node_id), timeout_s=RELAYED_S)
 
     @operation
     def drain(self, node_id: str, *, reason: str = "", deadline_s: float = 0.0) -> Flow[Outcome]:
@@ -82,14 +75,12 @@ class NodeOperations(OperationGroup):
     @operation
     def add_voter(self, node_id: str, request_id: str = "") -> Flow[VotersChanged]:
         """Promote a follower to voter, after it has caught up with the Raft log."""
-        body = VoterChange(node_id=node_id)
-        return self.session.send_write("/admin/voters/add", VotersChanged, body, request_id=request_id)
+        return self.session.send(VoterAddition(node_id=node_id), request_id=request_id)
 
     @operation
     def remove_voter(self, node_id: str, request_id: str = "") -> Flow[VotersChanged]:
         """Remove a node from the set of voters. If the node is the leader, it transfers leadership first."""
-        body = VoterChange(node_id=node_id)
-        return self.session.send_write("/admin/voters/remove", VotersChanged, body, request_id=request_id)
+        return self.session.send(VoterRemoval(node_id=node_id), request_id=request_id)
 
     @operation
     def channels(self) -> Flow[RelayStatus]:
@@ -99,12 +90,12 @@ class NodeOperations(OperationGroup):
     @operation
     def shutdown(self, *, reason: str = "", stop_jobs: bool = False, node_id: str | None = None) -> Flow[ShuttingDown]:
         """Stop the node `node_id` (default: the node at the first address). The request is never retried."""
-        return _send_shutdown_without_retry(self.session, "/admin/shutdown", Shutdown(reason, node_id, stop_jobs))
+        return self.session.send_to_any_node(Shutdown(reason, node_id, stop_jobs), retry=False, timeout_s=RELAYED_S)
 
     @operation
     def restart(self, *, reason: str = "", node_id: str | None = None) -> Flow[ShuttingDown]:
         """Restart the node `node_id` (default: the node at the first address). The request is never retried."""
-        return _send_shutdown_without_retry(self.session, "/admin/restart", RestartOrder(reason, node_id))
+        return self.session.send_to_any_node(RestartOrder(reason, node_id), retry=False, timeout_s=RELAYED_S)
 
     @operation
     def fleet(self) -> Flow[Fleet]:
@@ -125,11 +116,3 @@ class NodeOperations(OperationGroup):
             response = yield from self.session.send(body)
             results += response.results
         return results
-
-
-def _send_shutdown_without_retry(session: Session, path: str, body: Struct) -> Flow[ShuttingDown]:
-    encoded, headers = encode_request(body), {"content-type": "application/json"}
-    response = yield from session.send_request(
-        "POST", path, body=encoded, headers=headers, retry=False, timeout_s=RELAYED_S
-    )
-    return decode_response(response.body, ShuttingDown)

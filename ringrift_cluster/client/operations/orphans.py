@@ -31,19 +31,19 @@ class OrphanOperations(OperationGroup):
     @operation
     def register_orphans(self, files: Sequence[RegisterOrphan]) -> Flow[Outcomes]:
         """Register up to 200 orphaned files from another cluster as artifacts of this cluster."""
-        return self.session.send_write("/sync/orphans/register", Outcomes, OrphanRegistration.from_commands(files))
+        return self.session.send(OrphanRegistration.from_commands(files))
 
     @operation
     def purge_orphans(self, node_id: str, digests: Sequence[str], *, holder: str = "") -> Flow[PurgedOrphans]:
         """Delete up to 200 orphaned files from a node, or from the bucket `holder` that the node audits."""
         body = OrphanPurge(holder or node_id, list(digests))
-        return self._relay_request_to_node(node_id, "/sync/orphans/purge", PurgedOrphans, method="POST", body=body)
+        return self._relay_request_to_node(node_id, body.route.path, PurgedOrphans, method="POST", body=body)
 
     @operation
     def claim_bucket(self, node_id: str, holder: str) -> Flow[ClaimedBucket]:
         """Take over a bucket from another cluster, through a node with access to it. No file is deleted."""
         return self._relay_request_to_node(
-            node_id, "/sync/bucket/claim", ClaimedBucket, method="POST", body=BucketClaim(holder)
+            node_id, BucketClaim.route.path, ClaimedBucket, method="POST", body=BucketClaim(holder)
         )
 
     def _relay_request_to_node[T](self, node_id: str, path: str, kind: type[T], **request: object) -> Flow[T]:

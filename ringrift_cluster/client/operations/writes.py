@@ -20,6 +20,7 @@ from ringrift_cluster.protocol import (
     settings,
     ssh_tournaments,
     tournaments,
+    voters,
     work,
 )
 
@@ -40,6 +41,15 @@ class WriteOperations(OperationGroup):
         While the cluster is paused, no work items are scheduled or claimed. Job reports and reads are still served.
         """
         return self.session.send(admin.Pause(paused=paused, reason=reason))
+
+    @operation
+    def raise_feature_level(self, level: int) -> Flow[base.Outcome]:
+        """Raise the feature level at once, even if it is held.
+
+        This node, all voters and all live nodes must support the new level. The level cannot be lowered, so a request
+        for a level that the cluster has already reached succeeds and changes nothing. `result` is the cluster's level.
+        """
+        return self.session.send(voters.Raise(level=level))
 
     @operation
     def readmit(self, node_id: str, trust: bool = False) -> Flow[base.Outcome]:

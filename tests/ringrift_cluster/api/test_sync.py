@@ -10,7 +10,7 @@ import pytest
 from executors.agent.artifacts.service import StorageService
 from executors.types import Fetching, StorageStatus
 from ringrift_cluster.api.context import Services
-from ringrift_cluster.api.routes import artifact_replication
+from ringrift_cluster.operations.artifacts import replication as artifact_replication
 from statemachine.commands.artifacts import AddHolder, RegisterArtifact, ReportCorruptCopy
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.peers import JoinPeer

@@ -5,7 +5,6 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from ringrift_cluster.api.routes.admin import find_stale_jobs
 from ringrift_cluster.controllers.health.replacement import is_replacement_expected
 from ringrift_cluster.diagnostics.pipeline import PipelineInspector
 from ringrift_cluster.diagnostics.waits import explain_stalled_queue, is_item_blocked
@@ -13,6 +12,7 @@ from ringrift_cluster.diagnostics.why import SchedulingExplainer
 from ringrift_cluster.extensions.learner.game_module_settings import build_game_module_templates
 from ringrift_cluster.monitoring.alerts.grouping import group_into_alerts
 from ringrift_cluster.monitoring.alerts.lease_waits import find_lease_waits
+from ringrift_cluster.operations.nodes.stale_jobs import find_stale_jobs
 from ringrift_cluster.operations.work.item_views import get_work_item
 from ringrift_cluster.protocol.base import View
 from statemachine.commands.jobs import ReinstateJob, ReplaceJob

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from ringrift_cluster.api.routes.games import list_game_files
 from ringrift_cluster.controllers.garbage_collection import find_expired_artifacts
+from ringrift_cluster.operations.artifacts.games import list_game_files
 from ringrift_cluster.protocol.games import GamesFilter
 from statemachine.commands.artifacts import RegisterArtifact
 from statemachine.feature_levels import GAME_RECORDS, SUPPORTED_FEATURE_LEVEL

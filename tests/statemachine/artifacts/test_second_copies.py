@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from ringrift_cluster.api.routes.artifact_replication import _build_sync_status
 from ringrift_cluster.monitoring.alerts.current import find_state_alerts
+from ringrift_cluster.operations.artifacts.replication import build_sync_status
 from statemachine.artifacts.last_copies import COPY_MS
 from statemachine.artifacts.replication import FALLBACK_FOR, plan_copies
 from statemachine.artifacts.second_copies import ESSENTIAL_CANDIDATES, SecondCopies
@@ -162,7 +162,7 @@ def test_a_single_copy_raises_an_alert_only_if_another_permanent_machine_exists(
     assert count_alerted_files(make_planned_copies(cluster)) == 0
     cluster.apply_steps(LeavePeer("b", 1))
     assert count_alerted_files(cluster) == len(ESSENTIAL)
-    status = _build_sync_status(cluster.state, measure_shortfall(cluster.state), 0, "a", None)
+    status = build_sync_status(cluster.state, measure_shortfall(cluster.state), 0, "a", None)
     assert (status.state, status.missing_copies, len(status.failures)) == ("SYNCING", len(ESSENTIAL), 1)
     cluster.apply_steps(RemovePeer("b"))
     assert count_alerted_files(cluster) == 0

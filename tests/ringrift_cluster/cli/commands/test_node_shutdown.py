@@ -9,7 +9,7 @@ import pytest
 from msgspec.structs import replace
 
 from ringrift_cluster.api.context import Services
-from ringrift_cluster.api.routes import quorum
+from ringrift_cluster.api.routes import voters as voter_routes
 from ringrift_cluster.cli.commands import node_shutdown
 from ringrift_cluster.cli.core.exit_codes import EXIT_REFUSED, EXIT_UNAVAILABLE
 from ringrift_cluster.client import Client, Unavailable
@@ -39,7 +39,7 @@ def statuses(server: tuple[Services, str], monkeypatch: pytest.MonkeyPatch) -> d
     async def query_voter_statuses(call: Any) -> dict[str, ReplicaStatus]:
         return reports
 
-    monkeypatch.setattr(quorum, "query_voter_statuses", query_voter_statuses)
+    monkeypatch.setattr(voter_routes, "query_voter_statuses", query_voter_statuses)
     return reports
 
 

@@ -12,10 +12,10 @@ import pytest
 
 from executors.game_rules.trial_reports import TrialReport
 from executors.workloads import shards
-from ringrift_cluster.api.routes import removals
 from ringrift_cluster.cli.core.exit_codes import EXIT_NOT_FOUND, EXIT_REFUSED, EXIT_USAGE
 from ringrift_cluster.client import Client
 from ringrift_cluster.extensions.learner import game_trials, import_games, record_converter
+from ringrift_cluster.operations.artifacts import removals
 from statemachine.schema.artifacts import Artifact
 from tests.ringrift_cluster.extensions.learner.test_game_module import Cluster
 from tests.ringrift_cluster.extensions.learner.test_game_module import cluster as cluster

@@ -1,69 +1,41 @@
-"""Route that lets an operator remove artifacts."""
+"""Selects the artifacts that an operator asks to remove."""
 
 from __future__ import annotations
 
 from bisect import bisect_left
+from itertools import batched
 
 from executors.game_records.conversion import SHARD_SUFFIX
-from ringrift_cluster.api.call import RequestContext
-from ringrift_cluster.api.dependencies import ADMIN
-from ringrift_cluster.api.reads import read_state
-from ringrift_cluster.api.router import Router
-from ringrift_cluster.api.writes import commit_command, commit_deduplicated
-from ringrift_cluster.protocol.base import Outcome, View
+from ringrift_cluster.operations.artifacts.listings import MIN_DIGITS
 from ringrift_cluster.protocol.problems import Problem
 from ringrift_cluster.protocol.removals import FileRemoval
 from statemachine.commands.artifacts import MAX_REMOVED_FILES, RemoveArtifacts
 from statemachine.errors import Code
-from statemachine.replica import Consistency
 from statemachine.schema.artifacts import Artifact
 from statemachine.state import State
 
-router = Router("artifacts")
 
-#: Minimum length of a digest prefix. With a shorter prefix, a typo could match the wrong artifact.
-MIN_DIGITS = 8
-
-
-@router.post("/artifacts/remove", dependencies=[ADMIN])
-async def remove_artifacts(call: RequestContext, body: FileRemoval) -> Outcome:
-    """Remove artifacts from the cluster and delete their copies.
-
-    Pipeline training jobs that read a removed artifact are cancelled and requeued without it. The request is rejected
-    if any of the artifacts is needed for another purpose. The result lists the digests in `removed` and the affected
-    work items in `cancelled`.
-    """
+def validate_selection(body: FileRemoval) -> None:
     if bool(body.files) == bool(body.node_id) or (body.max_age_seconds and not body.node_id):
         raise Problem(Code.INVALID, "invalid selection: expected either `files`, or `node_id` with an optional age")
-    view = View(consistency=Consistency.LINEARIZABLE)
-    if body.node_id:
-        digests = await read_state(call, lambda state: _list_digests_of_node(state, body), view)
-    else:
-        artifacts = await read_state(call, lambda state: _list_removal_candidates(state, body), view)
-        digests = tuple(dict.fromkeys(_resolve_digests(artifacts, body)))
+
+
+def read_removal_candidates(state: State, body: FileRemoval) -> tuple[list[Artifact], int]:
+    """Return the artifacts of the request's kind and config, and the time at which its maximum age begins."""
+    since_ms = state.clock.find_earliest_time_ms(round(body.max_age_seconds * 1000)) if body.max_age_seconds else 0
+    artifacts = state.artifacts.values()
+    return [file for file in artifacts if body.kind in ("", file.kind) and body.config in ("", file.config)], since_ms
+
+
+def plan_removal(artifacts: list[Artifact], since_ms: int, body: FileRemoval) -> list[RemoveArtifacts]:
+    """Return the commands that remove the selected files. This sorts the candidates, so it runs outside the read."""
+    digests = _list_digests_of_node(artifacts, since_ms, body) if body.node_id else _resolve_digests(artifacts, body)
     reason = body.reason or "removed by an operator"
     # The name of a large import stands for more files than one command holds.
-    *earlier_commands, last_command = (
-        RemoveArtifacts(reason, digests[start : start + MAX_REMOVED_FILES])
-        for start in range(0, len(digests), MAX_REMOVED_FILES)
-    )
-    outcomes = [await commit_command(call, command) for command in earlier_commands]
-    outcomes.append(await commit_deduplicated(call, last_command, body.request_id))
-    lists = {name: [value for outcome in outcomes for value in outcome.result[name]] for name in outcomes[0].result}
-    return Outcome(lists, outcomes[-1].index)
+    return [RemoveArtifacts(reason, batch) for batch in batched(digests, MAX_REMOVED_FILES, strict=False)]
 
 
-def _list_removal_candidates(state: State, body: FileRemoval) -> list[Artifact]:
-    return [
-        artifact
-        for artifact in state.artifacts.values()
-        if body.kind in ("", artifact.kind) and body.config in ("", artifact.config)
-    ]
-
-
-def _list_digests_of_node(state: State, body: FileRemoval) -> tuple[str, ...]:
-    since_ms = state.clock.find_earliest_time_ms(round(body.max_age_seconds * 1000)) if body.max_age_seconds else 0
-    files = _list_removal_candidates(state, body)
+def _list_digests_of_node(files: list[Artifact], since_ms: int, body: FileRemoval) -> tuple[str, ...]:
     digests = tuple(file.digest for file in files if file.node == body.node_id and file.created_at_ms >= since_ms)
     if not digests:
         scope = f" of {body.config}" if body.config else ""
@@ -102,4 +74,4 @@ def _resolve_digests(artifacts: list[Artifact], body: FileRemoval) -> tuple[str,
         if len(matches) > 1 and (matches is by_digest or not queued_digests.issuperset(matches)):
             raise Problem(Code.INVALID, f"{name!r} matches both {matches[0]} and {matches[1]}; specify the full digest")
         digests += matches
-    return tuple(digests)
+    return tuple(dict.fromkeys(digests))

@@ -1,0 +1,1 @@
+"""The rules and views of the operations on artifacts and game files."""
