@@ -170,7 +170,8 @@ class Session:
         response = yield from self.send_request(
             "POST", request.route.path, body=body, headers=headers, retry=retry, timeout_s=timeout_s
         )
-        return _decode_reply(response, get_reply_type(type(request)))
+        reply_type: type[Reply] = get_reply_type(type(request))
+        return _decode_reply(response, reply_type)
 
     def send_write[T](
         self, path: str, kind: type[T], body: object, *, method: str = "POST", request_id: str = "", retry: bool = True

@@ -19,7 +19,7 @@ This package is the lowest layer of the server. Compatibility code that belongs 
 | records, commands and settings of released feature levels | `SinceLevel` in `statemachine/versioned_structs.py` |
 | self-play parameters given as top-level fields | `start_selfplay` in `ringrift_cluster/api/routes/work.py` |
 | `capabilities` of a claim, `participants` of an SSH tournament | alias fields in `ringrift_cluster/protocol/` |
-| gauges whose names end in `_total` | `ringrift_cluster/api/routes/metrics.py` |
+| gauges whose names end in `_total` | `ringrift_cluster/monitoring/prometheus.py` |
 | the hosts file | `ringrift_cluster/fleet/hosts_file.py` |
 | `ledger.sqlite` without its newer columns | `executors/agent/state_db.py` |
 """

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
 from msgspec.structs import astuple, replace
 
-from ringrift_cluster.protocol.costs import NodeCost
+from ringrift_cluster.protocol.costs import ConfigCost, CostRow, NodeCost
 from statemachine.accounting import costs, prices
 from statemachine.clock import TimeRange
 from statemachine.schema.job_times import JobTime
@@ -121,3 +122,41 @@ def _compute_machine_uptime_cost(state: State, name: str, time_range: TimeRange)
             # A machine that accepts no jobs, such as a dedicated voter, counts as one idle slot if it has a price.
             parts.append(Cost(machine_ms or duration_ms, period.microcents * duration_ms // prices.MICROCENTS_PER_CENT))
     return costs.sum_costs(parts)
+
+
+def descending_cost_sort_key(cost: Cost) -> tuple[int, int]:
+    return -cost.cent_ms, -cost.machine_ms
+
+
+def sum_costs_by_config(rows: Iterable[CostRow]) -> list[ConfigCost]:
+    job_counts = Counter[str]()
+    costs_by_config: dict[str, list[Cost]] = defaultdict(list)
+    for row in rows:
+        job_counts[row.config] += row.jobs
+        costs_by_config[row.config].append(row.cost)
+    sums = (ConfigCost(config, jobs, costs.sum_costs(costs_by_config[config])) for config, jobs in job_counts.items())
+    return sorted(sums, key=lambda row: (*descending_cost_sort_key(row.cost), row.config))
+
+
+def compute_job_charges(state: State, rows: Iterable[Job | JobTime], time_range: TimeRange) -> list[JobCharge]:
+    return [
+        compute_job_charge(state, row, time_range)
+        if isinstance(row, Job)
+        else compute_charge_of_deleted_jobs(state, row, time_range)
+        for row in rows
+    ]
+
+
+def group_job_charges(job_charges: Iterable[JobCharge]) -> tuple[list[CostRow], dict[str, list[JobCharge]]]:
+    """Return the sum for each config and node, most expensive first, and the charges of each node."""
+    charges_by_node: dict[str, list[JobCharge]] = defaultdict(list)
+    charges_by_key: dict[tuple[str, str], list[JobCharge]] = defaultdict(list)
+    for charge in job_charges:
+        charges_by_node[charge.node].append(charge)
+        charges_by_key[charge.config, charge.node].append(charge)
+    rows = [
+        CostRow(*key, sum(charge.jobs for charge in charges), costs.sum_costs(charge.cost for charge in charges))
+        for key, charges in charges_by_key.items()
+    ]
+    rows.sort(key=lambda row: (*descending_cost_sort_key(row.cost), row.config, row.node))
+    return rows, charges_by_node

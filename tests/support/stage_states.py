@@ -7,9 +7,9 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from ringrift_cluster.api.routes.pipeline import build_pipeline_status
 from ringrift_cluster.diagnostics.activity import Activity, describe_activity
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
+from ringrift_cluster.operations.cluster.pipelines import build_pipeline_status
 from statemachine.commands.jobs import FailJob, ReportJob
 from statemachine.commands.peers import RecordHeartbeats
 from statemachine.errors import Done

@@ -14,9 +14,10 @@ from ringrift_cluster.api.dependencies import READ
 from ringrift_cluster.api.forward import ForwardedResponse, is_other_node, post_to_node
 from ringrift_cluster.api.reads import read_state
 from ringrift_cluster.api.router import Router
-from ringrift_cluster.api.routes import status as probes
+from ringrift_cluster.api.routes.status import check_liveness
 from ringrift_cluster.api.writes import commit_command, record_audit_event
 from ringrift_cluster.operations.cluster.feature_levels import get_feature_level, plan_level_raise
+from ringrift_cluster.operations.cluster.status import check_readiness
 from ringrift_cluster.operations.nodes.stale_jobs import (
     list_stale_jobs,
 )
@@ -45,8 +46,8 @@ async def get_component_health(call: RequestContext) -> AdminHealth:
     services = call.services
     replica_status = services.replica.status()
     return AdminHealth(
-        health=probes.check_liveness(services),
-        readiness=probes.check_readiness(replica_status, services.process.closing()),
+        health=check_liveness(services),
+        readiness=check_readiness(replica_status, services.process.closing()),
         replica=replica_status,
         agent=services.agent(),
         loops=dict(services.process.loops()),

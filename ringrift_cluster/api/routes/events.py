@@ -23,12 +23,15 @@ from ringrift_cluster.api.context import Services
 from ringrift_cluster.api.dependencies import READ, STREAM
 from ringrift_cluster.api.openapi import declare_response_media
 from ringrift_cluster.api.router import Router
-from ringrift_cluster.operations.cluster.event_sentences import add_sentence
-from ringrift_cluster.operations.lookups import resolve_config_filter
+from ringrift_cluster.operations.cluster.event_pages import (
+    PAGE,
+    EventPage,
+    add_sentences,
+    read_event_page,
+    read_first_event_page,
+)
 from ringrift_cluster.protocol.events import BOOKMARK_KIND, BOOKMARKS_HEADER, SENTENCES_HEADER, EventFilter, EventQuery
 from ringrift_cluster.protocol.problems import Problem, StreamInterrupted
-from statemachine import queries
-from statemachine.clock import ClusterClock
 from statemachine.errors import Code
 from statemachine.replica import ReadResult, ReplicaError, ReplicaStatus
 from statemachine.schema import TABLES, Row
@@ -124,64 +127,12 @@ router = Router("events")
 
 NDJSON = "application/x-ndjson"
 SSE = "text/event-stream"
-#: Maximum number of events read from the state at a time.
-PAGE = 500
 #: A list of fewer events is too small to be worth compressing.
 MIN_COMPRESSED_EVENTS = 50
 #: Interval between keepalive messages on a stream. A stream also checks for node shutdown at least once per second.
 KEEPALIVE_S = 15.0
 #: Minimum interval between polls for new events, which limits wakeups on a busy cluster.
 MIN_POLL_INTERVAL_S = 0.05
-
-
-class EventPage(Struct, frozen=True):
-    """A page of events, the sequence number to resume from, and an `EventsLost` event if events were missed."""
-
-    events: list[Event]
-    seq: int
-    lost: Event | None = None
-
-
-def read_event_page(state: State, since: int, *, from_first: bool = False) -> EventPage:
-    """Return the next page of retained events after sequence number `since`.
-
-    Sequence numbers are consecutive, so a gap before the first event means that events were lost. If `since` is 0, the
-    page starts at the oldest retained event, and a gap is reported only if `from_first` is set.
-    """
-    last_seq = state.cluster.event_seq
-    if since < 0 or since > last_seq:
-        return EventPage([], last_seq)
-    page_events = queries.events_after(state, since, PAGE)
-    first_seq = page_events[0].seq if page_events else last_seq + 1
-    lost = None
-    if (since or from_first) and first_seq > since + 1:
-        gap = {"from": str(since + 1), "to": str(first_seq - 1)}
-        lost = Event(
-            first_seq - 1, page_events[0].index if page_events else 0, state.now_ms, "EventsLost", "events", gap
-        )
-    return EventPage(page_events, page_events[-1].seq if page_events else last_seq, lost)
-
-
-def read_first_event_page(
-    state: State, query: EventQuery, choice: EventFilter, since: int, clock: ClusterClock
-) -> EventPage:
-    """Return the first page of an event stream. Raises Problem if the config does not exist."""
-    resolve_config_filter(state, query.config)
-    if since:
-        return read_event_page(state, since)
-    if query.last:
-        newest_first = filter(choice, queries.newest_events(state))
-        first = next(islice(newest_first, query.last - 1, None), None)
-        since = first.seq - 1 if first is not None else 0
-    if query.max_age_seconds:
-        begin_ms = clock.find_earliest_time_ms(round(query.max_age_seconds * 1000))
-        older = (event.seq for event in queries.newest_events(state) if event.at_ms < begin_ms)
-        since = max(since, next(older, 0))
-    return read_event_page(state, since, from_first=query.max_age_seconds > 0)
-
-
-def _add_sentences(events: list[Event], state: State) -> list[Event]:
-    return [add_sentence(state, event) for event in events]
 
 
 def encode_ndjson(event: Event) -> bytes:
@@ -287,7 +238,7 @@ async def stream_encoded_events(
             last_sent_seq = selected_events[-1].seq
         if selected_events and sentences:
             with suppress(ReplicaError):  # The events are still correct without their sentences.
-                selected_events = (await replica.read(partial(_add_sentences, selected_events))).value
+                selected_events = (await replica.read(partial(add_sentences, selected_events))).value
         # If the limit was reached, the rest of the page has not been examined.
         if bookmarks and left > 0 and event_page.seq != last_sent_seq:
             last_sent_seq = event_page.seq
@@ -308,9 +259,8 @@ async def stream_encoded_events(
                 yield b": alive\n\n" if sse else b"\n"
             await asyncio.sleep(MIN_POLL_INTERVAL_S)
             await replica.wait_for(read.index + 1, min(1.0, max(deadline - now, MIN_POLL_INTERVAL_S)))
-        after = event_page.seq
         try:
-            read = await replica.read(lambda state, after=after: read_event_page(state, after))  # type: ignore[misc]
+            read = await replica.read(partial(read_event_page, since=event_page.seq))
         except ReplicaError as error:
             # The response headers are already sent, so the status cannot report the error. The client can resume on
             # another node from its last `seq`.

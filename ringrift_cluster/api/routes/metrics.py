@@ -1,61 +1,73 @@
-"""Prometheus metrics, computed on each scrape from existing counters."""
+"""Routes for Prometheus metrics and for the last week of metric history, which only voters store."""
 
 from __future__ import annotations
 
 import asyncio
-import re
 import shutil
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
+from itertools import accumulate
 from pathlib import Path
 
-import psutil
 from fastapi import Response
-from prometheus_client import CollectorRegistry
-from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily, Metric
+from prometheus_client.core import CounterMetricFamily, HistogramMetricFamily, Metric
 from prometheus_client.exposition import CONTENT_TYPE_LATEST, generate_latest
 from prometheus_client.registry import Collector
 
-from executors.machine.disk_floor import FreeSpaceThreshold
-from executors.machine.gpu.health import GpuTelemetry
-from executors.machine.gpu.nvml import GpuReading
-from executors.machine.host import DiskSpace, read_free_memory_bytes, read_usable_memory_bytes
-from executors.text import numbers
+from executors.machine.host import DiskSpace
+from executors.storage.disk_errors import DiskError
 from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.api.compression import CompressibleResponse
 from ringrift_cluster.api.context import LATENCY_BUCKETS_S, Services
 from ringrift_cluster.api.dependencies import READ
-from ringrift_cluster.api.openapi import declare_response_media
-from ringrift_cluster.api.reads import read_state
+from ringrift_cluster.api.forward import ForwardedRequest, forward_request, to_streaming_response
+from ringrift_cluster.api.openapi import declare_error_codes, declare_response_media
+from ringrift_cluster.api.reads import read_state, read_state_per_key
 from ringrift_cluster.api.router import Router
 from ringrift_cluster.controllers.evaluation.rating_sources import RatingSource, read_rating_source
-from ringrift_cluster.diagnostics.machine_time import LOSSES, Account, FleetTime, get_fleet_time
-from ringrift_cluster.monitoring.alerts.deviations import DEVIATING_NODES, DIFFERING_AUDITS
-from ringrift_cluster.monitoring.alerts.failed_work import DEAD_LETTERS
-from ringrift_cluster.monitoring.alerts.gpus import IDLE_GPUS
-from ringrift_cluster.monitoring.alerts.late_work import STALLED
-from ringrift_cluster.monitoring.alerts.learning import NOT_LEARNING, latest_training_metrics
-from ringrift_cluster.monitoring.alerts.node_problems import NOT_READY
-from ringrift_cluster.monitoring.process_metrics import PROCESS_METRICS
+from ringrift_cluster.diagnostics.machine_time import FleetTime, get_fleet_time
+from ringrift_cluster.monitoring import champion_history
+from ringrift_cluster.monitoring.alerts.learning import latest_training_metrics
+from ringrift_cluster.monitoring.history_metrics import (
+    get_counter_name_for_rate,
+    list_series_of_deleted_configs,
+    read_cumulative_game_counts,
+)
+from ringrift_cluster.monitoring.history_store import MINUTE_S
+from ringrift_cluster.monitoring.prometheus import (
+    MAX_RATED_CONFIGS,
+    build_labelled_gauge,
+    build_process_metric,
+    collect_cluster_metrics,
+    collect_gpu_metrics,
+    collect_loss_and_plateau_metrics,
+    collect_machine_metrics,
+    collect_machine_time_metrics,
+    collect_rating_metrics,
+    gauge,
+)
+from ringrift_cluster.operations.lookups import split_commas
 from ringrift_cluster.protocol.base import View
+from ringrift_cluster.protocol.champions import ChampionPeriodView
+from ringrift_cluster.protocol.history import WEEK_S, History, HistoryQuery, SeriesSummary
+from ringrift_cluster.protocol.problems import Problem
 from statemachine import queries
+from statemachine.errors import Code
 from statemachine.queries import ClusterOverview
-from statemachine.query_results import Alarm, Ranking
+from statemachine.query_results import Alarm
 from statemachine.replica import ReplicaError
-from statemachine.schema.peers import PeerStatus
-from statemachine.schema.work import WorkStatus
 from statemachine.state import State
 
 router = Router("metrics")
 
-#: Maximum number of configs whose ratings are fitted for a scrape.
-MAX_RATED_CONFIGS = 64
 #: Timeout for reading the cluster state, after which a scrape omits cluster metrics. Prometheus waits 10 seconds.
 STATE_READ_TIMEOUT_S = 3.0
-#: Fields of `psutil.cpu_times()` that count as busy time.
-_BUSY_CPU_FIELDS = ("user", "nice", "system", "irq", "softirq", "steal")
-_CONFIG = re.compile(r"^(?P<board>.+)_(?P<players>[0-9]+)p$")
+HISTORY_PATH = "/metrics/history"
+#: Target number of values per series if the request omits `step`.
+DEFAULT_VALUES_PER_SERIES = 200
+#: Maximum number of values in a response, across all series.
+MAX_VALUES = 100_000
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -66,147 +78,6 @@ class PrecomputedMetricsCollector(Collector):
 
     def collect(self) -> Iterable[Metric]:
         return self.families
-
-
-def gauge(name: str, help_text: str, value: float) -> Metric:
-    return GaugeMetricFamily(f"ringrift_{name}", help_text, value=value)
-
-
-def counter(name: str, help_text: str, value: float) -> Metric:
-    return CounterMetricFamily(f"ringrift_{name}", help_text, value=value)
-
-
-def build_labelled_gauge(name: str, help_text: str, label: str, values: Mapping[str, float]) -> Metric:
-    family = GaugeMetricFamily(f"ringrift_{name}", help_text, labels=[label])
-    for key, value in values.items():
-        family.add_metric([key], value)
-    return family
-
-
-def collect_cluster_metrics(overview: ClusterOverview, alerts: Collection[Alarm]) -> Iterator[Metric]:
-    """Yield cluster-wide metrics, which are identical on all replicas at the same log index."""
-    work = overview.work_by_status
-    jobs = overview.live_jobs_by_type
-    yield gauge("cluster_peers_alive", "Nodes with a recent heartbeat", overview.peers_by_status[PeerStatus.ALIVE])
-    yield gauge("cluster_peers_total", "Known nodes (a gauge, despite its name)", overview.peers_total)
-    yield gauge("cluster_peers_departed", "Absent nodes that are ephemeral or left cleanly", overview.peers_departed)
-    yield build_labelled_gauge("cluster_peers", "Nodes by status", "status", overview.peers_by_status)
-    not_ready_count = sum(alert.count for alert in alerts if alert.kind == NOT_READY.name)
-    yield gauge(
-        "cluster_peers_refusing_work", "Live nodes that reject jobs, for example for low disk space", not_ready_count
-    )
-    alert_counts = {alert.kind: alert.count for alert in alerts}
-    yield gauge(
-        "nodes_deviating",
-        "Nodes whose match results are statistical outliers",
-        alert_counts.get(DEVIATING_NODES.name, 0),
-    )
-    yield gauge("cluster_gpus_idle", "GPUs that are allocated to jobs but idle", alert_counts.get(IDLE_GPUS.name, 0))
-    yield gauge(
-        "audits_differing",
-        "Evaluations that another node could not reproduce",
-        alert_counts.get(DIFFERING_AUDITS.name, 0),
-    )
-    open_failures = sum(alert.count for alert in alerts if alert.kind == DEAD_LETTERS.name)
-    yield gauge("work_failures_open", "Failed work items that raise the alert dead_letters", open_failures)
-    yield gauge("work_queue_pending", "Pending work items", work[WorkStatus.PENDING])
-    yield gauge("work_queue_running", "Work items with a running job", work[WorkStatus.RUNNING])
-    yield build_labelled_gauge("work_queue_items", "Retained work items by status", "status", work)
-    by_type = GaugeMetricFamily(
-        "ringrift_work_queue_by_type", "Unfinished work items by type and status", labels=["work_type", "status"]
-    )
-    for work_type, counts in overview.work_by_type.items():
-        for status, count in counts.items():
-            by_type.add_metric([work_type, status], count)
-    yield by_type
-    waited = dict.fromkeys(overview.work_by_type, 0.0)
-    stalled_work = [alert for alert in alerts if alert.kind == STALLED.name and alert.work_type]
-    waited |= {alert.work_type: alert.waited_ms / 1000 for alert in stalled_work}
-    yield build_labelled_gauge(
-        "work_stalled_seconds", "Time that a work type has had pending items but no running jobs", "work_type", waited
-    )
-    stalled_count = sum(alert.kind == STALLED.name and not alert.work_type for alert in alerts)
-    yield gauge("configs_stalled", "Configs that make no progress for another reason than busy nodes", stalled_count)
-    yield gauge("selfplay_jobs_running", "Active self-play jobs", jobs.get("selfplay", 0))
-    yield gauge("training_jobs_running", "Active training jobs", jobs.get("training", 0))
-    yield gauge(
-        "cluster_selfplay_jobs_total",
-        "Active self-play jobs (a gauge, despite its name)",
-        jobs.get("selfplay", 0),
-    )
-    yield build_labelled_gauge("live_jobs", "Active jobs by work type", "work_type", jobs)
-    for name, help_text in (
-        ("games", "Self-play games recorded"),
-        ("positions", "Game positions recorded"),
-        ("evaluation_games", "Evaluation games recorded"),
-        ("training_jobs", "Training jobs completed"),
-        ("promotions", "Candidate models promoted over a champion"),
-    ):
-        family = CounterMetricFamily(f"ringrift_{name}", help_text, labels=["config"])
-        for config, totals in overview.totals.items():
-            family.add_metric([config], getattr(totals, name))
-        yield family
-    yield gauge("artifacts", "Registered artifacts", overview.artifacts)
-    yield gauge("models", "Registered models", overview.models)
-    yield gauge("matches", "Retained match results", overview.matches)
-    yield gauge("cluster_clock_seconds", "Current value of the cluster clock", overview.cluster.clock_ms / 1000)
-    yield gauge("cluster_paused", "1 if scheduling is paused", float(overview.cluster.paused))
-
-
-def collect_machine_time_metrics(fleet_time: FleetTime) -> Iterator[Metric]:
-    """The idle time is left out, because it would need a scan of the nodes."""
-    period_ms = max(fleet_time.period.duration_ms, 1)
-    yield build_labelled_gauge(
-        "cluster_slots_used",
-        "Mean number of GPUs, or else of CPU slots, in each account of machine time during the last ten minutes",
-        "account",
-        {
-            account.name.lower(): fleet_time.total.account_ms[account] / period_ms
-            for account in (Account.PROGRAMS, *LOSSES)
-        },
-    )
-
-
-def collect_loss_and_plateau_metrics(
-    training_metrics: Mapping[str, Mapping[str, str]], alerts: Collection[Alarm]
-) -> Iterator[Metric]:
-    """Yield the losses of each config's latest training job, and the number of configs that are not improving."""
-    losses = GaugeMetricFamily("ringrift_training_loss", "Losses of the latest training job", labels=["config", "loss"])
-    for config, metrics in training_metrics.items():
-        for name, text in metrics.items():
-            if name.endswith("_loss"):
-                with suppress(ValueError):
-                    losses.add_metric([config, name.removesuffix("_loss")], numbers.parse_finite_number(text))
-    yield losses
-    stalled_configs = sum(alert.count for alert in alerts if alert.kind == NOT_LEARNING.name)
-    yield gauge(
-        "configs_not_learning",
-        "Configs that are not improving; see `alarms` in /status for the reasons",
-        stalled_configs,
-    )
-
-
-def collect_rating_metrics(champions: Mapping[str, Ranking | None]) -> Iterator[Metric]:
-    """Return the rating metrics of each config's champion."""
-    labels = ["config", "board_type", "num_players"]
-    best = GaugeMetricFamily(
-        "ringrift_best_elo",
-        f"Elo rating of the champion model, for up to {MAX_RATED_CONFIGS} configs with the enabled ones first",
-        labels=labels,
-    )
-    uncertainty = GaugeMetricFamily(
-        "ringrift_elo_uncertainty", "Standard error of the champion's rating", labels=labels
-    )
-    games = GaugeMetricFamily("ringrift_elo_games_played", "Games used to compute the champion's rating", labels=labels)
-    for config, champion in champions.items():
-        if champion is None:
-            continue
-        match = _CONFIG.match(config)
-        values = [config, match["board"] if match else config, match["players"] if match else ""]
-        best.add_metric(values, champion.elo)
-        uncertainty.add_metric(values, champion.stderr)
-        games.add_metric(values, champion.games)
-    return iter((best, uncertainty, games))
 
 
 def collect_node_metrics(services: Services) -> Iterator[Metric]:
@@ -246,75 +117,6 @@ def collect_node_metrics(services: Services) -> Iterator[Metric]:
         yield build_process_metric(name, value)
 
 
-def build_process_metric(name: str, value: float) -> Metric:
-    """Return a metric that a part of the node reports by name."""
-    help_text = PROCESS_METRICS.get(name, name)
-    if name.endswith("_total"):
-        return counter(name.removesuffix("_total"), help_text, value)
-    return gauge(name, help_text, value)
-
-
-def collect_machine_metrics(disk: DiskSpace, floor: FreeSpaceThreshold) -> Iterator[Metric]:
-    """Yield resource metrics for this node's whole machine, including usage by other processes."""
-    times = psutil.cpu_times()
-    yield gauge("machine_cpus", "Number of logical CPUs", psutil.cpu_count() or 1)
-    busy_s = sum(getattr(times, part, 0.0) for part in _BUSY_CPU_FIELDS)
-    yield counter("machine_cpu_busy_seconds", "Busy time summed over all CPUs", busy_s)
-    yield gauge("machine_memory_bytes", "Memory of the machine, or the node's cgroup limit", read_usable_memory_bytes())
-    yield gauge("machine_memory_available_bytes", "Memory available to the node and its jobs", read_free_memory_bytes())
-    yield gauge("machine_disk_bytes", "Size of the disk that holds this node's data directory", disk.total_bytes)
-    yield gauge("machine_disk_free_bytes", "Free space on the disk that holds the data directory", disk.free_bytes)
-    yield gauge(
-        "machine_disk_floor_bytes",
-        "Free disk space below which this node accepts no jobs",
-        floor.compute_min_free_bytes(disk.total_bytes),
-    )
-
-
-def collect_gpu_metrics(gpus: Sequence[GpuTelemetry]) -> Iterator[Metric]:
-    """Yield metrics for this node's GPUs, labelled by UUID. Values that a GPU does not report are omitted."""
-
-    def build_per_gpu_gauge(name: str, help_text: str, value: Callable[[GpuTelemetry], float | None]) -> Metric:
-        family = GaugeMetricFamily(f"ringrift_gpu_{name}", help_text, labels=["gpu"])
-        for device in gpus:
-            sample = value(device)
-            if sample is not None:
-                family.add_metric([device.gpu.uuid], sample)
-        return family
-
-    def build_reading_gauge(name: str, help_text: str, value: Callable[[GpuReading], float | None]) -> Metric:
-        return build_per_gpu_gauge(name, help_text, lambda device: value(device.reading) if device.reading else None)
-
-    yield build_per_gpu_gauge("healthy", "1 if the GPU has no fault", lambda device: float(not device.gpu.fault))
-    yield build_per_gpu_gauge("memory_bytes", "Total GPU memory", lambda device: device.gpu.memory_bytes)
-    yield build_reading_gauge("memory_used_bytes", "GPU memory in use", lambda reading: reading.used_bytes)
-    yield build_per_gpu_gauge(
-        "memory_foreign_bytes", "GPU memory used by non-cluster processes", lambda device: device.foreign_bytes
-    )
-    yield build_per_gpu_gauge(
-        "memory_settling",
-        "1 while waiting for a finished job's GPU memory to be freed",
-        lambda device: float(device.settling),
-    )
-    yield build_reading_gauge(
-        "busy_ratio", "GPU utilization, from 0 to 1", lambda reading: _percent_to_ratio(reading.utilization_percent)
-    )
-    yield build_reading_gauge("temperature_celsius", "GPU temperature", lambda reading: reading.temperature_c)
-    yield build_reading_gauge("power_watts", "GPU power draw", lambda reading: reading.power_w)
-    yield build_per_gpu_gauge("power_limit_watts", "GPU power limit", lambda device: device.gpu.power_limit_w or None)
-    yield build_reading_gauge(
-        "ecc_errors", "Uncorrected memory errors since the last reset", lambda reading: reading.ecc_errors
-    )
-    yield build_reading_gauge(
-        "slowed", "1 if the hardware is throttling the GPU", lambda reading: float(bool(reading.slowdown))
-    )
-    yield build_reading_gauge("processes", "Processes using the GPU", lambda reading: len(reading.processes))
-
-
-def _percent_to_ratio(percent: int | None) -> float | None:
-    return None if percent is None else percent / 100
-
-
 def collect_request_metrics(services: Services) -> Iterator[Metric]:
     """Yield HTTP request counts by route and status, and request latencies."""
     requests = CounterMetricFamily("ringrift_api_requests", "HTTP requests served", labels=["method", "path", "status"])
@@ -323,12 +125,8 @@ def collect_request_metrics(services: Services) -> Iterator[Metric]:
         labels = [meter.method, meter.path]
         for status, count in meter.by_status.items():
             requests.add_metric([*labels, str(status)], count)
-        buckets: list[tuple[str, float]] = []
-        cumulative_count = 0
-        for bound_s, count in zip((*map(str, LATENCY_BUCKETS_S), "+Inf"), meter.buckets, strict=True):
-            cumulative_count += count
-            buckets.append((bound_s, cumulative_count))
-        latencies.add_metric(labels, buckets, meter.seconds)
+        buckets = zip((*map(str, LATENCY_BUCKETS_S), "+Inf"), accumulate(meter.buckets), strict=True)
+        latencies.add_metric(labels, list(buckets), meter.seconds)
     yield requests
     yield latencies
     refusals = CounterMetricFamily("ringrift_auth_refused", "Requests denied by token checks", labels=["reason"])
@@ -349,7 +147,6 @@ async def get_prometheus_metrics(call: RequestContext) -> Response:
     Cluster metrics are omitted while this node cannot read the cluster state. Node metrics are always included.
     """
     services = call.services
-    registry = CollectorRegistry(auto_describe=False)
     families = (
         *await _collect_state_metrics(call),
         *collect_node_metrics(services),
@@ -360,8 +157,7 @@ async def get_prometheus_metrics(call: RequestContext) -> Response:
         *collect_gpu_metrics(services.gpus()),
         *collect_request_metrics(services),
     )
-    registry.register(PrecomputedMetricsCollector(families))
-    return CompressibleResponse(generate_latest(registry), media_type=CONTENT_TYPE_LATEST)
+    return CompressibleResponse(generate_latest(PrecomputedMetricsCollector(families)), media_type=CONTENT_TYPE_LATEST)
 
 
 async def _collect_state_metrics(call: RequestContext) -> tuple[Metric, ...]:
@@ -405,3 +201,97 @@ async def _collect_state_metrics(call: RequestContext) -> tuple[Metric, ...]:
 def _measure_disk_space(directory: Path) -> DiskSpace:
     usage = shutil.disk_usage(directory)
     return DiskSpace(usage.free, usage.total)
+
+
+@router.get(HISTORY_PATH, dependencies=[READ], responses=declare_error_codes("unreachable"))
+async def get_metric_history(call: RequestContext, query: HistoryQuery) -> History | Response:
+    """Get metric values over time.
+
+    One value per minute is retained for a week. Each voter records its own history, which has gaps for periods when
+    that voter was down. `series` has the mean of each interval, and `summaries` has the last, lowest and highest
+    sample. If the period ends now, the summary of an `elo/` series includes the champion's current rating.
+    """
+    store = call.services.history
+    if store is None:
+        return await _forward_to_voter(call)
+    wall_ms = call.services.wall_ms()
+    clock = call.services.read_clock()
+    now_s = wall_ms // 1000
+    begin, end = (at if at > 0 else now_s + at for at in (query.begin, query.end))
+    begin = max(begin, now_s - WEEK_S) // MINUTE_S
+    end = max(min(end, now_s) // MINUTE_S, begin)
+    step = max(query.step // MINUTE_S, 1) if query.step else max(-(-(end - begin) // DEFAULT_VALUES_PER_SERIES), 1)
+    first = begin - begin % step
+    ends_now = end == now_s // MINUTE_S
+    deletions: dict[str, int] = {}
+    # The samples remain readable after the replica has stopped.
+    with suppress(ReplicaError):
+        deletions = (await call.services.replica.read(list_series_of_deleted_configs)).value
+    try:
+        await asyncio.to_thread(store.delete_series_once, deletions)
+        series = await asyncio.to_thread(store.read_series, split_commas(query.series), first, end, step, MAX_VALUES)
+        summaries = await asyncio.to_thread(store.summarize_series, series, begin, end + 1 if ends_now else end)
+        counters = {get_counter_name_for_rate(name): name for name in series if get_counter_name_for_rate(name) != name}
+        before, after = [await asyncio.to_thread(store.read_counters_at, counters, minute) for minute in (begin, end)]
+    except OverflowError as error:
+        raise Problem(Code.INVALID, f"{error}; use a larger `step` or request fewer series") from None
+    except DiskError as error:
+        raise Problem("unreachable", f"cannot read this voter's metric history: {error}") from None
+    if ends_now:
+        # The last sample may be a minute old, so prefer the current totals. Fall back to the sample if the replica has
+        # stopped.
+        with suppress(ReplicaError):
+            current_totals = (await call.services.replica.read(read_cumulative_game_counts)).value
+            after = {name: current_totals[rate] for name, rate in counters.items() if rate in current_totals}
+    counts = {counters[name]: after[name] - before[name] for name in before.keys() & after.keys()}
+    since_ms = clock.find_earliest_time_ms(wall_ms - begin * MINUTE_S * 1000) - 1
+    until_ms = clock.now_ms if ends_now else clock.find_earliest_time_ms(wall_ms - end * MINUTE_S * 1000) - 1
+    current_ratings, rollbacks = await _read_champions_of_series(call, series, since_ms, until_ms)
+    if ends_now:
+        # A champion that is less than a minute old has no sample yet.
+        for name, elo in current_ratings.items():
+            summary = summaries.get(name, SeriesSummary(elo, elo, elo))
+            summaries[name] = SeriesSummary(elo, min(summary.min, elo), max(summary.max, elo))
+    return History(
+        begin=first * MINUTE_S,
+        step=step * MINUTE_S,
+        series=series,
+        warnings=call.services.trends(),
+        counts=counts,
+        summaries=summaries,
+        rollbacks=rollbacks,
+        clock_ms=clock.now_ms,
+        wall_ms=wall_ms,
+    )
+
+
+async def _read_champions_of_series(
+    call: RequestContext, names: Iterable[str], since_ms: int, until_ms: int
+) -> tuple[dict[str, float], list[ChampionPeriodView]]:
+    """Return the current value of each `elo/` series, and the rollbacks of its config in a time range."""
+    configs = [name.removeprefix("elo/") for name in names if name.startswith("elo/")]
+    current_ratings = {}
+    rollbacks = []
+    # The samples remain readable after the replica has stopped.
+    with suppress(ReplicaError):
+        histories = await read_state_per_key(call, lambda state: configs, champion_history.read_source_and_periods)
+        for source, periods in histories:
+            rollbacks += champion_history.list_rollbacks(periods, since_ms, until_ms)
+            ratings = (await call.services.ratings.get_ratings(source)).by_model
+            if periods and periods[-1].model in ratings:
+                current_ratings[f"elo/{source.config}"] = round(ratings[periods[-1].model].elo, 1)
+    return current_ratings, rollbacks
+
+
+async def _forward_to_voter(call: RequestContext) -> Response:
+    """Forward the request to the leader, or to another voter if there is no leader."""
+    status = call.services.replica.status()
+    voters = [status.leader_id, *status.voters_heard, *status.voters]
+    voter = next((name for name in voters if name and name != status.node_id), None)
+    if voter is None:
+        raise Problem("unreachable", "only voters store the metric history, and this node does not know any voter")
+    return to_streaming_response(
+        await forward_request(
+            call, voter, ForwardedRequest("GET", HISTORY_PATH, call.scope["query_string"].decode("latin-1"))
+        )
+    )

@@ -9,18 +9,22 @@ from ringrift_cluster.api.context import Services
 from ringrift_cluster.api.dependencies import NODE, READ
 from ringrift_cluster.api.reads import read_state
 from ringrift_cluster.api.router import Router
-from ringrift_cluster.compat.loops import CONTROLLERS, OLD_LOOPS
 from ringrift_cluster.connections.probe import is_node_reachable
 from ringrift_cluster.monitoring.alerts.responding_node import find_responding_node_alerts
 from ringrift_cluster.monitoring.alerts.summary import AlertSummary
-from ringrift_cluster.protocol.base import View, build_struct_from_attributes
+from ringrift_cluster.operations.cluster.status import (
+    build_event_subscription_status,
+    build_legacy_loop_statuses,
+    check_readiness,
+    get_training_progress,
+    is_background_loop_healthy,
+)
+from ringrift_cluster.protocol.base import build_struct_from_attributes
 from ringrift_cluster.protocol.problems import ERROR_KINDS, Problem
 from ringrift_cluster.protocol.status import (
     BranchOf,
     Health,
     JobsHealth,
-    LoopProgress,
-    LoopStatus,
     Managers,
     Probed,
     ProblemKind,
@@ -30,16 +34,13 @@ from ringrift_cluster.protocol.status import (
     SchedulerHealth,
     Status,
     StatusQuery,
-    Subscriptions,
     SyncHealth,
 )
 from statemachine import queries
 from statemachine.errors import Code
 from statemachine.queries import ClusterOverview
 from statemachine.query_results import Alarm, Why
-from statemachine.replica import ReplicaStatus
 from statemachine.schema.branches import BranchStatus
-from statemachine.schema.work import WorkStatus
 from statemachine.state import State
 
 probes_router = Router("probes")
@@ -94,27 +95,6 @@ async def probe_node_reachability(call: RequestContext, peer_id: str) -> Probed:
     return Probed(peer_id, http is not None and await is_node_reachable(http, peer_id, peer_read.value.address))
 
 
-def check_readiness(status: ReplicaStatus, closing: bool) -> Readiness:
-    """Report whether this node is ready to serve requests."""
-    if closing:
-        return Readiness(False, "this node is shutting down")
-    if status.halted is not None:
-        return Readiness(False, f"the replica has stopped: {status.halted}")
-    if status.read_only and not status.ready:
-        return Readiness(False, status.read_only)
-    if status.trouble and not status.ready:
-        return Readiness(False, f"this node cannot replicate the cluster state: {status.trouble}")
-    if status.role == "follower" and not status.cluster_id:
-        return Readiness(False, "this node has not reached any voter yet")
-    if status.leader_id is None:
-        return Readiness(False, "no leader is known; at least a majority of the voters must be up")
-    if not status.ready:
-        return Readiness(
-            False, f"this node is catching up with the Raft log: {status.applied} of {status.commit} applied"
-        )
-    return Readiness(True, status.read_only or "")
-
-
 @probes_router.get("/ready", responses={503: {}})
 async def serve_readiness_probe(call: RequestContext) -> Readiness:
     """Check whether the node is ready to serve requests.
@@ -131,36 +111,6 @@ router = Router("status")
 
 #: Name of the controller that queues self-play work.
 SELFPLAY_CONTROLLER = "population"
-
-
-def _is_background_loop_healthy(loop: LoopStatus) -> bool:
-    return not loop.enabled or not loop.last_error
-
-
-def _build_event_subscription_status(
-    services: Services, status: ReplicaStatus, loops: dict[str, LoopStatus]
-) -> Subscriptions:
-    follows_log = status.halted is None and status.ready and status.leader_id is not None
-    flags = {
-        "daemon_events": services.agent().healthy,
-        "feedback_signals": follows_log,
-        "manager_events": follows_log and all(map(_is_background_loop_healthy, loops.values())),
-    }
-    failed = [name for name, healthy in flags.items() if not healthy]
-    return Subscriptions(**flags, all_healthy=not failed, critical_failed=failed)
-
-
-def _build_legacy_loop_statuses(loops: dict[str, LoopStatus], status: ReplicaStatus) -> dict[str, LoopStatus]:
-    """Map each loop name of the legacy orchestrator to the status of the loop that now does its work."""
-    legacy_loops = {}
-    for name, (done_by, description) in OLD_LOOPS.items():
-        loop_status = loops.get(done_by, LoopStatus(enabled=False, running=False))
-        if done_by in CONTROLLERS and status.role != "leader":
-            loop_status = LoopStatus(enabled=True, running=False)
-            leader = f" {status.leader_id}; query it for the last run time" if status.leader_id else " (currently none)"
-            done_by = f"{done_by}, on the leader{leader}"
-        legacy_loops[name] = structs.replace(loop_status, done_by=done_by, does=loop_status.does or description)
-    return legacy_loops
 
 
 def build_cluster_status_response(
@@ -180,7 +130,7 @@ def build_cluster_status_response(
         # The agent task never exits, so report its latest reconciliation pass as the last run.
         loops["agent"] = structs.replace(loops["agent"], last_run=agent.last_pass_at_ms / 1000)
     storage = services.files.read_storage_status()
-    scheduler_healthy = SELFPLAY_CONTROLLER not in loops or _is_background_loop_healthy(loops[SELFPLAY_CONTROLLER])
+    scheduler_healthy = SELFPLAY_CONTROLLER not in loops or is_background_loop_healthy(loops[SELFPLAY_CONTROLLER])
     response = build_struct_from_attributes(
         Status,
         overview.cluster,
@@ -207,8 +157,8 @@ def build_cluster_status_response(
             ),
             SchedulerHealth(scheduler_healthy, len(overview.totals)),
         ),
-        loops={**loops, **_build_legacy_loop_statuses(loops, status)} if with_loops else {},
-        event_subscription_status=_build_event_subscription_status(services, status, loops),
+        loops={**loops, **build_legacy_loop_statuses(loops, status)} if with_loops else {},
+        event_subscription_status=build_event_subscription_status(agent, status, loops),
         voter_quorum_ok=status.leader_id is not None and status.halted is None,
         index=index,
         digest=status.chain,
@@ -241,18 +191,7 @@ async def get_cluster_status(call: RequestContext, query: StatusQuery) -> Status
     return build_cluster_status_response(call.services, view, stalled, alerts, call.index or 0, with_loops=query.loops)
 
 
-@router.get("/progress", dependencies=[READ])
-def get_training_progress(state: State, query: View) -> LoopProgress:
-    """Get the progress of the training pipeline."""
-    view = queries.cluster_overview(state)
-    counts = view.work_by_status
-    return LoopProgress(
-        totals=view.totals,
-        champions=view.champions,
-        pending=counts.get(WorkStatus.PENDING, 0),
-        running=counts.get(WorkStatus.RUNNING, 0),
-        clock_ms=view.cluster.clock_ms,
-    )
+router.add_reads({"/progress": get_training_progress})
 
 
 def _describe_error_code(code: str) -> ProblemKind:

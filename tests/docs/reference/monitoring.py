@@ -8,8 +8,8 @@ from importlib.resources import files
 import yaml
 from prometheus_client.parser import text_string_to_metric_families
 
-from ringrift_cluster.api.routes.metrics import build_process_metric
 from ringrift_cluster.monitoring.process_metrics import PROCESS_METRICS
+from ringrift_cluster.monitoring.prometheus import build_process_metric
 from ringrift_cluster.protocol.event_kinds import KINDS
 from tests.docs.reference.alert_kinds import list_alert_kinds
 from tests.docs.reference.markdown import code, paragraph, table

@@ -8,7 +8,7 @@ import pytest
 from executors.machine import cgroups, host
 from executors.machine.disk_floor import FreeSpaceThreshold
 from executors.process import oom_kills
-from ringrift_cluster.api.routes.metrics import collect_machine_metrics
+from ringrift_cluster.monitoring.prometheus import collect_machine_metrics
 
 GIB = 1 << 30
 

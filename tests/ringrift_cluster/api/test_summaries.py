@@ -12,8 +12,8 @@ import pytest
 from msgspec.structs import replace
 from prometheus_client.parser import text_string_to_metric_families
 
-from ringrift_cluster.api.routes.metrics import MAX_RATED_CONFIGS
 from ringrift_cluster.client import Client
+from ringrift_cluster.monitoring.prometheus import MAX_RATED_CONFIGS
 from ringrift_cluster.operations.artifacts.replication import SYNC_PAGE_SIZE
 from ringrift_cluster.operations.models.model_views import MAX_OPPONENTS
 from ringrift_cluster.operations.nodes.stale_jobs import MAX_STALE_JOBS

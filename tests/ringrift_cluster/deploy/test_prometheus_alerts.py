@@ -17,7 +17,7 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from ringrift_cluster.api.app import create_app
 from ringrift_cluster.api.context import Services
-from ringrift_cluster.api.routes.metrics import collect_cluster_metrics
+from ringrift_cluster.monitoring.prometheus import collect_cluster_metrics
 from statemachine import queries
 from tests.ringrift_cluster.api.conftest import orders, replica, services  # noqa: F401 - fixtures
 from tests.support.memory_replica import MemoryReplica

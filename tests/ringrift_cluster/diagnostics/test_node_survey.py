@@ -8,9 +8,9 @@ from unittest.mock import Mock
 import pytest
 from msgspec.structs import replace
 
-from ringrift_cluster.api.routes.pipeline import build_pipeline_status
 from ringrift_cluster.diagnostics import node_survey
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
+from ringrift_cluster.operations.cluster.pipelines import build_pipeline_status
 from ringrift_cluster.scheduler.gpu_affinity import is_large_board
 from statemachine.schema.work import Work
 from statemachine.state import State

@@ -5,11 +5,11 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from ringrift_cluster.api.routes.pipeline import build_pipeline_status
 from ringrift_cluster.controllers.work_items import compute_retry_time_ms
 from ringrift_cluster.diagnostics.pipeline import PipelineInspector
 from ringrift_cluster.diagnostics.stages import describe_stages
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
+from ringrift_cluster.operations.cluster.pipelines import build_pipeline_status
 from ringrift_cluster.protocol.overview import ConfigState, StageOverview, StageProgress, StageState
 from statemachine.commands.configs import PauseConfig
 from statemachine.commands.jobs import ReleaseJob

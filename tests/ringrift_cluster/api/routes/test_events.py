@@ -16,8 +16,8 @@ from ringrift_cluster.api.app import create_app
 from ringrift_cluster.api.context import Services
 from ringrift_cluster.api.examples import DIGEST
 from ringrift_cluster.api.limits import ApiLimits
-from ringrift_cluster.api.routes.events import PAGE, EventPage
 from ringrift_cluster.client import Client
+from ringrift_cluster.operations.cluster.event_pages import PAGE, EventPage
 from ringrift_cluster.protocol.event_kinds import KINDS
 from statemachine import settings as st
 from statemachine.commands.cluster import ChangeSetting

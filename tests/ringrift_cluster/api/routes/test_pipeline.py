@@ -5,10 +5,10 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from ringrift_cluster.api.routes.pipeline import build_pipeline_status
 from ringrift_cluster.controllers.training.train import queue_training
 from ringrift_cluster.diagnostics.pipeline import find_stage_obstacle
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
+from ringrift_cluster.operations.cluster.pipelines import build_pipeline_status
 from statemachine.commands.artifacts import AddHolder, RegisterArtifact
 from statemachine.commands.cluster import PauseCluster
 from statemachine.commands.models import PromoteModel

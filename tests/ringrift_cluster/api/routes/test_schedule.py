@@ -6,8 +6,9 @@ import httpx
 import msgspec
 import pytest
 
-from ringrift_cluster.api.routes.schedule import build_schedule_response
 from ringrift_cluster.cli.commands.schedule import _format_schedule
+from ringrift_cluster.operations.cluster.schedule import get_schedule
+from ringrift_cluster.protocol.base import View
 from ringrift_cluster.scheduler.curriculum import estimate_learning_progress
 from statemachine.commands.jobs import ReportJob
 from tests.ringrift_cluster.api.conftest import CONFIG
@@ -50,7 +51,7 @@ def test_after_some_hours_speeds_progress_and_diversity_are_known() -> None:
         for _ in range(10):
             fleet.send_heartbeats(step_ms=2_000)
         fleet.apply(*(fleet.result(job) for job in jobs))
-    found = build_schedule_response(fleet.state)
+    found = get_schedule(fleet.state, View())
     assert sum(row.wanted for row in found.configs) == pytest.approx(1, abs=0.001)
     assert sum(row.had for row in found.configs) == pytest.approx(1, abs=0.001)
     assert all(row.elo_per_gpu_hour and row.elo_per_gpu_hour > 0 and row.error for row in found.configs)
@@ -68,19 +69,19 @@ def test_engines_are_told_by_their_one_name_and_only_for_games_that_were_played(
         cluster.apply_steps(add_work(work, params={"engine": engine}), claim_work(work), complete_job(work, games))
     cluster.apply_steps(add_work("c", max_attempts=1, params={"engine": "mcts"}), claim_work("c"), fail_job("c"))
     cluster.apply_steps(add_work("d", params={"engine": "brs"}), claim_work("d"))
-    lately = build_schedule_response(cluster.state).lately
+    lately = get_schedule(cluster.state, View()).lately
     assert (lately.jobs, lately.engines) == (2, {"heuristic": 0.75, "gumbel-mcts": 0.25})
 
 
 def test_a_config_that_is_held_back_says_why_and_an_empty_cluster_what_to_do() -> None:
     cluster = given()
     assert any(
-        "`ringrift-node train" in str(line) for line in _format_schedule(build_schedule_response(cluster.state), {})
+        "`ringrift-node train" in str(line) for line in _format_schedule(get_schedule(cluster.state, View()), {})
     )
     cluster.apply_steps(define_template(), define_game_config())
     off = msgspec.structs.replace(cluster.state.configs()[SQUARE], enabled=False)
     cluster.apply_steps(change_setting(f"config/{SQUARE}", off))
-    said = [str(line) for line in _format_schedule(build_schedule_response(cluster.state), {})]
+    said = [str(line) for line in _format_schedule(get_schedule(cluster.state, View()), {})]
     assert f"ringrift-node resume {SQUARE}" in said[0]
     cluster.apply_steps(define_game_config())
     cluster.advance_time(60_000)
@@ -88,7 +89,7 @@ def test_a_config_that_is_held_back_says_why_and_an_empty_cluster_what_to_do() -
         work = f"selfplay-{SQUARE}-{n}"
         cluster.apply_steps(add_work(work, max_attempts=1), claim_work(work), fail_job(work, error="no such flag"))
     (told,) = (
-        line for line in _format_schedule(build_schedule_response(cluster.state), {}) if "no such flag" in str(line)
+        line for line in _format_schedule(get_schedule(cluster.state, View()), {}) if "no such flag" in str(line)
     )
     assert SQUARE in str(told)
     assert "3" in str(told)

@@ -10,8 +10,8 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 from ringrift_cluster.api.context import Services
-from ringrift_cluster.api.routes.metrics import collect_loss_and_plateau_metrics
 from ringrift_cluster.compat.loops import CONTROLLERS, OLD_LOOPS
+from ringrift_cluster.monitoring.prometheus import collect_loss_and_plateau_metrics
 from ringrift_cluster.operations.cluster.voters import classify_connectivity
 from ringrift_cluster.protocol.status import AgentStatus, LoopStatus
 from statemachine.query_results import Alarm

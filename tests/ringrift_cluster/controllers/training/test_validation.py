@@ -9,11 +9,11 @@ from collections.abc import Callable, Collection
 import pytest
 from msgspec.structs import replace
 
-from ringrift_cluster.api.routes.pipeline import build_pipeline_status
 from ringrift_cluster.controllers.training.validation import advance_candidate_baseline_checks
 from ringrift_cluster.controllers.work_items import LOST_INPUT_REASON
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
 from ringrift_cluster.monitoring.alerts.current import find_state_alerts
+from ringrift_cluster.operations.cluster.pipelines import build_pipeline_status
 from statemachine import queries
 from statemachine.commands.artifacts import AddHolder, DropHolder, RegisterArtifact
 from statemachine.commands.cluster import ChangeSetting

@@ -1,4 +1,4 @@
-"""Routes that explain the scheduler's shares, priorities and node ranking."""
+"""Explains the scheduler's shares, priorities and node ranking."""
 
 from __future__ import annotations
 
@@ -8,8 +8,6 @@ from itertools import islice
 
 from executors.engines import modes as engine_modes
 from executors.jobs.templates import parse_config_key
-from ringrift_cluster.api.dependencies import READ
-from ringrift_cluster.api.router import Router
 from ringrift_cluster.diagnostics.node_ranking import rank_nodes_for_work_type
 from ringrift_cluster.protocol.base import View
 from ringrift_cluster.protocol.schedule import (
@@ -43,29 +41,12 @@ from statemachine.state import State
 DIVERSITY_SAMPLE_JOBS = 1_000
 MAX_SCANNED_JOBS = 5_000
 
-router = Router("schedule")
 
-
-@router.get("/schedule", dependencies=[READ])
 def get_schedule(state: State, query: View) -> Schedule:
     """Get the scheduler's shares, priorities and measured speeds.
 
     The values are computed from the cluster state by the same functions that queue and schedule work.
     """
-    return build_schedule_response(state)
-
-
-@router.get("/schedule/nodes", dependencies=[READ])
-def rank_nodes_for_work(state: State, query: OfWork) -> NodeRanking:
-    """Rank the nodes in the order in which they would be assigned a work item.
-
-    Nodes with free capacity come first. Each remaining node includes the reason why it cannot run the item.
-    """
-    return NodeRanking(rank_nodes_for_work_type(state, query.work_type, query.config))
-
-
-def build_schedule_response(state: State) -> Schedule:
-    """Build the response to `GET /schedule`."""
     jobs = [state.jobs[job] for names in state.index.live_jobs.values() for job in names]
     progress_by_config = {
         key: estimate_learning_progress(state, key) for key, config in state.configs().items() if config.enabled
@@ -110,6 +91,14 @@ def build_schedule_response(state: State) -> Schedule:
             if not config.enabled and key not in state.index.growth_parents
         ],
     )
+
+
+def rank_nodes_for_work(state: State, query: OfWork) -> NodeRanking:
+    """Rank the nodes in the order in which they would be assigned a work item.
+
+    Nodes with free capacity come first. Each remaining node includes the reason why it cannot run the item.
+    """
+    return NodeRanking(rank_nodes_for_work_type(state, query.work_type, query.config))
 
 
 def _build_config_shares(

@@ -1,50 +1,18 @@
-"""Route that reports the status of each stage of every config's training pipeline."""
+"""Describes the status of each stage of a config's training pipeline."""
 
 from __future__ import annotations
 
-from functools import cache
-
-from ringrift_cluster.api.call import RequestContext
-from ringrift_cluster.api.dependencies import READ
-from ringrift_cluster.api.reads import read_state_per_key
-from ringrift_cluster.api.router import Router
 from ringrift_cluster.controllers.training.manual_promotions import describe_withheld_promotion
 from ringrift_cluster.diagnostics.gate_limits import build_low_gating_game_limit_warning
 from ringrift_cluster.diagnostics.waits import is_item_blocked
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
-from ringrift_cluster.protocol.base import View
-from ringrift_cluster.protocol.pipeline import Pipeline, PipelineStatus, StageView
+from ringrift_cluster.protocol.pipeline import Pipeline, StageView
 from statemachine import queries
 from statemachine.evaluation.validations import iter_candidates_with_failed_evaluation
 from statemachine.models.names import format_model_name
 from statemachine.schema.work import WorkStatus
 from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
-
-router = Router("status")
-
-
-@router.get("/pipeline/status", dependencies=[READ])
-async def get_pipeline_status(call: RequestContext, query: View) -> PipelineStatus:
-    """Get the status of each training pipeline stage.
-
-    For every config, the stages are listed in order: self-play, preprocessing, training, later stages and evaluation.
-    """
-
-    # Cache `SchedulingExplainer` so that the scheduling pass is computed once, not once per config.
-    cached_reasons = cache(SchedulingExplainer)
-
-    def get_cached_pipeline_status(state: State, key: str) -> Pipeline | None:
-        config = state.config(key)
-        if config is None:
-            return None
-        return call.services.pipelines.get(
-            state, key, lambda: build_pipeline_status(state, key, config, cached_reasons(state))
-        )
-
-    pipelines = await read_state_per_key(call, lambda state: [*state.configs()], get_cached_pipeline_status, query)
-    return PipelineStatus([entry for entry in pipelines if entry is not None])
-
 
 #: Number of a config's newest models that are checked for a failed gating test.
 MAX_MODELS = 16
