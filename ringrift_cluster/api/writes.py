@@ -121,11 +121,6 @@ def identify_sender(call: RequestContext) -> Sender:
     )
 
 
-def choose_resource_id(call: RequestContext, given: str | None, kind: str) -> str:
-    """Return the ID for a new resource: `given`, the request ID (which makes retries idempotent), or a new ID."""
-    return given or call.header(REQUEST_ID) or f"{kind}-{call.services.new_id()}"
-
-
 async def commit_all(call: RequestContext, commands: Sequence[Command]) -> list[Any]:
     """Commit commands that are idempotent by their own IDs, and return their values. Raises Problem for a rejection."""
     values = []

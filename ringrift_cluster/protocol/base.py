@@ -82,13 +82,6 @@ class Outcomes(Struct, frozen=True):
     index: int
 
 
-class DeduplicatedRequest(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """Base class for requests whose command has no ID of its own that makes it idempotent."""
-
-    #: Equivalent to the `Request-Id` header. Requests with the same ID take effect at most once.
-    request_id: Annotated[str, Meta(max_length=128)] = ""
-
-
 class GameConfigSelector(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     """Identifies a config, either by name or by board type and number of players."""
 

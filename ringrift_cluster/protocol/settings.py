@@ -6,7 +6,7 @@ from typing import Annotated
 
 from msgspec import Meta, Raw, Struct
 
-from ringrift_cluster.protocol.base import DeduplicatedRequest, Outcome
+from ringrift_cluster.protocol.base import Outcome
 from ringrift_cluster.protocol.writes import DeduplicatedWrite, Post
 from statemachine.types import Id, Scope
 
@@ -29,9 +29,11 @@ class SettingList(Struct, frozen=True):
     settings: list[SettingView]
 
 
-class Change(DeduplicatedRequest, frozen=True, kw_only=True):
+class Change(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     """A new value for a setting. `expected_version` guards against concurrent changes; -1 disables the check."""
 
+    #: Equivalent to the `Request-Id` header. Requests with the same ID take effect at most once.
+    request_id: Annotated[str, Meta(max_length=128)] = ""
     value: Raw
     expected_version: Annotated[int, Meta(ge=-1, le=2**53)] = -1
     #: The author of the change, which is recorded with it.

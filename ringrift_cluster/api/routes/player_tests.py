@@ -9,7 +9,7 @@ from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.api.dependencies import READ
 from ringrift_cluster.api.reads import read_state
 from ringrift_cluster.api.router import Router
-from ringrift_cluster.api.writes import choose_resource_id, commit_command, identify_sender, record_audit_event
+from ringrift_cluster.api.writes import commit_command, identify_sender, record_audit_event
 from ringrift_cluster.operations.evaluation import (
     abtest_views,
     gauntlets,
@@ -111,7 +111,7 @@ async def list_abtests(call: RequestContext, query: PlanFilter) -> AbTestList:
 
 @gauntlet_router.write
 async def start_gauntlet(call: RequestContext, body: GauntletRun) -> Outcome:
-    name = choose_resource_id(call, body.gauntlet_id, "gauntlet")
+    name = identify_sender(call).choose_resource_id(body.gauntlet_id, "gauntlet")
     command = await read_state(call, lambda state: gauntlets.build_start_gauntlet_command(state, body, name))
     outcome = await commit_command(call, command)
     if body.reason and "repeat" not in outcome.result:

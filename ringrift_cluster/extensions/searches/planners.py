@@ -25,7 +25,6 @@ from ringrift_cluster.operations.evaluation.players import PlayerNameResolver
 from ringrift_cluster.operations.planning import Planner, Proposal, Sender
 from ringrift_cluster.operations.work.new_items import (
     build_add_work_command,
-    validate_item_against_template,
 )
 from ringrift_cluster.protocol.base import Outcome, param_to_string
 from ringrift_cluster.protocol.problems import Problem
@@ -151,7 +150,7 @@ def _prepare_heuristic_tuning(
 
 
 def _check_evaluation(state: State, request: SearchStart, search: StartSearch) -> str:
-    """Raise Problem if a new search's work items would not suit their job template. Return a note for the user."""
+    """Raise Problem if a new search's program would not receive its parameters. Return a note for the user."""
     if search.search in state.searches:
         return ""
     note = describe_external_evaluation(state, search)
@@ -163,8 +162,6 @@ def _check_evaluation(state: State, request: SearchStart, search: StartSearch) -
         given_params = search.evaluation.params if request.evaluation is not None else {}
         item = replace(search.evaluation, template=sample_item.template)
         note = check_search_inputs(template, item, [dimension.name for dimension in search.space], given_params)
-    if error := validate_item_against_template(state, sample_item):
-        raise Problem(Code.INVALID, error)
     return note
 
 

@@ -34,8 +34,6 @@ def build_tournament_command(state: State, request: NewTournament, sender: Sende
     plan_format = _parse_tournament_format(request.format)
     player_list = request.players if isinstance(request.players, str) else ",".join(request.players)
     names = tuple(rejoin_players_with_options(split_commas(player_list)))
-    if request.rounds and plan_format is not Format.SWISS:
-        raise Problem(Code.INVALID, f"`rounds` applies only to swiss tournaments; omit it for the {plan_format} format")
     plan_id = sender.choose_resource_id(request.tournament_id, "plan")
     draft = StartPlan(plan_id, request.key, plan_format, names, request.games, rounds=request.rounds)
     return _complete_command(state, request, draft)
