@@ -7,18 +7,14 @@ from typing import Annotated
 
 from msgspec import Meta, Struct
 
-from ringrift_cluster.protocol.abtests import AbTest
 from ringrift_cluster.protocol.base import Cursor, View
 from ringrift_cluster.protocol.conditions import PlayingConditions
-from ringrift_cluster.protocol.gauntlets import GauntletList, Statistic
 from ringrift_cluster.protocol.reviews import VerdictReview
 from ringrift_cluster.protocol.sprt import SprtStatus
 from statemachine.commands.origins import Purpose
 from statemachine.origins import get_test_origin
 from statemachine.reasons import get_test_reason_code
 from statemachine.schema.gauntlets import Gauntlet, GauntletStatus
-from statemachine.schema.plans import PlanStatus
-from statemachine.tallies import wins_draws_losses
 from statemachine.types import ReasonCode
 
 #: The note of a gating test that an operator has cancelled starts with this text.
@@ -206,94 +202,3 @@ def classify_gauntlet_result(gauntlet: Gauntlet) -> PlayerTestResult:
         GauntletStatus.ABANDONED: PlayerTestResult.ABANDONED,
         GauntletStatus.SUPERSEDED: PlayerTestResult.CANCELLED,
     }[gauntlet.status]
-
-
-def classify_ab_test_result(status: str, winner: str, first_player: str) -> PlayerTestResult:
-    if status != PlanStatus.COMPLETED:
-        return PlayerTestResult(status)
-    if not winner:
-        return PlayerTestResult.INCONCLUSIVE
-    return PlayerTestResult.PASSED if winner == first_player else PlayerTestResult.FAILED
-
-
-def convert_ab_test(test: AbTest) -> PlayerTest:
-    """Return an A/B test in the common form, with its ID as its name."""
-    return PlayerTest(
-        test_id=test.test_id,
-        name=test.test_id,
-        kind=PlayerTestKind.AB,
-        config=test.config,
-        result=classify_ab_test_result(test.status, test.winner, test.a),
-        status=test.status,
-        summary=test.verdict,
-        description=test.description,
-        a=test.a,
-        b=test.b,
-        name_a=test.names[test.a],
-        name_b=test.names[test.b],
-        wins=test.wins_a,
-        draws=test.draws,
-        losses=test.wins_b,
-        max_games=test.target_games,
-        elo=test.elo,
-        elo_low=test.elo_low,
-        elo_high=test.elo_high,
-        confidence=test.confidence,
-        sprt=test.sprt,
-        started_at_ms=test.started_at_ms,
-        finished_at_ms=test.finished_at_ms,
-        conditions=test.conditions,
-        review=test.review,
-    )
-
-
-def convert_gauntlets(page: GauntletList) -> list[PlayerTest]:
-    """Return gating and regression tests in the common form, with their IDs as their names."""
-    return [_convert_gauntlet(gauntlet, page) for gauntlet in page.gauntlets]
-
-
-def _convert_gauntlet(gauntlet: Gauntlet, page: GauntletList) -> PlayerTest:
-    spec = gauntlet.spec
-    review = page.reviews.get(spec.gauntlet)
-    recorded_note = gauntlet.evidence.note if gauntlet.evidence else ""
-    note, _, _ = (review.reason if review else recorded_note).partition("\n")
-    reading = page.readings.get(spec.gauntlet) or Statistic(0, 0, 0)
-    wins, draws, losses = wins_draws_losses(gauntlet.tally)
-    name_a, name_b = (
-        page.names.get(player) or page.names.get(player.partition("@")[0], player)
-        for player in (spec.candidate, spec.opponent)
-    )
-    is_exact = bool(gauntlet.exact_llr)
-    return PlayerTest(
-        test_id=spec.gauntlet,
-        name=spec.gauntlet,
-        kind=classify_gauntlet_kind(gauntlet),
-        config=spec.config,
-        result=classify_gauntlet_result(gauntlet),
-        status=gauntlet.status,
-        summary=note or _summarize_gauntlet(gauntlet, name_a, name_b, wins + draws + losses),
-        a=spec.candidate,
-        b=spec.opponent,
-        name_a=name_a,
-        name_b=name_b,
-        wins=wins,
-        draws=draws,
-        losses=losses,
-        max_games=spec.cap_games,
-        elo=reading.elo,
-        elo_low=reading.elo_low,
-        elo_high=reading.elo_high,
-        sprt=SprtStatus("one-sided", is_exact, spec.elo0, spec.elo1, False, reading.llr, reading.lower, reading.upper),
-        started_at_ms=gauntlet.started_at_ms,
-        finished_at_ms=gauntlet.finished_at_ms,
-        conditions=page.conditions.get(spec.gauntlet),
-        review=review,
-    )
-
-
-def _summarize_gauntlet(gauntlet: Gauntlet, name_a: str, name_b: str, games: int) -> str:
-    if gauntlet.status is GauntletStatus.RUNNING:
-        return f"undecided after {games} of at most {gauntlet.spec.cap_games} games"
-    if gauntlet.status in (GauntletStatus.ACCEPTED, GauntletStatus.REJECTED):
-        return f"{name_a} was {gauntlet.status} after {games} games against {name_b}"
-    return f"no verdict after {games} games"

@@ -51,7 +51,7 @@ def _read_seat_calibration_scores(state: State, gauntlet: Gauntlet) -> ScoreSamp
     return calibrated.self_play_sample if calibrated else None
 
 
-def _compute_sprt_statistic(state: State, gauntlet: Gauntlet) -> Statistic:
+def compute_sprt_statistic(state: State, gauntlet: Gauntlet) -> Statistic:
     test = sprt.build_gauntlet_sprt(gauntlet)
     sample = sprt.build_gauntlet_score_sample(gauntlet, _read_seat_calibration_scores(state, gauntlet))
     estimate = estimate_elo_difference(sample, INTERVAL_ERROR)
@@ -98,16 +98,13 @@ def list_gauntlets(state: State, query: GauntletFilter) -> GauntletList:
     """List gating tests, newest first."""
     validate_status_filter(query.status, GauntletStatus)
     rows = {query.gauntlet_id: _find_gauntlet(state, query.gauntlet_id)} if query.gauntlet_id else state.gauntlets
-    return build_gauntlet_page(state, *paginate_gauntlets_or_plans(rows, query))
-
-
-def build_gauntlet_page(state: State, gauntlets: list[Gauntlet], after: str) -> GauntletList:
+    gauntlets, after = paginate_gauntlets_or_plans(rows, query)
     models = {
         player.partition("@")[0]
         for gauntlet in gauntlets
         for player in (gauntlet.spec.candidate, gauntlet.spec.opponent)
     }
-    readings = {gauntlet.spec.gauntlet: _compute_sprt_statistic(state, gauntlet) for gauntlet in gauntlets}
+    readings = {gauntlet.spec.gauntlet: compute_sprt_statistic(state, gauntlet) for gauntlet in gauntlets}
     conditions = {gauntlet.spec.gauntlet: build_conditions_view(state, gauntlet) for gauntlet in gauntlets}
     reviews = {
         gauntlet.spec.gauntlet: build_verdict_review(state, gauntlet, "the candidate", "the opponent")

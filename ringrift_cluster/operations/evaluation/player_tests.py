@@ -10,12 +10,14 @@ from msgspec.structs import replace
 from ringrift_cluster.diagnostics.waiting_tests import describe_test_pause, describe_test_progress
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
 from ringrift_cluster.operations.evaluation.abtest_views import build_abtest_view
-from ringrift_cluster.operations.evaluation.gauntlets import build_gauntlet_page
+from ringrift_cluster.operations.evaluation.conditions import build_conditions_view
+from ringrift_cluster.operations.evaluation.gauntlets import compute_sprt_statistic
 from ringrift_cluster.operations.evaluation.match_plans import MatchPlanDisplayData, copy_plans_for_display
 from ringrift_cluster.operations.evaluation.player_test_names import PlayerTestNames
-from ringrift_cluster.operations.evaluation.players import build_player_display_names
+from ringrift_cluster.operations.evaluation.players import build_model_display_names, build_player_display_names
+from ringrift_cluster.operations.evaluation.review_views import build_verdict_review
 from ringrift_cluster.operations.lookups import paginate, resolve_config_filter, split_commas, validate_status_filter
-from ringrift_cluster.protocol import player_tests
+from ringrift_cluster.protocol.abtests import AbTest
 from ringrift_cluster.protocol.player_tests import (
     PlayerTest,
     PlayerTestFilter,
@@ -23,13 +25,18 @@ from ringrift_cluster.protocol.player_tests import (
     PlayerTestQuery,
     PlayerTestResult,
     PlayerTestStarter,
+    classify_gauntlet_kind,
+    classify_gauntlet_result,
 )
+from ringrift_cluster.protocol.sprt import SprtStatus
 from statemachine.commands.origins import Creator
 from statemachine.evaluation.reviews import TwoPlayerTest, get_test_name
 from statemachine.models.registry import participant_model_digest
 from statemachine.origins import get_test_origin
-from statemachine.schema.gauntlets import Gauntlet
+from statemachine.schema.gauntlets import Gauntlet, GauntletStatus
+from statemachine.schema.plans import PlanStatus
 from statemachine.state import State
+from statemachine.tallies import wins_draws_losses
 
 
 class PlayerTestSnapshot(NamedTuple):
@@ -43,7 +50,7 @@ class PlayerTestSnapshot(NamedTuple):
     ab_tests: list[MatchPlanDisplayData]
 
     def build_rows(self) -> list[PlayerTest]:
-        ab_tests = (player_tests.convert_ab_test(build_abtest_view(plan)) for plan in self.ab_tests)
+        ab_tests = (_convert_ab_test(build_abtest_view(plan)) for plan in self.ab_tests)
         rows = {row.test_id: row for row in (*self.gating_tests, *ab_tests)}
         return [
             replace(rows[test_id], name=name, progress=self.progress[test_id]) for test_id, name in self.names.items()
@@ -90,8 +97,8 @@ def _collect_model_digests(test: TwoPlayerTest) -> set[str]:
 
 def _classify_test(test: TwoPlayerTest) -> tuple[PlayerTestKind, PlayerTestResult]:
     if isinstance(test, Gauntlet):
-        return player_tests.classify_gauntlet_kind(test), player_tests.classify_gauntlet_result(test)
-    return PlayerTestKind.AB, player_tests.classify_ab_test_result(test.status, test.winner, test.spec.players[0])
+        return classify_gauntlet_kind(test), classify_gauntlet_result(test)
+    return PlayerTestKind.AB, _classify_ab_test_result(test.status, test.winner, test.spec.players[0])
 
 
 def _classify_starter(test: TwoPlayerTest) -> PlayerTestStarter:
@@ -103,11 +110,94 @@ def _copy_tests(
     state: State, tests: Sequence[TwoPlayerTest], names: PlayerTestNames, progress: dict[str, str]
 ) -> PlayerTestSnapshot:
     gauntlets = [test for test in tests if isinstance(test, Gauntlet)]
-    page = build_gauntlet_page(state, gauntlets, "")
     opponent_names = build_player_display_names(state, ((row.spec.config, row.spec.opponent) for row in gauntlets))
-    rows = player_tests.convert_gauntlets(page)
-    gating_tests = [replace(row, name_b=opponent_names[row.config][row.b]) for row in rows]
+    gating_tests = [
+        _build_gauntlet_row(state, row, opponent_names[row.spec.config][row.spec.opponent]) for row in gauntlets
+    ]
     ab_tests = copy_plans_for_display(state, [test for test in tests if not isinstance(test, Gauntlet)])
     return PlayerTestSnapshot(
         {test_id: names.by_id[test_id] for test_id in map(get_test_name, tests)}, progress, gating_tests, ab_tests
     )
+
+
+def _classify_ab_test_result(status: str, winner: str, first_player: str) -> PlayerTestResult:
+    if status != PlanStatus.COMPLETED:
+        return PlayerTestResult(status)
+    if not winner:
+        return PlayerTestResult.INCONCLUSIVE
+    return PlayerTestResult.PASSED if winner == first_player else PlayerTestResult.FAILED
+
+
+def _convert_ab_test(test: AbTest) -> PlayerTest:
+    """Return an A/B test in the common form, with its ID as its name."""
+    return PlayerTest(
+        test_id=test.test_id,
+        name=test.test_id,
+        kind=PlayerTestKind.AB,
+        config=test.config,
+        result=_classify_ab_test_result(test.status, test.winner, test.a),
+        status=test.status,
+        summary=test.verdict,
+        description=test.description,
+        a=test.a,
+        b=test.b,
+        name_a=test.names[test.a],
+        name_b=test.names[test.b],
+        wins=test.wins_a,
+        draws=test.draws,
+        losses=test.wins_b,
+        max_games=test.target_games,
+        elo=test.elo,
+        elo_low=test.elo_low,
+        elo_high=test.elo_high,
+        confidence=test.confidence,
+        sprt=test.sprt,
+        started_at_ms=test.started_at_ms,
+        finished_at_ms=test.finished_at_ms,
+        conditions=test.conditions,
+        review=test.review,
+    )
+
+
+def _build_gauntlet_row(state: State, gauntlet: Gauntlet, name_b: str) -> PlayerTest:
+    """Return a gating or regression test in the common form, with its ID as its name."""
+    spec = gauntlet.spec
+    review = build_verdict_review(state, gauntlet, "the candidate", "the opponent")
+    reading = compute_sprt_statistic(state, gauntlet)
+    wins, draws, losses = wins_draws_losses(gauntlet.tally)
+    name_a = build_model_display_names(state, [spec.candidate], None).get(spec.candidate, spec.candidate)
+    is_exact = bool(gauntlet.exact_llr)
+    return PlayerTest(
+        test_id=spec.gauntlet,
+        name=spec.gauntlet,
+        kind=classify_gauntlet_kind(gauntlet),
+        config=spec.config,
+        result=classify_gauntlet_result(gauntlet),
+        status=gauntlet.status,
+        summary=review.reason.partition("\n")[0]
+        or _summarize_gauntlet(gauntlet, name_a, name_b, wins + draws + losses),
+        a=spec.candidate,
+        b=spec.opponent,
+        name_a=name_a,
+        name_b=name_b,
+        wins=wins,
+        draws=draws,
+        losses=losses,
+        max_games=spec.cap_games,
+        elo=reading.elo,
+        elo_low=reading.elo_low,
+        elo_high=reading.elo_high,
+        sprt=SprtStatus("one-sided", is_exact, spec.elo0, spec.elo1, False, reading.llr, reading.lower, reading.upper),
+        started_at_ms=gauntlet.started_at_ms,
+        finished_at_ms=gauntlet.finished_at_ms,
+        conditions=build_conditions_view(state, gauntlet),
+        review=review,
+    )
+
+
+def _summarize_gauntlet(gauntlet: Gauntlet, name_a: str, name_b: str, games: int) -> str:
+    if gauntlet.status is GauntletStatus.RUNNING:
+        return f"undecided after {games} of at most {gauntlet.spec.cap_games} games"
+    if gauntlet.status in (GauntletStatus.ACCEPTED, GauntletStatus.REJECTED):
+        return f"{name_a} was {gauntlet.status} after {games} games against {name_b}"
+    return f"no verdict after {games} games"

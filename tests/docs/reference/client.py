@@ -20,7 +20,7 @@ from tests.docs.reference.schemas import field_description, type_name
 def _signature(name: str, function: Callable[..., Any]) -> str:
     """Format a method's signature as its caller sees it: without `self` and without module names."""
     signature = inspect.signature(function)
-    result = str(signature.return_annotation)
+    result = re.sub(r"\b(?:[a-z_]+\.)+(?=[A-Z])", "", str(signature.return_annotation))
     parameters = signature.replace(
         parameters=list(signature.parameters.values())[1:], return_annotation=signature.empty
     )

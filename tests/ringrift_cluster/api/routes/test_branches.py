@@ -148,3 +148,13 @@ async def test_a_branch_is_found_by_its_name_as_a_config_and_has_no_settings_of_
     assert view["name"] == "x"
     answer = await client.get(f"/settings/config/{CONFIG}.x")
     assert_refused(answer, 404, f"ringrift-node branch show {CONFIG} x")
+
+
+async def test_the_reply_counts_the_configs_that_share_the_machines(client: httpx.AsyncClient) -> None:
+    async def count_sharing(**body: Any) -> int:
+        return (await start(client, changes={"weight": 7}, **body)).json()["sharing"]
+
+    assert await count_sharing(runs=2) == 5  # The parent, two runs and two control runs.
+    assert await count_sharing(runs=2) == 5
+    await client.post("/branches/end", json={"parent": CONFIG, "name": "x", "reason": "done"})
+    assert await count_sharing(name="y") == 2

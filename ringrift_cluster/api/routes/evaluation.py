@@ -1,4 +1,4 @@
-"""Routes for tests between two players: A/B tests, gating tests (gauntlets), and all kinds in one form."""
+"""Routes that compare players: tests of any kind, A/B tests, gating tests (gauntlets) and tournaments."""
 
 from __future__ import annotations
 
@@ -12,12 +12,14 @@ from ringrift_cluster.api.router import Router
 from ringrift_cluster.api.writes import commit_command, identify_sender, record_audit_event
 from ringrift_cluster.operations.evaluation import (
     abtest_views,
+    external_games,
     gauntlets,
     match_plans,
     new_plans,
     new_tests,
     player_tests,
     sprt_views,
+    tournament_views,
 )
 from ringrift_cluster.operations.evaluation.player_test_names import PlayerTestNames
 from ringrift_cluster.protocol.abtests import AbTest, AbTestList, AbTestQuery, NewAbTest
@@ -26,6 +28,13 @@ from ringrift_cluster.protocol.gauntlets import GauntletQuery, GauntletRun
 from ringrift_cluster.protocol.match_plans import PlanFilter
 from ringrift_cluster.protocol.player_tests import PlayerTest, PlayerTestFilter, PlayerTestList, PlayerTestQuery
 from ringrift_cluster.protocol.sprt import SprtHistory
+from ringrift_cluster.protocol.tournaments import (
+    MatchGames,
+    NewTournament,
+    Tournament,
+    TournamentQuery,
+    TournamentStarted,
+)
 from statemachine.schema.matches import Match
 from statemachine.state import State
 
@@ -35,6 +44,8 @@ abtest_router = Router("abtests")
 abtest_router.add_reads({"/abtest/status": abtest_views.get_abtest_status})
 gauntlet_router = Router("gauntlets")
 gauntlet_router.add_reads({"/gauntlet/results": gauntlets.list_gauntlets})
+tournament_router = Router("tournaments")
+tournament_router.add_reads({"/tournament/list": tournament_views.list_tournaments})
 
 
 @router.get("/tests", dependencies=[READ])
@@ -124,3 +135,45 @@ async def get_gauntlet_history(call: RequestContext, query: GauntletQuery) -> Sp
     """Get the log-likelihood ratio and the Elo estimate of a gating test over time."""
     games = await read_state(call, lambda state: gauntlets.read_gauntlet_games(state, query.gauntlet_id), query)
     return await asyncio.to_thread(gauntlets.build_gauntlet_history, *games)
+
+
+@tournament_router.write
+async def start_tournament(call: RequestContext, body: NewTournament) -> TournamentStarted:
+    sender = identify_sender(call)
+    command = await read_state(call, lambda state: new_plans.build_tournament_command(state, body, sender))
+    outcome = await commit_command(call, command)
+    plan_rows = await read_state(
+        call, lambda state: match_plans.read_plan_for_display(state, command.plan, tests=False)
+    )
+    status = outcome.result["status"]
+    return TournamentStarted(
+        command.plan, status, command.format, [*command.players], outcome.index, plan_rows.conditions
+    )
+
+
+@tournament_router.get("/tournament/bracket", dependencies=[READ])
+async def get_tournament_bracket(call: RequestContext, query: TournamentQuery) -> Tournament:
+    """Get a tournament's matches and standings.
+
+    The standings are computed from the recorded matches. `elo` is relative to the mean of all players and uses only
+    this tournament's games.
+    """
+    plan_rows = await read_state(
+        call, lambda state: match_plans.read_plan_for_display(state, query.tournament_id, tests=False), query
+    )
+    results = tournament_views.select_results_to_rate(plan_rows)
+    rankings = await call.services.tournament_ratings.get_rankings(results) if results is not None else ()
+    return await asyncio.to_thread(tournament_views.build_tournament_view, plan_rows, rankings)
+
+
+@tournament_router.write
+async def record_tournament_games(call: RequestContext, body: MatchGames) -> Outcome:
+    plan_rows, is_retry = await read_state(
+        call,
+        lambda state: (
+            match_plans.read_plan_for_display(state, body.tournament_id, tests=False),
+            body.game_id in state.matches,
+        ),
+    )
+    command = await asyncio.to_thread(external_games.build_tournament_games_command, body, plan_rows, is_retry)
+    return await commit_command(call, command)
