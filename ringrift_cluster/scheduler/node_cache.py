@@ -1,4 +1,4 @@
-"""Caches the scheduler's view of the schedulable nodes between scheduling passes."""
+"""Caches the schedulable nodes between scheduling passes, and tells the offer caches which nodes have changed."""
 
 from __future__ import annotations
 
