@@ -14,7 +14,7 @@ from ringrift_cluster.api.openapi import declare_error_codes
 from ringrift_cluster.api.reads import read_state, read_state_per_key, split_into_chunks
 from ringrift_cluster.api.router import Router
 from ringrift_cluster.api.writes import commit_commands, record_audit_event
-from ringrift_cluster.operations.artifacts.listings import build_file_page, get_cluster_manifest, list_node_files
+from ringrift_cluster.operations.artifacts.listings import build_file_page, get_cluster_manifest
 from ringrift_cluster.operations.artifacts.replication import build_sync_status
 from ringrift_cluster.protocol.artifacts import (
     NodeFiles,
@@ -47,19 +47,17 @@ FILES_PER_CHUNK = 1_000
 @router.get("/data_manifest", dependencies=[READ])
 async def list_local_files(call: RequestContext, query: Cursor) -> NodeFiles:
     """List the artifacts on this node."""
-    own_node_id = call.services.replica.status().node_id
-    return await read_state(call, lambda state: build_file_page(state, own_node_id, query), query)
+    return await list_node_files(call, call.services.replica.status().node_id, query)
 
 
 @router.get("/manifest/{peer_id:any}", dependencies=[READ])
-async def list_files_of_holder(call: RequestContext, peer_id: str, query: Cursor) -> NodeFiles:
+async def list_node_files(call: RequestContext, peer_id: str, query: Cursor) -> NodeFiles:
     """List the artifacts on a node or in an object store.
 
     Specify an object store by its name, `store:...`.
     """
-    # This node may not have joined the cluster yet.
-    build_page = build_file_page if peer_id == call.services.replica.status().node_id else list_node_files
-    return await read_state(call, lambda state: build_page(state, peer_id, query), query)
+    own_node_id = call.services.replica.status().node_id
+    return await read_state(call, lambda state: build_file_page(state, peer_id, query, own_node_id), query)
 
 
 @router.get("/sync/status", dependencies=[READ])

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import uuid
 from collections.abc import Iterable
 from typing import Annotated
 
@@ -69,7 +68,7 @@ def add_voter(
     The follower must have caught up with the Raft log. If the node is already a voter, its new address is recorded.
     `fleet add-voter` and `fleet replace-voter` also install the node and its credentials over SSH.
     """
-    call.emit(call.client.add_voter(node_id, request_id or uuid.uuid4().hex), _format_voter_change)
+    call.emit(call.client.add_voter(node_id, request_id), _format_voter_change)
     call.save_voter_addresses(call.client)
 
 
@@ -83,7 +82,7 @@ def remove_voter(
 
     The node's Raft log is moved aside, not deleted.
     """
-    call.emit(call.client.remove_voter(node_id, request_id or uuid.uuid4().hex), _format_voter_change)
+    call.emit(call.client.remove_voter(node_id, request_id), _format_voter_change)
     call.save_voter_addresses(call.client)
 
 

@@ -84,13 +84,10 @@ def get_cluster_manifest(state: State, query: Cursor) -> ManifestList:
     return ManifestList(nodes, len(state.artifacts), after)
 
 
-def list_node_files(state: State, peer_id: str, query: Cursor) -> NodeFiles:
-    if peer_id not in state.peers and peer_id not in state.index.held:
-        raise Problem(Code.NOT_FOUND, f"no node {peer_id!r} is known, and no artifacts are stored under that name")
-    return build_file_page(state, peer_id, query)
-
-
-def build_file_page(state: State, holder: str, query: Cursor) -> NodeFiles:
+def build_file_page(state: State, holder: str, query: Cursor, own_node_id: str) -> NodeFiles:
+    """List the artifacts of a node or an object store. The responding node may not have joined the cluster yet."""
+    if holder != own_node_id and holder not in state.peers and holder not in state.index.held:
+        raise Problem(Code.NOT_FOUND, f"no node {holder!r} is known, and no artifacts are stored under that name")
     artifacts, after = paginate(state.artifacts, query, lambda artifact: holder in artifact.holders)
     entries = [artifact_registry.build_manifest_entry(artifact, holder) for artifact in artifacts]
     return NodeFiles(artifact_registry.build_holder_manifest(state, holder), entries, after)
