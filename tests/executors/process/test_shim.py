@@ -228,7 +228,7 @@ def absent(*_: object) -> int:
 def test_shims_are_signaled_and_monitored_without_pidfd_support(
     keep: Keep, monkeypatch: pytest.MonkeyPatch, call: str, answer: Callable[..., int]
 ) -> None:
-    monkeypatch.setattr(os if call == "pidfd_open" else signal, call, answer)
+    monkeypatch.setattr(os if call == "pidfd_open" else signal, call, answer, raising=False)
     kept = keep("import time; print('up', flush=True); time.sleep(60)")
     kept.wait_for_output("up")
     assert process_control.request_graceful_stop(kept.identity, BOOT)
