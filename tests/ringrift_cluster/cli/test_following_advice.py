@@ -9,6 +9,7 @@ import shlex
 from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import httpx
@@ -568,7 +569,8 @@ def test_a_restored_backup(staged: Operator, choice: str, monkeypatch: pytest.Mo
     lost, fleet = StatefulPipeline(4), staged.fleet
     lost.train(2)
     store = OrphanStore(lost.state, fleet)
-    monkeypatch.setattr(staged.services.files, "orphans", lambda: store)
+    storage = SimpleNamespace(orphans=store, status=lambda: None)
+    monkeypatch.setattr(staged.services.files, "storage", lambda: storage)
     fleet.apply(*(AddHolder(digest, "node-0") for digest in fleet.state.artifacts), LeavePeer(fleet.names.pop(), 1))
     restore_backup(staged)
     assert fleet.state.peers["node-1"].status is PeerStatus.DEAD
