@@ -18,8 +18,9 @@ def format_amount(amount: float, unit: str, *, digits: int = 6) -> str:
     return f"{number} {unit}" if number == "1" else f"{number} {unit}s"
 
 
-def format_names(names: Iterable[str], limit: int = 8) -> str:
-    """List the first names and count the others, such as "a, b and 3 more"."""
-    listed = list(names)
-    text = ", ".join(listed[:limit])
-    return f"{text} and {len(listed) - limit} more" if len(listed) > limit else text
+def format_names(names: Iterable[str], limit: int = 8, *, total: int = 0, separator: str = ", ") -> str:
+    """List the first names and count the others, such as "a, b and 3 more". Pass `total` if `names` is incomplete."""
+    all_names = list(names)
+    text = separator.join(all_names[:limit])
+    other_count = max(total, len(all_names)) - len(all_names[:limit])
+    return f"{text} and {other_count} more" if other_count else text

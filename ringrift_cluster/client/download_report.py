@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from pathlib import Path
 
-from executors.text.plurals import format_count
+from executors.text.plurals import format_count, format_names
 from ringrift_cluster.protocol.outputs import Downloaded, Omission, OmissionReason, OutputFile
 
 #: The maximum number of file names in a message.
@@ -89,6 +89,5 @@ def describe_omission(omission: Omission) -> str:
 
 def format_name_list(names: list[str]) -> str:
     """Join the first distinct names, because the files of many jobs usually have the same name."""
-    distinct_names = list(dict.fromkeys(name or "unnamed" for name in names))
-    more = f" and {len(distinct_names) - MAX_LISTED_FILES} more" if len(distinct_names) > MAX_LISTED_FILES else ""
-    return ", ".join(distinct_names[:MAX_LISTED_FILES]) + more or "none"
+    distinct_names = dict.fromkeys(name or "unnamed" for name in names)
+    return format_names(distinct_names, MAX_LISTED_FILES) or "none"

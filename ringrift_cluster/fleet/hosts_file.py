@@ -16,6 +16,7 @@ import yaml
 
 from executors.text import files as text_files
 from executors.text import units
+from executors.text.plurals import format_names
 from ringrift_cluster.config import prices
 from ringrift_cluster.config.members import NODE_ID
 from ringrift_cluster.config.ssh_addresses import PORT, parse_login, split_address
@@ -329,9 +330,7 @@ class _HostEntryParser:
         """Return a warning for each unrecognized role or status."""
         warnings = []
         for (key, word), lines in self._unknown.items():
-            location = f"line {lines[0]}"
-            if len(lines) > 1:
-                location += f" and {len(lines) - 1} more"
+            location = f"line {format_names(map(str, lines), 1)}"
             warnings.append(f"{location}: unknown {key} {word!r}; {_UNKNOWN_VALUE_HINTS[key]}")
         return warnings
 

@@ -107,7 +107,7 @@ def _abbreviate_omitted(omitted: Iterable[str], packed: Iterable[str]) -> str:
     for path in omitted:
         directories = reversed(PurePosixPath(path).parents[:-1])
         names.add(next((f"{directory}/" for directory in directories if directory not in packed_directories), path))
-    return packing_rules.abbreviate_list(list(names))
+    return packing_rules.abbreviate_list(names)
 
 
 def describe_packed_files(files: checkout_files.CheckoutFiles) -> tuple[str, ...]:

@@ -15,6 +15,7 @@ from msgspec import Struct
 
 from executors.storage.disk_errors import exists_or_raise
 from executors.text import files as text_files
+from executors.text.plurals import format_names
 from ringrift_cluster.projects import secret_files
 from ringrift_cluster.projects.manifest import BadProject
 
@@ -181,7 +182,6 @@ def refuse_credentials_in_directory(directory: Path) -> None:
         raise build_credentials_error(reasons, directory / FILE, can_exclude=False)
 
 
-def abbreviate_list(names: Sequence[str]) -> str:
+def abbreviate_list(names: Iterable[str]) -> str:
     """Join up to `MAX_LISTED_PATHS` names, followed by the number of omitted names."""
-    more = len(names) - MAX_LISTED_PATHS
-    return ", ".join(sorted(names)[:MAX_LISTED_PATHS]) + (f" and {more} more" if more > 0 else "")
+    return format_names(sorted(names), MAX_LISTED_PATHS)

@@ -10,6 +10,7 @@ from msgspec import Struct
 from executors.jobs import stage_inputs
 from executors.jobs.input_files import STATE_DIR
 from executors.storage import directory_archive
+from executors.text.plurals import format_names
 from executors.types import Report
 from ringrift_cluster.projects.manifest import Project, ProjectStage
 from statemachine.schema.artifacts import RECORDS, TRAINING_STATE
@@ -87,10 +88,12 @@ def build_output_warnings(project: Project, outputs: Outputs) -> Iterator[str]:
         files, reader = outputs[name], readers.get(name)
         models = select_paths_by_kind(files, "model") if reader is None else []
         read = {*select_stage_input_files(reader, project, outputs).values()} if reader else {*models}
-        unread = [Path(f.path) for f in files if f.kind not in (RECORDS, TRAINING_STATE) and Path(f.path) not in read]
+        unread = [
+            Path(f.path).name for f in files if f.kind not in (RECORDS, TRAINING_STATE) and Path(f.path) not in read
+        ]
         if unread:
             advice = _build_hint_for_unused_outputs(name, reader)
-            yield f"warning: no stage reads {_format_file_names(unread)} of [{name}]; {advice}"
+            yield f"warning: no stage reads {format_names(unread, MAX_NAMES)} of [{name}]; {advice}"
         if len(models) > 1:
             yield (
                 f"warning: [{name}] produced {len(models)} models, and each becomes a candidate, from {models[0].name} "
@@ -106,8 +109,3 @@ def _build_hint_for_unused_outputs(name: str, reader: ProjectStage | None) -> st
     if reader is not None:
         return f"{{data}} is only the first file, so use {{each:data}} or {{inputs:data}} in [{reader.name}] for all"
     return "files for the next training job, such as optimizer state, belong in {state}"
-
-
-def _format_file_names(paths: Sequence[Path]) -> str:
-    more = f" and {len(paths) - MAX_NAMES} more" if len(paths) > MAX_NAMES else ""
-    return ", ".join(path.name for path in paths[:MAX_NAMES]) + more

@@ -11,6 +11,7 @@ from typing import Annotated
 from msgspec import UNSET, UnsetType
 
 from executors.storage.durable_files import sha256_of
+from executors.text.plurals import format_names
 from ringrift_cluster.cli.core.argument_values import parse_name_value_pairs
 from ringrift_cluster.cli.core.parameters import Option
 from ringrift_cluster.cli.render.output import print_text
@@ -116,15 +117,13 @@ def describe_running_tests(client: Client, configs: Collection[str]) -> list[str
             affected_ids.append(test_id)
     notes = []
     if unaffected_ids:
-        notes.append(f"running tests keep the conditions with which they started: {_abbreviate(unaffected_ids)}")
+        notes.append(
+            f"running tests keep the conditions with which they started: "
+            f"{format_names(unaffected_ids, MAX_NAMED_TESTS)}"
+        )
     if affected_ids:
         notes.append(
             "running tests that have not recorded their conditions now play under the new conditions: "
-            f"{_abbreviate(affected_ids)}; cancel and restart them if the change affects their games"
+            f"{format_names(affected_ids, MAX_NAMED_TESTS)}; cancel and restart them if the change affects their games"
         )
     return notes
-
-
-def _abbreviate(test_ids: Sequence[str]) -> str:
-    omitted_count = len(test_ids) - MAX_NAMED_TESTS
-    return ", ".join(test_ids[:MAX_NAMED_TESTS]) + (f" and {omitted_count} more" if omitted_count > 0 else "")

@@ -6,11 +6,12 @@ from collections import Counter
 from collections.abc import Iterable
 from typing import Annotated
 
+from executors.text.plurals import format_names
 from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.core.parameters import Option
 from ringrift_cluster.cli.render.branch_rows import format_config_label, group_branches_under_parents
 from ringrift_cluster.cli.render.champions import format_rollbacks
-from ringrift_cluster.cli.render.format import format_duration, format_first_names
+from ringrift_cluster.cli.render.format import format_duration
 from ringrift_cluster.cli.render.money import HOUR_MS, format_cost, format_money
 from ringrift_cluster.cli.render.table import WIDE_MARK, Printable, Table
 from ringrift_cluster.protocol.costs import CostQuery, CostTable
@@ -59,7 +60,7 @@ def _format_cost_report(value: CostTable, status: Status) -> Iterable[Printable]
     yield from format_rollbacks(value.rollbacks, ClusterClock(value.at_ms, status.clock_gaps))
     if unpriced := [node.node for node in value.nodes if node.bill.unpriced_ms]:
         yield (
-            f"no price is set for {format_first_names(unpriced, MAX_LISTED_UNPRICED)}; "
+            f"no price is set for {format_names(unpriced, MAX_LISTED_UNPRICED)}; "
             f"run `ringrift-node settings change machine/{unpriced[0]} price_per_hour=PRICE`"
         )
 

@@ -10,10 +10,10 @@ import msgspec
 
 from executors.engines import positions
 from executors.engines.protocol import Turn
+from executors.text.plurals import format_names
 from ringrift_cluster.cli.commands.train.local_run import LocalRunContext
 from ringrift_cluster.cli.core.default_config import OptionalConfig, choose_config_and_model
 from ringrift_cluster.cli.core.parameters import Argument, Option
-from ringrift_cluster.cli.render.format import format_first_names
 from ringrift_cluster.cli.render.output import print_text
 from ringrift_cluster.client import Client, Unavailable
 from ringrift_cluster.protocol.games import Played
@@ -116,7 +116,7 @@ class _InteractiveGame:
             yield self._format_legal_moves(MAX_LISTED_MOVES)
 
     def _format_legal_moves(self, limit: int) -> str:
-        return f"legal moves: {format_first_names([*self._legal_moves], limit, separator=' ')}"
+        return f"legal moves: {format_names([*self._legal_moves], limit, separator=' ')}"
 
     def _print_lines(self, *lines: str) -> None:
         for line in lines:

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from executors.text.plurals import format_names
 from ringrift_cluster.cli.commands.downloads import format_work_item_outputs
 from ringrift_cluster.cli.commands.why import format_explanation
-from ringrift_cluster.cli.render.format import format_age, format_first_names, get_first_line, shorten_digest
+from ringrift_cluster.cli.render.format import format_age, get_first_line, shorten_digest
 from ringrift_cluster.cli.render.job_details import JobLabeler, build_jobs_table, format_error_output, format_headline
 from ringrift_cluster.cli.render.lineage import format_provenance_lines
 from ringrift_cluster.cli.render.table import Fields, Printable
@@ -81,7 +82,7 @@ def _describe_inputs(value: WorkView) -> str:
     """List the item's input files, models first, each model with its display name."""
     files = sorted(value.work.spec.inputs, key=lambda file: file.digest not in value.names)
     names = [f"{file.name} ({value.names[file.digest]})" if file.digest in value.names else file.name for file in files]
-    text = format_first_names(names, MAX_LISTED_INPUTS, total=len(value.work.reads))
+    text = format_names(names, MAX_LISTED_INPUTS, total=len(value.work.reads))
     if expired_count := value.work.expired_inputs:
         return f"{text}; the list of {expired_count} deleted files has expired"
     return text

@@ -5,9 +5,9 @@ from __future__ import annotations
 import re
 from collections.abc import Sequence
 
+from executors.text.plurals import format_names
 from ringrift_cluster.cli.core.exit_codes import EXIT_NOT_FOUND, EXIT_USAGE, fail
 from ringrift_cluster.cli.core.unknown_names import NO_CONFIGS
-from ringrift_cluster.cli.render.format import format_first_names
 from ringrift_cluster.client import Client, NotFound
 from ringrift_cluster.protocol.models import ModelQuery
 
@@ -35,7 +35,7 @@ def infer_config(client: Client, configs: Sequence[str], players: Sequence[str])
         return candidates[0]
     if not candidates:
         raise fail(f"no config has {' and '.join(models)}; see `ringrift-node models list`.", EXIT_NOT_FOUND)
-    listed = format_first_names(candidates, MAX_LISTED)
+    listed = format_names(candidates, MAX_LISTED)
     example = " ".join([candidates[0], *players])
     raise fail(f"several configs fit: {listed}. Name the config before the players, as in `{example}`.", EXIT_USAGE)
 

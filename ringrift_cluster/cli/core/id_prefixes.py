@@ -7,10 +7,10 @@ from itertools import islice
 from operator import attrgetter
 from typing import Any
 
+from executors.text.plurals import format_names
 from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.core.exit_codes import EXIT_USAGE, fail
 from ringrift_cluster.cli.core.work_names import fetch_work_names, format_full_name
-from ringrift_cluster.cli.render.format import format_first_names
 from ringrift_cluster.cli.render.output import print_text
 from ringrift_cluster.cli.render.shorten import ELLIPSIS
 from ringrift_cluster.client import Client, NotFound
@@ -74,7 +74,7 @@ def expand_id_prefix(client: Client, kind: str, prefix: str) -> str:
 def _choose_only_match(text: str, matches: Sequence[str], advice: str = "Give more of the ID") -> str:
     """Announce and return the ID that `text` stands for, or exit if there are several."""
     if len(matches) > 1:
-        listed = format_first_names(matches, MAX_LISTED)
+        listed = format_names(matches, MAX_LISTED)
         raise fail(f"{text!r} matches {len(matches)} IDs: {listed}. {advice}.", EXIT_USAGE)
     print_text(f"ringrift-node: using {matches[0]}", err=True)
     return matches[0]

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
 from typing import Self
 from unicodedata import category
 
@@ -104,13 +103,6 @@ def shorten_digest(name: str) -> str:
     """Shorten the digest in a model or player name to 12 digits, and keep any @ suffix."""
     head, at, rest = name.partition("@")
     return (head[:12] if re.fullmatch(HEX, head) else head) + at + rest
-
-
-def format_first_names(names: Sequence[str], limit: int, *, total: int = 0, separator: str = ", ") -> str:
-    """Join at most `limit` names, and count the others. Pass `total` if `names` is already incomplete."""
-    listed_names = names[:limit]
-    other_count = max(total, len(names)) - len(listed_names)
-    return separator.join(listed_names) + (f" and {other_count} more" if other_count else "")
 
 
 def format_key_values(values: dict[str, int] | dict[str, str]) -> str:

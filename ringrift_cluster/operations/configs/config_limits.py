@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from executors.text import numbers, units
+from executors.text.plurals import format_names
 from ringrift_cluster.protocol.configs import LIMIT_NAMES, ChangedValue, ConfigLimit
 from ringrift_cluster.protocol.problems import Problem
 from statemachine.accounting import prices
@@ -80,8 +81,7 @@ def _check_prices(state: State) -> list[str]:
         raise Problem(Code.INVALID, f"a cost limit would never be reached, because no node has a price; {advice}")
     if not unpriced_nodes:
         return []
-    more = f" and {len(unpriced_nodes) - _MAX_NAMED} more" if len(unpriced_nodes) > _MAX_NAMED else ""
-    return [f"jobs on nodes without a price ({', '.join(unpriced_nodes[:_MAX_NAMED])}{more}) are not counted; {advice}"]
+    return [f"jobs on nodes without a price ({format_names(unpriced_nodes, _MAX_NAMED)}) are not counted; {advice}"]
 
 
 def list_limits(state: State, key: str) -> list[ConfigLimit]:

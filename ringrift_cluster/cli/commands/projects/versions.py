@@ -11,11 +11,12 @@ from typing import Annotated
 from msgspec.structs import replace
 
 from executors.packages.lock_file import PackageLock
+from executors.text.plurals import format_names
 from ringrift_cluster.cli.commands.conditions import describe_running_tests
 from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.core.exit_codes import EXIT_NOT_FOUND, fail
 from ringrift_cluster.cli.core.parameters import Argument, Option
-from ringrift_cluster.cli.render.format import format_first_names, format_time_ago
+from ringrift_cluster.cli.render.format import format_time_ago
 from ringrift_cluster.cli.render.output import print_text
 from ringrift_cluster.cli.render.table import Printable, Table
 from ringrift_cluster.client import Client, ClientError, NotFound
@@ -96,8 +97,8 @@ def _format_code_version_row(row: VersionView) -> tuple[object, ...]:
     version = row.version
     packed = format_time_ago(version.packed_at_ms, time.time_ns() // 1_000_000)
     selected = "selected" if row.selected else ""
-    jobs = format_first_names(row.jobs, MAX_NAMES_PER_CELL, total=row.running)
-    nodes = format_first_names(row.ready, MAX_NAMES_PER_CELL)
+    jobs = format_names(row.jobs, MAX_NAMES_PER_CELL, total=row.running)
+    nodes = format_names(row.ready, MAX_NAMES_PER_CELL)
     return version.digest[:12], version.revision(10) or "no git", packed, selected, jobs, nodes
 
 

@@ -9,9 +9,9 @@ from enum import StrEnum
 from pathlib import Path
 
 from executors.storage.durable_files import sha256_of
-from executors.text.plurals import format_count
+from executors.text.plurals import format_count, format_names
 from ringrift_cluster.cli.core.exit_codes import EXIT_NOT_FOUND, EXIT_USAGE, fail
-from ringrift_cluster.cli.render.format import format_byte_size, format_first_names
+from ringrift_cluster.cli.render.format import format_byte_size
 from ringrift_cluster.cli.render.output import print_text
 from ringrift_cluster.client import Client
 from ringrift_cluster.protocol.reruns import RerunFile, RerunSpec
@@ -70,7 +70,7 @@ def select_inputs_to_download(spec: RerunSpec, replacements: Mapping[str, Path])
 
 
 def _describe_missing_files(files: list[RerunFile]) -> str:
-    return format_first_names([f"the input {file.name} ({file.problem})" for file in files], MAX_LISTED_FILES)
+    return format_names([f"the input {file.name} ({file.problem})" for file in files], MAX_LISTED_FILES)
 
 
 def select_checkpoint(spec: RerunSpec, choice: CheckpointChoice) -> RerunFile | None:
