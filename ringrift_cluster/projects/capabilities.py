@@ -30,6 +30,7 @@ from ringrift_cluster.projects.stage_trials import (
     TrialObserver,
     build_trial_params,
     can_run_trials_in_parallel,
+    describe_trial_failure,
     prepare_trial_program,
 )
 from ringrift_cluster.projects.trial_files import (
@@ -378,10 +379,8 @@ class ProjectCapabilityDetector:
             raise _TrialRunError(str(error)) from error
         finally:
             self._observer.on_extra_trial_finished(stage.name)
-        if report.verdict != "completed":
-            raise _TrialRunError(report.error or f"the trial's outcome was {report.verdict}")
-        if stage.name == "evaluation" and report.match is None:
-            raise _TrialRunError("the command did not report a match result")
+        if problem := describe_trial_failure(stage, report):
+            raise _TrialRunError(problem)
         return report, list_trial_output_files(stage, report, trial.folder.path)
 
 

@@ -172,7 +172,7 @@ def _locate_manifest(checkout: Path) -> tuple[Path, Path]:
     if (project_file := checkout / FILE).is_file():
         return project_file, checkout
     builtin_file = _HERE / FILE
-    files = _read_toml(builtin_file).get("files", ())
+    files = read_manifest_tables(builtin_file).get("files", ())
     for directory in (checkout, checkout / "ai-service"):
         if all((directory / file).is_file() for file in files):
             return builtin_file, directory
@@ -199,7 +199,7 @@ def bind_template_to_checkout(template: Template, checkout: Path, python: str) -
 
 def parse_project_file(file: Path, checkout: Path, python: str, gpus: bool) -> Project:
     """Parse and validate a project's `ringrift.toml`. Raises BadProject."""
-    tables = _read_toml(file)
+    tables = read_manifest_tables(file)
     top_level_fields = ProjectFile.__struct_fields__
     programs = {name: table for name, table in tables.items() if name not in top_level_fields}
     if unknown_field := next((name for name, table in programs.items() if not isinstance(table, dict)), ""):
@@ -256,7 +256,9 @@ def _requires_gpus(stages: Sequence[ProjectStage], tables: Mapping[str, Mapping[
 def read_build_commands(checkout: Path) -> BuildCommands:
     """Return the [build] table of a checkout's `ringrift.toml`, whatever its stages are. Raises BadProject."""
     try:
-        build = convert_toml_table_to_struct(_read_toml(checkout / FILE).get("build", {}), BuildCommands, "build")
+        build = convert_toml_table_to_struct(
+            read_manifest_tables(checkout / FILE).get("build", {}), BuildCommands, "build"
+        )
         shell_commands.prepare_build_commands(build)
         shell_commands.prepare_model_build_commands(build)
         shell_commands.find_built_interpreter_path(build)
@@ -270,7 +272,7 @@ def read_durations(checkout: Path) -> list[UnitField]:
     if not (checkout / FILE).is_file():
         return []
     unit_fields = []
-    for name, table in _read_toml(checkout / FILE).items():
+    for name, table in read_manifest_tables(checkout / FILE).items():
         kind = GameConfig if name in ("loop", "loop_on_cpu") else Template
         try:
             unit_fields += list_unit_fields(parse_units(table, kind, name), kind, name)
@@ -395,7 +397,7 @@ def make_template_names_unique(project: Project, others: Collection[str], first:
     return replace(project, stages=tuple(map(rename_template, project.stages)))
 
 
-def _read_toml(file: Path) -> dict[str, Any]:
+def read_manifest_tables(file: Path) -> dict[str, Any]:
     try:
         return text_files.parse_toml(text_files.read(file))
     except (OSError, text_files.InvalidTextError) as error:

@@ -9,16 +9,12 @@ import json
 from pathlib import Path
 
 from executors.storage.durable_files import sha256_of
-from executors.text import files as text_files
-from ringrift_cluster.projects.manifest import BadProject
+from ringrift_cluster.projects.manifest import read_manifest_tables
 
 
 def read_manifest_without_env(file: Path) -> bytes:
     """Return a manifest without the `env` of its stages, or unchanged if it has none. Raises BadProject and OSError."""
-    try:
-        tables = text_files.parse_toml(text_files.read(file))
-    except text_files.InvalidTextError as error:
-        raise BadProject(f"cannot read {file}: {error}") from error
+    tables = read_manifest_tables(file)
     stages_with_env = [table for table in tables.values() if isinstance(table, dict) and "env" in table]
     if not stages_with_env:
         return file.read_bytes()
@@ -27,15 +23,15 @@ def read_manifest_without_env(file: Path) -> bytes:
     # The hash makes a change of `env` a new code version, like any other change of the file.
     header = f"# A copy without `env`. The SHA-256 of the original starts with {sha256_of(file)[:16]}.\n"
     return "".join(
-        [header, *(f"{_format_toml(key)} = {_format_toml(value)}\n" for key, value in tables.items())]
+        [header, *(f"{format_toml(key)} = {format_toml(value)}\n" for key, value in tables.items())]
     ).encode()
 
 
-def _format_toml(value: object) -> str:
+def format_toml(value: object) -> str:
     if isinstance(value, dict):
-        return "{" + ", ".join(f"{_format_toml(key)} = {_format_toml(item)}" for key, item in value.items()) + "}"
+        return "{" + ", ".join(f"{format_toml(key)} = {format_toml(item)}" for key, item in value.items()) + "}"
     if isinstance(value, list):
-        return "[" + ", ".join(map(_format_toml, value)) + "]"
+        return "[" + ", ".join(map(format_toml, value)) + "]"
     if isinstance(value, str | bool):
         return json.dumps(value, ensure_ascii=False).replace("\x7f", r"\u007f")
     return str(value)

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import inspect
-import re
 from functools import cache
 from typing import Any
 
@@ -18,6 +16,7 @@ from ringrift_cluster.projects.manifest_tables import (
     ProjectFile,
     StageTomlOptions,
 )
+from ringrift_cluster.protocol.source_comments import read_field_comments
 from ringrift_cluster.protocol.unit_fields import find_quantity
 from statemachine.quantities import Quantity
 from statemachine.settings.game_configs import GameConfig
@@ -25,7 +24,6 @@ from statemachine.settings.templates import Template
 
 Schema = dict[str, Any]
 
-_DESCRIBED_FIELD = re.compile(r"((?:^ +#: .*\n)+) +(\w+):", re.MULTILINE)
 _DURATION: Schema = {
     "type": "string",
     "pattern": r"^ *([0-9]+(\.[0-9]+)? *[dhmsDHMS][A-Za-z]* *)+$",
@@ -109,8 +107,8 @@ def _build_struct_schema(kind: type[Struct]) -> Schema:
     (root,), definitions = msgspec.json.schema_components([kind], ref_template="{name}")
     for struct in _find_struct_types(msgspec.inspect.type_info(kind)):
         properties = definitions[struct.__name__]["properties"]
-        for comment, field in _DESCRIBED_FIELD.findall(inspect.getsource(struct)):
-            properties[field]["description"] = " ".join(line.strip()[3:] for line in comment.splitlines())
+        for field, comment in read_field_comments(struct).items():
+            properties[field]["description"] = comment
         for field, schema in properties.items():
             if quantity := find_quantity(struct, field):
                 properties[field] = _allow_units(schema, quantity)

@@ -10,11 +10,8 @@ from msgspec.structs import replace
 from ringrift_cluster.projects.manifest import BadProject, Project
 from ringrift_cluster.projects.project_paths import is_same_directory
 from ringrift_cluster.projects.requirements import iter_config_stages
-from ringrift_cluster.projects.setting_changes import Settings, read_distributed_projects
-from ringrift_cluster.protocol.wire import decode_response
+from ringrift_cluster.projects.setting_changes import Settings, find_config, find_template, read_distributed_projects
 from statemachine.settings import codec as settings_codec
-from statemachine.settings.game_configs import GameConfig
-from statemachine.settings.templates import Template
 
 
 class ConfigOwner(NamedTuple):
@@ -43,8 +40,8 @@ class ForeignConfigError(BadProject):
 
 def find_config_owner(settings: Settings, key: str) -> ConfigOwner | None:
     """Return None if the config does not exist, or if it runs the built-in programs."""
-    config = _read_config(settings, key)
-    template = _read_template(settings, config.gate.stage.template) if config else None
+    config = find_config(settings, key)
+    template = find_template(settings, config.gate.stage.template) if config else None
     if template is None or not (template.project or template.tree):
         return None
     versions = read_distributed_projects(settings).get(template.project)
@@ -59,20 +56,10 @@ def choose_unused_config_name(settings: Settings, key: str) -> str:
 
 def keep_registered_template_names(project: Project, settings: Settings, key: str) -> Project:
     """Give the stages the template names of a config that the project owns, if its directory has been renamed."""
-    config = _read_config(settings, key)
+    config = find_config(settings, key)
     stored_names = {name: stage.template for name, _, stage in iter_config_stages(config)} if config else {}
     # A single differing name is a change by a user, and does not rename the project's own template.
     if any(stage.template == stored_names.get(stage.name) for stage in project.stages):
         return project
     stages = (replace(stage, template=stored_names.get(stage.name, stage.template)) for stage in project.stages)
     return replace(project, stages=tuple(stages))
-
-
-def _read_config(settings: Settings, key: str) -> GameConfig | None:
-    row = settings.get(f"config/{key}")
-    return decode_response(row.value, GameConfig) if row else None
-
-
-def _read_template(settings: Settings, name: str) -> Template | None:
-    row = settings.get(f"template/{name}")
-    return decode_response(row.value, Template) if row else None

@@ -7,8 +7,7 @@ import re
 from msgspec.structs import replace
 
 from executors.jobs.templates import parse_config_key
-from ringrift_cluster.projects.setting_changes import Settings, find_registered_config
-from ringrift_cluster.protocol.wire import decode_response
+from ringrift_cluster.projects.setting_changes import Settings, find_config, find_registered_config
 from statemachine.settings.game_configs import GameConfig
 
 
@@ -25,10 +24,9 @@ def keep_registered_player_count(settings: Settings, key: str, config: GameConfi
 
 def list_player_count_warnings(settings: Settings, key: str, players: int) -> list[str]:
     """Warn if a config that is stored with `players` had another number, or if its new name suggests another."""
-    if setting := settings.get(f"config/{key}"):
-        old_players = decode_response(setting.value, GameConfig).players
-        if old_players != players:
-            return [f"the number of players of {key} changes from {old_players} to {players} to match its name"]
+    if old := find_config(settings, key):
+        if old.players != players:
+            return [f"the number of players of {key} changes from {old.players} to {players} to match its name"]
     elif match := re.search(r"_([3-8])$", key):
         return [f"{key} has {players} players; if the game has {match[1]}, name the config {key}p instead"]
     return []

@@ -6,9 +6,7 @@ import os
 from pathlib import Path
 
 from ringrift_cluster.projects.manifest import FILE
-from ringrift_cluster.projects.setting_changes import Settings, read_distributed_projects
-from ringrift_cluster.protocol.wire import decode_response
-from statemachine.settings.templates import Template
+from ringrift_cluster.projects.setting_changes import Settings, read_distributed_projects, read_templates
 
 
 def normalize_project_path(path: Path) -> Path:
@@ -26,9 +24,8 @@ def normalize_project_path(path: Path) -> Path:
 
 def find_registered_spelling(settings: Settings, directory: Path) -> Path:
     """Return the path with which a directory was added to the cluster, or `directory` if it has not been added."""
-    templates = (setting.value for name, setting in settings.items() if name.startswith("template/"))
     registered_paths = [project.checkout for project in read_distributed_projects(settings).values()]
-    registered_paths += [decode_response(value, Template).tree for value in templates]
+    registered_paths += [template.tree for template in read_templates(settings).values()]
     if str(directory) in registered_paths:
         return directory
     return next((Path(path) for path in registered_paths if is_same_directory(path, directory)), directory)

@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from ringrift_cluster.protocol.setting_fields import list_stage_paths
 from ringrift_cluster.protocol.wire import decode_response
+from statemachine.quantities import GIB
 from statemachine.schema.peers import Peer
 from statemachine.settings import Limits
 from statemachine.settings.game_configs import GameConfig, Stage
@@ -16,9 +17,8 @@ from statemachine.settings.templates import Template
 from statemachine.types import Needs
 from statemachine.work.eligibility import find_node_obstacle, find_placement_obstacle, list_schedulable_free_gpus
 
-_GIB = 1 << 30
 #: The memory that a fitted reservation leaves for the node process and the operating system.
-_SPARE_RAM_BYTES = 2 * _GIB
+_SPARE_RAM_BYTES = 2 * GIB
 
 
 class StageRequirements(Struct, frozen=True):
@@ -80,7 +80,7 @@ def fit_training_ram_bytes(peers: Iterable[Peer], needs: Needs, default_bytes: i
     node_bytes = sorted(node.facts.ram_bytes for node in suitable_nodes)[-needs.nodes]
     if node_bytes >= default_bytes:
         return default_bytes
-    return max((node_bytes - _SPARE_RAM_BYTES) // _GIB * _GIB, needs.ram_bytes)
+    return max((node_bytes - _SPARE_RAM_BYTES) // GIB * GIB, needs.ram_bytes)
 
 
 def count_concurrent_jobs(peers: Iterable[Peer], work_type: str, needs: Needs) -> int:

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from ringrift_cluster.projects.capabilities import ProjectCapabilities
 from ringrift_cluster.projects.game_modules import is_game_module_template
 from ringrift_cluster.projects.manifest import derive_project_name, hash_checkout_path
-from ringrift_cluster.projects.requirements import StageRequirements, read_stage_requirements
+from ringrift_cluster.projects.requirements import StageRequirements, iter_config_stages, read_stage_requirements
 from ringrift_cluster.protocol.settings import SettingView
 from ringrift_cluster.protocol.wire import decode_response
 from statemachine.settings import codec as settings_codec
@@ -30,20 +30,36 @@ MAX_PROJECT_NAME_LENGTH = settings_codec.MAX_KEY - 5
 Settings = Mapping[str, SettingView]
 
 
+def _read_setting_group[T](settings: Settings, prefix: str, kind: type[T]) -> dict[str, T]:
+    return {
+        name.removeprefix(prefix): decode_response(setting.value, kind)
+        for name, setting in settings.items()
+        if name.startswith(prefix)
+    }
+
+
 def read_distributed_projects(settings: Settings) -> dict[str, ProjectVersions]:
     """Return the projects whose code is distributed to the nodes, by name."""
-    return {
-        name.removeprefix("project/"): decode_response(setting.value, ProjectVersions)
-        for name, setting in settings.items()
-        if name.startswith("project/")
-    }
+    return _read_setting_group(settings, "project/", ProjectVersions)
+
+
+def read_templates(settings: Settings) -> dict[str, Template]:
+    return _read_setting_group(settings, "template/", Template)
+
+
+def find_template(settings: Settings, name: str) -> Template | None:
+    row = settings.get(f"template/{name}")
+    return decode_response(row.value, Template) if row else None
+
+
+def find_config(settings: Settings, key: str) -> GameConfig | None:
+    row = settings.get(f"config/{key}")
+    return decode_response(row.value, GameConfig) if row else None
 
 
 def read_game_projects(settings: Settings) -> dict[str, ProjectVersions]:
     """Return the projects that hold a user's OpenSpiel game, by name."""
-    rows = (row for name, row in settings.items() if name.startswith("template/"))
-    templates = (decode_response(row.value, Template) for row in rows)
-    names = {template.project for template in templates if is_game_module_template(template)}
+    names = {template.project for template in read_templates(settings).values() if is_game_module_template(template)}
     projects = read_distributed_projects(settings)
     return {name: versions for name, versions in projects.items() if name in names}
 
@@ -81,22 +97,14 @@ def find_original_checkout_path(settings: Settings, project: str, checkout: Path
 
 def is_registered_in_place(settings: Settings, checkout: Path) -> bool:
     """Check whether a checkout is registered in place, so that its jobs use a directory that exists on each node."""
-    templates = (setting.value for name, setting in settings.items() if name.startswith("template/"))
-    return any(decode_response(value, Template).tree == str(checkout) for value in templates)
+    return any(template.tree == str(checkout) for template in read_templates(settings).values())
 
 
 def list_project_game_configs(settings: Settings, project: str) -> list[str]:
     """Return the game configs that use a project's job templates."""
-    templates = {
-        name.removeprefix("template/")
-        for name, setting in settings.items()
-        if name.startswith("template/") and decode_response(setting.value, Template).project == project
-    }
-    return [
-        name.removeprefix("config/")
-        for name, setting in settings.items()
-        if name.startswith("config/") and decode_response(setting.value, GameConfig).initial.template in templates
-    ]
+    templates = {name for name, template in read_templates(settings).items() if template.project == project}
+    configs = _read_setting_group(settings, "config/", GameConfig)
+    return [key for key, config in configs.items() if config.initial.template in templates]
 
 
 def read_project_requirements(settings: Settings, project: str) -> list[StageRequirements]:
@@ -116,16 +124,11 @@ def find_gpu_choice_of_project(settings: Settings, project: str) -> bool | None:
 def find_templates_of_other_projects(settings: Settings, own: Collection[str], keys: Collection[str]) -> set[str]:
     """Return the templates that configs other than `keys` use and that belong to a checkout or project not in `own`."""
     configs = [
-        decode_response(setting.value, GameConfig)
-        for name, setting in settings.items()
-        if name.startswith("config/") and name.removeprefix("config/") not in keys
+        config for key, config in _read_setting_group(settings, "config/", GameConfig).items() if key not in keys
     ]
-    stages = [stage for entry in configs for stage in (*entry.stages.values(), entry.show, entry.play) if stage]
-    used = {f"template/{stage.template}" for stage in stages}
-    templates = {name: decode_response(settings[name].value, Template) for name in used if name in settings}
-    return {
-        name.removeprefix("template/") for name, entry in templates.items() if (entry.tree or entry.project) not in own
-    }
+    used = {stage.template for config in configs for _, _, stage in iter_config_stages(config)}
+    templates = read_templates(settings)
+    return {name for name, entry in templates.items() if name in used and (entry.tree or entry.project) not in own}
 
 
 def find_changed_settings(settings: Settings, wanted: Mapping[str, Raw]) -> dict[str, list[str]]:
@@ -144,8 +147,7 @@ def find_changed_settings(settings: Settings, wanted: Mapping[str, Raw]) -> dict
 
 def find_registered_config(settings: Settings, key: str, wanted: GameConfig) -> GameConfig | None:
     """Return the cluster's current config for `key` if it uses the same initial template as `wanted`."""
-    setting = settings.get(f"config/{key}")
-    config = decode_response(setting.value, GameConfig) if setting else None
+    config = find_config(settings, key)
     return config if config and config.initial.template == wanted.initial.template else None
 
 
@@ -160,13 +162,8 @@ def infer_capabilities_from_settings(
     settings: Settings, configs: Mapping[str, GameConfig | None]
 ) -> dict[str, ProjectCapabilities]:
     """Reconstruct the capabilities that were detected when the given configs were last registered."""
-    template_settings = {
-        key: settings.get(f"template/{config.gate.stage.template}") for key, config in configs.items() if config
-    }
-    seats = {
-        key: decode_response(setting.value, Template).seats_a if setting else None
-        for key, setting in template_settings.items()
-    }
+    templates = {key: find_template(settings, config.gate.stage.template) for key, config in configs.items() if config}
+    seats = {key: template.seats_a if template else None for key, template in templates.items()}
     return {
         key: ProjectCapabilities(baselines=config.gate.baselines, seats_match_results=seats[key] is not None)
         for key, config in configs.items()

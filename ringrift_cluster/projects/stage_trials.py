@@ -24,7 +24,7 @@ from executors.jobs.templates import ADAPTERS, used_parameter_names
 from executors.machine.cgroups import count_usable_cores
 from executors.process import job_cache
 from executors.tracking.recorder import find_loss_curve_names
-from executors.types import Progress
+from executors.types import Progress, Report
 from ringrift_cluster.projects.manifest import FILE, PLAY, REQUIRED_OUTPUTS, SHOW, Project, ProjectStage
 from ringrift_cluster.projects.passed_trials import TrialResultCache
 from ringrift_cluster.projects.trial_files import (
@@ -151,7 +151,7 @@ def run_stage_trials(
                 problem = (
                     check_options_against_help(command.argv, python, Path(command.cwd), command.env)
                     if is_builtin
-                    else _check_for_games_outside_selfplay(stage, project, files)
+                    else _check_stage_outputs(stage, project, files)
                 )
                 return StageResult(stage.name, stage.template, problem, folder=folder, outputs=files)
             observer.on_trial_started(stage.name, folder)
@@ -161,17 +161,8 @@ def run_stage_trials(
             )
         except (TrialError, BuildFailed, OSError) as error:
             return StageResult(stage.name, stage.template, str(error))
-        if report.verdict != "completed":
-            problem = report.error or f"the trial's outcome was {report.verdict}"
-            return StageResult(stage.name, stage.template, problem, report.seconds, folder=folder)
-        if stage.name == "evaluation" and report.match is None:
-            problem = "the command reported no match result; set `summary` or `outputs` to read wins, losses and draws"
-            return StageResult(stage.name, stage.template, problem, report.seconds, folder=folder)
         files = list_trial_output_files(stage, report, trial.folder.path)
-        if stage in list_training_stages(project)[:-1] and all(file.kind == TRAINING_STATE for file in files):
-            problem = "the command produced no file for the next stage; declare its files in `outputs`"
-            return StageResult(stage.name, stage.template, problem, report.seconds, folder=folder)
-        if problem := _check_for_games_outside_selfplay(stage, project, files):
+        if problem := describe_trial_failure(stage, report) or _check_stage_outputs(stage, project, files):
             return StageResult(stage.name, stage.template, problem, report.seconds, folder=folder)
         file = select_main_output_path(stage.name, files)
         seconds = report.seconds
@@ -250,14 +241,26 @@ def _decode_cached_trial_result(record: bytes | None) -> StageResult | None:
     return replace(result, reused=True) if all(Path(file.path).exists() for file in result.outputs) else None
 
 
-def _check_for_games_outside_selfplay(stage: ProjectStage, project: Project, files: Sequence[TrialOutputFile]) -> str:
-    """Return an error if a stage that processes the training window would add its output to that window."""
-    if stage not in list_training_stages(project) or not select_paths_by_kind(files, "games"):
-        return ""
-    return (
-        "an output has the kind `games`, so it would enter the training window and be trained on again like new "
-        "self-play games; choose another kind in `outputs`, such as `rows`"
-    )
+def describe_trial_failure(stage: ProjectStage, report: Report) -> str:
+    """Return why a trial run has failed, or an empty string."""
+    if report.verdict != "completed":
+        return report.error or f"the trial's outcome was {report.verdict}"
+    if stage.name == "evaluation" and report.match is None:
+        return "the command reported no match result; set `summary` or `outputs` to read wins, losses and draws"
+    return ""
+
+
+def _check_stage_outputs(stage: ProjectStage, project: Project, files: Sequence[TrialOutputFile]) -> str:
+    """Return an error if a stage that processes the training window passes on nothing, or adds to that window."""
+    chain = list_training_stages(project)
+    if stage in chain[:-1] and all(file.kind == TRAINING_STATE for file in files):
+        return "the command produced no file for the next stage; declare its files in `outputs`"
+    if stage in chain and select_paths_by_kind(files, "games"):
+        return (
+            "an output has the kind `games`, so it would enter the training window and be trained on again like new "
+            "self-play games; choose another kind in `outputs`, such as `rows`"
+        )
+    return ""
 
 
 def _list_expected_output_kinds(stage: ProjectStage) -> list[str]:

@@ -12,9 +12,7 @@ from typing import Literal
 from msgspec.structs import replace
 
 from ringrift_cluster.projects.manifest import FILE, Project, ProjectStage
-from ringrift_cluster.projects.setting_changes import Settings
-from ringrift_cluster.protocol.wire import decode_response
-from statemachine.settings.templates import Template
+from ringrift_cluster.projects.setting_changes import Settings, find_template
 
 #: The built-in templates that get `main`. The others run scripts that were tested only with `group`.
 BUILTIN_TRAINERS = ("train", "train-distributed")
@@ -22,8 +20,8 @@ BUILTIN_TRAINERS = ("train", "train-distributed")
 
 def choose_stop_target(name: str, builtin: str, settings: Settings) -> Literal["group", "main"]:
     """Return the value for the template `name`. `builtin` is the built-in template that it is based on, if any."""
-    if setting := settings.get(f"template/{name}"):
-        return decode_response(setting.value, Template).stop_target
+    if template := find_template(settings, name):
+        return template.stop_target
     return "main" if builtin in ("", *BUILTIN_TRAINERS) else "group"
 
 

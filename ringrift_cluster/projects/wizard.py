@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import sys
 from pathlib import Path
 from typing import Any
@@ -11,6 +10,7 @@ import click
 
 from ringrift_cluster.projects import manifest, shell_commands
 from ringrift_cluster.projects.manifest import BadProject
+from ringrift_cluster.projects.manifest_copy import format_toml
 from ringrift_cluster.projects.package_suggestion import DEFAULT_PACKAGES_FILE, find_packages_file
 
 DEFAULT_SUMMARY_PATTERN = "(?P<wins>[0-9]+) won, (?P<losses>[0-9]+) lost, (?P<draws>[0-9]+) drawn"
@@ -38,7 +38,7 @@ def should_run_wizard(checkout: Path) -> bool:
 def prompt_for_stages(checkout: Path) -> None:
     """Prompt for the game config, the four stage commands and the packages, asking again after invalid input."""
     click.echo(f"{checkout} has no {manifest.FILE}. Enter the command for each pipeline stage.", err=True)
-    lines = [f"configs = [{_quote_toml_string(click.prompt('config name', default='hex8_2p', err=True))}]"]
+    lines = [f"configs = [{format_toml(click.prompt('config name', default='hex8_2p', err=True))}]"]
     for stage in QUESTIONS:
         while True:
             table = _prompt_for_stage(stage)
@@ -47,16 +47,15 @@ def prompt_for_stages(checkout: Path) -> None:
                 manifest.validate_stage_table(stage, table, checkout)
             except (BadProject, ValueError) as error:
                 click.echo(f"{error}. Try again:", err=True)
-                continue
-            break
+            else:
+                break
         rules = [
-            ", ".join(f"{name} = {_quote_toml_string(value)}" for name, value in rule.items())
-            for rule in table["outputs"]
+            ", ".join(f"{name} = {format_toml(value)}" for name, value in rule.items()) for rule in table["outputs"]
         ]
         lines += ["", f"[{stage}]"]
         if table["shell"]:
             lines.append("shell = true")
-        lines += [f"{name} = {_quote_toml_string(table[name])}" for name in ("run", "summary") if table[name]]
+        lines += [f"{name} = {format_toml(table[name])}" for name in ("run", "summary") if table[name]]
         lines += [f"outputs = [{{ {rule} }}]" for rule in rules]
     lines += ["", *_prompt_for_build_table(checkout)]
     (checkout / manifest.FILE).write_text("\n".join([*lines, ""]))
@@ -65,7 +64,7 @@ def prompt_for_stages(checkout: Path) -> None:
 def _prompt_for_build_table(checkout: Path) -> list[str]:
     """Return the lines of [build]. They are comments unless the user accepts a file that the project has."""
     packages_file = find_packages_file(checkout)
-    table = ["[build]", f"packages = {_quote_toml_string(packages_file or DEFAULT_PACKAGES_FILE)}"]
+    table = ["[build]", f"packages = {format_toml(packages_file or DEFAULT_PACKAGES_FILE)}"]
     question = f"install the Python packages of {packages_file} on each node?"
     if packages_file and click.confirm(question, default=True, err=True):
         return table
@@ -93,8 +92,3 @@ def _prompt_for_stage(stage: str) -> dict[str, Any]:
     if "(?P<" in count_rule:
         return {"run": run, "summary": count_rule, "outputs": [rule]}
     return {"run": run, "summary": "", "outputs": [rule | {"count": count_rule, "unit": "games"}]}
-
-
-def _quote_toml_string(value: str) -> str:
-    """Quote a string for TOML, which accepts JSON's escape sequences."""
-    return json.dumps(value, ensure_ascii=False)

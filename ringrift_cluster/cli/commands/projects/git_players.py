@@ -21,9 +21,6 @@ from ringrift_cluster.projects import checkout_files, git_revisions, manifest, s
 from ringrift_cluster.projects.code_versions import PackedCodeVersion
 from ringrift_cluster.projects.manifest import BadProject, Project, ProjectNotFound
 from ringrift_cluster.protocol.projects import NewVersion
-from ringrift_cluster.protocol.wire import decode_response
-from statemachine.settings.game_configs import GameConfig
-from statemachine.settings.templates import Template
 from statemachine.work.project_versions import PROJECT
 
 _GIT_PLAYER = re.compile(rf"\s*(?P<model>(?:[^@,:]+@)?){GIT}(?P<reference>[^,]*)(?P<options>.*)", re.DOTALL)
@@ -79,13 +76,9 @@ def _fetch_stored_cluster_settings(client: Client) -> setting_changes.Settings:
 
 def _find_project_supporting_git_players(settings: setting_changes.Settings, config: str) -> str:
     """Return the project of a config whose evaluation command plays code versions, or an empty string."""
-    if (config_row := settings.get(f"config/{config}")) is None:
-        return ""
-    stage = decode_response(config_row.value, GameConfig).gate.stage
-    if (template_row := settings.get(f"template/{stage.template}")) is None:
-        return ""
-    template = decode_response(template_row.value, Template)
-    return template.project if {"tree_a", "tree_b"} <= used_parameter_names(template) else ""
+    config_value = setting_changes.find_config(settings, config)
+    template = setting_changes.find_template(settings, config_value.gate.stage.template) if config_value else None
+    return template.project if template and {"tree_a", "tree_b"} <= used_parameter_names(template) else ""
 
 
 def _pack_git_commit_into_archive(
