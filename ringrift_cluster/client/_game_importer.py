@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import hashlib
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import partial
@@ -14,6 +13,7 @@ import msgspec
 from executors.game_records import importer
 from executors.game_records.earlier_imports import ImportedFile
 from executors.game_records.formats import GameImportError
+from executors.storage.durable_files import sha256_of
 from ringrift_cluster.client import Client
 from ringrift_cluster.protocol.artifacts import MAX_UPLOAD_BYTES
 from statemachine.schema.artifacts import STORE, Artifact
@@ -131,8 +131,8 @@ def _match_missing_file(file: Path, missing: Mapping[str, Artifact]) -> importer
     if not missing or not file.is_file():
         return None
     # The importer reports an unreadable file.
-    with suppress(OSError), file.open("rb") as content:
-        row = missing.get(hashlib.file_digest(content, "sha256").hexdigest())
+    with suppress(OSError):
+        row = missing.get(sha256_of(file))
         if row is not None and row.counts.get("games"):
             return importer.GameFile(file, row.counts["games"], {}, row.name)
     return None

@@ -179,26 +179,23 @@ class Client(Operations, BlockingClientMarker):
                 except StopIteration:
                     return
                 reply = None
-                match step:
-                    case EmitValueStep():
-                        yield step.value
-                    case Open(request):
-                        if response is not None:
-                            response.close()
-                        try:
+                try:
+                    match step:
+                        case EmitValueStep():
+                            yield step.value
+                        case Open(request):
+                            if response is not None:
+                                response.close()
                             response = self._http.open(request, QUIET_S)
                             body = b"" if response.status == 200 else response.read()
                             reply = HttpReply(response.status, response.headers, body)
                             chunks = response.iter_body_chunks()
-                        except HttpTransportError as error:
-                            reply = error.failed
-                    case Next():
-                        try:
+                        case Next():
                             reply = next(chunks, None)
-                        except HttpTransportError as error:
-                            reply = error.failed
-                    case _:
-                        reply = self._perform_io_step(step)
+                        case _:
+                            reply = self._perform_io_step(step)
+                except HttpTransportError as error:
+                    reply = error.failed
         finally:
             if response is not None:
                 response.close()
@@ -285,26 +282,23 @@ class AsyncClient(Operations, AsyncClientMarker):
                 except StopIteration:
                     return
                 reply = None
-                match step:
-                    case EmitValueStep():
-                        yield step.value
-                    case Open(request):
-                        if response is not None:
-                            await response.close()
-                        try:
+                try:
+                    match step:
+                        case EmitValueStep():
+                            yield step.value
+                        case Open(request):
+                            if response is not None:
+                                await response.close()
                             response = await self._http.open(request, QUIET_S)
                             body = b"" if response.status == 200 else await response.read()
                             reply = HttpReply(response.status, response.headers, body)
                             chunks = response.iter_body_chunks()
-                        except HttpTransportError as error:
-                            reply = error.failed
-                    case Next():
-                        try:
+                        case Next():
                             reply = await anext(chunks, None) if chunks is not None else None
-                        except HttpTransportError as error:
-                            reply = error.failed
-                    case _:
-                        reply = await self._perform_io_step(step)
+                        case _:
+                            reply = await self._perform_io_step(step)
+                except HttpTransportError as error:
+                    reply = error.failed
         finally:
             if response is not None:
                 await response.close()

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterable
-from dataclasses import dataclass
 from pathlib import Path
 
 DEFAULT_API = "http://127.0.0.1:8770"
@@ -29,79 +28,40 @@ def build_other_cluster_env_warning() -> str:
     )
 
 
-@dataclass(frozen=True)
 class SavedClusterDirectory:
     """The directory where `fleet create` stores a cluster's addresses and credentials for use by later commands."""
 
-    folder: Path
+    def __init__(self, folder: Path) -> None:
+        self.folder = folder
+        #: The directory with the CA and the certificates, in the layout that `cluster certs` expects.
+        self.certs_dir = folder / "certs"
+        self.ca_cert_path = self.certs_dir / "ca.crt"
+        #: The CA certificate for browsers, which is valid only for the voters.
+        self.browser_ca_cert_path = folder / "browser.crt"
+        self.root_token_path = folder / "root-token"
+        #: The file that contains the operator's token.
+        self.operator_token_path = folder / "token"
+        #: The file that lists the voters. It is written before the first voter starts.
+        self.voter_list_path = folder / "voters"
+        #: The file with the voters' API addresses, which commands use. It is written once the voters are running.
+        self.api_addresses_path = folder / "api"
+        #: The file with a copy of the inventory, which `fleet` commands use while the cluster is down.
+        self.inventory_path = folder / "machines.json"
+        #: The file with the SSH host keys that the operator has accepted and that the inventory may lack.
+        self.accepted_host_keys_path = folder / "host-keys.json"
+        #: The file that exists while a `fleet restore` is unfinished.
+        self.restore_progress_path = folder / "restore.json"
+        #: The file that exists while `fleet update` has paused or stopped a cluster to upgrade it.
+        self.upgrade_progress_path = folder / "upgrade.json"
+        #: The file with the installations that `fleet uninstall --all` has begun to delete.
+        self.uninstall_progress_path = folder / "uninstall.json"
+        #: The file with the address that responded after another address had failed.
+        self.last_api_address_path = folder / "last-api"
 
     @classmethod
     def for_current_user(cls) -> SavedClusterDirectory:
         """Return the current user's cluster directory. Raises RuntimeError if the user has no home directory."""
         return cls(Path(os.environ.get("RINGRIFT_HOME") or "~/.config/ringrift").expanduser())
-
-    @property
-    def certs_dir(self) -> Path:
-        """The directory with the CA and the certificates, in the layout that `cluster certs` expects."""
-        return self.folder / "certs"
-
-    @property
-    def ca_cert_path(self) -> Path:
-        return self.certs_dir / "ca.crt"
-
-    @property
-    def browser_ca_cert_path(self) -> Path:
-        """The CA certificate for browsers, which is valid only for the voters."""
-        return self.folder / "browser.crt"
-
-    @property
-    def root_token_path(self) -> Path:
-        return self.folder / "root-token"
-
-    @property
-    def operator_token_path(self) -> Path:
-        """The file that contains the operator's token."""
-        return self.folder / "token"
-
-    @property
-    def voter_list_path(self) -> Path:
-        """The file that lists the voters. It is written before the first voter starts."""
-        return self.folder / "voters"
-
-    @property
-    def api_addresses_path(self) -> Path:
-        """The file with the voters' API addresses, which commands use. It is written once the voters are running."""
-        return self.folder / "api"
-
-    @property
-    def inventory_path(self) -> Path:
-        """The file with a copy of the inventory, which `fleet` commands use while the cluster is down."""
-        return self.folder / "machines.json"
-
-    @property
-    def accepted_host_keys_path(self) -> Path:
-        """The file with the SSH host keys that the operator has accepted and that the inventory may lack."""
-        return self.folder / "host-keys.json"
-
-    @property
-    def restore_progress_path(self) -> Path:
-        """The file that exists while a `fleet restore` is unfinished."""
-        return self.folder / "restore.json"
-
-    @property
-    def upgrade_progress_path(self) -> Path:
-        """The file that exists while `fleet update` has paused or stopped a cluster to upgrade it."""
-        return self.folder / "upgrade.json"
-
-    @property
-    def uninstall_progress_path(self) -> Path:
-        """The file with the installations that `fleet uninstall --all` has begun to delete."""
-        return self.folder / "uninstall.json"
-
-    @property
-    def last_api_address_path(self) -> Path:
-        """The file with the address that responded after another address had failed."""
-        return self.folder / "last-api"
 
     def read_api_addresses(self) -> str:
         """Return the saved API addresses, or an empty string if no cluster has been created."""

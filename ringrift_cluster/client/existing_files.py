@@ -18,14 +18,12 @@ from ringrift_cluster.client.destinations import is_stream, resolve_symlinks
 
 def compute_digests(path: Path) -> Iterator[str]:
     """Yield each digest that a file or directory can have as an artifact."""
-    import hashlib  # Imported lazily because it loads OpenSSL.
+    from executors.storage.durable_files import sha256_of  # Imported lazily because it loads OpenSSL.
 
     if path.is_dir():
         yield from _hash_directory(path)
     elif path.is_file():
-        with path.open("rb") as file:
-            digest = hashlib.file_digest(file, "sha256").hexdigest()
-        yield digest
+        yield sha256_of(path)
 
 
 def _hash_directory(directory: Path) -> Iterator[str]:

@@ -31,7 +31,7 @@ from ringrift_cluster.client._steps import (
 from ringrift_cluster.client.errors import OutcomeUnknown, Unreachable, build_client_error, parse_error_response
 from ringrift_cluster.client.paths import API_PATH_ROOTS
 from ringrift_cluster.protocol.base import MAX_PAGE_SIZE, Cursor, Outcome, View
-from ringrift_cluster.protocol.problems import ProblemDocument, decode_problem_document
+from ringrift_cluster.protocol.problems import ProblemDocument
 from ringrift_cluster.protocol.voters import Leader
 from ringrift_cluster.protocol.wire import FEATURE_LEVEL_HEADER, decode_response, encode_request
 from ringrift_cluster.protocol.writes import Write, get_reply_type
@@ -373,7 +373,7 @@ class Session:
             return ProblemDocument("unreachable", f"{node_url} {failure}: {response.reason}", 0, "No response")
         problem = parse_error_response(response.status, response.body)
         if response.status in _RETRYABLE_STATUSES:
-            leader_address = _parse_leader_address_from_error(response.body)
+            leader_address = problem.leader.address if problem.leader else None
             if leader_address and self._clock() >= self._avoid_leader_until:
                 self.leader_url, self._is_direct = self._validate_leader_address(leader_address), True
             else:
@@ -430,11 +430,6 @@ def _mention_unreachable_leader(problem: ProblemDocument, unreachable_urls: set[
         f"if {leader.node_id} is running, forward a port to it and connect to that port"
     )
     return replace(problem, detail=f"{problem.detail}; {remedy}")
-
-
-def _parse_leader_address_from_error(body: bytes) -> str | None:
-    leader = decode_problem_document(body).leader
-    return leader.address if leader else None
 
 
 def _decode_reply[T](response: HttpReply, kind: type[T]) -> T:

@@ -9,11 +9,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from pydantic import SecretStr
-
-from executors.storage.disk_errors import diagnose_error
-from executors.text import files as text_files
-from ringrift_cluster.config.members import SettingsError
+from ringrift_cluster.config.members import SettingsError, read_setting_file
 from ringrift_cluster.config.node_settings import Role, Settings
 from ringrift_cluster.security.join_value import (
     LABELS_VARIABLE,
@@ -39,14 +35,17 @@ class JoinDetails(NamedTuple):
 
 def read_join_details(settings: Settings) -> JoinDetails | None:
     """Return the node's join value, or None. Raises SettingsError if it is damaged or contradicts another setting."""
-    secret = settings.join or _read_join_file(settings.join_file)
-    if secret is None:
+    if settings.join:
+        text = settings.join.get_secret_value()
+    elif settings.join_file:
+        text = read_setting_file(settings.join_file, "join_file")  # Untrimmed, so that errors have the right lines.
+    else:
         return None
     for name in ("auth_token", "auth_token_file", "join_token", "join_token_file", "tls_ca"):
         if getattr(settings, name) is not None:
             raise SettingsError(f"The join value already provides the credentials and the CA; remove {name}.")
     try:
-        variables = parse_join_variables(secret.get_secret_value().replace(_BYTE_ORDER_MARK, ""))
+        variables = parse_join_variables(text.replace(_BYTE_ORDER_MARK, ""))
         value = decode_join_value(clean_secret(variables[VARIABLE]))
     except ValueError as error:
         source = VARIABLE if settings.join else f"join_file {settings.join_file}"
@@ -54,18 +53,6 @@ def read_join_details(settings: Settings) -> JoinDetails | None:
     if isinstance(value, JoinValue) and "ephemeral" in settings.model_fields_set and not settings.ephemeral:
         raise SettingsError("A join value admits only ephemeral nodes; remove the setting `ephemeral = false`.")
     return JoinDetails(value, variables.get(LABELS_VARIABLE, ""))
-
-
-def _read_join_file(path: Path | None) -> SecretStr | None:
-    """Read the file without trimming it, so that errors have the right line numbers. Raises SettingsError."""
-    if path is None:
-        return None
-    try:
-        return SecretStr(text_files.read(path))
-    except OSError as error:
-        raise SettingsError(f"join_file {path} cannot be read ({diagnose_error(path, error)}).") from error
-    except ValueError as error:
-        raise SettingsError(f"join_file {path} cannot be used: {error}.") from error
 
 
 def derive_settings_from_join_details(settings: Settings, details: JoinDetails) -> dict[str, Any]:

@@ -173,16 +173,21 @@ def store_node_id(data_dir: Path, node_id: str) -> None:
     write_atomically(path, f"{node_id}\n".encode())
 
 
-def read_secret(path: Path | None, name: str, read: Callable[[str], str] = clean_token) -> SecretStr | None:
-    """Read a secret from a file and clean it with `read`. Raises SettingsError that mentions the setting `name`."""
-    if path is None:
-        return None
+def read_setting_file(path: Path, name: str, clean: Callable[[str], str] = str) -> str:
+    """Return the cleaned text of the file that the setting `name` specifies. Raises SettingsError."""
     try:
-        text = read(text_files.read(path))
+        return clean(text_files.read(path))
     except OSError as error:
         raise SettingsError(f"{name} {path} cannot be read ({diagnose_error(path, error)}).") from error
     except ValueError as error:
         raise SettingsError(f"{name} {path} cannot be used: {error}.") from error
+
+
+def read_secret(path: Path | None, name: str, read: Callable[[str], str] = clean_token) -> SecretStr | None:
+    """Read a secret from a file and clean it with `read`. Raises SettingsError that mentions the setting `name`."""
+    if path is None:
+        return None
+    text = read_setting_file(path, name, read)
     if len(text) < MIN_SECRET_LENGTH:
         if name == JOIN_TOKEN_SETTING:
             raise SettingsError(
@@ -208,12 +213,9 @@ def find_files_readable_by_others(*paths: Path | None) -> list[Path]:
 
 
 def _is_readable_by_others(path: Path) -> bool:
-    try:
-        if not path.is_file():
-            return False
-        status = path.stat()
-    except OSError:
+    if not path.is_file():
         return False  # The error is reported when the file is read.
+    status = path.stat()
     # Kubernetes mounts a Secret as root and lets the pod read it through its group. The node cannot change that mode.
     is_granted_by_root = status.st_uid == 0 and os.geteuid() != 0 and status.st_gid == os.getegid()
     return bool(status.st_mode & (0o037 if is_granted_by_root else 0o077))

@@ -142,9 +142,8 @@ async def create_server_transport[P: ProtocolWithTransport](
 
     If `allow_plaintext` is true, unencrypted connections are also accepted. Raises OSError and TimeoutError.
     """
-    if tls is not None and allow_plaintext:
-        async with asyncio.timeout(handshake_s):
-            tls = tls if await starts_with_tls_record(client_socket) else None
+    if tls is not None and allow_plaintext and not await starts_with_tls_record(client_socket, handshake_s):
+        tls = None
     instance: Any = protocol()
     with abort_connection_on_cancel(instance):
         return await asyncio.get_running_loop().connect_accepted_socket(
@@ -167,19 +166,20 @@ def abort_connection_on_cancel(protocol: ProtocolWithTransport) -> Iterator[None
         raise
 
 
-async def starts_with_tls_record(client_socket: socket.socket) -> bool:
-    """Wait for the first byte of a connection and return whether it starts a TLS record."""
+async def starts_with_tls_record(client_socket: socket.socket, timeout_s: float) -> bool:
+    """Wait for the first byte of a connection and return whether it starts a TLS record. Raises TimeoutError."""
     loop = asyncio.get_running_loop()
-    while True:
-        try:
-            return client_socket.recv(1, socket.MSG_PEEK) == b"\x16"
-        except BlockingIOError:
-            readable = asyncio.Event()
-            loop.add_reader(client_socket, readable.set)
+    async with asyncio.timeout(timeout_s):
+        while True:
             try:
-                await readable.wait()
-            finally:
-                loop.remove_reader(client_socket)
+                return client_socket.recv(1, socket.MSG_PEEK) == b"\x16"
+            except BlockingIOError:
+                readable = asyncio.Event()
+                loop.add_reader(client_socket, readable.set)
+                try:
+                    await readable.wait()
+                finally:
+                    loop.remove_reader(client_socket)
 
 
 #: Timeout for a TLS handshake on the HTTPS port.
@@ -260,8 +260,9 @@ class HttpListener:
             evicted.close()
 
     async def _establish_connection(self, client_socket: socket.socket) -> None:
+        requires_tls = self._tls is not None and not self._allow_plaintext
         try:
-            if self._tls is not None and not self._allow_plaintext and not await self._begins_with_tls(client_socket):
+            if requires_tls and not await starts_with_tls_record(client_socket, HANDSHAKE_TIMEOUT_S):
                 self._refusals["tls"] += 1
                 await _send_tls_required_error(client_socket)
                 return
@@ -272,10 +273,6 @@ class HttpListener:
             client_socket.close()
             self._refusals["tls"] += 1
             log.debug("event=http_handshake_failed reason=%s", error)
-
-    async def _begins_with_tls(self, client_socket: socket.socket) -> bool:
-        async with asyncio.timeout(HANDSHAKE_TIMEOUT_S):
-            return await starts_with_tls_record(client_socket)
 
 
 async def _send_tls_required_error(client_socket: socket.socket) -> None:

@@ -153,8 +153,9 @@ def describe_error(error: Exception, kind: Any = None, root: str = "$") -> str:
             match[1], _list_field_names_at_path(kind, match[2] or ""), FIELDS.get(match[1], ())
         )
     if match := _INVALID_ENUM_VALUE.fullmatch(str(error)):
-        allowed_values = _list_allowed_values(kind, match[2] or "")
-        if _accepts_integers(kind, match[2] or ""):
+        types = _find_types_at_path(kind, match[2] or "")
+        allowed_values = _list_allowed_values(types)
+        if any(isinstance(node, inspect.IntType) for node in types):
             return f"{text}; expected {' or '.join(['an integer without quotes', *map(repr, allowed_values)])}"
         return text + known_names_hint(match[1], allowed_values)
     return text
@@ -190,36 +191,27 @@ def _resolve_field_alias(name: str, known: list[str]) -> str:
 
 def _list_field_names_at_path(kind: Any, path: str) -> list[str]:
     """Return the field names of the objects at `path` within the type `kind`."""
-    struct_types = [struct for node in _find_types_at_path(kind, path) for struct in _find_structs_in_union(node)]
+    struct_types = [node for node in _find_types_at_path(kind, path) if isinstance(node, inspect.StructType)]
     return list(dict.fromkeys(field.encode_name for struct in struct_types for field in struct.fields))
 
 
-def _list_allowed_values(kind: Any, path: str) -> list[str]:
-    """Return the enum and literal values that are valid at `path` within the type `kind`."""
-    member_types = [member for node in _find_types_at_path(kind, path) for member in _flatten_union(node)]
-    enums = [
-        str(value.value) for member in member_types if isinstance(member, inspect.EnumType) for value in member.cls
-    ]
-    return enums + [
-        str(value) for member in member_types if isinstance(member, inspect.LiteralType) for value in member.values
-    ]
-
-
-def _accepts_integers(kind: Any, path: str) -> bool:
-    member_types = (member for node in _find_types_at_path(kind, path) for member in _flatten_union(node))
-    return any(isinstance(member, inspect.IntType) for member in member_types)
+def _list_allowed_values(types: list[inspect.Type]) -> list[str]:
+    """Return the values of the enums and literals among the types."""
+    enums = [str(value.value) for node in types if isinstance(node, inspect.EnumType) for value in node.cls]
+    return enums + [str(value) for node in types if isinstance(node, inspect.LiteralType) for value in node.values]
 
 
 def _find_types_at_path(kind: Any, path: str) -> list[inspect.Type]:
-    """Return the types at `path` within the type `kind`. The path uses msgspec's notation without the leading $."""
-    if kind is None:
-        return []
+    """Return the types at `path` within the type `kind`, with the members of each union in its place.
+
+    The path uses msgspec's notation without the leading $.
+    """
     # msgspec rejects a union of several object types (these have custom decoders), so inspect each member separately.
     kinds = get_args(kind) if isinstance(kind, UnionType) else (kind,)
     nodes: list[inspect.Type] = [inspect.type_info(member) for member in kinds]
     for step in _STEP.finditer(path):
         nodes = [child for node in nodes for child in _find_child_types(node, step[1])]
-    return nodes
+    return [member for node in nodes for member in _flatten_union(node)]
 
 
 def _flatten_union(node: inspect.Type) -> Iterator[inspect.Type]:
@@ -231,10 +223,6 @@ def _flatten_union(node: inspect.Type) -> Iterator[inspect.Type]:
             yield from _flatten_union(member)
     else:
         yield node
-
-
-def _find_structs_in_union(node: inspect.Type) -> Iterator[inspect.StructType]:
-    return (member for member in _flatten_union(node) if isinstance(member, inspect.StructType))
 
 
 def _find_child_types(node: inspect.Type, field: str | None) -> Iterator[inspect.Type]:

@@ -61,13 +61,8 @@ def decode_response[T](body: bytes | str | Raw, kind: type[T]) -> T:
 def drop_unknown_fields(body: bytes | str | Raw, kind: Any, level: int = NEWEST) -> bytes:
     """Return JSON without the fields that the type `kind` refuses at a feature level."""
     data = msgspec.json.decode(body)
-    remove_unknown_fields(data, kind, level)
-    return msgspec.json.encode(data)
-
-
-def remove_unknown_fields(data: object, kind: Any, level: int) -> None:
-    """Remove the fields that the type `kind` refuses at a feature level from plain data, in place."""
     _remove_unknown_fields(data, _inspect_type(kind), level)
+    return msgspec.json.encode(data)
 
 
 def _remove_unknown_fields(data: object, node: inspect.Type, level: int) -> None:

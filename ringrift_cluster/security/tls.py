@@ -177,18 +177,13 @@ class NodeTlsContexts:
         self._loaded_signature = self._stat_tls_files()
         self._rejected_signature = self._loaded_signature
         #: The current problem with the TLS files, or empty.
-        self._problem = ""
+        self.warning_message = ""
         if files.cert is not None:
             self._raft_contexts = self._make_raft_contexts()
             self.certificate = self._read_certificate_info()
             self.http_server = ReloadableSSLContext.from_ssl_context(self._make_server_context())
             self._warn_if_expiring()
-        self._problem = self._describe_revocation_problem()
-
-    @property
-    def warning_message(self) -> str:
-        """A message about a problem with the TLS files, or an empty string."""
-        return self._problem
+        self.warning_message = self._describe_revocation_problem()
 
     @property
     def expiry_warning(self) -> str:
@@ -240,10 +235,10 @@ class NodeTlsContexts:
                 certificate = self._read_certificate_info()
                 server = self._make_server_context()
         except TlsError as error:
-            self._problem = f"{error}; the previously loaded files remain in use"
+            self.warning_message = f"{error}; the previously loaded files remain in use"
             if signature != self._rejected_signature:
                 self._rejected_signature = signature
-                log.error("event=tls_not_renewed detail=%s", self._problem)
+                log.error("event=tls_not_renewed detail=%s", self.warning_message)
             return
         self.http_client.delegate = client
         if self.http_server is not None and server is not None:
@@ -251,7 +246,7 @@ class NodeTlsContexts:
         self._raft_contexts, self.certificate = raft_contexts, certificate
         # Open connections check the new revocations at their next read or write.
         self._current.revocations = revocations
-        self._loaded_signature, self._problem = signature, self._describe_revocation_problem()
+        self._loaded_signature, self.warning_message = signature, self._describe_revocation_problem()
         log.info("event=tls_renewed until=%s", certificate.not_after if certificate else "-")
         self._warn_if_expiring()
 
