@@ -6,10 +6,8 @@ from executors.engines.learner_parameters import SIMULATIONS, TEMPERATURE
 
 #: Players that need no model.
 BASELINES = ("random", "heuristic")
-#: Engines that can play a model. Each value is (argument, minimum, maximum) for the number in `ENGINE:NUMBER`.
-ENGINES: dict[str, tuple[str, float, float]] = {
-    parameter.engine: (parameter.name, parameter.minimum, parameter.maximum) for parameter in (TEMPERATURE, SIMULATIONS)
-}
+#: Engines that can play a model, each with the parameter that the number in `ENGINE:NUMBER` sets.
+ENGINES = {parameter.engine: parameter for parameter in (TEMPERATURE, SIMULATIONS)}
 
 
 def parse_engine(text: str) -> tuple[str, dict[str, float]]:
@@ -19,14 +17,10 @@ def parse_engine(text: str) -> tuple[str, dict[str, float]]:
         raise ValueError(f"unknown engine {name!r} for a model; expected one of: {', '.join(ENGINES)}")
     if not colon:
         return name, {}
-    argument, minimum, maximum = ENGINES[name]
-    try:
-        value = int(number) if isinstance(minimum, int) else float(number)
-    except ValueError:
-        value = -1
-    if not minimum <= value <= maximum:
-        raise ValueError(f"invalid engine {text!r}: the {argument} of {name} must be from {minimum:g} to {maximum:g}")
-    return name, {argument: value}
+    parameter = ENGINES[name]
+    if not parameter.accepts(number):
+        raise ValueError(f"invalid engine {text!r}: the {parameter.name} of {name} must be {parameter.allowed_values}")
+    return name, {parameter.name: int(number) if parameter.kind is int else float(number)}
 
 
 def parse_engine_list(text: str) -> tuple[tuple[str, dict[str, float]], ...]:

@@ -34,7 +34,7 @@ class DiskUsage(NamedTuple):
 def delete_scratch_files(job_dir: Path) -> None:
     """Delete everything but the logs and records. Links are not followed, and errors are ignored."""
     for path in _list_entries(job_dir):
-        if _is_real_directory(path):
+        if path.is_dir(follow_symlinks=False):
             remove_tree(path)
         elif not _has_kept_name(path):
             with suppress(OSError):
@@ -60,10 +60,6 @@ def _list_entries(job_dir: Path) -> list[Path]:
         return [] if job_dir.is_symlink() else list(job_dir.iterdir())
     except OSError:
         return []  # The job has failed before its directory was created.
-
-
-def _is_real_directory(path: Path) -> bool:
-    return os.path.isdir(path) and not os.path.islink(path)  # noqa: PTH112, PTH114 - Path can raise OSError
 
 
 def _has_kept_name(path: Path) -> bool:

@@ -255,11 +255,6 @@ def parse_losses_from_row(row: Mapping[str, Any], split: str = "") -> LossReport
     return LossReport(losses, _extract_progress_counters(leaves.items())) if losses else None
 
 
-def parse_losses_from_regex_groups(groups: Mapping[str, str | None]) -> LossReport | None:
-    """Extract the losses from the named groups of a template's pattern, or return None if there are none."""
-    return parse_losses_from_row({name: text for name, text in groups.items() if text})
-
-
 def _flatten_nested_values(
     row: Mapping[str, Any], parent_name: str = "", split: str = "", depth: int = MAX_DEPTH
 ) -> Iterator[tuple[str, Any]]:

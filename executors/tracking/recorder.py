@@ -299,7 +299,8 @@ class LossRecorder:
         """Parse a printed line, trying the template's patterns before the generic loss parser."""
         for pattern in self._patterns:
             match = output_patterns.search_line_with_timeout(pattern, line)
-            if match and (report := losses.parse_losses_from_regex_groups(match.groupdict())):
+            groups = {name: text for name, text in match.groupdict().items() if text} if match else {}
+            if report := losses.parse_losses_from_row(groups):
                 return report
         return losses.parse_losses_from_line(line)
 

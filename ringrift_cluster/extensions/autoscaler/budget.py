@@ -34,6 +34,14 @@ class BudgetChecker:
         if policy.month_budget_cents is not None:
             self._period_budgets.append(("30 days", policy.month_budget_cents, totals.month))
 
+    def is_nearly_exhausted(self) -> bool:
+        """Check whether the remaining daily or monthly budget is too small to run all machines for another hour."""
+        return bool(self.describe_exceeded_budget(self.committed_hourly_cents))
+
+    def is_over_budget(self) -> bool:
+        """Check whether the machines exceed the hourly budget, or will exceed the daily or monthly one in an hour."""
+        return self.committed_hourly_cents > self._budget_cents or self.is_nearly_exhausted()
+
     def describe_budget_blocking_launch(self, extra_cents: int) -> str:
         """Describe the budget that prevents another machine at this hourly price, or return an empty string."""
         hourly_cents = self.committed_hourly_cents + extra_cents
@@ -47,21 +55,6 @@ class BudgetChecker:
             if spent_cents + cents > budget_cents:
                 return f"{spent_cents} of {budget_cents} cents were spent in the last {period}"
         return ""
-
-
-def is_budget_nearly_exhausted(
-    state: State, policy: Autoscaling, rented: Mapping[str, Rented], rentals: Rentals
-) -> bool:
-    """Check whether the remaining daily or monthly budget is too small to run all machines for another hour."""
-    checker = BudgetChecker(state, policy, rented, rentals)
-    return bool(checker.describe_exceeded_budget(checker.committed_hourly_cents))
-
-
-def is_over_budget(state: State, policy: Autoscaling, rented: Mapping[str, Rented], rentals: Rentals) -> bool:
-    """Check whether the machines exceed the hourly budget, or will exceed the daily or monthly one within an hour."""
-    checker = BudgetChecker(state, policy, rented, rentals)
-    hourly_cents = checker.committed_hourly_cents
-    return hourly_cents > policy.budget_cents or bool(checker.describe_exceeded_budget(hourly_cents))
 
 
 def compute_sustainable_hourly_cost(policy: Autoscaling) -> tuple[int, str]:

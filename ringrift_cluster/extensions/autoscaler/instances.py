@@ -13,6 +13,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from msgspec import Struct
 from msgspec.structs import replace
 
+from executors.text.plurals import format_count
 from ringrift_cluster.extensions.autoscaler import policy as scaling_policy
 from ringrift_cluster.extensions.autoscaler.costs import is_node_alive
 from statemachine.accounting import costs
@@ -241,8 +242,7 @@ def explain_why_termination_is_blocked(
     is_alive = is_node_alive(state, node)
     job_count = len(state.index.live_jobs_of(node))
     if is_alive and job_count:
-        noun = "job" if job_count == 1 else "jobs"
-        return f"the node is running {job_count} {noun}"
+        return f"the node is running {format_count(job_count, 'job')}"
     artifacts = scaling_policy.list_artifacts_blocking_termination(
         state, node, over_budget=over_budget, rentals=rentals
     )

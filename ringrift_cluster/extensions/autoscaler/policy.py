@@ -17,7 +17,7 @@ from msgspec import Struct
 
 from ringrift_cluster.diagnostics.lost_time import is_fleet_waiting_for_files
 from ringrift_cluster.diagnostics.machine_time import get_fleet_time
-from ringrift_cluster.extensions.autoscaler.budget import BudgetChecker, is_over_budget
+from ringrift_cluster.extensions.autoscaler.budget import BudgetChecker
 from ringrift_cluster.extensions.autoscaler.costs import RentalCosts, find_machines_yet_to_join, is_node_alive
 from ringrift_cluster.extensions.autoscaler.demand import group_pending_items_into_demands
 from ringrift_cluster.extensions.autoscaler.launches import (
@@ -172,7 +172,7 @@ def _choose_idle_machine_to_terminate(
     if is_recovering or state.now_ms - memory.ended_at_ms < policy.down_pause_ms:
         return {}
     idle = []
-    over_budget = is_over_budget(state, policy, rented, memory.rentals)
+    over_budget = BudgetChecker(state, policy, rented, memory.rentals).is_over_budget()
     for name, rental in rented.items():
         idle_ms = state.clock.compute_age_ms(memory.idle_since_ms.get(name, state.now_ms))
         if rental.ending or name in expected or name.startswith(memory.earlier_prefixes) or idle_ms < policy.idle_ms:

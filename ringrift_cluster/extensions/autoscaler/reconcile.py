@@ -119,8 +119,7 @@ def build_scaling_plan(
             if instances.is_machine_gone(missing[name], view.calls.get(name), late_ms):
                 gone.add(name)
 
-    is_budget_nearly_exhausted = budget.is_budget_nearly_exhausted(state, policy, rental_terms, leader_state.rentals)
-    is_over_budget = budget.is_over_budget(state, policy, rental_terms, leader_state.rentals)
+    checker = budget.BudgetChecker(state, policy, rental_terms, leader_state.rentals)
     steps = {}
     for name, machine in rented.items():
         listed_instances = present.get(name, ())
@@ -132,8 +131,8 @@ def build_scaling_plan(
             view.calls.get(name),
             gone=name in gone,
             late_ms=policy.late_ms,
-            hurry=is_budget_nearly_exhausted,
-            over_budget=is_over_budget,
+            hurry=checker.is_nearly_exhausted(),
+            over_budget=checker.is_over_budget(),
             rentals=leader_state.rentals,
         )
         is_listed_by_name = any(instance.name == name for instance in listed_instances)

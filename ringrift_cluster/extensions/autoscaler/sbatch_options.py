@@ -83,7 +83,7 @@ def _parse_options(words: list[str]) -> argparse.Namespace:
         parser.add_argument(*text_flags, default="")
     for switch_flags in _SWITCHES:
         parser.add_argument(*switch_flags, action="store_true")
-    options, _ = parser.parse_known_args(_separate_switches(words))
+    options, _ = parser.parse_known_args(words)
     for (flag, *_), reason in RESERVED_OPTIONS.items():
         if getattr(options, flag) is not None:
             raise SbatchOptionError(f"`sbatch` must not contain {flag}; {reason}")
@@ -93,15 +93,6 @@ def _parse_options(words: list[str]) -> argparse.Namespace:
         if isinstance(value, int) and value < 0:
             raise SbatchOptionError(f"--{name.replace('_', '-')} is {value}; expected a positive number")
     return options
-
-
-def _separate_switches(words: list[str]) -> list[str]:
-    """Split words such as `-Hpgpu`, which argparse rejects if it knows only the first option."""
-    separated = []
-    for word in words:
-        match = re.fullmatch(r"-([OHQsv]+)([^OHQsv].*)", word)
-        separated += [f"-{match[1]}", f"-{match[2]}"] if match else [word]
-    return separated
 
 
 def _reject_words_without_option(words: list[str]) -> None:

@@ -14,10 +14,8 @@ import socket
 import subprocess
 import sys
 import time
-from collections.abc import Iterator
-from dataclasses import asdict, dataclass, field
+from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
-from typing import BinaryIO
 
 import psutil
 
@@ -117,10 +115,7 @@ class NodeProcesses:
 
     def read_log_tail(self, name: str) -> str:
         """Return the last lines of a node's log, for use in an error message."""
-        path = self.log_file_path(name)
-        if not path.exists():
-            return ""
-        return "\n".join(path.read_text(errors="replace").splitlines()[-15:])
+        return "\n".join(self.log_file_path(name).read_text(errors="replace").splitlines()[-15:])
 
     def log_file_path(self, name: str) -> Path:
         return self.folder / name / "node.log"
@@ -189,19 +184,16 @@ class NodeProcesses:
             *("--progress-every-s", "2", "--stop-jobs", "--exit-with-parent", str(os.getpid())),
         ]
         with self.log_file_path(node.name).open("ab") as log:
-            node.process = self._spawn_process(command, log)
+            # A separate session ensures that Ctrl-C reaches only the demo process, which then stops the nodes in order.
+            node.process = subprocess.Popen(
+                command,
+                stdin=subprocess.DEVNULL,
+                stdout=log,
+                stderr=subprocess.STDOUT,
+                start_new_session=True,
+                env={**_environment_without_node_settings(), "PYTHONUNBUFFERED": "1"},
+            )
         node.started_s = time.monotonic()
-
-    def _spawn_process(self, command: list[str], log: BinaryIO) -> subprocess.Popen[bytes]:
-        # A separate session ensures that Ctrl-C reaches only the demo process, which then stops the nodes in order.
-        return subprocess.Popen(
-            command,
-            stdin=subprocess.DEVNULL,
-            stdout=log,
-            stderr=subprocess.STDOUT,
-            start_new_session=True,
-            env={**_environment_without_node_settings(), "PYTHONUNBUFFERED": "1"},
-        )
 
 
 def _environment_without_node_settings() -> dict[str, str]:
@@ -241,19 +233,13 @@ def load_or_create_cluster_layout(folder: Path, requested: DemoClusterLayout, fr
         return plan
     if folder.exists() and any(folder.iterdir()):
         raise DemoError(f"{folder} contains files that do not belong to the demo; specify an empty --data-dir")
-    free_plan = next((p for p in _iter_layouts_with_shifted_ports(requested) if not _find_first_busy_port(p)), None)
+    layouts = (replace(requested, base_port=port) for port in range(requested.base_port, 65_000, 100)[:20])
+    free_plan = next((layout for layout in layouts if not _find_first_busy_port(layout)), None)
     if free_plan is None:
         raise DemoError(f"no range of free ports found starting at {requested.base_port}; specify another --base-port")
     folder.mkdir(parents=True, exist_ok=True)
     marker.write_text(json.dumps(asdict(free_plan)) + "\n")
     return free_plan
-
-
-def _iter_layouts_with_shifted_ports(requested: DemoClusterLayout) -> Iterator[DemoClusterLayout]:
-    for step in range(20):
-        base = requested.base_port + 100 * step
-        if base < 65_000:
-            yield DemoClusterLayout(base, requested.voters, requested.followers)
 
 
 def _wait_for_free_ports(plan: DemoClusterLayout) -> None:

@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import importlib.util
 import signal
 import sys
-from collections.abc import Iterator
+from contextlib import nullcontext, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -40,7 +39,7 @@ POLL_INTERVAL_S = 1.0
 #: Maximum time to wait for the final ratings after the promotion goal is reached.
 FINAL_RATING_TIMEOUT_S = 45.0
 MISSING_TORCH_MESSAGE = f"the demo workloads require torch, which is not installed; {advise_on_extra('demo')}"
-#: Nodes, models and ratings change slowly, so they are fetched only once in this many polls.
+#: Nodes and ratings change slowly, so they are fetched only once in this many polls.
 POLLS_PER_FULL_REFRESH = 4
 
 
@@ -155,12 +154,10 @@ class _DemoSession:
             orphan_count = await asyncio.to_thread(self._nodes.terminate_job_processes)
             if orphan_count:
                 self._print(f"terminated job processes left behind by crashed nodes: {orphan_count}")
-        self._console.print(
+        self._print(
             view.format_run_summary(
                 self._snapshot, elapsed, self._progress.promotion_times_s, self._nodes.restart_messages
-            ),
-            highlight=False,
-            soft_wrap=True,
+            )
         )
         path = view.plot_rating_chart(self._snapshot, self._nodes.folder)
         if path is not None:
@@ -173,13 +170,18 @@ class _DemoSession:
     def _print(self, message: str) -> None:
         self._console.print(message, highlight=False, soft_wrap=True)
 
+    async def _poll_cluster(self, *, full_refresh: bool) -> ClusterSnapshot | None:
+        """Restart the nodes that have exited, and update the snapshot. Return None if no node responds."""
+        self._nodes.restart_exited_nodes()
+        snapshot = await self._observer.poll_snapshot(self._snapshot, full_refresh=full_refresh)
+        self._snapshot = snapshot or self._snapshot
+        return snapshot
+
     async def _wait_for_leader(self) -> None:
         loop = asyncio.get_running_loop()
         while loop.time() - self._progress.started_s < STARTUP_TIMEOUT_S:
-            self._nodes.restart_exited_nodes()
-            snapshot = await self._observer.poll_snapshot(self._snapshot, full_refresh=True)
+            snapshot = await self._poll_cluster(full_refresh=True)
             if snapshot and snapshot.status["leader_id"] and snapshot.status["ready"]:
-                self._snapshot = snapshot
                 return
             await self._sleep_unless_stopped(0.2)
             if self._stop.is_set():
@@ -213,16 +215,13 @@ class _DemoSession:
         options = self._options
         loop = asyncio.get_running_loop()
         poll_count = 0
-        with self._open_live_display() as live:
+        is_live = self._console.is_terminal and not options.headless
+        with Live(console=self._console, auto_refresh=False, transient=True) if is_live else nullcontext() as live:
             while not self._stop.is_set():
-                self._nodes.restart_exited_nodes()
-                snapshot = await self._observer.poll_snapshot(
-                    self._snapshot, full_refresh=poll_count % POLLS_PER_FULL_REFRESH == 0
-                )
+                snapshot = await self._poll_cluster(full_refresh=poll_count % POLLS_PER_FULL_REFRESH == 0)
                 poll_count += 1
                 elapsed = loop.time() - self._progress.started_s
                 if snapshot is not None:
-                    self._snapshot = snapshot
                     self._progress.record_promotions(snapshot)
                     self._rate.add_sample(snapshot)
                 self._show_progress(live, elapsed, poll_count)
@@ -249,10 +248,7 @@ class _DemoSession:
         started_s = loop.time()
         deadline = started_s + FINAL_RATING_TIMEOUT_S
         while loop.time() < deadline and not self._stop.is_set():
-            self._nodes.restart_exited_nodes()
-            snapshot = await self._observer.poll_snapshot(self._snapshot, full_refresh=True)
-            if snapshot is not None:
-                self._snapshot = snapshot
+            if snapshot := await self._poll_cluster(full_refresh=True):
                 pending_evaluations = snapshot.status["work_queue"]["by_type"].get("evaluation", {}).get("pending", 0)
                 is_evaluating = any(job["work_type"] == "evaluation" for job in snapshot.jobs)
                 if loop.time() - started_s > 4 * POLL_INTERVAL_S and not is_evaluating and not pending_evaluations:
@@ -260,17 +256,9 @@ class _DemoSession:
             await self._sleep_unless_stopped(POLL_INTERVAL_S)
 
     async def _sleep_unless_stopped(self, seconds: float) -> None:
-        with contextlib.suppress(TimeoutError):
+        with suppress(TimeoutError):
             async with asyncio.timeout(seconds):
                 await self._stop.wait()
-
-    @contextlib.contextmanager
-    def _open_live_display(self) -> Iterator[Live | None]:
-        if self._options.headless or not self._console.is_terminal:
-            yield None
-            return
-        with Live(console=self._console, auto_refresh=False, screen=False, transient=True) as live:
-            yield live
 
     def _show_progress(self, live: Live | None, elapsed: float, poll_count: int) -> None:
         snapshot = self._snapshot

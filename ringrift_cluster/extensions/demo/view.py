@@ -13,7 +13,7 @@ import httpx
 from rich.console import Group, RenderableType
 from rich.panel import Panel
 from rich.progress_bar import ProgressBar
-from rich.table import Table
+from rich.table import Column, Table
 from rich.text import Text
 
 Json = dict[str, Any]
@@ -26,7 +26,6 @@ class ClusterSnapshot:
     status: Json = field(default_factory=dict)
     peers: list[Json] = field(default_factory=list)
     jobs: list[Json] = field(default_factory=list)
-    models: list[Json] = field(default_factory=list)
     rankings: dict[str, list[Json]] = field(default_factory=dict)
     #: Time at which the snapshot was taken, on the monotonic clock.
     at_s: float = 0.0
@@ -58,7 +57,7 @@ class ClusterObserver:
     async def poll_snapshot(self, previous: ClusterSnapshot, *, full_refresh: bool) -> ClusterSnapshot | None:
         """Return a new snapshot, or None if no node responds.
 
-        Nodes, models and ratings change slowly, so they are refreshed only if `full_refresh` is true.
+        Nodes and ratings change slowly, so they are refreshed only if `full_refresh` is true.
         """
         for _ in range(len(self._urls)):
             url = self._urls[0]
@@ -73,17 +72,13 @@ class ClusterObserver:
         status, jobs = await asyncio.gather(
             self._fetch_json(f"{url}/status"), self._fetch_json(f"{url}/jobs?limit=100")
         )
-        peers, models, rankings = previous.peers, previous.models, previous.rankings
+        peers, rankings = previous.peers, previous.rankings
         if full_refresh or not peers:
             responses = await asyncio.gather(
-                self._fetch_json(f"{url}/peers?limit=200"),
-                self._fetch_json(f"{url}/models?limit=500"),
-                self._fetch_json(f"{url}/elo/rankings"),
+                self._fetch_json(f"{url}/peers?limit=200"), self._fetch_json(f"{url}/elo/rankings")
             )
-            peers, models, rankings = responses[0]["peers"], responses[1]["models"], responses[2]["configs"]
-        return ClusterSnapshot(
-            status, peers, jobs["active_jobs"], models, rankings, asyncio.get_running_loop().time(), url
-        )
+            peers, rankings = responses[0]["peers"], responses[1]["configs"]
+        return ClusterSnapshot(status, peers, jobs["active_jobs"], rankings, asyncio.get_running_loop().time(), url)
 
     async def _fetch_json(self, url: str) -> Json:
         response = await self._http.get(url)
@@ -147,31 +142,26 @@ def plot_rating_chart(snapshot: ClusterSnapshot, folder: Path) -> Path | None:
     if not snapshot.rankings:
         return None
     try:
-        import matplotlib
+        from matplotlib.figure import Figure
     except ImportError:
         return None
-    matplotlib.use("Agg")
-    from matplotlib import pyplot
-    from matplotlib.ticker import MaxNLocator
 
-    figure, axes = pyplot.subplots(figsize=(9, 5.5))
+    figure = Figure(figsize=(9, 5.5), layout="tight")
+    axes = figure.subplots()
     for config, rankings in sorted(snapshot.rankings.items()):
         rated_models = sorted((r for r in rankings if r["generation"] >= 0), key=lambda r: r["generation"])
         if rated_models:
             _plot_ratings_by_generation(axes, config, rated_models)
     axes.axhline(400, color="grey", linewidth=1, linestyle="--")
     axes.text(0, 400, " random player (fixed rating)", color="grey", va="bottom")
-    axes.set_xlabel("generation")
-    axes.set_ylabel("Elo")
+    axes.set(xlabel="generation", ylabel="Elo")
     axes.set_title("Ratings by generation (bars: 95 % CI; filled: current or former champion)")
     if axes.get_legend_handles_labels()[0]:
         axes.legend(loc="best")
-    axes.xaxis.set_major_locator(MaxNLocator(integer=True))
+    axes.locator_params(axis="x", integer=True)
     axes.grid(alpha=0.25)
     path = folder / CHART_FILENAME
-    figure.tight_layout()
     figure.savefig(path, dpi=120)
-    pyplot.close(figure)
     return path
 
 
@@ -238,7 +228,7 @@ def render_screen(
     ]
     if snapshot.rankings:
         parts.append(_render_ratings_panel(snapshot))
-    parts.append(_render_footer(snapshot, restart_messages))
+    parts.append(_render_footer(restart_messages))
     return Group(*parts)
 
 
@@ -248,27 +238,25 @@ def _render_status_panel(snapshot: ClusterSnapshot, rate: float, elapsed_s: floa
         return Panel(Text("waiting for a node to respond", style="yellow"), title="ringrift-cluster")
     leader = status["leader_id"] or "none"
     queue = {k: v for k, v in status["work_queue"]["by_status"].items() if v}
-    lines = Text()
-    lines.append("leader ", style="dim")
-    lines.append(leader, style="bold green" if status["leader_id"] else "bold red")
-    lines.append(f"   term {status['term']}   index {status['applied']}   digest {status['digest'][:8]}\n")
-    lines.append("queue  ", style="dim")
-    lines.append("   ".join(f"{name} {count}" for name, count in queue.items()) or "empty")
-    lines.append("\ngames  ", style="dim")
-    lines.append(
-        f"{snapshot.completed_game_count + snapshot.running_job_game_count:,}   {rate:.1f} per second   promotions "
+    games = snapshot.completed_game_count + snapshot.running_job_game_count
+    lines = Text.assemble(
+        ("leader ", "dim"),
+        (leader, "bold green" if status["leader_id"] else "bold red"),
+        f"   term {status['term']}   index {status['applied']}   digest {status['digest'][:8]}\n",
+        ("queue  ", "dim"),
+        "   ".join(f"{name} {count}" for name, count in queue.items()) or "empty",
+        ("\ngames  ", "dim"),
+        f"{games:,}   {rate:.1f} per second   promotions ",
+        (str(snapshot.promotion_count), "bold magenta"),
+        f"   up {int(elapsed_s) // 60}:{int(elapsed_s) % 60:02d}",
     )
-    lines.append(str(snapshot.promotion_count), style="bold magenta")
-    lines.append(f"   up {int(elapsed_s) // 60}:{int(elapsed_s) % 60:02d}")
     if status.get("stalled"):
         lines.append(f"\nno jobs are running: {status['stalled']['sentence']}", style="yellow")
     return Panel(lines, title="ringrift-cluster", subtitle=f"from {snapshot.source}")
 
 
 def _render_nodes_panel(snapshot: ClusterSnapshot, pids: dict[str, int | None]) -> RenderableType:
-    table = Table(expand=True, box=None, padding=(0, 1))
-    for name in ("node", "role", "state", "slots", "pid", "address"):
-        table.add_column(name, style="cyan" if name == "node" else "")
+    table = Table(Column("node", style="cyan"), "role", "state", "slots", "pid", "address", expand=True, box=None)
     peers = {p["peer"]: p for p in snapshot.peers}
     leader = snapshot.status.get("leader_id")
     for name, pid in pids.items():
@@ -283,9 +271,8 @@ def _render_nodes_panel(snapshot: ClusterSnapshot, pids: dict[str, int | None]) 
 
 
 def _render_running_jobs_panel(snapshot: ClusterSnapshot) -> RenderableType:
-    table = Table(expand=True, box=None, padding=(0, 1))
-    for name in ("job", "node", "state", "progress", ""):
-        table.add_column(name, no_wrap=True)
+    columns = (Column(name, no_wrap=True) for name in ("job", "node", "state", "progress", ""))
+    table = Table(*columns, expand=True, box=None)
     for job in snapshot.jobs:
         done, total, unit = _read_job_progress(job)
         bar = ProgressBar(total=max(total, 1), completed=min(done, total), width=24) if total else Text("")
@@ -302,9 +289,8 @@ def _read_job_progress(job: Json) -> tuple[int, int, str]:
 
 
 def _render_ratings_panel(snapshot: ClusterSnapshot) -> RenderableType:
-    table = Table(expand=True, box=None, padding=(0, 1))
-    for name in ("config", "participant", "Elo", "+-", "games", "status"):
-        table.add_column(name, justify="right" if name in ("Elo", "+-", "games") else "left")
+    number_columns = (Column(name, justify="right") for name in ("Elo", "+-", "games"))
+    table = Table("config", "participant", *number_columns, "status", expand=True, box=None)
     for config, rows in snapshot.rankings.items():
         for n, row in enumerate(rows[:MAX_RATINGS_SHOWN]):
             generation = f"generation {row['generation']}" if row["generation"] >= 0 else row["participant"]
@@ -314,7 +300,7 @@ def _render_ratings_panel(snapshot: ClusterSnapshot) -> RenderableType:
     return Panel(table, title="Elo (the random player is fixed at 400)")
 
 
-def _render_footer(snapshot: ClusterSnapshot, restart_messages: Sequence[str]) -> RenderableType:
+def _render_footer(restart_messages: Sequence[str]) -> RenderableType:
     text = Text(
         "To test recovery, kill -9 the leader, a follower or a job process.   Ctrl-C stops the demo.", style="dim"
     )

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from contextlib import nullcontext
 from pathlib import Path
 from typing import Annotated, Any
 
@@ -124,28 +125,25 @@ def create_config(
     """
     validate_config_name(name)
     new_values = parse_assignments(values or ())
+    if openspiel is None:
+        if not copy_of:
+            raise fail(
+                "specify either --openspiel GAME or --from CONFIG; for your own code, "
+                "run `ringrift-node projects add`.",
+                EXIT_USAGE,
+            )
+        copy_config(call, copy_of, name, values, by)
+        return
     sizes = {"channels": channels, "blocks": blocks, "simulations": simulations}
     given_sizes = {field: value for field, value in sizes.items() if value is not None}
-    if openspiel is not None:
-        given_sizes, new_values = _move_sizes_out_of_values(given_sizes, new_values)
-    if openspiel is not None and module is not None:
-        with game_module.pack_and_check_module(module, openspiel) as own_game:
-            facts = own_game.properties
-            result = _create_openspiel_config(
-                call, name, facts, given_sizes, new_values, gpu=gpu, by=by, own_game=own_game
-            )
-            _print_created_game(call, *result)
-    elif openspiel is not None:
-        facts = _measure_game(openspiel)
-        result = _create_openspiel_config(call, name, facts, given_sizes, new_values, gpu=gpu, by=by)
-        _print_created_game(call, *result)
-    elif not copy_of:
-        raise fail(
-            "specify either --openspiel GAME or --from CONFIG; for your own code, run `ringrift-node projects add`.",
-            EXIT_USAGE,
+    given_sizes, new_values = _move_sizes_out_of_values(given_sizes, new_values)
+    with game_module.pack_and_check_module(module, openspiel) if module else nullcontext() as own_game:
+        facts = own_game.properties if own_game else _measure_game(openspiel)
+        game, change = _create_openspiel_config(
+            call, name, facts, given_sizes, new_values, gpu=gpu, by=by, own_game=own_game
         )
-    else:
-        copy_config(call, copy_of, name, values, by)
+    next_step = f"run `ringrift-node configs show {name}` to follow the training"
+    call.emit(game, lambda _: [*_format_created_game(game, change), next_step])
 
 
 def plan_default_config(game: str, *, gpu: bool) -> Callable[[CliContext, str], bool]:
@@ -261,11 +259,6 @@ def _create_openspiel_config(
         max_simulations=config.selfplay.max_simulations,
     )
     return result, change
-
-
-def _print_created_game(call: CliContext, game: CreatedGame, change: ConfigChanged | None) -> None:
-    next_step = f"run `ringrift-node configs show {game.config}` to follow the training"
-    call.emit(game, lambda _: [*_format_created_game(game, change), next_step])
 
 
 def _prepare_templates(client: Client, by: str) -> None:

@@ -6,7 +6,11 @@ from msgspec.structs import replace
 
 from executors.engines.learner_parameters import WORKLOADS
 from executors.engines.names import MODULE_VARIABLE
-from ringrift_cluster.extensions.learner.openspiel_settings import OPENSPIEL, build_openspiel_job_templates
+from ringrift_cluster.extensions.learner.openspiel_settings import (
+    OPENSPIEL,
+    build_openspiel_job_templates,
+    map_pipeline_stages,
+)
 from statemachine.settings.game_configs import GameConfig, Stage
 from statemachine.settings.templates import Template
 
@@ -34,13 +38,7 @@ def bind_config_to_project(config: GameConfig, project: str) -> GameConfig:
         return replace(stage, template=_rename_template(stage.template, project))
 
     return replace(
-        config,
-        initial=bind_stage(config.initial),
-        selfplay=replace(config.selfplay, stage=bind_stage(config.selfplay.stage)),
-        training=replace(config.training, stage=bind_stage(config.training.stage)),
-        gate=replace(config.gate, stage=bind_stage(config.gate.stage)),
-        show=bind_stage(Stage("show")),
-        play=bind_stage(Stage("play")),
+        map_pipeline_stages(config, bind_stage), show=bind_stage(Stage("show")), play=bind_stage(Stage("play"))
     )
 
 

@@ -21,7 +21,6 @@ from ringrift_cluster.projects.project_paths import is_same_directory, normalize
 from ringrift_cluster.projects.setting_changes import Settings
 from ringrift_cluster.protocol.wire import decode_response
 from statemachine.settings.game_configs import GameConfig
-from statemachine.settings.projects import ProjectVersion
 from statemachine.work.project_versions import PROJECT
 
 
@@ -40,7 +39,7 @@ def update_if_game_project(
         return None
     if trial is False:
         raise BadProject("a game module is always checked before it is uploaded; omit --no-try")
-    return ProjectUpdateResult(game.name, *update_game_project(client, settings, game))
+    return _update_game_project(client, settings, game)
 
 
 def find_game_project(settings: Settings, given_path: Path | None, project: str) -> GameProject | None:
@@ -91,10 +90,8 @@ def _is_in_other_project(settings: Settings, path: Path) -> bool:
     return is_registered or (directory / manifest.FILE).is_file()
 
 
-def update_game_project(
-    client: Client, settings: Settings, game: GameProject
-) -> tuple[ProjectVersion, bool, list[str]]:
-    """Check and upload a game. Return its version, whether that is new, and notes. Raises BadProject."""
+def _update_game_project(client: Client, settings: Settings, game: GameProject) -> ProjectUpdateResult:
+    """Check and upload a game. Raises BadProject."""
     versions = setting_changes.read_distributed_projects(settings)[game.name]
     configs = setting_changes.list_project_game_configs(settings, game.name)
     if not configs:
@@ -108,7 +105,7 @@ def update_game_project(
         if packed.version.digest == versions.selected:
             # After a restore, the cluster may list replicas that no longer exist.
             client.upload(packed.file, kind=PROJECT)
-            return packed.version, False, notes
+            return ProjectUpdateResult(game.name, packed.version, new=False, notes=notes)
         tree = game_module_check.unpack_game_module(packed.file, Path(temp_dir, "tree"))
         reports = {
             rules: game_module_check.check_game(game.module, tree, rules)
@@ -119,11 +116,12 @@ def update_game_project(
             trial = game_trials.try_game_module(game.module, tree, rules)
             notes += (f"warning: {text}" for text in game_trials.iter_trial_warnings(trial, is_own_game=True))
         game_module.upload_game_version(client, game.name, game.module, packed)
-    if game.module.is_dir() == is_python_file_name(
-        Path(versions.checkout)
-    ):  # A file has become a directory, or the reverse.
+    # A file has become a directory, or the reverse.
+    if game.module.is_dir() == is_python_file_name(Path(versions.checkout)):
         game_module.record_module_path(client, game.name, game.module)
-    return packed.version, True, notes + describe_running_tests(client, configs)
+    return ProjectUpdateResult(
+        game.name, packed.version, new=True, notes=notes + describe_running_tests(client, configs)
+    )
 
 
 def _list_game_strings(settings: Settings, configs: list[str]) -> list[str]:

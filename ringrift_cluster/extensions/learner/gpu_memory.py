@@ -7,8 +7,9 @@ from collections.abc import Iterable
 from msgspec.structs import replace
 
 from ringrift_cluster.config.settings_profiles import TRAINING_RAM_BYTES
-from ringrift_cluster.extensions.learner.openspiel_settings import GIB, GPU_NEEDS
+from ringrift_cluster.extensions.learner.openspiel_settings import GPU_NEEDS, map_pipeline_stages
 from ringrift_cluster.projects.requirements import fit_training_ram_bytes
+from statemachine.quantities import GIB
 from statemachine.schema.peers import Peer
 from statemachine.settings.game_configs import GameConfig, Stage
 
@@ -25,9 +26,4 @@ def fit_ram_to_nodes(config: GameConfig, nodes: Iterable[Peer]) -> GameConfig:
             return stage
         return replace(stage, needs=replace(stage.needs, ram_bytes=min(stage.needs.ram_bytes, max_bytes)))
 
-    parts = {name: getattr(config, name) for name in ("selfplay", "training", "gate")}
-    return replace(
-        config,
-        initial=limit_stage(config.initial),
-        **{name: replace(part, stage=limit_stage(part.stage)) for name, part in parts.items()},
-    )
+    return map_pipeline_stages(config, limit_stage)

@@ -7,10 +7,10 @@ from msgspec.structs import replace
 from ringrift_cluster.config.network_sizes import count_weights, enlarge_network
 from ringrift_cluster.config.settings_profiles import PipelineHyperparameters
 from statemachine.commands.growth import NetworkSize
+from statemachine.quantities import GIB
 from statemachine.settings.game_configs import GameConfig, Network
 from statemachine.types import Needs
 
-GIB = 1 << 30
 #: No network grows beyond these sizes by default, however much memory it has.
 CPU_LIMIT = Network(max_channels=128, max_blocks=10)
 GPU_LIMIT = Network(max_channels=256, max_blocks=20)

@@ -153,8 +153,7 @@ def _import_records(
     results = []
     for source, report in zip(sources, reports, strict=True):
         for file in source.ignored_files:
-            is_directory = os.path.isdir(file)  # noqa: PTH112 - `Path.is_dir` raises for a link into a closed directory
-            report.count_skipped(_OTHER_DIRECTORIES if is_directory else _OTHER_FILES, str(file))
+            report.count_skipped(_OTHER_DIRECTORIES if file.is_dir() else _OTHER_FILES, str(file))
         # The cluster had counted the games of a lost file before.
         restored_games = min(uncounted_games, report.games)
         uncounted_games -= restored_games

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from msgspec.structs import replace
 
 from executors.engines.learner_parameters import CONSIDERED, SCORE_SPAN
@@ -15,6 +17,7 @@ from ringrift_cluster.config.settings_profiles import (
     build_builtin_game_config,
     builtin_job_templates,
 )
+from statemachine.quantities import GIB
 from statemachine.settings.game_configs import GameConfig, Stage, count_games_per_group
 from statemachine.settings.search_depth import GPU_CONCURRENT_GAMES, choose_default_max_depth, derive_considered_actions
 from statemachine.settings.templates import Template
@@ -22,7 +25,6 @@ from statemachine.types import Needs
 
 #: The stage parameter that holds OpenSpiel's game string, and the prefix of the templates' names.
 OPENSPIEL = "openspiel"
-GIB = 1 << 30
 #: Size of the positions in a training window on GPUs. It is computed from random games, and trained players'
 #: games can be several times longer.
 WINDOW_BYTES = 3 * GIB
@@ -93,11 +95,17 @@ def build_openspiel_game_config(
             mature_games=_count_games(facts, MATURE_POSITIONS),
         )
         config = replace(config, gate=gate)
-    parts = {name: getattr(config, name) for name in ("selfplay", "training", "gate")}
+    return map_pipeline_stages(config, bind_stage_to_game)
+
+
+def map_pipeline_stages(config: GameConfig, change_stage: Callable[[Stage], Stage]) -> GameConfig:
+    """Return a config of the built-in programs with each of its four stages changed."""
     return replace(
         config,
-        initial=bind_stage_to_game(config.initial),
-        **{name: replace(part, stage=bind_stage_to_game(part.stage)) for name, part in parts.items()},
+        initial=change_stage(config.initial),
+        selfplay=replace(config.selfplay, stage=change_stage(config.selfplay.stage)),
+        training=replace(config.training, stage=change_stage(config.training.stage)),
+        gate=replace(config.gate, stage=change_stage(config.gate.stage)),
     )
 
 

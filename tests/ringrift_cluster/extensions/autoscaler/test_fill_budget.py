@@ -9,7 +9,7 @@ import pytest
 from msgspec.structs import replace
 
 from ringrift_cluster.controllers.training.selfplay import queue_selfplay
-from ringrift_cluster.extensions.autoscaler.budget import compute_sustainable_hourly_cost, is_budget_nearly_exhausted
+from ringrift_cluster.extensions.autoscaler.budget import BudgetChecker, compute_sustainable_hourly_cost
 from ringrift_cluster.extensions.autoscaler.costs import HOUR_MS
 from ringrift_cluster.scheduler.placement import place_work
 from statemachine.clock import ClusterClock
@@ -122,4 +122,4 @@ def test_machines_at_the_sustainable_rate_never_exhaust_a_budget(budget, offset_
     state: Any = SimpleNamespace(now_ms=clock.now_ms, cost_clock=clock)
     rentals = Rentals({"r": Rental("big", rate, 800 * HOUR_MS)}, dict.fromkeys(range(800), rate * HOUR_MS))
     assert rate == 100
-    assert not is_budget_nearly_exhausted(state, policy, {}, rentals)
+    assert not BudgetChecker(state, policy, {}, rentals).is_nearly_exhausted()

@@ -81,7 +81,7 @@ def snapshot(games: int = 0, in_play: int = 0, at_s: float = 0.0) -> ClusterSnap
     rankings = {
         "connect4_2p": [ranking(3, 900.0, "champion"), ranking(0, 410.0, "former"), ranking(-1, 400.0, "baseline")]
     }
-    return ClusterSnapshot(status, peers, [job], [], rankings, at_s, "http://x")
+    return ClusterSnapshot(status, peers, [job], rankings, at_s, "http://x")
 
 
 def test_a_second_start_in_the_same_directory_keeps_the_ports(tmp_path: Path) -> None:
