@@ -16,6 +16,7 @@ from executors.game_records.formats import GameImportError
 from executors.storage.durable_files import sha256_of
 from ringrift_cluster.client import Client
 from ringrift_cluster.protocol.artifacts import MAX_UPLOAD_BYTES
+from ringrift_cluster.protocol.base import ALL_ROWS
 from statemachine.schema.artifacts import STORE, Artifact
 from statemachine.settings.templates import Template
 
@@ -49,7 +50,7 @@ class GameImporter:
         self.client = client
         self.config = config
         self.declared_games = declared_games
-        stored = _fetch_stored_game_files(client, config)
+        stored = client.artifacts(kind="games", config=config, limit=ALL_ROWS).artifacts
         self._missing = _find_missing_files(client, stored)
         #: The games of a file without any holder are lost, so they may be imported again.
         self.earlier = [
@@ -104,15 +105,6 @@ def _is_ringrift_selfplay(template: Template) -> bool:
     """Return whether a template runs one of RingRift's self-play scripts."""
     in_database = any(rule.distinct == importer.MOVES["rows"] for rule in template.outputs)
     return in_database or any(word.endswith("scripts/run_gpu_selfplay.py") for word in template.argv)
-
-
-def _fetch_stored_game_files(client: Client, config: str) -> list[Artifact]:
-    files, after = list[Artifact](), ""
-    while True:
-        page = client.artifacts(kind="games", config=config, limit=1000, after=after)
-        files += page.artifacts
-        if not (after := page.next):
-            return files
 
 
 def _find_missing_files(client: Client, files: list[Artifact]) -> dict[str, Artifact]:

@@ -13,6 +13,7 @@ import random
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager
+from functools import partial
 from itertools import chain
 from typing import Any
 
@@ -155,7 +156,7 @@ class VoterConnection:
 
         async def send_request(voter: str, remaining_s: float) -> rp.CommittedProposal:
             wait = {"timeout": min(remaining_s, MAX_WAIT_S)}
-            return await self._post_to_voter(voter, PROPOSE, body, _decode_proposed, remaining_s + 1.0, params=wait)
+            return await self._post_to_voter(PROPOSE, body, _decode_proposed, voter, remaining_s + 1.0, params=wait)
 
         # An empty proposal (a barrier) changes nothing, so it is safe to retry.
         retryable = (rp.NoLeader,) if commands else (rp.NoLeader, rp.OutcomeUnknown)
@@ -168,20 +169,12 @@ class VoterConnection:
 
         Raises ReplicaError, or Refused if the heartbeat was rejected.
         """
-        body = _encode(beat)
-
-        async def send_request(voter: str, remaining_s: float) -> _HeartbeatResponse:
-            return await self._post_to_voter(voter, HEARTBEAT, body, _decode_beat, remaining_s)
-
+        send_request = partial(self._post_to_voter, HEARTBEAT, _encode(beat), _decode_beat)
         return (await self._request_with_failover(self._order.copy, send_request, timeout_s)).index
 
     async def read_secrets(self, request: SecretRequest, timeout_s: float) -> dict[str, str]:
         """Read secret values from any voter that responds. Raises ReplicaError."""
-        body = _encode(request)
-
-        async def send_request(voter: str, remaining_s: float) -> SecretValues:
-            return await self._post_to_voter(voter, request.route.path, body, _decode_secrets, remaining_s)
-
+        send_request = partial(self._post_to_voter, request.route.path, _encode(request), _decode_secrets)
         return (await self._request_with_failover(self._order.copy, send_request, timeout_s)).values
 
     async def transfer_leadership(self, target: str | None) -> str:
@@ -191,7 +184,7 @@ class VoterConnection:
         async def send_request(voter: str, remaining_s: float) -> Transferred:
             within_s = min(remaining_s, TRANSFER_TIMEOUT_S)
             return await self._post_to_voter(
-                voter, "/admin/election/start", body, _decode_leader, within_s, "application/json"
+                "/admin/election/start", body, _decode_leader, voter, within_s, "application/json"
             )
 
         return (
@@ -229,10 +222,10 @@ class VoterConnection:
 
     async def _post_to_voter[T](
         self,
-        voter: str,
         path: str,
         body: bytes,
         decode: Callable[[bytes], T],
+        voter: str,
         within_s: float,
         media_type: str = MSGPACK,
         **request: Any,
