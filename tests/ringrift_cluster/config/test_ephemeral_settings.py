@@ -160,5 +160,5 @@ def test_the_ca_variable_may_contain_the_certificate(monkeypatch: pytest.MonkeyP
     monkeypatch.setenv("RINGRIFT_TLS_CA", (CA.key + CA.cert).decode().replace("\n", line_break))
     config = load_node_config({"cluster": CLUSTER, "port": 0})
     assert config.requires_tls
-    assert "KEY" not in config.ca_text
+    assert "PRIVATE KEY" not in config.ca_text
     assert ssl.PEM_cert_to_DER_cert(config.ca_text) == ssl.PEM_cert_to_DER_cert(VALUE.ca)
