@@ -19,7 +19,10 @@ def parse_engine(text: str) -> tuple[str, dict[str, float]]:
         return name, {}
     parameter = ENGINES[name]
     if not parameter.accepts(number):
-        raise ValueError(f"invalid engine {text!r}: the {parameter.name} of {name} must be {parameter.allowed_values}")
+        raise ValueError(
+            f"invalid engine {text!r}: the {parameter.name} of {name} must be from {parameter.minimum:g} to "
+            f"{parameter.maximum:g}"
+        )
     return name, {parameter.name: int(number) if parameter.kind is int else float(number)}
 
 
