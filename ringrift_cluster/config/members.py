@@ -14,6 +14,7 @@ from pydantic import SecretStr
 from executors.storage.disk_errors import diagnose_error
 from executors.storage.durable_files import write_atomically
 from executors.text import files as text_files
+from ringrift_cluster.errors import InvalidInputError
 from ringrift_cluster.security.secret_text import clean_token
 from statemachine.state import State
 
@@ -22,7 +23,7 @@ LOOPBACK = "127.0.0.1"
 NODE_ID = re.compile(r"^[A-Za-z0-9][A-Za-z0-9._:@/+-]{0,127}$")
 
 
-class SettingsError(Exception):
+class SettingsError(InvalidInputError):
     """The node's settings are invalid or inconsistent. The message explains what to change."""
 
 

@@ -7,8 +7,8 @@ from __future__ import annotations
 
 import datetime as dt
 import os
-from collections.abc import Iterable
-from contextlib import ExitStack
+from collections.abc import Iterable, Iterator
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from urllib.parse import quote
 
@@ -56,6 +56,18 @@ class BrowserCertificateFile(Struct, frozen=True):
     hosts: list[str]
 
 
+@contextmanager
+def report_file_errors(path: Path, action: str = "read") -> Iterator[None]:
+    """Raise InvalidFleetInputError for an error in the block. `action` is a participle, such as `written`."""
+    try:
+        yield
+    except OSError as error:
+        problem = diagnose_error(path, error)
+        raise InvalidFleetInputError(f"{problem.path} cannot be {action} ({problem}).") from error
+    except CertificateError as error:
+        raise InvalidFleetInputError(f"{path}: {error}.") from error
+
+
 def utc_now() -> dt.datetime:
     return dt.datetime.now(dt.UTC)
 
@@ -67,11 +79,8 @@ def get_certificate_and_key_paths(directory: Path, name: str) -> tuple[Path, Pat
 
 def read_key_pair(directory: Path, name: str) -> KeyPair:
     cert, key = get_certificate_and_key_paths(directory, name)
-    try:
+    with report_file_errors(cert):
         return KeyPair(cert.read_bytes(), key.read_bytes())
-    except OSError as error:
-        problem = diagnose_error(cert, error)
-        raise InvalidFleetInputError(f"{problem.path} cannot be read ({problem}).") from error
 
 
 def write_files(*files: tuple[Path, bytes, int]) -> None:
@@ -79,19 +88,15 @@ def write_files(*files: tuple[Path, bytes, int]) -> None:
 
     A key is useless without its certificate, so a failed write must not leave half of a pair.
     """
-    try:
-        with ExitStack() as drafts:
-            # The stack renames the last draft first.
-            for path, data, mode in reversed(files):
-                path.parent.mkdir(exist_ok=True, mode=0o700)
-                draft = drafts.enter_context(write_via_draft_file(path, suffix=f".{os.getpid()}"))
-                with os.fdopen(os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode), "wb") as out:
-                    out.write(data)
-                    out.flush()
-                    durable_files.sync_descriptor(out.fileno())
-    except OSError as error:
-        problem = diagnose_error(files[0][0], error)
-        raise InvalidFleetInputError(f"{problem.path} cannot be written ({problem}).") from error
+    with report_file_errors(files[0][0], "written"), ExitStack() as drafts:
+        # The stack renames the last draft first.
+        for path, data, mode in reversed(files):
+            path.parent.mkdir(exist_ok=True, mode=0o700)
+            draft = drafts.enter_context(write_via_draft_file(path, suffix=f".{os.getpid()}"))
+            with os.fdopen(os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode), "wb") as out:
+                out.write(data)
+                out.flush()
+                durable_files.sync_descriptor(out.fileno())
 
 
 def reject_existing_key_pair(directory: Path, name: str, advice: str) -> None:
@@ -104,10 +109,8 @@ def create_ca_files(
     directory: Path, name: str = DEFAULT_AUTHORITY_NAME, days: int = DEFAULT_AUTHORITY_DAYS
 ) -> CertificateFile:
     """Create the CA's key and certificate, which must not exist yet."""
-    try:
+    with report_file_errors(directory, "created"):
         directory.mkdir(parents=True, exist_ok=True, mode=0o700)
-    except OSError as error:
-        raise InvalidFleetInputError(f"{directory} cannot be created ({diagnose_error(directory, error)}).") from error
     advice = "to create a CA for another cluster, use a different --dir"
     reject_existing_key_pair(directory, AUTHORITY_FILE_STEM, advice)
     pair = create_ca_key_pair(name, utc_now(), days)
@@ -142,10 +145,8 @@ def write_browser_ca_certificate(directory: Path, authority: KeyPair) -> Browser
             valid_hosts.update(cert.facts.hosts)
     hosts = sorted(valid_hosts)
     path = get_browser_certificate_path(directory)
-    try:
+    with report_file_errors(directory):
         write_files((path, create_browser_ca_certificate(authority, hosts, utc_now()), 0o644))
-    except CertificateError as error:
-        raise InvalidFleetInputError(f"{directory}: {error}.") from error
     return BrowserCertificateFile(str(path), hosts)
 
 
@@ -158,34 +159,23 @@ def get_browser_certificate_path(directory: Path) -> Path:
 
 
 def read_revocation_list(path: Path) -> bytes | None:
-    try:
+    with report_file_errors(path), suppress(FileNotFoundError):
         return path.read_bytes()
-    except FileNotFoundError:
-        return None
-    except OSError as error:
-        raise InvalidFleetInputError(f"{path} cannot be read ({diagnose_error(path, error)}).") from error
+    return None
 
 
 def read_revoked_serials(directory: Path) -> frozenset[int]:
     """Return the serial numbers in the revocation list of a CA directory."""
     path = directory / f"{AUTHORITY_FILE_STEM}.crl"
     revocation_list = read_revocation_list(path)
-    if revocation_list is None:
-        return frozenset()
-    try:
-        return parse_revoked_serial_numbers(revocation_list)
-    except CertificateError as error:
-        raise InvalidFleetInputError(f"{path}: {error}.") from error
+    with report_file_errors(path):
+        return frozenset() if revocation_list is None else parse_revoked_serial_numbers(revocation_list)
 
 
 def read_certificate_files(files: Iterable[Path], revoked_serials: frozenset[int]) -> list[CertificateFile]:
     certificates = []
     for path in files:
-        try:
+        with report_file_errors(path):
             info = read_certificate(path.read_bytes(), utc_now())
-        except OSError as error:
-            raise InvalidFleetInputError(f"{path} cannot be read ({diagnose_error(path, error)}).") from error
-        except CertificateError as error:
-            raise InvalidFleetInputError(f"{path}: {error}.") from error
         certificates.append(CertificateFile(str(path), info, int(info.serial, 16) in revoked_serials))
     return certificates

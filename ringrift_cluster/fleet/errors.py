@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from ringrift_cluster.errors import InvalidInputError
+
 
 class FleetError(Exception):
     """A fleet operation cannot continue. The message tells the operator what to do."""
 
 
-class InvalidFleetInputError(FleetError):
+class InvalidFleetInputError(FleetError, InvalidInputError):
     """An argument or one of the operator's files is invalid or unusable."""
 
     @classmethod

@@ -10,6 +10,7 @@ import re
 from collections import Counter
 from collections.abc import Mapping
 from dataclasses import dataclass, field
+from pathlib import Path
 from typing import Any
 
 import yaml
@@ -20,6 +21,7 @@ from executors.text.plurals import format_names
 from ringrift_cluster.config import prices
 from ringrift_cluster.config.members import NODE_ID
 from ringrift_cluster.config.ssh_addresses import PORT, parse_login, split_address
+from ringrift_cluster.errors import InvalidInputError, describe_read_error
 from ringrift_cluster.fleet import inventory
 from statemachine.quantities import SIZE_IN_GB
 from statemachine.settings import Machine
@@ -204,18 +206,22 @@ class _StrictYamlLoader(yaml.SafeLoader):  # type: ignore[misc]
         return mapping
 
 
-def _load_yaml_scalar_as_string(loader: _StrictYamlLoader, node: Any) -> Any:
-    return loader.construct_scalar(node)
-
-
 for _tag in ("str", "int", "float", "bool", "null", "timestamp"):
-    _StrictYamlLoader.add_constructor(f"tag:yaml.org,2002:{_tag}", _load_yaml_scalar_as_string)
+    _StrictYamlLoader.add_constructor(f"tag:yaml.org,2002:{_tag}", _StrictYamlLoader.construct_scalar)
 _StrictYamlLoader.add_constructor("tag:yaml.org,2002:map", lambda loader, node: loader.construct_mapping(node))
 _StrictYamlLoader.add_constructor(None, lambda loader, node: _YamlValueWithCustomTag(node.tag))
 
 
 def _are_equal_scalars(first: Any, second: Any) -> bool:
     return isinstance(first, yaml.ScalarNode) and isinstance(second, yaml.ScalarNode) and first.value == second.value
+
+
+def read_hosts_file(path: Path) -> ParsedHostsFile:
+    """Read and parse a hosts file. Raises InvalidInputError."""
+    try:
+        return parse_hosts_file(path.expanduser().read_bytes(), path.name)
+    except (OSError, text_files.InvalidTextError, InvalidHostsFile) as error:
+        raise InvalidInputError(f"cannot read {path}: {describe_read_error(error)}") from error
 
 
 def parse_hosts_file(data: bytes, source: str) -> ParsedHostsFile:

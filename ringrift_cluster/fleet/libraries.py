@@ -20,8 +20,7 @@ import shlex
 import shutil
 import sys
 import zipfile
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Sequence
 from importlib.metadata import Distribution
 from pathlib import Path
 from typing import Any
@@ -102,18 +101,6 @@ def _is_torch_version_suitable(version: str, label: str, pinned_version: str) ->
 
 def _parse_version(version: str) -> list[int]:
     return [int(number) for number in re.findall(r"\d+", version)]
-
-
-@contextmanager
-def _replace_environment(variables: Mapping[str, str]) -> Iterator[None]:
-    original_variables = dict(os.environ)
-    try:
-        os.environ.clear()
-        os.environ.update(variables)
-        yield
-    finally:
-        os.environ.clear()
-        os.environ.update(original_variables)
 
 
 class VirtualEnvironment:
@@ -355,8 +342,7 @@ class VirtualEnvironment:
 
     def _run_pip(self, *arguments: str) -> None:
         pip = (self._python, "-m", "pip", "--disable-pip-version-check", "--no-input")
-        with _replace_environment(build_pip_variables(self._python, os.environ, run_command)):
-            run_command(*pip, *arguments)
+        run_command(*pip, *arguments, env=build_pip_variables(self._python, os.environ, run_command))
 
 
 def _main(arguments: list[str]) -> None:

@@ -105,6 +105,13 @@ def _try_to_listen(address: str, port: int) -> int:
     return 0
 
 
+def make_unverified_tls_context() -> ssl.SSLContext:
+    """Return a TLS context for probes, which send no secret. A node's certificate may be expired or for other hosts."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    return context
+
+
 def describe_missing_node(folder: str, name: str) -> str:
     return (
         f"no node is installed in {folder}; if the node is in another directory, specify it with --dir; "
@@ -296,11 +303,8 @@ class NodeInstallation:
         Raises ServiceFailed if a different node responds.
         """
         url = self._build_local_node_url()
-        # Skip TLS verification: the node is local, and its certificate may be issued for other host names.
-        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-        context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
         opener = urllib.request.build_opener(
-            urllib.request.ProxyHandler({}), urllib.request.HTTPSHandler(context=context)
+            urllib.request.ProxyHandler({}), urllib.request.HTTPSHandler(context=make_unverified_tls_context())
         )
         responses = []
         for path in ("health", probe):

@@ -23,6 +23,7 @@ import executors
 import ringrift_cluster
 import statemachine
 from executors.storage.tar_extraction import ExtractionRules, extract_members, is_safe_relative_path
+from ringrift_cluster.errors import InvalidInputError
 from ringrift_cluster.fleet.libraries import PINS_FILE
 from ringrift_cluster.projects.secret_files import detect_secret
 from statemachine.feature_levels import BASE_LEVEL
@@ -33,7 +34,7 @@ _VERSION = re.compile(r'^__version__ = "([^"]+)"$', re.MULTILINE)
 _LEVEL_LIMIT = re.compile(rb"^(MINIMUM|SUPPORTED)_FEATURE_LEVEL = (\d+)", re.MULTILINE)
 
 
-class WheelUnavailable(Exception):  # noqa: N818 - named after the outcome
+class WheelUnavailable(InvalidInputError):  # noqa: N818 - named after the outcome
     """A wheel could not be found or built."""
 
 

@@ -22,6 +22,7 @@ from executors.jobs import templates
 from executors.jobs.environment import PYTHON_VARIABLE
 from executors.text import files as text_files
 from executors.text.suggestions import find_similar_names, known_names_hint
+from ringrift_cluster.errors import InvalidInputError
 from ringrift_cluster.projects import model_builds, shell_commands, stage_layout
 from ringrift_cluster.projects.manifest_tables import (
     STAGE_KEYS,
@@ -78,7 +79,7 @@ _HERE = Path(__file__).parent
 TEMPLATES = _HERE.parent / "deploy" / "templates"
 
 
-class BadProject(Exception):  # noqa: N818
+class BadProject(InvalidInputError):  # noqa: N818
     """A project or its `ringrift.toml` is missing or invalid."""
 
 

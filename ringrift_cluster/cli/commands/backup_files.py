@@ -16,7 +16,8 @@ from msgspec.structs import replace
 from ringrift_cluster.cli.commands.backup_downloads import CORRUPT, FileDownloader, Piece
 from ringrift_cluster.cli.commands.backup_output import TransferProgress
 from ringrift_cluster.cli.commands.backup_snapshot import ClusterSnapshot, ListedFile
-from ringrift_cluster.client import Client, NotFound
+from ringrift_cluster.cli.core.lookups import fetch_if_exists
+from ringrift_cluster.client import Client
 from ringrift_cluster.client.operations.files import PIECE_BYTES
 from ringrift_cluster.client.paths import build_resource_path
 from ringrift_cluster.protocol.artifacts import ArtifactInfoQuery, ArtifactView
@@ -148,8 +149,5 @@ class FileCopier:
     def _is_listed(self, file: ListedFile) -> bool:
         path = f"{build_resource_path('artifacts', file.digest)}/info"
         query = ArtifactInfoQuery(consistency=Consistency.LINEARIZABLE)
-        try:
-            self._client.run(self._client.session.get(path, ArtifactView, query))
-        except NotFound:
-            return False
-        return True
+        flow = self._client.session.get(path, ArtifactView, query)
+        return fetch_if_exists(lambda: self._client.run(flow)) is not None

@@ -33,6 +33,7 @@ from ringrift_cluster.fleet.certificate_files import (
     read_revocation_list,
     read_revoked_serials,
     reject_existing_key_pair,
+    report_file_errors,
     utc_now,
     write_browser_ca_certificate,
     write_files,
@@ -44,7 +45,6 @@ from ringrift_cluster.security.certs import (
     CertificateError,
     RevocationReason,
     find_hosts_missing_from_browser_ca,
-    parse_revoked_serial_numbers,
     read_certificate,
     revoke_certificates,
 )
@@ -111,10 +111,8 @@ def renew_certificate(
 ) -> None:
     """Renew a node's key and certificate. Host names are kept. Copy both files to the node; no restart is needed."""
     path, _ = get_certificate_and_key_paths(directory, node_id)
-    try:
+    with report_file_errors(path):
         old = read_certificate(read_key_pair(directory, node_id).cert, utc_now())
-    except CertificateError as error:
-        raise fail(f"{path}: {error}.", EXIT_USAGE) from error
     if old.authority or not old.node_id:
         raise fail(f"{path} is not a node certificate; to replace a CA, create a new one in another --dir.", EXIT_USAGE)
     hosts = tuple(name for name in (*old.hosts, *(host or ())) if name not in LOOPBACK_HOSTS)
@@ -187,16 +185,17 @@ def revoke_certificates_by_node_or_serial(
         raise fail(f"{which} is neither a node with a certificate in {directory} nor a serial number.", EXIT_USAGE)
     path = directory / f"{AUTHORITY_FILE_STEM}.crl"
     old_crl = read_revocation_list(path)
-    try:
+    previously_revoked = read_revoked_serials(directory)
+    added = [serial for serial in selected if int(serial, 16) not in previously_revoked]
+    with report_file_errors(path):
         new_crl = revoke_certificates(authority, old_crl, [int(serial, 16) for serial in selected], reason, utc_now())
-        revoked_serials = parse_revoked_serial_numbers(new_crl)
-        previously_revoked = frozenset() if old_crl is None else parse_revoked_serial_numbers(old_crl)
-        added = [serial for serial in selected if int(serial, 16) not in previously_revoked]
-    except CertificateError as error:
-        raise fail(f"{path}: {error}.", EXIT_USAGE) from error
     if added:
         write_files((path, new_crl, 0o644))
-    emit(RevocationResult(str(path), sorted(added), len(revoked_serials)), as_json, _format_revocation_result)
+    emit(
+        RevocationResult(str(path), sorted(added), len(previously_revoked) + len(added)),
+        as_json,
+        _format_revocation_result,
+    )
 
 
 def _normalize_serial_number(text: str) -> str:

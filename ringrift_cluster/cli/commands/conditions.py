@@ -14,7 +14,7 @@ from executors.storage.durable_files import sha256_of
 from executors.text.plurals import format_names
 from ringrift_cluster.cli.core.argument_values import parse_name_value_pairs
 from ringrift_cluster.cli.core.parameters import Option
-from ringrift_cluster.cli.render.output import print_text
+from ringrift_cluster.cli.render.output import print_notice
 from ringrift_cluster.client import Client
 from ringrift_cluster.projects import manifest
 from ringrift_cluster.protocol.base import ALL_ROWS, Scalar
@@ -85,11 +85,10 @@ def warn_if_project_file_differs(client: Client, config: str, conditions: Playin
         return
     if os.path.realpath(checkout) != os.path.realpath(project.checkout) and not _defines_config(checkout, config):
         return
-    print_text(
-        f"ringrift-node: {project_file} differs from that of the selected version {selected_version.title}, "
+    print_notice(
+        f"{project_file} differs from that of the selected version {selected_version.title}, "
         "and these games do not use your edits. To use them, run `ringrift-node projects update` and start again; "
-        "to change a parameter for one test, use -p NAME=VALUE.",
-        err=True,
+        "to change a parameter for one test, use -p NAME=VALUE."
     )
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Annotated
@@ -10,6 +9,7 @@ from typing import Annotated
 import click
 
 from executors.text.plurals import format_count
+from ringrift_cluster.cli.core.confirmation import is_interactive
 from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.core.exit_codes import EXIT_REFUSED, EXIT_USAGE, fail
 from ringrift_cluster.cli.core.parameters import Argument, Option
@@ -91,13 +91,9 @@ def _print_to_stderr(lines: Iterable[str]) -> None:
         print_text(line, err=True)
 
 
-def _is_interactive() -> bool:
-    return sys.stdin.isatty() and sys.stderr.isatty()
-
-
 def _ask_for_confirmation(plan: Deletion) -> None:
     """Exit unless the user types the name of the resource."""
-    if not _is_interactive():
+    if not is_interactive():
         flags = "--yes --stop" if plan.is_running else "--yes"
         raise fail(f"nothing was deleted; to confirm outside a terminal, add {flags}", EXIT_USAGE)
     name = plan.resource.partition("/")[2]

@@ -8,6 +8,7 @@ from typing import Annotated
 from executors.text.plurals import format_count
 from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.core.exit_codes import EXIT_NOT_FOUND, EXIT_USAGE, fail
+from ringrift_cluster.cli.core.lookups import fetch_if_exists
 from ringrift_cluster.cli.core.parameters import Argument, Option
 from ringrift_cluster.cli.core.shared_options import Reason
 from ringrift_cluster.cli.core.unknown_names import exit_if_config_is_unknown
@@ -55,14 +56,7 @@ def dismiss_failures(
 
 def _find_work_item(client: Client, name: str) -> str | None:
     """Return the ID of the work item with this ID or with this job, or None."""
-    try:
-        return client.work(name).work.work
-    except NotFound:
-        pass  # The name may be that of a job.
-    try:
-        return client.job(name).job.work
-    except NotFound:
-        return None
+    return fetch_if_exists(lambda: client.work(name).work.work) or fetch_if_exists(lambda: client.job(name).job.work)
 
 
 def _format_dismissal(client: Client, outcome: Outcome) -> Iterator[str]:

@@ -99,15 +99,11 @@ def _test_local_gpus(call: CliContext, file: Path | None, gpus: str | None) -> N
     import asyncio
 
     from ringrift_cluster.cli.render.gpu_test import format_gpu_test_report
-    from ringrift_cluster.config.members import SettingsError
     from ringrift_cluster.config.settings_loader import load_node_settings
     from ringrift_cluster.node.doctor.gpu_report import Verdict
     from ringrift_cluster.node.doctor.gpu_test import run_gpu_test
 
-    try:
-        settings = load_node_settings({"gpus": gpus}, file)
-    except SettingsError as error:
-        raise fail(str(error), EXIT_USAGE) from error
+    settings = load_node_settings({"gpus": gpus}, file)
     with asyncio.Runner() as runner:
         loop = runner.get_loop()
         test = loop.create_task(run_gpu_test(settings, lambda text: print_text(f"{text}...", err=True)))
@@ -129,7 +125,6 @@ def _test_local_gpus(call: CliContext, file: Path | None, gpus: str | None) -> N
 def _run_local_diagnostics(file: Path | None, flags: dict[str, object], python: str | None) -> DoctorReport:
     import asyncio
 
-    from ringrift_cluster.config.members import SettingsError
     from ringrift_cluster.node.doctor.reports import run_local_machine_diagnostics
     from ringrift_cluster.security.tls import TlsError
 
@@ -140,7 +135,7 @@ def _run_local_diagnostics(file: Path | None, flags: dict[str, object], python: 
         return asyncio.run(
             run_local_machine_diagnostics(flags, file, interpreter and str(Path(interpreter).absolute()))
         )
-    except (SettingsError, TlsError) as error:
+    except TlsError as error:
         raise fail(str(error), EXIT_USAGE) from error
 
 

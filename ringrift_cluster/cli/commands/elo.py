@@ -11,7 +11,7 @@ from ringrift_cluster.cli.core.player_names import fetch_player_names
 from ringrift_cluster.cli.render.branch_rows import format_config_label, group_branches_under_parents
 from ringrift_cluster.cli.render.format import Quantity
 from ringrift_cluster.cli.render.intervals import format_margin_of_error
-from ringrift_cluster.cli.render.output import print_text
+from ringrift_cluster.cli.render.output import print_notice
 from ringrift_cluster.cli.render.styles import Style, style_text
 from ringrift_cluster.cli.render.table import Cells, Printable, Table
 from ringrift_cluster.client import Client, Unreachable
@@ -42,7 +42,7 @@ def _fetch_after_first_fit(client: Client, fetch: Callable[[], RankingTable | El
         except Unreachable:
             with client.session.without_retries(PROBE_TIMEOUT_S):
                 client.status()  # Raises the same error if the node is really down.
-            print_text("ringrift-node: waiting for the node to compute the ratings", err=True)
+            print_notice("waiting for the node to compute the ratings")
     return fetch()
 
 

@@ -9,12 +9,10 @@ from typing import Annotated
 import msgspec
 from click.exceptions import Exit
 
-from executors.text import files as text_files
 from executors.text.plurals import format_count
 from ringrift_cluster.cli.core.command import Group
 from ringrift_cluster.cli.core.context import CliContext
-from ringrift_cluster.cli.core.exit_codes import EXIT_NOT_FOUND, EXIT_REFUSED, EXIT_USAGE, fail
-from ringrift_cluster.cli.core.file_errors import describe_read_error
+from ringrift_cluster.cli.core.exit_codes import EXIT_NOT_FOUND, EXIT_REFUSED, fail
 from ringrift_cluster.cli.core.parameters import Argument, Option
 from ringrift_cluster.cli.render.styles import mark_verbatim, style_state
 from ringrift_cluster.cli.render.table import Printable, Table
@@ -60,10 +58,7 @@ def import_hosts_file(
     """Import machines from a hosts file into the inventory. Importing again applies only the differences."""
     from ringrift_cluster.fleet import hosts_file, inventory
 
-    try:
-        parsed = hosts_file.parse_hosts_file(file.expanduser().read_bytes(), file.name)
-    except (OSError, text_files.InvalidTextError, hosts_file.InvalidHostsFile) as error:
-        raise fail(f"{file} cannot be imported: {describe_read_error(error)}", EXIT_USAGE) from error
+    parsed = hosts_file.read_hosts_file(file)
     existing = {view.name: view for view in call.client.fleet().machines}
     changes = inventory.compute_import_changes(existing, parsed.machines, file.name)
     # If a host's entry cannot be parsed, keep its existing inventory record.

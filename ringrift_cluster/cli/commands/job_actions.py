@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from typing import Annotated
@@ -11,6 +10,7 @@ import click
 import msgspec
 
 from executors.text.plurals import format_count
+from ringrift_cluster.cli.core.confirmation import require_confirmation
 from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.core.exit_codes import EXIT_REFUSED, EXIT_USAGE, fail
 from ringrift_cluster.cli.core.id_prefixes import expand_id_prefix, expand_shortened_argument, fetch_all_pages
@@ -71,7 +71,8 @@ def cancel_job(
         statuses = CANCELLABLE[status] if status else "pending,claimed,running"
         work_ids = [item.work for item in _select_items(call.client, statuses, config, work_type)]
         if work_ids and not yes:
-            _confirm_cancellation(work_ids)
+            print_text("\n  ".join(["The selected work items are:", *work_ids]), err=True)
+            require_confirmation(f"Cancel {format_count(len(work_ids), 'work item')}", yes=yes, as_json=call.as_json)
     action = partial(call.client.work_cancel, reason=reason)
     _apply_to_items(call, work_ids, action, "is cancelled", are_named=bool(job_ids))
 
@@ -150,21 +151,6 @@ def _select_items(client: Client, statuses: str, config: str, work_type: str) ->
     if not items:
         exit_if_config_is_unknown(client, config)
     return items
-
-
-def _is_interactive() -> bool:
-    return sys.stdin.isatty() and sys.stderr.isatty()
-
-
-def _confirm_cancellation(work_ids: Sequence[str]) -> None:
-    """List the items, and exit unless the user confirms their cancellation."""
-    print_text(f"This cancels {format_count(len(work_ids), 'work item')}:", err=True)
-    for work_id in work_ids:
-        print_text(f"  {work_id}", err=True)
-    if not _is_interactive():
-        raise fail("nothing was cancelled; to confirm outside a terminal, add --yes", EXIT_USAGE)
-    if not click.confirm("Continue?", err=True):
-        raise fail("nothing was cancelled", EXIT_REFUSED)
 
 
 def _apply_to_items(

@@ -6,7 +6,7 @@ import sys
 import time
 from codecs import iterdecode
 from collections.abc import Iterable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager, nullcontext, suppress
 from itertools import chain
 from threading import Thread
 from typing import Annotated
@@ -18,12 +18,13 @@ from ringrift_cluster.cli.core.clock import fetch_clock
 from ringrift_cluster.cli.core.command import Group
 from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.core.exit_codes import EXIT_NOT_FOUND, fail
+from ringrift_cluster.cli.core.lookups import fetch_if_exists
 from ringrift_cluster.cli.core.parameters import Argument, Option
 from ringrift_cluster.cli.core.shared_options import Limit, OfConfig
 from ringrift_cluster.cli.core.unknown_names import exit_if_config_is_unknown
 from ringrift_cluster.cli.core.work_names import fetch_work_names
 from ringrift_cluster.cli.render.job_details import build_jobs_table, format_job_details
-from ringrift_cluster.cli.render.output import emit_json, print_program_output, print_text
+from ringrift_cluster.cli.render.output import emit_json, print_notice, print_program_output, print_text
 from ringrift_cluster.cli.render.table import Printable
 from ringrift_cluster.client import Client, ClientError, NotFound
 from ringrift_cluster.protocol.base import MAX_PAGE_SIZE
@@ -102,10 +103,8 @@ def show_job(
     ],
 ) -> None:
     """Show one job and its complete error message."""
-    try:
-        found = call.client.job(job_id)
-    except NotFound:
-        found = call.client.job(_resolve_job_id(call.client, job_id))
+    client = call.client
+    found = fetch_if_exists(lambda: client.job(job_id)) or client.job(_resolve_job_id(client, job_id))
     call.emit(found, lambda view: _format_job(call.client, view.job, view.advice))
 
 
@@ -136,9 +135,9 @@ def _resolve_job_id(client: Client, name: str, *, wait: bool = False) -> str:
     except NotFound:
         return name
     if wait and item.work.status == WorkStatus.PENDING:
-        print_text(f"ringrift-node: waiting for {name} to start: {item.why.sentence}", err=True)
+        print_notice(f"waiting for {name} to start: {item.why.sentence}")
         if item.jobs:
-            print_text(f"ringrift-node: `ringrift-node logs {item.jobs[0].job}` prints the previous log", err=True)
+            print_notice(f"`ringrift-node logs {item.jobs[0].job}` prints the previous log")
         # A short job can start and fail between two checks, which leaves the item queued.
         earlier_grants = item.work.grants
         while item.work.status == WorkStatus.PENDING and item.work.grants == earlier_grants:
@@ -188,28 +187,25 @@ def print_job_log(
         _wait_for_log_of_job(call.client, job_id)
     both_streams = not stream and not call.as_json
     follow_both = both_streams and follow and _is_stdout_a_terminal()
-    with _stream_stderr_in_background(call, job_id, enabled=follow_both):
+    with _stream_stderr_in_background(call, job_id) if follow_both else nullcontext():
         printed = _print_log_stream(call, job_id, stream or "stdout", tail, follow) or follow_both
     if is_following_item:
         _wait_for_result_of_job(call.client, job_id)
     if both_streams and not follow_both and (_is_stdout_a_terminal() or _has_job_failed(call.client, job_id)):
         printed |= _print_job_stderr_tail(call.client, job_id, tail)
         if not printed and tail:
-            print_text(f"ringrift-node: {job_id} has printed nothing to stdout or stderr", err=True)
+            print_notice(f"{job_id} has printed nothing to stdout or stderr")
     elif not printed and tail:
         other = "stdout" if stream == "stderr" else "stderr"
-        advice = f"; see `--stream {other}`" if _has_output(call.client, job_id, other) else f" or {other}"
-        print_text(f"ringrift-node: {job_id} has printed nothing to {stream or 'stdout'}{advice}", err=True)
+        advice = f"; see `--stream {other}`" if _read_log_tail(call.client, job_id, other, 1) else f" or {other}"
+        print_notice(f"{job_id} has printed nothing to {stream or 'stdout'}{advice}")
     if is_following_item:
         _report_failed_job(call.client, job_id, name)
 
 
 def _wait_for_log_of_job(client: Client, job_id: str) -> None:
     """Block while a job is assigned to a node that has not created its log yet."""
-    while _is_job_about_to_start(client, job_id):
-        with suppress(NotFound):
-            b"".join(client.job_log(job_id, tail=0))
-            return
+    while _is_job_about_to_start(client, job_id) and _read_log_tail(client, job_id, "stdout", 0) is None:
         time.sleep(QUEUE_POLL_INTERVAL_S)  # The API has no request that waits for a log.
 
 
@@ -234,14 +230,12 @@ def _report_failed_job(client: Client, job_id: str, work_id: str) -> None:
     """Name the job whose log has ended, because the item may continue with another job."""
     if _has_job_failed(client, job_id):
         advice = f"run `ringrift-node work show {work_id}` to see whether the item is retried"
-        print_text(f"ringrift-node: this was the log of {job_id}, which did not complete; {advice}", err=True)
+        print_notice(f"this was the log of {job_id}, which did not complete; {advice}")
 
 
-def _has_output(client: Client, job_id: str, stream: str) -> bool:
-    try:
-        return bool(b"".join(client.job_log(job_id, tail=1, stream=stream)))
-    except NotFound:
-        return False
+def _read_log_tail(client: Client, job_id: str, stream: str, tail: int) -> bytes | None:
+    """Return the last lines of one stream of a job, or None if that log does not exist."""
+    return fetch_if_exists(lambda: b"".join(client.job_log(job_id, tail=tail, stream=stream)))
 
 
 def _is_stdout_a_terminal() -> bool:
@@ -270,10 +264,7 @@ def _print_log_stream(call: CliContext, job_id: str, stream: str, tail: int, fol
 
 def _print_job_stderr_tail(client: Client, job_id: str, tail: int) -> bool:
     """Copy the end of a job's stderr to standard error, and return whether it had any text."""
-    try:
-        text = b"".join(client.job_log(job_id, tail=tail, stream="stderr"))
-    except NotFound:
-        return False
+    text = _read_log_tail(client, job_id, "stderr", tail)
     if text:
         print_text(f"--- stderr of {job_id} ---", err=True)
         print_program_output([text], err=True, live=False)
@@ -281,7 +272,7 @@ def _print_job_stderr_tail(client: Client, job_id: str, tail: int) -> bool:
 
 
 @contextmanager
-def _stream_stderr_in_background(call: CliContext, job_id: str, *, enabled: bool) -> Iterator[None]:
+def _stream_stderr_in_background(call: CliContext, job_id: str) -> Iterator[None]:
     """Copy a job's stderr to standard error in the background."""
 
     def copy() -> None:
@@ -290,8 +281,6 @@ def _stream_stderr_in_background(call: CliContext, job_id: str, *, enabled: bool
             print_program_output(client.job_log(job_id, follow=True, stream="stderr"), err=True)
 
     thread = Thread(target=copy, name="job-stderr", daemon=True)
-    if enabled:
-        thread.start()
+    thread.start()
     yield
-    if enabled:
-        thread.join(STDERR_GRACE_S)
+    thread.join(STDERR_GRACE_S)

@@ -17,7 +17,6 @@ from ringrift_cluster.cli.core.durations import parse_duration_seconds
 from ringrift_cluster.cli.core.exit_codes import EXIT_USAGE, fail
 from ringrift_cluster.cli.core.parameters import Option
 from ringrift_cluster.cli.render.output import print_text
-from ringrift_cluster.config.members import SettingsError
 from ringrift_cluster.config.network_exposure import GROWTH_HINT
 from ringrift_cluster.config.settings_loader import load_node_settings
 from ringrift_cluster.fleet.join_line import format_join_shell_command, format_join_start_command
@@ -78,10 +77,7 @@ def print_join_command(
         raise fail(f"--expires {expires} is out of range; use a duration from 1s to 365d.", EXIT_USAGE)
     if extra and not re.fullmatch(r"[\w-]+(,[\w-]+)*", extra):
         raise fail(f"invalid --extra {extra!r}; use a list such as workloads,s3.", EXIT_USAGE)
-    try:
-        label_list = load_node_settings({"labels": labels}).labels
-    except SettingsError as error:
-        raise fail(str(error), EXIT_USAGE) from error
+    label_list = load_node_settings({"labels": labels}).labels
     urls = {voter.node_id: urlsplit(voter.address) for voter in call.client.voters().voters if voter.address}
     if call.ca_certificate_path is None or not urls or not call.client.token_own().name:
         raise fail(

@@ -9,8 +9,7 @@ from pathlib import Path
 from msgspec.structs import replace
 
 from executors.text.plurals import format_count
-from ringrift_cluster.cli.core.exit_codes import EXIT_USAGE, fail
-from ringrift_cluster.config.members import DEFAULT_PORT, Member, SettingsError, parse_member
+from ringrift_cluster.config.members import DEFAULT_PORT, Member, parse_member
 from ringrift_cluster.config.settings_loader import load_node_settings
 from ringrift_cluster.fleet.inventory import PREFIX
 from ringrift_cluster.node.local_node import find_folder_of_saved_cluster
@@ -27,11 +26,8 @@ REASON = "the cluster was restored as a local run"
 
 def choose_local_voter_and_directory(data_dir: Path | None) -> tuple[Member, Path]:
     """Return the ID, the ports and the data directory that `train` would give a new local node."""
-    try:
-        settings = load_node_settings({})
-        voter = parse_member(f"127.0.0.1:{settings.port or DEFAULT_PORT}")
-    except SettingsError as error:
-        raise fail(str(error), EXIT_USAGE) from error
+    settings = load_node_settings({})
+    voter = parse_member(f"127.0.0.1:{settings.port or DEFAULT_PORT}")
     return voter, data_dir or settings.data_dir
 
 

@@ -24,7 +24,7 @@ from ringrift_cluster.cli.core.parameters import Option
 from ringrift_cluster.cli.core.unknown_names import exit_if_config_is_unknown
 from ringrift_cluster.cli.render.csv_table import format_csv
 from ringrift_cluster.cli.render.format import Quantity
-from ringrift_cluster.cli.render.output import print_text
+from ringrift_cluster.cli.render.output import print_notice, print_text
 from ringrift_cluster.cli.render.table import Printable, Table, wrap_text
 from ringrift_cluster.client import Client, ClientError, NotFound, Unreachable
 from ringrift_cluster.client.destinations import write_via_draft_file
@@ -103,7 +103,7 @@ def _export_losses_as_csv(call: CliContext, config: str, jobs: list[_TrainingJob
         try:
             report = _fetch_curves(call.client, job, EXPORT_POINTS)
         except ClientError as error:
-            print_text(f"ringrift-node: the losses of {job.job} are omitted: {error}", err=True)
+            print_notice(f"the losses of {job.job} are omitted: {error}")
             errors.append(error)
             continue
         for name, curve in report.losses.items():

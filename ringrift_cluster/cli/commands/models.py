@@ -328,13 +328,9 @@ def _explain_why_model_is_invalid(path: Path) -> str:
 
 def _pack_directory(directory: Path, folder: Path) -> Path:
     # Imported here because the other `models` commands do not need the parser of ringrift.toml.
-    from ringrift_cluster.projects.manifest import BadProject
     from ringrift_cluster.projects.packing_rules import refuse_credentials_in_directory
 
-    try:
-        refuse_credentials_in_directory(directory)
-    except BadProject as error:
-        raise fail(f"{error}.", EXIT_USAGE) from error
+    refuse_credentials_in_directory(directory)
     archive = folder / (directory.resolve().name or "model")
     with archive.open("wb") as output:
         directory_archive.pack(directory, output)

@@ -23,7 +23,7 @@ from ringrift_cluster.cli.core.exit_codes import EXIT_NOT_FOUND, EXIT_REFUSED, E
 from ringrift_cluster.cli.core.parameters import Argument, Option
 from ringrift_cluster.cli.core.shared_options import OfConfig
 from ringrift_cluster.cli.render.format import format_byte_size
-from ringrift_cluster.cli.render.output import print_text
+from ringrift_cluster.cli.render.output import print_notice
 from ringrift_cluster.cli.render.table import Cells, Printable, Table
 from ringrift_cluster.protocol.orphans import PAGE_FILES
 from statemachine.commands.orphans import RegisterOrphan
@@ -111,9 +111,9 @@ def register_orphaned_files(
     if not dry_run:
         _print_champion_promotion_hint(call, [command for command in commands if command.digest not in rejected])
     if remaining := len(result.files) - len(files):
-        _print_notice(f"{format_count(remaining, 'other file')} kept; see `ringrift-node artifacts orphans`")
+        print_notice(f"{format_count(remaining, 'other file')} kept; see `ringrift-node artifacts orphans`")
     for reason in dict.fromkeys(rejected.values()):
-        _print_notice(f"not registered: {reason}")
+        print_notice(f"not registered: {reason}")
     if rejected:
         raise Exit(EXIT_REFUSED)
 
@@ -142,7 +142,7 @@ def _print_champion_promotion_hint(call: CliContext, commands: Sequence[Register
     champions = call.client.status().champions if previous else {}
     for command in previous:
         if champions.get(command.config) != command.digest:
-            _print_notice(
+            print_notice(
                 f"{command.digest[:12]} was the champion of {command.config} and is now a candidate; to skip its gating"
                 f" match, run `ringrift-node models promote {command.config} {command.digest[:12]} --reason recovered`"
             )
@@ -209,11 +209,11 @@ def _run_orphan_survey(call: CliContext, holder: str, *, note_unclaimed: bool = 
     if holder and not result.nodes and not result.skipped:
         raise fail(f"Unknown node or bucket: {holder}; see `ringrift-node artifacts manifest`.", EXIT_NOT_FOUND)
     for name, reason in result.skipped.items():
-        _print_notice(f"skipped {name}: {reason}")
+        print_notice(f"skipped {name}: {reason}")
     if note_unclaimed:
         advice = "if that cluster is gone, run `ringrift-node artifacts claim-bucket`"
         for name, owner in result.unclaimed.items():
-            _print_notice(f"{name} belongs to cluster {owner}; {advice}")
+            print_notice(f"{name} belongs to cluster {owner}; {advice}")
     return result
 
 
@@ -262,7 +262,3 @@ def _format_orphan_list(files: Sequence[OrphanedFile], action: str) -> Iterable[
 
 def _format_count_and_size(files: Sequence[OrphanedFile]) -> str:
     return f"{format_count(len(files), 'file')} ({format_byte_size(sum(file.size_bytes for file in files))})"
-
-
-def _print_notice(text: str) -> None:
-    print_text(f"ringrift-node: {text}", err=True)

@@ -19,7 +19,7 @@ from ringrift_cluster.cli.core.exit_codes import EXIT_REFUSED, EXIT_USAGE, fail
 from ringrift_cluster.cli.core.file_errors import report_data_dir_errors
 from ringrift_cluster.cli.core.parameters import Option
 from ringrift_cluster.cli.core.shared_options import Json
-from ringrift_cluster.cli.render.output import emit, print_text
+from ringrift_cluster.cli.render.output import emit, print_notice
 from ringrift_cluster.cli.render.table import Printable
 
 if TYPE_CHECKING:
@@ -115,5 +115,5 @@ def rebuild_cluster_from_surviving_voter(
             )
         new_cluster = recover_cluster(data_dir, convert_member_to_voter_info(member), surviving_voter)
     for damage in surviving_voter.lost:
-        print_text(f"ringrift-node: not recovered: {damage}", err=True)
+        print_notice(f"not recovered: {damage}")
     emit(new_cluster, as_json, lambda value: describe_restored_cluster(value, member, data_dir))

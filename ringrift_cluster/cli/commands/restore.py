@@ -16,7 +16,7 @@ from ringrift_cluster.cli.core.parameters import Option
 from ringrift_cluster.cli.core.shared_options import BackupToRead, Json
 from ringrift_cluster.cli.render.output import emit
 from ringrift_cluster.cli.render.table import Printable
-from ringrift_cluster.config.members import LOOPBACK, Member, SettingsError, normalized_host, parse_member
+from ringrift_cluster.config.members import LOOPBACK, Member, normalized_host, parse_member
 from statemachine.types import VoterInfo
 
 if TYPE_CHECKING:
@@ -31,10 +31,7 @@ def parse_initial_voter_address(text: str, option: str, *, tls: bool) -> Member:
         raise fail(
             f"{option} accepts only one voter; add the other voters after the new cluster has started.", EXIT_USAGE
         )
-    try:
-        member = parse_member(text)
-    except SettingsError as error:
-        raise fail(str(error), EXIT_USAGE) from error
+    member = parse_member(text)
     if "=" not in text:
         raise fail(f"{option} must include the voter's node ID: {option} NODE={text}", EXIT_USAGE)
     return replace(member, scheme="https") if tls else member

@@ -29,7 +29,7 @@ from ringrift_cluster.cli.core.interrupts import catch_termination_signals
 from ringrift_cluster.cli.core.parameters import Argument, Option
 from ringrift_cluster.cli.core.project_arguments import find_project
 from ringrift_cluster.cli.core.work_names import replace_ids_with_names
-from ringrift_cluster.cli.render.output import emit_json, print_text
+from ringrift_cluster.cli.render.output import emit_json, print_notice
 from ringrift_cluster.client import Client, ClientError, OutcomeUnknown, Unavailable, Unreachable
 from ringrift_cluster.protocol.command_runs import CommandStatus, NewCommand, QueuedCommand
 from ringrift_cluster.protocol.decoding import describe_error
@@ -129,7 +129,7 @@ def _print_limits(request: NewCommand, *, has_timeout: bool) -> None:
     limits = [f"timeout: {format_readable_duration(request.timeout_seconds * 1000)}"] if has_timeout else []
     limits += (entry.describe() for entry in list_unit_fields(request.needs, Needs))
     if limits:
-        _print_notice(", ".join(limits))
+        print_notice(", ".join(limits))
 
 
 def _check_standard_input() -> None:
@@ -143,7 +143,7 @@ def _check_standard_input() -> None:
     if _is_standard_input_redirected():
         raise fail(problem, EXIT_USAGE)
     # Inherited input belongs to the caller's `while read` loop, unless the caller is a wrapper such as sudo.
-    _print_notice(f"warning: {problem}")
+    print_notice(f"warning: {problem}")
 
 
 def _is_standard_input_redirected() -> bool:
@@ -194,12 +194,8 @@ def _validate_request(request: NewCommand) -> None:
 def _format_detached_command(queued: QueuedCommand) -> Iterable[str]:
     """Yield only the ID, so that a script can capture it."""
     state = "already exists" if queued.repeat else "is queued"
-    _print_notice(f"the command {state}; follow it with `ringrift-node logs -f {queued.work_id}`")
+    print_notice(f"the command {state}; follow it with `ringrift-node logs -f {queued.work_id}`")
     yield queued.work_id
-
-
-def _print_notice(text: str) -> None:
-    print_text(f"ringrift-node: {text}", err=True)
 
 
 def _run_attached(call: CliContext, client: Client, request: NewCommand) -> int:
@@ -211,10 +207,10 @@ def _run_attached(call: CliContext, client: Client, request: NewCommand) -> int:
         try:
             queued = client.run_command(request)
         except OutcomeUnknown:
-            _print_notice(f"the command may be queued; repeat it with `--id {work_id}`, which cannot run it twice")
+            print_notice(f"the command may be queued; repeat it with `--id {work_id}`, which cannot run it twice")
             raise
         if queued.repeat and client.command_status(work_id).finished:
-            _print_notice(f"{work_id} has already finished and is not run again")
+            print_notice(f"{work_id} has already finished and is not run again")
 
         def should_cancel() -> bool:
             return is_interrupted() or output.is_pipe_closed
@@ -225,7 +221,7 @@ def _run_attached(call: CliContext, client: Client, request: NewCommand) -> int:
     if status is None:
         if output.is_pipe_closed:
             raise BrokenPipeError
-        _print_notice(f"cancelled {work_id}")
+        print_notice(f"cancelled {work_id}")
         # Show what the program prints while it stops. A second Ctrl-C ends this wait.
         status = _follow_command(client, work_id, output, lambda: output.is_pipe_closed)
         output.wait_for_end(has_exited=False)
@@ -248,7 +244,7 @@ def _print_advice_on_missing_module(status: CommandStatus, project: str) -> None
     from statemachine.settings.templates import Template
 
     if advice := advise_on_missing_module(status.error, Template(argv=status.argv, project=project), status.node):
-        _print_notice(advice)
+        print_notice(advice)
 
 
 def _follow_command(
@@ -268,7 +264,7 @@ def _follow_command(
                 return status
             reason = _describe_wait(status, output)
         if reason and reason != last_reason and time.monotonic() >= notice_due_s:
-            _print_notice(f"{work_id} is waiting: {replace_ids_with_names(client, reason)}")
+            print_notice(f"{work_id} is waiting: {replace_ids_with_names(client, reason)}")
             notice_due_s, last_reason = time.monotonic() + NOTICE_INTERVAL_S, reason
         time.sleep(POLL_INTERVAL_S)  # The API has no request that waits for a status change.
     return None
@@ -285,7 +281,7 @@ def _cancel_command(client: Client, work_id: str) -> None:
         client.work_cancel(work_id, "`run` was interrupted")
     except ClientError as error:
         if error.code != "illegal_transition":  # That code means that the command has just finished.
-            _print_notice(f"{work_id} may still be running; cancel it with `ringrift-node jobs cancel {work_id}`")
+            print_notice(f"{work_id} may still be running; cancel it with `ringrift-node jobs cancel {work_id}`")
             raise
 
 
@@ -307,29 +303,29 @@ def _report_outcome(status: CommandStatus, is_output_complete: bool) -> int:
     work_id, cause = status.work_id, status.error.partition("\n")[0]
     if status.exit_code is not None:
         if not is_output_complete:
-            _print_notice(
+            print_notice(
                 f"{work_id} exited with code {status.exit_code}, but its output could not be read to the end from "
                 f"{status.node}; try `ringrift-node logs {work_id}` later"
             )
             return EXIT_NOT_RUN
         # A program that was killed or could not be started has had no chance to print the cause.
         if status.exit_code > EXIT_NOT_RUN or _has_pipe_hint(status.error):
-            _print_notice(f"{work_id}: {cause}")
+            print_notice(f"{work_id}: {cause}")
         return status.exit_code
     if status.error_class == "timeout":
-        _print_notice(f"{work_id} was stopped, because it reached its timeout; allow more time with --timeout")
+        print_notice(f"{work_id} was stopped, because it reached its timeout; allow more time with --timeout")
         return EXIT_TIMED_OUT
     if status.status is WorkStatus.CANCELLED:
-        _print_notice(f"{work_id} was cancelled: {cause}")
+        print_notice(f"{work_id} was cancelled: {cause}")
     elif status.job and status.error_class == "lost":
         # The command may have succeeded, or may still be running, so a retry could run it twice.
-        _print_notice(
+        print_notice(
             f"{work_id} was lost on {status.node}: {cause}. Check its outcome with `ringrift-node jobs show {work_id}` "
             f"before you run it a second time with `ringrift-node jobs retry {work_id}`"
         )
     else:
         effect = "It has started, so it is not repeated" if status.job else "It did not start"
-        _print_notice(
+        print_notice(
             f"{work_id} failed on {status.node}: {cause}. {effect}; to run it again, use "
             f"`ringrift-node jobs retry {work_id}`"
         )

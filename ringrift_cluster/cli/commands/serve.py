@@ -12,7 +12,6 @@ from click.exceptions import Exit
 from pydantic import SecretStr
 
 from ringrift_cluster.cli.core.command import Command, get_extensions
-from ringrift_cluster.cli.core.exit_codes import EXIT_USAGE, fail
 from ringrift_cluster.cli.core.parameters import Option
 from ringrift_cluster.cli.render.output import print_text
 from ringrift_cluster.config.members import SettingsError, read_stored_node_id
@@ -103,14 +102,11 @@ def start_node(config: Path | None, **settings: Any) -> None:
     from ringrift_cluster.node.local_node import load_config_of_any_node
     from ringrift_cluster.node.process import serve as run_node
 
-    try:
+    configuration = load_config_of_any_node(settings, config)
+    _check_units(configuration, settings, config)
+    if configuration.is_data_dir_temporary and not has_inherited_temporary_data_dir(configuration):
+        keep_temporary_dir_across_restart(claim_data_dir(configuration))
         configuration = load_config_of_any_node(settings, config)
-        _check_units(configuration, settings, config)
-        if configuration.is_data_dir_temporary and not has_inherited_temporary_data_dir(configuration):
-            keep_temporary_dir_across_restart(claim_data_dir(configuration))
-            configuration = load_config_of_any_node(settings, config)
-    except SettingsError as error:
-        raise fail(str(error), EXIT_USAGE) from error
     raise Exit(run_node(configuration, get_extensions()))
 
 

@@ -13,6 +13,7 @@ from ringrift_cluster.cli.core.argument_values import parse_name_value_pairs, re
 from ringrift_cluster.cli.core.command import Group
 from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.core.exit_codes import EXIT_USAGE, fail
+from ringrift_cluster.cli.core.lookups import fetch_if_exists
 from ringrift_cluster.cli.core.parameters import Argument, Option
 from ringrift_cluster.cli.render.output import make_outcome_renderer
 from ringrift_cluster.cli.render.setting_summary import summarize_setting
@@ -270,11 +271,7 @@ def create_initial_settings(
 
 
 def _has_setting(client: Client, name: str) -> bool:
-    try:
-        client.setting(name, View(consistency=Consistency.LINEARIZABLE))
-    except NotFound:
-        return False
-    return True
+    return fetch_if_exists(lambda: client.setting(name, View(consistency=Consistency.LINEARIZABLE))) is not None
 
 
 def _format_initial_settings_result(value: InitialSettingsResult) -> Iterable[Printable]:

@@ -42,11 +42,7 @@ def dump_cluster_state(
     """
     if name and name not in TABLES:
         raise fail(f"unknown table {name!r}; expected one of {', '.join(TABLES)}.", EXIT_USAGE)
-    if data_dir is not None:
-        state_dump = read_state_from_disk(data_dir, index, name)
-    else:
-        with call.connect() as client:
-            state_dump = client.dump(name)
+    state_dump = call.client.dump(name) if data_dir is None else read_state_from_disk(data_dir, index, name)
     if call.as_json or name:
         emit(state_dump, call.as_json, lambda value: _format_table_rows(value, name), wide=True)
     else:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from contextlib import suppress
 from itertools import chain
 from typing import Annotated
 
@@ -12,6 +11,7 @@ from ringrift_cluster.cli.core.config_names import fetch_config_names
 from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.core.exit_codes import EXIT_NOT_FOUND, fail
 from ringrift_cluster.cli.core.id_prefixes import expand_id_prefix
+from ringrift_cluster.cli.core.lookups import fetch_if_exists
 from ringrift_cluster.cli.core.parameters import Argument
 from ringrift_cluster.cli.core.project_arguments import replace_project_with_config
 from ringrift_cluster.cli.core.unknown_names import suggest_similar_resource_names
@@ -53,12 +53,8 @@ def explain_idle_node_or_waiting_item(
 
 def _fetch_test_explanation(client: Client, name: str) -> Why | None:
     """Explain the test with this name, unless there is none or a work item has the same ID."""
-    try:
-        test = client.test(name)
-    except NotFound:
-        return None
-    with suppress(NotFound):
-        client.why(name)
+    test = fetch_if_exists(lambda: client.test(name))
+    if test is None or fetch_if_exists(lambda: client.why(name)) is not None:
         return None
     notes = test.review.notes if test.review else []
     return Why(test.result, "; ".join(filter(None, [format_test_headline(test), *notes, test.progress])))

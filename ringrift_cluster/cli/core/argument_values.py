@@ -10,7 +10,7 @@ from pathlib import Path
 import click
 
 from ringrift_cluster.cli.core.exit_codes import EXIT_USAGE, fail
-from ringrift_cluster.cli.core.file_errors import describe_read_error
+from ringrift_cluster.errors import describe_read_error
 
 
 def parse_name_value_pair(text: str, option: str) -> tuple[str, str]:
@@ -48,20 +48,12 @@ def read_text_argument(value: str) -> str:
     """
     from executors.text import files as text_files
 
-    looks_like_json = any(character in value for character in '{["')
-    if value != "-" and not value.startswith("@") and not looks_like_json:
-        value = f"@{value}"
-    if value.startswith("@"):
-        name = value[1:]
-    elif value == "-":
-        name = "stdin"
-    else:
-        name = "the text"
+    is_inline = not value.startswith("@") and any(character in value for character in '{["')
+    name = "the text" if is_inline else value.removeprefix("@")
     try:
         if value == "-":
             return text_files.decode_text(sys.stdin.buffer.read())
-        if value.startswith("@"):
-            return text_files.read(Path(name).expanduser())
-        return text_files.decode_text(os.fsencode(value))
+        return text_files.decode_text(os.fsencode(value)) if is_inline else text_files.read(Path(name).expanduser())
     except (OSError, text_files.InvalidTextError) as error:
-        raise fail(f"cannot read {name} ({describe_read_error(error)}).", EXIT_USAGE) from error
+        source = "stdin" if value == "-" else name
+        raise fail(f"cannot read {source} ({describe_read_error(error)}).", EXIT_USAGE) from error

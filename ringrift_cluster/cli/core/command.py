@@ -145,9 +145,9 @@ class Command(click.Command):
 
     def _call_command_function(self, **arguments: Any) -> None:
         # Imported here because `--help` loads this module and does not need the API client.
-        from ringrift_cluster.cli.core.exit_codes import exit_on_fleet_error
+        from ringrift_cluster.cli.core.exit_codes import exit_on_command_error
 
-        with exit_on_fleet_error(), ExitStack() as contexts:
+        with exit_on_command_error(), ExitStack() as contexts:
             for name, kind in self._dataclass_parameters.items():
                 instance = kind(
                     **{field_name: arguments.pop(field_name) for field_name in inspect.signature(kind).parameters}

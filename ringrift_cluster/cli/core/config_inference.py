@@ -7,8 +7,9 @@ from collections.abc import Sequence
 
 from executors.text.plurals import format_names
 from ringrift_cluster.cli.core.exit_codes import EXIT_NOT_FOUND, EXIT_USAGE, fail
+from ringrift_cluster.cli.core.lookups import fetch_if_exists
 from ringrift_cluster.cli.core.unknown_names import NO_CONFIGS
-from ringrift_cluster.client import Client, NotFound
+from ringrift_cluster.client import Client
 from ringrift_cluster.protocol.models import ModelQuery
 
 #: The start of a player that is a model: the champion, a generation, which may belong to a branch, or a digest prefix.
@@ -41,8 +42,4 @@ def infer_config(client: Client, configs: Sequence[str], players: Sequence[str])
 
 
 def _has_model(client: Client, config: str, name: str) -> bool:
-    try:
-        client.model(name, ModelQuery(config=config))
-    except NotFound:
-        return False
-    return True
+    return fetch_if_exists(lambda: client.model(name, ModelQuery(config=config))) is not None

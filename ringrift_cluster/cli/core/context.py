@@ -18,8 +18,7 @@ from msgspec import Struct
 
 from ringrift_cluster.cli.core.clock import fetch_clock
 from ringrift_cluster.cli.core.connection_hints import describe_saved_cluster, suggest_starting_local_node
-from ringrift_cluster.cli.core.exit_codes import EXIT_INTERRUPTED, EXIT_USAGE, exit_code_for_error, fail
-from ringrift_cluster.cli.core.file_errors import describe_read_error
+from ringrift_cluster.cli.core.exit_codes import EXIT_USAGE, exit_code_for_error, fail
 from ringrift_cluster.cli.core.shared_options import Api, Json, Output, OutputFormat, Token, TokenFile
 from ringrift_cluster.cli.core.slow_requests import report_slow_request
 from ringrift_cluster.cli.core.unknown_names import exit_if_config_is_unknown, suggest_names_for_not_found_error
@@ -28,6 +27,7 @@ from ringrift_cluster.cli.render.table import Cells, Printable, Table
 from ringrift_cluster.client import Client, ClientError, NotFound, Unreachable
 from ringrift_cluster.client.defaults import DEFAULT_API, SavedClusterDirectory, find_saved_cluster
 from ringrift_cluster.connections.peer_user import NOTHING_SENT, ROOT_USER_ID, can_identify_peers
+from ringrift_cluster.errors import describe_read_error
 from ringrift_cluster.protocol.certificate_errors import CERTIFICATE_EXPIRED, RENEWAL_ADVICE
 from ringrift_cluster.protocol.writes import Write
 from ringrift_cluster.security.secret_text import UnusableSecret
@@ -182,8 +182,6 @@ class CliContext:
                 suggestions = suggest_names_for_not_found_error(client, error) if isinstance(error, NotFound) else ""
                 message = f"{error}{suggestions}{self._format_error_hint(error)}"
                 raise fail(message, exit_code_for_error(error)) from error
-            except KeyboardInterrupt:
-                raise Exit(EXIT_INTERRUPTED) from None
 
     def refuse_missing_home(self) -> None:
         """Exit if the command would use the local node only because RINGRIFT_HOME names no directory."""

@@ -7,9 +7,10 @@ from contextlib import contextmanager
 
 from click.exceptions import Exit
 
-from ringrift_cluster.cli.render.output import print_text
+from ringrift_cluster.cli.render.output import print_notice
 from ringrift_cluster.client import ClientError, NotFound, OutcomeUnknown, Unavailable, Unreachable
-from ringrift_cluster.fleet.errors import InvalidFleetInputError, OperationAbortedError, VotersUnreachableError
+from ringrift_cluster.errors import InvalidInputError
+from ringrift_cluster.fleet.errors import OperationAbortedError, VotersUnreachableError
 
 #: The cluster rejected the request.
 EXIT_REFUSED = 1
@@ -27,17 +28,18 @@ EXIT_INTERRUPTED = 130
 
 def fail(message: str, code: int) -> Exit:
     """Print an error message to stderr, and return the exception that exits with `code`."""
-    print_text(f"ringrift-node: {message}", err=True)
+    print_notice(f"{message}")
     return Exit(code)
 
 
 @contextmanager
-def exit_on_fleet_error() -> Iterator[None]:
-    """Print the error that aborts a fleet operation, and exit with the corresponding code."""
+def exit_on_command_error() -> Iterator[None]:
+    """Print an error about invalid input or an aborted fleet operation, and exit with the corresponding code."""
     try:
         yield
-    except InvalidFleetInputError as error:
-        raise fail(str(error), EXIT_USAGE) from error
+    except InvalidInputError as error:
+        message = str(error)
+        raise fail(message if message.endswith((".", "?")) else f"{message}.", EXIT_USAGE) from error
     except OperationAbortedError as error:
         raise fail(str(error), EXIT_REFUSED) from error
     except VotersUnreachableError as error:

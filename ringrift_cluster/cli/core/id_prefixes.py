@@ -11,7 +11,7 @@ from executors.text.plurals import format_names
 from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.core.exit_codes import EXIT_USAGE, fail
 from ringrift_cluster.cli.core.work_names import fetch_work_names, format_full_name
-from ringrift_cluster.cli.render.output import print_text
+from ringrift_cluster.cli.render.output import print_notice
 from ringrift_cluster.cli.render.shorten import ELLIPSIS
 from ringrift_cluster.client import Client, NotFound
 from ringrift_cluster.protocol.base import ALL_ROWS, MAX_PAGE_SIZE
@@ -76,7 +76,7 @@ def _choose_only_match(text: str, matches: Sequence[str], advice: str = "Give mo
     if len(matches) > 1:
         listed = format_names(matches, MAX_LISTED)
         raise fail(f"{text!r} matches {len(matches)} IDs: {listed}. {advice}.", EXIT_USAGE)
-    print_text(f"ringrift-node: using {matches[0]}", err=True)
+    print_notice(f"using {matches[0]}")
     return matches[0]
 
 

@@ -9,7 +9,7 @@ from ringrift_cluster.cli.core.config_inference import list_root_configs
 from ringrift_cluster.cli.core.config_names import fetch_config_names
 from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.core.exit_codes import EXIT_USAGE, fail
-from ringrift_cluster.cli.render.output import print_text, print_warnings
+from ringrift_cluster.cli.render.output import print_notice, print_warnings
 from ringrift_cluster.client import Client, ClientError
 from ringrift_cluster.protocol.projects import ProjectView
 
@@ -65,5 +65,5 @@ def replace_project_with_config(call: CliContext, text: str, *, is_option: bool 
             raise fail(f"{problem}.", EXIT_USAGE)
         print_warnings(problem)
         return text
-    print_text(f"ringrift-node: using {configs[0]}, the config of project {project.name}", err=True)
+    print_notice(f"using {configs[0]}, the config of project {project.name}")
     return configs[0]

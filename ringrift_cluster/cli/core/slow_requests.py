@@ -9,7 +9,7 @@ from threading import Event, Thread
 
 import click
 
-from ringrift_cluster.cli.render.output import print_text
+from ringrift_cluster.cli.render.output import print_notice
 from ringrift_cluster.client.session import Session
 
 #: Delay before a waiting command prints a notice, and the interval at which the delay is checked.
@@ -28,7 +28,7 @@ def report_slow_request(session: Session) -> Iterator[None]:
             if since_s is None or time.monotonic() - since_s < WAIT_NOTICE_DELAY_S:
                 continue
             if session.trouble:
-                print_text(f"ringrift-node: {session.trouble}; still trying", err=True)
+                print_notice(f"{session.trouble}; still trying")
                 return
             if notice_pending:
                 click.echo("ringrift-node: waiting for a response", err=True)

@@ -7,8 +7,7 @@ from collections.abc import Iterable
 
 from executors.text.suggestions import known_names_hint, similar_ids_hint
 from ringrift_cluster.cli.core.config_names import fetch_config_names
-from ringrift_cluster.cli.core.exit_codes import EXIT_NOT_FOUND, fail
-from ringrift_cluster.cli.render.output import print_text
+from ringrift_cluster.cli.render.output import print_notice
 from ringrift_cluster.client import Client, ClientError, NotFound
 
 #: The command that lists each kind of resource.
@@ -42,19 +41,13 @@ def suggest_names_for_not_found_error(client: Client, error: NotFound) -> str:
 
 
 def exit_if_config_is_unknown(client: Client, config: str) -> None:
-    """Exit with "not found" and list the existing configs if `config` is given and does not exist."""
+    """Raise NotFound, whose message lists the existing configs, if `config` is given and does not exist."""
     if config:
-        try:
-            fetch_config_names(client, config)
-        except NotFound as error:
-            raise fail(str(error), EXIT_NOT_FOUND) from error
+        fetch_config_names(client, config)
 
 
 def warn_unknown_filter(field_name: str, value: str, names: Iterable[str]) -> None:
     """Print a warning with the existing values to stderr if the filter `value` is not among `names`."""
     existing_values = dict.fromkeys(names)
     if value not in existing_values:
-        print_text(
-            f"ringrift-node: no results for the {field_name} {value!r}{known_names_hint(value, existing_values)}",
-            err=True,
-        )
+        print_notice(f"no results for the {field_name} {value!r}{known_names_hint(value, existing_values)}")

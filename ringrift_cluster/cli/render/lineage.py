@@ -30,18 +30,11 @@ def format_provenance_lines(
         yield "games", describe_training_window(value.window, finished_at_ms, clock)
         yield "played by", _format_game_sources(value.window.models, {**names, "": "no model"})
         if {version.name for version in versions} - {"", value.version}:
-            yield (
-                "versions",
-                format_code_version_count_prefix(len(versions))
-                + _format_game_sources(versions, {**labels, "": "unknown version"}),
-            )
+            count = f"games from {len(versions)} versions: " if len(versions) > 1 else ""
+            yield "versions", count + _format_game_sources(versions, {**labels, "": "unknown version"})
     if value.state:
         yield "state", f"continued from {shorten_digest(value.state)}"
     yield "machine", f"{value.node} ({value.device}): {describe_machine_cost(value.cost, currency)}"
-
-
-def format_code_version_count_prefix(count: int) -> str:
-    return f"games from {count} versions: " if count > 1 else ""
 
 
 def describe_training_window(window: Window, finished_at_ms: int, clock: ClusterClock) -> str:

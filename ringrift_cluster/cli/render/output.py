@@ -32,10 +32,15 @@ def format_start_command_result(name: str, status: str, details: str, show: str)
     yield f"ringrift-node {show}"
 
 
+def print_notice(text: str) -> None:
+    """Print a message on stderr, after the name of the program."""
+    print_text(f"ringrift-node: {text}", err=True)
+
+
 def print_warnings(*warnings: str) -> None:
     """Print warnings on stderr, so that the output that a script reads stays the same."""
     for warning in warnings:
-        print_text(f"ringrift-node: warning: {warning}", err=True)
+        print_notice(f"warning: {warning}")
 
 
 def make_outcome_renderer(message: str) -> Callable[[Outcome], Iterable[Printable]]:

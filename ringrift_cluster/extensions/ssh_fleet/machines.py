@@ -79,15 +79,10 @@ def resolve_machine(text: str, fleet: Fleet) -> NamedMachine:
     return NamedMachine(name, machine, entry.version if entry else 0)
 
 
-def find_duplicate_name(targets: Sequence[NamedMachine]) -> str:
-    """Return the first name that several machines have, or an empty string."""
-    names = [target.name for target in targets]
-    return next((name for name in names if names.count(name) > 1), "")
-
-
 def reject_duplicate_names(targets: Sequence[NamedMachine]) -> None:
     """Raise InvalidFleetInputError if several machines have the same name."""
-    if duplicate := find_duplicate_name(targets):
+    names = [target.name for target in targets]
+    if duplicate := next((name for name in names if names.count(name) > 1), ""):
         raise InvalidFleetInputError(f"duplicate machine name {duplicate}; name each machine once.")
 
 

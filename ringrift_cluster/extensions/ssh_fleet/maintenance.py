@@ -36,6 +36,7 @@ from ringrift_cluster.fleet.on_machine import (
     UPGRADED_ENVIRONMENT,
     NodeInstallation,
     list_process_command_lines,
+    make_unverified_tls_context,
     read_optional_text,
 )
 from ringrift_cluster.fleet.private_python import DIRECTORY as PYTHON_DIRECTORY
@@ -61,13 +62,6 @@ PROGRAM_ENTRIES = (
 DATA_ENTRIES = ("data", "node.log", "node.log.1")
 
 
-def _make_unverified_tls_context() -> ssl.SSLContext:
-    """Return a TLS context for probes, which send no secret and must also notice a node with an expired certificate."""
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
-    return context
-
-
 def may_be_running_voter(host: str, port: int) -> bool:
     """Check whether an address accepts connections and does not identify itself as a follower.
 
@@ -78,7 +72,7 @@ def may_be_running_voter(host: str, port: int) -> bool:
     except OSError:
         return False
     for connection in (
-        http.client.HTTPSConnection(host, port, timeout=PROBE_TIMEOUT_S, context=_make_unverified_tls_context()),
+        http.client.HTTPSConnection(host, port, timeout=PROBE_TIMEOUT_S, context=make_unverified_tls_context()),
         http.client.HTTPConnection(host, port, timeout=PROBE_TIMEOUT_S),
     ):
         with closing(connection), suppress(OSError, http.client.HTTPException, ValueError, LookupError, TypeError):

@@ -62,9 +62,6 @@ class FleetReporter(Protocol):
     def report_progress(self, machine_name: str, message: str) -> None:
         """Receive the progress of a slow step on a machine."""
 
-    def report_upload_progress(self, machine_name: str, uploaded_bytes: int, total_bytes: int) -> None:
-        """Receive the progress of a large upload to a machine."""
-
     def report_notice(self, message: str) -> None:
         """Receive a warning or advice that is not part of the result."""
 

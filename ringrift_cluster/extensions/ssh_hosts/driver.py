@@ -96,16 +96,7 @@ class SshDriver:
         #: GPUs that nvidia-smi has listed so far.
         self._known_gpus: dict[str, Gpu] = {}
         self._gpus_read_s = self._last_gpu_query_s = self._last_cleanup_s = limits.clock.boot_s()
-        self._files = FileTransfer(
-            connection.call,
-            limits.disk,
-            limits.transfers,
-            limits.limiter,
-            connection.name,
-            limits.reservations,
-            limits.gateway,
-            limits.waiting_jobs,
-        )
+        self._files = FileTransfer(connection.call, limits, connection.name)
         #: Running jobs, keyed by directory name.
         self._jobs: dict[str, RunningJob] = {}
         self._tasks: set[asyncio.Task[object]] = set()

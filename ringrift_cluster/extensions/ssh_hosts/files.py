@@ -7,10 +7,10 @@ digest of the complete file is verified at the end.
 from __future__ import annotations
 
 import asyncio
+import glob
 import logging
 from collections import deque
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Coroutine, Iterable, Mapping
-from concurrent.futures import Executor
 from contextlib import aclosing, asynccontextmanager
 from functools import partial
 from itertools import islice
@@ -21,11 +21,9 @@ from weakref import WeakValueDictionary
 from executors.results import result_format
 from executors.results.result_format import decode_result
 from executors.storage.download import Download, OffsetStream
-from executors.storage.limits import RateLimiter
-from executors.storage.reservations import DiskReservations
-from executors.storage.waiting_jobs import TransferPosition, WaitingJobs
+from executors.storage.waiting_jobs import TransferPosition
 from executors.threads import run_in_thread_pool
-from ringrift_cluster.extensions.ssh_hosts.connection import RemoteError
+from ringrift_cluster.extensions.ssh_hosts.connection import RemoteError, SharedSshResources
 from ringrift_cluster.extensions.ssh_hosts.remote import log_mirror
 from ringrift_cluster.extensions.ssh_hosts.remote.frames import MAX_BODY_BYTES
 from statemachine.errors import UNDECODABLE
@@ -54,39 +52,24 @@ class HostRequestSender(Protocol):
 
 
 class FileTransfer:
-    """Transfers files to and from one host. `transfers` and `limiter` are shared by all hosts."""
+    """Transfers files to and from one host."""
 
-    def __init__(
-        self,
-        calls: HostRequestSender,
-        disk: Executor,
-        transfers: asyncio.Semaphore,
-        limiter: RateLimiter,
-        host: str,
-        reservations: DiskReservations | None = None,
-        gateway: str = "",
-        waiting_jobs: WaitingJobs | None = None,
-    ) -> None:
+    def __init__(self, calls: HostRequestSender, limits: SharedSshResources, host: str) -> None:
         self._call = calls
-        self._disk = disk
-        self._transfers = transfers
-        self._limiter = limiter
+        self._limits = limits
         self._host = host
-        self._reservations = reservations
-        self._gateway = gateway
-        self._waiting_jobs = waiting_jobs or WaitingJobs()
         self._upload_locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
 
     async def upload_artifact(self, path: Path) -> None:
         """Upload an artifact to the host, unless the host already has it. Raises OSError."""
         digest = path.name
-        start = TransferPosition(digest, self._gateway, self._host)
+        start = TransferPosition(digest, self._limits.gateway, self._host)
         async with (
             self._upload_locks.setdefault(digest, asyncio.Lock()),
-            self._waiting_jobs.occupy_slots(start, self._transfers, ssh_host=self._host),
+            self._limits.waiting_jobs.occupy_slots(start, self._limits.transfers, ssh_host=self._host),
         ):
             for retries_left in reversed(range(MAX_TRANSFER_ATTEMPTS)):
-                size = (await run_in_thread_pool(self._disk, path.stat)).st_size
+                size = (await run_in_thread_pool(self._limits.disk, path.stat)).st_size
                 remote_status = await self._call("have", digest=digest, within_s=_compute_hashing_timeout_s(size))
                 if remote_status["whole"]:
                     return
@@ -95,8 +78,8 @@ class FileTransfer:
                 requests = (self._upload_chunk(path, offset) for offset in range(resume_offset, size, CHUNK_BYTES))
                 async with aclosing(_run_calls_pipelined(requests)) as uploads:
                     async for done_bytes in uploads:
-                        self._waiting_jobs.record_activity()
-                        self._waiting_jobs.record_position(start._replace(done_bytes=done_bytes), self._host)
+                        self._limits.waiting_jobs.record_activity()
+                        self._limits.waiting_jobs.record_position(start._replace(done_bytes=done_bytes), self._host)
                 if not size:
                     await self._call("put", digest=digest, offset=0)
                 try:
@@ -109,8 +92,8 @@ class FileTransfer:
 
     async def _upload_chunk(self, path: Path, offset: int) -> int:
         """Upload one chunk, and return the offset of its end."""
-        data = await run_in_thread_pool(self._disk, _read_file_chunk, path, offset, CHUNK_BYTES)
-        await self._limiter.wait_for_bandwidth(len(data))
+        data = await run_in_thread_pool(self._limits.disk, _read_file_chunk, path, offset, CHUNK_BYTES)
+        await self._limits.limiter.wait_for_bandwidth(len(data))
         await self._call("put", data, digest=path.name, offset=offset)
         return offset + len(data)
 
@@ -119,20 +102,22 @@ class FileTransfer:
         target = folder / path
         # Allow one extra chunk, because the file may have grown since the host reported its size.
         temp_path = target.with_name(target.name + ".fetched")
-        download = Download(temp_path, size + CHUNK_BYTES, partial(run_in_thread_pool, self._disk), self._limiter)
-        async with self._transfers:
-            await run_in_thread_pool(self._disk, target.parent.mkdir, parents=True, exist_ok=True)
+        download = Download(
+            temp_path, size + CHUNK_BYTES, partial(run_in_thread_pool, self._limits.disk), self._limits.limiter
+        )
+        async with self._limits.transfers:
+            await run_in_thread_pool(self._limits.disk, target.parent.mkdir, parents=True, exist_ok=True)
             request = self._call("hash", name=folder.name, path=path, within_s=_compute_hashing_timeout_s(size))
             hash_task = asyncio.ensure_future(request)
-            if self._reservations is not None:
-                download.reservation = self._reservations.open(temp_path, is_result=True)
+            if self._limits.reservations is not None:
+                download.reservation = self._limits.reservations.open(temp_path, is_result=True)
             try:
                 for _ in range(MAX_TRANSFER_ATTEMPTS):
                     local_digest = await download.download_remaining_bytes(
                         partial(self._open_output_stream_at_offset, folder.name, path, size)
                     )
                     if local_digest == (await asyncio.shield(hash_task))["sha256"]:
-                        await run_in_thread_pool(self._disk, temp_path.replace, target)
+                        await run_in_thread_pool(self._limits.disk, temp_path.replace, target)
                         return
                     await download.discard()
             finally:
@@ -154,7 +139,7 @@ class FileTransfer:
 
     async def _download_chunk(self, name: str, path: str, offset: int) -> bytes:
         response = await self._call("get", name=name, path=path, offset=offset, most=CHUNK_BYTES)
-        self._waiting_jobs.record_activity()
+        self._limits.waiting_jobs.record_activity()
         return bytes(response["body"][:CHUNK_BYTES])
 
     async def read_remote_file(self, name: str, path: str, max_bytes: int) -> bytes | None:
@@ -172,7 +157,7 @@ class FileTransfer:
 
     async def describe_mirror(self, folder: Path) -> dict[str, Any]:
         """Return the fields `files` and `logs` of a poll, which tell the host what the local directory has."""
-        return await run_in_thread_pool(self._disk, _describe_mirror, folder)
+        return await run_in_thread_pool(self._limits.disk, _describe_mirror, folder)
 
     async def update_mirror(self, folder: Path, body: bytes, status: Mapping[str, Any]) -> bool:
         """Store the data from a poll. Return whether the host has more data.
@@ -194,7 +179,7 @@ class FileTransfer:
 
     async def _write_to_mirror(self, folder: Path, file: str, write: Callable[[], None]) -> bool:
         try:
-            await run_in_thread_pool(self._disk, write)
+            await run_in_thread_pool(self._limits.disk, write)
         except OSError as error:
             log.warning(
                 "event=host_file_fetch_failed host=%s folder=%s file=%s error=%s", self._host, folder.name, file, error
@@ -215,11 +200,7 @@ def extract_output_globs_from_result(result: bytes) -> list[str]:
         outputs = decode_result(result).outputs
     except UNDECODABLE:
         return []
-    return [f"out/{_escape_glob(output.path)}" for output in outputs if result_format.is_inside_out_dir(output.path)]
-
-
-def _escape_glob(path: str) -> str:
-    return "".join(f"[{c}]" if c in "*?[" else c for c in path)
+    return [f"out/{glob.escape(output.path)}" for output in outputs if result_format.is_inside_out_dir(output.path)]
 
 
 def validate_output_path(path: str) -> str:

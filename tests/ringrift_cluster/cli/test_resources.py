@@ -9,7 +9,6 @@ import pytest
 from click.exceptions import Exit
 
 from ringrift_cluster.cli.app import app
-from ringrift_cluster.cli.commands import job_actions
 from ringrift_cluster.cli.core.default_config import choose_config_and_model
 from ringrift_cluster.client import Client
 from statemachine.commands.matches import RecordMatch
@@ -60,8 +59,8 @@ def test_several_jobs_are_cancelled_and_retried(cli: Any, voter: FakeVoter, url:
         cli("jobs", "cancel", "--config", "nothing", "--yes", code=5)
         cli("jobs", "cancel", "--status", "running", "--yes")
         assert mentions(cli("jobs", "cancel", "--all", code=2), "a b c --yes")
-        monkeypatch.setattr(job_actions, "_is_interactive", lambda: True)
-        monkeypatch.setattr("click.confirm", lambda *_, **__: False)
+        monkeypatch.setattr("click.testing._NamedTextIOWrapper.isatty", lambda _: True, raising=False)
+        monkeypatch.setattr("click.termui.visible_prompt_func", lambda _: "n")
         cli("jobs", "cancel", "--all", code=1)
         assert list_cancelled() == ""
         cli("jobs", "cancel", "--type", "other", "--yes")

@@ -134,52 +134,48 @@ def add_project(
 ) -> tuple[RegistrationResult, tuple[str, ...]]:
     """Try and register a project, print the result, and return it with the project's configs. Exit if that fails.
 
-    Raises ForeignConfigError if another project owns one of the configs, unless `may_take_over` is set.
+    Raises BadProject, and ForeignConfigError if another project owns one of the configs, unless `may_take_over` is set.
     """
     checkout = normalize_project_path(checkout)
-    try:
-        if not dry_run and wizard.should_run_wizard(checkout):
-            wizard.prompt_for_stages(checkout)
-        manifest.find_python(checkout, python)  # Report a wrong path even if no node is running.
-        client = call.client
-        with tempfile.TemporaryDirectory(prefix="ringrift-version-") as temp_dir:
-            checkout = find_registered_spelling({row.name: row for row in client.settings().settings}, checkout)
-            interpreter = manifest.find_python(checkout, python)
-            registration = ProjectRegistration(
-                client, checkout, interpreter, gpus, config, of_project, may_take_over=may_take_over
-            )
-            if in_place and (registration.project.build.model or registration.project.build.packages):
-                key = "model" if registration.project.build.model else "packages"
-                raise BadProject(f"`{key}` in [build] needs a project that the nodes build; omit --in-place")
-            if trial and not dry_run:
-                registration.assign_gpus_to_trials()
-            if in_place:
-                copy = registration.project
-            else:
-                copy = registration.pack_project_files(Path(temp_dir), quiet=call.as_json, dry_run=dry_run)
-            trials: list[TrialResultsForPlayerCount] = []
-            if not dry_run:
+    if not dry_run and wizard.should_run_wizard(checkout):
+        wizard.prompt_for_stages(checkout)
+    manifest.find_python(checkout, python)  # Report a wrong path even if no node is running.
+    client = call.client
+    with tempfile.TemporaryDirectory(prefix="ringrift-version-") as temp_dir:
+        checkout = find_registered_spelling({row.name: row for row in client.settings().settings}, checkout)
+        interpreter = manifest.find_python(checkout, python)
+        registration = ProjectRegistration(
+            client, checkout, interpreter, gpus, config, of_project, may_take_over=may_take_over
+        )
+        if in_place and (registration.project.build.model or registration.project.build.packages):
+            key = "model" if registration.project.build.model else "packages"
+            raise BadProject(f"`{key}` in [build] needs a project that the nodes build; omit --in-place")
+        if trial and not dry_run:
+            registration.assign_gpus_to_trials()
+        if in_place:
+            copy = registration.project
+        else:
+            copy = registration.pack_project_files(Path(temp_dir), quiet=call.as_json, dry_run=dry_run)
+        trials: list[TrialResultsForPlayerCount] = []
+        if not dry_run:
+            with tempfile.TemporaryDirectory(prefix="ringrift-cache-", ignore_cleanup_errors=True) as caches_dir:
                 trials += run_trials(
-                    copy, checkout, registration.configs, registration.python_path, call, client, run=trial
+                    copy, checkout, registration.configs, registration.python_path, call, Path(caches_dir), run=trial
                 )
-            stages = code_versions.add_failure_hints(
-                [stage for trial_group in trials for stage in trial_group.stages], registration.project, copy.checkout
-            )
-            if trial:
-                stages = local_gpus.add_gpu_hints(stages, registration.project)
-            jobs = registration.count_concurrent_selfplay_jobs()
-            notes = registration.size_pipeline_from_trial_results(trials, jobs, reset=reset)
-            result = registration.write_settings(stages, trials, notes, reset=reset, dry_run=dry_run)
-            succeeded = not any(stage.problem for stage in stages)
-            if succeeded:
-                result = registration.add_requirements_to_result(result)
-            call.emit(result, format_registration_result)
-            if succeeded and stages and jobs and not call.as_json and not registration.project.evaluation_only:
-                wait_for_first_job(client, registration.keys[0])
-    except ForeignConfigError:
-        raise
-    except BadProject as error:
-        raise fail(f"{error}.", EXIT_USAGE) from error
+        stages = code_versions.add_failure_hints(
+            [stage for trial_group in trials for stage in trial_group.stages], registration.project, copy.checkout
+        )
+        if trial:
+            stages = local_gpus.add_gpu_hints(stages, registration.project)
+        jobs = registration.count_concurrent_selfplay_jobs()
+        notes = registration.size_pipeline_from_trial_results(trials, jobs, reset=reset)
+        result = registration.write_settings(stages, trials, notes, reset=reset, dry_run=dry_run)
+        succeeded = not any(stage.problem for stage in stages)
+        if succeeded:
+            result = registration.add_requirements_to_result(result)
+        call.emit(result, format_registration_result)
+        if succeeded and stages and jobs and not call.as_json and not registration.project.evaluation_only:
+            wait_for_first_job(client, registration.keys[0])
     if not succeeded:
         raise Exit(EXIT_REFUSED)
     for trial_result in trials:

@@ -19,7 +19,7 @@ from ringrift_cluster.cli.render.output import print_text
 from ringrift_cluster.client import Client
 from ringrift_cluster.projects import checkout_files, git_revisions, manifest, setting_changes
 from ringrift_cluster.projects.code_versions import PackedCodeVersion
-from ringrift_cluster.projects.manifest import BadProject, Project, ProjectNotFound
+from ringrift_cluster.projects.manifest import Project, ProjectNotFound
 from ringrift_cluster.protocol.projects import NewVersion
 from statemachine.work.project_versions import PROJECT
 
@@ -40,8 +40,6 @@ def upload_git_players(call: CliContext, config: str, players: Sequence[str]) ->
         project = manifest.load_project(manifest.find_enclosing_project(Path.cwd()), "")
     except ProjectNotFound:
         return [*players]
-    except BadProject as error:
-        raise fail(f"{error}.", EXIT_USAGE) from error
     settings = _fetch_stored_cluster_settings(call.client)
     if f"config/{config}" not in settings and project.evaluation_only and config in project.configs:
         if call.as_json:
@@ -85,10 +83,7 @@ def _pack_git_commit_into_archive(
     project: Project, commit: str, place: Path, lock: PackageLock | None
 ) -> PackedCodeVersion:
     place.mkdir()
-    try:
-        packed = git_revisions.pack_commit(project, commit, place, lock)
-    except BadProject as error:
-        raise fail(f"{error}.", EXIT_USAGE) from error
+    packed = git_revisions.pack_commit(project, commit, place, lock)
     for note in packed.notes:
         print_text(note, err=True)
     return packed

@@ -203,24 +203,23 @@ def _refuse_missing_values(name: str, template: Template, work: AddWork, inputs:
 
 def _run_template_trial_on_node(request: Try, call: CliContext) -> None:
     """Run a trial on a cluster node, even if the node is behind NAT. Ctrl-C stops the remote program."""
-    with call.connect() as client:
-        for event in client.try_template(request):
-            if call.as_json:
-                emit_json(event)
-            match event:
-                case Started() if not call.as_json:
-                    sys.stderr.write(f"running on {event.node_id} in {event.folder} (Ctrl-C stops it)\n")
-                    if event.warning:
-                        print_text(event.warning, err=True)
-                case Advanced() if not call.as_json:
-                    _print_progress(event.progress)
-                case Ended():
-                    if not call.as_json:
-                        emit(event, False, _format_finished_trial)
-                    if event.report.verdict == "failed":
-                        raise Exit(EXIT_REFUSED)
-                case NotTried():
-                    raise fail(f"{request.node_id} could not run the template: {event.detail}.", EXIT_USAGE)
+    for event in call.client.try_template(request):
+        if call.as_json:
+            emit_json(event)
+        match event:
+            case Started() if not call.as_json:
+                sys.stderr.write(f"running on {event.node_id} in {event.folder} (Ctrl-C stops it)\n")
+                if event.warning:
+                    print_text(event.warning, err=True)
+            case Advanced() if not call.as_json:
+                _print_progress(event.progress)
+            case Ended():
+                if not call.as_json:
+                    emit(event, False, _format_finished_trial)
+                if event.report.verdict == "failed":
+                    raise Exit(EXIT_REFUSED)
+            case NotTried():
+                raise fail(f"{request.node_id} could not run the template: {event.detail}.", EXIT_USAGE)
 
 
 def _format_finished_trial(ended: Ended) -> Iterable[Printable]:
@@ -239,8 +238,7 @@ def _print_progress(progress: Progress) -> None:
 
 def _load_job_template(template: str, call: CliContext) -> Template:
     if not template.startswith("@"):
-        with call.connect() as client:
-            stored = decode_response(client.setting(f"template/{template}").value, Template)
+        stored = decode_response(call.client.setting(f"template/{template}").value, Template)
         return msgspec.structs.replace(stored, env=drop_hidden_variables(stored.env))
     raw = read_text_argument(template).encode()
     try:
@@ -259,15 +257,14 @@ def _build_project_and_bind_template(
 
     Raises BadProject and BuildFailed.
     """
-    with call.connect() as client:
-        project = client.setting(f"project/{template.project}")
-        versions = decode_response(project.value, ProjectVersions)
-        version = versions.find(versions.selected)
-        assert version is not None  # The cluster rejects a project setting whose selected version is missing.
-        tree = work_dir / template.project
-        with tempfile.TemporaryDirectory(prefix="ringrift-code-") as folder:
-            client.download(version.digest, archive := Path(folder, "project.tar.gz"))
-            unpack_and_build(archive, version, tree, template.defaults.get("python", ""))
+    project = call.client.setting(f"project/{template.project}")
+    versions = decode_response(project.value, ProjectVersions)
+    version = versions.find(versions.selected)
+    assert version is not None  # The cluster rejects a project setting whose selected version is missing.
+    tree = work_dir / template.project
+    with tempfile.TemporaryDirectory(prefix="ringrift-code-") as folder:
+        call.client.download(version.digest, archive := Path(folder, "project.tar.gz"))
+        unpack_and_build(archive, version, tree, template.defaults.get("python", ""))
     template = LocalModelBuilder(version, tree).add_model_trees(template, inputs)
     return point_template_at_built_code(template, version, tree)
 

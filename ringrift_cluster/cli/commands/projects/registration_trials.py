@@ -16,6 +16,7 @@ from executors.storage.tar_extraction import TreeArchiveError
 from ringrift_cluster.cli.commands.projects.trial_output import start_trial_progress_printer
 from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.core.interrupts import catch_termination_signals
+from ringrift_cluster.cli.core.lookups import fetch_if_exists
 from ringrift_cluster.cli.render.output import print_text
 from ringrift_cluster.client import Client, Conflict, NotFound
 from ringrift_cluster.projects import (
@@ -46,30 +47,14 @@ def run_trials(
     configs: dict[str, GameConfig],
     python: str,
     call: CliContext,
-    client: Client,
-    *,
-    run: bool,
-) -> Iterator[TrialResultsForPlayerCount]:
-    """Run trials with one game config for each number of players, and stop at the first failure. Raises BadProject."""
-    # The directory of a failed trial is kept for its logs, so the cache, which can be large, is stored outside it.
-    caches_dir = Path(tempfile.mkdtemp(prefix="ringrift-cache-"))
-    try:
-        yield from _run_trials_with_shared_cache(project, checkout, configs, python, call, client, caches_dir, run=run)
-    finally:
-        remove_tree(caches_dir)
-
-
-def _run_trials_with_shared_cache(
-    project: Project,
-    checkout: Path,
-    configs: dict[str, GameConfig],
-    python: str,
-    call: CliContext,
-    client: Client,
     caches_dir: Path,
     *,
     run: bool,
 ) -> Iterator[TrialResultsForPlayerCount]:
+    """Run trials with one game config for each number of players, and stop at the first failure. Raises BadProject.
+
+    The directory of a failed trial is kept for its logs, so the cache, which can be large, is in `caches_dir`.
+    """
     config_by_digest: dict[str, str] = {}
     player_counts = sorted({game_config.players for game_config in configs.values()})
     for players in player_counts:
@@ -91,10 +76,10 @@ def _run_trials_with_shared_cache(
                 if (
                     stage.stage == "initial"
                     and stage.file
-                    and _should_trial_model_become_champion(client, project, keys[0])
+                    and _should_trial_model_become_champion(call.client, project, keys[0])
                 ):
                     _reject_model_owned_by_other_config(
-                        client, keys[0], _pack_model_if_directory(stage), config_by_digest
+                        call.client, keys[0], _pack_model_if_directory(stage), config_by_digest
                     )
             capabilities = None
             if passed and not any(stage.problem for stage in stages):
@@ -139,11 +124,7 @@ def upload_initial_models(client: Client, project: Project, trials: list[TrialRe
 
 
 def _is_file_registered(client: Client, file: Path) -> bool:
-    try:
-        client.artifact(sha256_of(file))
-    except NotFound:
-        return False
-    return True
+    return fetch_if_exists(lambda: client.artifact(sha256_of(file))) is not None
 
 
 def _pack_model_if_directory(stage: StageResult) -> Path:

@@ -24,7 +24,6 @@ from ringrift_cluster.cli.commands.projects.trial_output import start_trial_prog
 from ringrift_cluster.cli.commands.projects.versions import download_selected_lock, publish_code_version
 from ringrift_cluster.cli.core.command import get_extensions
 from ringrift_cluster.cli.core.context import CliContext
-from ringrift_cluster.cli.core.exit_codes import EXIT_USAGE, fail
 from ringrift_cluster.cli.core.parameters import Argument, Option
 from ringrift_cluster.cli.render.output import print_text
 from ringrift_cluster.cli.render.table import Printable
@@ -76,71 +75,68 @@ def update_project(
 ) -> tuple[RegistrationResult, tuple[str, ...]] | None:
     """Upload a project's code and print the result. Return the registration if the stages were registered again."""
     given_path, checkout = checkout, normalize_project_path(checkout or Path())
-    try:
-        checkout = project.find_enclosing_project(checkout)
-        with call.connect() as client, tempfile.TemporaryDirectory(prefix="ringrift-version-") as temp_dir:
-            current_settings = {row.name: row for row in client.settings().settings if row.version}
-            for extension in get_extensions():
-                if result := extension.update_project(client, current_settings, given_path, of_project, trial=trial):
-                    call.emit(result, _format_update_result)
-                    return None
-            checkout = find_registered_spelling(current_settings, checkout)
-            projects = setting_changes.read_distributed_projects(current_settings)
-            project_list = ", ".join(f"{name} from {entry.checkout}" for name, entry in projects.items()) or "none"
-            try:
-                local_project = project.load_project(checkout, project.find_python(checkout, None))
-            except ProjectNotFound as error:
-                # The error for a directory advises creating a project there, which is not the purpose of an update.
-                problem = f"{checkout} is not in a project with a {project.FILE}" if checkout.is_dir() else str(error)
-                advice = (
-                    "Run this command in the project's directory, or run `ringrift-node projects update DIRECTORY`. "
-                    f"Registered projects: {project_list}"
-                    if projects
-                    else "No project has been uploaded yet; run `ringrift-node projects add DIRECTORY` first"
-                )
-                raise BadProject(f"{problem}. {advice}") from error
-            name = of_project or setting_changes.choose_project_name(current_settings, local_project.checkout)
-            if name not in projects:
-                problem = (
-                    f"no project was registered from {local_project.checkout} "
-                    f"(registered projects: {project_list}; select one with --project)"
-                )
-                if setting_changes.is_registered_in_place(current_settings, local_project.checkout):
-                    problem = (
-                        f"{local_project.checkout} was registered with --in-place, "
-                        "so new jobs already use its current files"
-                    )
-                directory = shlex.quote(str(checkout))
-                raise BadProject(f"{problem}; run `ringrift-node projects add {directory}` to upload a first version")
-            local_project = replace(local_project, cluster_project_name=name)
-            lock = download_selected_lock(client, current_settings, name)
-            packed = code_versions.pack_project(local_project, Path(temp_dir), previous_lock=lock)
-            selected_version = setting_changes.find_active_code_version(current_settings, name)
-            changed = selected_version is None or selected_version.stages != packed.version.stages
-            if not changed and not trial:
-                # Any other listed version may have been uploaded for a test, without a local build.
-                was_selected = packed.version.digest in (projects[name].selected, projects[name].before)
-                known = projects[name].find(packed.version.digest) if was_selected else None
-                has_build = packed.version.build or packed.version.model_build or packed.lock != lock
-                if has_build and trial is None and (known is None or not known.has_same_build(packed.version)):
-                    # Test the build locally, because a version that no node can build would block all new work.
-                    with start_trial_progress_printer(quiet=call.as_json) as observer:
-                        observer.on_extra_trial_started("project", "the build on this machine")
-                        built_project = code_versions.unpack_project(local_project, packed, Path(temp_dir))
-                    configs = setting_changes.list_project_game_configs(current_settings, name)
-                    _build_with_first_champion(client, built_project, configs, Path(temp_dir))
-                is_new = publish_code_version(client, local_project, packed, current_settings)
-                notes = code_versions.build_version_notes(local_project, packed)
-                if is_new:
-                    configs = setting_changes.list_project_game_configs(current_settings, name)
-                    notes += describe_running_tests(client, configs)
-                if (local_project.checkout / project.FILE).is_file():
-                    stages = setting_changes.read_project_requirements(current_settings, name)
-                    notes += describe_lost_requirements(local_project.checkout, stages)
-                call.emit(ProjectUpdateResult(name, packed.version, is_new, notes), _format_update_result)
+    checkout = project.find_enclosing_project(checkout)
+    with call.connect() as client, tempfile.TemporaryDirectory(prefix="ringrift-version-") as temp_dir:
+        current_settings = {row.name: row for row in client.settings().settings if row.version}
+        for extension in get_extensions():
+            if result := extension.update_project(client, current_settings, given_path, of_project, trial=trial):
+                call.emit(result, _format_update_result)
                 return None
-    except BadProject as error:
-        raise fail(f"{error}.", EXIT_USAGE) from error
+        checkout = find_registered_spelling(current_settings, checkout)
+        projects = setting_changes.read_distributed_projects(current_settings)
+        project_list = ", ".join(f"{name} from {entry.checkout}" for name, entry in projects.items()) or "none"
+        try:
+            local_project = project.load_project(checkout, project.find_python(checkout, None))
+        except ProjectNotFound as error:
+            # The error for a directory advises creating a project there, which is not the purpose of an update.
+            problem = f"{checkout} is not in a project with a {project.FILE}" if checkout.is_dir() else str(error)
+            advice = (
+                "Run this command in the project's directory, or run `ringrift-node projects update DIRECTORY`. "
+                f"Registered projects: {project_list}"
+                if projects
+                else "No project has been uploaded yet; run `ringrift-node projects add DIRECTORY` first"
+            )
+            raise BadProject(f"{problem}. {advice}") from error
+        name = of_project or setting_changes.choose_project_name(current_settings, local_project.checkout)
+        if name not in projects:
+            problem = (
+                f"no project was registered from {local_project.checkout} "
+                f"(registered projects: {project_list}; select one with --project)"
+            )
+            if setting_changes.is_registered_in_place(current_settings, local_project.checkout):
+                problem = (
+                    f"{local_project.checkout} was registered with --in-place, "
+                    "so new jobs already use its current files"
+                )
+            directory = shlex.quote(str(checkout))
+            raise BadProject(f"{problem}; run `ringrift-node projects add {directory}` to upload a first version")
+        local_project = replace(local_project, cluster_project_name=name)
+        lock = download_selected_lock(client, current_settings, name)
+        packed = code_versions.pack_project(local_project, Path(temp_dir), previous_lock=lock)
+        selected_version = setting_changes.find_active_code_version(current_settings, name)
+        changed = selected_version is None or selected_version.stages != packed.version.stages
+        if not changed and not trial:
+            # Any other listed version may have been uploaded for a test, without a local build.
+            was_selected = packed.version.digest in (projects[name].selected, projects[name].before)
+            known = projects[name].find(packed.version.digest) if was_selected else None
+            has_build = packed.version.build or packed.version.model_build or packed.lock != lock
+            if has_build and trial is None and (known is None or not known.has_same_build(packed.version)):
+                # Test the build locally, because a version that no node can build would block all new work.
+                with start_trial_progress_printer(quiet=call.as_json) as observer:
+                    observer.on_extra_trial_started("project", "the build on this machine")
+                    built_project = code_versions.unpack_project(local_project, packed, Path(temp_dir))
+                configs = setting_changes.list_project_game_configs(current_settings, name)
+                _build_with_first_champion(client, built_project, configs, Path(temp_dir))
+            is_new = publish_code_version(client, local_project, packed, current_settings)
+            notes = code_versions.build_version_notes(local_project, packed)
+            if is_new:
+                configs = setting_changes.list_project_game_configs(current_settings, name)
+                notes += describe_running_tests(client, configs)
+            if (local_project.checkout / project.FILE).is_file():
+                stages = setting_changes.read_project_requirements(current_settings, name)
+                notes += describe_lost_requirements(local_project.checkout, stages)
+            call.emit(ProjectUpdateResult(name, packed.version, is_new, notes), _format_update_result)
+            return None
     if changed and not call.as_json:
         print_text(f"{project.FILE} has changed, so its stages are being registered again", err=True)
     configs = setting_changes.list_project_game_configs(current_settings, name)

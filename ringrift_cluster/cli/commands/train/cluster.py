@@ -28,6 +28,7 @@ from ringrift_cluster.config.members import Member, SettingsError, parse_member
 from ringrift_cluster.config.node_settings import Settings
 from ringrift_cluster.config.settings_loader import load_node_settings
 from ringrift_cluster.connections.peer_user import find_server_user
+from ringrift_cluster.errors import InvalidInputError
 from ringrift_cluster.node.local_node import (
     OccupiedDataDirError,
     OtherClusterError,
@@ -63,7 +64,7 @@ class LocalNodePlan:
         return self.data_dir / LOG_FILE
 
 
-class ForeignNodeError(Exception):
+class ForeignNodeError(InvalidInputError):
     """Another user's program listens on the port of the local node."""
 
     def __init__(self, node: Member, *, has_stored_port: bool) -> None:
@@ -96,8 +97,6 @@ def find_cluster(call: CliContext) -> str | LocalNodePlan:
             f"Start that cluster's node, or specify its address with --api.{advice}",
             EXIT_UNAVAILABLE,
         ) from error
-    except (SettingsError, ForeignNodeError) as error:
-        raise fail(str(error), EXIT_USAGE) from error
     _refuse_node_of_other_run(cluster, settings)
     return cluster
 
@@ -289,8 +288,6 @@ def run_local_node(plan: LocalNodePlan) -> Iterator[LocalNode | None]:
                     node.wait_until_ready()
                     # Another user's node may have taken the port while this node was starting.
                     _is_own_node_listening(plan.voter, has_stored_port=not plan.is_new)
-        except ForeignNodeError as error:
-            raise fail(str(error), EXIT_USAGE) from error
         except OSError as error:
             reason = diagnose_error(plan.data_dir, error)
             raise fail(

@@ -226,10 +226,7 @@ def _is_registered_in_place(client: Client, directory: Path) -> bool:
 def _list_in_place_configs(client: Client, directory: Path, existing_configs: list[str]) -> list[str]:
     if not _is_registered_in_place(client, directory):
         return []
-    try:
-        listed_configs = manifest.load_project(directory, manifest.find_python(directory, None)).configs
-    except BadProject as error:
-        raise fail(f"{error}.", EXIT_USAGE) from error
+    listed_configs = manifest.load_project(directory, manifest.find_python(directory, None)).configs
     return [config for config in listed_configs if config in existing_configs]
 
 

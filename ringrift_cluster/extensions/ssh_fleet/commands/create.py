@@ -12,16 +12,13 @@ from pathlib import Path
 from click.exceptions import Exit
 from msgspec.structs import replace
 
-from executors.text import files as text_files
 from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.core.exit_codes import EXIT_INTERRUPTED, EXIT_REFUSED, EXIT_UNAVAILABLE, fail
-from ringrift_cluster.cli.core.file_errors import describe_read_error
 from ringrift_cluster.cli.render.format import get_first_line
 from ringrift_cluster.cli.render.output import emit, print_warnings
 from ringrift_cluster.cli.render.suggested_commands import add_given_options
 from ringrift_cluster.client import Client, ClientError, Unreachable
 from ringrift_cluster.client.defaults import SavedClusterDirectory, build_other_cluster_env_warning
-from ringrift_cluster.config.members import SettingsError
 from ringrift_cluster.extensions.ssh_fleet.commands.local_run import (
     LocalRun,
     back_up_local_run,
@@ -30,7 +27,10 @@ from ringrift_cluster.extensions.ssh_fleet.commands.local_run import (
     find_local_run,
 )
 from ringrift_cluster.extensions.ssh_fleet.commands.node_options import parse_node_settings
-from ringrift_cluster.extensions.ssh_fleet.machines import NamedMachine, find_duplicate_name, resolve_machine
+from ringrift_cluster.extensions.ssh_fleet.machines import (
+    NamedMachine,
+    resolve_machine_arguments,
+)
 from ringrift_cluster.extensions.ssh_fleet.project_packages import list_package_warnings
 from ringrift_cluster.extensions.ssh_fleet.runner import MachineRunner
 from ringrift_cluster.extensions.ssh_fleet.workflows.carry_over import (
@@ -66,10 +66,10 @@ def run_create_command(
 ) -> None:
     """Create a cluster, or finish creating one. Exit with code 1 if a voter is missing or the jobs fail."""
     cluster_files = SavedClusterDirectory.for_current_user()
+    targets = _resolve_voter_machines(hosts, hosts_path)
     try:
-        targets = _resolve_voter_machines(hosts, hosts_path)
         overrides = parse_node_settings(settings, validate=True)
-    except (ValueError, SettingsError, OSError) as error:
+    except ValueError as error:
         raise InvalidFleetInputError.from_error(error) from error
     plan = plan_new_cluster(runner, cluster_files, targets, voter_addresses, overrides, extra)
     carried_run = read_carried_run(cluster_files)
@@ -84,10 +84,7 @@ def run_create_command(
             cluster = _create_from_local_run(runner, plan)
         else:
             cluster = deploy_new_cluster(runner, plan, partial(_connect_to_cluster, cluster_files))
-    except (KeyboardInterrupt, Exit) as error:
-        # While a client is open, Ctrl-C arrives as `Exit`.
-        if isinstance(error, Exit) and error.exit_code != EXIT_INTERRUPTED:
-            raise
+    except KeyboardInterrupt:
         message = "interrupted, so the creation of the cluster is unfinished; to finish it, run the same command again."
         raise fail(message, EXIT_INTERRUPTED) from None
     if not cluster.missing:
@@ -158,18 +155,10 @@ def _create_from_local_run(runner: MachineRunner, plan: NewClusterPlan) -> Creat
 
 
 def _resolve_voter_machines(hosts: list[str], hosts_path: Path | None) -> list[NamedMachine]:
-    """Resolve the machines given on the command line. Raises ValueError or OSError."""
-    fleet = Fleet([], [])
-    if hosts_path is not None:
-        try:
-            machines = hosts_file.parse_hosts_file(hosts_path.expanduser().read_bytes(), hosts_path.name).machines
-        except (OSError, text_files.InvalidTextError, hosts_file.InvalidHostsFile) as error:
-            raise ValueError(f"{hosts_path} cannot be read: {describe_read_error(error)}") from error
-        fleet = Fleet([MachineView(name, machine, 0, "", "", "", False) for name, machine in machines.items()], [])
-    targets = [resolve_machine(text, fleet) for text in hosts]
-    if duplicate := find_duplicate_name(targets):
-        raise ValueError(f"duplicate machine name {duplicate}; give each machine a unique name")
-    return targets
+    """Resolve the machines given on the command line. Raises InvalidFleetInputError."""
+    machines = hosts_file.read_hosts_file(hosts_path).machines if hosts_path else {}
+    fleet = Fleet([MachineView(name, machine, 0, "", "", "", False) for name, machine in machines.items()], [])
+    return resolve_machine_arguments(hosts, fleet)
 
 
 @contextmanager

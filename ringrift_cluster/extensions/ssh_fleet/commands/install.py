@@ -13,7 +13,7 @@ from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.core.exit_codes import EXIT_REFUSED
 from ringrift_cluster.client import Client, ClientError
 from ringrift_cluster.client.defaults import DEFAULT_API, find_saved_cluster
-from ringrift_cluster.config.members import SettingsError, parse_member
+from ringrift_cluster.config.members import parse_member
 from ringrift_cluster.config.network_exposure import GROWTH_HINT
 from ringrift_cluster.extensions.ssh_fleet.commands.node_options import parse_node_settings, read_setting_files
 from ringrift_cluster.extensions.ssh_fleet.install import InstallSpec
@@ -26,9 +26,12 @@ from ringrift_cluster.extensions.ssh_fleet.workflows.install import (
     install_nodes_keeping_quorum,
     record_in_inventory,
 )
-from ringrift_cluster.extensions.ssh_fleet.workflows.voter_lists import fetch_voter_entries, split_voter_entries
+from ringrift_cluster.extensions.ssh_fleet.workflows.voter_lists import (
+    fetch_voter_entries,
+    read_saved_voter_entries,
+    split_voter_entries,
+)
 from ringrift_cluster.fleet.errors import InvalidFleetInputError, VotersUnreachableError
-from ringrift_cluster.fleet.on_machine import read_optional_text
 from ringrift_cluster.fleet.saved_inventory import fetch_inventory, read_saved_inventory, save_inventory
 from ringrift_cluster.protocol.fleet import Fleet
 
@@ -64,7 +67,7 @@ def run_install_command(
                 contents = read_setting_files(files, target.name, call.ca_certificate_path)
                 specs[target.name] = InstallSpec(wheel, voters, extra, overrides, contents, keeps_release=not to)
             _reject_loopback_voters(voters, targets)
-        except (ValueError, SettingsError, OSError) as error:
+        except (ValueError, OSError) as error:
             raise InvalidFleetInputError.from_error(error) from error
         targets = runner.confirm_unknown_host_keys(targets)
         voter_ids = _identify_voters(client, fleet, voters)
@@ -106,9 +109,7 @@ def _fetch_inventory_and_voters(call: CliContext, client: Client, hosts: list[st
     try:
         return fetch_inventory(call, client), fetch_voter_entries(client)
     except VotersUnreachableError:
-        if call.saved_cluster is None:
-            raise
-        entries = tuple(read_optional_text(call.saved_cluster.voter_list_path).split())
+        entries = read_saved_voter_entries(call.saved_cluster)
         if {entry.partition("=")[0] for entry in entries}.isdisjoint(host.partition("=")[0] for host in hosts):
             raise
         return read_saved_inventory(call.saved_cluster), entries

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
@@ -19,7 +18,8 @@ from executors.storage.paced_writes import open_paced
 from executors.storage.store import BlobStore
 from executors.text.plurals import format_count
 from ringrift_cluster.cli.commands.train.cluster import POLL_INTERVAL_S, STOP_TIMEOUT_S
-from ringrift_cluster.cli.render.output import print_text, print_warnings
+from ringrift_cluster.cli.core.confirmation import is_interactive
+from ringrift_cluster.cli.render.output import print_notice, print_text, print_warnings
 from ringrift_cluster.client import Client, ClientError
 from ringrift_cluster.client.defaults import SavedClusterDirectory
 from ringrift_cluster.config.members import Member, SettingsError
@@ -67,10 +67,8 @@ def choose_local_run(carry_over: bool | None, *, as_json: bool) -> LocalRun | No
         return None
     if carry_over:
         return run
-    if as_json or not (sys.stdin.isatty() and sys.stderr.isatty()):
-        print_text(
-            f"ringrift-node: the new cluster starts without {run}; to keep that run, pass --carry-over", err=True
-        )
+    if as_json or not is_interactive():
+        print_notice(f"the new cluster starts without {run}; to keep that run, pass --carry-over")
         return None
     print_text(f"Found {run}. The new cluster can continue with its models, games and ratings.", err=True)
     return run if click.confirm("Carry over this run?", default=True, err=True) else None

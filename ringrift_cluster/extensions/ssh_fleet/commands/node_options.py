@@ -14,7 +14,6 @@ from executors.text.suggestions import find_similar_names
 from ringrift_cluster.cli.core.argument_values import parse_name_value_pairs
 from ringrift_cluster.cli.render.output import print_text
 from ringrift_cluster.client.defaults import SavedClusterDirectory
-from ringrift_cluster.config.members import SettingsError
 from ringrift_cluster.config.node_settings import Settings, describe_node_quantity
 from ringrift_cluster.config.settings_loader import load_node_settings
 from ringrift_cluster.extensions.ssh_fleet.install import InstallSpec
@@ -87,7 +86,7 @@ def build_voter_install_spec(to: str, extra: str, settings: Sequence[str]) -> In
     """Build the installation parameters of new voters. Raises InvalidFleetInputError if an option is invalid."""
     try:
         overrides = parse_node_settings(settings, validate=not to)
-    except (ValueError, SettingsError) as error:
+    except ValueError as error:
         raise InvalidFleetInputError.from_error(error) from error
     # `fleet create` has chosen this extra for the other voters, so the operator may not know it.
     carried_run = read_carried_run(SavedClusterDirectory.for_current_user())

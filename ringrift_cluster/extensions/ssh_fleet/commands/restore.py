@@ -10,7 +10,7 @@ from click.exceptions import Exit
 from ringrift_cluster.cli.commands.backup_input import VerifiedBackup
 from ringrift_cluster.cli.commands.backup_output import report_files_to_come_from_elsewhere
 from ringrift_cluster.cli.core.context import CliContext
-from ringrift_cluster.cli.core.exit_codes import EXIT_INTERRUPTED, EXIT_REFUSED, exit_on_fleet_error
+from ringrift_cluster.cli.core.exit_codes import EXIT_REFUSED, exit_on_command_error
 from ringrift_cluster.cli.render.output import print_text
 from ringrift_cluster.client.defaults import SavedClusterDirectory, build_other_cluster_env_warning
 from ringrift_cluster.extensions.ssh_fleet.install import InstallSpec
@@ -55,15 +55,13 @@ def run_restore_command(
     is_finished = False
     try:
         # An error is printed here, so that it precedes the advice.
-        with exit_on_fleet_error():
+        with exit_on_command_error():
             restore = begin_restore(
                 runner, cluster_files, plan, spec, backup_path=backup.path, backup_name=backup.name, ca_key=ca_key
             )
             summary = restore.finish(CliContext(cluster_files.read_api_addresses(), token=restore.root_token))
         runner.reporter.report_result(summary, "\n".join(_format_restore_summary(summary)))
         is_finished = not summary.failed
-    except KeyboardInterrupt:
-        raise Exit(EXIT_INTERRUPTED) from None
     finally:
         if not is_finished and cluster_files.restore_progress_path.exists():
             repetition = "this command again without --start-over" if start_over else "the same command again"

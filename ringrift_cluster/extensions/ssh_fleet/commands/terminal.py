@@ -11,7 +11,6 @@ from pathlib import Path
 import click
 
 from ringrift_cluster.cli.core.exit_codes import EXIT_USAGE, fail
-from ringrift_cluster.cli.render.format import format_byte_size
 from ringrift_cluster.cli.render.output import emit, print_text
 from ringrift_cluster.extensions.ssh_fleet.machines import NamedMachine
 from ringrift_cluster.extensions.ssh_fleet.ssh import SshAccessOptions
@@ -31,10 +30,6 @@ class TerminalReporter:
 
     def report_progress(self, machine_name: str, message: str) -> None:
         click.echo(f"{machine_name}: {message}", err=True)
-
-    def report_upload_progress(self, machine_name: str, uploaded_bytes: int, total_bytes: int) -> None:
-        message = f"uploaded {format_byte_size(uploaded_bytes)} of {format_byte_size(total_bytes)}"
-        self.report_progress(machine_name, message)
 
     def report_notice(self, message: str) -> None:
         print_text(message, err=True)

@@ -10,7 +10,7 @@ from click.exceptions import Exit
 
 from executors.text.plurals import format_count
 from ringrift_cluster.cli.core.context import CliContext
-from ringrift_cluster.cli.core.exit_codes import EXIT_REFUSED, EXIT_USAGE, exit_on_fleet_error, fail
+from ringrift_cluster.cli.core.exit_codes import EXIT_REFUSED, EXIT_USAGE, exit_on_command_error, fail
 from ringrift_cluster.client import ClientError, Unavailable, Unreachable
 from ringrift_cluster.client.defaults import SavedClusterDirectory
 from ringrift_cluster.extensions.ssh_fleet.commands.node_options import read_setting_files
@@ -171,7 +171,7 @@ def _reject_other_unfinished_upgrade(cluster: UpgradeProgress) -> None:
 def _upgrade_offline(upgrader: OfflineUpgrader) -> list[MachineUpdateResult]:
     try:
         # An error is printed here, so that it precedes the advice.
-        with exit_on_fleet_error():
+        with exit_on_command_error():
             results = upgrader.run()
         finish_upgrade(upgrader.client, upgrader.cluster)
     finally:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import time
 import uuid
 from collections.abc import Callable, Mapping
-from contextlib import AbstractContextManager, ExitStack
+from contextlib import AbstractContextManager, ExitStack, suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
@@ -29,15 +29,14 @@ from ringrift_cluster.extensions.ssh_fleet.workflows.create import (
 )
 from ringrift_cluster.extensions.ssh_fleet.workflows.install import get_wheel_or_raise, install_nodes
 from ringrift_cluster.extensions.ssh_fleet.workflows.port_check import check_voter_ports
+from ringrift_cluster.extensions.ssh_fleet.workflows.records import read_record, save_record
 from ringrift_cluster.extensions.ssh_fleet.workflows.restore import RETRY_S, begin_restore
 from ringrift_cluster.extensions.ssh_fleet.workflows.restore_plan import RestorePlan
 from ringrift_cluster.extensions.ssh_fleet.workflows.restore_progress import RestoreProgress, read_restore_progress
 from ringrift_cluster.extensions.ssh_fleet.workflows.voter_lists import format_member_entry
-from ringrift_cluster.fleet.certificate_files import write_files
 from ringrift_cluster.fleet.cluster_access import ClusterAccess
-from ringrift_cluster.fleet.errors import InvalidFleetInputError, OperationAbortedError
+from ringrift_cluster.fleet.errors import OperationAbortedError
 from ringrift_cluster.protocol.configs import PAUSED_BY_TRAIN
-from statemachine.errors import UNDECODABLE
 from statemachine.schema.peers import PeerStatus
 
 RECORD_FILE = "carry-over.json"
@@ -66,27 +65,19 @@ class LocalBackup:
 
 def read_carried_run(cluster_files: SavedClusterDirectory) -> CarriedRun | None:
     """Return the run that has been or is being restored on the first voter. Raises InvalidFleetInputError."""
-    path = cluster_files.folder / RECORD_FILE
-    try:
-        run = msgspec.json.decode(path.read_bytes(), type=CarriedRun)
-    except FileNotFoundError, NotADirectoryError:
-        return None
-    except (OSError, *UNDECODABLE) as error:
-        raise InvalidFleetInputError(
-            f"cannot read {path}, the record of the carried-over run ({error}); restore the file, or set RINGRIFT_HOME "
-            "to a new directory to create another cluster."
-        ) from error
-    has_begun = cluster_files.voter_list_path.exists() or read_restore_progress(cluster_files, run.cluster_id)
+    run = read_record(
+        cluster_files.folder / RECORD_FILE,
+        CarriedRun,
+        "the carried-over run",
+        "restore the file, or set RINGRIFT_HOME to a new directory to create another cluster",
+    )
+    has_begun = run and (cluster_files.voter_list_path.exists() or read_restore_progress(cluster_files, run.cluster_id))
     return run if has_begun else None
 
 
 def forget_unstarted_run(cluster_files: SavedClusterDirectory) -> None:
     """Delete the record of a run that `read_carried_run` ignores, before another cluster is created."""
     (cluster_files.folder / RECORD_FILE).unlink(missing_ok=True)
-
-
-def _save_carried_run(cluster_files: SavedClusterDirectory, run: CarriedRun) -> None:
-    write_files((cluster_files.folder / RECORD_FILE, msgspec.json.encode(run), 0o600))
 
 
 def carry_over_run(
@@ -109,7 +100,7 @@ def carry_over_run(
             _replace_local_node(runner, client, run.node_id)
         else:
             _resume_last_training(client)
-    _save_carried_run(cluster_files, structs.replace(run, is_finished=not missing_names))
+    save_record(cluster_files.folder / RECORD_FILE, structs.replace(run, is_finished=not missing_names))
     return missing_names
 
 
@@ -139,7 +130,7 @@ def _restore_run(
                     f"RINGRIFT_DATA_DIR to {run.data_dir}, and run this command again."
                 )
             run, backup_path = backup.run, backup.path
-            _save_carried_run(cluster_files, run)
+            save_record(cluster_files.folder / RECORD_FILE, run)
             progress = RestoreProgress(restore_id, run.cluster_id, [], [], {}, [], has_new_ca=True)
             restore_plan = _build_restore_plan(plan, installations, progress)
         restore = begin_restore(
@@ -147,8 +138,9 @@ def _restore_run(
         )
     cluster = access_as_root()
     if run.node_id not in (target.name for target in plan.targets):
-        with cluster.connect(retry_s=RETRY_S) as client:
-            _drain_local_node(client, run.node_id)
+        # The restored state lists the local node as alive, unless an earlier command has removed it.
+        with cluster.connect(retry_s=RETRY_S) as client, suppress(NotFound):
+            client.drain(run.node_id, reason=REMOVAL_REASON)
     return run, restore.finish(cluster).failed
 
 
@@ -222,14 +214,6 @@ def _build_restore_plan(
         progress=structs.replace(progress, voters=[format_member_entry(member) for _, member in plan.voters]),
         is_restored=progress.may_have_new_writes,
     )
-
-
-def _drain_local_node(client: Client, node_id: str) -> None:
-    """Keep new jobs off the local node, which the restored state still lists as alive."""
-    try:
-        client.drain(node_id, reason=REMOVAL_REASON)
-    except NotFound:
-        return  # An earlier command has removed the node.
 
 
 def _replace_local_node(runner: MachineRunner, client: Client, node_id: str) -> None:

@@ -6,10 +6,10 @@ from collections.abc import Collection, Sequence
 from contextlib import suppress
 from pathlib import Path
 
-from executors.storage.disk_errors import diagnose_error
 from executors.text.plurals import format_count
 from ringrift_cluster.client import Client, Unavailable, Unreachable
 from ringrift_cluster.client.defaults import SavedClusterDirectory
+from ringrift_cluster.errors import describe_read_error
 from ringrift_cluster.extensions.ssh_fleet.machines import select_named_or_all_machines
 from ringrift_cluster.extensions.ssh_fleet.runner import FleetReporter, MachineRunner
 from ringrift_cluster.extensions.ssh_fleet.ssh import MachineFailed, SshMachineConnection
@@ -56,16 +56,10 @@ def read_authority_key_pair(cluster_files: SavedClusterDirectory, key_file: Path
         load_ca_certificate_and_key(authority)
     except (OSError, CertificateError) as error:
         raise InvalidFleetInputError(
-            f"cannot issue certificates with {path}: {_describe_read_error(error)}; "
+            f"cannot issue certificates with {path}: {describe_read_error(error)}; "
             f"pass the key of {cluster_files.ca_cert_path} with --ca-key."
         ) from error
     return authority
-
-
-def _describe_read_error(error: OSError | CertificateError) -> str:
-    if isinstance(error, OSError):
-        return str(diagnose_error(Path(str(error.filename)), error))
-    return str(error)
 
 
 def read_ca_and_revocation_list(ca: Path) -> dict[str, bytes]:
@@ -174,7 +168,7 @@ def _read_issued_certificate(cluster_files: SavedClusterDirectory, node: str) ->
             raise CertificateError("it is not this node's certificate")
     except (OSError, CertificateError) as error:
         raise MachineFailed(
-            f"cannot use {path} ({_describe_read_error(error)}); create it with "
+            f"cannot use {path} ({describe_read_error(error)}); create it with "
             f"`ringrift-node cluster certs issue {node} --host ADDRESS`, adding --voter for a voter"
         ) from error
     return certificate

@@ -18,7 +18,7 @@ from msgspec import structs
 
 from ringrift_cluster.client import Client
 from ringrift_cluster.client.defaults import SavedClusterDirectory
-from ringrift_cluster.config.members import Member, SettingsError, parse_voter_list
+from ringrift_cluster.config.members import Member, parse_voter_list
 from ringrift_cluster.extensions.ssh_client.login import resolve_host_name
 from ringrift_cluster.extensions.ssh_fleet.founding import build_initial_voter_list
 from ringrift_cluster.extensions.ssh_fleet.install import InstallResult, InstallSpec
@@ -33,7 +33,7 @@ from ringrift_cluster.extensions.ssh_fleet.workflows.install import (
 )
 from ringrift_cluster.extensions.ssh_fleet.workflows.job_check import JobCheck
 from ringrift_cluster.extensions.ssh_fleet.workflows.port_check import check_voter_ports
-from ringrift_cluster.extensions.ssh_fleet.workflows.voter_lists import split_voter_entries
+from ringrift_cluster.extensions.ssh_fleet.workflows.voter_lists import read_saved_voter_entries, split_voter_entries
 from ringrift_cluster.fleet.certificate_files import (
     AUTHORITY_FILE_STEM,
     VOTER_DAYS,
@@ -103,7 +103,7 @@ def plan_new_cluster(
     try:
         hosts = {target.name: resolve_host_name(build_ssh_target(target.machine, runner.access)) for target in targets}
         voter_entries = build_initial_voter_list(hosts, split_voter_entries(voter_addresses), settings)
-    except (ValueError, SettingsError, OSError) as error:
+    except (ValueError, OSError) as error:
         raise InvalidFleetInputError.from_error(error) from error
     return NewClusterPlan(cluster_files, targets, voter_entries, settings, extras)
 
@@ -115,13 +115,11 @@ def _reject_directory_of_other_cluster(cluster_files: SavedClusterDirectory, vot
             f"{cluster_files.folder} already belongs to the cluster of a voter on this machine; add machines with"
             " `ringrift-node fleet install`, or set RINGRIFT_HOME to a new directory to create a second cluster."
         )
-    if not cluster_files.voter_list_path.exists():
-        return
     try:
-        saved_entries = tuple(cluster_files.voter_list_path.read_text(encoding="utf-8").split())
-    except (ValueError, OSError) as error:
+        saved_entries = read_saved_voter_entries(cluster_files)
+    except OSError as error:
         raise InvalidFleetInputError.from_error(error) from error
-    if saved_entries != voter_entries:
+    if cluster_files.voter_list_path.exists() and saved_entries != voter_entries:
         raise InvalidFleetInputError(
             f"{cluster_files.folder} already belongs to a cluster with the voters {' '.join(saved_entries)};"
             " specify the same machines to finish creating it, add machines with `ringrift-node fleet install`, or"

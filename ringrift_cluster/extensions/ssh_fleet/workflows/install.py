@@ -17,21 +17,18 @@ from ringrift_cluster.extensions.ssh_fleet.quorum import QuorumGuard
 from ringrift_cluster.extensions.ssh_fleet.runner import MachineRunner
 from ringrift_cluster.extensions.ssh_fleet.ssh import SshMachineConnection
 from ringrift_cluster.extensions.ssh_fleet.workflows.cluster_requests import AsyncClusterRequester, JoinTokenIssuer
-from ringrift_cluster.fleet.errors import InvalidFleetInputError, OperationAbortedError
+from ringrift_cluster.fleet.errors import OperationAbortedError
 from ringrift_cluster.fleet.unfinished_creation import get_unfinished_marker_path
-from ringrift_cluster.fleet.wheel import Wheel, WheelUnavailable, find_or_build_wheel
+from ringrift_cluster.fleet.wheel import Wheel, find_or_build_wheel
 from ringrift_cluster.protocol.fleet import MachineChange
 from statemachine.versioned_structs import reset_later_fields
 
 
 def get_wheel_or_raise(source: str) -> Wheel:
-    """Return the wheel for a --to value. Raises InvalidFleetInputError if it is missing or damaged."""
-    try:
-        wheel = find_or_build_wheel(source)
-        if source:
-            wheel.read_feature_levels()
-    except WheelUnavailable as error:
-        raise InvalidFleetInputError(f"{error}.") from error
+    """Return the wheel for a --to value. Raises WheelUnavailable if it is missing or damaged."""
+    wheel = find_or_build_wheel(source)
+    if source:
+        wheel.read_feature_levels()
     return wheel
 
 

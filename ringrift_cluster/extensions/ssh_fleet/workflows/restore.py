@@ -14,6 +14,7 @@ from typing import Any
 
 from msgspec import structs
 
+from executors.text.units import format_readable_size
 from ringrift_cluster.client import Client
 from ringrift_cluster.client.defaults import SavedClusterDirectory
 from ringrift_cluster.config.members import parse_member
@@ -223,7 +224,9 @@ def _restore_backup_on_first_voter(runner: MachineRunner, plan: RestorePlan, bac
             content, _ = decompress_stream(file)
             for offset in range(0, size, PART_BYTES):
                 if offset:
-                    runner.reporter.report_upload_progress(name, offset, size)
+                    runner.reporter.report_progress(
+                        name, f"uploaded {format_readable_size(offset)} of {format_readable_size(size)}"
+                    )
                 await shell.send_request("upload", {"part": content.read(PART_BYTES)}, offset=offset, size=size)
         return await shell.send_request(
             "restore", release=release, voter=progress.voters[0], restore_id=progress.restore_id

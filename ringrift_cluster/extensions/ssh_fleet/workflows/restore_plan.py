@@ -11,7 +11,7 @@ from urllib.parse import urlsplit
 from msgspec.structs import replace
 
 from ringrift_cluster.client.defaults import SavedClusterDirectory
-from ringrift_cluster.config.members import DEFAULT_PORT, Member, SettingsError, format_host_port, parse_member
+from ringrift_cluster.config.members import DEFAULT_PORT, Member, format_host_port, parse_member
 from ringrift_cluster.extensions.ssh_client.login import resolve_host_name
 from ringrift_cluster.extensions.ssh_fleet.founding import build_initial_voter_list
 from ringrift_cluster.extensions.ssh_fleet.machines import (
@@ -31,12 +31,12 @@ from ringrift_cluster.extensions.ssh_fleet.workflows.restore_progress import (
 from ringrift_cluster.extensions.ssh_fleet.workflows.voter_lists import (
     format_member_entry,
     parse_configured_voters,
+    read_saved_voter_entries,
     split_voter_entries,
 )
 from ringrift_cluster.extensions.ssh_fleet.workflows.voters import choose_voter_ports
 from ringrift_cluster.fleet import inventory
 from ringrift_cluster.fleet.errors import InvalidFleetInputError, OperationAbortedError
-from ringrift_cluster.fleet.on_machine import read_optional_text
 from ringrift_cluster.fleet.saved_inventory import read_saved_inventory
 from ringrift_cluster.protocol.fleet import Fleet, MachineView
 from statemachine.snapshot_format import SnapshotHeader
@@ -159,7 +159,7 @@ def _list_known_machines(
     views = {view.name: view for view in (*inventory.build_fleet_view(state).machines, *saved_fleet.machines)}
     entries = [
         *inventory.format_voter_entries(state.voters),
-        *read_optional_text(cluster_files.voter_list_path).split(),
+        *read_saved_voter_entries(cluster_files),
     ]
     voter_names = [view.name for view in saved_fleet.machines if view.votes]
     if earlier is not None and earlier.may_have_new_writes:
@@ -275,7 +275,7 @@ def _choose_voter_addresses(
             default_entries.append(format_member_entry(Member(target.name, host, port, raft_port)))
         entries = split_voter_entries(voter_addresses) or tuple(default_entries)
         voters = build_initial_voter_list({target.name: "" for target in targets}, entries, {})
-    except (SettingsError, ValueError) as error:
+    except ValueError as error:
         raise InvalidFleetInputError.from_error(error) from error
     return {member.id: member for member in map(parse_member, voters)}
 

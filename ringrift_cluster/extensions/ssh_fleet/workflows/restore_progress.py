@@ -5,9 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from ringrift_cluster.client.defaults import SavedClusterDirectory
-from ringrift_cluster.fleet.certificate_files import write_files
-from ringrift_cluster.fleet.errors import InvalidFleetInputError
-from statemachine.errors import UNDECODABLE
+from ringrift_cluster.extensions.ssh_fleet.workflows.records import read_record, save_record
 from statemachine.settings import Machine
 from statemachine.snapshot_format import SnapshotHeader
 
@@ -43,19 +41,14 @@ def identify_backup(header: SnapshotHeader) -> str:
 
 def read_restore_progress(cluster_files: SavedClusterDirectory, backup: str) -> RestoreProgress | None:
     """Return the unfinished restore of a backup, or None. Raises InvalidFleetInputError if the record is unreadable."""
-    path = cluster_files.restore_progress_path
-    try:
-        progress = msgspec.json.decode(path.read_bytes(), type=RestoreProgress)
-    except FileNotFoundError, NotADirectoryError:
-        return None
-    except (OSError, *UNDECODABLE) as error:
-        raise InvalidFleetInputError(
-            f"cannot read {path}, the record of an unfinished restore ({error}); to start a new restore, delete it."
-        ) from error
-    return progress if progress.backup == backup else None
+    progress = read_record(
+        cluster_files.restore_progress_path,
+        RestoreProgress,
+        "an unfinished restore",
+        "to start a new restore, delete it",
+    )
+    return progress if progress and progress.backup == backup else None
 
 
 def save_restore_progress(cluster_files: SavedClusterDirectory, progress: RestoreProgress) -> None:
-    """Save the record durably. Raises InvalidFleetInputError."""
-    cluster_files.folder.mkdir(parents=True, exist_ok=True, mode=0o700)
-    write_files((cluster_files.restore_progress_path, msgspec.json.encode(progress), 0o600))
+    save_record(cluster_files.restore_progress_path, progress)

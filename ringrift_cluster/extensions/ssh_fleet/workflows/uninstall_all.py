@@ -28,11 +28,14 @@ from ringrift_cluster.extensions.ssh_fleet.ssh import SshMachineConnection
 from ringrift_cluster.extensions.ssh_fleet.workflows.carry_over import RECORD_FILE
 from ringrift_cluster.extensions.ssh_fleet.workflows.certificates import ca_bundle_contains_certificate
 from ringrift_cluster.extensions.ssh_fleet.workflows.uninstall import POLL_INTERVAL_S, REASON, describe_deletion
-from ringrift_cluster.extensions.ssh_fleet.workflows.voter_lists import fetch_voter_entries, parse_configured_voters
+from ringrift_cluster.extensions.ssh_fleet.workflows.voter_lists import (
+    fetch_voter_entries,
+    parse_configured_voters,
+    read_saved_voter_entries,
+)
 from ringrift_cluster.fleet.certificate_files import write_files
 from ringrift_cluster.fleet.cluster_access import ClusterAccess
 from ringrift_cluster.fleet.errors import InvalidFleetInputError, OperationAbortedError
-from ringrift_cluster.fleet.on_machine import read_optional_text
 from ringrift_cluster.fleet.saved_inventory import OPTIONAL_RETRY_S, fetch_inventory_or_saved_copy
 from ringrift_cluster.fleet.unfinished_creation import get_unfinished_marker_path
 from ringrift_cluster.protocol.fleet import Fleet
@@ -73,7 +76,7 @@ def plan_fleet_uninstall(cluster: ClusterAccess, runner: MachineRunner) -> Unins
     machines = runner.confirm_unknown_host_keys(machines)
     plan = UninstallPlan(is_current)
     plan.rented = _list_rented_machines(fleet)
-    voter_entries = _read_saved_voter_entries(cluster.saved_cluster)
+    voter_entries = read_saved_voter_entries(cluster.saved_cluster)
     if is_current:
         _refuse_during_terminations(cluster.client, fleet)
         voter_entries = fetch_voter_entries(cluster.client)
@@ -134,10 +137,6 @@ def _list_machines_with_nodes(fleet: Fleet) -> list[NamedMachine]:
         for view in fleet.machines
         if view.name in managed_names or (view.node_id and view.machine.address and view.machine.rented is None)
     ]
-
-
-def _read_saved_voter_entries(cluster_files: SavedClusterDirectory | None) -> tuple[str, ...]:
-    return tuple(read_optional_text(cluster_files.voter_list_path).split()) if cluster_files else ()
 
 
 def _describe_configs(client: Client) -> Iterator[str]:

@@ -5,10 +5,8 @@ from __future__ import annotations
 import msgspec
 
 from ringrift_cluster.client.defaults import SavedClusterDirectory
-from ringrift_cluster.fleet.certificate_files import write_files
-from ringrift_cluster.fleet.errors import InvalidFleetInputError
+from ringrift_cluster.extensions.ssh_fleet.workflows.records import read_record, save_record
 from ringrift_cluster.protocol.fleet import Fleet
-from statemachine.errors import UNDECODABLE
 
 
 class UpgradeProgress(msgspec.Struct, frozen=True):
@@ -28,23 +26,16 @@ class UpgradeProgress(msgspec.Struct, frozen=True):
 
 def read_upgrade_progress() -> UpgradeProgress | None:
     """Return the unfinished upgrade, or None. Raises InvalidFleetInputError if the record is unreadable."""
-    path = SavedClusterDirectory.for_current_user().upgrade_progress_path
-    try:
-        return msgspec.json.decode(path.read_bytes(), type=UpgradeProgress)
-    except FileNotFoundError, NotADirectoryError:
-        return None
-    except (OSError, *UNDECODABLE) as error:
-        raise InvalidFleetInputError(
-            f"cannot read {path}, the record of an unfinished upgrade ({error}); delete the file, run "
-            "`ringrift-node fleet start` and this command, and finally run `ringrift-node resume`."
-        ) from error
+    return read_record(
+        SavedClusterDirectory.for_current_user().upgrade_progress_path,
+        UpgradeProgress,
+        "an unfinished upgrade",
+        "delete the file, run `ringrift-node fleet start` and this command, and finally run `ringrift-node resume`",
+    )
 
 
 def save_upgrade_progress(progress: UpgradeProgress) -> None:
-    """Save the record durably. Raises InvalidFleetInputError."""
-    cluster_files = SavedClusterDirectory.for_current_user()
-    cluster_files.folder.mkdir(parents=True, exist_ok=True, mode=0o700)
-    write_files((cluster_files.upgrade_progress_path, msgspec.json.encode(progress), 0o600))
+    save_record(SavedClusterDirectory.for_current_user().upgrade_progress_path, progress)
 
 
 def delete_upgrade_progress() -> None:

@@ -27,12 +27,12 @@ from ringrift_cluster.extensions.ssh_fleet.workflows.install import record_in_in
 from ringrift_cluster.extensions.ssh_fleet.workflows.voter_lists import (
     fetch_voter_entries,
     format_member_entry,
+    read_saved_voter_entries,
     save_voter_list,
 )
 from ringrift_cluster.extensions.ssh_fleet.workflows.voters import PROMOTION_RETRY_S, VoterInstaller
 from ringrift_cluster.fleet.cluster_access import ClusterAccess
 from ringrift_cluster.fleet.errors import InvalidFleetInputError, OperationAbortedError
-from ringrift_cluster.fleet.on_machine import read_optional_text
 from ringrift_cluster.fleet.saved_inventory import fetch_inventory, fetch_inventory_or_saved_copy
 from ringrift_cluster.protocol.fleet import Fleet
 from ringrift_cluster.protocol.quorum import UP_TO_DATE_STATE, explain_why_restart_is_unsafe, list_voter_states
@@ -57,10 +57,8 @@ def find_address_change(
     if cluster.saved_cluster is None or not (address or "=" in machine):
         return None
     fleet, is_current = fetch_inventory_or_saved_copy(cluster)
-    saved_entries = read_optional_text(cluster.saved_cluster.voter_list_path).split()
-    members = {member.id: member for member in map(parse_member, saved_entries)}
-    if is_current:
-        members = {member.id: member for member in map(parse_member, fetch_voter_entries(cluster.client))}
+    old_entries = fetch_voter_entries(cluster.client) if is_current else read_saved_voter_entries(cluster.saved_cluster)
+    members = {member.id: member for member in map(parse_member, old_entries)}
     (target,) = resolve_machine_arguments([machine], fleet)
     recorded = next((view.machine for view in fleet.machines if view.name == target.name), None)
     if recorded is None or target.name not in members:

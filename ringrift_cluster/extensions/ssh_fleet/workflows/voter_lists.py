@@ -13,6 +13,7 @@ from ringrift_cluster.extensions.ssh_fleet.machines import NamedMachine
 from ringrift_cluster.extensions.ssh_fleet.runner import MachineRunner
 from ringrift_cluster.fleet.certificate_files import write_files
 from ringrift_cluster.fleet.inventory import format_voter_entry
+from ringrift_cluster.fleet.on_machine import read_optional_text
 
 
 def split_voter_entries(text: str) -> tuple[str, ...]:
@@ -40,6 +41,10 @@ def parse_configured_voters(installations: Iterable[Mapping[str, Any]]) -> list[
         except SettingsError:
             continue  # The node cannot start with this entry, so it has never used the address.
     return members
+
+
+def read_saved_voter_entries(cluster_files: SavedClusterDirectory | None) -> tuple[str, ...]:
+    return tuple(read_optional_text(cluster_files.voter_list_path).split()) if cluster_files else ()
 
 
 def save_voter_list(cluster_files: SavedClusterDirectory, voters: Sequence[str]) -> None:

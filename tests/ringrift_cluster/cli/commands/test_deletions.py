@@ -37,7 +37,7 @@ def test_a_script_must_confirm_and_must_allow_a_running_config_to_stop(cli, sett
 
 
 def test_a_user_confirms_by_typing_the_name(cli, settings, monkeypatch):
-    monkeypatch.setattr("ringrift_cluster.cli.commands.deletions._is_interactive", lambda: True)
+    monkeypatch.setattr("ringrift_cluster.cli.commands.deletions.is_interactive", lambda: True)
     for answer in ("\n", "y\n"):
         cli("configs", "delete", CONFIG, code=1, text=answer)
     assert f"config/{CONFIG}" in settings

@@ -22,11 +22,12 @@ import msgspec
 import pytest
 
 from executors.jobs.checkpoint_archive import BadCheckpoint
+from executors.machine.host import HostClock
 from executors.process import boot_clock
 from executors.process import control as process_control
-from executors.storage.limits import RateLimiter
+from executors.storage.limits import PeerBackoff, RateLimiter
 from executors.storage.reservations import DiskReservations, NoRoom
-from ringrift_cluster.extensions.ssh_hosts.connection import read_module_sources_for_host
+from ringrift_cluster.extensions.ssh_hosts.connection import SharedSshResources, read_module_sources_for_host
 from ringrift_cluster.extensions.ssh_hosts.files import (
     FileTransfer,
     compute_resume_offset,
@@ -351,12 +352,19 @@ def test_io_error_in_one_attempt_does_not_affect_the_others(post: HostServer, tm
     assert (jobs / "w-3/lease").read_text() == "7.000\n"
 
 
+def build_limits(disk: ThreadPoolExecutor, reservations: DiskReservations | None = None) -> SharedSshResources:
+    one = asyncio.Semaphore(1)
+    return SharedSshResources(
+        HostClock(), disk, one, one, PeerBackoff(), RateLimiter(0), lambda: 1, reservations=reservations
+    )
+
+
 async def test_log_is_requested_again_after_the_local_disk_was_full(tmp_path: Path) -> None:
     async def nobody(op: str, body: bytes = b"", **fields: Any) -> Any:
         raise AssertionError(op)
 
     with ThreadPoolExecutor(1) as disk:
-        files = FileTransfer(nobody, disk, asyncio.Semaphore(1), RateLimiter(0), "h1")
+        files = FileTransfer(nobody, build_limits(disk), "h1")
         header = {"size": 3, "has_more": True, "excerpt_bytes": 0, "is_truncated": False, "start": 0, "segments": [0]}
         status = {"files": {"shim.log": (0, 2, 2)}, "logs": {"stdout": header}}
         (tmp_path / "stdout.0.log").symlink_to(tmp_path / "nowhere/at/all")
@@ -374,7 +382,7 @@ async def test_an_output_cannot_take_the_protected_space_of_the_gateway(tmp_path
 
     reservations = DiskReservations(tmp_path, protected_bytes=2**62)
     with ThreadPoolExecutor(1) as disk, pytest.raises(NoRoom):
-        files = FileTransfer(host, disk, asyncio.Semaphore(1), RateLimiter(0), "h1", reservations)
+        files = FileTransfer(host, build_limits(disk, reservations), "h1")
         await files.download_output(tmp_path, "out/games.npz", 4)
     assert not any((tmp_path / "out").iterdir())
 
@@ -396,7 +404,7 @@ async def test_an_output_comes_in_order_and_goes_on_where_it_stopped(here: str, 
         return {"body": data[fields["offset"] :][: fields["most"]]}
 
     with ThreadPoolExecutor(1) as disk:
-        files = FileTransfer(host, disk, asyncio.Semaphore(1), RateLimiter(0), "h1")
+        files = FileTransfer(host, build_limits(disk), "h1")
         await files.download_output(tmp_path, "out/games.npz", len(data))
     assert (tmp_path / "out/games.npz").read_bytes() == data
     assert asked[0] == len(left)

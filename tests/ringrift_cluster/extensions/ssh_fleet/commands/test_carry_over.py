@@ -11,6 +11,7 @@ from ringrift_cluster.client import Client
 from ringrift_cluster.client.defaults import SavedClusterDirectory
 from ringrift_cluster.extensions.ssh_fleet.commands import create, local_run, node_options
 from ringrift_cluster.extensions.ssh_fleet.workflows import carry_over
+from ringrift_cluster.extensions.ssh_fleet.workflows.records import save_record
 from ringrift_cluster.extensions.ssh_fleet.workflows.restore_progress import RestoreProgress, save_restore_progress
 from ringrift_cluster.fleet.errors import InvalidFleetInputError
 from ringrift_cluster.protocol.configs import PAUSED_BY_TRAIN
@@ -51,7 +52,9 @@ def test_a_later_voter_gets_the_extra_of_the_carried_run(tmp_path: Path, monkeyp
     cluster_files = SavedClusterDirectory(tmp_path)
     cluster_files.voter_list_path.touch()
     assert node_options.build_voter_install_spec("", "", []).default_extras == ""
-    carry_over._save_carried_run(cluster_files, carry_over.CarriedRun("cluster", "node", "data", "openspiel"))
+    save_record(
+        cluster_files.folder / carry_over.RECORD_FILE, carry_over.CarriedRun("cluster", "node", "data", "openspiel")
+    )
     assert node_options.build_voter_install_spec("", "", []).default_extras == "openspiel"
 
 
@@ -66,7 +69,7 @@ def test_only_the_temporary_backup_is_deleted(tmp_path: Path) -> None:
 @pytest.mark.parametrize("has_begun", [False, True])
 def test_only_the_record_of_a_run_that_no_voter_has_is_deleted(tmp_path: Path, has_begun: bool) -> None:
     cluster_files, run = SavedClusterDirectory(tmp_path), carry_over.CarriedRun("cluster", "node", "data", "")
-    carry_over._save_carried_run(cluster_files, run)
+    save_record(cluster_files.folder / carry_over.RECORD_FILE, run)
     if has_begun:
         progress = RestoreProgress("restore", run.cluster_id, [], [], {}, [], has_new_ca=True)
         save_restore_progress(cluster_files, progress)
