@@ -24,7 +24,7 @@ from ringrift_cluster.projects import package_files
 from ringrift_cluster.projects.manifest import BadProject
 
 #: The oldest Python of a node.
-_OLDEST_PYTHON_MINOR = 11
+_OLDEST_PYTHON_MINOR = 14
 #: The files that declare the requirements of a source directory.
 _METADATA_FILE = re.compile(r"pyproject\.toml|uv\.toml|setup\.py|setup\.cfg")
 _PIN = re.compile(r"([\w.-]+)(?:\[[^\]]*\])? *== *([^\s;]+)")

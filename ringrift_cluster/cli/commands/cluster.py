@@ -11,7 +11,7 @@ from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.core.exit_codes import EXIT_UNAVAILABLE
 from ringrift_cluster.cli.core.parameters import Argument, Option
 from ringrift_cluster.cli.render.format import format_duration
-from ringrift_cluster.cli.render.output import make_outcome_renderer, print_warnings
+from ringrift_cluster.cli.render.output import print_warnings
 from ringrift_cluster.cli.render.table import Printable, Table
 from ringrift_cluster.protocol.relay import RelayStatus
 from ringrift_cluster.protocol.voters import FeatureLevel, Leader, Transferred
@@ -78,7 +78,7 @@ def show_or_raise_feature_level(
         call.emit(call.client.feature_level(), _format_feature_level_status)
     else:
         outcome = call.client.raise_feature_level(level)
-        call.emit(outcome, make_outcome_renderer(f"the cluster is at feature level {outcome.result}"))
+        call.confirm_write(outcome, f"the cluster is at feature level {outcome.result}")
         if outcome.result > level:
             print_warnings(f"level {level} was already reached, and a feature level cannot be lowered")
 

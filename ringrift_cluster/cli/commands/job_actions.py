@@ -17,7 +17,7 @@ from ringrift_cluster.cli.core.id_prefixes import expand_id_prefix, expand_short
 from ringrift_cluster.cli.core.parameters import Argument, Option
 from ringrift_cluster.cli.core.shared_options import Reason
 from ringrift_cluster.cli.core.unknown_names import exit_if_config_is_unknown
-from ringrift_cluster.cli.render.output import make_outcome_renderer, print_text
+from ringrift_cluster.cli.render.output import print_text
 from ringrift_cluster.client import Client, Conflict, Invalid, NotFound, Refused
 from ringrift_cluster.protocol.base import Outcome
 from ringrift_cluster.protocol.work import WorkFilter
@@ -163,7 +163,7 @@ def _apply_to_items(
 ) -> None:
     """Apply an action to each item. A refusal skips the item, and is an error only if the user named the item."""
     if are_named and len(work_ids) == 1:
-        call.emit(action(work_ids[0]), make_outcome_renderer(f"{work_ids[0]} {success_text}"))
+        call.confirm_write(action(work_ids[0]), f"{work_ids[0]} {success_text}")
         return
     outcomes = []
     for work_id in dict.fromkeys(work_ids):

@@ -14,7 +14,6 @@ from ringrift_cluster.cli.core.parameters import Argument, Option
 from ringrift_cluster.cli.core.player_names import fetch_player_names
 from ringrift_cluster.cli.core.shared_options import DEFAULT_REASON, Limit, OfConfig, Reason
 from ringrift_cluster.cli.render.format import Quantity
-from ringrift_cluster.cli.render.output import make_outcome_renderer
 from ringrift_cluster.cli.render.table import Cells, Printable, Table
 from ringrift_cluster.client import Client
 from ringrift_cluster.protocol.matches import MatchFilter, NodeResults
@@ -94,7 +93,7 @@ def void_match_results(
         message = f"{format_count(response.result, 'match', 'matches')} from {node} excluded from the ratings"
         if not call.as_json and (expired_count := call.client.matches(MatchFilter(limit=1)).expired):
             message += f"; {_describe_expiry(expired_count)}"
-    call.emit(response, make_outcome_renderer(message))
+    call.confirm_write(response, message)
     if not call.as_json and (match or response.result):
         call.emit(RECHECK_NOTE, lambda note: [note])
 

@@ -21,7 +21,7 @@ from ringrift_cluster.cli.core.shared_options import Limit, Node, Reason
 from ringrift_cluster.cli.render.configs import format_accounts
 from ringrift_cluster.cli.render.format import format_age, format_byte_size, get_first_line
 from ringrift_cluster.cli.render.job_details import JobLabeler, build_jobs_table, format_headline
-from ringrift_cluster.cli.render.output import make_outcome_renderer, print_text
+from ringrift_cluster.cli.render.output import print_text
 from ringrift_cluster.cli.render.styles import join_styled, mark_verbatim
 from ringrift_cluster.cli.render.table import Cells, Fields, Printable
 from ringrift_cluster.client.errors import Conflict
@@ -149,10 +149,10 @@ def drain_node(
     elif deadline_s:
         message += f"; its remaining jobs are stopped in {format_readable_duration(deadline_s * 1000)}"
     if not monitor:
-        call.emit(result, make_outcome_renderer(message))
+        call.confirm_write(result, message)
         return
     if deadline_s and not stop_jobs and not call.as_json:
-        call.emit(result, make_outcome_renderer(message))
+        call.confirm_write(result, message)
     progress = DrainProgress(node_id, (), 0)
     try:
         for progress in watch_drain(call.client, node_id, deadline_s):
@@ -179,7 +179,7 @@ def _format_drain_progress(value: DrainProgress) -> Iterator[str]:
 
 def undrain_node(call: CliContext, node_id: Node) -> None:
     """Resume scheduling jobs on a node."""
-    call.emit(call.client.undrain(node_id), make_outcome_renderer(f"{node_id} accepts jobs again"))
+    call.confirm_write(call.client.undrain(node_id), f"{node_id} accepts jobs again")
 
 
 def readmit_node(call: CliContext, request: Readmission) -> None:
@@ -191,7 +191,7 @@ def readmit_node(call: CliContext, request: Readmission) -> None:
     message = f"{request.node_id} plays the self-play games of {', '.join(outcome.result['configs'])} again"
     if request.trust:
         message += f"; {format_count(outcome.result['restored_games'], 'game')} returned to training"
-    call.emit(outcome, make_outcome_renderer(message))
+    call.confirm_write(outcome, message)
 
 
 def retire_node(
@@ -213,7 +213,7 @@ def retire_node(
             raise
         hint = f"if its process has exited, try again when `ringrift-node nodes` shows {node_id} as suspect"
         raise fail(f"{error}; {hint}", EXIT_REFUSED) from error
-    call.emit(result, make_outcome_renderer(f"{node_id} was removed from the cluster"))
+    call.confirm_write(result, f"{node_id} was removed from the cluster")
     if copies.count:
         files = last_copies.describe_last_copies(copies, last_copies.MAX_LISTED)
         print_text(f"! {node_id} had the last copy of {files}; keep its data directory to recover them", err=True)

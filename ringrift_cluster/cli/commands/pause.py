@@ -18,7 +18,7 @@ from ringrift_cluster.cli.render.configs import (
     format_limits,
     format_pause,
 )
-from ringrift_cluster.cli.render.output import make_outcome_renderer, print_warnings
+from ringrift_cluster.cli.render.output import print_warnings
 from ringrift_cluster.protocol.configs import LIMIT_NAMES, ConfigChanged
 
 OptionalConfig = Annotated[str | None, Argument(help="The config. Default: the whole cluster.", names="config")]
@@ -92,9 +92,7 @@ def pause_config_or_cluster(
         pause_config(call, config, reason, after_generations, after, after_cost, by)
         return
     _reject_limits_without_config(collect_limits(after_generations, after, after_cost))
-    call.emit(
-        call.client.pause(True, _add_author_to_reason(reason, by)), make_outcome_renderer("the cluster is paused")
-    )
+    call.confirm_write(call.client.pause(True, _add_author_to_reason(reason, by)), "the cluster is paused")
 
 
 def resume_config_or_cluster(

@@ -22,7 +22,7 @@ from ringrift_cluster.cli.core.parameters import Argument, Option
 from ringrift_cluster.cli.core.shared_options import Limit, OfConfig, Reason
 from ringrift_cluster.cli.render.format import format_key_values, shorten_digest
 from ringrift_cluster.cli.render.live_area import LIVE_AREA
-from ringrift_cluster.cli.render.output import make_outcome_renderer, print_text
+from ringrift_cluster.cli.render.output import print_text
 from ringrift_cluster.cli.render.player_tests import (
     KIND_LABELS,
     format_test_headline,
@@ -253,7 +253,7 @@ def cancel_test(call: CliContext, test: TestName, reason: Reason = "") -> None:
     Cancelling a gating or regression test requires the admin scope. The candidate of a gating test is neither promoted
     nor rejected, and is tested again later if its opponent was the champion.
     """
-    call.emit(call.client.test_cancel(test, reason), make_outcome_renderer(f"{test} is cancelled"))
+    call.confirm_write(call.client.test_cancel(test, reason), f"{test} is cancelled")
 
 
 @app.command("games")

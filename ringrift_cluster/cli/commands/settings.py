@@ -15,7 +15,6 @@ from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.core.exit_codes import EXIT_USAGE, fail
 from ringrift_cluster.cli.core.lookups import fetch_if_exists
 from ringrift_cluster.cli.core.parameters import Argument, Option
-from ringrift_cluster.cli.render.output import make_outcome_renderer
 from ringrift_cluster.cli.render.setting_summary import summarize_setting
 from ringrift_cluster.cli.render.styles import mark_verbatim
 from ringrift_cluster.cli.render.table import Cells, Printable
@@ -217,7 +216,7 @@ def remove_setting(
 
     The controller then runs with its defaults.
     """
-    call.emit(call.client.remove_setting(setting_storage_key(name), by=by), make_outcome_renderer(f"{name} is removed"))
+    call.confirm_write(call.client.remove_setting(setting_storage_key(name), by=by), f"{name} is removed")
 
 
 def _read_job_template(client: Client, name: str) -> Template | None:

@@ -17,7 +17,7 @@ from ringrift_cluster.cli.core.exit_codes import EXIT_USAGE, fail
 from ringrift_cluster.cli.core.parameters import Argument, Option
 from ringrift_cluster.cli.core.shared_options import Reason
 from ringrift_cluster.cli.render.format import format_duration
-from ringrift_cluster.cli.render.output import make_outcome_renderer, print_text
+from ringrift_cluster.cli.render.output import print_text
 from ringrift_cluster.cli.render.table import Cells, Printable
 from ringrift_cluster.fleet.token_files import create_token_file
 from ringrift_cluster.protocol.tokens import Made, NewToken, OwnToken, TokenView
@@ -128,7 +128,7 @@ def revoke_token(
     """Revoke a token immediately."""
     outcome = call.client.token_revoke(name, reason, nodes=nodes)
     revoked_nodes = f"; revoked nodes: {', '.join(outcome.result) or 'none'}" if nodes else ""
-    call.emit(outcome, make_outcome_renderer(f"token {name} is revoked{revoked_nodes}"))
+    call.confirm_write(outcome, f"token {name} is revoked{revoked_nodes}")
     if call.as_json or nodes:
         return
     rows = {row.name: row for row in call.client.tokens().tokens}

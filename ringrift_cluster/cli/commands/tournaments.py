@@ -24,7 +24,7 @@ from ringrift_cluster.cli.core.parameters import Argument, Option
 from ringrift_cluster.cli.core.shared_options import Config, Limit, OfConfig, Reason
 from ringrift_cluster.cli.render.brackets import draw_bracket
 from ringrift_cluster.cli.render.format import Quantity, shorten_digest
-from ringrift_cluster.cli.render.output import format_start_command_result, make_outcome_renderer
+from ringrift_cluster.cli.render.output import format_start_command_result
 from ringrift_cluster.cli.render.table import Printable, Table
 from ringrift_cluster.protocol.match_plans import PlanFilter
 from ringrift_cluster.protocol.tournaments import MatchView, NewTournament, Tournament, TournamentStarted
@@ -192,6 +192,4 @@ def cancel_tournament(
 
     Games that were already recorded still count toward the ratings.
     """
-    call.emit(
-        call.client.tournament_cancel(tournament_id, reason), make_outcome_renderer(f"{tournament_id} is cancelled")
-    )
+    call.confirm_write(call.client.tournament_cancel(tournament_id, reason), f"{tournament_id} is cancelled")

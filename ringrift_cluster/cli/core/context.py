@@ -209,8 +209,11 @@ class CliContext:
         emit(value, self.as_json, render, wide=self.wide)
 
     def send(self, request: Write[Any], confirmation: str) -> None:
-        """Send a write, and print its response if `--json` is set, otherwise the confirmation."""
-        self.emit(self.client.send(request), lambda _: [confirmation])
+        self.confirm_write(self.client.send(request), confirmation)
+
+    def confirm_write(self, response: object, confirmation: str) -> None:
+        """Print the response of a write if `--json` is set, otherwise the confirmation."""
+        self.emit(response, lambda _: [confirmation])
 
     def label_work(self, ids: Iterable[str], *, with_configs: bool = True) -> dict[str, str]:
         """Return the table cell for each ID of a work item or job: its name if `shows_names`, otherwise the ID."""

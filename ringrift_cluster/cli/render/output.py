@@ -17,7 +17,7 @@ from ringrift_cluster.cli.render.suggested_commands import add_given_options
 from ringrift_cluster.cli.render.table import Printable, wrap_text
 
 if TYPE_CHECKING:
-    from ringrift_cluster.protocol.base import Outcome
+    pass
 
 
 #: Minimum output width. A narrower terminal wraps the lines itself.
@@ -41,11 +41,6 @@ def print_warnings(*warnings: str) -> None:
     """Print warnings on stderr, so that the output that a script reads stays the same."""
     for warning in warnings:
         print_notice(f"warning: {warning}")
-
-
-def make_outcome_renderer(message: str) -> Callable[[Outcome], Iterable[Printable]]:
-    """Return a renderer that confirms a write with a message."""
-    return lambda _: [message]
 
 
 def emit[T](value: T, as_json: bool, render: Callable[[T], Iterable[Printable]], *, wide: bool = False) -> None:

@@ -30,7 +30,7 @@ from ringrift_cluster.cli.core.exit_codes import EXIT_NOT_FOUND, EXIT_USAGE, fai
 from ringrift_cluster.cli.core.option_rules import list_given_parameters
 from ringrift_cluster.cli.core.parameters import Argument, Option
 from ringrift_cluster.cli.core.shared_options import Limit, Params, Reason
-from ringrift_cluster.cli.render.output import format_start_command_result, make_outcome_renderer
+from ringrift_cluster.cli.render.output import format_start_command_result
 from ringrift_cluster.cli.render.table import Cells, Printable, Table
 from ringrift_cluster.client import Client
 from ringrift_cluster.projects.engine_configs import choose_default_base
@@ -351,10 +351,7 @@ def report_candidate_value(
 ) -> None:
     """Report the value of an externally evaluated candidate."""
     request = SearchReport(search_id=search, generation=generation, individual_idx=candidate, fitness=value)
-    call.emit(
-        call.client.search_report(request),
-        make_outcome_renderer(f"candidate {candidate} of {search} has the value {value:g}"),
-    )
+    call.confirm_write(call.client.search_report(request), f"candidate {candidate} of {search} has the value {value:g}")
 
 
 @app.command("cancel")
@@ -363,7 +360,7 @@ def cancel_search(call: CliContext, search: Name, reason: Reason = "") -> None:
 
     The best parameters found so far are kept.
     """
-    call.emit(call.client.search_cancel(search, reason), make_outcome_renderer(f"{search} is cancelled"))
+    call.confirm_write(call.client.search_cancel(search, reason), f"{search} is cancelled")
 
 
 @app.command("apply")

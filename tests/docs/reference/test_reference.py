@@ -66,8 +66,10 @@ def test_every_alert_kind_is_described(source: str) -> None:
 
 
 def test_every_metric_of_a_node_part_is_described(source: str) -> None:
-    bodies = re.findall(r"    def _?\w*metrics\(self\) -> \w+\[str, float\]:\n((?:        .*\n)+)", source)
-    assert set(re.findall(r'"([a-z]+_\w+)"[]:]', "".join(bodies))) == PROCESS_METRICS.keys()
+    bodies = re.findall(
+        r"( *)def \w*metrics\((?:self\) -> \w+|.*\) -> Mapping)\[str, float\]:\n((?:\1    .*\n)+)", source
+    )
+    assert set(re.findall(r'"([a-z]+_\w+)"[]:]', "".join(body for _, body in bodies))) == PROCESS_METRICS.keys()
 
 
 def test_every_page_that_the_source_names_exists(source: str) -> None:

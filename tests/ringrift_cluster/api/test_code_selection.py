@@ -189,9 +189,9 @@ async def test_every_route_refuses_a_choice_of_code_and_changes_nothing(
 ):
     install(replica, Template(argv=("{runner}",), defaults={"runner": "0"}))
     replica.commit_commands(change_setting("host/h1", Host(gateway="gpu-1", address="127.0.0.1", user="u")))
-    index = replica.machine.index
+    replica.proposed.clear()
     response = await auth_client.post(path, json=body, headers=bearer("submit"))
-    assert (response.status_code, response.json()["code"], replica.machine.index) == (403, "forbidden", index)
+    assert (response.status_code, response.json()["code"], replica.proposed) == (403, "forbidden", [])
     assert "'runner'" in response.json()["detail"]
     assert (await auth_client.post(path, json=body, headers=bearer("admin"))).status_code == 200
 

@@ -144,7 +144,7 @@ async def test_both_nodes_apply_their_bandwidth_limits(site: StorageSite) -> Non
 async def test_only_batches_count_towards_the_limit_of_batches(
     site: StorageSite, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("executors.storage.fetch._parse_retry_after_seconds", lambda response: 0.0)
+    monkeypatch.setattr("executors.storage.fetch.parse_retry_after_s", lambda *_: 0.0)
     site.set_artifact_rules('{"uploads_per_holder": 1}')
     holder, reader = site.node("holder"), site.node("reader")
     digests = create_files(holder, 3)

@@ -13,6 +13,7 @@ import msgspec
 import pytest
 
 from executors.agent.artifacts.awaited_files import CHECKS_PER_REPORT
+from executors.agent.artifacts.service import StorageService
 from executors.storage import batch_uploads
 from executors.storage.batches import fetch_small_files
 from executors.storage.download import OffsetStream
@@ -198,7 +199,8 @@ async def test_a_download_from_a_bucket_through_another_node_is_reported(
     site: StorageSite, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("executors.storage.upload.STALLED_FETCH_S", float("inf"))
-    monkeypatch.setattr(StorageNode, "bring", lambda node, digest: True)  # The test starts the fetch itself.
+    # The test starts the fetch itself.
+    monkeypatch.setattr(StorageService, "start_fetch_for_client", lambda service, digest: None)
     done_bytes = 3 << 20
     bucket: Any = StalledLink(LARGE[:done_bytes])
     gate, reader, digest = (
