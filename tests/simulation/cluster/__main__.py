@@ -8,6 +8,7 @@ import time
 from collections import Counter
 from concurrent.futures import ProcessPoolExecutor
 from functools import partial
+from multiprocessing import get_context
 
 from tests.simulation.cluster.reverts import REVERTS, revert_fix
 from tests.simulation.cluster.run import Outcome, simulate
@@ -40,7 +41,7 @@ def _run_seeds(seeds: range, options: argparse.Namespace) -> int:
     started_s = time.time()
     counts: Counter[str] = Counter()
     passed = failed = 0
-    with ProcessPoolExecutor(options.jobs) as pool:
+    with ProcessPoolExecutor(options.jobs, get_context("fork")) as pool:
         for outcome in pool.map(partial(_run_seed, options), seeds):
             counts += outcome.counts
             if outcome.findings:

@@ -12,6 +12,7 @@ from concurrent.futures import ProcessPoolExecutor
 from contextlib import ExitStack
 from dataclasses import replace
 from functools import partial
+from multiprocessing import get_context
 
 from tests.simulation.raft.failed_seeds import FAILED_SEEDS
 from tests.simulation.raft.run import Options, Outcome, simulate
@@ -66,7 +67,7 @@ def main() -> int:
         if args.jobs == 1 or len(seeds) == 1:
             ended: Iterable[Outcome] = map(run, seeds)
         else:
-            ended = stack.enter_context(ProcessPoolExecutor(args.jobs)).map(run, seeds)
+            ended = stack.enter_context(ProcessPoolExecutor(args.jobs, get_context("fork"))).map(run, seeds)
         for outcome in ended:
             outcomes.append(report_outcome(outcome, options, args.whole or args.trace))
             if len(outcomes) % REPORT_EVERY == 0:

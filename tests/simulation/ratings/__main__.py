@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 from concurrent.futures import ProcessPoolExecutor
 from functools import partial
+from multiprocessing import get_context
 from statistics import pstdev
 
 from tests.simulation.ratings.known_strengths import GAINS
@@ -20,7 +21,7 @@ def main() -> None:
     args = parser.parse_args()
     seeds = range(args.first_seed, args.first_seed + args.seeds)
     print("generations  shape    players  promote  true gain  reported  spread  accurate runs  within interval")
-    with ProcessPoolExecutor(args.jobs) as pool:
+    with ProcessPoolExecutor(args.jobs, get_context("fork")) as pool:
         for generations in args.generations:
             for scenario in list_scenarios(generations):
                 outcomes = list(pool.map(partial(simulate_run, scenario), seeds))
