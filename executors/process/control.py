@@ -24,6 +24,8 @@ from executors.storage.file_copies import ProgramNotInstalled, build_uv_variable
 
 #: The soft limit on open files when this process started. A node raises its own limit, but jobs get the original.
 OPEN_FILES = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
+#: The number of the system call, which is the same on all current Linux architectures.
+PIDFD_OPEN_SYSCALL = 434
 #: Time allowed for a shim to kill its job.
 SHIM_KILL_TIMEOUT_S = 5.0
 #: The command that runs `shim`. File names and arguments use UTF-8 regardless of the machine's locale.
@@ -227,11 +229,23 @@ def open_pidfd(pid: int) -> int | None:
     The kernel (before Linux 5.3) or a container may reject the call even if Python has it. Raises ProcessLookupError.
     """
     try:
-        return os.pidfd_open(pid)
+        return os.pidfd_open(pid) if hasattr(os, "pidfd_open") else _open_pidfd_through_libc(pid)
     except ProcessLookupError:
         raise
-    except (AttributeError, OSError):
+    except (ImportError, OSError):
         return None
+
+
+def _open_pidfd_through_libc(pid: int) -> int | None:
+    """conda-forge's Python, which the installer adds to a machine, lacks `os.pidfd_open`."""
+    if platform.system() != "Linux":
+        return None
+    import ctypes  # Some Python builds lack this module.
+
+    descriptor: int = ctypes.CDLL(None, use_errno=True).syscall(PIDFD_OPEN_SYSCALL, pid, 0)
+    if descriptor < 0:
+        raise OSError(ctypes.get_errno(), "pidfd_open failed")
+    return descriptor
 
 
 def _signal_process(process: ProcessIdentity, boot_id: str, signal_number: int) -> bool:

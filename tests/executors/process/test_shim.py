@@ -3,6 +3,7 @@ from __future__ import annotations
 import asyncio
 import errno
 import os
+import select
 import shutil
 import signal
 import subprocess
@@ -235,6 +236,18 @@ def test_shims_are_signaled_and_monitored_without_pidfd_support(
     asyncio.run(asyncio.wait_for(shim_client.wait_for_shim_exit(kept.identity, BOOT), 10))
     assert kept.ended().cause == "stop"
     assert not process_control.request_graceful_stop(kept.identity, BOOT)
+
+
+def test_a_python_without_pidfd_open_still_gets_a_pidfd(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delattr(os, "pidfd_open", raising=False)
+    with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as process:
+        descriptor = process_control.open_pidfd(process.pid)
+        assert descriptor is not None
+        assert select.select([descriptor], [], [], 0)[0] == []
+    assert select.select([descriptor], [], [], 0)[0] == [descriptor]
+    os.close(descriptor)
+    with pytest.raises(ProcessLookupError):
+        process_control.open_pidfd(process.pid)
 
 
 def test_a_result_command_that_does_not_exist_is_named(tmp_path: Path) -> None:
