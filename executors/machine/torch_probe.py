@@ -11,8 +11,13 @@ from typing import Any
 #: A script that runs a convolution forward and backward on the current GPU, which loads all of cuDNN's libraries. It
 #: prints the fields of the doctor's `TorchProbeResult` as JSON.
 TORCH_PROBE = """
-import contextlib, importlib.metadata, importlib.util, json, sys
-result = {"python": sys.executable, "installed": importlib.util.find_spec("torch") is not None}
+import contextlib, importlib.metadata, importlib.util, json, os, sys
+python = sys.executable
+# A job's layer is temporary, so a repair must install into the environment below it.
+base = os.path.join(sys.prefix, "base")
+if os.path.islink(base):
+    python = os.path.join(os.readlink(base), "bin", os.path.basename(python))
+result = {"python": python, "installed": importlib.util.find_spec("torch") is not None}
 try:
     import torch
     result.update(version=str(torch.__version__), cuda=torch.version.cuda or "")

@@ -107,6 +107,14 @@ async def test_the_repair_uninstalls_the_cuda_packages_of_the_wrong_build(probes
     assert "uninstall --yes nvidia-cudnn-cu12 nvidia-cudnn-cu13 &&" in check.remedy
 
 
+async def test_the_repair_installs_into_the_node_s_environment(probes: ProbeRunner) -> None:
+    """The probe runs in a job's layer, which is deleted before the user reads the command."""
+    (probes.data_dir / "torch.py").write_text(build_fake_torch(cuda=None))
+    (check,) = await gpus.check_gpus(machine("580.1", "13.0"), probes)
+    assert f"{sys.executable} -m pip install" in check.remedy
+    assert str(probes.data_dir) not in check.sentence
+
+
 async def test_a_missing_torch_is_one_warning_and_a_faulty_gpu_a_failure(probes: ProbeRunner) -> None:
     (probes.data_dir / "sitecustomize.py").write_text(
         "import sys; sys.path[:] = [p for p in sys.path if 'site-' not in p]"
