@@ -40,7 +40,7 @@ def find_pause(state: State, key: str) -> Condition | None:
 
 
 def describe_cluster_pause(state: State) -> Condition:
-    cause = f"the cluster is paused: {state.cluster.pause_reason or 'by an operator'}"
+    cause = f"the cluster is paused: {state.cluster.pause_reason or 'requested by an operator'}"
     return Condition(Wait.NOTHING, cause, "run `ringrift-node resume`")
 
 
