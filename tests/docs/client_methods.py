@@ -43,6 +43,9 @@ def _render_method(request_type: type[Write]) -> str:
     parameters = []
     for name, field in fields.items():
         hint = hints[field.name]
+        # A bare `True` in a call would not say that it forces or deletes something.
+        if hint is bool and not field.required and "*" not in parameters:
+            parameters.append("*")
         default = "" if field.required else f" = {field.default!r}"
         parameters.append(f"{name}: {hint.__name__ if isinstance(hint, type) else hint}{default}")
     arguments = ", ".join(f"{field.name}={name}" for name, field in fields.items())

@@ -52,7 +52,7 @@ class WriteOperations(OperationGroup):
         return self.session.send(voters.Raise(level=level))
 
     @operation
-    def readmit(self, node_id: str, trust: bool = False) -> Flow[base.Outcome]:
+    def readmit(self, node_id: str, *, trust: bool = False) -> Flow[base.Outcome]:
         """Let a node play again that was excluded from self-play because its games deviated.
 
         The result lists the `configs` from which the node was excluded, and the number of `restored_games`.
@@ -60,7 +60,7 @@ class WriteOperations(OperationGroup):
         return self.session.send(peers.Readmission(node_id=node_id, trust=trust))
 
     @operation
-    def remove_peer(self, node_id: str, reason: str = "", force: bool = False) -> Flow[base.Outcome]:
+    def remove_peer(self, node_id: str, reason: str = "", *, force: bool = False) -> Flow[base.Outcome]:
         """Remove a node from the cluster.
 
         The node must be dead, or drained and unreachable. Any jobs still assigned to it are immediately marked as lost.
@@ -96,7 +96,7 @@ class WriteOperations(OperationGroup):
 
     @operation
     def delete_config(
-        self, name: str, dry_run: bool = False, confirmation: str = "", stop: bool = False
+        self, name: str, *, dry_run: bool = False, confirmation: str = "", stop: bool = False
     ) -> Flow[deletions.Deletion]:
         """Delete a config with its models, games, results, work items and finished branches.
 
@@ -108,7 +108,7 @@ class WriteOperations(OperationGroup):
         )
 
     @operation
-    def delete_project(self, name: str, dry_run: bool = False, confirmation: str = "") -> Flow[deletions.Deletion]:
+    def delete_project(self, name: str, *, dry_run: bool = False, confirmation: str = "") -> Flow[deletions.Deletion]:
         """Delete a project with its code versions and templates.
 
         First send `dry_run`, and then the `confirmation` from its response. The deletion is rejected while a config,
@@ -119,7 +119,7 @@ class WriteOperations(OperationGroup):
         )
 
     @operation
-    def delete_template(self, name: str, dry_run: bool = False, confirmation: str = "") -> Flow[deletions.Deletion]:
+    def delete_template(self, name: str, *, dry_run: bool = False, confirmation: str = "") -> Flow[deletions.Deletion]:
         """Delete a job template.
 
         First send `dry_run`, and then the `confirmation` from its response. The deletion is rejected while a config,
