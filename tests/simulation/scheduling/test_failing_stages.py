@@ -11,6 +11,8 @@ from ringrift_cluster.controllers.training.train import find_unfinished_training
 from ringrift_cluster.diagnostics.size_limits import describe_size_limits
 from ringrift_cluster.extensions.autoscaler.demand import SelfplayDemand
 from statemachine.accounting.program_limits import find_size_limit
+from statemachine.artifacts.needs import FileNeeds
+from statemachine.artifacts.old_files import list_old_files
 from statemachine.commands.artifacts import AddGames
 from statemachine.commands.jobs import CompleteJob, FailJob
 from statemachine.commands.work import CancelWork
@@ -169,7 +171,9 @@ def test_the_window_and_the_stored_games_follow_the_memory_of_the_trainer() -> N
     fleet.apply(CREATE_CLUSTER)
     fleet.max_training_games = 1_500
     fleet.run(3 * HOUR_S)
-    assert fleet.count_stored_games() < 5 * fleet.max_training_games
+    # Old games stay while there is room, so only the needed games are bounded.
+    old_games = sum(row.counts.get("games", 0) for row in list_old_files(fleet.state, FileNeeds(fleet.state)))
+    assert fleet.count_stored_games() - old_games < 5 * fleet.max_training_games
     for capacity in (2_500, 1_000):
         fleet.max_training_games = capacity
         fleet.train_models(10)
