@@ -220,17 +220,16 @@ def test_a_command_that_waits_says_what_for(tmp_path: Path, monkeypatch: pytest.
     voter, notices = FakeVoter("a", tmp_path), []
     voter.proposal_error = NoLeader("an election is running")
 
-    def notice(text: str, err: bool = False) -> None:
-        notices.append((text, err))
+    def notice(text: str) -> None:
+        notices.append(text)
         voter.proposal_error = None  # the command waits until it has reported why
 
-    monkeypatch.setattr(slow_requests, "print_text", notice)
+    monkeypatch.setattr(slow_requests, "print_notice", notice)
     monkeypatch.setattr(slow_requests, "WAIT_NOTICE_DELAY_S", 0.0)
     monkeypatch.setattr(slow_requests, "POLL_INTERVAL_S", 0.01)
     with serve_app(create_app(build_services(voter, {}))) as lonely:
         assert ringrift(lonely, "work", "add", "x").returncode == 0
-        ((text, on_stderr),) = notices
-        assert on_stderr
+        (text,) = notices
         # The notice quotes the latest error, which comes from the leader lookup until the write has been refused.
         assert "an election is running" in text or "127.0.0.1" in text
 

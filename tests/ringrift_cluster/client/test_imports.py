@@ -54,6 +54,7 @@ LIGHT = {
     "ringrift_cluster.connections.socket_table",
     "ringrift_cluster.api",
     "ringrift_cluster.config.settings_profiles",
+    "ringrift_cluster.errors",
     "ringrift_cluster.fleet",
     "ringrift_cluster.fleet.errors",
     "ringrift_cluster.fleet.unfinished_creation",

@@ -35,12 +35,12 @@ class Workstation:
         self.node = cluster.nodes["f2"]
         self.refused_ports: list[int | None] = []
         self._has_leader_hint = False
-        connect, parse_leader_hint = HttpConnectionPool._connect, session._parse_leader_address_from_error
+        connect, parse_error = HttpConnectionPool._connect, session.parse_error_response
 
-        def record_leader_hint(body: bytes) -> str | None:
-            address = parse_leader_hint(body)
-            self._has_leader_hint |= address is not None
-            return address
+        def record_leader_hint(status: int, body: bytes) -> Any:
+            problem = parse_error(status, body)
+            self._has_leader_hint |= bool(problem.leader and problem.leader.address)
+            return problem
 
         def connect_or_refuse(pool: HttpConnectionPool, url: SplitResult, timeout_s: float) -> Any:
             if url.port != self.node.port:
@@ -51,7 +51,7 @@ class Workstation:
             return connect(pool, url, timeout_s)
 
         monkeypatch.setattr(HttpConnectionPool, "_connect", connect_or_refuse)
-        monkeypatch.setattr(session, "_parse_leader_address_from_error", record_leader_hint)
+        monkeypatch.setattr(session, "parse_error_response", record_leader_hint)
 
     def run(self, *words: str, codes: tuple[int, ...] = (0,)) -> str:
         environment = {
