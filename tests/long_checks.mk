@@ -96,8 +96,8 @@ test-races: $(STAMP) ## repeat the agent tests beside busy processes, and stop a
 test-fleet-lifecycle: $(STAMP) ## start, restore, renew, replace and uninstall the nodes of a cluster over SSH
 	$(LONG_TESTS)
 
-test-upgrade: $(STAMP) ## upgrade clusters of the previous and of an older release over SSH, and go back (FROM=81eda71)
-	RINGRIFT_TEST_UPGRADE_FROM=$(FROM) $(LONG_TESTS)
+test-upgrade: $(STAMP) ## upgrade clusters of the previous and of an older release over SSH, and go back; needs Python 3.11 (FROM=81eda71 PYTHON311=/usr/bin/python3.11)
+	RINGRIFT_TEST_PYTHON311=$(PYTHON311) RINGRIFT_TEST_UPGRADE_FROM=$(FROM) $(LONG_TESTS)
 
 ##@ Longer versions of the test suite
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import os
+import shutil
 import signal
 import subprocess
 import sys
@@ -31,6 +32,8 @@ pytestmark = [pytest.mark.cluster, pytest.mark.long("test-upgrade"), WITHOUT_SYS
 PREVIOUS_COMMIT = "282da93"
 #: A release below the minimum level. The default is 0.3.0, which lacks the present names of commands and options.
 OLD_COMMIT = os.environ.get("RINGRIFT_TEST_UPGRADE_FROM") or "8facab5"
+#: The earlier releases were installed with this version, so an upgrade also changes a node's Python.
+EARLIER_PYTHON = os.environ.get("RINGRIFT_TEST_PYTHON311") or "python3.11"
 UPDATE = ("fleet", "update", "--restart")
 
 
@@ -44,9 +47,14 @@ def operator(tmp_path: Path) -> Iterator[Operator]:
 def create_cluster_of_commit(operator: Operator, commit: str) -> tuple[str, str]:
     """Create three voters and a follower with an earlier command line. Return that release's wheel file and version."""
     tree = unpack(commit, operator.folder / "release")
+    # The libraries of the tests belong to the present Python, so each node installs its own.
+    for environment in list(operator.folder.glob("*/.ringrift-node/*/env")):
+        shutil.rmtree(environment)
+    query = [EARLIER_PYTHON, "-c", "import ensurepip, sys; print(sys.executable)"]
+    earlier_python = subprocess.run(query, capture_output=True, text=True, check=True).stdout.strip()
     for arguments in ([*operator.create(), "--set", "cpu_slots=1"], operator.build_follower_command()):
         # Python looks for modules in its working directory first.
-        command = [sys.executable, "-m", "ringrift_cluster", *arguments]
+        command = [sys.executable, "-m", "ringrift_cluster", *arguments, "--python", earlier_python]
         subprocess.run(command, cwd=tree, env=operator.environment("operator"), check=True, timeout=600 * TIMEOUT_SCALE)
     wheel = build_wheel_from_commit(commit, ROOT)
     (operator.folder / wheel.filename).write_bytes(wheel.data)
