@@ -126,9 +126,6 @@ async def log_in(target: SshTarget, tunnel: Tunnel | None = None, depth: int = 0
                 passphrase=reject_encrypted_key,
                 ignore_encrypted=True,
                 known_hosts=find_trusted_host_keys,
-                # The types of the trusted keys come first. Without the other types, a server whose key type has
-                # changed would close the connection instead of presenting its new key.
-                server_host_key_algs=_unless_configured(host_config, f"+{_HOST_KEY_ALGORITHMS}"),
                 x509_trusted_certs=None,
                 preferred_auth="publickey",
                 agent_forwarding=False,
@@ -164,7 +161,9 @@ def _build_login_error(
             f"{destination}: the key {encrypted_keys[0]} is protected by a passphrase; "
             f"run `{command} {encrypted_keys[0]}` to unlock it"
         )
-    if not isinstance(error, asyncssh.HostKeyNotVerifiable):
+    # asyncssh offers only the types of the trusted keys, so a key of another type already fails the key exchange.
+    has_other_key_type = isinstance(error, asyncssh.KeyExchangeFailed) and "host key algorithm" in error.reason
+    if not isinstance(error, asyncssh.HostKeyNotVerifiable) and not has_other_key_type:
         return HostUnreachable(f"{destination}: {_describe_login_error(error)}")
     if "revoked" in str(error):
         return RevokedKey(
