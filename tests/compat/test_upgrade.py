@@ -8,6 +8,7 @@ import shutil
 import signal
 import subprocess
 import sys
+import zipfile
 from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
@@ -47,6 +48,11 @@ def operator(tmp_path: Path) -> Iterator[Operator]:
 def create_cluster_of_commit(operator: Operator, commit: str) -> tuple[str, str]:
     """Create three voters and a follower with an earlier command line. Return that release's wheel file and version."""
     tree = unpack(commit, operator.folder / "release")
+    wheel = build_wheel_from_commit(commit, ROOT)
+    (operator.folder / wheel.filename).write_bytes(wheel.data)
+    # Without its own metadata, the earlier command line would package itself with the present requirements.
+    with zipfile.ZipFile(operator.folder / wheel.filename) as archive:
+        archive.extractall(tree, [name for name in archive.namelist() if ".dist-info/" in name])
     # The libraries of the tests belong to the present Python, so each node installs its own.
     for environment in list(operator.folder.glob("*/.ringrift-node/*/env")):
         shutil.rmtree(environment)
@@ -56,8 +62,6 @@ def create_cluster_of_commit(operator: Operator, commit: str) -> tuple[str, str]
         # Python looks for modules in its working directory first.
         command = [sys.executable, "-m", "ringrift_cluster", *arguments, "--python", earlier_python]
         subprocess.run(command, cwd=tree, env=operator.environment("operator"), check=True, timeout=600 * TIMEOUT_SCALE)
-    wheel = build_wheel_from_commit(commit, ROOT)
-    (operator.folder / wheel.filename).write_bytes(wheel.data)
     return str(operator.folder / wheel.filename), wheel.version
 
 
