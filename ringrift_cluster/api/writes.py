@@ -33,6 +33,7 @@ from statemachine.commands.base import MAX_COMMAND_BYTES
 from statemachine.commands.cluster import RecordAuditEvent
 from statemachine.errors import Code, Rejected, Result
 from statemachine.replica import OutcomeUnknown, ReplicaError
+from statemachine.state import State
 
 #: How long a request ID is retained for deduplication, measured on the cluster clock.
 REQUEST_ID_TTL_MS = 10 * 60_000
@@ -51,7 +52,10 @@ async def admit(
     call: RequestContext, commands: Sequence[Command], *, is_encoded: bool = False
 ) -> list[Command | Rejected]:
     """Return, for each command, the form to propose or the reason why it is refused. Raises Problem `forbidden`."""
-    decide = partial(admit_commands, caller=call.caller, commands=commands, is_encoded=is_encoded)
+
+    def decide(state: State | None) -> list[Command | Rejected]:
+        return admit_commands(state, call.caller, commands, is_encoded=is_encoded)
+
     try:
         decisions = decide(call.services.replica.live_state())
         if Rejected in map(type, decisions):
@@ -92,6 +96,8 @@ async def propose(call: RequestContext, commands: Sequence[Command]) -> list[Res
     results: list[Result] = []
     for batch in split_into_batches(encoded, len, _BATCH_COMMANDS, _BATCH_BYTES):
         results += await _commit_batch(call, batch, len(results))
+    if len(results) == len(decisions):
+        return results
     committed = iter(results)
     return [decision if isinstance(decision, Rejected) else next(committed) for decision in decisions]
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Annotated
 
 from ringrift_cluster.api.call import RequestContext
@@ -22,6 +23,7 @@ from ringrift_cluster.operations.work.new_items import (
 from ringrift_cluster.protocol.base import View
 from ringrift_cluster.protocol.problems import Problem
 from ringrift_cluster.protocol.work import Added, AddedItems, NewItems, NewWork, QueueStatus
+from statemachine.commands.work import AddWork
 from statemachine.errors import Code, Rejected, Result
 
 router = Router("work")
@@ -51,16 +53,22 @@ async def add_work_items(
         raise Problem(Code.INVALID, f"a request must contain 1 to {services.limits.items} items, got {len(items)}")
     state, request_id = services.replica.live_state(), call.header(REQUEST_ID)
     commands = build_submitted_items(state, items, request_id, services.new_id, services.wall_ms())
-    order, cycle = sort_by_dependencies(commands)
-    results: list[Result] = [Rejected(Code.INVALID, f"the item is blocked by a dependency cycle: {cycle}")] * len(items)
-    for n, result in zip(order, await propose(call, [commands[n] for n in order]), strict=True):
-        results[n] = result
+    has_dependencies = any(command.depends_on for command in commands)
+    results = await (_propose_after_dependencies if has_dependencies else propose)(call, commands)
     reply = build_submission_reply(state, commands, results, call.index or 0)
     if not isinstance(body, NewWork):
         return reply
     if isinstance(results[0], Rejected):
         raise rejection_to_problem(results[0])
     return reply.results[0]
+
+
+async def _propose_after_dependencies(call: RequestContext, commands: Sequence[AddWork]) -> list[Result]:
+    """Propose each item after its dependencies, and return the results in the order of the request."""
+    order, cycle = sort_by_dependencies(commands)
+    results = dict(zip(order, await propose(call, [commands[number] for number in order]), strict=True))
+    blocked = Rejected(Code.INVALID, f"the item is blocked by a dependency cycle: {cycle}")
+    return [results.get(number, blocked) for number in range(len(commands))]
 
 
 @router.post("/selfplay/start", dependencies=[SUBMIT])

@@ -145,8 +145,6 @@ def sort_by_dependencies(commands: Sequence[AddWork]) -> tuple[list[int], str]:
 
     The items that a cycle blocks are omitted.
     """
-    if not any(command.depends_on for command in commands):
-        return list(range(len(commands))), ""
     index_by_id = {command.work: n for n, command in enumerate(commands)}
     dependencies = {
         n: [index_by_id[name] for name in command.depends_on if name in index_by_id]
