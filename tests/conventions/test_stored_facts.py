@@ -32,6 +32,10 @@ ALLOWED = {
     ): "a code of Slurm",
     ("ringrift_cluster/extensions/autoscaler/slurm_reasons.py", "_DOUBTFUL_WAITS.fullmatch(reason)"): "a code of Slurm",
     ("ringrift_cluster/extensions/learner/export_model.py", "'built-in format' in reason"): "the output of a program",
+    (
+        "ringrift_cluster/extensions/ssh_client/login.py",
+        "'host key algorithm' in error.reason",
+    ): "asyncssh has one error code for all failed key exchanges",
     ("ringrift_cluster/cli/core/context.py", "'--after' not in note"): "avoids printing a hint twice",
     ("ringrift_cluster/raft/membership.py", "response.reason == 'other_log'"): "a code of the Raft protocol",
     ("ringrift_cluster/raft/membership.py", "response.reason == 'removed'"): "a code of the Raft protocol",
