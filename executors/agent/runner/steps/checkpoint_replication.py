@@ -36,6 +36,7 @@ async def replicate_checkpoints(runner: JobContext) -> None:
     try:
         await CheckpointReplicator(runner).run()
     except Exception as error:
+        # A bug in the replication must not end a healthy job, which then continues without copies of its checkpoints.
         log.warning("event=checkpoint_not_saved job=%s error=%s", runner.job.job, error, exc_info=error)
 
 
