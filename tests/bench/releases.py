@@ -1,4 +1,4 @@
-"""Runs real clusters of release 0.4.0 and of this checkout, for benchmarks that compare the two in one run."""
+"""Runs real clusters of an earlier release and of this checkout, for benchmarks that compare the two in one run."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from tests.compat.upgrade import ROOT, unpack
 from tests.support.node_processes import NodeProcess, TestCluster
 from tests.support.waiting import wait_until
 
-BASELINE_COMMIT = "8a3e49f"
+RELEASE_COMMITS = {"0.4.0": "8a3e49f", "0.8.0": "282da93"}
 
 
 class Release(NamedTuple):
@@ -42,10 +42,10 @@ CURRENT = Release("current", ROOT)
 
 
 @contextmanager
-def unpack_baseline() -> Iterator[Release]:
-    """Extract release 0.4.0 into a temporary directory."""
+def unpack_baseline(version: str = "0.4.0") -> Iterator[Release]:
+    """Extract an earlier release into a temporary directory."""
     with tempfile.TemporaryDirectory(prefix="release-") as directory:
-        yield Release("0.4.0", unpack(BASELINE_COMMIT, Path(directory, "tree")))
+        yield Release(version, unpack(RELEASE_COMMITS[version], Path(directory, "tree")))
 
 
 def alternate[T](releases: Sequence[T], rounds: int) -> Iterator[T]:
