@@ -19,6 +19,7 @@ from statemachine.feature_levels import MINIMUM_FEATURE_LEVEL
 from statemachine.types import VoterInfo
 
 if TYPE_CHECKING:
+    from statemachine.query_inputs import QueryInputs
     from statemachine.state import State
 
 
@@ -204,6 +205,10 @@ class Replica(Protocol):
 
     async def wait_for(self, index: int, timeout_s: float) -> int:
         """Wait until `index` is applied or the timeout expires, and return the applied index."""
+        ...
+
+    async def wait_for_change(self, inputs: QueryInputs, timeout_s: float) -> None:
+        """Wait until the inputs of an earlier query have changed or the timeout expires."""
         ...
 
     def status(self) -> ReplicaStatus: ...

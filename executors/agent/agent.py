@@ -3,8 +3,7 @@
 At startup, the agent scans the GPUs, reattaches to running jobs, joins the cluster and claims the machine. It then runs
 these tasks concurrently:
 
-    follow       trigger a reconciliation pass when a new Raft log entry is applied
-    pass         read the assignments, then plan and perform actions (when triggered, or on each tick)
+    pass         read the assignments, then plan and perform actions (when they or a job change, or on each tick)
     heartbeat    send job progress and node facts; each acknowledged heartbeat renews the job leases
     node         measure disk space and GPUs; delete old directories
     self-check   run a test job; the first reconciliation pass waits for the result
@@ -21,7 +20,8 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-from collections.abc import Sequence
+import time
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -41,6 +41,7 @@ from executors.agent.node_facts import NodeFactsCollector
 from executors.agent.node_programs import ProgramFailureTracker
 from executors.agent.reconcile import (
     ActionKind,
+    AgentClusterView,
     JobAction,
     JobStartLimiter,
     LocalJobPhase,
@@ -55,18 +56,17 @@ from executors.agent.state_db import StateDbError
 from executors.jobs.logs import JobLogReader
 from executors.machine.gpu.grant import AllowedGpuScanner
 from executors.machine.gpu.nvml import GpuScanner, GpuScannerWithTimeout, NvmlScanner
+from executors.pacing import compute_loop_pause_s
 from statemachine.query_inputs import InputRecorder, QueryInputs
 from statemachine.replica import ReplicaError
+from statemachine.state import State
 
 log = logging.getLogger(__name__)
 
 
-#: Ratio of the pause between reconciliation passes to the duration of a pass. It limits passes to 10% of the event
-#: loop's time.
+#: Ratio of the pause between reconciliation passes to the CPU time of a pass.
 PAUSE_FACTOR = 9
-#: Minimum pause between reconciliation passes. On a busy cluster, every Raft log entry would trigger a pass.
-MIN_PAUSE_S = 0.02
-#: The duration of a pass includes any time for which the machine was frozen or asleep.
+#: The CPU time of a pass can include a time for which the machine was frozen.
 MAX_PAUSE_S = 2.0
 #: Time that a cancelled agent waits for its disk threads, which never finish if the disk hangs.
 CANCELLED_CLOSE_S = 5.0
@@ -121,6 +121,7 @@ class Agent:
         #: The inputs of the last pass. While this is None, every Raft log entry requests another pass.
         self._view_inputs: QueryInputs | None = None
         self._last_pass_at_ms = 0
+        self._pass_cpu_s = 0.0
         self._start_limits = JobStartLimiter(resources, runtime)
         self.gpu_monitor = GpuMonitor(resources, runtime, self.gpus)
         self.node = NodeFactsCollector(resources, self.gpu_monitor)
@@ -265,7 +266,6 @@ class Agent:
         await self._kill_leftover_processes()
         self._start_limits.record_cluster_view_refresh()
         await run_until_first_done(
-            self._watch_cluster_state(),
             self._run_self_check_and_reconcile_loop(),
             self.heartbeat.run(),
             self._maintenance.run(),
@@ -289,22 +289,6 @@ class Agent:
 
     # --- Reconciliation ---
 
-    async def _watch_cluster_state(self) -> None:
-        index = 0
-        while True:
-            try:
-                applied_index = await self._replica.wait_for_index(index + 1, self.options.tick_s)
-            except ReplicaError as error:
-                log.info("event=follow_waits error=%s", error)
-                await asyncio.sleep(self.options.tick_s)
-                continue
-            if applied_index > index:
-                index = applied_index
-                if self._view_inputs is None or self._view_inputs.have_changed(self._replica.live_state()):
-                    self.events.reconcile_requested.set()
-                # Waking for every entry would cost a busy voter one handoff between threads per write.
-                await asyncio.sleep(MIN_PAUSE_S)
-
     async def _run_self_check_and_reconcile_loop(self) -> None:
         await self.self_check.run_first_check(self.heartbeat.facts)
         if refusal := self.self_check.not_ready_reason:
@@ -314,30 +298,49 @@ class Agent:
         await run_until_first_done(self._run_reconcile_loop(), self.self_check.run())
 
     async def _run_reconcile_loop(self) -> None:
+        requested = self.events.reconcile_requested
         while True:
-            start_s = self._clock.boot_s()
-            self.events.reconcile_requested.clear()
+            requested.clear()
+            applied_index = self._replica.status().applied
             await self._reconcile_once()
-            duration_s = self._clock.boot_s() - start_s
             self._last_pass_at_ms = self._clock.wall_ms()
-            await asyncio.sleep(min(max(MIN_PAUSE_S, duration_s * PAUSE_FACTOR), MAX_PAUSE_S))
-            try:
-                async with asyncio.timeout(self.options.tick_s):
-                    await self.events.reconcile_requested.wait()
-            except TimeoutError:
-                continue
+            await asyncio.sleep(min(compute_loop_pause_s(self._pass_cpu_s, PAUSE_FACTOR), MAX_PAUSE_S))
+            if not requested.is_set():
+                await run_until_first_done(requested.wait(), self._wait_for_cluster_change(applied_index))
+
+    async def _wait_for_cluster_change(self, applied_index: int) -> None:
+        """Wait for at most one tick. `applied_index` is the index at which the last pass began."""
+        try:
+            if self._view_inputs is None:
+                await self._replica.wait_for_index(applied_index + 1, self.options.tick_s)
+            else:
+                await self._replica.wait_for_change(self._view_inputs, self.options.tick_s)
+        except ReplicaError as error:
+            log.info("event=follow_waits error=%s", error)
+            await asyncio.sleep(self.options.tick_s)
+
+    @contextlib.contextmanager
+    def _count_cpu_time_of_pass(self) -> Iterator[None]:
+        start_s = time.thread_time()
+        yield
+        self._pass_cpu_s += time.thread_time() - start_s
+
+    def _build_cluster_view(self, state: State) -> tuple[AgentClusterView, QueryInputs]:
+        with self._count_cpu_time_of_pass():
+            return self._input_recorder.run_query(partial(build_agent_cluster_view, peer=self.resources.peer), state)
 
     async def _reconcile_once(self) -> None:
         """Run one reconciliation pass: read the assignments, plan and perform actions, and log them in one line."""
-        self._view_inputs = None
-        build_view = partial(build_agent_cluster_view, peer=self.resources.peer)
+        self._view_inputs, self._pass_cpu_s = None, 0.0
         try:
-            (view, inputs), index = await self._replica.read_with_index(
-                partial(self._input_recorder.run_query, build_view)
-            )
+            (view, inputs), index = await self._replica.read_with_index(self._build_cluster_view)
         except ReplicaError as error:
             log.info("event=pass_skipped error=%s", error)
             return
+        with self._count_cpu_time_of_pass():
+            self._act_on_cluster_view(view, inputs, index)
+
+    def _act_on_cluster_view(self, view: AgentClusterView, inputs: QueryInputs, index: int) -> None:
         is_stale = index < self._index
         if is_stale and not self._start_limits.describe_stale_cluster_view():
             return

@@ -38,7 +38,7 @@ class AgentOptions:
     feature_level: int = BASE_LEVEL
     #: Maximum number of concurrent job shims. 0 means twice the number of CPU slots and GPUs, but at least 32.
     max_processes: int = 0
-    starts_per_s: float = 50.0
+    starts_per_s: float = 1000.0
     progress_every_s: float = 30.0
     tick_s: float = 1.0
     upkeep_every_s: float = 5.0

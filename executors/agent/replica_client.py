@@ -8,6 +8,7 @@ from statemachine import queries
 from statemachine.commands import Command, encode_command
 from statemachine.errors import Result
 from statemachine.queries import ResolvedInput
+from statemachine.query_inputs import QueryInputs
 from statemachine.replica import Consistency, Replica, ReplicaStatus
 from statemachine.state import State
 
@@ -47,6 +48,10 @@ class ReplicaClient:
     async def wait_for_index(self, index: int, timeout_s: float) -> int:
         """Wait until a log index has been applied or the timeout passes, and return the applied index."""
         return await self._replica.wait_for(index, timeout_s)
+
+    async def wait_for_change(self, inputs: QueryInputs, timeout_s: float) -> None:
+        """Wait until the inputs of an earlier query have changed or the timeout passes."""
+        await self._replica.wait_for_change(inputs, timeout_s)
 
     async def resolve_file_holders(self, digest: str) -> ResolvedInput:
         """Look up the nodes that currently store a file."""

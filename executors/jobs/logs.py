@@ -9,19 +9,22 @@ from __future__ import annotations
 import asyncio
 import time
 from collections import deque
-from collections.abc import AsyncIterator, Collection, Generator, Iterator
+from collections.abc import AsyncIterator, Collection, Generator, Iterator, Sequence
 from contextlib import closing
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Literal
 
 from executors.jobs import error_summary
-from executors.jobs.job_dir import id_to_file_name
+from executors.jobs.job_dir import JobDir, id_to_file_name
 from executors.jobs.scratch_files import DiskUsage, delete_scratch_files, measure_disk_usage
+from executors.pacing import PollTimer
 from executors.process.kill_evidence import EVIDENCE_FILE
 from executors.process.log_files import StoredLog
 from executors.storage.file_copies import remove_tree
 from executors.text import terminal
 from executors.text.log_gaps import ROTATED_PART_MARKER, format_gap_marker, is_gap_marker
+from statemachine.schema.jobs import Job
 
 Stream = Literal["stdout", "stderr", "shim"]
 MAX_TAIL_BYTES = 1024 * 1024
@@ -31,6 +34,7 @@ TAIL_LIMIT_NOTE = "[ringrift: earlier output is omitted because of its long line
 #: Maximum number of bytes to read from a log when extracting the last lines of a failed job.
 MAX_LAST_BYTES = 16 * 1024
 CHUNK_BYTES = 64 * 1024
+MAX_FOLLOW_PAUSE_S = 0.25
 #: Number of bytes to resend if a log has been truncated between two requests.
 REPEAT_BYTES = 64 * 1024
 #: A job directory that changed within this time is measured again, because its cleanup may still be in progress.
@@ -41,6 +45,57 @@ OVERSIZED_SHARE = 1 / 16
 
 class JobLogsNotFound(Exception):  # noqa: N818
     """This node has no logs for the job, because the job ran on another node or its logs have expired."""
+
+
+@dataclass(frozen=True, slots=True)
+class JobLog:
+    """The logs in one job directory."""
+
+    folder: Path
+
+    def tail(self, stream: Stream = "stdout", lines: int = 100) -> str:
+        """Return the last lines of a log."""
+        max_bytes = min(max(lines * TAIL_BYTES_PER_LINE, MAX_TAIL_BYTES), MAX_LONG_TAIL_BYTES)
+        return tail_file(self.folder, stream, lines, max_bytes, TAIL_LIMIT_NOTE)
+
+    def search(self, stream: Stream, text: str, lines: int) -> str:
+        """Return the last lines that contain `text`, ignoring case, up to MAX_TAIL_BYTES."""
+        needle = text.casefold()
+        matches: deque[str] = deque()
+        size = 0
+        for block in _read_line_blocks(self.folder, stream):
+            content = block.decode("utf-8", "replace")
+            is_gap = is_gap_marker(block)  # The discarded output may have contained the text.
+            if needle not in content.casefold() and not is_gap:
+                continue
+            for line in content.split("\n"):
+                if needle in line.casefold() or (is_gap and line):
+                    matches.append(f"{line}\n")
+                    size += len(line) + 1
+            while len(matches) > lines or size > MAX_TAIL_BYTES:
+                size -= len(matches.popleft())
+        return "".join(matches)
+
+    async def read_all(self, stream: Stream) -> AsyncIterator[bytes]:
+        """Yield the stored log."""
+        blocks = _read_line_blocks(self.folder, stream)
+        while block := await asyncio.to_thread(next, blocks, b""):
+            yield block
+
+    async def follow(self, stream: Stream = "stdout", offset: int = 0) -> AsyncIterator[bytes]:
+        """Yield the log from `offset`, and follow new output until the job exits."""
+        folder = self.folder
+        follower = LogFollower(folder, stream, offset)
+        timer = PollTimer(MAX_FOLLOW_PAUSE_S)
+        while True:
+            # Check before reading, so that no final output is missed. A shim that was killed writes no exit record.
+            ended = (folder / "exit.json").exists() or (folder / EVIDENCE_FILE).exists()
+            with closing(follower.read_new_chunks()) as chunks:
+                for chunk in chunks:
+                    yield chunk
+            if ended or not folder.exists():
+                return
+            await asyncio.sleep(timer.compute_pause_s())
 
 
 class JobLogReader:
@@ -54,65 +109,16 @@ class JobLogReader:
         #: The disk usage of finished jobs, by the name and modification time of the job directory.
         self._disk_usage_cache: dict[tuple[str, float], DiskUsage] = {}
 
-    def find_job_directory(self, job: str) -> Path:
-        """Return the job's latest directory, by fencing token and then restart number. Raises JobLogsNotFound."""
-        prefix = id_to_file_name(job) + "-"
-        candidates: list[tuple[int, int, Path]] = []
-        for jobs in (self._jobs, *self._hosts.glob("*/jobs")):
-            if not jobs.is_dir():
-                continue
-            for entry in jobs.iterdir():
-                fence, _, restarts = entry.name.removeprefix(prefix).partition(".")
-                if entry.name.startswith(prefix) and fence.isdecimal() and (restarts or "0").isdecimal():
-                    candidates.append((int(fence), int(restarts or 0), entry))
-        if not candidates:
-            raise JobLogsNotFound(f"this node has no logs for job {job!r}; query the node that ran the job")
-        return max(candidates)[2]
+    def find_log(self, job: str, row: Job | None = None) -> JobLog:
+        """Return the log of a job's latest start. Raises JobLogsNotFound.
 
-    def tail(self, job: str, stream: Stream = "stdout", lines: int = 100) -> str:
-        """Return the last lines of a job's log. Raises JobLogsNotFound."""
-        max_bytes = min(max(lines * TAIL_BYTES_PER_LINE, MAX_TAIL_BYTES), MAX_LONG_TAIL_BYTES)
-        return tail_file(self.find_job_directory(job), stream, lines, max_bytes, TAIL_LIMIT_NOTE)
-
-    def search(self, job: str, stream: Stream, text: str, lines: int) -> str:
-        """Return the last lines that contain `text`, ignoring case, up to MAX_TAIL_BYTES. Raises JobLogsNotFound."""
-        needle = text.casefold()
-        matches: deque[str] = deque()
-        size = 0
-        for block in _read_line_blocks(self.find_job_directory(job), stream):
-            content = block.decode("utf-8", "replace")
-            is_gap = is_gap_marker(block)  # The discarded output may have contained the text.
-            if needle not in content.casefold() and not is_gap:
-                continue
-            for line in content.split("\n"):
-                if needle in line.casefold() or (is_gap and line):
-                    matches.append(f"{line}\n")
-                    size += len(line) + 1
-            while len(matches) > lines or size > MAX_TAIL_BYTES:
-                size -= len(matches.popleft())
-        return "".join(matches)
-
-    async def read_all(self, job: str, stream: Stream) -> AsyncIterator[bytes]:
-        """Yield the stored log. Raises JobLogsNotFound."""
-        blocks = _read_line_blocks(await asyncio.to_thread(self.find_job_directory, job), stream)
-        while block := await asyncio.to_thread(next, blocks, b""):
-            yield block
-
-    async def follow(
-        self, job: str, stream: Stream = "stdout", poll_s: float = 0.25, offset: int = 0
-    ) -> AsyncIterator[bytes]:
-        """Yield the log from `offset`, and follow new output until the job exits. Raises JobLogsNotFound."""
-        folder = await asyncio.to_thread(self.find_job_directory, job)
-        follower = LogFollower(folder, stream, offset)
-        while True:
-            # Check before reading, so that no final output is missed. A shim that was killed writes no exit record.
-            ended = (folder / "exit.json").exists() or (folder / EVIDENCE_FILE).exists()
-            with closing(follower.read_new_chunks()) as chunks:
-                for chunk in chunks:
-                    yield chunk
-            if ended or not folder.exists():
-                return
-            await asyncio.sleep(poll_s)
+        The job's row names the directory. A log can outlive that row, and is then searched among all directories.
+        """
+        data_dirs = [self.data_dir, *self._hosts.glob("*")]
+        folders = _derive_job_directories(data_dirs, row) if row else _search_job_directories(data_dirs, job)
+        if folder := next(folders, None):
+            return JobLog(folder)
+        raise JobLogsNotFound(f"this node has no logs for job {job!r}; query the node that ran the job")
 
     def delete_old_job_directories(self, keep: Collection[Path], max_age_s: float, max_bytes: int) -> list[Path]:
         """Delete expired job directories, and then more until the disk usage of the others fits in `max_bytes`.
@@ -165,6 +171,29 @@ class JobLogReader:
             usage_by_directory[directory] = usage
         self._disk_usage_cache = new_cache
         return usage_by_directory
+
+
+def _derive_job_directories(data_dirs: Sequence[Path], job: Job) -> Iterator[Path]:
+    """Yield the existing directories of a job, latest first. The cluster records a restart before it happens."""
+    restart_numbers = range(job.restarts.count if job.restarts else 0, -1, -1)
+    paths = (
+        JobDir(data_dir, job.job, job.fence, restarts=number).path
+        for number in restart_numbers
+        for data_dir in data_dirs
+    )
+    return filter(Path.is_dir, paths)
+
+
+def _search_job_directories(data_dirs: Sequence[Path], job: str) -> Iterator[Path]:
+    """Yield the directories of a job, latest first by fencing token and then by restart number."""
+    prefix = id_to_file_name(job) + "-"
+    candidates: list[tuple[int, int, Path]] = []
+    for data_dir in data_dirs:
+        for entry in (data_dir / "jobs").glob(f"{prefix}*"):
+            fence, _, restarts = entry.name.removeprefix(prefix).partition(".")
+            if fence.isdecimal() and (restarts or "0").isdecimal():
+                candidates.append((int(fence), int(restarts or 0), entry))
+    return (entry for _, _, entry in sorted(candidates, reverse=True))
 
 
 class LogFollower:

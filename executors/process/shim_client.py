@@ -11,11 +11,12 @@ from types import MappingProxyType
 import msgspec
 from msgspec import Struct, ValidationError, convert
 
+from executors.pacing import PollTimer
 from executors.process import control as process_control
 from executors.process import shim_files
 from executors.process.control import ProcessIdentity, is_process_alive, reap_child
 
-#: Interval for polling a shim's exit if pidfds are not available.
+#: The longest interval for polling a shim's exit if pidfds are not available.
 POLL_S = 0.25
 
 
@@ -152,9 +153,10 @@ async def wait_for_shim_exit(process: ProcessIdentity, boot_id: str) -> None:
     except ProcessLookupError:
         return
     if fd is None:
+        timer = PollTimer(POLL_S)
         while is_process_alive(process, boot_id):
             reap_child(process.pid)
-            await asyncio.sleep(POLL_S)
+            await asyncio.sleep(timer.compute_pause_s())
         reap_child(process.pid)
         return
     loop = asyncio.get_running_loop()

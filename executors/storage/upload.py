@@ -17,6 +17,7 @@ from pathlib import Path
 import httpx
 import msgspec
 
+from executors.pacing import PollTimer
 from executors.storage.active_uploads import ActiveUpload
 from executors.storage.download import write_stream_chunks
 from executors.storage.durable_files import sha256_of
@@ -143,9 +144,10 @@ class Uploader:
             return UploadOutcome.PRESENT
         cursor = UploadCursor(copy.size_bytes, CHUNK_BYTES, self._transfers.clock_s)
         while True:
+            timer = PollTimer(FETCH_POLL_S)
             while wait_for_fetch and progress.fetched_bytes > progress.received_bytes:
                 upload.done_bytes = progress.fetched_bytes
-                await asyncio.sleep(FETCH_POLL_S)  # The target does not announce the end of its download.
+                await asyncio.sleep(timer.compute_pause_s())  # The target does not announce the end of its download.
                 progress = await self._read_progress(url, copy.target)
                 if progress.stored:
                     return UploadOutcome.PRESENT

@@ -173,7 +173,7 @@ class Settings(BaseSettings):
         description="Maximum number of concurrent jobs of any kind. 0: twice the number of CPU slots and GPUs, "
         "but at least 32.",
     )
-    starts_per_s: float = Field(50.0, gt=0.0, le=10_000.0, description="Maximum number of jobs started per second.")
+    starts_per_s: float = Field(1000.0, gt=0.0, le=10_000.0, description="Maximum number of jobs started per second.")
     reserve_cpus: int | None = Field(
         None,
         ge=0,

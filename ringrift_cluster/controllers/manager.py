@@ -10,12 +10,14 @@ import asyncio
 import logging
 import time
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import NamedTuple
 from urllib.parse import quote
 
 import httpx
 
+from executors.pacing import compute_loop_pause_s
 from executors.types import TARGET_HEADER
 from ringrift_cluster.connections.probe import is_node_reachable
 from ringrift_cluster.controllers.evaluation import target_elo
@@ -32,7 +34,6 @@ from ringrift_cluster.controllers.health.faults import stop_hung_jobs
 from ringrift_cluster.controllers.health.heartbeat_batches import split_into_batches
 from ringrift_cluster.controllers.health.replacement import replace_jobs_of_unreliable_nodes
 from ringrift_cluster.controllers.health.suspect_probes import SuspectNode
-from ringrift_cluster.controllers.input_watcher import InputWatcher
 from ringrift_cluster.controllers.obstacles import find_disabled_controller
 from ringrift_cluster.controllers.rating_cache import RatingCache
 from ringrift_cluster.controllers.sizing.controller import resize_configs
@@ -89,17 +90,14 @@ MAX_BATCH_COMMANDS = 64
 MAX_BATCH_BYTES = MAX_COMMAND_BYTES
 #: How often a node that is not the leader checks whether it has become the leader.
 LEADER_POLL_INTERVAL_S = 0.25
-#: Minimum delay between two runs of a controller. On a busy cluster, its inputs change with most Raft log entries.
-MIN_PAUSE_S = 0.05
-#: Controllers run on the consensus thread, so each sleeps for `SLEEP_FACTOR` times the duration of its last run. A
-#: controller with a backlog uses the factor `BUSY_SLEEP_FACTOR` instead.
-SLEEP_FACTOR, BUSY_SLEEP_FACTOR = 29, 3
+#: Controllers run on the consensus thread, so each sleeps for a multiple of the CPU time of its last run. With smaller
+#: factors, the controllers of an overloaded leader could occupy that whole thread.
+SLEEP_FACTOR, DISPATCH_SLEEP_FACTOR, BACKLOG_SLEEP_FACTOR = 29, 11, 3
 #: A free slot waits for these controllers. They run again after their own commands, as a job may have ended meanwhile.
 DISPATCHERS = frozenset({"population", "placement"})
-#: Their sleep is limited to this time or this factor, whichever is longer. With a smaller factor, the controllers of an
-#: overloaded leader could occupy its whole consensus thread.
-DISPATCH_PAUSE_S, DISPATCH_SLEEP_FACTOR = 0.1, 11
-#: The longest durations that count for that sleep. A run includes any time for which the process was frozen.
+#: Minimum interval between two runs of the other controllers. Most of them read the jobs, but rarely have work to do.
+MIN_INTERVAL_S = 0.05
+#: The longest times that count for the sleep. They can include a time for which the machine was frozen.
 MAX_COUNTED_RUN_S, MAX_COUNTED_FIT_S = 1.0, 10.0
 #: Timeout for a probe of a suspect node through another node.
 INDIRECT_TIMEOUT_S = 5.0
@@ -119,7 +117,7 @@ class _Rejection(NamedTuple):
 class _ControllerRunResult(NamedTuple):
     #: The index of the Raft log entry with the last proposal, or of the state that was read if there was no proposal.
     log_index: int
-    duration_s: float
+    cpu_s: float
     rejections: list[_Rejection]
     command_count: int
     inputs: QueryInputs
@@ -131,9 +129,10 @@ class _ControllerRunResult(NamedTuple):
         return any(rejection.code not in STALE_STATE_CODES for rejection in self.rejections)
 
 
-def _compute_pause_s(name: str, duration_s: float) -> float:
-    pause_s = SLEEP_FACTOR * duration_s
-    return min(pause_s, max(DISPATCH_PAUSE_S, DISPATCH_SLEEP_FACTOR * duration_s)) if name in DISPATCHERS else pause_s
+def _compute_pause_s(name: str, cpu_s: float) -> float:
+    if name in DISPATCHERS:
+        return compute_loop_pause_s(cpu_s, DISPATCH_SLEEP_FACTOR)
+    return max(compute_loop_pause_s(cpu_s, SLEEP_FACTOR), MIN_INTERVAL_S)
 
 
 class ControllerManager:
@@ -148,6 +147,7 @@ class ControllerManager:
         ratings: RatingCache | None = None,
         monotonic_s: Callable[[], float] = time.monotonic,
         wall_s: Callable[[], float] = time.time,
+        thread_time_s: Callable[[], float] = time.thread_time,
     ) -> None:
         self._replica = replica
         self._http = http
@@ -155,8 +155,8 @@ class ControllerManager:
         self._ratings = ratings or RatingCache(replica, monotonic_s)
         self._monotonic_s = monotonic_s
         self._wall_s = wall_s
+        self._thread_time_s = thread_time_s
         self._input_recorder = InputRecorder()
-        self._input_watcher = InputWatcher(replica)
         #: One change wakes many controllers. In a single turn, they could delay the Raft heartbeats until an election.
         self._consensus_turn = asyncio.Lock()
         self.reports = {name: TaskReport(name) for name in (*policies, "liveness", "target_elo")}
@@ -172,7 +172,6 @@ class ControllerManager:
     async def run(self) -> None:
         """Run the controller loops until cancelled, restarting any loop that fails."""
         async with asyncio.TaskGroup() as group:
-            group.create_task(self._input_watcher.run())
             for name, (policy, every_s) in self._policies.items():
                 group.create_task(self._run_supervised(name, partial(self._run_controller_loop, name, policy, every_s)))
             group.create_task(self._run_supervised("liveness", self._run_liveness_probes))
@@ -202,16 +201,17 @@ class ControllerManager:
             self._record_run(name, run.rejections, was_skipped=run.was_paused)
             has_backlog = run.command_count >= MAX_BATCH_COMMANDS and not run.has_persistent_rejection
             if has_backlog:
-                await asyncio.sleep(max(MIN_PAUSE_S, BUSY_SLEEP_FACTOR * run.duration_s))
+                await asyncio.sleep(compute_loop_pause_s(run.cpu_s, BACKLOG_SLEEP_FACTOR))
                 continue
             # Back off after a persistent rejection: retries would fail too, and each one wakes the other controllers.
-            min_pause_s = every_s if run.has_persistent_rejection else MIN_PAUSE_S
-            await asyncio.sleep(max(min_pause_s, _compute_pause_s(name, run.duration_s)))
+            min_pause_s = every_s if run.has_persistent_rejection else 0.0
+            await asyncio.sleep(max(min_pause_s, _compute_pause_s(name, run.cpu_s)))
             if run.rejections or (run.command_count and name not in DISPATCHERS):
                 # The controller's own commands change its inputs. Waiting for a later entry prevents a busy loop.
                 await self._replica.wait_for(run.log_index + 1, every_s)
             else:
-                await self._input_watcher.wait_for_change(run.inputs, every_s)
+                with suppress(ReplicaError):  # A replica that has halted is no longer the leader.
+                    await self._replica.wait_for_change(run.inputs, every_s)
 
     def _record_run(self, name: str, rejections: Sequence[_Rejection], *, was_skipped: bool = False) -> None:
         """Record a run as failed if a command was rejected that stale state does not explain.
@@ -231,18 +231,18 @@ class ControllerManager:
         report = self.reports[name]
 
         def decide(state: State) -> tuple[bool, bool, list[Command], float]:
-            start_s = self._monotonic_s()
+            start_s = self._thread_time_s()
             enabled = state.controller(name).enabled
             paused = state.is_paused and name not in RUN_WHILE_PAUSED
             commands = policy(state) if not paused and not find_disabled_controller(state, name) else []
-            return enabled, paused, commands, min(self._monotonic_s() - start_s, MAX_COUNTED_RUN_S)
+            return enabled, paused, commands, min(self._thread_time_s() - start_s, MAX_COUNTED_RUN_S)
 
         async with self._consensus_turn:
             read_result = await self._replica.read(partial(self._input_recorder.run_query, decide))
-        (report.enabled, was_paused, commands, duration_s), inputs = read_result.value
+        (report.enabled, was_paused, commands, cpu_s), inputs = read_result.value
         index, rejections = await self._propose_commands(name, commands)
         index = max(index, read_result.index)
-        return _ControllerRunResult(index, duration_s, rejections, len(commands), inputs, was_paused)
+        return _ControllerRunResult(index, cpu_s, rejections, len(commands), inputs, was_paused)
 
     async def _propose_commands(self, name: str, commands: Sequence[Command]) -> tuple[int, list[_Rejection]]:
         """Propose commands in batches. Return the index of the last Raft log entry, or 0, and the rejections.

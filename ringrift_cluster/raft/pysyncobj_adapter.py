@@ -310,7 +310,7 @@ class VoterSyncObj(private_syncobj.SyncObj):  # type: ignore[misc]
         *,
         send: Callable[[str, dict[str, Any]], None],
         apply: Callable[[int, int, bytes], None],
-        urgent: Callable[[], bool],
+        urgent: Callable[[int], bool],
     ) -> None:
         """Initialize pysyncobj with this package's journal and callbacks.
 
@@ -356,7 +356,7 @@ class VoterSyncObj(private_syncobj.SyncObj):  # type: ignore[misc]
                 break
         if first <= last:
             state.set_append_entries_send_deadline(deadline - APPLY_S + COMMIT_BROADCAST_DELAY_S)
-        return first <= last and self._is_commit_broadcast_urgent()
+        return first <= last and self._is_commit_broadcast_urgent(first)
 
     def receive_message(self, peer: str, message: dict[str, Any]) -> None:
         self._transport._onMessageReceived(library_node(peer), message)

@@ -107,7 +107,7 @@ class VoterCore:
             self.journal,
             send=send,
             apply=apply,
-            urgent=lambda: self.proposals.has_unsent_results,
+            urgent=self._is_commit_awaited,
         )
         self.raft = self.sync_obj.state
         self.raft.applied = max(self.raft.applied, index)
@@ -157,6 +157,10 @@ class VoterCore:
         )
         self.sync_obj.append(entry, configuration=configuration)
         return self.journal.last_index
+
+    def _is_commit_awaited(self, first_index: int) -> bool:
+        """Return whether another voter waits for the entries from `first_index`, for a proposer or for an agent."""
+        return self.proposals.has_unsent_results or self.machine.state.changed_at_index["jobs"] >= first_index
 
     def replace_state(self, machine: StateMachine) -> None:
         """Replace the state machine with that of an installed snapshot."""

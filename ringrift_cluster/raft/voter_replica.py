@@ -26,6 +26,7 @@ from ringrift_cluster.raft.snapshot_store import SnapshotFile
 from ringrift_cluster.raft.voter import Voter
 from statemachine.conditions import Condition
 from statemachine.machine import StateMachine
+from statemachine.query_inputs import QueryInputs
 from statemachine.replica import (
     Busy,
     CommittedProposal,
@@ -126,21 +127,27 @@ class RaftReplica:
         return (await self.read(lambda state: state.secrets.get_values(ids))).value
 
     async def wait_for(self, index: int, timeout_s: float) -> int:
-        """Wait until `index` is applied or the timeout expires, and return the applied index. Raises Halted.
+        """Wait until `index` is applied or the timeout expires, and return the applied index. Raises Halted."""
+        await self._wait_until(lambda: self._voter.status.applied >= index, timeout_s)
+        return self._voter.status.applied
 
-        Waiting does not add a turn on the consensus thread, which matters because many callers wait for every entry.
-        """
+    async def wait_for_change(self, inputs: QueryInputs, timeout_s: float) -> None:
+        """Wait until the inputs of an earlier query have changed or the timeout expires. Raises Halted."""
+        await self._wait_until(lambda: inputs.have_changed(self._voter.machine.state), timeout_s)
+
+    async def _wait_until(self, condition: Callable[[], bool], timeout_s: float) -> None:
+        """The consensus thread checks `condition` after it has applied entries, so other entries wake no caller."""
         voter = self._voter
         reached: asyncio.Future[None] = asyncio.get_running_loop().create_future()
 
-        def check_applied() -> None:
-            if voter.status.applied >= index or voter.halted is not None:
+        def check_condition() -> None:
+            if condition() or voter.halted is not None:
                 self._thread.defer_future_result(reached, None)
 
-        subscription_id = voter.buffer.subscribe(check_applied)
+        subscription_id = voter.buffer.subscribe(check_condition)
         try:
             # Check after subscribing, because an entry applied before the subscription triggers no notification.
-            if voter.status.applied < index and voter.halted is None:
+            if not condition() and voter.halted is None:
                 async with asyncio.timeout(timeout_s):
                     await reached
         except TimeoutError:
@@ -149,7 +156,6 @@ class RaftReplica:
             voter.buffer.unsubscribe(subscription_id)
         if voter.halted is not None:
             raise Halted(voter.halted)
-        return voter.status.applied
 
     def status(self) -> ReplicaStatus:
         """Return the status as of the last turn, without waiting for the consensus thread."""

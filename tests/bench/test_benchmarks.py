@@ -126,6 +126,7 @@ def test_the_cost_of_a_write_is_compared_with_the_release(capsys: pytest.Capture
         "tests.bench.million --items 2000 --seconds 0.5",
         "tests.bench.state_machine",
         "tests.bench.api_requests",
+        "tests.bench.short_jobs --rounds 1 --jobs 10 --runs 1 --seconds 0.5",
         "tests.bench.aged_state",
         "tests.bench.aged_state --workload project --machines 10 --days 1 --followers 1",
     ],

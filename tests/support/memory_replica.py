@@ -15,6 +15,7 @@ from statemachine.entries import encode_entry
 from statemachine.errors import Rejected
 from statemachine.feature_levels import BASE_LEVEL, SUPPORTED_FEATURE_LEVEL
 from statemachine.machine import StateMachine
+from statemachine.query_inputs import QueryInputs
 from statemachine.replica import (
     CommittedProposal,
     Consistency,
@@ -136,6 +137,12 @@ class MemoryReplica:
             except TimeoutError:
                 break
         return self.machine.index
+
+    async def wait_for_change(self, inputs: QueryInputs, timeout_s: float) -> None:
+        loop = asyncio.get_running_loop()
+        deadline = loop.time() + timeout_s
+        while not inputs.have_changed(self.live_state()) and loop.time() < deadline:
+            await self.wait_for(self.machine.index + 1, deadline - loop.time())
 
     def status(self) -> ReplicaStatus:
         machine = self.machine

@@ -17,6 +17,7 @@ from executors.agent.concurrency import run_in_background, wait_for_task
 from executors.agent.replica_client import ReplicaClient
 from executors.backoff import Backoff
 from executors.machine.host import Clock
+from executors.pacing import PollTimer
 from executors.storage.errors import BlobError
 from executors.storage.upload import UploadFailed
 from statemachine.artifacts.last_copies import list_permanent_nodes_to_upload_to
@@ -234,11 +235,12 @@ class OutputUploader:
     async def _wait_for_fetch(self, output: Output, target: UploadTarget) -> None:
         upload = await self._replica.read_linearizable(self._get_reported_upload)
         started_s = reported_at_s = self._clock.boot_s()
+        timer = PollTimer(FETCH_POLL_S)
         while upload and upload.must_fetch and not await self._replica.read(self._is_cancelled):
             if self._clock.boot_s() - reported_at_s >= FETCH_SILENCE_S:
                 raise UploadFailed(f"{target.name} has not reported its download for {FETCH_SILENCE_S:g} s")
             self._raise_if_stalled(output, target, started_s)
-            await asyncio.sleep(FETCH_POLL_S)
+            await asyncio.sleep(timer.compute_pause_s())
             previous, upload = upload, await self._replica.read(self._get_reported_upload)
             if upload and upload != previous:
                 reported_at_s = self._clock.boot_s()

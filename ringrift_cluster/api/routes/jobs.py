@@ -12,7 +12,7 @@ from fastapi import Response
 from msgspec import Meta, Struct
 from starlette.responses import StreamingResponse
 
-from executors.jobs.logs import JobLogReader, JobLogsNotFound, Stream
+from executors.jobs.logs import JobLog, JobLogsNotFound, Stream
 from executors.text.log_gaps import LogPosition
 from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.api.dependencies import NODE, READ, STREAM, SUBMIT
@@ -74,30 +74,26 @@ async def get_job_log(call: RequestContext, job_id: str, query: JobLogQuery) -> 
         raise Problem(Code.INVALID, "`tail` cannot be combined with `follow` or `whole`, which return the whole log")
     if query.offset and not query.follow:
         raise Problem(Code.INVALID, "`offset` applies only with `follow`; add `follow`, or remove `offset`")
+    state = call.services.replica.live_state()  # A node serves its logs also while it cannot read the cluster state.
+    job = state.jobs.get(job_id) if state else None
     try:
-        await asyncio.to_thread(call.services.files.logs.find_job_directory, job_id)
+        log = await asyncio.to_thread(call.services.files.logs.find_log, job_id, job)
     except JobLogsNotFound:
         return await _fetch_remote_log(call, job_id, query)
-    chunks = _read_local_log(call.services.files.logs, job_id, query)
-    return StreamingResponse(chunks, media_type="text/plain; charset=utf-8")
+    return StreamingResponse(_read_local_log(log, query), media_type="text/plain; charset=utf-8")
 
 
-async def _read_local_log(logs: JobLogReader, job_id: str, query: JobLogQuery) -> AsyncIterator[bytes]:
-    try:
-        if query.follow:
-            async for chunk in logs.follow(job_id, query.stream, offset=query.offset):
-                yield chunk
-        elif query.whole:
-            async for chunk in logs.read_all(job_id, query.stream):
-                yield chunk
-        elif query.search:
-            yield (await asyncio.to_thread(logs.search, job_id, query.stream, query.search, query.tail)).encode()
-        else:
-            text = await asyncio.to_thread(logs.tail, job_id, query.stream, query.tail)
-            yield text.encode()
-    except JobLogsNotFound:
-        # The log expired between the existence check and the read.
-        return
+async def _read_local_log(log: JobLog, query: JobLogQuery) -> AsyncIterator[bytes]:
+    if query.follow:
+        async for chunk in log.follow(query.stream, query.offset):
+            yield chunk
+    elif query.whole:
+        async for chunk in log.read_all(query.stream):
+            yield chunk
+    elif query.search:
+        yield (await asyncio.to_thread(log.search, query.stream, query.search, query.tail)).encode()
+    else:
+        yield (await asyncio.to_thread(log.tail, query.stream, query.tail)).encode()
 
 
 async def _fetch_remote_log(call: RequestContext, job_id: str, query: JobLogQuery) -> ForwardedResponse:

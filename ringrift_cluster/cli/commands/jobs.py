@@ -14,6 +14,7 @@ from typing import Annotated
 from click.exceptions import Exit
 from msgspec.structs import replace
 
+from executors.pacing import PollTimer
 from ringrift_cluster.cli.core.clock import fetch_clock
 from ringrift_cluster.cli.core.command import Group
 from ringrift_cluster.cli.core.context import CliContext
@@ -39,8 +40,7 @@ app = Group(help="List, inspect, cancel and retry jobs. A job is one execution o
 #: How long `logs --follow` waits for the rest of stderr after stdout has ended.
 STDERR_GRACE_S = 5.0
 #: How often `logs --follow` checks whether a queued item has a job.
-QUEUE_POLL_INTERVAL_S = 0.5
-RESULT_POLLS, RESULT_POLL_INTERVAL_S = 10, 0.2
+RESULT_WAIT_S = 2.0
 
 
 @app.command("list")
@@ -139,9 +139,9 @@ def _resolve_job_id(client: Client, name: str, *, wait: bool = False) -> str:
         if item.jobs:
             print_notice(f"`ringrift-node logs {item.jobs[0].job}` prints the previous log")
         # A short job can start and fail between two checks, which leaves the item queued.
-        earlier_grants = item.work.grants
+        earlier_grants, timer = item.work.grants, PollTimer()
         while item.work.status == WorkStatus.PENDING and item.work.grants == earlier_grants:
-            time.sleep(QUEUE_POLL_INTERVAL_S)  # The API has no request that waits for a status change.
+            time.sleep(timer.compute_pause_s())  # The API has no request that waits for a status change.
             item = client.work(name)
     if not item.jobs:
         raise fail(f"{name} has no job: {item.why.sentence}.", EXIT_NOT_FOUND)
@@ -205,8 +205,9 @@ def print_job_log(
 
 def _wait_for_log_of_job(client: Client, job_id: str) -> None:
     """Block while a job is assigned to a node that has not created its log yet."""
+    timer = PollTimer()
     while _is_job_about_to_start(client, job_id) and _read_log_tail(client, job_id, "stdout", 0) is None:
-        time.sleep(QUEUE_POLL_INTERVAL_S)  # The API has no request that waits for a log.
+        time.sleep(timer.compute_pause_s())  # The API has no request that waits for a log.
 
 
 def _is_job_about_to_start(client: Client, job_id: str) -> bool:
@@ -219,11 +220,10 @@ def _is_job_about_to_start(client: Client, job_id: str) -> bool:
 
 def _wait_for_result_of_job(client: Client, job_id: str) -> None:
     """A log ends just before its node reports a failure. The wait is short, because a success can wait for uploads."""
+    timer = PollTimer()
     with suppress(ClientError):
-        for _ in range(RESULT_POLLS):
-            if client.job(job_id).job.actual not in LIVE_JOB:
-                return
-            time.sleep(RESULT_POLL_INTERVAL_S)  # The API has no request that waits for a job's result.
+        while client.job(job_id).job.actual in LIVE_JOB and timer.waited_s < RESULT_WAIT_S:
+            time.sleep(timer.compute_pause_s())  # The API has no request that waits for a job's result.
 
 
 def _report_failed_job(client: Client, job_id: str, work_id: str) -> None:

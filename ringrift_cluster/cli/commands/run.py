@@ -17,6 +17,7 @@ import msgspec
 from click.exceptions import Exit
 from msgspec.structs import replace
 
+from executors.pacing import PollTimer
 from executors.text.units import format_readable_duration
 from ringrift_cluster.cli.commands.run_output import CommandOutput
 from ringrift_cluster.cli.commands.work import parse_resource_needs
@@ -42,7 +43,7 @@ from statemachine.types import Needs
 EXIT_TIMED_OUT = 124
 #: The cluster did not run the command to its end, or its outcome or output is unknown. `docker run` uses the same code.
 EXIT_NOT_RUN = 125
-POLL_INTERVAL_S = 0.2
+MAX_POLL_PAUSE_S = 0.2
 #: How long a command waits before the reason is printed, and the minimum interval between two reasons.
 FIRST_NOTICE_S, NOTICE_INTERVAL_S = 2.0, 10.0
 
@@ -252,6 +253,7 @@ def _follow_command(
 ) -> CommandStatus | None:
     """Return the status of a command when it has finished, or None as soon as `should_stop` returns True."""
     notice_due_s, last_reason = time.monotonic() + FIRST_NOTICE_S, ""
+    timer = PollTimer(MAX_POLL_PAUSE_S)
     while not should_stop():
         try:
             status = client.command_status(work_id)
@@ -266,7 +268,7 @@ def _follow_command(
         if reason and reason != last_reason and time.monotonic() >= notice_due_s:
             print_notice(f"{work_id} is waiting: {replace_ids_with_names(client, reason)}")
             notice_due_s, last_reason = time.monotonic() + NOTICE_INTERVAL_S, reason
-        time.sleep(POLL_INTERVAL_S)  # The API has no request that waits for a status change.
+        time.sleep(timer.compute_pause_s())  # The API has no request that waits for a status change.
     return None
 
 

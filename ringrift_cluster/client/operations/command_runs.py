@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from executors.pacing import PollTimer
 from ringrift_cluster.client.operations.operation import OperationGroup, fill_in_missing_id, operation
 from ringrift_cluster.client.paths import build_resource_path
 from ringrift_cluster.client.session import Flow, Wait
@@ -22,9 +23,13 @@ class CommandOperations(OperationGroup):
 
     @operation
     def wait_for_command(self, work_id: str, *, poll_s: float = 0.5) -> Flow[CommandStatus]:
-        """Wait until a command has finished, and return its status. A failed command raises no exception."""
+        """Wait until a command has finished, and return its status. A failed command raises no exception.
+
+        `poll_s` is the longest pause between two requests.
+        """
+        timer = PollTimer(poll_s, self.session.read_clock)
         while True:
             status = yield from self.session.get(build_resource_path("commands", work_id), CommandStatus)
             if status.finished:
                 return status
-            yield Wait(poll_s)
+            yield Wait(timer.compute_pause_s())

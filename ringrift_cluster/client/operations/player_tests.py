@@ -6,6 +6,7 @@ import math
 from collections.abc import Callable
 from contextlib import suppress
 
+from executors.pacing import PollTimer
 from ringrift_cluster.client.errors import ClientError, OutcomeUnknown, Unavailable, Unreachable
 from ringrift_cluster.client.operations.filters import filter_operation
 from ringrift_cluster.client.operations.operation import OperationGroup, operation
@@ -66,6 +67,7 @@ class PlayerTestOperations(OperationGroup):
         # The first read must see a test that another process has just started.
         query = PlayerTestQuery(consistency=Consistency.LINEARIZABLE, progress=False)
         previous: PlayerTest | None = None
+        timer = PollTimer(POLL_INTERVAL_S, self.session.read_clock)
         while True:
             try:
                 test = yield from self._read_test(test_id, query)
@@ -87,7 +89,7 @@ class PlayerTestOperations(OperationGroup):
             if remaining_s <= 0:
                 name = previous.name if previous else test_id
                 raise TimeoutError(f"the test {name} has no verdict after {timeout_s:g} s ({last_state})")
-            yield Wait(min(POLL_INTERVAL_S, remaining_s))
+            yield Wait(min(timer.compute_pause_s(), remaining_s))
 
     def _read_test(self, test_id: str, query: PlayerTestQuery) -> Flow[PlayerTest]:
         return self.session.get(build_resource_path("tests", test_id), PlayerTest, query)

@@ -109,7 +109,7 @@ sys.path.insert(0, lib)
 from ringrift_cluster.extensions.ssh_hosts.remote import server
 server.main(root, f, sys.stdout.buffer)
 """
-#: Polling interval for a host that has running jobs.
+#: The longest polling interval for a host that has running jobs.
 POLL_INTERVAL_S = 1.0
 #: A host is considered reachable if it responded within this time.
 REACHABLE_WINDOW_S = 15.0

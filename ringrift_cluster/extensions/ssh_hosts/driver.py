@@ -29,6 +29,7 @@ from executors.machine import host
 from executors.machine.gpu.nvml import (
     GpuScanResult,
 )
+from executors.pacing import PollTimer
 from executors.process import job_cache, kill_evidence, shim_files
 from executors.process.control import ProcessIdentity
 from executors.process.linked_inputs import LINKED_INPUTS_FILE
@@ -99,6 +100,8 @@ class SshDriver:
         self._files = FileTransfer(connection.call, limits, connection.name)
         #: Running jobs, keyed by directory name.
         self._jobs: dict[str, RunningJob] = {}
+        #: Starts again with each job, so that the end of a short job is noticed promptly.
+        self._poll_timer = PollTimer(limits.poll_interval_s)
         self._tasks: set[asyncio.Task[object]] = set()
         self._superseded: RemoteError | None = None
 
@@ -123,7 +126,7 @@ class SshDriver:
                 except HostUnreachable as error:
                     await self._connection.close_and_back_off(error)
                     continue
-                poll_interval_s = self._limits.poll_interval_s if self._jobs else IDLE_POLL_S
+                poll_interval_s = self._poll_timer.compute_pause_s() if self._jobs else IDLE_POLL_S
                 pause_s = 0.0 if has_more else poll_interval_s
                 with contextlib.suppress(TimeoutError):
                     async with asyncio.timeout(pause_s):
@@ -312,6 +315,7 @@ class SshDriver:
     def _track_running_job(self, folder: Path, response: Mapping[str, Any]) -> ProcessIdentity:
         """Start polling a job whose shim the host has reported as running."""
         process = ProcessIdentity(self.boot_id, int(response["pid"]), int(response["ticks"]))
+        self._poll_timer = PollTimer(self._limits.poll_interval_s)
         self._connection.wake.set()
         return self._jobs.setdefault(folder.name, RunningJob(folder, process)).process
 

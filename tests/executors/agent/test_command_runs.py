@@ -54,7 +54,7 @@ def test_a_command_gets_its_arguments_exactly_and_only_after_its_start_is_commit
 
             missing = await run_command(node, "missing", "no-such-program")
             assert (node.cluster.work("missing").status, missing.exit_code) == ("failed", 127)
-            assert [chunk async for chunk in node.agent.logs.follow(missing.job)] == []
+            assert [chunk async for chunk in node.agent.logs.find_log(missing.job).follow()] == []
             assert not node.agent.runtime.program_failures.list_current_failures(0)
 
     run_async_test(check)

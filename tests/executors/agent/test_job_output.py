@@ -51,5 +51,5 @@ async def test_a_job_on_an_ssh_host_gets_files_with_a_limit(server: Sshd, tmp_pa
         job = site.assign_job("w", build_python_template(APPENDS_AND_FLOODS, summary=FLOOD_SUMMARY, stdio="files"))
         await site.wait_for_work_status("w")
         assert site.cluster.state.jobs[job.job].counts == {"games": 5}
-        log = read_whole_log(JobLogReader(site.data_dir).find_job_directory(job.job))
+        log = read_whole_log(JobLogReader(site.data_dir).find_log(job.job).folder)
         assert len(assert_log_shows_output(log, FLOOD_OUTPUT)) == 1

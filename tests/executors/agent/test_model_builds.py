@@ -218,7 +218,7 @@ def test_a_failed_build_names_the_player_and_becomes_the_log_of_the_job(fleet: A
         assert item.reason.startswith("player a cannot play: ")
         assert all(text in item.reason[:600] for text in (broken.commit[:10], model[:12], "a.c:1:2: error: depht"))
         assert item.reason.endswith("\n4999\n5000")
-        log = b"".join([chunk async for chunk in JobLogReader(node.one.data_dir).follow("match.1")])
+        log = b"".join([chunk async for chunk in JobLogReader(node.one.data_dir).find_log("match.1").follow()])
         assert b"error: depht\n1\n2\n" in log
 
     fleet(go)

@@ -32,14 +32,14 @@ def folder(data: Path, name: str, stdout: str = "", ended_s: float | None = None
 
 def test_the_last_lines_are_shown(tmp_path: Path) -> None:
     folder(tmp_path, "a.1-3", "".join(f"line {i}\n" for i in range(1000)))
-    assert JobLogReader(tmp_path).tail("a.1", lines=2) == "line 998\nline 999\n"
-    assert JobLogReader(tmp_path).tail("a.1", lines=0) == ""
+    assert JobLogReader(tmp_path).find_log("a.1").tail(lines=2) == "line 998\nline 999\n"
+    assert JobLogReader(tmp_path).find_log("a.1").tail(lines=0) == ""
 
 
 def test_a_tail_reaches_into_the_older_half(tmp_path: Path) -> None:
     path = folder(tmp_path, "a.1-3", "new\n")
     (path / "stdout.log.1").write_text("older\nold\n")
-    assert JobLogReader(tmp_path).tail("a.1", lines=2) == "old\nnew\n"
+    assert JobLogReader(tmp_path).find_log("a.1").tail(lines=2) == "old\nnew\n"
 
 
 def test_following_marks_the_rotated_part_of_an_earlier_release_and_resumes_exactly(tmp_path: Path) -> None:
@@ -58,13 +58,13 @@ def test_following_marks_the_rotated_part_of_an_earlier_release_and_resumes_exac
 def test_a_job_with_slashes_has_a_folder_and_the_highest_fence_wins(tmp_path: Path) -> None:
     folder(tmp_path, "x%2Fy.1-9", "nine\n")
     folder(tmp_path, "x%2Fy.1-10", "ten\n")
-    assert JobLogReader(tmp_path).tail("x/y.1") == "ten\n"
+    assert JobLogReader(tmp_path).find_log("x/y.1").tail() == "ten\n"
 
 
 def test_a_job_that_was_never_here_is_named(tmp_path: Path) -> None:
     folder(tmp_path, "a.11-3")
     with pytest.raises(JobLogsNotFound, match=r"a\.1"):
-        JobLogReader(tmp_path).tail("a.1")
+        JobLogReader(tmp_path).find_log("a.1").tail()
 
 
 def test_following_shows_everything_until_the_attempt_has_ended(tmp_path: Path) -> None:
@@ -72,7 +72,7 @@ def test_following_shows_everything_until_the_attempt_has_ended(tmp_path: Path) 
 
     async def go() -> bytes:
         seen = b""
-        async for chunk in JobLogReader(tmp_path).follow("a.1", poll_s=0.01):
+        async for chunk in JobLogReader(tmp_path).find_log("a.1").follow():
             seen += chunk
             if seen == b"one\n":
                 with (path / "stdout.log").open("a") as file:
@@ -169,7 +169,7 @@ def test_log_truncated_while_unread_repeats_only_its_tail(tmp_path: Path) -> Non
     folder(tmp_path, "a.1-3", "x" * (REPEAT_BYTES + 10) + "end\n", ended_s=1.0)
 
     async def rest(offset: int) -> bytes:
-        return b"".join([chunk async for chunk in JobLogReader(tmp_path).follow("a.1", offset=offset)])
+        return b"".join([chunk async for chunk in JobLogReader(tmp_path).find_log("a.1").follow(offset=offset)])
 
     assert asyncio.run(rest(REPEAT_BYTES + 10)) == b"end\n"
     assert asyncio.run(rest(10 * REPEAT_BYTES)) == b"x" * (REPEAT_BYTES - 4) + b"end\n"
@@ -187,7 +187,7 @@ def test_final_output_has_no_colors_and_one_line_per_progress_bar(tmp_path: Path
 def test_a_long_tail_says_if_it_has_fewer_lines(tmp_path: Path, line_bytes: int, is_complete: bool) -> None:
     line, line_count = "x" * (line_bytes - 1) + "\n", 2_000_000 // line_bytes
     folder(tmp_path, "a.1-3", line * (line_count + 1))
-    text = JobLogReader(tmp_path).tail("a.1", lines=line_count)
+    text = JobLogReader(tmp_path).find_log("a.1").tail(lines=line_count)
     lines = text.removeprefix(TAIL_LIMIT_NOTE).splitlines(keepends=True)
     assert set(lines) == {line}
     assert (len(lines) == line_count, text.startswith(TAIL_LIMIT_NOTE)) == (is_complete, not is_complete)
@@ -196,10 +196,10 @@ def test_a_long_tail_says_if_it_has_fewer_lines(tmp_path: Path, line_bytes: int,
 async def test_following_ends_after_a_shim_was_killed(tmp_path: Path) -> None:
     (folder(tmp_path, "a.1-3", "last\n") / EVIDENCE_FILE).write_text("{}")
     async with asyncio.timeout(60):
-        assert [chunk async for chunk in JobLogReader(tmp_path).follow("a.1")] == [b"last\n"]
+        assert [chunk async for chunk in JobLogReader(tmp_path).find_log("a.1").follow()] == [b"last\n"]
 
 
 def test_a_search_shows_the_gaps_that_it_could_not_search(tmp_path: Path) -> None:
     write_log(tmp_path / "jobs/a.1-3", b"needle 1\n" + b"noise\n" * 1_000 + b"needle 2\n", max_bytes=1_000)
-    marker, match = JobLogReader(tmp_path).search("a.1", "stdout", "needle", 10).splitlines(keepends=True)
+    marker, match = JobLogReader(tmp_path).find_log("a.1").search("stdout", "needle", 10).splitlines(keepends=True)
     assert (is_gap_marker(marker.encode()), match) == (True, "needle 2\n")

@@ -10,7 +10,7 @@ from typing import Any, cast
 import httpx
 import pytest
 
-from ringrift_cluster.controllers import input_watcher, manager
+from ringrift_cluster.controllers import manager
 from ringrift_cluster.controllers.manager import ControllerManager
 from statemachine.commands import Command
 from statemachine.commands.cluster import PauseCluster
@@ -26,8 +26,7 @@ from tests.support.waiting import wait_until_async
 @pytest.fixture(autouse=True)
 def _in_haste(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(manager, "LEADER_POLL_INTERVAL_S", 0.001)
-    monkeypatch.setattr(manager, "MIN_PAUSE_S", 0.001)
-    monkeypatch.setattr(input_watcher, "MIN_CHECK_INTERVAL_S", 0.0)
+    monkeypatch.setattr(manager, "MIN_INTERVAL_S", 0.001)
 
 
 async def proposals(commands: Sequence[Command]) -> tuple[MemoryReplica, ControllerManager, list[Sequence[bytes]]]:
@@ -162,7 +161,11 @@ async def test_controllers_continue_after_the_process_was_frozen_during_a_run(mo
     times_s = itertools.count(step=600)
     async with httpx.AsyncClient() as http:
         controllers = ControllerManager(
-            MemoryReplica(), http=http, policies={"test": (lambda state: [], 0.001)}, monotonic_s=lambda: next(times_s)
+            MemoryReplica(),
+            http=http,
+            policies={"test": (lambda state: [], 0.001)},
+            monotonic_s=times_s.__next__,
+            thread_time_s=times_s.__next__,
         )
         task = asyncio.create_task(controllers.run())
         await wait_until_async(lambda: all(controllers.reports[name].rounds > 1 for name in ("test", "target_elo")))
@@ -183,12 +186,23 @@ async def test_a_dispatcher_sees_changes_that_precede_the_commit_of_its_commands
     assert list(replica.machine.state.work) == ["w0", "w1", "w2"]
 
 
-@pytest.mark.parametrize(
-    ("name", "duration_s", "pause_s"),
-    [("placement", 0.001, 0.029), ("placement", 0.008, 0.1), ("population", 0.5, 5.5), ("rating", 0.03, 0.87)],
-)
-def test_free_slots_wait_little_for_a_dispatcher(name: str, duration_s: float, pause_s: float) -> None:
-    assert manager._compute_pause_s(name, duration_s) == pytest.approx(pause_s)
+@pytest.mark.parametrize("name", sorted(manager.DISPATCHERS))
+async def test_a_free_slot_waits_neither_for_a_fixed_time_nor_for_a_busy_machine(
+    name: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(manager, "MIN_INTERVAL_S", 600.0)
+    replica, wall_times_s = MemoryReplica(), itertools.count(step=600)
+
+    def add_next_item(state: State) -> list[Command]:
+        return [AddWork(f"w{len(state.work)}", "selfplay")] if len(state.work) < 20 else []
+
+    async with httpx.AsyncClient() as http:
+        policies = {name: (add_next_item, 600.0)}
+        controllers = ControllerManager(replica, http=http, policies=policies, monotonic_s=wall_times_s.__next__)
+        task = asyncio.create_task(controllers.run())
+        await wait_until_async(lambda: len(replica.machine.state.work) == 20)
+        task.cancel()
+    assert controllers.commands == 20
 
 
 @pytest.mark.parametrize("duration_s", [0.001, 0.01, 0.1, 1.0])

@@ -25,7 +25,7 @@ class Policies(ControllerManager):
     def __init__(
         self, voter: VoterMachine, world: World, replica: RaftReplica, http: httpx.AsyncClient, clock: Clock
     ) -> None:
-        super().__init__(replica, http=http, monotonic_s=clock, wall_s=clock)
+        super().__init__(replica, http=http, monotonic_s=clock, wall_s=clock, thread_time_s=clock)
         self._voter = voter
         self._world = world
 

@@ -167,7 +167,8 @@ def _scale_down_constants() -> Iterator[None]:
         # Limit an append to a few entries, so that catching up takes several appends.
         patch.object(pysyncobj_adapter, "APPEND_BYTES", 8 * 1024),
         # Controller passes slow down the simulation, and a few per second are enough.
-        patch.object(manager, "MIN_PAUSE_S", 0.3),
+        patch.object(manager, "_compute_pause_s", lambda name, cpu_s: 0.3),
+        patch.object(manager, "compute_loop_pause_s", lambda cpu_s, factor: 0.3),
         patch.object(manager, "MAX_BATCH_COMMANDS", 4),
         # Exercise both snapshot paths: large tables that change during the write, and small tables copied as lists.
         patch.object(table_copies, "LARGE_TABLE_ROWS", 5),

@@ -13,6 +13,7 @@ from executors.agent.runner.steps.step import JobContext, JobOutcome, JobStartEr
 from executors.agent.runner.steps.stop_requests import JobPreparationCancelled
 from executors.jobs.error_summary import PEER_ERROR
 from executors.machine.gang_network import find_interface_address
+from executors.pacing import PollTimer
 from executors.results.outcome import Failure, Success
 from statemachine.commands.gangs import ReportMemberReady
 from statemachine.errors import Rejected
@@ -20,8 +21,8 @@ from statemachine.replica import ReplicaError
 from statemachine.schema.jobs import Desired, Job
 from statemachine.settings.templates import Template
 
-#: Minimum pause between two checks of a member's row. On a busy cluster, every Raft log entry would trigger one.
-MIN_PAUSE_S = 0.05
+#: The longest pause between two checks of a member's row. Without one, every Raft log entry would trigger a check.
+MAX_PAUSE_S = 0.05
 #: How long a member that has lost its connection waits for another member to report the cause.
 PEER_ERROR_DELAY_S = 15.0
 
@@ -69,13 +70,14 @@ async def _wait_for_other_members(runner: JobContext) -> Job:
 async def _wait_for_job(runner: JobContext, condition: Callable[[Job], bool]) -> Job:
     """Return this member's row once the row meets a condition."""
     resources, name = runner.resources, runner.job.job
+    timer = PollTimer(MAX_PAUSE_S)
     while True:
         with contextlib.suppress(ReplicaError):
             job, index = await resources.replica.read_with_index(lambda state: state.jobs.get(name))
             if job is not None and condition(job):
                 return job
             await resources.replica.wait_for_index(index + 1, resources.options.tick_s)
-        await asyncio.sleep(MIN_PAUSE_S)
+        await asyncio.sleep(timer.compute_pause_s())
 
 
 def copy_template_without_outputs(template: Template) -> Template:

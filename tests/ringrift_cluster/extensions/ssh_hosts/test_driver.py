@@ -45,7 +45,7 @@ async def test_a_job_on_a_host_completes_and_its_files_are_here_under_the_gatewa
         code = "import sys; print(len(open('inputs/model').read()), flush=True)\n" + GAMES
         job = one.assign_job("w1", build_python_template(code), inputs=(Input("model", digest),))
         await one.wait_for_work_status("w1")
-        assert "800000" in JobLogReader(one.data_dir).tail(job.job)
+        assert "800000" in JobLogReader(one.data_dir).find_log(job.job).tail()
         (output,) = one.cluster.state.jobs[job.job].outputs
         assert one.blobs.path(output.digest).read_bytes() == b"five games of " + job.job.encode()
         await wait_until_async(lambda: one.cluster.state.artifacts[output.digest].holders == ("gate",))
@@ -58,7 +58,7 @@ async def test_a_result_survives_the_output_that_a_host_discards(server: Sshd, t
         job = one.assign_job("w1", build_python_template(FLOODS_AFTER_RESULT, summary=FLOOD_SUMMARY))
         await one.wait_for_work_status("w1")
         assert one.cluster.state.jobs[job.job].counts == {"games": 5}
-        log = read_whole_log(JobLogReader(one.data_dir).find_job_directory(job.job))
+        log = read_whole_log(JobLogReader(one.data_dir).find_log(job.job).folder)
         assert len(assert_log_shows_output(log, FLOOD_OUTPUT)) == 1
 
 

@@ -52,7 +52,7 @@ async def test_interrupted_upload_resumes_on_the_next_connection(server: Sshd, t
         code = "import hashlib; print(hashlib.sha256(open('inputs/model','rb').read()).hexdigest())\n" + GAMES
         job = one.assign_job("w1", build_python_template(code), inputs=(Input("model", digest),))
         await one.wait_for_work_status("w1")
-        assert digest in JobLogReader(one.data_dir).tail(job.job)
+        assert digest in JobLogReader(one.data_dir).find_log(job.job).tail()
         assert one.proxy.cuts == 1
 
 
@@ -70,7 +70,7 @@ open("result.json", "w").write(json.dumps({"counts": {"games": 1}, "outputs": [{
         job = one.assign_job("w1", build_python_template(code))
         await one.wait_for_work_status("w1")
         (output,) = one.cluster.state.jobs[job.job].outputs
-        assert output.digest in JobLogReader(one.data_dir).tail(job.job)
+        assert output.digest in JobLogReader(one.data_dir).find_log(job.job).tail()
         assert hashlib.sha256(one.blobs.path(output.digest).read_bytes()).hexdigest() == output.digest
         assert one.proxy.cuts == 1
 

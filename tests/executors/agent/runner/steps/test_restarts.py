@@ -62,7 +62,7 @@ async def test_program_that_succeeds_after_two_restarts_counts_once(tmp_path: Pa
         assert count_recorded_failures(one.cluster.state.peers["n1"]) == 0
         status = one.agent.status()
         assert (status.started, status.restarted, status.completed, status.failed) == (1, 2, 1, 0)
-        assert JobLogReader(tmp_path).tail("w.1") == "start 3\n"
+        assert JobLogReader(tmp_path).find_log("w.1").tail() == "start 3\n"
         await wait_until_async(lambda: not one.agent.runners)
         assert not one.agent.resources.state_db.list_job_records()
 
