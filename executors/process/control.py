@@ -19,7 +19,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from executors.process import job_cache, job_processes, program_start, shim, shim_files, short_tmpdir, tree_commit
+from executors.process import job_cache, job_processes, program_start, run_shim, shim, shim_files, short_tmpdir, tree_commit
 from executors.storage.file_copies import ProgramNotInstalled, build_uv_variables, copy_tree
 
 #: The soft limit on open files when this process started. A node raises its own limit, but jobs get the original.
@@ -29,7 +29,7 @@ PIDFD_OPEN_SYSCALL = 434
 #: Time allowed for a shim to kill its job.
 SHIM_KILL_TIMEOUT_S = 5.0
 #: The command that runs `shim`. File names and arguments use UTF-8 regardless of the machine's locale.
-SHIM = (sys.executable, "-X", "utf8", "-I", "-S", shim.__file__)
+SHIM = (sys.executable, "-X", "utf8", "-I", "-S", run_shim.__file__)
 #: The environment variable that marks a shim with its job directory. Do not rename it: after an upgrade, the agent uses
 #: it to find shims that an earlier release started.
 SHIM_VARIABLE = "RINGRIFT_KEEPER"

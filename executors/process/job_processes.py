@@ -1,7 +1,7 @@
 """Finds and kills the processes of a job. The shim imports this module, so its rules apply here too."""
 
 # pathlib would double the shim's start-up time.
-# ruff: noqa: PTH123, PTH208
+# ruff: noqa: PTH123
 
 from __future__ import annotations
 
@@ -36,24 +36,32 @@ def read_proc_stat(pid: int) -> tuple[str, int] | None:
     return (fields[0].decode(), int(fields[19])) if len(fields) > 19 else None
 
 
-def find_job_pids(job_dir: str, name: str = "RINGRIFT_JOB_DIR") -> list[int]:
-    """Return the PIDs of processes, in any process group, whose environment variable `name` is the job directory."""
+def list_processes() -> frozenset[tuple[int, int]]:
+    """Return the PID and the inode in /proc of each process. A process that reuses a PID has another inode."""
+    try:
+        with os.scandir("/proc") as entries:
+            return frozenset((int(entry.name), entry.inode()) for entry in entries if entry.name.isdigit())
+    except OSError:
+        return frozenset()
+
+
+def find_job_pids(
+    job_dir: str, name: str = "RINGRIFT_JOB_DIR", older_processes: frozenset[tuple[int, int]] = frozenset()
+) -> list[int]:
+    """Return the PIDs of processes, in any process group, whose environment variable `name` is the job directory.
+
+    `older_processes` existed before the job. They are skipped, because reading every environment is slow.
+    """
     marker = f"{name}=".encode() + os.fsencode(job_dir)
     pids = []
-    try:
-        entries = os.listdir("/proc")
-    except OSError:
-        return []
-    for entry in entries:
-        if not entry.isdigit():
-            continue
+    for pid, _ in sorted(list_processes() - older_processes):
         try:
-            with open(f"/proc/{entry}/environ", "rb") as file:
+            with open(f"/proc/{pid}/environ", "rb") as file:
                 environment = file.read()
         except OSError:
             continue
         if marker in environment.split(b"\0"):
-            pids.append(int(entry))
+            pids.append(pid)
     return pids
 
 
@@ -66,9 +74,10 @@ def become_subreaper() -> None:
     if sys.platform != "linux":
         return
     try:
-        import ctypes  # Imported lazily, because the import takes 1 to 2 ms.
-
-        ctypes.CDLL(None).prctl(PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
+        # This is the core of `ctypes`, whose own import takes several milliseconds.
+        _ctypes = __import__("_ctypes")
+        prctl = _ctypes.dlsym(_ctypes.dlopen(None), "prctl")
+        _ctypes.call_function(prctl, (PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0))
     except (ImportError, OSError, AttributeError):
         pass  # ctypes or prctl is unavailable. Orphans can still be found by their environment.
 
@@ -108,12 +117,12 @@ def signal_process_group(pgid: int, number: int) -> bool:
     return True
 
 
-def kill_process_group(pgid: int, job_dir: str) -> bool:
+def kill_process_group(pgid: int, job_dir: str, older_processes: frozenset[tuple[int, int]] = frozenset()) -> bool:
     """Kill the process group and any job processes that left it. Return False if any remain after `KILL_TIMEOUT_S`."""
     deadline = boot_clock.seconds_since_boot() + KILL_TIMEOUT_S
     while True:
         any_alive = signal_process_group(pgid, signal.SIGKILL) if pgid else False
-        for pid in find_job_pids(job_dir):
+        for pid in find_job_pids(job_dir, older_processes=older_processes):
             any_alive = True
             try:
                 os.kill(pid, signal.SIGKILL)

@@ -1,7 +1,7 @@
 """The shim, which supervises one job: it starts the job's process, enforces the lease and records the exit status.
 
-    python -X utf8 -I -S shim.py JOB_DIR                 runs the job
-    python -X utf8 -I -S shim.py JOB_DIR PROGRAM ...     runs another command in the job's environment
+    python -X utf8 -I -S run_shim.py JOB_DIR               runs the job
+    python -X utf8 -I -S run_shim.py JOB_DIR PROGRAM ...   runs another command in the job's environment
 
     order.json   read once        argv, env, cwd, nice, cpus, open_files, grace_s, stop_target, margin_s, max_log_bytes,
                                   log_keywords, stdio, short_tmpdir, cache_lock, outputs, result, verdict_codes,
@@ -28,11 +28,10 @@ modules are also uploaded to SSH hosts, so they must run on Python 3.8.
 """
 
 # pathlib would double the start-up time.
-# ruff: noqa: PTH120, PTH123
+# ruff: noqa: PTH123
 
 from __future__ import annotations
 
-import json
 import os
 import signal
 import sys
@@ -52,12 +51,12 @@ if TYPE_CHECKING or __package__:
         oom_kills,
         program_start,
         shim_files,
+        shim_json,
         shim_watchdog,
         short_tmpdir,
         stop_signals,
     )
 else:
-    sys.path.append(os.path.dirname(__file__))  # The option -I leaves the script's directory out of the path.
     import boot_clock
     import job_output
     import job_processes
@@ -66,6 +65,7 @@ else:
     import oom_kills
     import program_start
     import shim_files
+    import shim_json
     import shim_watchdog
     import short_tmpdir
     import stop_signals
@@ -253,6 +253,7 @@ def main(job_dir: str) -> int:
     sampler = memory_samples.MemorySampler(job_dir, order)
     sampler.poll(started_at, guard.pid)
     job_processes.become_subreaper()
+    older_processes = job_processes.list_processes()
     tmpdir = program_start.shorten_tmpdir(order, job_dir)
     try:
         pid = program_start.start_job_process(order, output)
@@ -261,7 +262,8 @@ def main(job_dir: str) -> int:
         output.close()
     else:
         ticks = (job_processes.read_proc_stat(pid) or ("", 0))[1]
-        shim_files.write_atomically(f"{job_dir}/pids.json", json.dumps({"pid": pid, "pgid": pid, "ticks": ticks}))
+        pids = {"pid": pid, "pgid": pid, "ticks": ticks}
+        shim_files.write_atomically(f"{job_dir}/pids.json", shim_json.encode(pids))
         cleanup = ExitCleanup(order, job_dir, reader, guard, output)
         status, cause = supervise_job_process(order, job_dir, pid, reader, guard, output, tmpdir, sampler, cleanup)
         record["oom_kills"] = max(oom_kills.read_oom_kill_count() - earlier_oom_kills, 0)
@@ -271,7 +273,7 @@ def main(job_dir: str) -> int:
         killed = code in (-signal.SIGKILL, 128 + signal.SIGKILL)
         record["oom"] = killed and cause == "exited" and record["oom_kills"] > 0
         job_processes.kill_adopted_processes(boot_clock.seconds_since_boot() + job_processes.KILL_TIMEOUT_S, guard.pid)
-        if not job_processes.kill_process_group(pid, job_dir):
+        if not job_processes.kill_process_group(pid, job_dir, older_processes):
             record["error"] = "some of the job's processes were still running after SIGKILL"
         record["killed_writers"] = cleanup.leftovers.list_unfinished_outputs()
         if note := cleanup.leftovers.describe_kill():
@@ -297,7 +299,5 @@ def exec_command_in_job_environment(job_dir: str, argv: list[str]) -> int:
     return NOT_STARTED
 
 
-if __name__ == "__main__":
-    if sys.argv[2:]:
-        sys.exit(exec_command_in_job_environment(sys.argv[1], sys.argv[2:]))
-    sys.exit(main(sys.argv[1]))
+def run_command_line(job_dir: str, argv: list[str]) -> int:
+    return exec_command_in_job_environment(job_dir, argv) if argv else main(job_dir)

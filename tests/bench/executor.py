@@ -35,7 +35,7 @@ from executors.agent.reconcile import LocalJob, LocalJobPhase, StartCapacity, bu
 from executors.agent.resources import NodeIdentity, open_node_resources
 from executors.machine.disk_floor import FreeSpaceThreshold
 from executors.machine.host import boot_id
-from executors.process import boot_clock, shim, shim_client
+from executors.process import boot_clock, run_shim, shim_client
 from executors.process import control as process_control
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.peers import JoinPeer
@@ -101,7 +101,7 @@ async def measure(starts: int, jobs: int, data: Path) -> None:
             (folder / "pids.json").stat().st_mtime - (time.time() - boot_clock.seconds_since_boot() + placed)
         )
         empty.append(program_s("-c", "pass"))
-        idle.append(program_s(shim.__file__, "/nonexistent"))
+        idle.append(program_s(run_shim.__file__, "/nonexistent"))
     print(f"interpreter     {quantiles(empty)}")
     print(f"idle shim     {quantiles(idle)}")
     print(f"start, shim   {quantiles(to_shim)}")

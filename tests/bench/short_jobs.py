@@ -41,6 +41,8 @@ WORKER_COUNT = 50
 WORKER_JOB_S, WORKER_HEARTBEAT_S = 2.0, 1.0
 #: The simulated workers learn of their jobs from one request per interval.
 WORKER_POLL_S = 0.2
+#: The default limit of a queue. These items last for 40 seconds.
+LEADER_ITEM_COUNT = 1_000
 BATCH_SIZE = 200
 
 Figures = dict[str, float]
@@ -161,7 +163,7 @@ class SimulatedWorkers:
 
 def measure_leader(release: Release, duration_s: float) -> Figures:
     with run_single_node(release, 0) as leader:
-        queue_items(leader, "item", 1_000 + round(duration_s * WORKER_COUNT / WORKER_JOB_S))
+        queue_items(leader, "item", LEADER_ITEM_COUNT)
         workers = SimulatedWorkers(leader)
         thread = threading.Thread(target=workers.run)
         thread.start()
