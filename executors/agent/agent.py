@@ -56,7 +56,7 @@ from executors.agent.state_db import StateDbError
 from executors.jobs.logs import JobLogReader
 from executors.machine.gpu.grant import AllowedGpuScanner
 from executors.machine.gpu.nvml import GpuScanner, GpuScannerWithTimeout, NvmlScanner
-from executors.pacing import compute_loop_pause_s
+from executors.pacing import LoopTimer
 from statemachine.query_inputs import InputRecorder, QueryInputs
 from statemachine.replica import ReplicaError
 from statemachine.state import State
@@ -66,6 +66,8 @@ log = logging.getLogger(__name__)
 
 #: Ratio of the pause between reconciliation passes to the CPU time of a pass.
 PAUSE_FACTOR = 9
+#: The longest pause of an agent that has had nothing to do for a while. The jobs of other nodes also trigger passes.
+MAX_IDLE_PAUSE_S = 0.02
 #: The CPU time of a pass can include a time for which the machine was frozen.
 MAX_PAUSE_S = 2.0
 #: Time that a cancelled agent waits for its disk threads, which never finish if the disk hangs.
@@ -122,6 +124,7 @@ class Agent:
         self._view_inputs: QueryInputs | None = None
         self._last_pass_at_ms = 0
         self._pass_cpu_s = 0.0
+        self._pass_timer = LoopTimer(MAX_IDLE_PAUSE_S)
         self._start_limits = JobStartLimiter(resources, runtime)
         self.gpu_monitor = GpuMonitor(resources, runtime, self.gpus)
         self.node = NodeFactsCollector(resources, self.gpu_monitor)
@@ -300,11 +303,13 @@ class Agent:
     async def _run_reconcile_loop(self) -> None:
         requested = self.events.reconcile_requested
         while True:
+            if requested.is_set():
+                self._pass_timer.record_action()  # A job has ended, so its successor may follow at once.
             requested.clear()
             applied_index = self._replica.status().applied
             await self._reconcile_once()
             self._last_pass_at_ms = self._clock.wall_ms()
-            await asyncio.sleep(min(compute_loop_pause_s(self._pass_cpu_s, PAUSE_FACTOR), MAX_PAUSE_S))
+            await asyncio.sleep(min(self._pass_timer.compute_pause_s(self._pass_cpu_s, PAUSE_FACTOR), MAX_PAUSE_S))
             if not requested.is_set():
                 await run_until_first_done(requested.wait(), self._wait_for_cluster_change(applied_index))
 
@@ -377,6 +382,7 @@ class Agent:
             actions = [a for a in actions if a.kind is ActionKind.RELEASE and (a.job, a.fence) not in self.runners]
         if not actions:
             return
+        self._pass_timer.record_action()
         try:
             self.resources.state_db.record_log_index(index)
         except StateDbError as error:

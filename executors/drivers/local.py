@@ -127,8 +127,11 @@ class LocalDriver:
         return await run_in_thread_pool(self._disk, process_control.kill_leftover_processes, folder, self.boot_id)
 
     async def collect_outputs(self, folder: Path, template: Template) -> None:
-        await run_in_thread_pool(self._disk, shim_client.kill_leftover_processes, folder, self.boot_id)
-        await run_in_thread_pool(self._disk, kill_evidence.record_kill_evidence, folder)
+        def clean_up_after_shim() -> None:
+            shim_client.kill_leftover_processes(folder, self.boot_id)
+            kill_evidence.record_kill_evidence(folder)
+
+        await run_in_thread_pool(self._disk, clean_up_after_shim)
 
     async def discard_checkpoint(self, folder: JobDir) -> None:
         pass

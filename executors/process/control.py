@@ -19,7 +19,16 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from executors.process import job_cache, job_processes, program_start, run_shim, shim, shim_files, short_tmpdir, tree_commit
+from executors.process import (
+    job_cache,
+    job_processes,
+    program_start,
+    run_shim,
+    shim,
+    shim_files,
+    short_tmpdir,
+    tree_commit,
+)
 from executors.storage.file_copies import ProgramNotInstalled, build_uv_variables, copy_tree
 
 #: The soft limit on open files when this process started. A node raises its own limit, but jobs get the original.

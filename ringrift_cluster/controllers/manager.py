@@ -17,7 +17,7 @@ from urllib.parse import quote
 
 import httpx
 
-from executors.pacing import compute_loop_pause_s
+from executors.pacing import LoopTimer
 from executors.types import TARGET_HEADER
 from ringrift_cluster.connections.probe import is_node_reachable
 from ringrift_cluster.controllers.evaluation import target_elo
@@ -95,8 +95,9 @@ LEADER_POLL_INTERVAL_S = 0.25
 SLEEP_FACTOR, DISPATCH_SLEEP_FACTOR, BACKLOG_SLEEP_FACTOR = 29, 11, 3
 #: A free slot waits for these controllers. They run again after their own commands, as a job may have ended meanwhile.
 DISPATCHERS = frozenset({"population", "placement"})
-#: Minimum interval between two runs of the other controllers. Most of them read the jobs, but rarely have work to do.
-MIN_INTERVAL_S = 0.05
+#: The longest pause of a controller that has had nothing to do for a while. On a busy cluster, its inputs change with
+#: most Raft log entries.
+MAX_IDLE_PAUSE_S, MAX_IDLE_DISPATCH_PAUSE_S = 0.25, 0.05
 #: The longest times that count for the sleep. They can include a time for which the machine was frozen.
 MAX_COUNTED_RUN_S, MAX_COUNTED_FIT_S = 1.0, 10.0
 #: Timeout for a probe of a suspect node through another node.
@@ -127,12 +128,6 @@ class _ControllerRunResult(NamedTuple):
     def has_persistent_rejection(self) -> bool:
         """Whether a command was rejected for a reason other than slightly stale state."""
         return any(rejection.code not in STALE_STATE_CODES for rejection in self.rejections)
-
-
-def _compute_pause_s(name: str, cpu_s: float) -> float:
-    if name in DISPATCHERS:
-        return compute_loop_pause_s(cpu_s, DISPATCH_SLEEP_FACTOR)
-    return max(compute_loop_pause_s(cpu_s, SLEEP_FACTOR), MIN_INTERVAL_S)
 
 
 class ControllerManager:
@@ -185,7 +180,9 @@ class ControllerManager:
         return status.role == "leader" and status.ready
 
     async def _run_controller_loop(self, name: str, policy: Policy, every_s: float) -> None:
-        report = self.reports[name]
+        report, is_dispatcher = self.reports[name], name in DISPATCHERS
+        factor = DISPATCH_SLEEP_FACTOR if is_dispatcher else SLEEP_FACTOR
+        timer = LoopTimer(MAX_IDLE_DISPATCH_PAUSE_S if is_dispatcher else MAX_IDLE_PAUSE_S, self._monotonic_s)
         while True:
             if not self._is_leader():
                 report.mark_idle()
@@ -199,14 +196,16 @@ class ControllerManager:
                 await asyncio.sleep(LEADER_POLL_INTERVAL_S)
                 continue
             self._record_run(name, run.rejections, was_skipped=run.was_paused)
+            if run.command_count > len(run.rejections):
+                timer.record_action()
             has_backlog = run.command_count >= MAX_BATCH_COMMANDS and not run.has_persistent_rejection
             if has_backlog:
-                await asyncio.sleep(compute_loop_pause_s(run.cpu_s, BACKLOG_SLEEP_FACTOR))
+                await asyncio.sleep(timer.compute_pause_s(run.cpu_s, BACKLOG_SLEEP_FACTOR))
                 continue
             # Back off after a persistent rejection: retries would fail too, and each one wakes the other controllers.
             min_pause_s = every_s if run.has_persistent_rejection else 0.0
-            await asyncio.sleep(max(min_pause_s, _compute_pause_s(name, run.cpu_s)))
-            if run.rejections or (run.command_count and name not in DISPATCHERS):
+            await asyncio.sleep(max(min_pause_s, timer.compute_pause_s(run.cpu_s, factor)))
+            if run.rejections or (run.command_count and not is_dispatcher):
                 # The controller's own commands change its inputs. Waiting for a later entry prevents a busy loop.
                 await self._replica.wait_for(run.log_index + 1, every_s)
             else:

@@ -152,7 +152,7 @@ def by_virtual_time(nodes: int, waiting: int) -> None:
     gc.freeze()
     state = replica.machine.state
     http = httpx.AsyncClient()
-    controllers = ControllerManager(cast(Any, replica), http=http, monotonic_s=time.thread_time)
+    controllers = ControllerManager(cast(Any, replica), http=http, monotonic_s=loop.time)
 
     async def live() -> None:
         for part in batches(nodes):

@@ -104,7 +104,7 @@ def measure_jobs(node: NodeProcess, count: int) -> Figures:
 
 
 def measure_run_command(release: Release, node: NodeProcess, count: int) -> Figures:
-    command = release.build_command("--api", node.url, "run", "--", "true")
+    command = release.build_command("run", "--api", node.url, "--", "true")
     durations_s = []
     for _ in range(count):
         started_s = time.monotonic()

@@ -6,7 +6,9 @@ from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
+from msgspec.structs import replace
 
+from executors.jobs import logs
 from executors.jobs.logs import (
     REPEAT_BYTES,
     TAIL_LIMIT_NOTE,
@@ -17,7 +19,11 @@ from executors.jobs.logs import (
 )
 from executors.process.kill_evidence import EVIDENCE_FILE
 from executors.text.log_gaps import ROTATED_PART_MARKER, LogPosition, is_gap_marker
+from statemachine.commands.work import AddWork, ClaimWork
+from statemachine.schema.jobs import Restarts
 from tests.support.job_logs import write_log
+from tests.support.memory_replica import MemoryReplica
+from tests.support.state_machine import join_node
 
 
 def folder(data: Path, name: str, stdout: str = "", ended_s: float | None = None) -> Path:
@@ -59,6 +65,23 @@ def test_a_job_with_slashes_has_a_folder_and_the_highest_fence_wins(tmp_path: Pa
     folder(tmp_path, "x%2Fy.1-9", "nine\n")
     folder(tmp_path, "x%2Fy.1-10", "ten\n")
     assert JobLogReader(tmp_path).find_log("x/y.1").tail() == "ten\n"
+
+
+@pytest.mark.parametrize("data_dir", ["", "hosts/h1"])
+@pytest.mark.parametrize(("restart_count", "expected"), [(0, "first\n"), (2, "third\n"), (3, "third\n")])
+def test_the_row_of_a_job_names_its_directory_without_a_listing(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, data_dir: str, restart_count: int, expected: str
+) -> None:
+    replica = MemoryReplica()
+    replica.commit_commands(join_node("a"), AddWork("w", "selfplay"), ClaimWork("c1", "a"))
+    (job,) = replica.machine.state.jobs.values()
+    job = replace(job, restarts=Restarts(restart_count, 0, "user", "failed"))
+    for suffix, text in {"": "first\n", ".2": "third\n", "0": "another fencing token\n"}.items():
+        folder(tmp_path / data_dir, f"{job.job}-{job.fence}{suffix}", text)
+    monkeypatch.delattr(logs, "_search_job_directories")
+    assert JobLogReader(tmp_path).find_log(job.job, job).tail() == expected
+    with pytest.raises(JobLogsNotFound):
+        JobLogReader(tmp_path).find_log(job.job, replace(job, fence=job.fence + 1))
 
 
 def test_a_job_that_was_never_here_is_named(tmp_path: Path) -> None:

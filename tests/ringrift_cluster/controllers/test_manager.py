@@ -10,6 +10,7 @@ from typing import Any, cast
 import httpx
 import pytest
 
+from executors.pacing import LoopTimer
 from ringrift_cluster.controllers import manager
 from ringrift_cluster.controllers.manager import ControllerManager
 from statemachine.commands import Command
@@ -26,7 +27,7 @@ from tests.support.waiting import wait_until_async
 @pytest.fixture(autouse=True)
 def _in_haste(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(manager, "LEADER_POLL_INTERVAL_S", 0.001)
-    monkeypatch.setattr(manager, "MIN_INTERVAL_S", 0.001)
+    monkeypatch.setattr(manager, "MAX_IDLE_PAUSE_S", 0.001)
 
 
 async def proposals(commands: Sequence[Command]) -> tuple[MemoryReplica, ControllerManager, list[Sequence[bytes]]]:
@@ -190,15 +191,16 @@ async def test_a_dispatcher_sees_changes_that_precede_the_commit_of_its_commands
 async def test_a_free_slot_waits_neither_for_a_fixed_time_nor_for_a_busy_machine(
     name: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(manager, "MIN_INTERVAL_S", 600.0)
-    replica, wall_times_s = MemoryReplica(), itertools.count(step=600)
+    monkeypatch.setattr(manager, "MAX_IDLE_DISPATCH_PAUSE_S", 600.0)
+    replica, wall_times_s = MemoryReplica(), [0.0]
 
-    def add_next_item(state: State) -> list[Command]:
+    def add_next_item_slowly(state: State) -> list[Command]:
+        wall_times_s[0] += 600
         return [AddWork(f"w{len(state.work)}", "selfplay")] if len(state.work) < 20 else []
 
     async with httpx.AsyncClient() as http:
-        policies = {name: (add_next_item, 600.0)}
-        controllers = ControllerManager(replica, http=http, policies=policies, monotonic_s=wall_times_s.__next__)
+        policies = {name: (add_next_item_slowly, 600.0)}
+        controllers = ControllerManager(replica, http=http, policies=policies, monotonic_s=lambda: wall_times_s[0])
         task = asyncio.create_task(controllers.run())
         await wait_until_async(lambda: len(replica.machine.state.work) == 20)
         task.cancel()
@@ -207,7 +209,11 @@ async def test_a_free_slot_waits_neither_for_a_fixed_time_nor_for_a_busy_machine
 
 @pytest.mark.parametrize("duration_s", [0.001, 0.01, 0.1, 1.0])
 def test_slow_controllers_leave_time_for_consensus(duration_s: float) -> None:
-    pauses_s = (manager._compute_pause_s(name, duration_s) for name in manager.POLICIES)
+    factors = (
+        manager.DISPATCH_SLEEP_FACTOR if name in manager.DISPATCHERS else manager.SLEEP_FACTOR
+        for name in manager.POLICIES
+    )
+    pauses_s = (LoopTimer(0.0).compute_pause_s(duration_s, factor) for factor in factors)
     assert sum(duration_s / (duration_s + pause_s) for pause_s in pauses_s) < 0.8
 
 

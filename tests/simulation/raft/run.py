@@ -17,6 +17,7 @@ from unittest.mock import patch
 
 import anyio.to_thread
 
+from executors.pacing import LoopTimer
 from ringrift_cluster.controllers import manager
 from ringrift_cluster.raft import pysyncobj_adapter
 from ringrift_cluster.raft.pysyncobj_adapter import environment
@@ -167,8 +168,7 @@ def _scale_down_constants() -> Iterator[None]:
         # Limit an append to a few entries, so that catching up takes several appends.
         patch.object(pysyncobj_adapter, "APPEND_BYTES", 8 * 1024),
         # Controller passes slow down the simulation, and a few per second are enough.
-        patch.object(manager, "_compute_pause_s", lambda name, cpu_s: 0.3),
-        patch.object(manager, "compute_loop_pause_s", lambda cpu_s, factor: 0.3),
+        patch.object(LoopTimer, "compute_pause_s", lambda timer, cpu_s, factor: 0.3),
         patch.object(manager, "MAX_BATCH_COMMANDS", 4),
         # Exercise both snapshot paths: large tables that change during the write, and small tables copied as lists.
         patch.object(table_copies, "LARGE_TABLE_ROWS", 5),

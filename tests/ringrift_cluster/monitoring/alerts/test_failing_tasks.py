@@ -66,7 +66,7 @@ class CrashingLeader:
 @pytest.fixture
 async def leader(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[CrashingLeader]:
     monkeypatch.setattr(supervise, "BACKOFF", Backoff(0.001, 0.001))
-    monkeypatch.setattr(manager, "MIN_INTERVAL_S", 0.001)
+    monkeypatch.setattr(manager, "MAX_IDLE_PAUSE_S", 0.001)
     async with httpx.AsyncClient(transport=httpx.MockTransport(lambda _: httpx.Response(503))) as http:
         node = CrashingLeader(http)
         task = asyncio.create_task(node.controllers.run())
