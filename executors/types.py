@@ -8,6 +8,10 @@ from statemachine.types import Counts, MatchResult
 
 #: Maximum number of small artifacts that are transferred with one request.
 MAX_BATCH_FILES = 128
+#: The size of the largest file in a batch.
+SMALL_FILE_BYTES = 512 * 1024
+#: The total size of the files in a batch, which both sides hold in memory.
+MAX_BATCH_BYTES = 2 * 1024 * 1024
 #: A header of the error `saturated`: the progress of a node that must fetch an artifact before it can send it.
 FETCHED_BYTES_HEADER = "ringrift-fetched-bytes"
 #: The request header that names the intended receiver. Each request to an address that a node advertises must have it:

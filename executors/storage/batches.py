@@ -30,16 +30,12 @@ from executors.storage.fetch import (
 from executors.storage.reservations import NoRoom
 from executors.storage.store import BlobStore
 from executors.storage.waiting_jobs import TransferPosition
-from executors.types import MAX_BATCH_FILES, TARGET_HEADER
+from executors.types import MAX_BATCH_BYTES, MAX_BATCH_FILES, SMALL_FILE_BYTES, TARGET_HEADER
 from statemachine.errors import UNDECODABLE
 from statemachine.queries import ResolvedInput
 
 log = logging.getLogger(__name__)
 
-#: The size of the largest file in a batch.
-SMALL_FILE_BYTES = 512 * 1024
-#: The total size of the files in a batch, which both nodes hold in memory.
-MAX_BATCH_BYTES = 2 * 1024 * 1024
 #: A response also contains a digest and two length prefixes per file.
 _MAX_RESPONSE_BYTES = MAX_BATCH_BYTES + 128 * MAX_BATCH_FILES
 #: How long a holder is asked for single files after a batch has failed.

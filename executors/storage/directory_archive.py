@@ -32,8 +32,13 @@ _TIME_STEP_S = 0.01
 def is_directory_archive(path: Path) -> bool:
     """Return whether a file is a packed directory. Raises OSError."""
     with path.open("rb") as file:
-        header, records = file.read(tarfile.BLOCKSIZE), file.read(tarfile.BLOCKSIZE)
-    return header[_TYPE_OFFSET : _TYPE_OFFSET + 1] == tarfile.XGLTYPE and f" comment={_MARKER}\n".encode() in records
+        return starts_directory_archive(file.read(2 * tarfile.BLOCKSIZE))
+
+
+def starts_directory_archive(data: bytes) -> bool:
+    """Return whether the first bytes of a file are those of a packed directory."""
+    records = data[tarfile.BLOCKSIZE : 2 * tarfile.BLOCKSIZE]
+    return data[_TYPE_OFFSET : _TYPE_OFFSET + 1] == tarfile.XGLTYPE and f" comment={_MARKER}\n".encode() in records
 
 
 def list_top_level_names(archive: Path) -> set[str]:

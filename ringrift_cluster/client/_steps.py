@@ -25,6 +25,18 @@ class Send(Struct, frozen=True):
     timeout_s: float = 10.0
 
 
+class Start(Struct, frozen=True):
+    """A step that sends a request in the background. The reply is a handle for `Finish`."""
+
+    request: Send
+
+
+class Finish(Struct, frozen=True):
+    """A step that waits for the response to a `Start`. The reply is HttpReply or RequestFailure."""
+
+    handle: Any
+
+
 class Open(Struct, frozen=True):
     """A step that opens a streaming response. The reply is HttpReply (without a body for 200) or RequestFailure."""
 
@@ -60,8 +72,17 @@ class RequestFailure(Struct, frozen=True):
     sent: bool
 
 
-Step = Send | Open | Next | Wait | EmitValueStep[Any]
+class StartedRequest(Struct, frozen=True):
+    """A request whose first attempt runs in the background."""
+
+    node_url: str
+    #: The caller's arguments. Its `url` is only the path, because a retry can go to another node.
+    request: Send
+    handle: Any
+
+
+Step = Send | Start | Finish | Open | Next | Wait | EmitValueStep[Any]
 #: An API request as a generator, which yields steps, receives their replies and returns the result.
 Flow = Generator[Step, Any, T]
 #: A streaming API request, which emits its results incrementally.
-StreamFlow = Generator[Send | Open | Next | Wait | EmitValueStep[T], Any]
+StreamFlow = Generator[Send | Start | Finish | Open | Next | Wait | EmitValueStep[T], Any]

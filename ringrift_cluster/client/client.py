@@ -8,6 +8,7 @@ from contextlib import closing
 from functools import update_wrapper
 from inspect import signature
 from pathlib import Path
+from threading import Thread
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Self
 
@@ -15,12 +16,15 @@ from ringrift_cluster.client.operations import Operations
 from ringrift_cluster.client.operations.operation import AsyncClientMarker, BlockingClientMarker
 from ringrift_cluster.client.session import (
     EmitValueStep,
+    Finish,
     Flow,
     HttpReply,
     Next,
     Open,
+    RequestFailure,
     Send,
     Session,
+    Start,
     Step,
     StreamFlow,
     Wait,
@@ -28,6 +32,7 @@ from ringrift_cluster.client.session import (
 from ringrift_cluster.client.sockets import HttpConnectionPool, HttpTransportError
 
 if TYPE_CHECKING:
+    import asyncio
     import ssl
 
     import httpx
@@ -156,16 +161,36 @@ class Client(Operations, BlockingClientMarker):
     def _perform_io_step(self, step: Step) -> object:
         match step:
             case Send():
-                try:
-                    response = self._http.open(step, step.timeout_s)
-                    with closing(response):
-                        return HttpReply(response.status, response.headers, response.read())
-                except HttpTransportError as error:
-                    return error.failed
+                return self._send(step)
+            case Start(request):
+                return self._send_in_background(request)
+            case Finish(future):
+                return future.result()
             case Wait():
                 time.sleep(step.seconds)  # This is the retry backoff, not a polling loop.
                 return None
         raise TypeError(f"{type(step).__name__} steps are valid only in streaming flows")
+
+    def _send(self, request: Send) -> HttpReply | RequestFailure:
+        try:
+            with closing(self._http.open(request, request.timeout_s)) as response:
+                return HttpReply(response.status, response.headers, response.read())
+        except HttpTransportError as error:
+            return error.failed
+
+    def _send_in_background(self, request: Send) -> object:
+        from concurrent.futures import Future  # Imported lazily because it loads `logging`.
+
+        def send_and_store_reply() -> None:
+            try:
+                future.set_result(self._send(request))
+            except Exception as error:  # noqa: BLE001 - `Finish` raises the error in the caller's thread
+                future.set_exception(error)
+
+        future: Future[HttpReply | RequestFailure] = Future()
+        # Python waits for the threads of an executor at exit, so Ctrl-C would wait for a slow node.
+        Thread(target=send_and_store_reply, name="request", daemon=True).start()
+        return future
 
     def stream[T](self, flow: StreamFlow[T]) -> Iterator[T]:
         """Execute the steps of a streaming flow and yield the values that it emits."""
@@ -222,8 +247,14 @@ class AsyncClient(Operations, AsyncClientMarker):
         self._http = AsyncRequestSender(
             transport, _create_tls_context(addresses, ca), allow_other_user=allow_other_user
         )
+        self._background_requests: set[asyncio.Task[HttpReply | RequestFailure]] = set()
 
     async def close(self) -> None:
+        import asyncio
+
+        for task in self._background_requests:
+            task.cancel()
+        await asyncio.gather(*self._background_requests, return_exceptions=True)
         await self._http.close()
 
     async def __aenter__(self) -> Self:
@@ -253,22 +284,31 @@ class AsyncClient(Operations, AsyncClientMarker):
             return done.value  # type: ignore[no-any-return]  # a Flow[T] returns T
 
     async def _perform_io_step(self, step: Step) -> object:
+        import asyncio  # Imported lazily to speed up the CLI, which uses only the blocking client.
+
         match step:
             case Send():
-                try:
-                    response = await self._http.open(step, step.timeout_s)
-                    try:
-                        return HttpReply(response.status, response.headers, await response.read())
-                    finally:
-                        await response.close()
-                except HttpTransportError as error:
-                    return error.failed
+                return await self._send(step)
+            case Start(request):
+                self._background_requests.add(task := asyncio.create_task(self._send(request)))
+                task.add_done_callback(self._background_requests.discard)
+                return task
+            case Finish(handle):
+                return await handle
             case Wait():
-                import asyncio  # Imported lazily to speed up the CLI, which uses only the blocking client.
-
                 await asyncio.sleep(step.seconds)
                 return None
         raise TypeError(f"{type(step).__name__} steps are valid only in streaming flows")
+
+    async def _send(self, request: Send) -> HttpReply | RequestFailure:
+        try:
+            response = await self._http.open(request, request.timeout_s)
+            try:
+                return HttpReply(response.status, response.headers, await response.read())
+            finally:
+                await response.close()
+        except HttpTransportError as error:
+            return error.failed
 
     async def stream[T](self, flow: StreamFlow[T]) -> AsyncIterator[T]:
         """Execute the steps of a streaming flow and yield the values that it emits."""

@@ -80,6 +80,25 @@ def write_via_draft_file(path: Path, suffix: str = DRAFT_SUFFIX) -> Iterator[Pat
             draft.replace(target)
 
 
+def create_small_file(path: Path, data: bytes) -> None:
+    """Create a file and its directory. The file appears complete or not at all. Raises OSError.
+
+    The draft has a random name instead of a lock, which would take longer than the write.
+    """
+    # For thousands of files, the objects of pathlib would take as long as the system calls.
+    directory = os.path.dirname(path) or "."  # noqa: PTH120
+    draft = f"{directory}/.{os.urandom(8).hex()}{DRAFT_SUFFIX}"
+    if not os.path.isdir(directory):  # noqa: PTH112
+        path.parent.mkdir(parents=True, exist_ok=True)
+    try:
+        with open(draft, "xb") as file:  # noqa: PTH123
+            file.write(data)
+        os.rename(draft, path)  # noqa: PTH104
+    except BaseException:
+        Path(draft).unlink(missing_ok=True)
+        raise
+
+
 @contextmanager
 def reserve_draft_path(target: Path, suffix: str = DRAFT_SUFFIX) -> Iterator[Path]:
     """Yield an unused path beside `target`, and delete the file at that path when the block ends.

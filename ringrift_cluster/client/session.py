@@ -18,12 +18,15 @@ from executors.types import FETCHED_BYTES_HEADER
 from ringrift_cluster.client._queries import build_query_params, count_page_rows, merge_pages
 from ringrift_cluster.client._steps import (
     EmitValueStep,
+    Finish,
     Flow,
     HttpReply,
     Next,
     Open,
     RequestFailure,
     Send,
+    Start,
+    StartedRequest,
     Step,
     StreamFlow,
     Wait,
@@ -42,6 +45,7 @@ from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 # The types of the steps are public under the name of this module.
 __all__ = [
     "EmitValueStep",
+    "Finish",
     "Flow",
     "HttpReply",
     "Next",
@@ -49,6 +53,8 @@ __all__ = [
     "RequestFailure",
     "Send",
     "Session",
+    "Start",
+    "StartedRequest",
     "Step",
     "StreamFlow",
     "Wait",
@@ -119,6 +125,8 @@ class Session:
         #: When the current call started waiting for a response (None if it is not waiting), and the latest error.
         self.waits_since: float | None = None
         self.trouble = ""
+        #: The nodes that did not respond to their last request.
+        self.silent_urls: set[str] = set()
 
     # Requests
 
@@ -198,6 +206,7 @@ class Session:
         retry: bool = True,
         opens: bool = False,
         timeout_s: float = 0.0,
+        started: StartedRequest | None = None,
     ) -> Flow[HttpReply]:
         """Send a request and retry on transient errors. Set `opens` for a streaming response. Raises ClientError."""
         start_time = self._clock()
@@ -209,7 +218,8 @@ class Session:
         untried_urls = set(self._addresses)
         most_fetched_bytes = transfer_restarts = 0
         while True:
-            node_url = self._choose_node_url((at_leader or write) and self._is_direct)
+            attempt_time = self._clock()
+            node_url = started.node_url if started else self._choose_node_url((at_leader or write) and self._is_direct)
             send = Send(
                 method,
                 node_url + path,
@@ -218,7 +228,8 @@ class Session:
                 self._build_request_headers(headers),
                 self._timeout_s + timeout_s,
             )
-            response = yield Open(send) if opens else send
+            response = yield Finish(started.handle) if started else Open(send) if opens else send
+            started = None
             untried_urls.discard(node_url)
             problem = self._update_status_and_extract_error(node_url, response)
             if problem is None:
@@ -244,6 +255,9 @@ class Session:
                 most_fetched_bytes, start_time = fetched_bytes, self._clock()
             requested_s = parse_retry_after_s(response.headers) if isinstance(response, HttpReply) else 0.0
             wait_s = self._rng.uniform(0.5, 1.0) * max(next(pauses), min(requested_s, _MAX_PAUSE_S))
+            if isinstance(response, HttpReply) and FETCHED_BYTES_HEADER in response.headers:
+                # The node has waited for the file, and responds to the next request as soon as the file arrives.
+                wait_s = max(wait_s - (self._clock() - attempt_time), 0.0)
             # A node that accepts no connection can use up `contact_s` before the other nodes have been tried.
             time_limit_s = self._retry_s if untried_urls else self._get_retry_time_limit_s()
             if not should_retry or self._clock() + wait_s > start_time + time_limit_s:
@@ -255,6 +269,39 @@ class Session:
                     raise build_client_error(_mention_unreachable_leader(node_problem, unreachable_leaders))
                 raise Unreachable(problem)
             yield Wait(wait_s)
+
+    def start_request(
+        self,
+        method: str,
+        path: str,
+        params: Mapping[str, str],
+        headers: Mapping[str, str],
+        body: bytes | None = None,
+        *,
+        timeout_s: float,
+        node_url: str = "",
+    ) -> Flow[StartedRequest]:
+        """Send a read in the background, to `node_url` if that node responds. `finish_request` returns the response."""
+        if not node_url or node_url in self.silent_urls:
+            node_url = self.current_url
+        request = Send(method, path, params, body, headers, timeout_s)
+        all_headers = self._build_request_headers(headers)
+        handle = yield Start(Send(method, node_url + path, params, body, all_headers, self._timeout_s + timeout_s))
+        return StartedRequest(node_url, request, handle)
+
+    def finish_request(self, started: StartedRequest, *, retry: bool = True) -> Flow[HttpReply]:
+        """Wait for a started request, and retry it like any other. Raises ClientError."""
+        request = started.request
+        return self.send_request(
+            request.method,
+            request.url,
+            params=request.params,
+            body=request.body,
+            headers=request.headers,
+            retry=retry,
+            timeout_s=request.timeout_s,
+            started=started,
+        )
 
     def open(
         self, path: str, params: Mapping[str, str], body: bytes | None = None, headers: Mapping[str, str] | None = None
@@ -357,6 +404,10 @@ class Session:
         """Update the session's status from a response and return its problem document, or None on success."""
         problem = self._extract_error_and_switch_node(node_url, response)
         self.trouble = problem.detail if problem else ""
+        if isinstance(response, RequestFailure):
+            self.silent_urls.add(node_url)
+        else:
+            self.silent_urls.discard(node_url)
         if isinstance(response, HttpReply) and response.status not in _RETRYABLE_STATUSES:
             self.waits_since = None
         return problem
@@ -372,7 +423,8 @@ class Session:
             failure = "did not respond" if response.sent else "cannot be reached"
             return ProblemDocument("unreachable", f"{node_url} {failure}: {response.reason}", 0, "No response")
         problem = parse_error_response(response.status, response.body)
-        if response.status in _RETRYABLE_STATUSES:
+        # A node that is receiving a file keeps the request, because every other node would fetch the file too.
+        if response.status in _RETRYABLE_STATUSES and not _parse_fetched_bytes(response):
             leader_address = problem.leader.address if problem.leader else None
             if leader_address and self._clock() >= self._avoid_leader_until:
                 self.leader_url, self._is_direct = self._validate_leader_address(leader_address), True

@@ -8,6 +8,7 @@ from base64 import b64encode
 from collections.abc import Callable, Iterator
 from functools import partial
 from http.client import HTTPConnection, HTTPException, HTTPResponse, HTTPSConnection, IncompleteRead
+from threading import Lock
 from urllib.parse import SplitResult, quote, unquote, urlencode, urlsplit
 
 from ringrift_cluster.client.session import RequestFailure, Send
@@ -79,12 +80,13 @@ class SocketResponse:
 
 
 class HttpConnectionPool:
-    """Keeps one idle connection per node. Proxy variables such as HTTP_PROXY do not apply to cluster traffic."""
+    """Reuses connections, and is thread-safe. Proxy variables such as HTTP_PROXY do not apply to cluster traffic."""
 
     def __init__(self, trust: ssl.SSLContext | None, *, allow_other_user: bool = False) -> None:
         self._trust = trust
         self._allow_other_user = allow_other_user
-        self._idle: dict[tuple[str, str], HTTPConnection] = {}
+        self._idle: dict[tuple[str, str], list[HTTPConnection]] = {}
+        self._lock = Lock()
 
     def open(self, send: Send, read_s: float) -> SocketResponse:
         """Send a request; `read_s` limits the time between two chunks of the response. Raises HttpTransportError."""
@@ -107,16 +109,18 @@ class HttpConnectionPool:
             raise HttpTransportError(_describe_error(error), sent=True) from error
 
     def _take_idle_connection(self, node: tuple[str, str]) -> HTTPConnection | None:
-        connection = self._idle.pop(node, None)
-        if connection is not None and _is_connection_closed_by_server(connection):
-            connection.close()
-            return None
-        return connection
+        with self._lock:
+            connections = self._idle.setdefault(node, [])
+            while connections and _is_connection_closed_by_server(connections[-1]):
+                connections.pop().close()
+            return connections.pop() if connections else None
 
     def _keep_idle_connection(self, node: tuple[str, str], connection: HTTPConnection) -> None:
-        if (previous := self._idle.pop(node, None)) is not None:
-            previous.close()
-        self._idle[node] = connection
+        with self._lock:
+            if node in self._idle:
+                self._idle[node].append(connection)
+            else:
+                connection.close()  # The pool was closed during the request.
 
     def _connect(self, url: SplitResult, timeout_s: float) -> HTTPConnection:
         secure = url.scheme == "https"
@@ -138,8 +142,10 @@ class HttpConnectionPool:
         return connection
 
     def close(self) -> None:
-        while self._idle:
-            self._idle.popitem()[1].close()
+        with self._lock:
+            while self._idle:
+                for connection in self._idle.popitem()[1]:
+                    connection.close()
 
 
 def _encode_headers(url: SplitResult, send: Send) -> dict[str, bytes]:

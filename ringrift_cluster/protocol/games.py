@@ -47,6 +47,7 @@ class GamesFile(Struct, frozen=True):
     node_id: str = ""
     #: Whether training omits the file, because its node was excluded from self-play.
     excluded: bool = False
+    size_bytes: int = 0
 
 
 class GamesFiles(Struct, frozen=True):

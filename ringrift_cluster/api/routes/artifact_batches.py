@@ -10,17 +10,10 @@ from fastapi import Response
 from starlette.types import Receive, Send
 from starlette.types import Scope as AsgiScope
 
-from executors.storage.batches import (
-    BATCH_HEADER,
-    MAX_BATCH_BYTES,
-    decode_batch,
-    hash_batch_request,
-    read_batch,
-    store_intact_files,
-)
+from executors.storage.batches import BATCH_HEADER, decode_batch, hash_batch_request, read_batch, store_intact_files
 from executors.storage.reservations import NoRoom
 from executors.storage.upload import QuotaExceeded
-from executors.types import MAX_BATCH_FILES
+from executors.types import MAX_BATCH_BYTES, MAX_BATCH_FILES
 from ringrift_cluster.api.authorizer import ANONYMOUS, is_signed_by_node
 from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.api.context import Services

@@ -12,10 +12,9 @@ from starlette.responses import FileResponse
 from starlette.types import Message, Receive, Send
 from starlette.types import Scope as Scope_
 
-from executors.storage.batches import SMALL_FILE_BYTES
 from executors.storage.limits import MIN_PIECE_BYTES, WAITING_PIECE_INTERVAL_S, UploadLimiter
 from executors.storage.upload_progress import count_incoming_bytes
-from executors.types import FETCHED_BYTES_HEADER
+from executors.types import FETCHED_BYTES_HEADER, SMALL_FILE_BYTES
 from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.api.context import Services
 from ringrift_cluster.api.dependencies import READ

@@ -19,7 +19,6 @@ from ringrift_cluster.cli.commands.backup_destination import (
     describe_destination,
     open_backup_destination,
 )
-from ringrift_cluster.cli.commands.backup_downloads import CONNECTIONS, FileDownloader
 from ringrift_cluster.cli.commands.backup_files import FileCopier, IncompleteBackupError
 from ringrift_cluster.cli.commands.backup_output import (
     format_file_table,
@@ -151,13 +150,10 @@ def _write_state_and_files(call: CliContext, destination: BackupDestination, *, 
 
         snapshot = take_snapshot()
         destination.require_free_space(sum(file.size_bytes for file in snapshot.iter_files()))
-        download_clients = [
-            resources.enter_context(call.connect(retry_s=DOWNLOAD_RETRY_S, report_slow_requests=False))
-            for _ in range(CONNECTIONS)
-        ]
+        download_client = resources.enter_context(call.connect(retry_s=DOWNLOAD_RETRY_S, report_slow_requests=False))
         progress = resources.enter_context(show_transfer_progress("backing up"))
         archive = ArchiveWriter(destination.out)
-        copier = FileCopier(client, FileDownloader(download_clients), archive, progress, allow_missing=allow_missing)
+        copier = FileCopier(client, download_client, archive, progress, allow_missing=allow_missing)
         snapshot = copier.copy_files(snapshot, take_snapshot)
         if copier.missing:
             destination.refuse_to_replace_only_copies(copier.missing)

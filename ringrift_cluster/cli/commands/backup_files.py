@@ -6,19 +6,18 @@ snapshot, which does not list that file, and copies the files that are new in it
 
 from __future__ import annotations
 
-import hashlib
 from collections.abc import Callable, Generator, Iterable, Iterator
 from contextlib import closing
-from itertools import chain, groupby
+from itertools import chain, tee
 
 from msgspec.structs import replace
 
-from ringrift_cluster.cli.commands.backup_downloads import CORRUPT, FileDownloader, Piece
+from ringrift_cluster.cli.commands.backup_downloads import FileSources
 from ringrift_cluster.cli.commands.backup_output import TransferProgress
 from ringrift_cluster.cli.commands.backup_snapshot import ClusterSnapshot, ListedFile
 from ringrift_cluster.cli.core.lookups import fetch_if_exists
-from ringrift_cluster.client import Client
-from ringrift_cluster.client.operations.files import PIECE_BYTES
+from ringrift_cluster.client import Client, ClientError, NotFound, Refused, Unavailable
+from ringrift_cluster.client.artifact_reader import DIGEST_MISMATCH, ArtifactReader
 from ringrift_cluster.client.paths import build_resource_path
 from ringrift_cluster.protocol.artifacts import ArtifactInfoQuery, ArtifactView
 from ringrift_cluster.raft.backup_archive import ArchiveWriter
@@ -42,14 +41,15 @@ class FileCopier:
     def __init__(
         self,
         client: Client,
-        downloader: FileDownloader,
+        download_client: Client,
         archive: ArchiveWriter,
         progress: TransferProgress,
         *,
         allow_missing: bool,
     ) -> None:
         self._client = client
-        self._downloader = downloader
+        self._download_client = download_client
+        self._sources = FileSources(download_client)
         self._archive = archive
         self._progress = progress
         self._allow_missing = allow_missing
@@ -111,40 +111,41 @@ class FileCopier:
     def _copy_from_any_holder(self, files: Iterable[ListedFile]) -> Generator[tuple[ListedFile, str]]:
         """Copy files, and yield those that fail with their errors."""
         retries = []
-        with closing(self._downloader.iter_pieces(files)) as all_pieces:
-            for file, pieces in groupby(all_pieces, key=lambda piece: piece.file):
-                if not (error := self._copy_pieces(file, pieces)):
-                    self._progress.advance(files=1)
-                    continue
-                source = self._downloader.find_source(file)
-                retry = replace(file, holders=tuple(holder for holder in file.holders if holder != source))
-                if error == CORRUPT and self._downloader.find_source(retry):
-                    retries.append(retry)
-                else:
-                    yield file, f"the copy on {source} is corrupt" if error == CORRUPT and source else error
+        ordered_files, requested_files = tee(self._sources.group_small_files(files))
+        reader = ArtifactReader(self._download_client.session, map(self._sources.locate_file, requested_files))
+        for file in ordered_files:
+            if (error := self._copy_next_file(reader, file)) is None:
+                self._progress.advance(files=1)
+                continue
+            source = self._sources.find_source(file)
+            retry = replace(file, holders=tuple(holder for holder in file.holders if holder != source))
+            is_corrupt = error.code == DIGEST_MISMATCH
+            if is_corrupt and self._sources.find_source(retry):
+                retries.append(retry)
+            else:
+                yield file, f"the copy on {source} is corrupt" if is_corrupt and source else str(error)
         if retries:
             yield from self._copy_from_any_holder(retries)
 
-    def _copy_pieces(self, file: ListedFile, pieces: Iterator[Piece]) -> str:
-        """Write a file to the archive. Return the error, or an empty string if the file is intact."""
-        first_piece = next(pieces)
-        if error := first_piece.error:
-            return error
-        checksum = hashlib.sha256() if file.size_bytes > PIECE_BYTES else None
+    def _copy_next_file(self, reader: ArtifactReader, file: ListedFile) -> ClientError | None:
+        """Write a file to the archive, and return the error if that file has failed."""
+        errors: list[ClientError] = []
 
-        def iter_data_until_error() -> Iterator[bytes | memoryview]:
-            nonlocal error
-            for piece in chain([first_piece], pieces):
-                if error := piece.error:
+        def iter_data_until_error() -> Iterator[bytes]:
+            is_last = False
+            while not is_last:
+                try:
+                    data, is_last = self._download_client.run(reader.read_piece())
+                except (NotFound, Refused, Unavailable) as error:
+                    errors.append(error)
                     return
-                if checksum is not None:
-                    checksum.update(piece.data)
-                self._progress.advance(size_bytes=len(piece.data))
-                yield piece.data
+                self._progress.advance(size_bytes=len(data))
+                yield data
 
-        self._archive.add_artifact(file.digest, file.size_bytes, iter_data_until_error())
-        is_corrupt = checksum is not None and checksum.hexdigest() != file.digest
-        return error or (CORRUPT if is_corrupt else "")
+        pieces = iter_data_until_error()
+        if (first_piece := next(pieces, None)) is not None:
+            self._archive.add_artifact(file.digest, file.size_bytes, chain([first_piece], pieces))
+        return errors[0] if errors else None
 
     def _is_listed(self, file: ListedFile) -> bool:
         path = f"{build_resource_path('artifacts', file.digest)}/info"

@@ -4,15 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from pathlib import Path
-from typing import BinaryIO, Literal
-
-import msgspec
+from typing import Literal
 
 from ringrift_cluster.client.destinations import write_via_draft_file
-from ringrift_cluster.client.errors import Refused
 from ringrift_cluster.client.operations.operation import OperationGroup, operation
 from ringrift_cluster.client.paths import build_resource_path
-from ringrift_cluster.client.session import Flow, Session
+from ringrift_cluster.client.session import Flow
 from ringrift_cluster.protocol.artifacts import (
     ArtifactBatch,
     ArtifactFilter,
@@ -28,39 +25,10 @@ from ringrift_cluster.protocol.artifacts import (
 )
 from ringrift_cluster.protocol.base import Cursor, Outcome
 from ringrift_cluster.protocol.games import GameQuery, GamesFiles, GamesFilter, Played, Playing, ShownGame
-from ringrift_cluster.protocol.problems import ProblemDocument
 from ringrift_cluster.protocol.wire import encode_request
 
-#: Chunk size for uploads and downloads.
+#: Chunk size for uploads.
 PIECE_BYTES = 4 * 1024 * 1024
-
-
-def stream_artifact(session: Session, digest: str, file: BinaryIO) -> Flow[int]:
-    """Append an artifact to an open file, verify its digest and return its size in bytes."""
-    import hashlib  # Imported lazily because it loads OpenSSL.
-
-    info = yield from session.get(f"{build_resource_path('artifacts', digest)}/info", ArtifactView)
-    size, start, hasher = info.artifact.size_bytes, file.tell(), hashlib.sha256()
-    while (offset := file.tell() - start) < size:
-        response = yield from session.send_request(
-            "GET",
-            build_resource_path("artifacts", digest),
-            params={"bring": "true"},
-            headers={"range": f"bytes={offset}-{offset + PIECE_BYTES - 1}"},
-            timeout_s=60.0,
-        )
-        hasher.update(response.body)
-        file.write(response.body)
-    if hasher.hexdigest() != digest:
-        detail = f"the downloaded data does not match the digest {digest}; download the file again"
-        raise Refused(ProblemDocument("digest_mismatch", detail))
-    return size
-
-
-def download_file(session: Session, digest: str, path: Path) -> Flow[int]:
-    """Download an artifact and return its size in bytes. `path` receives only complete, verified data."""
-    with write_via_draft_file(path) as draft, draft.open("wb") as file:
-        return (yield from stream_artifact(session, digest, file))
 
 
 class FileOperations(OperationGroup):
@@ -129,7 +97,10 @@ class FileOperations(OperationGroup):
     @operation
     def download(self, digest: str, path: Path) -> Flow[int]:
         """Download an artifact to `path` through one node and return its size in bytes."""
-        return download_file(self.session, digest, path)
+        from ringrift_cluster.client.artifact_reader import stream_artifact  # Imported lazily because it loads OpenSSL.
+
+        with write_via_draft_file(path) as draft, draft.open("wb") as file:
+            return (yield from stream_artifact(self.session, digest, file))
 
     @operation
     def download_batch(self, digests: Sequence[str]) -> Flow[dict[str, bytes]]:
@@ -140,14 +111,15 @@ class FileOperations(OperationGroup):
         """
         import hashlib  # Imported lazily because it loads OpenSSL.
 
+        from ringrift_cluster.client.artifact_reader import build_mismatch_error, decode_batch
+
         body = encode_request(ArtifactBatch(tuple(digests)))
         headers = {"content-type": "application/json"}
         response = yield from self.session.send_request("POST", "/artifacts/batch", body=body, headers=headers)
-        contents = msgspec.msgpack.decode(response.body, type=dict[str, bytes])
+        contents = decode_batch(response.body)
         for digest, content in contents.items():
             if hashlib.sha256(content).hexdigest() != digest:
-                detail = f"the downloaded data does not match the digest {digest}; download the file from another node"
-                raise Refused(ProblemDocument("digest_mismatch", detail))
+                raise build_mismatch_error(digest)
         return contents
 
     @operation

@@ -52,7 +52,7 @@ def list_config_game_files(
 
 
 def describe_as_output(file: GamesFile) -> OutputFile:
-    return OutputFile(file.name, file.file, file.kind, 0, "", file.games)
+    return OutputFile(file.name, file.file, file.kind, file.size_bytes, "", file.games)
 
 
 def list_test_game_files(

@@ -3,21 +3,32 @@
 from __future__ import annotations
 
 import errno
-from collections.abc import Sequence
+import os
+from collections.abc import Callable, Sequence
 from contextlib import ExitStack
+from functools import partial
 from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import BinaryIO, NamedTuple
 
 from msgspec.structs import replace
 
+from executors.storage import directory_archive
+from executors.storage.publishing import publish_directory
+from executors.storage.tar_extraction import TreeArchiveError
 from ringrift_cluster.client import existing_files
-from ringrift_cluster.client.destinations import is_stream, reserve_draft_path, resolve_symlinks, write_via_draft_file
+from ringrift_cluster.client.artifact_reader import ArtifactReader, WantedFile, fetch_size_bytes, stream_artifact
+from ringrift_cluster.client.destinations import (
+    create_small_file,
+    is_stream,
+    reserve_draft_path,
+    resolve_symlinks,
+    write_via_draft_file,
+)
 from ringrift_cluster.client.download_report import DownloadReport, format_name_list
 from ringrift_cluster.client.errors import ClientError, Invalid, NotFound
-from ringrift_cluster.client.operations.files import stream_artifact
 from ringrift_cluster.client.paths import build_resource_path
 from ringrift_cluster.client.session import Flow, Session
-from ringrift_cluster.protocol.artifacts import ArtifactView
 from ringrift_cluster.protocol.outputs import OutputFile
 from ringrift_cluster.protocol.problems import ProblemDocument
 
@@ -44,15 +55,19 @@ class Delivery(NamedTuple):
 
 def deliver_artifact(session: Session, digest: str, destination: Destination) -> Flow[Delivery]:
     """Download an artifact unless the destination is identical. A directory is unpacked. Raises OSError."""
-    from executors.storage import directory_archive  # Imported lazily because most commands do not need tarfile.
+    if not is_stream(destination.path) and (yield from _compare_existing_path(session, digest, destination)):
+        return _describe_unchanged_path(destination.path)
+    return (yield from _write_artifact(session, digest, destination, partial(stream_artifact, session, digest)))
 
+
+def _write_artifact(
+    session: Session, digest: str, destination: Destination, copy_contents: Callable[[BinaryIO], Flow[int]]
+) -> Flow[Delivery]:
     path, is_directory = destination.path, destination.path.is_dir()
-    if not is_stream(path) and (yield from _compare_existing_path(session, digest, destination)):
-        return _describe_unchanged_path(path)
     with ExitStack() as scratch_directories:
         with reserve_draft_path(path.resolve()) if is_directory else write_via_draft_file(path) as draft:
             with draft.open("wb") as file:
-                size_bytes = yield from stream_artifact(session, digest, file)
+                size_bytes = yield from copy_contents(file)
             if not directory_archive.is_directory_archive(draft):
                 if is_directory or not destination.is_named:
                     # The path can also have appeared during the transfer.
@@ -95,27 +110,20 @@ def _is_known_digest(session: Session, digest: str) -> Flow[bool]:
 
 def _is_stored(session: Session, digest: str) -> Flow[bool]:
     try:
-        yield from session.get(f"{build_resource_path('artifacts', digest)}/info", ArtifactView)
+        yield from fetch_size_bytes(session, digest)
     except NotFound:
         return False
     return True
 
 
 def _describe_unchanged_path(path: Path) -> Delivery:
-    from executors.storage.directory_archive import measure_total_bytes
-
-    return Delivery(path, measure_total_bytes(path), is_unchanged=True)
+    return Delivery(path, directory_archive.measure_total_bytes(path), is_unchanged=True)
 
 
 def _unpack_directory(
     archive: Path, destination: Destination, scratch_directories: ExitStack
 ) -> tuple[Path, Destination]:
     """Unpack a downloaded archive beside its final destination, and delete the archive. Return both places."""
-    from tempfile import TemporaryDirectory
-
-    from executors.storage import directory_archive
-    from executors.storage.tar_extraction import TreeArchiveError
-
     if is_stream(destination.path):
         detail = f"the output is a directory, and {destination.path} is a pipe or a device; specify a new directory"
         raise Invalid(ProblemDocument("invalid", detail))
@@ -133,9 +141,6 @@ def _unpack_directory(
 
 
 def _deliver_directory(session: Session, unpacked: Path, digest: str, destination: Destination) -> Flow[Delivery]:
-    from executors.storage.directory_archive import measure_total_bytes
-    from executors.storage.publishing import publish_directory
-
     path = destination.path
     if not (destination.is_named and path.is_dir()):
         existing_files.refuse_existing_paths([path])
@@ -144,7 +149,7 @@ def _deliver_directory(session: Session, unpacked: Path, digest: str, destinatio
         return _describe_unchanged_path(path)
     else:
         existing_files.replace_directory(unpacked, path)
-    return Delivery(path, measure_total_bytes(path))
+    return Delivery(path, directory_archive.measure_total_bytes(path))
 
 
 def deliver_separate_files(
@@ -154,44 +159,64 @@ def deliver_separate_files(
 
     With `may_expire`, the download is complete without the files that the cluster no longer lists.
     """
-    identical = {(file.digest, path) for file, path in files if file.digest in existing_files.compute_digests(path)}
-    needed_paths = [path for file, path in files if file.stored and (file.digest, path) not in identical]
-    existing_files.refuse_existing_paths(needed_paths)
-    delivered: set[tuple[str, Path]] = set()
+    existing = [(file, path) for file, path in files if os.path.lexists(path)]
+    identical = {(file.digest, path) for file, path in existing if file.digest in existing_files.compute_digests(path)}
+    needed = {(file.digest, path): file for file, path in files if file.stored and (file.digest, path) not in identical}
+    existing_files.refuse_existing_paths([path for _, path in needed])
+    reader = ArtifactReader(session, (WantedFile(file.digest, file.size_bytes) for file in needed.values()))
+    handled: set[tuple[str, Path]] = set()
     for file, path in files:
-        if (file.digest, path) in delivered:
-            report.omit_file(file, "duplicate")
-            continue
-        if (file.digest, path) in identical:
-            delivery = _describe_unchanged_path(path)
-        elif not file.stored:
+        key = (file.digest, path)
+        if not (file.stored or key in identical):
             report.omit_file(file, "expired", is_failure=not may_expire)
             continue
-        else:
-            path.parent.mkdir(parents=True, exist_ok=True)
-            try:
-                delivery = yield from deliver_artifact(session, file.digest, Destination(path, is_named=False))
-            except NotFound:
-                yield from report_absent_file(session, file, report, may_expire=may_expire)
-                continue
-            except ClientError as error:
-                progress = f"{report.delivered_files} of {len(files)} files were delivered, and a retry keeps them"
-                raise type(error)(replace(error.problem, detail=f"{error}; {progress}")) from error
-        delivered.add((file.digest, path))
+        if key in handled:
+            report.omit_file(file, "duplicate")
+            continue
+        handled.add(key)
+        try:
+            if key in identical:
+                delivery = _describe_unchanged_path(path)
+            else:
+                delivery = yield from _deliver_next_file(session, reader, file.digest, path)
+        except NotFound:
+            yield from report_absent_file(session, file, report, may_expire=may_expire)
+            continue
+        except ClientError as error:
+            progress = f"{report.delivered_files} of {len(files)} files were delivered, and a retry keeps them"
+            raise type(error)(replace(error.problem, detail=f"{error}; {progress}")) from error
         report.add_path(path, delivery.size_bytes, is_unchanged=delivery.is_unchanged)
         report.count_delivered_file(file.games)
+
+
+def _deliver_next_file(session: Session, reader: ArtifactReader, digest: str, path: Path) -> Flow[Delivery]:
+    data, is_whole_file = yield from reader.read_piece()
+    if is_whole_file and not directory_archive.starts_directory_archive(data) and not os.path.lexists(path):
+        create_small_file(path, data)
+        return Delivery(path, len(data))
+
+    def copy_contents(output: BinaryIO) -> Flow[int]:
+        output.write(data)
+        return len(data) + (0 if is_whole_file else (yield from reader.copy_rest_of_file(output)))
+
+    path.parent.mkdir(parents=True, exist_ok=True)
+    return (yield from _write_artifact(session, digest, Destination(path, is_named=False), copy_contents))
 
 
 def deliver_joined_games(
     session: Session, files: Sequence[OutputFile], path: Path, separator: bytes, report: DownloadReport
 ) -> Flow[None]:
     """Download game files into the named file `path`, each followed by `separator`. Raises OSError."""
+    reader = ArtifactReader(session, (WantedFile(file.digest, file.size_bytes) for file in files if file.stored))
     with write_via_draft_file(path) as draft:
         with draft.open("w+b") as output:
             for file in files:
+                if not file.stored:
+                    report.omit_file(file, "expired")
+                    continue
                 start = output.tell()
                 try:
-                    yield from stream_artifact(session, file.digest, output)
+                    yield from reader.copy_rest_of_file(output)
                 except NotFound:
                     output.truncate(output.seek(start))
                     yield from report_absent_file(session, file, report, may_expire=True)

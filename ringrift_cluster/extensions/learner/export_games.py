@@ -11,6 +11,7 @@ from executors.game_records.conversion import ExportRequest, Progress, SourceRep
 from ringrift_cluster.cli.render.output import print_text
 from ringrift_cluster.cli.render.progress import format_progress_bar, show_progress
 from ringrift_cluster.client import Client, NotFound
+from ringrift_cluster.client.artifact_reader import ArtifactReader, WantedFile
 from ringrift_cluster.client.destinations import write_via_draft_file
 from ringrift_cluster.client.download_report import DownloadReport
 from ringrift_cluster.client.operations.game_listing import describe_as_output, list_config_game_files
@@ -34,10 +35,12 @@ def export_learner_games(client: Client, learned: LearnedGame, config: str, path
         list(converter.send_request(build_request({})))
         with show_progress() as show_lines:
             downloads: dict[Path, GamesFile] = {}
+            reader = ArtifactReader(client.session, (WantedFile(file.file, file.size_bytes) for file in files))
             for number, file in enumerate(files):
                 show_lines(f"{format_progress_bar(number, len(files))} downloaded")
                 try:
-                    client.download(file.file, converter.folder / file.file)
+                    with (converter.folder / file.file).open("wb") as output:
+                        client.run(reader.copy_rest_of_file(output))
                     downloads[converter.folder / file.file] = file
                 except NotFound:
                     client.run(report_absent_file(client.session, describe_as_output(file), report, may_expire=True))

@@ -48,6 +48,7 @@ def list_game_files(state: State, query: GamesFilter) -> GamesFiles:
             artifact.counts.get(DEDUCTED_GAMES, 0),
             artifact.node,
             artifact.is_excluded,
+            artifact.size_bytes,
         )
         for artifact in artifacts
     ]

@@ -9,10 +9,11 @@ import httpx
 import pytest
 
 from executors.storage import limits
-from executors.storage.batches import SMALL_FILE_BYTES, decode_batch, fetch_small_files
+from executors.storage.batches import decode_batch, fetch_small_files
 from executors.storage.fetch import MAX_CONNECT_TIMEOUTS, MAX_VOTER_BACKOFF_S, FetchFailed
 from executors.storage.limits import PeerBackoff
 from executors.storage.node_watch import NodeWatch
+from executors.types import SMALL_FILE_BYTES
 from ringrift_cluster.api.routes import artifacts as artifact_routes
 from statemachine.commands.artifacts import AddHolder
 from statemachine.queries import resolve_input

@@ -14,7 +14,7 @@ import pytest
 
 from executors.agent.artifacts.prefetch import list_configs_to_prefetch, list_games_to_prefetch
 from executors.machine.disk_floor import FreeSpaceThreshold
-from executors.storage.batches import SMALL_FILE_BYTES
+from executors.types import SMALL_FILE_BYTES
 from statemachine.commands.artifacts import AddGames
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.peers import DrainPeer

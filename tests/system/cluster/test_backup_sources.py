@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from executors.storage.batches import SMALL_FILE_BYTES
 from executors.storage.store import BlobStore
+from executors.types import SMALL_FILE_BYTES
 from ringrift_cluster.client import Client, NotFound
 from ringrift_cluster.raft.backup_archive import list_archived_files
 from statemachine.commands.cluster import ChangeSetting

@@ -4,16 +4,18 @@ from __future__ import annotations
 
 import shutil
 import tempfile
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from enum import StrEnum
 from pathlib import Path
 
-from executors.storage.durable_files import sha256_of
 from executors.text.plurals import format_count, format_names
 from ringrift_cluster.cli.core.exit_codes import EXIT_NOT_FOUND, EXIT_USAGE, fail
 from ringrift_cluster.cli.render.format import format_byte_size
 from ringrift_cluster.cli.render.output import print_text
 from ringrift_cluster.client import Client
+from ringrift_cluster.client.artifact_reader import ArtifactReader, WantedFile
+from ringrift_cluster.client.destinations import write_via_draft_file
+from ringrift_cluster.client.existing_files import compute_digests
 from ringrift_cluster.protocol.reruns import RerunFile, RerunSpec
 
 #: The names of the files of a training window start with this prefix.
@@ -36,11 +38,18 @@ class DownloadDirectory:
         directory.mkdir(parents=True, exist_ok=True)
 
     def fetch(self, digest: str) -> Path:
-        path = self._directory / digest
-        # A program can have changed the file through its link in the job directory.
-        if not path.is_file() or sha256_of(path) != digest:
-            self._client.download(digest, path)
-        return path
+        return self.fetch_all([WantedFile(digest)])[digest]
+
+    def fetch_all(self, files: Sequence[WantedFile]) -> dict[str, Path]:
+        """Return the path of each file, by digest."""
+        paths = {file.digest: self._directory / file.digest for file in files}
+        # A program can have changed a file through its link in the job directory.
+        missing = [file for file in dict.fromkeys(files) if file.digest not in compute_digests(paths[file.digest])]
+        reader = ArtifactReader(self._client.session, missing)
+        for file in missing:
+            with write_via_draft_file(paths[file.digest]) as draft, draft.open("wb") as output:
+                self._client.run(reader.copy_rest_of_file(output))
+        return paths
 
 
 def select_inputs_to_download(spec: RerunSpec, replacements: Mapping[str, Path]) -> list[RerunFile]:
@@ -101,7 +110,8 @@ def fetch_inputs(
     if files:
         size = format_byte_size(sum(file.size_bytes for file in files))
         print_text(f"getting {format_count(len(files), 'input')} ({size})", err=True)
-    paths = {file.name: downloads.fetch(file.digest) for file in files}
+    paths_by_digest = downloads.fetch_all([WantedFile(file.digest, file.size_bytes) for file in files])
+    paths = {file.name: paths_by_digest[file.digest] for file in files}
     for name, path in replacements.items():
         # A large input may become a hard link, which must not lead to the user's file. Directories are copied later.
         paths[name] = path if path.is_dir() else Path(shutil.copy(path, tempfile.mkdtemp(prefix="input-", dir=run_dir)))

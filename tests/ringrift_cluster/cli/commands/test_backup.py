@@ -21,16 +21,15 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from executors.storage.batches import SMALL_FILE_BYTES
 from executors.storage.paced_writes import PacedFile
 from executors.storage.store import BlobStore
-from executors.types import MAX_BATCH_FILES
+from executors.types import MAX_BATCH_FILES, SMALL_FILE_BYTES
 from ringrift_cluster.api.context import Services
 from ringrift_cluster.cli.app import app
 from ringrift_cluster.cli.commands import backup_destination, backup_files, backup_output, restore_staging
 from ringrift_cluster.cli.commands.backup_destination import open_backup_destination
+from ringrift_cluster.client.artifact_reader import PIECE_BYTES
 from ringrift_cluster.client.destinations import DRAFT_SUFFIX
-from ringrift_cluster.client.operations.files import PIECE_BYTES
 from statemachine.artifacts.training_needs import find_model_to_continue_training
 from statemachine.commands.artifacts import DropHolder, ForgetArtifact, RegisterArtifact
 from statemachine.commands.jobs import CompleteJob

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import json
 from pathlib import Path
-from typing import Any, BinaryIO
+from typing import Any
 
 import pytest
 
 from ringrift_cluster.client import Unavailable
-from ringrift_cluster.client.operations import transfers
-from ringrift_cluster.client.session import Flow, Session
+from ringrift_cluster.client.artifact_reader import ArtifactReader, Piece
+from ringrift_cluster.client.session import Flow
 from ringrift_cluster.protocol.problems import ProblemDocument
 from statemachine.commands.artifacts import RemoveArtifacts
 from tests.ringrift_cluster.cli.commands.stored_outputs import CONFIG, Worker, contents, sha256
@@ -21,15 +21,16 @@ from tests.support.messages import mentions
 
 @pytest.fixture
 def transferred(monkeypatch: pytest.MonkeyPatch) -> list[str]:
-    """The digests of the artifacts whose transfer has started."""
+    """The digests of the small artifacts that were transferred."""
     digests: list[str] = []
-    stream_artifact = transfers.stream_artifact
+    read_piece = ArtifactReader.read_piece
 
-    def record_transfer(session: Session, digest: str, file: BinaryIO) -> Flow[int]:
-        digests.append(digest)
-        return stream_artifact(session, digest, file)
+    def record_transfer(reader: ArtifactReader) -> Flow[Piece]:
+        piece = yield from read_piece(reader)
+        digests.append(sha256(piece.data))
+        return piece
 
-    monkeypatch.setattr(transfers, "stream_artifact", record_transfer)
+    monkeypatch.setattr(ArtifactReader, "read_piece", record_transfer)
     return digests
 
 
@@ -191,15 +192,19 @@ def test_an_interrupted_transfer_leaves_the_old_file(
     cli: Any, worker: Worker, here: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     worker.play("item", {"1.pgn": b"one", "2.pgn": b"two", "3.pgn": b"three"})
-    stream_artifact = transfers.stream_artifact
+    read_piece = ArtifactReader.read_piece
+    interrupted_readers = set()
 
-    def fail_in_third_file(session: Session, digest: str, file: BinaryIO) -> Flow[int]:
-        if digest == sha256(b"three"):
-            file.write(b"th")
+    def fail_in_third_file(reader: ArtifactReader) -> Flow[Piece]:
+        if reader in interrupted_readers:
             raise Unavailable(ProblemDocument("saturated", "the node is busy"))
-        return stream_artifact(session, digest, file)
+        piece = yield from read_piece(reader)
+        if piece.data != b"three":
+            return piece
+        interrupted_readers.add(reader)
+        return Piece(b"th", is_last=False)
 
-    monkeypatch.setattr(transfers, "stream_artifact", fail_in_third_file)
+    monkeypatch.setattr(ArtifactReader, "read_piece", fail_in_third_file)
     Path("all.pgn").write_bytes(b"old")
     cli("games", "get", CONFIG, "--out", "all.pgn", code=3)
     cli("work", "get", "item", "3.pgn", "--out", "all.pgn", code=3)
