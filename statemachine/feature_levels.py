@@ -404,3 +404,5 @@ IDLE_MACHINE_RETURN = 9
 SILENT_EPHEMERAL_NODES = 9
 #: Two machines cannot join with the same incarnation, and a process that another has displaced can report that.
 DISPLACED_PROCESSES = 9
+#: A work item can run a line of a sweep, and short lines can share a job.
+SWEEPS = 9

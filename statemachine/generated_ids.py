@@ -160,3 +160,8 @@ def is_recovered(file: Artifact) -> bool:
 def read_original_job(file: Artifact) -> str:
     """Return the ID of the job that produced a file, in whichever cluster that was."""
     return file.job.removeprefix(RECOVERED)
+
+
+def build_result_directory_name(work: str) -> str:
+    """Return the name of the directory for an item's results. No ID contains the character that replaces a slash."""
+    return work.replace("/", "%2F")

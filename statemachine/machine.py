@@ -32,6 +32,7 @@ import statemachine.experiments.searches
 import statemachine.jobs.checkpoint_reports
 import statemachine.jobs.exclusions
 import statemachine.jobs.input_waits
+import statemachine.jobs.line_reports
 import statemachine.jobs.output_uploads
 import statemachine.jobs.replacements
 import statemachine.jobs.results
@@ -42,7 +43,8 @@ import statemachine.upgrades
 import statemachine.work.assignment
 import statemachine.work.config_controls
 import statemachine.work.gang_placement
-import statemachine.work.manual_retries  # noqa: F401
+import statemachine.work.manual_retries
+import statemachine.work.sweeps  # noqa: F401
 from statemachine.artifacts import orphans
 from statemachine.cluster import control as cluster_control
 from statemachine.cluster import secrets, tokens

@@ -68,6 +68,8 @@ class Assignment(Struct, frozen=True):
     packed: ResolvedInput | None = None
     #: Whether exit code 0 completes the job even if the program reports no result.
     is_result_optional: bool = False
+    #: The shell code of each line of a sweep that the job runs, by the ID of its work item.
+    lines: dict[str, str] = {}
 
 
 def is_result_optional(state: State, item: Work) -> bool:
@@ -111,7 +113,11 @@ def node_job_assignments(state: State, peer: str) -> list[Assignment]:
         version = project_versions.find_project_version_of_job(state, template, job.version)
         archive = resolve_input(state, "project", version.digest) if version is not None else None
         optional = is_result_optional(state, work)
-        result.append(Assignment(job, work, template, inputs, lease_end_ms, checkpoint, version, archive, optional))
+        line_items = filter(None, map(state.work.get, work.shares.names)) if work.shares else (work,)
+        lines = {item.work: item.line for item in line_items if item.line}
+        result.append(
+            Assignment(job, work, template, inputs, lease_end_ms, checkpoint, version, archive, optional, lines)
+        )
     return result
 
 

@@ -49,7 +49,7 @@ from statemachine.schema.selfplay_nodes import SelfplaySamples, SelfplayVerdict
 from statemachine.schema.timings import PipelineTimings
 from statemachine.schema.tokens import Token
 from statemachine.schema.training_lines import TrainingLines
-from statemachine.schema.work import COMMAND_TEMPLATE_PREFIX, Work, WorkStatus
+from statemachine.schema.work import COMMAND_TEMPLATE_PREFIX, SWEEP_TEMPLATE_PREFIX, Work, WorkStatus
 from statemachine.secret_values import SecretStore
 from statemachine.settings import branches as branch_settings
 from statemachine.settings import codec as settings_codec
@@ -201,7 +201,7 @@ class State:
         return cast(Mapping[str, S], settings)
 
     def template(self, name: str) -> Template | None:
-        """Return the setting template/`name`, or the template of a test or a command that has this name."""
+        """Return the setting template/`name`, or the template of a test, a command or a sweep that has this name."""
         if not name:
             return None
         stored = self.index.pinned_templates.get(name) or self._keyed.get(f"template/{name}")
@@ -209,6 +209,8 @@ class State:
 
     def _derive_template_of_command(self, name: str) -> Template | None:
         """Return the environment of a command as a template. The agent replaces its `argv` with the command line."""
+        if name.startswith(SWEEP_TEMPLATE_PREFIX):
+            return self._derive_template_of_sweep(name.removeprefix(SWEEP_TEMPLATE_PREFIX))
         item = self.work.get(name.removeprefix(COMMAND_TEMPLATE_PREFIX))
         if item is None or not item.command or item.spec.template != name:
             return None
@@ -220,6 +222,28 @@ class State:
             defaults={"python": command.python} if command.python else {},
             project=command.project,
         )
+
+    def _derive_template_of_sweep(self, project: str) -> Template | None:
+        cache = self._group_cache
+        if SWEEP_TEMPLATE_PREFIX not in cache:
+            cache[SWEEP_TEMPLATE_PREFIX] = {
+                name: Template(
+                    argv=("bash", "-o", "pipefail", "-c"),
+                    env={"RINGRIFT_PYTHON": "{python}", "RINGRIFT_OUT": "{out}"},
+                    cwd="{tree}" if name else "{out}",
+                    defaults={"python": python} if (python := self.find_interpreter_of_project(name)) else {},
+                    project=name,
+                )
+                for name in ("", *self.projects())
+            }
+        return cast("Template | None", cache[SWEEP_TEMPLATE_PREFIX].get(project))
+
+    def find_interpreter_of_project(self, project: str) -> str:
+        """Return the interpreter with which the stages of a project run, or "" if they use that of the node."""
+        for template in self.templates().values():
+            if project and template.project == project and "python" in template.defaults:
+                return template.defaults["python"]
+        return ""
 
     def templates(self) -> Mapping[str, Template]:
         """Return the job templates in the settings by name."""

@@ -19,11 +19,13 @@ from executors.jobs import error_summary
 from executors.jobs.job_dir import JobDir, id_to_file_name
 from executors.jobs.scratch_files import DiskUsage, delete_scratch_files, measure_disk_usage
 from executors.pacing import PollTimer
+from executors.process import line_runner
 from executors.process.kill_evidence import EVIDENCE_FILE
 from executors.process.log_files import StoredLog
 from executors.storage.file_copies import remove_tree
 from executors.text import terminal
 from executors.text.log_gaps import ROTATED_PART_MARKER, format_gap_marker, is_gap_marker
+from statemachine.generated_ids import build_result_directory_name
 from statemachine.schema.jobs import Job
 
 Stream = Literal["stdout", "stderr", "shim"]
@@ -52,6 +54,8 @@ class JobLog:
     """The logs in one job directory."""
 
     folder: Path
+    #: Whether the program is known to have ended, although the directory has no exit record.
+    has_ended: bool = False
 
     def tail(self, stream: Stream = "stdout", lines: int = 100) -> str:
         """Return the last lines of a log."""
@@ -89,7 +93,7 @@ class JobLog:
         timer = PollTimer(MAX_FOLLOW_PAUSE_S)
         while True:
             # Check before reading, so that no final output is missed. A shim that was killed writes no exit record.
-            ended = (folder / "exit.json").exists() or (folder / EVIDENCE_FILE).exists()
+            ended = self.has_ended or (folder / "exit.json").exists() or (folder / EVIDENCE_FILE).exists()
             with closing(follower.read_new_chunks()) as chunks:
                 for chunk in chunks:
                     yield chunk
@@ -117,6 +121,8 @@ class JobLogReader:
         data_dirs = [self.data_dir, *self._hosts.glob("*")]
         folders = _derive_job_directories(data_dirs, row) if row else _search_job_directories(data_dirs, job)
         if folder := next(folders, None):
+            if row and row.shared and row.shared.has_own_logs:
+                return JobLog(folder / line_runner.RESULTS_DIR / build_result_directory_name(row.work), has_ended=True)
             return JobLog(folder)
         raise JobLogsNotFound(f"this node has no logs for job {job!r}; query the node that ran the job")
 
@@ -176,8 +182,9 @@ class JobLogReader:
 def _derive_job_directories(data_dirs: Sequence[Path], job: Job) -> Iterator[Path]:
     """Yield the existing directories of a job, latest first. The cluster records a restart before it happens."""
     restart_numbers = range(job.restarts.count if job.restarts else 0, -1, -1)
+    owner = job.shared or job
     paths = (
-        JobDir(data_dir, job.job, job.fence, restarts=number).path
+        JobDir(data_dir, owner.job, owner.fence, restarts=number).path
         for number in restart_numbers
         for data_dir in data_dirs
     )
@@ -211,11 +218,11 @@ class LogFollower:
                 self._offset = 0  # A log that the program writes directly can be truncated.
             if log.start < 0 < log.end and self._offset == 0:
                 yield ROTATED_PART_MARKER
-            yield from _read_chunks(log, self._offset)
+            yield from read_chunks(log, self._offset)
             self._offset = log.end
 
 
-def _read_chunks(log: StoredLog, offset: int) -> Iterator[bytes]:
+def read_chunks(log: StoredLog, offset: int) -> Iterator[bytes]:
     """Yield a log from an offset, with a marker for each gap. A chunk ends with a line, unless that line is long."""
     while offset < log.end:
         start, data = log.read(offset, CHUNK_BYTES)
@@ -234,7 +241,7 @@ def tail_file(folder: Path, stream: Stream, lines: int, max_bytes: int = MAX_TAI
         return ""
     with StoredLog(str(folder), stream) as log:
         offset, is_cut = _find_start_of_last_lines(log, lines, max_bytes)
-        text = b"".join(_read_chunks(log, offset)).decode("utf-8", "replace")
+        text = b"".join(read_chunks(log, offset)).decode("utf-8", "replace")
     if is_cut and limit_note:
         return limit_note + (text.partition("\n")[2] or text)
     return text
@@ -279,7 +286,7 @@ def read_last_visible_lines(folder: Path, stream: Stream, lines: int, max_bytes:
 def _read_line_blocks(folder: Path, stream: Stream) -> Iterator[bytes]:
     """Yield a log up to its current end, because a job can write faster than the log is read."""
     with StoredLog(str(folder), stream) as log:
-        yield from _read_chunks(log, log.start)
+        yield from read_chunks(log, log.start)
 
 
 def _read_end_time_s(job_dir: Path) -> float:

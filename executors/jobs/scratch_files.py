@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from executors.process.kill_evidence import EVIDENCE_FILE
+from executors.process.line_runner import JOURNAL_FILE, RESULTS_DIR
 from executors.process.memory_samples import SAMPLE_FILE
 from executors.process.shim_files import SHIM_KILLED_FILE
 from executors.storage.file_copies import remove_tree
@@ -17,8 +18,9 @@ from executors.storage.file_copies import remove_tree
 _LOG_NAME = re.compile(r"std(out|err)\.(log|log\.1|\d+\.log|excerpt|hole)|(shim|result-command)\.log")
 _RECORD_NAMES = frozenset(
     {"spec.json", "order.json", "commit", "pids.json", "lease", "progress.jsonl", "losses.json", "result.json"}
-    | {"exit.json", SAMPLE_FILE, SHIM_KILLED_FILE, EVIDENCE_FILE}
+    | {"exit.json", SAMPLE_FILE, SHIM_KILLED_FILE, EVIDENCE_FILE, JOURNAL_FILE}
 )
+_LINE_LOG_NAMES = frozenset({"stdout.log", "stderr.log"})
 #: The unit of `st_blocks`, regardless of the file system's block size.
 _STAT_BLOCK_BYTES = 512
 
@@ -34,21 +36,41 @@ class DiskUsage(NamedTuple):
 def delete_scratch_files(job_dir: Path) -> None:
     """Delete everything but the logs and records. Links are not followed, and errors are ignored."""
     for path in _list_entries(job_dir):
-        if path.is_dir(follow_symlinks=False):
+        if path.name == RESULTS_DIR and _has_run_lines(job_dir):
+            for line_directory in _list_entries(path):
+                _delete_all_but_logs(line_directory)
+        elif path.is_dir(follow_symlinks=False):
             remove_tree(path)
         elif not _has_kept_name(path):
             with suppress(OSError):
                 path.unlink()
 
 
+def _has_run_lines(job_dir: Path) -> bool:
+    """Return whether the job was shared by the lines of a sweep, each of which has a directory with its logs."""
+    return (job_dir / JOURNAL_FILE).exists()
+
+
+def _delete_all_but_logs(directory: Path) -> None:
+    for path in _list_entries(directory):
+        if path.is_dir(follow_symlinks=False):
+            remove_tree(path)
+        elif path.name not in _LINE_LOG_NAMES:
+            with suppress(OSError):
+                path.unlink()
+
+
 def measure_disk_usage(job_dir: Path) -> DiskUsage:
     log_bytes = scratch_bytes = 0
+    lines_dir = job_dir / RESULTS_DIR if _has_run_lines(job_dir) else None
     for root, _, names in os.walk(job_dir):
         directory = Path(root)
         for path in (directory, *(directory / name for name in names)):
             with suppress(OSError):
                 size_bytes = path.lstat().st_blocks * _STAT_BLOCK_BYTES
-                if directory == job_dir and (path == job_dir or _has_kept_name(path)):
+                is_of_line = lines_dir in (directory, directory.parent)
+                is_kept_name = _has_kept_name(path) if directory == job_dir else path.name in _LINE_LOG_NAMES
+                if (directory == job_dir or is_of_line) and (path == directory or is_kept_name):
                     log_bytes += size_bytes
                 else:
                     scratch_bytes += size_bytes

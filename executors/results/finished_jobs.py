@@ -115,7 +115,8 @@ def determine_command_outcome(
     if ended is not None and ended.cause == "exited":
         stop_cause = ""  # The command finished before the stop request reached it.
         if exit_status.has_exited_successfully(ended, template):
-            return outcome.build_success_without_result()
+            problem = describe_killed_writer(ended)
+            return Failure("no_output", problem) if problem else outcome.build_success_without_result()
     last_output = logs.read_last_output_lines(folder, LAST_LINES)
     failure = classification.classify_job_outcome(ended, None, work, template, stop_cause, last_output, notice=notice)
     assert isinstance(failure, Failure)  # Every success has a result.

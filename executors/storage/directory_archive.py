@@ -10,7 +10,7 @@ import os
 import shutil
 import tarfile
 import time
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import IO
 
@@ -62,14 +62,15 @@ def measure_total_bytes(path: Path) -> int:
     return sum((path / name).lstat().st_size for name in _walk_relative_paths(path) if not (path / name).is_dir())
 
 
-def pack(directory: Path, file: IO[bytes], *, keep_order: bool = False) -> None:
+def pack(directory: Path, file: IO[bytes], *, keep_order: bool = False, only: Iterable[str] | None = None) -> None:
     """Write a directory to an archive. Modification times, owners and all modes except `executable` are dropped.
 
-    `keep_order` stores the order of the modification times, for a program that resumes from its newest file.
+    `keep_order` stores the order of the modification times, for a program that resumes from its newest file. `only`
+    limits the archive to these entries of the directory.
 
     Raises OSError. Raises TreeArchiveError for a special file, or a link that points outside the directory.
     """
-    names = sorted(_walk_relative_paths(directory))
+    names = sorted(_walk_relative_paths(directory, only))
     times_s = _number_modification_times(directory, names) if keep_order else {}
     with packed_tree.open_archive_stream(file, comment=_MARKER) as tar:
         for name in names:
@@ -88,9 +89,9 @@ def _number_modification_times(directory: Path, names: list[str]) -> dict[str, i
     return {name: packed_tree.FIXED_MTIME_S + numbers[time_ns] for name, time_ns in times_ns.items()}
 
 
-def _walk_relative_paths(directory: Path) -> Iterator[str]:
+def _walk_relative_paths(directory: Path, only: Iterable[str] | None = None) -> Iterator[str]:
     """Yield the relative path of everything in a directory. Raises OSError if a subdirectory cannot be read."""
-    for path in directory.iterdir():
+    for path in directory.iterdir() if only is None else (directory / name for name in only):
         yield path.name
         if path.is_dir() and not path.is_symlink():
             yield from (f"{path.name}/{name}" for name in _walk_relative_paths(path))

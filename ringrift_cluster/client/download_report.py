@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Callable
 from pathlib import Path
 
 from executors.text.plurals import format_count, format_names
@@ -26,7 +27,8 @@ _EXPLANATIONS: dict[OmissionReason, str] = {
 class DownloadReport:
     """Builds a `Downloaded` whose totals are the sums of the delivered and the omitted parts."""
 
-    def __init__(self) -> None:
+    def __init__(self, on_progress: Callable[[int], None] | None = None) -> None:
+        self._on_progress = on_progress
         self._paths: list[str] = []
         self._missing_names: list[str] = []
         self._omitted_names: dict[OmissionReason, list[str]] = {}
@@ -44,6 +46,8 @@ class DownloadReport:
     def count_delivered_file(self, games: int) -> None:
         self.delivered_files += 1
         self._games += games
+        if self._on_progress is not None:
+            self._on_progress(self.delivered_files)
 
     def omit_file(self, file: OutputFile, reason: OmissionReason, *, is_failure: bool = False) -> None:
         """Record a stored file that is not delivered. A failure makes the download incomplete."""

@@ -8,11 +8,15 @@ from __future__ import annotations
 
 import errno
 import filecmp
+import hashlib
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
+from types import SimpleNamespace
 from typing import IO, cast
 
+from executors.storage import directory_archive
+from executors.storage.tar_extraction import TreeArchiveError
 from ringrift_cluster.client.destinations import is_stream, resolve_symlinks
 
 
@@ -21,27 +25,21 @@ def compute_digests(path: Path) -> Iterator[str]:
     from executors.storage.durable_files import sha256_of  # Imported lazily because it loads OpenSSL.
 
     if path.is_dir():
-        yield from _hash_directory(path)
+        # The archive of a training state also stores the order of its modification times.
+        yield from filter(None, (hash_directory(path, keep_order=keep_order) for keep_order in (False, True)))
     elif path.is_file():
         yield sha256_of(path)
 
 
-def _hash_directory(directory: Path) -> Iterator[str]:
-    import hashlib
-    from types import SimpleNamespace
-
-    from executors.storage import directory_archive  # Imported lazily because most commands do not need tarfile.
-    from executors.storage.tar_extraction import TreeArchiveError
-
-    # The archive of a training state also stores the order of its modification times.
-    for keep_order in (False, True):
-        hasher = hashlib.sha256()
-        sink = cast("IO[bytes]", SimpleNamespace(write=hasher.update))
-        try:
-            directory_archive.pack(directory, sink, keep_order=keep_order)
-        except TreeArchiveError:
-            return
-        yield hasher.hexdigest()
+def hash_directory(directory: Path, *, keep_order: bool = False, only: Sequence[str] | None = None) -> str:
+    """Return the digest of the archive that `directory_archive.pack` would write, or "" if it would refuse."""
+    hasher = hashlib.sha256()
+    sink = cast("IO[bytes]", SimpleNamespace(write=hasher.update))
+    try:
+        directory_archive.pack(directory, sink, keep_order=keep_order, only=only)
+    except TreeArchiveError:
+        return ""
+    return hasher.hexdigest()
 
 
 def refuse_existing_paths(paths: Sequence[Path]) -> None:

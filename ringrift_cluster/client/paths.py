@@ -62,6 +62,8 @@ API_PATH_ROOTS = frozenset(
         "tournament",
         "work",
         "work_names",
+        "work_progress",
+        "sweeps",
         "work_queue_status",
         "workload",
     }

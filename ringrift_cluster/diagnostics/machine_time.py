@@ -245,7 +245,7 @@ def _is_discarded(state: State, job: Job) -> bool:
     if job.replaced:
         return bool(job.finished_at_ms)
     # The outputs of such a job are its checkpoints. The result of a command is its exit code, whatever the value.
-    return job.actual in (Actual.FAILED, Actual.LOST) and not job.outputs and not state.work[job.work].command
+    return job.actual in (Actual.FAILED, Actual.LOST) and not job.outputs and not state.work[job.work].is_ad_hoc
 
 
 def _fill_slots(spans: Iterable[tuple[_Span, int]], capacity: int, since_ms: int, now_ms: int) -> MachineTime:

@@ -61,6 +61,8 @@ def _require_template(state: State, item: Work) -> Template:
     name = item.spec.template
     if not name:
         problem = "an external worker ran it, so the cluster does not know its command"
+    elif item.shares:
+        problem = "several lines of a sweep shared its job; name the work item of a line"
     elif name == version_players.TEMPLATE:
         problem = "it is a match between the `play` stages of two code versions, which only a node can run"
     elif (template := state.template(name)) is None:

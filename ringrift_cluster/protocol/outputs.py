@@ -14,6 +14,9 @@ class OutputFilter(Cursor, frozen=True, kw_only=True):
     test_id: Annotated[
         str, Meta(max_length=160, description="List the outputs of this A/B test, tournament or gating test.")
     ] = ""
+    work_type: Annotated[
+        str, Meta(max_length=160, description="List the outputs of the completed work items of this type.")
+    ] = ""
     config: Annotated[
         str, Meta(max_length=160, description="Refuse the request if the item or test belongs to another config.")
     ] = ""
@@ -22,7 +25,7 @@ class OutputFilter(Cursor, frozen=True, kw_only=True):
 class OutputFile(Struct, frozen=True):
     """A file or directory that a work item produced."""
 
-    #: The path relative to the job's output directory.
+    #: The path relative to the job's output directory. For `sweep_results`, the line's directory in the archive.
     path: str
     digest: str
     #: The artifact kind, such as `games` or `model`.

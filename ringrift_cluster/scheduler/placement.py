@@ -22,6 +22,7 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from ringrift_cluster.scheduler.critical_path import CriticalPathRank, is_urgent_work_about_to_be_queued
+from ringrift_cluster.scheduler.line_sharing import share_jobs_among_lines
 from ringrift_cluster.scheduler.node_selection import (
     Allocation,
 )
@@ -49,7 +50,7 @@ def place_work(state: State) -> list[Command]:
     """
     if not any(_has_pending_item_with_template(group) for _, _, group in state.index.groups()):
         return []
-    return plan_scheduling_pass(state).commands
+    return share_jobs_among_lines(state, plan_scheduling_pass(state).commands)
 
 
 def _has_pending_item_with_template(group: WorkGroup) -> bool:

@@ -41,6 +41,7 @@ from statemachine.commands import (  # noqa: F401
     reviews,
     searches,
     selfplay_nodes,
+    sweeps,
     tokens,
     trends,
     work,

@@ -12,7 +12,7 @@ from statemachine.origins import is_controller_item
 from statemachine.schema.gauntlets import GauntletStatus
 from statemachine.schema.plans import PlanStatus
 from statemachine.schema.searches import SearchStatus
-from statemachine.schema.work import OPEN_WORK
+from statemachine.schema.work import OPEN_WORK, SWEEP_TEMPLATE_PREFIX
 from statemachine.state import State
 
 
@@ -34,7 +34,7 @@ def plan_project_deletion(state: State, name: str, at_ms: int) -> DeletionPlan:
     commands = [item.spec.template for item in state.work.values() if item.command and item.command.project == name]
     settings = (resource, *(f"template/{key}" for key in templates))
     contents = DeletedContents(settings=settings, code_versions=len(project.versions))
-    return _build_plan(state, resource, contents, {*templates, *copies, *commands}, at_ms)
+    return _build_plan(state, resource, contents, {*templates, *copies, *commands, SWEEP_TEMPLATE_PREFIX + name}, at_ms)
 
 
 def _build_plan(

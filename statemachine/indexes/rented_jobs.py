@@ -29,6 +29,11 @@ class RentedMachineJobIndexes:
 
     def _index_finished_job(self, key: str, old: Job | None, new: Job | None) -> None:
         for job, delta in ((old, -1), (new, 1)):
-            if job is not None and job.actual not in LIVE_JOB and job.peer.startswith(RENTED_NAME_PREFIX):
+            if (
+                job is not None
+                and job.actual not in LIVE_JOB
+                and job.peer.startswith(RENTED_NAME_PREFIX)
+                and not job.shared
+            ):
                 jobs_by_node = self.useful_jobs if did_job_do_useful_work(job) else self.wasted_jobs
                 add_or_remove_sorted_entry(jobs_by_node, job.peer, (job.finished_at_ms, key), delta)

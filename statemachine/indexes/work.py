@@ -50,6 +50,8 @@ class WorkIndexes(DeadlineQueue):
     def __init__(self) -> None:
         super().__init__()
         self.work_by_status: dict[WorkStatus, int] = dict.fromkeys(WorkStatus, 0)
+        #: Number of items of each work type and status, without the items of shared jobs.
+        self.work_by_type_and_status: dict[tuple[str, WorkStatus], int] = {}
         #: Work classes with unfinished items or live jobs, by work type and then by config.
         self.classes: dict[str, dict[str, WorkGroup]] = {}
         #: The ID of the unfinished item that holds each unique name.
@@ -152,10 +154,12 @@ class WorkIndexes(DeadlineQueue):
             if origin.group:
                 delta = 1 if old is None else -1
                 add_or_remove_sorted_entry(self.numbered_evaluations, origin.group, (origin.number, key), delta)
-        if old_status is not None:
+        if old_status is not None and not item.shares:
             self.work_by_status[old_status] -= 1
-        if new_status is not None:
+            adjust_count(self.work_by_type_and_status, (spec.work_type, old_status), -1)
+        if new_status is not None and not item.shares:
             self.work_by_status[new_status] += 1
+            adjust_count(self.work_by_type_and_status, (spec.work_type, new_status), 1)
         if spec.depends_on:
             self._update_dependents(key, spec, may_run=new_status is not None and new_status is not _COMPLETED)
         was_open, is_open = old_status in OPEN_WORK, new_status in OPEN_WORK
@@ -258,6 +262,8 @@ class WorkIndexes(DeadlineQueue):
             return False
         job = new or old
         assert job is not None
+        if job.shared:
+            return False
         was_live = old is not None and old.actual in LIVE_JOB
         is_live = new is not None and new.actual in LIVE_JOB
         if job.desired is _STOP:

@@ -124,7 +124,7 @@ def explain_if_hung(state: State, job: Job) -> str:
         return ""  # Only rank 0 of a gang reports progress.
     if job.output_upload:
         return ""  # The program has ended, and the node limits its wait for the upload.
-    if state.work[job.work].command:
+    if state.work[job.work].is_ad_hoc:
         return ""  # Earlier commands say nothing about how long this one should take.
     peer = None if job.claim else state.peers.get(job.peer)
     last_contact_ms = max(job.renewed_at_ms, peer.heard_at_ms if peer else 0)

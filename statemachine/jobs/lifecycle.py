@@ -41,6 +41,7 @@ from statemachine.jobs import (
     retries,
     returns,
     selfplay_exclusions,
+    shared_jobs,
     size_results,
     start_failures,
     timings,
@@ -252,9 +253,9 @@ def complete_job(txn: Txn, cmd: CompleteJob) -> dict[str, object]:
         speeds.record_job_speed(txn, job, game_count)
     usage.record_job_usage(txn, finished_job, game_count, has_result=True)
     spending.record_job_spending(txn, finished_job)
-    if job.stop_class and not work.command:
+    if job.stop_class and not work.is_ad_hoc:
         program_failures.record_hang_with_result(txn, job)
-    elif not cmd.stopped and not work.command:
+    elif not cmd.stopped and not work.is_ad_hoc:
         hung_jobs.record_longest_time_without_progress(txn, job)
         program_failures.record_success(txn, job)
     # A returned job counts as replaced even if its item was cancelled instead.
@@ -280,6 +281,8 @@ def complete_job(txn: Txn, cmd: CompleteJob) -> dict[str, object]:
         artifact_registry.register_output(txn, output, work, finished_job)
     if job.output_upload:
         result_copies.register_uploaded_copies(txn, finished_job, job.output_upload)
+    if work.shares:
+        shared_jobs.finish_lines_of_ended_job(txn, job, "", "")
     if cmd.outputs:
         line_results.record_training_result(txn, work, finished_job)
     size_results.record_success(txn, work, finished_job)
@@ -332,7 +335,7 @@ def fail_job(txn: Txn, cmd: FailJob) -> str:
             and not is_excused
             and not job.gang
             and not job.replaced
-            and not txn.work.require(job.work).command
+            and not txn.work.require(job.work).is_ad_hoc
         ):
             program_failures.record_failure(txn, job, error_class)
         txn.emit(
@@ -350,6 +353,10 @@ def _requeue_or_fail_item_of_ended_job(txn: Txn, job: Job, error_class: str, rea
     """Requeue or fail the item of a job that has just ended, unless members of its gang remain. Return its status."""
     if job.gang:
         return gangs.handle_ended_gang_member(txn, job, error_class)
+    if txn.work.require(job.work).shares:
+        retries.charge_job_without_result(txn, job.job, error_class)
+        shared_jobs.finish_lines_of_ended_job(txn, job, error_class, reason)
+        return WorkStatus.CANCELLED
     return retries.requeue_or_fail_item(txn, job, error_class, reason)
 
 

@@ -28,6 +28,8 @@ def may_job_return(txn: Txn, job: Job) -> bool:
     """Return whether a job whose lease has just expired may yet deliver a result."""
     if not txn.cluster.supports(RETURNING_JOBS) or job.full_lease_ms or job.rank:
         return False
+    if txn.work.require(job.work).shares:
+        return False  # Its lines have returned to the queue, and keep no record of it.
     # A node that is alive can get other jobs, which would take this job's resources.
     return bool(job.claim) or txn.peers.require(job.peer).status is not PeerStatus.ALIVE
 

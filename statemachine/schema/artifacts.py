@@ -16,6 +16,9 @@ HEURISTIC = "heuristic"
 #: The artifact kind of game records, such as PGN or SGF files. They are viewed and downloaded, but never trained on.
 RECORDS = "records"
 
+#: The artifact kind of a packed directory with one subdirectory for each of some lines of a sweep.
+SWEEP_RESULTS = "sweep_results"
+
 #: The artifact kind of the directory that a training job leaves for the next one.
 TRAINING_STATE = "training-state"
 

@@ -22,6 +22,7 @@ from statemachine.feature_levels import (
     RETURNING_JOBS,
     SPEED_MEASUREMENT,
     START_LEASES,
+    SWEEPS,
 )
 from statemachine.schema.checkpoints import Resumption
 from statemachine.types import Needs, Output, TextEnum
@@ -133,6 +134,15 @@ class OutputUpload(Struct, frozen=True, gc=False):
     copies: dict[str, str] = {}
 
 
+class SharedRun(Struct, frozen=True, gc=False):
+    """The shared job in which a line of a sweep has run. Only that job has used the node's resources."""
+
+    job: str
+    fence: int
+    #: False for the job's last line, whose logs are those of the job.
+    has_own_logs: bool
+
+
 class Job(Struct, frozen=True, gc=False):
     """One execution of a work item on one node, protected by a fencing token."""
 
@@ -220,6 +230,8 @@ class Job(Struct, frozen=True, gc=False):
     returned_at_ms: Annotated[int | UnsetType, SinceLevel(RETURNING_JOBS)] = UNSET
     #: The time for which the program of an ended job ran while the cluster clock stood still. It adds to the duration.
     gap_ms: Annotated[int | UnsetType, SinceLevel(REAL_TIME_COSTS)] = UNSET
+    #: Set if the row records the outcome of a line in a shared job. Such a row is never live.
+    shared: Annotated[SharedRun | UnsetType, SinceLevel(SWEEPS)] = UNSET
 
     @property
     def rank(self) -> int:

@@ -21,6 +21,7 @@ from statemachine.feature_levels import (
     ORIGINS,
     REASON_CODES,
     RETRIES_WITHOUT_PROGRESS,
+    SWEEPS,
 )
 from statemachine.schema.checkpoints import CheckpointRecord
 from statemachine.types import ReasonCode, Take, TextEnum
@@ -114,6 +115,19 @@ class CommandLine(Struct, frozen=True, gc=False):
     python: str
 
 
+#: The template of a sweep's items has this name, followed by that of the project. No setting can have such a name.
+SWEEP_TEMPLATE_PREFIX = "sweep "
+
+
+class SharedLines(Struct, frozen=True, gc=False):
+    """The lines of a sweep that one job runs in turn."""
+
+    #: The IDs of their work items. The list ends with the job's last line, once the node has reported that line.
+    names: tuple[str, ...]
+    #: The total run time of the lines that have ended.
+    ended_ms: int = 0
+
+
 class Progress(Struct, frozen=True, gc=False):
     """What the runs of a work item have achieved since its last manual retry."""
 
@@ -193,6 +207,20 @@ class Work(Struct, frozen=True, gc=False):
     progress: Annotated[Progress | UnsetType, SinceLevel(RETRIES_WITHOUT_PROGRESS)] = UNSET
     #: Set if a node's time limit has stopped a run since the last progress.
     time_limit_stops: Annotated[TimeLimitStops | UnsetType, SinceLevel(NODE_TIME_LIMITS)] = UNSET
+    #: The shell code of an item that is a line of a sweep.
+    line: Annotated[str | UnsetType, SinceLevel(SWEEPS)] = UNSET
+    #: Set if the item exists only to own a job that lines share. Lists and counts of work items omit such an item.
+    shares: Annotated[SharedLines | UnsetType, SinceLevel(SWEEPS)] = UNSET
+
+    @property
+    def is_of_sweep(self) -> bool:
+        """Whether the item's job runs one or several lines of a sweep."""
+        return bool(self.line or self.shares)
+
+    @property
+    def is_ad_hoc(self) -> bool:
+        """Whether the item runs any command that a user has typed. Its outcome says nothing about its node."""
+        return bool(self.command or self.line or self.shares)
 
     @property
     def reads(self) -> tuple[str, ...]:

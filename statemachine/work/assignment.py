@@ -77,8 +77,8 @@ def claim_work_items(txn: Txn, cmd: ClaimWork) -> list[dict[str, object]]:
         item = txn.work.rows[name]
         if find_item_obstacle(txn.state, item, txn.now_ms) is not None:
             continue
-        if item.command:
-            continue  # An external worker cannot guarantee that a command runs at most once.
+        if item.is_ad_hoc:
+            continue  # A claim does not include the command, and cannot guarantee that it runs at most once.
         spec = item.spec
         if spec.gauntlet and _is_node_excluded_from_test(txn.state, cmd.peer, spec.gauntlet):
             continue

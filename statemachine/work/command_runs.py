@@ -43,7 +43,7 @@ def queue_command(txn: Txn, cmd: RunCommand) -> dict[str, object]:
         raise Refused(Code.INVALID, f"a command runs on one node, but {cmd.work!r} needs {cmd.needs.nodes} nodes")
     if cmd.project and txn.state.project(cmd.project) is None:
         raise Refused(Code.NOT_FOUND, f"project {cmd.project!r} does not exist; add it, or specify another project")
-    command = CommandLine(cmd.argv, cmd.env, cmd.project, _find_interpreter_of_project(txn.state, cmd.project))
+    command = CommandLine(cmd.argv, cmd.env, cmd.project, txn.state.find_interpreter_of_project(cmd.project))
     existing = txn.work.get(cmd.work)
     if existing is not None:
         # The project's interpreter may have changed since the first request.
@@ -94,11 +94,3 @@ def cancel_unstarted_commands_after_restore(txn: Txn) -> None:
     unstarted = (item for item in txn.work.rows.values() if item.status in (WorkStatus.PENDING, WorkStatus.CLAIMED))
     for name in sorted(item.work for item in unstarted if item.command):
         cancel_work_item(txn, CancelWork(name, _RESTORE_REASON))
-
-
-def _find_interpreter_of_project(state: State, project: str) -> str:
-    """Return the interpreter with which the stages of a project run, or "" if they use that of the node."""
-    for template in state.templates().values():
-        if project and template.project == project and "python" in template.defaults:
-            return template.defaults["python"]
-    return ""

@@ -37,6 +37,9 @@ def retry_work_item(txn: Txn, cmd: RetryWork) -> str:
             Code.ILLEGAL_TRANSITION,
             f"work item {cmd.work!r} is {item.status}; only failed, cancelled or expired items can be retried",
         )
+    if item.shares:
+        advice = f"retry its lines with `ringrift-node jobs retry --type {item.spec.work_type}`"
+        raise Refused(Code.INVALID, f"{cmd.work!r} is a shared job; {advice}")
     spec = item.spec
     tombstones.refuse_retry_of_deleted_resource(txn.state, spec)
     if stopping_jobs := list_live_jobs_of_item(txn, item):

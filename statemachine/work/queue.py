@@ -30,12 +30,14 @@ from statemachine.schema.work import (
     COMMAND_TEMPLATE_PREFIX,
     LIVE_WORK,
     OPEN_WORK,
+    SWEEP_TEMPLATE_PREFIX,
     WORK_TRANSITIONS,
     CommandLine,
     Work,
     WorkStatus,
     get_last_job_id,
 )
+from statemachine.state import State
 from statemachine.transitions import handles
 from statemachine.txn import Txn
 from statemachine.types import Input, Take, is_valid_id
@@ -89,8 +91,9 @@ def add_work_item(
         )
     if cmd.unique and (holder := state.index.unique.get(cmd.unique)):
         raise Refused(Code.CONFLICT, f"work item {holder!r} already has the unique name {cmd.unique!r}")
-    # The template of a command belongs to its own item.
-    is_template_usable = not cmd.template.startswith(COMMAND_TEMPLATE_PREFIX) and state.template(cmd.template)
+    # The template of a command or of a sweep belongs to its own items.
+    is_derived = cmd.template.startswith((COMMAND_TEMPLATE_PREFIX, SWEEP_TEMPLATE_PREFIX))
+    is_template_usable = not is_derived and state.template(cmd.template)
     if cmd.template and not is_template_usable and not command:
         raise Refused(
             Code.INVALID, f"setting template/{cmd.template} does not exist; add it or specify another template"
@@ -296,7 +299,8 @@ def cancel_work_item(txn: Txn, cmd: CancelWork) -> str:
     if live:
         for job in list_live_jobs_of_item(txn, item):
             txn.jobs.change(job.job, desired=Desired.STOP, reason=reason)
-    cancel_dependents(txn, _mark_cancelled(txn, replace(cmd, reason=reason)))
+    for cancelled_item in (*list_unfinished_lines(txn.state, item), item):
+        cancel_dependents(txn, _mark_cancelled(txn, replace(cmd, work=cancelled_item.work, reason=reason)))
     return WorkStatus.CANCELLED
 
 
@@ -311,6 +315,12 @@ def list_live_jobs_of_item(txn: Txn, item: Work) -> list[Job]:
     job = txn.jobs.get(item.job)
     jobs = gang_members.list_gang_members(txn.jobs.rows, job) if job is not None else []
     return [member for member in jobs if member.actual in LIVE_JOB and not member.replaced]
+
+
+def list_unfinished_lines(state: State, item: Work) -> list[Work]:
+    """Return the lines that an item's shared job is running or has yet to run, in their order."""
+    lines = map(state.work.get, item.shares.names if item.shares else ())
+    return [line for line in lines if line is not None and line.job == item.job and line.status in LIVE_WORK]
 
 
 def _mark_cancelled(txn: Txn, cmd: CancelWork) -> Work:

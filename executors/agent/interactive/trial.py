@@ -130,6 +130,8 @@ class Trial:
             self.rendered = templates.render_job_command(template, spec, job, paths, program.environ)
             if command := self._work.command:
                 self.rendered = replace(self.rendered, argv=command.argv, env={**self.rendered.env, **command.env})
+            if self._work.line:
+                self.rendered = replace(self.rendered, argv=(*self.rendered.argv, self._work.line))
             if original is None:
                 self.folder.populate(inputs, template)
             else:

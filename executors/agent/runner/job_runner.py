@@ -39,6 +39,7 @@ from executors.agent.runner.steps.run_time import attach_run_time
 from executors.agent.runner.steps.start_lease import extend_lease_during_downloads
 from executors.agent.runner.steps.step import JobOutcome, JobStartError, LocalRestartState, PreparedJob
 from executors.agent.runner.steps.stop_requests import JobPreparationCancelled, JobStopRequests
+from executors.agent.runner.steps.sweep_lines import report_lines_while_last_line_runs
 from executors.agent.runtime_state import AgentRuntimeState
 from executors.agent.state_db import JobRecord, suppress_state_db_errors
 from executors.backoff import Backoff
@@ -340,7 +341,10 @@ class JobRunner:
         if self.restarts.failure is None and not self.stop_requests.disowned:
             await self.report_to_cluster(ReportJob(*self.key, Actual.RUNNING, self.resources.clock.wall_ms()))
         if self.process is not None:
-            async with run_in_background(replicate_checkpoints(self)):
+            async with (
+                run_in_background(replicate_checkpoints(self)),
+                run_in_background(report_lines_while_last_line_runs(self)),
+            ):
                 await self.resources.driver.wait_for_shim_exit(self.folder.path, self.process)
 
     # --- Reporting ---

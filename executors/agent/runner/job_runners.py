@@ -157,7 +157,7 @@ class JobRunnerRegistry(dict[tuple[str, int], JobRunner]):
             if runner.phase is LocalJobPhase.REPORTED and key not in assigned and key not in self.tasks:
                 del self[key]
                 template, succeeded = runner.assignment.work.spec.template, not runner.error_class
-                if not runner.assignment.work.command:  # An arbitrary command is no evidence for or against a GPU.
+                if not runner.assignment.work.is_ad_hoc:  # An arbitrary command is no evidence for or against a GPU.
                     self.gpu_monitor.suspects.record_job_outcome(
                         runner.job, template, succeeded=succeeded, has_cuda_error=runner.failed_with_cuda_error
                     )

@@ -39,11 +39,13 @@ from executors.agent.runner.steps.secrets import resolve_job_secrets
 from executors.agent.runner.steps.speed import measure_machine_speed
 from executors.agent.runner.steps.start_lease import acquire_full_job_lease
 from executors.agent.runner.steps.step import JobContext, JobOutcome, PreparedJob
+from executors.agent.runner.steps.sweep_lines import release_lines_on_ssh_host, report_lines_of_ended_job, set_lines
 
 #: Steps that run in order before the job process starts. Each may raise JobPreparationCancelled, JobStartError or
 #: OSError.
 PRE_RUN_STEPS: tuple[Callable[[JobContext, PreparedJob], Awaitable[None]], ...] = (
     fail_if_job_template_missing,
+    release_lines_on_ssh_host,
     resolve_job_secrets,
     fetch_inputs,
     fetch_and_build_project_code,
@@ -59,6 +61,7 @@ PRE_RUN_STEPS: tuple[Callable[[JobContext, PreparedJob], Awaitable[None]], ...] 
     report_resumption,
     exclude_inherited_training_losses,
     set_command_line,
+    set_lines,
     announce_command_start,
 )
 #: Steps that run in order after the job process has exited.
@@ -73,6 +76,7 @@ POST_RUN_STEPS: tuple[Callable[[JobContext, JobOutcome], Awaitable[None]], ...] 
     charge_recurring_machine_error,
     reject_duplicate_games,
     publish_job_result,
+    report_lines_of_ended_job,
     save_checkpoint_after_failure,
     upload_outputs_before_reporting,
     delay_report_of_peer_error,

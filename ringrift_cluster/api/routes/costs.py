@@ -109,6 +109,10 @@ async def _read_champion_changes(
 
 def _list_recent_job_chunks(state: State, since_ms: int) -> list[Sequence[Job | JobTime]]:
     # One read selects both kinds of rows, because a job can move into a sum between two reads.
-    jobs = (job for job in state.jobs.values() if not job.finished_at_ms or job.finished_at_ms > since_ms)
+    jobs = (
+        job
+        for job in state.jobs.values()
+        if not job.shared and (not job.finished_at_ms or job.finished_at_ms > since_ms)
+    )
     sums = (row for row in state.job_times.values() if row.end_ms > since_ms)
     return split_into_chunks([*jobs, *sums], ROWS_PER_READ)

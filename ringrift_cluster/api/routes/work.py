@@ -12,7 +12,7 @@ from ringrift_cluster.api.reads import read_state
 from ringrift_cluster.api.router import Router
 from ringrift_cluster.api.routing import CustomBodyDecoder
 from ringrift_cluster.api.writes import REQUEST_ID, propose
-from ringrift_cluster.operations.work import command_runs, item_views, outputs
+from ringrift_cluster.operations.work import command_runs, item_views, outputs, sweeps
 from ringrift_cluster.operations.work.new_items import (
     build_submission_reply,
     build_submitted_items,
@@ -99,6 +99,7 @@ router.add_reads(
     {
         "/work": item_views.list_work_items,
         "/work/pending": item_views.list_pending_work_items,
+        "/work_progress": sweeps.get_work_progress,
         "/work_names": item_views.get_work_names,
         "/work/{work_id:any}": item_views.get_work_item,
         "/commands/{work_id:any}": command_runs.get_command_status,

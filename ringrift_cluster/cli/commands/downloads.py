@@ -12,13 +12,15 @@ from typing import Annotated, BinaryIO, cast
 from msgspec.structs import replace
 
 from executors.text.plurals import format_count
+from ringrift_cluster.cli.commands.sweeps import format_work_counts
 from ringrift_cluster.cli.core.command import get_extensions
 from ringrift_cluster.cli.core.context import CliContext
-from ringrift_cluster.cli.core.exit_codes import EXIT_NOT_FOUND, EXIT_USAGE, fail
+from ringrift_cluster.cli.core.exit_codes import EXIT_NOT_FOUND, EXIT_REFUSED, EXIT_USAGE, fail
 from ringrift_cluster.cli.core.parameters import Argument, Option
-from ringrift_cluster.cli.core.shared_options import Config, Item
+from ringrift_cluster.cli.core.shared_options import Config
 from ringrift_cluster.cli.core.unknown_names import exit_if_config_is_unknown
 from ringrift_cluster.cli.render.format import escape_to_one_line, format_byte_size
+from ringrift_cluster.cli.render.progress import show_progress
 from ringrift_cluster.client import destinations
 from ringrift_cluster.client.download_report import (
     MAX_LISTED_FILES,
@@ -28,11 +30,16 @@ from ringrift_cluster.client.download_report import (
 )
 from ringrift_cluster.client.operations.game_listing import GamesKind
 from ringrift_cluster.client.operations.transfers import Destination, deliver_artifact
+from ringrift_cluster.protocol.base import View
 from ringrift_cluster.protocol.outputs import Downloaded
 from ringrift_cluster.protocol.work import WorkView
+from statemachine.replica import Consistency
+from statemachine.schema.artifacts import SWEEP_RESULTS
 from statemachine.schema.work import WorkStatus
 
 STDOUT = "-"
+#: Drawing the progress takes longer than writing a small file.
+PROGRESS_STEP_FILES = 100
 
 
 class GameFileKind(StrEnum):
@@ -122,20 +129,31 @@ def format_work_item_outputs(view: WorkView) -> str:
 
 def download_work_outputs(
     call: CliContext,
-    work_id: Item,
+    work_id: Annotated[
+        str, Argument(help="The work item ID, or a unique prefix.", names="item", ids="item", excludes="--type")
+    ] = "",
     name: Annotated[str, Argument(help="One output, as listed by `work show`. Default: all outputs.")] = "",
+    work_type: Annotated[
+        str, Option("--type", help="Download all completed items of this type, each into its own subdirectory.")
+    ] = "",
     out: Annotated[
         str,
         Option(
             help="The target directory. For one output, also a file or - for stdout. "
-            "Default: a directory named after the item, or the current directory for one output."
+            "Default: a directory named after the item or the type, or the current directory for one output."
         ),
     ] = "",
 ) -> None:
-    """Download the output files of a completed work item.
+    """Download the output files of a completed work item, or of a sweep.
 
-    Identical files are skipped. A different file is replaced only if --out names that file.
+    Identical files are skipped. A different file is replaced only if --out names that file. With --type, the exit code
+    is 1 if any item has not completed.
     """
+    if work_type:
+        _download_outputs_of_type(call, work_type, out)
+        return
+    if not work_id:
+        raise fail("work get requires a work item or --type.", EXIT_USAGE)
     if not name:
         if is_stream(out):
             raise fail(f"--out {out} takes one output; add a name that `work show {work_id}` lists.", EXIT_USAGE)
@@ -147,6 +165,8 @@ def download_work_outputs(
         if (output := outputs.get(name)) is None or not output.stored:
             problem = "is no longer stored" if output else f"does not exist (outputs: {format_name_list([*outputs])})"
             raise fail(f"the output {name!r} of {work_id} {problem}.", EXIT_NOT_FOUND)
+        if output.kind == SWEEP_RESULTS:
+            raise fail(f"the results of a line are one download; run `ringrift-node work get {work_id}`.", EXIT_USAGE)
         with open_download_destination(call, out, PurePosixPath(name).name) as destination:
             delivery = call.client.run(deliver_artifact(call.client.session, output.digest, destination))
         report = DownloadReport()
@@ -154,6 +174,28 @@ def download_work_outputs(
         report.count_delivered_file(output.games)
         result = report.build_result()
     _report_download_result(call, result, out)
+
+
+def _download_outputs_of_type(call: CliContext, work_type: str, out: str) -> None:
+    if is_stream(out):
+        raise fail(f"--out {out} takes one output, but --type has many; specify a directory.", EXIT_USAGE)
+    directory = Path(out or work_type.replace("/", "-").lstrip(".")).expanduser()
+    # The counts precede the download, so that they never claim an item that it lacks.
+    progress = call.client.work_progress(work_type, View(consistency=Consistency.LINEARIZABLE))
+    with _report_write_errors(directory), show_progress("listing the outputs") as show:
+
+        def show_count(count: int) -> None:
+            if count % PROGRESS_STEP_FILES == 0 or count < PROGRESS_STEP_FILES:
+                show(f"downloaded {format_count(count, 'file')}")
+
+        result = call.client.download_outputs_of_type(work_type, directory, on_progress=show_count)
+    if result.total_files:
+        _report_download_result(call, result, out)
+    else:
+        call.emit(result, lambda _: [f"no completed item of {work_type} has any output"])
+    if progress.unfinished or progress.unsuccessful:
+        advice = f"see `ringrift-node work wait --type {work_type}`"
+        raise fail(f"only completed items have outputs ({format_work_counts(progress)}); {advice}.", EXIT_REFUSED)
 
 
 def download_config_games(

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from functools import partial
 from typing import Annotated
 
@@ -18,9 +18,11 @@ from ringrift_cluster.cli.core.parameters import Argument, Option
 from ringrift_cluster.cli.core.shared_options import Reason
 from ringrift_cluster.cli.core.unknown_names import exit_if_config_is_unknown
 from ringrift_cluster.cli.render.output import print_text
-from ringrift_cluster.client import Client, Conflict, Invalid, NotFound, Refused
-from ringrift_cluster.protocol.base import Outcome
+from ringrift_cluster.client import Client, NotFound
+from ringrift_cluster.client.proposals import propose_commands
 from ringrift_cluster.protocol.work import WorkFilter
+from statemachine.commands.work import CancelWork, RetryWork
+from statemachine.errors import Rejected
 from statemachine.schema.jobs import LIVE_JOB, Job
 from statemachine.schema.work import COMMAND_WORK_TYPE, Work
 
@@ -37,6 +39,7 @@ TypeFilter = Annotated[str, Option("--type", help="Select the items of this work
 #: For each value of `--status`, the statuses of the work items that it selects.
 CANCELLABLE = {"pending": "pending", "queued": "pending", "running": "claimed,running"}
 RETRYABLE = ("failed", "cancelled", "expired")
+MAX_LISTED_ITEMS = 100
 
 
 class ItemOutcome(msgspec.Struct, frozen=True):
@@ -71,10 +74,14 @@ def cancel_job(
         statuses = CANCELLABLE[status] if status else "pending,claimed,running"
         work_ids = [item.work for item in _select_items(call.client, statuses, config, work_type)]
         if work_ids and not yes:
-            print_text("\n  ".join(["The selected work items are:", *work_ids]), err=True)
+            listed_ids = [*work_ids[:MAX_LISTED_ITEMS], *["..."] * (len(work_ids) > MAX_LISTED_ITEMS)]
+            print_text("\n  ".join(["The selected work items are:", *listed_ids]), err=True)
             require_confirmation(f"Cancel {format_count(len(work_ids), 'work item')}", yes=yes, as_json=call.as_json)
-    action = partial(call.client.work_cancel, reason=reason)
-    _apply_to_items(call, work_ids, action, "is cancelled", are_named=bool(job_ids))
+    if job_ids and len(work_ids) == 1:
+        call.confirm_write(call.client.work_cancel(work_ids[0], reason), f"{work_ids[0]} is cancelled")
+    else:
+        commands = [CancelWork(work_id, reason) for work_id in dict.fromkeys(work_ids)]
+        _apply_to_items(call, commands, "is cancelled", are_named=bool(job_ids))
 
 
 def retry_job(
@@ -103,8 +110,11 @@ def retry_job(
         items.reverse()
         # A command of `run` may have had effects, so a general filter must not run it again.
         work_ids = [item.work for item in items if work_type or item.spec.work_type != COMMAND_WORK_TYPE]
-    action = partial(call.client.work_retry, reason=reason)
-    _apply_to_items(call, work_ids, action, "is pending again", are_named=bool(job_ids))
+    if job_ids and len(work_ids) == 1:
+        call.confirm_write(call.client.work_retry(work_ids[0], reason), f"{work_ids[0]} is pending again")
+    else:
+        commands = [RetryWork(work_id, reason) for work_id in dict.fromkeys(work_ids)]
+        _apply_to_items(call, commands, "is pending again", are_named=bool(job_ids))
 
 
 def _require_ids_or_filters(job_ids: list[str] | None, *, has_filter: bool) -> None:
@@ -154,25 +164,14 @@ def _select_items(client: Client, statuses: str, config: str, work_type: str) ->
 
 
 def _apply_to_items(
-    call: CliContext,
-    work_ids: Sequence[str],
-    action: Callable[[str], Outcome],
-    success_text: str,
-    *,
-    are_named: bool,
+    call: CliContext, commands: Sequence[CancelWork | RetryWork], success_text: str, *, are_named: bool
 ) -> None:
-    """Apply an action to each item. A refusal skips the item, and is an error only if the user named the item."""
-    if are_named and len(work_ids) == 1:
-        call.confirm_write(action(work_ids[0]), f"{work_ids[0]} {success_text}")
-        return
-    outcomes = []
-    for work_id in dict.fromkeys(work_ids):
-        try:
-            action(work_id)
-        except (Conflict, Invalid, NotFound, Refused) as error:
-            outcomes.append(ItemOutcome(work_id, str(error)))
-        else:
-            outcomes.append(ItemOutcome(work_id))
+    """Commit a command for each item. A refusal skips the item, and is an error only if the user named the item."""
+    results = call.client.run(propose_commands(call.client.session, commands))
+    outcomes = [
+        ItemOutcome(command.work, result.detail if isinstance(result, Rejected) else "")
+        for command, result in zip(commands, results, strict=True)
+    ]
     call.emit({"items": outcomes}, lambda _: _format_outcomes(outcomes, success_text))
     if are_named and any(outcome.problem for outcome in outcomes):
         raise click.exceptions.Exit(EXIT_REFUSED)

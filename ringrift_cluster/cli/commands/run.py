@@ -28,7 +28,7 @@ from ringrift_cluster.cli.core.durations import parse_duration_seconds
 from ringrift_cluster.cli.core.exit_codes import EXIT_INTERRUPTED, EXIT_USAGE, fail
 from ringrift_cluster.cli.core.interrupts import catch_termination_signals
 from ringrift_cluster.cli.core.parameters import Argument, Option
-from ringrift_cluster.cli.core.project_arguments import find_project
+from ringrift_cluster.cli.core.project_arguments import resolve_project_name
 from ringrift_cluster.cli.core.work_names import replace_ids_with_names
 from ringrift_cluster.cli.render.output import emit_json, print_notice
 from ringrift_cluster.client import Client, ClientError, OutcomeUnknown, Unavailable, Unreachable
@@ -97,10 +97,13 @@ def run_command(
     request = add_units_to_unusual_numbers(request, NewCommand)
     client = call.client
     if detach:
-        call.emit(client.run_command(_resolve_project_path(client, request)), _format_detached_command)
+        call.emit(
+            client.run_command(replace(request, project=resolve_project_name(client, project))),
+            _format_detached_command,
+        )
         return
     try:
-        exit_code = _run_attached(call, client, _resolve_project_path(client, request))
+        exit_code = _run_attached(call, client, replace(request, project=resolve_project_name(client, project)))
     except ClientError as error:
         raise fail(call.describe_client_error(error), EXIT_NOT_RUN) from error
     raise Exit(exit_code)
@@ -173,14 +176,6 @@ def _has_unread_standard_input() -> bool:
     except OSError, ValueError:  # Standard input is closed, or has no descriptor.
         return False
     return False
-
-
-def _resolve_project_path(client: Client, request: NewCommand) -> NewCommand:
-    """Return the request with the name of its project, if the project was given as a path."""
-    if not request.project:
-        return request
-    project = find_project(client.projects().projects, request.project)
-    return replace(request, project=project.name) if project else request
 
 
 def _validate_request(request: NewCommand) -> None:

@@ -11,6 +11,7 @@ import msgspec
 from click.exceptions import Exit
 
 from ringrift_cluster.cli.commands.downloads import download_work_outputs
+from ringrift_cluster.cli.commands.sweeps import add_sweep, wait_for_work_items
 from ringrift_cluster.cli.commands.work_details import format_work_item_details
 from ringrift_cluster.cli.commands.work_files import read_work_items
 from ringrift_cluster.cli.core.argument_values import parse_name_value_pair, parse_name_value_pairs
@@ -45,11 +46,12 @@ from ringrift_cluster.protocol.work import (
 from statemachine.schema.work import WorkStatus
 from statemachine.types import HEX, Needs
 
-app = Group(help="Add, inspect, cancel and retry work items.")
+app = Group(help="Add, await, inspect, cancel and retry work items.")
 app.command("get")(download_work_outputs)
+app.command("wait")(wait_for_work_items)
 
 
-@app.command("add")
+@app.command("add", usage_advice="To run one command, use `ringrift-node run -- COMMAND`; for many, use --each FILE.")
 def add_work_items(
     call: CliContext,
     work_type: Annotated[
@@ -85,15 +87,51 @@ def add_work_items(
     file: Annotated[
         str | None, Option(help="Read items from a JSON array or JSON Lines: @FILE, or - for stdin.")
     ] = None,
+    each: Annotated[
+        str | None,
+        Option(
+            help="Queue a sweep: a file with one shell command per line, or - for stdin.",
+            requires="WORK_TYPE",
+            excludes="--config --template --param --input --id --count --file --force",
+        ),
+    ] = None,
+    project: Annotated[
+        str,
+        Option(
+            help="Run the lines in the code and the environment of this project: a name or a path.",
+            names="project",
+            requires="--each",
+        ),
+    ] = "",
+    timeout: Annotated[
+        str, Option(help="Stop a line after it has run this long, such as 90s or 8h.", requires="--each")
+    ] = "7d",
     force: ForceConfig = False,
 ) -> None:
-    """Queue one or more work items.
+    """Queue work items, or a sweep of commands.
+
+    With --each, line N becomes the item WORK_TYPE-N, and its output and its files in $RINGRIFT_OUT are stored.
+    Repeating the command queues no line twice. Continue with `work wait --type` and `work get --type`.
 
     With --file, the other options define a base item, and each entry of the file overrides it. Parameters, requirements
     and inputs are overridden by name, and dependencies are added. --id ID names the entries ID-1, ID-2 and so on.
     """
     if not (work_type or template or file is not None):
         raise fail("work add requires a work type, --template or --file.", EXIT_USAGE)
+    requirements = parse_resource_needs(needs)
+    dependencies = tuple(dependency for text in depends_on or () for dependency in text.split(","))
+    if work_type and each is not None:
+        add_sweep(
+            call,
+            work_type,
+            each,
+            project=project,
+            needs=requirements or Needs(),
+            timeout=timeout,
+            priority=priority,
+            depends_on=dependencies,
+        )
+        return
     input_sources = parse_name_value_pairs(input_, "--input")
     base_item = NewWork(
         work_type=work_type or "",
@@ -101,8 +139,8 @@ def add_work_items(
         config=config,
         template=template,
         params={**parse_name_value_pairs(param, "--param")},
-        needs=parse_resource_needs(needs),
-        depends_on=tuple(dependency for text in depends_on or () for dependency in text.split(",")),
+        needs=requirements,
+        depends_on=dependencies,
         priority=priority,
     )
     if file is None:
@@ -245,13 +283,13 @@ def show_work_item(call: CliContext, work_id: Item) -> None:
     call.emit(view, lambda value: format_work_item_details(value, fetch_clock(call.client), call.label_work))
 
 
-@app.command("cancel")
+@app.command("cancel", usage_advice="To cancel several items, use `ringrift-node jobs cancel`.")
 def cancel_work_item(call: CliContext, request: Cancel) -> None:
     """Cancel a work item and stop its running job."""
     call.send(request, f"{request.work_id} is cancelled")
 
 
-@app.command("retry")
+@app.command("retry", usage_advice="To retry several items, use `ringrift-node jobs retry`.")
 def retry_work_item(call: CliContext, request: Retry) -> None:
     """Requeue a finished work item and reset its attempts."""
     call.send(request, f"{request.work_id} is pending again")

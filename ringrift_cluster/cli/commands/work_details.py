@@ -31,7 +31,8 @@ def format_work_item_details(
     cause, *other_reasons = format_explanation(value.why)
     last_reason = get_first_line(item.reason)
     rank_option = " [--rank N]" if value.members else ""
-    log_command = f"`ringrift-node logs {get_last_job_id(item)}{rank_option}`" if item.grants else ""
+    log_name = spec.work if item.line else get_last_job_id(item)  # A running line may have no job of its own.
+    log_command = f"`ringrift-node logs {log_name}{rank_option}`" if item.grants or value.jobs else ""
     has_failed = item.status is WorkStatus.FAILED
     provenance = (
         format_provenance_lines(
@@ -52,7 +53,8 @@ def format_work_item_details(
             "Added by": _CREATORS.get(item.origin.creator, "") if item.origin else "",
             "Type": spec.work_type,
             "Config": spec.config,
-            "Template": spec.template,
+            "Command": item.line or "",
+            "Template": "" if item.is_of_sweep else spec.template,
             "Priority": spec.priority,
             "Attempts": f"{item.attempts} of {spec.max_attempts}",
             "Failed on": [*dict.fromkeys(item.failed_on)],

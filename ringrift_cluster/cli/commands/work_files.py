@@ -41,7 +41,7 @@ def read_work_items(file: str, base_item: NewWork) -> list[NewWork]:
     try:
         documents = drop_nulls_and_convert_whole_floats(text_files.parse_json_lines(read_text_argument(file)))
     except ValueError as error:
-        advice = f"Write one JSON object per line, such as {EXAMPLE_LINE}"
+        advice = f"Write one JSON object per line, such as {EXAMPLE_LINE}, or use --each for shell commands"
         raise fail(f"invalid work items in {source}: {error}. {advice}.", EXIT_USAGE) from error
     try:
         values = _unwrap_entries(documents)

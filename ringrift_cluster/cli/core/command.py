@@ -39,7 +39,8 @@ class Command(click.Command):
     operation.
 
     A game config is accepted both as a positional argument and as `--config`. `config_first` marks a command whose
-    first argument can be a config although it has another name.
+    first argument can be a config although it has another name. `usage_advice` follows the error about an unknown
+    option or an extra argument, and names the related command that accepts them.
     """
 
     #: Whether the last value of a repeated option replaces the earlier ones, instead of being refused.
@@ -52,11 +53,13 @@ class Command(click.Command):
         *,
         config_first: bool = False,
         watchable: bool = True,
+        usage_advice: str = "",
         **more: Any,
     ) -> None:
         super().__init__(name, callback=self._run_once_or_watch, help=inspect.getdoc(function), **more)
         self._declared_function = function
         self._config_first = config_first
+        self._usage_advice = usage_advice
         self._watchable = watchable and name in WATCHABLE
         del self.params
 
@@ -119,6 +122,14 @@ class Command(click.Command):
         return []
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        try:
+            return self._parse_arguments(ctx, args)
+        except click.UsageError as error:
+            if not self._usage_advice or isinstance(error, click.BadParameter | click.BadOptionUsage):
+                raise
+            ctx.fail(f"{error.message.removesuffix('.')}. {self._usage_advice}")
+
+    def _parse_arguments(self, ctx: click.Context, args: list[str]) -> list[str]:
         if not (self.is_last_value_kept or ctx.resilient_parsing):
             refuse_repeated_options(self, ctx, args)
         if any(param.name == "config_option" for param in self.params) and not ctx.resilient_parsing:

@@ -67,3 +67,9 @@ def replace_project_with_config(call: CliContext, text: str, *, is_option: bool 
         return text
     print_notice(f"using {configs[0]}, the config of project {project.name}")
     return configs[0]
+
+
+def resolve_project_name(client: Client, text: str) -> str:
+    """Return the name of a project that was given as a path, and any other text as it is."""
+    project = find_project(client.projects().projects, text) if text else None
+    return project.name if project else text

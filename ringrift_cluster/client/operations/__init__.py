@@ -14,6 +14,7 @@ from ringrift_cluster.client.operations.outputs import OutputOperations
 from ringrift_cluster.client.operations.player_tests import PlayerTestOperations
 from ringrift_cluster.client.operations.projects import ProjectOperations
 from ringrift_cluster.client.operations.removals import RemovalOperations
+from ringrift_cluster.client.operations.sweeps import SweepOperations
 from ringrift_cluster.client.operations.tokens import TokenOperations
 from ringrift_cluster.client.operations.tournaments import TournamentOperations
 from ringrift_cluster.client.operations.work import WorkOperations
@@ -25,6 +26,7 @@ class Operations(
     NodeOperations,
     WorkOperations,
     CommandOperations,
+    SweepOperations,
     ModelOperations,
     TournamentOperations,
     PlayerTestOperations,

@@ -3,17 +3,25 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path, PurePosixPath
+
+from msgspec.structs import replace
 
 from ringrift_cluster.client.download_report import DownloadReport, describe_omission
 from ringrift_cluster.client.errors import Invalid, NotFound
-from ringrift_cluster.client.operations import game_listing, transfers
+from ringrift_cluster.client.operations import game_listing, sweep_results, transfers
 from ringrift_cluster.client.operations.game_listing import GamesKind
 from ringrift_cluster.client.operations.operation import OperationGroup, operation
+from ringrift_cluster.client.paths import build_resource_path
 from ringrift_cluster.client.session import Flow
+from ringrift_cluster.protocol.base import MAX_PAGE_SIZE
 from ringrift_cluster.protocol.outputs import Downloaded, OutputFile, OutputFilter, OutputList
 from ringrift_cluster.protocol.problems import ProblemDocument
+from ringrift_cluster.protocol.work import WorkView
+from statemachine.generated_ids import build_result_directory_name
+from statemachine.schema.artifacts import SWEEP_RESULTS
+from statemachine.schema.work import OPEN_WORK, Work, WorkStatus
 
 #: The formats whose files can be joined, and the bytes that must follow each file's last line.
 _SEPARATORS = {".pgn": b"\n\n", **dict.fromkeys((".jsonl", ".ndjson", ".sgf", ".sgfs", ".epd", ".txt"), b"\n")}
@@ -47,10 +55,44 @@ class OutputOperations(OperationGroup):
         """
         page = yield from self.session.get("/outputs", OutputList, OutputFilter(work_id=work_id))
         if not page.outputs:
-            raise _build_not_found_error(f"{work_id} has no outputs; it has not completed, or it produced no files")
-        files = [(file, directory / _sanitize_relative_path(file.path)) for file in page.outputs]
+            view = yield from self.session.get(build_resource_path("work", work_id), WorkView)
+            raise _build_not_found_error(_explain_absence_of_outputs(view.work))
         report = DownloadReport()
+        if page.outputs[0].kind == SWEEP_RESULTS:
+            yield from sweep_results.deliver_results_of_line(self.session, page.outputs[0], directory, report)
+        else:
+            files = [(file, directory / _sanitize_relative_path(file.path)) for file in page.outputs]
+            yield from transfers.deliver_separate_files(self.session, files, report, may_expire=False)
+        return report.build_result()
+
+    @operation
+    def download_outputs_of_type(
+        self, work_type: str, directory: Path, *, on_progress: Callable[[int], None] | None = None
+    ) -> Flow[Downloaded]:
+        """Download the outputs of all completed work items of a type, each into its subdirectory of `directory`.
+
+        Identical files are skipped, and a different one raises FileExistsError. An item without outputs gets no
+        subdirectory. `on_progress` receives the number of files that have been delivered. A line of a sweep counts as
+        one file.
+        """
+        outputs: list[OutputFile] = []
+        query = OutputFilter(work_type=work_type, limit=MAX_PAGE_SIZE)
+        while True:
+            page = yield from self.session.get("/outputs", OutputList, query)
+            outputs += page.outputs
+            if not page.next:
+                break
+            query = replace(query, after=page.next)
+        outputs.reverse()
+        report = DownloadReport(on_progress)
+        files = [
+            (file, directory / build_result_directory_name(file.work_id) / _sanitize_relative_path(file.path))
+            for file in outputs
+            if file.kind != SWEEP_RESULTS
+        ]
         yield from transfers.deliver_separate_files(self.session, files, report, may_expire=False)
+        lines = [file for file in outputs if file.kind == SWEEP_RESULTS]
+        yield from sweep_results.deliver_result_directories(self.session, lines, directory, report)
         return report.build_result()
 
     @operation
@@ -117,6 +159,18 @@ def _sanitize_relative_path(name: str) -> Path:
 
 def _build_not_found_error(detail: str) -> NotFound:
     return NotFound(ProblemDocument("not_found", detail))
+
+
+def _explain_absence_of_outputs(item: Work) -> str:
+    name = item.work
+    if item.command:
+        return f"{name} is a command of `run`, which keeps no files; see its output with `ringrift-node logs {name}`"
+    if item.status in OPEN_WORK:
+        return f"{name} has no outputs yet, because it is {item.status}; see `ringrift-node why {name}`"
+    if item.status is WorkStatus.COMPLETED:
+        return f"{name} has completed without any output file; see `ringrift-node logs {name}`"
+    command = "logs" if item.status is WorkStatus.FAILED else "why"
+    return f"{name} has no outputs, because its status is {item.status}; see `ringrift-node {command} {name}`"
 
 
 def _explain_absence_of_games(config: str, test_id: str, kind: GamesKind | None, result: Downloaded) -> str:

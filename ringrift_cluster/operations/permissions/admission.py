@@ -14,6 +14,7 @@ from statemachine.commands.gauntlets import StartGauntlet
 from statemachine.commands.models import ReproduceModel
 from statemachine.commands.origins import Creator, Purpose, RowOrigin
 from statemachine.commands.plans import RecordPlanGames, StartPlan
+from statemachine.commands.sweeps import AddLines
 from statemachine.commands.work import AddWork, RunCommand
 from statemachine.errors import Code, Rejected
 from statemachine.state import State
@@ -23,6 +24,7 @@ from statemachine.types import Scope
 _CREATING_COMMANDS = (
     AddWork,
     RunCommand,
+    AddLines,
     ReproduceModel,
     StartGauntlet,
     StartPlan,

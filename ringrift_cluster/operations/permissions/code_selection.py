@@ -102,7 +102,7 @@ def _find_admin_only_values_in_command(state: State, command: Effect) -> Iterato
 
 def _find_admin_only_values_in_retried_item(state: State, item: Work, version: str) -> Iterator[str]:
     """Check a stored item that would run again, with the code version `version` unless that is empty."""
-    if item.command:
+    if item.is_ad_hoc:
         yield f"the work item {item.work!r} runs a command"
     if version:
         yield from _report_if_code_version_not_selected(state, item.spec.config, version)

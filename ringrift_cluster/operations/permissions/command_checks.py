@@ -14,6 +14,7 @@ from ringrift_cluster.protocol.problems import Problem
 from statemachine.commands import Effect
 from statemachine.commands.plans import RecordPlanGames, StartPlan
 from statemachine.commands.searches import StartOptionSearch, StartSearch, StartSearch2
+from statemachine.commands.sweeps import AddLines
 from statemachine.commands.work import AddWork, RunCommand
 from statemachine.errors import Code
 from statemachine.evaluation.progress import get_plan_results, list_playable_matches
@@ -29,6 +30,8 @@ def check_command(state: State, command: Effect) -> None:
             _check_item(state, command)
         case RunCommand() if command.work not in state.work:
             _require_known_names(state, command)
+        case AddLines():
+            _require_known_names(state, command)
         case StartOptionSearch():
             pass  # Its matches get their openings and options when they are queued.
         case StartSearch(evaluation=AddWork() as evaluation) if command.search not in state.searches:
@@ -42,7 +45,7 @@ def _check_item(state: State, item: AddWork) -> None:
         raise Problem(Code.INVALID, error)
 
 
-def _require_known_names(state: State, command: RunCommand) -> None:
+def _require_known_names(state: State, command: RunCommand | AddLines) -> None:
     """Raise Problem for an unknown project, and for an unknown node, for which the command would wait forever."""
     if command.project and state.project(command.project) is None:
         hint = known_names_hint(command.project, state.projects())

@@ -29,6 +29,7 @@ from statemachine.replica import ReplicaStatus
 from statemachine.schema.work import LIVE_WORK, Work, WorkStatus, get_last_job_id
 from statemachine.state import State
 from statemachine.work import gang_members
+from statemachine.work.queue import list_unfinished_lines
 
 
 def list_pending_work_items(state: State, query: PendingPage) -> PendingItems:
@@ -41,7 +42,8 @@ def list_pending_work_items(state: State, query: PendingPage) -> PendingItems:
 def find_items_with_active_jobs(state: State) -> Iterator[Work]:
     """Return the work items that have an active job."""
     names = dict.fromkeys(state.jobs[job].work for job_ids in state.index.live_jobs.values() for job in job_ids)
-    items = (state.work[name] for name in names)
+    owners = (state.work[name] for name in names)
+    items = (item for owner in owners for item in (list_unfinished_lines(state, owner) if owner.shares else [owner]))
     return (item for item in items if item.status in LIVE_WORK)
 
 
@@ -75,7 +77,8 @@ def list_work_items(state: State, query: WorkFilter) -> WorkItems:
 
     def matches_query(item: Work) -> bool:
         spec = item.spec
-        return item.status in statuses and query.work_type in ("", spec.work_type) and query.config in ("", spec.config)
+        is_selected = query.work_type in ("", spec.work_type) and query.config in ("", spec.config)
+        return is_selected and item.status in statuses and not item.shares
 
     items = state.work
     if statuses <= LIVE_WORK and not query.after:
@@ -98,7 +101,8 @@ def get_work_item(state: State, work_id: str, query: View) -> WorkView:
     item = require_work_item(state, work_id)
     numbers = range(item.grants, max(item.grants - MAX_LISTED_JOBS, 0), -1)
     # Clients take the first job for the item's log and outputs, so a reinstated job precedes its replacement.
-    job_ids = dict.fromkeys((get_last_job_id(item), *(f"{work_id}.{number}" for number in numbers)))
+    shared_jobs = [item.job] if item.line else []  # A line has no job of its own until it has ended in a shared job.
+    job_ids = dict.fromkeys((*shared_jobs, get_last_job_id(item), *(f"{work_id}.{number}" for number in numbers)))
     jobs = [state.jobs[job_id] for job_id in job_ids if job_id in state.jobs][:MAX_LISTED_JOBS]
     latest_job = jobs[0] if jobs else None
     derivation = lineage.build_lineage_record(state, item, latest_job) if latest_job is not None else None

@@ -4,22 +4,27 @@ from __future__ import annotations
 
 from ringrift_cluster.operations.lookups import paginate
 from ringrift_cluster.operations.work.item_views import require_work_item
+from ringrift_cluster.operations.work.sweeps import require_work_type
 from ringrift_cluster.protocol.outputs import OutputFile, OutputFilter, OutputList
 from ringrift_cluster.protocol.problems import Problem
 from statemachine.errors import Code
+from statemachine.generated_ids import build_result_directory_name
 from statemachine.schema.work import Work, WorkStatus
 from statemachine.state import State
 from statemachine.tallies import total_games
+from statemachine.types import Output
 
 
 def list_output_files(state: State, query: OutputFilter) -> OutputList:
-    """List the output files of a work item or a test.
+    """List the output files of a work item, a work type or a test.
 
-    Set either `work_id` or `test_id`. The work items of a test are listed newest first, and `limit` counts work items.
+    Set one of `work_id`, `work_type` and `test_id`. Work items are listed newest first, and `limit` counts work items.
     A page may be empty although `next` is set. To download a file, use `GET /artifacts/{digest}?bring=true`.
     """
-    if bool(query.work_id) == bool(query.test_id):
-        raise Problem(Code.INVALID, "set exactly one of `work_id` and `test_id`")
+    if sum(map(bool, (query.work_id, query.work_type, query.test_id))) != 1:
+        raise Problem(Code.INVALID, "set exactly one of `work_id`, `work_type` and `test_id`")
+    if query.work_type:
+        return _list_outputs_of_type(state, query)
     if query.work_id:
         item = require_work_item(state, query.work_id)
         _check_config_matches_query(query, item.spec.config)
@@ -31,6 +36,17 @@ def list_output_files(state: State, query: OutputFilter) -> OutputList:
     items, after = paginate(state.work, query, lambda item: item.spec.gauntlet == query.test_id)
     outputs = [output for item in items for output in _list_item_outputs(state, item)]
     return OutputList(outputs, after, _count_games_of_test(state, query.test_id))
+
+
+def _list_outputs_of_type(state: State, query: OutputFilter) -> OutputList:
+    require_work_type(state, query.work_type)
+
+    def has_selected_outputs(item: Work) -> bool:
+        is_selected = item.spec.work_type == query.work_type and query.config in ("", item.spec.config)
+        return is_selected and bool(_get_outputs(state, item))
+
+    items, after = paginate(state.work, query, has_selected_outputs)
+    return OutputList([output for item in items for output in _list_item_outputs(state, item)], after)
 
 
 def _count_games_of_test(state: State, test_id: str) -> int:
@@ -48,15 +64,18 @@ def _check_config_matches_query(query: OutputFilter, config: str) -> None:
         )
 
 
+def _get_outputs(state: State, item: Work) -> tuple[Output, ...]:
+    # The outputs of an unfinished job are its checkpoints, and those of a shared job belong to its last line.
+    job = state.jobs.get(item.job) if item.status is WorkStatus.COMPLETED and not item.shares else None
+    return job.outputs if job is not None else ()
+
+
 def _list_item_outputs(state: State, item: Work) -> list[OutputFile]:
-    # The outputs of an unfinished job are its checkpoints.
-    job = state.jobs.get(item.job) if item.status is WorkStatus.COMPLETED else None
-    if job is None:
-        return []
     files = []
-    for output in job.outputs:
+    for output in _get_outputs(state, item):
+        path = build_result_directory_name(item.work) if item.line else output.path
         artifact = state.artifacts.get(output.digest)
         kind = artifact.kind if artifact else output.kind
         games = output.counts.get("games", 0)
-        files.append(OutputFile(output.path, output.digest, kind, output.size_bytes, item.work, games, bool(artifact)))
+        files.append(OutputFile(path, output.digest, kind, output.size_bytes, item.work, games, bool(artifact)))
     return files

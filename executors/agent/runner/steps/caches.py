@@ -19,7 +19,7 @@ def choose_cache_directory_name(runner: JobContext) -> str:
 async def discard_cache_after_repeated_failures(runner: JobContext, outcome: JobOutcome) -> None:
     cache_name, caches = _choose_cache_name(runner), runner.resources.failing_caches
     # An operator's mistyped commands must not cost a project its compiled code.
-    if not cache_name or (runner.assignment.work.command and cache_name != cache_names.COMMANDS):
+    if not cache_name or (runner.assignment.work.is_ad_hoc and cache_name != cache_names.COMMANDS):
         return
     if outcome.failure is None:
         await runner.resources.run_in_disk_pool(caches.record_success, cache_name, _get_template_name(runner))
@@ -39,7 +39,7 @@ def _choose_cache_name(runner: JobContext) -> str:
     assert template is not None  # Checked by `fail_if_job_template_missing`.
     if work.spec.template == version_players.TEMPLATE:
         return ""  # Its engines use their project's cache, which variables inherited from this job would override.
-    if work.command and not template.project:
+    if work.is_ad_hoc and not template.project:
         return cache_names.COMMANDS
     return cache_names.build_cache_name(template, _get_template_name(runner))
 

@@ -80,7 +80,7 @@ def determine_job_success_or_failure(runner: JobContext) -> Success | Failure:
     work, is_preempted = runner.assignment.work, bool(runner.runtime.preemption_notice)
     if _has_shim_enforced_time_limit(runner):
         runner.stop_requests.stop_cause = "timeout"
-    if work.command:
+    if work.is_ad_hoc:
         stop_cause = runner.stop_requests.stop_cause
         return determine_command_outcome(runner.folder.path, work, template, stop_cause, notice=is_preempted)
     verdict = finished_jobs.determine_job_outcome(
@@ -146,14 +146,21 @@ async def publish_job_result(runner: JobContext, outcome: JobOutcome) -> None:
 
 
 async def upload_outputs_before_reporting(runner: JobContext, outcome: JobOutcome) -> None:
+    if (
+        outcome.report
+        and outcome.report.outputs
+        and (failure := await upload_job_outputs(runner, outcome.report.outputs))
+    ):
+        outcome.record_failure(failure)
+
+
+async def upload_job_outputs(runner: JobContext, outputs: Sequence[Output]) -> Failure | None:
     """Copy the outputs that must not be lost with this node to another machine or to the bucket.
 
     If no target accepts them, a permanent node completes the job anyway. An ephemeral node fails the job, because its
     result could be counted and then lost with this node's disk.
     """
-    if not isinstance(outcome.report, CompleteJob) or not outcome.report.outputs:
-        return
-    resources, outputs = runner.resources, outcome.report.outputs
+    resources = runner.resources
     uploader = OutputUploader(resources.store, resources.replica, resources.clock, runner.assignment)
     digests = [output.digest for output in outputs]
     runner.is_uploading = True
@@ -164,9 +171,10 @@ async def upload_outputs_before_reporting(runner: JobContext, outcome: JobOutcom
         except UploadFailed as error:
             log.warning("event=outputs_not_uploaded job=%s error=%s", runner.job.job, error)
             if resources.options.ephemeral:
-                outcome.record_failure(Failure("infrastructure", f"cannot upload the job's outputs: {error}"))
+                return Failure("infrastructure", f"cannot upload the job's outputs: {error}")
         finally:
             runner.is_uploading = False
+    return None
 
 
 def _store_outputs(
@@ -184,7 +192,7 @@ def _store_outputs(
             return Failure("no_output", f"result.json lists the output {output.path!r}, which is not in out/")
         try:
             if path.is_dir():
-                digest, size = _pack_directory_into_store(path, blobs, keep_order=path == state)
+                digest, size = pack_directory_into_store(path, blobs, keep_order=path == state)
             else:
                 digest, size = blobs.add_local_file(path)
         except TreeArchiveError as error:
@@ -209,11 +217,13 @@ def _store_outputs(
     return command
 
 
-def _pack_directory_into_store(directory: Path, blobs: BlobStore, *, keep_order: bool) -> tuple[str, int]:
+def pack_directory_into_store(
+    directory: Path, blobs: BlobStore, *, keep_order: bool = False, only: Sequence[str] | None = None
+) -> tuple[str, int]:
     """Pack a directory into the artifact store, and return the digest and size of the archive."""
     writer = blobs.writer()
     try:
-        directory_archive.pack(directory, cast("IO[bytes]", writer), keep_order=keep_order)
+        directory_archive.pack(directory, cast("IO[bytes]", writer), keep_order=keep_order, only=only)
         return writer.commit(), writer.size_bytes
     finally:
         writer.abandon()  # This has no effect after a successful commit.

@@ -1,0 +1,183 @@
+"""The program of a shared job, which runs short lines of a sweep in turn.
+
+    python -I -S line_runner.py JOB_DIR
+
+It reads `lines.json`, and appends "EXIT_CODE RUN_MS" to `lines.log` for each line that ends. The files and the output
+of such a line move to `lines/NAME/`, and a line that has neither leaves nothing.
+
+Each job has a last line, which is announced in `lines.log`. That line takes over the job's logs, `out/` and exit code,
+so the shim treats it like the program of any other job. A line becomes the last one if it is the end of the list, still
+runs when the window closes, prints much, leaves a process behind or meets a signal.
+
+Like the shim, this program can outlive an upgrade, and imports only the standard library and its own directory.
+"""
+
+# pathlib would double the start-up time.
+# ruff: noqa: PTH102, PTH104, PTH120, PTH123, PTH208
+
+from __future__ import annotations
+
+import json
+import os
+import select
+import signal
+import sys
+import time
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import NoReturn
+
+if TYPE_CHECKING or __package__:
+    from executors.process import job_processes
+else:
+    sys.path.append(os.path.dirname(__file__))
+    import job_processes
+
+ORDER_FILE, JOURNAL_FILE, RESULTS_DIR = "lines.json", "lines.log", "lines"
+LAST_LINE_MARK = "last"
+STREAMS = ("stdout", "stderr")
+#: The output that is kept in memory. Beyond it, the shim must limit the size of the logs.
+MAX_BUFFERED_BYTES = 1 << 20
+#: Python ignores these signals, and its children would inherit that.
+_IGNORED_SIGNALS = (signal.SIGPIPE, signal.SIGXFSZ)
+#: The signals that a whole process group can receive. They are meant for the line.
+_GROUP_SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGQUIT, signal.SIGUSR1, signal.SIGUSR2)
+_FIRST_SIGNAL_EXIT_CODE = 129
+
+
+def choose_log_path(directory: str, stream: str) -> str:
+    """Return the file for a stream among a line's results. It replaces no file that the line has written."""
+    name = f"{stream}.log"
+    while os.path.lexists(f"{directory}/{name}"):
+        name = f"_{name}"
+    return f"{directory}/{name}"
+
+
+class LineRunner:
+    def __init__(self, job_dir: str, shell: list[str], window_s: float) -> None:
+        self._job_dir, self._out, self._cwd = job_dir, f"{job_dir}/out", os.getcwd()  # noqa: PTH109
+        self._shell = shell
+        self._deadline_s = time.monotonic() + window_s
+        self._environment = _read_original_environment()
+        self._journal = os.open(f"{job_dir}/{JOURNAL_FILE}", os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o644)
+        self._readers, self._writers = zip(*(os.pipe() for _ in STREAMS), strict=True)
+        self._buffers = [bytearray() for _ in STREAMS]
+        self._received_signal = 0
+        self._wakeup_reader, wakeup_writer = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
+        signal.set_wakeup_fd(wakeup_writer, warn_on_full_buffer=False)
+        signal.signal(signal.SIGCHLD, lambda number, frame: None)
+        for number in _GROUP_SIGNALS:
+            signal.signal(number, self._record_signal)
+        self._poller = select.poll()
+        for descriptor in (*self._readers, self._wakeup_reader):
+            self._poller.register(descriptor, select.POLLIN)
+
+    def _record_signal(self, number: int, frame: object) -> None:
+        self._received_signal = number
+
+    def run_short_line(self, name: str, text: str) -> None:
+        """Run a line and record its outcome. Does not return if the line becomes the last one."""
+        self._exit_if_signaled()
+        start_s = time.monotonic()
+        actions = [(os.POSIX_SPAWN_DUP2, writer, target) for target, writer in enumerate(self._writers, 1)]
+        argv = [*self._shell, text]
+        pid = os.posix_spawnp(argv[0], argv, self._environment, file_actions=actions, setsigdef=_IGNORED_SIGNALS)
+        exit_code = None
+        while exit_code is None and self._may_continue():
+            self._read_output(max(self._deadline_s - time.monotonic(), 0))
+            exit_code = _reap_line(pid, os.WNOHANG)
+        if exit_code is None or exit_code >= _FIRST_SIGNAL_EXIT_CODE or _has_children() or not self._may_continue():
+            self._hand_job_to_line(pid, exit_code)
+        while self._read_output(0):
+            pass
+        self._move_results(f"{self._job_dir}/{RESULTS_DIR}/{name}")
+        os.write(self._journal, f"{exit_code} {round(1000 * (time.monotonic() - start_s))}\n".encode())
+
+    def run_last_line(self, text: str) -> NoReturn:
+        os.write(self._journal, f"{LAST_LINE_MARK}\n".encode())
+        for number in (*_GROUP_SIGNALS, *_IGNORED_SIGNALS):
+            signal.signal(number, signal.SIG_DFL)
+        self._exit_if_signaled()
+        os.execvpe(self._shell[0], [*self._shell, text], self._environment)  # noqa: S606
+
+    def _exit_if_signaled(self) -> None:
+        if self._received_signal:
+            sys.exit(128 + self._received_signal)
+
+    def _may_continue(self) -> bool:
+        is_output_small = sum(map(len, self._buffers)) < MAX_BUFFERED_BYTES
+        return is_output_small and not self._received_signal and time.monotonic() < self._deadline_s
+
+    def _read_output(self, timeout_s: float) -> bool:
+        """Wait for output or for a signal, and return whether either has arrived."""
+        events = self._poller.poll(1000 * timeout_s)
+        for descriptor, _ in events:
+            data = os.read(descriptor, 1 << 16)
+            if descriptor != self._wakeup_reader:
+                self._buffers[self._readers.index(descriptor)] += data
+        return bool(events)
+
+    def _move_results(self, directory: str) -> None:
+        os.makedirs(self._out, exist_ok=True)  # noqa: PTH103 - the line may have deleted its directory
+        if any(self._buffers) or os.listdir(self._out):
+            os.rename(self._out, directory)
+            os.mkdir(self._out)
+        os.chdir(self._cwd)
+        for stream, buffer in zip(STREAMS, self._buffers, strict=True):
+            if buffer:
+                with open(choose_log_path(directory, stream), "wb") as log:
+                    log.write(buffer)
+                buffer.clear()
+
+    def _hand_job_to_line(self, pid: int, exit_code: int | None) -> NoReturn:
+        """Connect a started line to the job's logs, and exit as that line does."""
+        os.write(self._journal, f"{LAST_LINE_MARK}\n".encode())
+        for stream, reader, writer, buffer in zip(
+            (sys.stdout, sys.stderr), self._readers, self._writers, self._buffers, strict=True
+        ):
+            os.close(writer)
+            stream.buffer.write(buffer)
+            stream.flush()
+            # The copying must outlast a signal to the group and this process, as the line's other processes can.
+            actions = [(os.POSIX_SPAWN_DUP2, reader, 0), (os.POSIX_SPAWN_DUP2, stream.fileno(), 1)]
+            os.posix_spawnp("cat", ["cat"], {}, file_actions=actions, setsigmask=_GROUP_SIGNALS)
+        sys.exit(_reap_line(pid, 0) if exit_code is None else exit_code)
+
+
+def _read_original_environment() -> dict[bytes, bytes]:
+    """Python changes LC_CTYPE in its own environment, which would make a line differ from one that runs alone."""
+    with open("/proc/self/environ", "rb") as file:
+        return dict(entry.partition(b"=")[::2] for entry in file.read().split(b"\0") if entry)
+
+
+def _reap_line(pid: int, options: int) -> int | None:
+    """Return a line's exit code, which is 128 + N after signal N, or None if the line is running."""
+    reaped_pid, status = os.waitpid(pid, options)
+    exit_code = os.waitstatus_to_exitcode(status)
+    return (exit_code if exit_code >= 0 else 128 - exit_code) if reaped_pid else None
+
+
+def _has_children() -> bool:
+    try:
+        while os.waitpid(-1, os.WNOHANG)[0]:
+            pass
+    except ChildProcessError:
+        return False
+    return True
+
+
+def main(job_dir: str) -> NoReturn:
+    with open(f"{job_dir}/{ORDER_FILE}", "rb") as file:
+        order = json.load(file)
+    job_processes.become_subreaper()
+    os.mkdir(f"{job_dir}/{RESULTS_DIR}")
+    runner = LineRunner(job_dir, order["shell"], order["window_s"])
+    *short_lines, (_, last_text) = order["lines"]
+    for name, text in short_lines:
+        runner.run_short_line(name, text)
+    runner.run_last_line(last_text)
+
+
+if __name__ == "__main__":
+    main(sys.argv[1])

@@ -1,0 +1,139 @@
+"""The commands for sweeps: `work add --each` and `work wait`."""
+
+from __future__ import annotations
+
+import sys
+import time
+from collections.abc import Callable, Iterable, Sequence
+from functools import partial
+from typing import Annotated
+
+from click.exceptions import Exit
+
+from executors.text.plurals import format_count
+from executors.text.units import format_readable_duration
+from ringrift_cluster.cli.core.argument_values import read_text_argument
+from ringrift_cluster.cli.core.context import CliContext
+from ringrift_cluster.cli.core.durations import parse_duration_seconds
+from ringrift_cluster.cli.core.exit_codes import EXIT_REFUSED, EXIT_USAGE, fail
+from ringrift_cluster.cli.core.id_prefixes import fetch_all_pages
+from ringrift_cluster.cli.core.parameters import Option
+from ringrift_cluster.cli.core.project_arguments import resolve_project_name
+from ringrift_cluster.cli.render.format import summarize_error
+from ringrift_cluster.cli.render.live_area import can_redraw
+from ringrift_cluster.cli.render.output import print_notice
+from ringrift_cluster.cli.render.progress import format_progress_bar, show_progress
+from ringrift_cluster.client import Client, Invalid
+from ringrift_cluster.protocol.sweeps import QueuedLines, WorkProgress
+from ringrift_cluster.protocol.work import WorkFilter
+from statemachine.quantities import TIME_LIMIT_IN_SECONDS
+from statemachine.schema.work import Work, WorkStatus
+from statemachine.types import Needs
+
+MAX_LISTED_FAILURES = 20
+#: The interval between two lines of progress if stderr is not a terminal.
+NOTICE_INTERVAL_S = 30.0
+
+_STATUS_WORDS = {
+    "completed": (WorkStatus.COMPLETED,),
+    "failed": (WorkStatus.FAILED,),
+    "cancelled": (WorkStatus.CANCELLED,),
+    "expired": (WorkStatus.EXPIRED,),
+    "assigned": (WorkStatus.CLAIMED, WorkStatus.RUNNING),
+    "pending": (WorkStatus.PENDING,),
+}
+
+
+def add_sweep(
+    call: CliContext,
+    work_type: str,
+    file: str,
+    *,
+    project: str,
+    needs: Needs,
+    timeout: str,
+    priority: int,
+    depends_on: Sequence[str],
+) -> None:
+    timeout_s = parse_duration_seconds(timeout, "--timeout", TIME_LIMIT_IN_SECONDS)
+    lines = read_text_argument(file if file == "-" or file.startswith("@") else f"@{file}").split("\n")
+    with show_progress() as show:
+        try:
+            result = call.client.add_sweep(
+                work_type,
+                lines,
+                project=resolve_project_name(call.client, project),
+                needs=needs,
+                timeout_s=timeout_s,
+                priority=priority,
+                depends_on=depends_on,
+                on_progress=lambda sent, total: show(f"{format_progress_bar(sent, total)} queueing {total:,} lines"),
+            )
+        except Invalid as error:
+            raise fail(f"cannot queue the sweep: {error}.", EXIT_USAGE) from error
+    call.emit(result, _format_queued_lines)
+
+
+def _format_queued_lines(result: QueuedLines) -> Iterable[str]:
+    existing = f", and {result.existing:,} already existed" if result.existing else ""
+    yield f"queued {format_count(result.queued, 'line')}{existing}"
+    yield f"wait for the sweep with `ringrift-node work wait --type {result.work_type}`"
+
+
+def wait_for_work_items(
+    call: CliContext,
+    work_type: Annotated[str, Option("--type", help="The work type, such as the name of a sweep.")],
+) -> None:
+    """Wait until all work items of a type have finished.
+
+    The exit code is 1 if any item has not completed, and those items are listed. Ctrl-C ends only the wait.
+    """
+    with show_progress() as show:
+        progress = call.client.wait_for_work(work_type, on_progress=_create_progress_printer(show))
+    items = _list_unsuccessful_items(call.client, work_type) if progress.unsuccessful else []
+    result = {"work_type": work_type, "by_status": progress.by_status, "unsuccessful": items}
+    call.emit(result, lambda _: _format_outcome(progress, items))
+    if progress.unsuccessful:
+        raise Exit(EXIT_REFUSED)
+
+
+def _create_progress_printer(show: Callable[..., None]) -> Callable[[WorkProgress], None]:
+    started_s = noticed_s = time.monotonic()
+    last_text = ""
+
+    def print_progress(progress: WorkProgress) -> None:
+        nonlocal noticed_s, last_text
+        now_s, counts = time.monotonic(), format_work_counts(progress)
+        reasons = [f"waiting: {progress.why}"] if progress.why else []
+        bar = format_progress_bar(progress.total - progress.unfinished, progress.total)
+        show(f"{bar} {counts}, {format_readable_duration(int(now_s - started_s) * 1000)}", *reasons)
+        text = "; ".join([counts, *reasons])
+        if not can_redraw(sys.stderr) and text != last_text and now_s >= noticed_s + NOTICE_INTERVAL_S:
+            print_notice(text)
+            noticed_s, last_text = now_s, text
+
+    return print_progress
+
+
+def format_work_counts(progress: WorkProgress) -> str:
+    counts = {word: sum(progress.by_status.get(status, 0) for status in group) for word, group in _STATUS_WORDS.items()}
+    return ", ".join(f"{count:,} {word}" for word, count in counts.items() if count)
+
+
+def _list_unsuccessful_items(client: Client, work_type: str) -> list[Work]:
+    """Return the items in the order in which they were added."""
+    query_type = partial(WorkFilter, status="failed,cancelled,expired", work_type=work_type)
+    return [item for page in fetch_all_pages(client.work_list, query_type) for item in page.items][::-1]
+
+
+def _format_outcome(progress: WorkProgress, items: Sequence[Work]) -> Iterable[str]:
+    for item in items[:MAX_LISTED_FAILURES]:
+        yield f"{item.work} {item.status}: {summarize_error(item.reason)}"
+    if len(items) > MAX_LISTED_FAILURES:
+        yield f"... and {len(items) - MAX_LISTED_FAILURES:,} more, which --json lists"
+    yield f"{progress.work_type}: {format_work_counts(progress)}"
+    if failed_item := next((item for item in items if item.status is WorkStatus.FAILED), None):
+        yield (
+            f"see a log with `ringrift-node logs {failed_item.work}`, and run the failed items again with "
+            f"`ringrift-node jobs retry --type {progress.work_type}`"
+        )

@@ -1,0 +1,56 @@
+"""Queues the lines of a sweep, and reports the progress of a work type."""
+
+from __future__ import annotations
+
+from executors.text.suggestions import known_names_hint
+from ringrift_cluster.diagnostics.why import SchedulingExplainer
+from ringrift_cluster.operations.planning import Planner, Proposal, Sender
+from ringrift_cluster.protocol.problems import Problem
+from ringrift_cluster.protocol.sweeps import NewLines, QueuedLines, WorkProgress, WorkTypeQuery
+from ringrift_cluster.protocol.work import explain_unused_gpu_memory
+from statemachine import queries
+from statemachine.commands.sweeps import AddLines
+from statemachine.errors import Code
+from statemachine.schema.work import LIVE_WORK, WorkStatus
+from statemachine.state import State
+
+
+@Planner
+def queue_lines(request: NewLines, sender: Sender) -> Proposal[QueuedLines]:
+    if problem := explain_unused_gpu_memory(request.needs):
+        raise Problem(Code.INVALID, problem)
+    if invalid_line := next((line for line in request.lines if "\0" in line.text), None):
+        raise Problem(
+            Code.INVALID, f"line {invalid_line.number} contains a NUL character, which Bash refuses; remove it"
+        )
+    command = AddLines(
+        work_type=request.work_type,
+        lines=request.lines,
+        timeout_ms=round(request.timeout_seconds * 1000),
+        project=request.project,
+        needs=request.needs,
+        priority=request.priority,
+        depends_on=request.depends_on,
+        at_ms=sender.wall_ms,
+    )
+    return Proposal(
+        command, lambda outcome: QueuedLines(request.work_type, outcome.result, len(request.lines) - outcome.result)
+    )
+
+
+def require_work_type(state: State, work_type: str) -> dict[WorkStatus, int]:
+    """Return the number of a type's items in each status. Raises Problem if the type has no item."""
+    counts = state.index.work_by_type_and_status
+    by_status = {status: counts[work_type, status] for status in WorkStatus if (work_type, status) in counts}
+    if not by_status:
+        hint = known_names_hint(work_type, {known_type for known_type, _ in counts})
+        raise Problem(Code.NOT_FOUND, f"no work item of the type {work_type!r} is known{hint}")
+    return by_status
+
+
+def get_work_progress(state: State, query: WorkTypeQuery) -> WorkProgress:
+    """Count the work items of one type by status."""
+    by_status = require_work_type(state, query.work_type)
+    waiting_items = queries.pending_work_items(state, query.work_type, 1) if LIVE_WORK.isdisjoint(by_status) else []
+    why = SchedulingExplainer(state).explain_item(waiting_items[0]).sentence if waiting_items else ""
+    return WorkProgress(query.work_type, by_status, why)

@@ -1,0 +1,66 @@
+"""Adds more lines of a sweep to the jobs of a scheduling pass, if the sweep's lines are short.
+
+This follows the placements, so every free slot gets a line before any job gets a second one.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from itertools import islice
+
+from statemachine.commands import Command
+from statemachine.commands.sweeps import PlaceLines
+from statemachine.commands.work import PlaceWork
+from statemachine.jobs.shared_jobs import SHARING_WINDOW_MS, have_same_options, may_share_job
+from statemachine.schema.work import Work
+from statemachine.state import State
+from statemachine.work.eligibility import find_item_obstacle
+
+#: The intended duration of a shared job. It leaves a margin, so that few lines must return to the queue.
+SHARED_JOB_MS = SHARING_WINDOW_MS * 2 // 3
+MAX_SHARED_LINES = 500
+#: These limits bound the time for which one pass, and then its commands, occupy the consensus thread.
+MAX_EXAMINED_LINES, MAX_EXAMINED_JOBS = 4_000, 256
+
+
+def share_jobs_among_lines(state: State, commands: Sequence[Command]) -> list[Command]:
+    """Return the commands of a pass, in which each placement of a short line also takes the next pending lines."""
+    placements = [(number, command) for number, command in enumerate(commands) if isinstance(command, PlaceWork)]
+    taken_names = {placement.work for _, placement in placements}
+    placements_by_sweep: dict[str, list[tuple[int, PlaceWork]]] = {}
+    for number, placement in placements:
+        if may_share_job(item := state.work[placement.work]):
+            placements_by_sweep.setdefault(item.spec.work_type, []).append((number, placement))
+    result = list(commands)
+    for work_type, sweep_placements in placements_by_sweep.items():
+        wanted_count = len(sweep_placements) * (choose_lines_per_job(state, work_type) - 1)
+        spare_lines = _list_spare_lines(state, work_type, taken_names, wanted_count)
+        size = -(-len(spare_lines) // len(sweep_placements))
+        for position, (number, placement) in enumerate(sweep_placements):
+            spec = state.work[placement.work].spec
+            lines = spare_lines[position * size : (position + 1) * size]
+            if names := [line.work for line in lines if have_same_options(spec, line.spec)]:
+                result[number] = PlaceLines(
+                    (placement.work, *names), placement.peer, placement.incarnation, placement.gpus, placement.reason
+                )
+    return result
+
+
+def choose_lines_per_job(state: State, work_type: str) -> int:
+    """Return how many lines fit into a job at the pace of the sweep's latest job, or 1 if that pace is unknown."""
+    for _, name in islice(reversed(state.index.finished_jobs), MAX_EXAMINED_JOBS):
+        job = state.jobs[name]
+        if job.work_type == work_type and job.started_at_ms:
+            shares = state.work[job.work].shares
+            line_count = len(shares.names) if shares else 1
+            run_ms = max(job.measure_run_ms(state.now_ms), 1)
+            return max(min(line_count * SHARED_JOB_MS // run_ms, MAX_SHARED_LINES), 1)
+    return 1
+
+
+def _list_spare_lines(state: State, work_type: str, taken_names: set[str], count: int) -> list[Work]:
+    group = state.index.group(work_type, "")
+    assert group is not None  # The pass has placed one of its items.
+    items = (state.work[name] for _, _, name in islice(group.queue, MAX_EXAMINED_LINES) if name not in taken_names)
+    lines = (item for item in items if may_share_job(item) and find_item_obstacle(state, item, state.now_ms) is None)
+    return list(islice(lines, count))

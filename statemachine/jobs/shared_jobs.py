@@ -1,0 +1,144 @@
+"""Lets short lines of a sweep share one job, because a job costs far more than such a line.
+
+The job belongs to a work item of its own, so leases, resources and costs need no special case. Its lines are claimed,
+and refer to that job. Each line that ends gets a finished job row, and is then like any other item.
+
+The node reports the lines that have ended, and names the job's *last line*. The others then return to the queue, so a
+long line holds up no other. The job's own outcome is that of its last line. If the job ends without such a report, its
+first unfinished line gets the outcome, so that no line can end shared jobs forever.
+"""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from statemachine.commands.sweeps import LineOutcome, PlaceLines
+from statemachine.commands.work import AddWork, PlaceWork
+from statemachine.errors import Code, Refused
+from statemachine.jobs import retries
+from statemachine.schema.jobs import Actual, Desired, Job, SharedRun
+from statemachine.schema.work import LIVE_WORK, SharedLines, Work, WorkStatus
+from statemachine.transitions import handles
+from statemachine.txn import Txn
+from statemachine.types import Output
+from statemachine.work import assignment, failures
+from statemachine.work.eligibility import find_item_obstacle
+from statemachine.work.queue import list_unfinished_lines, pass_outputs_to_dependents
+
+#: A shared job starts no line after this time.
+SHARING_WINDOW_MS = 3_000
+
+
+def may_share_job(item: Work) -> bool:
+    """Return whether an item may run in a shared job. A repeated line may have ended such a job, so it runs alone."""
+    # Only the last line can be stopped at its time limit.
+    return bool(item.line) and item.grants == item.grants_before and item.spec.timeout_ms > SHARING_WINDOW_MS
+
+
+def have_same_options(spec: AddWork, other: AddWork) -> bool:
+    return replace(other, work=spec.work, at_ms=spec.at_ms) == spec
+
+
+@handles(PlaceLines)
+def assign_lines_to_shared_job(txn: Txn, cmd: PlaceLines) -> dict[str, object]:
+    first_line = txn.work.require(cmd.lines[0])
+    assignment.check_placement(txn, first_line, PlaceWork(first_line.work, cmd.peer, cmd.incarnation, cmd.gpus))
+    job = assignment.create_fenced_job(
+        txn,
+        _add_item_of_shared_job(txn, first_line, cmd.lines),
+        peer=cmd.peer,
+        incarnation=cmd.incarnation,
+        claim="",
+        gpus=cmd.gpus,
+        placed=cmd.reason,
+    )
+    for line in map(txn.work.require, cmd.lines):
+        is_ready = line.status is WorkStatus.PENDING and find_item_obstacle(txn.state, line, txn.now_ms) is None
+        if not (is_ready and may_share_job(line) and have_same_options(first_line.spec, line.spec)):
+            raise Refused(Code.INELIGIBLE, f"work item {line.work!r} cannot share a job with {first_line.work!r} now")
+        txn.work.change(line.work, status=WorkStatus.CLAIMED, job=job.job)
+    return {"job": job.job, "fence": job.fence}
+
+
+def _add_item_of_shared_job(txn: Txn, first_line: Work, names: tuple[str, ...]) -> Work:
+    seq = txn.next_seq()
+    while (name := f"shared-{seq}") in txn.work.rows:
+        seq = txn.next_seq()
+    timeout_ms = first_line.spec.timeout_ms + SHARING_WINDOW_MS
+    spec = replace(first_line.spec, work=name, depends_on=(), timeout_ms=timeout_ms)
+    now = txn.now_ms
+    item = Work(spec, WorkStatus.PENDING, seq, now, now, origin=first_line.origin, shares=SharedLines(names))
+    return txn.work.put(name, item)
+
+
+def return_lines_to_queue(txn: Txn, lines: list[Work]) -> None:
+    for line in lines:
+        txn.work.change(line.work, status=WorkStatus.PENDING, job="")
+
+
+def record_outcome_of_line(txn: Txn, job: Job, outcome: LineOutcome, start_ms: int, archive: Output | None) -> None:
+    """Finish a line that has ended before its shared job. `start_ms` is the time of its start."""
+    run = replace(
+        _build_run(job, has_own_logs=True),
+        actual=Actual.FAILED if outcome.error_class else Actual.SUCCEEDED,
+        granted_at_ms=start_ms,
+        started_at_ms=start_ms,
+        finished_at_ms=start_ms + outcome.run_ms,
+        outputs=(archive,) if archive is not None and outcome.has_results else (),
+        exit_code=outcome.exit_code,
+        error_class=outcome.error_class,
+        error=outcome.error,
+    )
+    _finish_line(txn, txn.work.require(outcome.work), run, outcome.error_class, outcome.error)
+
+
+def finish_lines_of_ended_job(txn: Txn, job: Job, error_class: str, reason: str) -> None:
+    """Give the outcome of a shared job to its first unfinished line. `job` is the row from before its end.
+
+    An empty `error_class` means success.
+    """
+    item, ended_job = txn.work.require(job.work), txn.jobs.require(job.job)
+    lines = list_unfinished_lines(txn.state, item)
+    if item.status in LIVE_WORK:
+        # The failure is that of the line, which must be the only item to raise an alert or to be retried.
+        txn.work.change(item.work, status=WorkStatus.CANCELLED, finished_at_ms=txn.now_ms, reason=reason[:1024])
+    if not lines:
+        return
+    if not error_class and lines[0].status is not WorkStatus.RUNNING:
+        raise Refused(Code.INVALID, f"the shared job {job.job!r} has not reported its last line; report it first")
+    return_lines_to_queue(txn, lines[1:])
+    assert item.shares
+    start_ms = ended_job.started_at_ms and min(ended_job.started_at_ms + item.shares.ended_ms, ended_job.finished_at_ms)
+    run = replace(
+        _build_run(ended_job, has_own_logs=False),
+        granted_at_ms=start_ms or ended_job.granted_at_ms,
+        started_at_ms=start_ms,
+    )
+    _finish_line(txn, lines[0], run, error_class, reason, was_stop_requested=job.desired is Desired.STOP)
+
+
+def _build_run(job: Job, *, has_own_logs: bool) -> Job:
+    return replace(job, desired=Desired.STOP, shared=SharedRun(job.job, job.fence, has_own_logs))
+
+
+def _finish_line(
+    txn: Txn, line: Work, run: Job, error_class: str, reason: str, *, was_stop_requested: bool = False
+) -> None:
+    grants = line.grants + 1
+    name = f"{line.work}.{grants}"
+    run = txn.jobs.put(name, replace(run, job=name, work=line.work, fence=txn.next_fence()))
+    if error_class:
+        txn.work.change(line.work, grants=grants, job=name)
+        retries.apply_retry_policy(txn, run, error_class, reason, was_stop_requested=was_stop_requested)
+        return
+    txn.work.change(
+        line.work,
+        status=WorkStatus.COMPLETED,
+        grants=grants,
+        job=name,
+        attempts=line.attempts + (line.status is WorkStatus.CLAIMED),
+        finished_at_ms=txn.now_ms,
+        reason="",
+    )
+    pass_outputs_to_dependents(txn, line.work)
+    failures.clear_failures_after_success(txn, line)
