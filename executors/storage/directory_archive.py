@@ -10,7 +10,7 @@ import os
 import shutil
 import tarfile
 import time
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import IO
 
@@ -32,8 +32,13 @@ _TIME_STEP_S = 0.01
 def is_directory_archive(path: Path) -> bool:
     """Return whether a file is a packed directory. Raises OSError."""
     with path.open("rb") as file:
-        header, records = file.read(tarfile.BLOCKSIZE), file.read(tarfile.BLOCKSIZE)
-    return header[_TYPE_OFFSET : _TYPE_OFFSET + 1] == tarfile.XGLTYPE and f" comment={_MARKER}\n".encode() in records
+        return starts_directory_archive(file.read(2 * tarfile.BLOCKSIZE))
+
+
+def starts_directory_archive(data: bytes) -> bool:
+    """Return whether the first bytes of a file are those of a packed directory."""
+    records = data[tarfile.BLOCKSIZE : 2 * tarfile.BLOCKSIZE]
+    return data[_TYPE_OFFSET : _TYPE_OFFSET + 1] == tarfile.XGLTYPE and f" comment={_MARKER}\n".encode() in records
 
 
 def list_top_level_names(archive: Path) -> set[str]:
@@ -57,14 +62,15 @@ def measure_total_bytes(path: Path) -> int:
     return sum((path / name).lstat().st_size for name in _walk_relative_paths(path) if not (path / name).is_dir())
 
 
-def pack(directory: Path, file: IO[bytes], *, keep_order: bool = False) -> None:
+def pack(directory: Path, file: IO[bytes], *, keep_order: bool = False, only: Iterable[str] | None = None) -> None:
     """Write a directory to an archive. Modification times, owners and all modes except `executable` are dropped.
 
-    `keep_order` stores the order of the modification times, for a program that resumes from its newest file.
+    `keep_order` stores the order of the modification times, for a program that resumes from its newest file. `only`
+    limits the archive to these entries of the directory.
 
     Raises OSError. Raises TreeArchiveError for a special file, or a link that points outside the directory.
     """
-    names = sorted(_walk_relative_paths(directory))
+    names = sorted(_walk_relative_paths(directory, only))
     times_s = _number_modification_times(directory, names) if keep_order else {}
     with packed_tree.open_archive_stream(file, comment=_MARKER) as tar:
         for name in names:
@@ -83,9 +89,9 @@ def _number_modification_times(directory: Path, names: list[str]) -> dict[str, i
     return {name: packed_tree.FIXED_MTIME_S + numbers[time_ns] for name, time_ns in times_ns.items()}
 
 
-def _walk_relative_paths(directory: Path) -> Iterator[str]:
+def _walk_relative_paths(directory: Path, only: Iterable[str] | None = None) -> Iterator[str]:
     """Yield the relative path of everything in a directory. Raises OSError if a subdirectory cannot be read."""
-    for path in directory.iterdir():
+    for path in directory.iterdir() if only is None else (directory / name for name in only):
         yield path.name
         if path.is_dir() and not path.is_symlink():
             yield from (f"{path.name}/{name}" for name in _walk_relative_paths(path))
