@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+import time
 from functools import partial
 from typing import NamedTuple
 
@@ -13,14 +14,19 @@ from executors.agent.artifacts.node_store import NodeStore
 from executors.agent.artifacts.output_uploads import format_error_for_report
 from executors.agent.concurrency import cancel_and_wait, run_in_background, wait_for_task
 from executors.agent.replica_client import ReplicaClient
+from executors.pacing import LoopTimer
 from executors.storage.errors import BlobError
 from executors.storage.fetch import Holder
 from statemachine.artifacts.result_copies import get_store_node
 from statemachine.commands.jobs import ReportOutputUpload
+from statemachine.query_inputs import InputRecorder, QueryInputs
 from statemachine.replica import ReplicaError
 from statemachine.state import State
 
 log = logging.getLogger(__name__)
+
+#: Every node checks all live jobs, and few checks find a request, so the checks get a very small share of a core.
+PAUSE_FACTOR, MAX_IDLE_PAUSE_S = 299, 0.1
 
 
 class _FetchRequest(NamedTuple):
@@ -55,10 +61,25 @@ class OutputFetcher:
         self._evictor = evictor
         self._fetches: dict[_FetchRequest, asyncio.Task[None]] = {}
         self._pins = contextlib.ExitStack()
+        self._input_recorder = InputRecorder()
+        self._timer = LoopTimer(MAX_IDLE_PAUSE_S)
+        self._check_cpu_s = 0.0
 
-    async def check_outputs_of_other_nodes(self) -> None:
+    async def check_and_wait_for_change(self, timeout_s: float) -> None:
+        """Check the outputs, and return when the next check is due. Raises ReplicaError."""
+        inputs = await self.check_outputs_of_other_nodes()
+        await asyncio.sleep(min(self._timer.compute_pause_s(self._check_cpu_s, PAUSE_FACTOR), timeout_s))
+        await self._replica.wait_for_change(inputs, timeout_s)
+
+    def _find_outputs(self, state: State) -> tuple[tuple[set[str], set[_FetchRequest]], QueryInputs]:
+        start_s = time.thread_time()
+        result = self._input_recorder.run_query(partial(_find_outputs_sent_to, self._store.peer), state)
+        self._check_cpu_s = time.thread_time() - start_s
+        return result
+
+    async def check_outputs_of_other_nodes(self) -> QueryInputs:
         """Start the requested fetches, and cancel those that are no longer requested. Raises ReplicaError."""
-        digests, requests = await self._replica.read(partial(_find_outputs_sent_to, self._store.peer))
+        (digests, requests), inputs = await self._replica.read(self._find_outputs)
         # The cluster does not list these files yet, so they would count as garbage during a job's later uploads.
         with self._pins.pop_all():
             self._pins.enter_context(self._store.blobs.pin_files(digests))
@@ -69,6 +90,7 @@ class OutputFetcher:
                 del self._fetches[request]
             elif request not in requests:
                 fetch.cancel()
+        return inputs
 
     async def close(self) -> None:
         await cancel_and_wait(*self._fetches.values())

@@ -254,7 +254,7 @@ class StorageService:
             for log_name, step, pause_s in (
                 ("report", self._report_transfer_results, 0.0),
                 ("report_staged", self._register_pending_local_copies, 0.0),
-                ("outputs", self.output_fetcher.check_outputs_of_other_nodes, quick_check_s),
+                ("outputs", partial(self.output_fetcher.check_and_wait_for_change, quick_check_s), 0.0),
                 ("check", self._run_storage_check, 0.0),
                 ("awaited", self.awaited_files.check_awaited_files, quick_check_s),
                 ("prefetch", self._prefetch_files, 0.0),

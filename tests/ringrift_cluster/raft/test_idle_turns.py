@@ -6,9 +6,12 @@ from pathlib import Path
 
 from ringrift_cluster.raft.messages import AppendEntries, AppendReply
 from ringrift_cluster.raft.pysyncobj_adapter import COMMIT_BROADCAST_DELAY_S
+from statemachine.commands import encode_command
+from statemachine.commands.work import ClaimWork
 from statemachine.replica import CommittedProposal, Consistency
 from tests.ringrift_cluster.raft.loopback import encode_add_work
 from tests.ringrift_cluster.raft.single_voter import SingleVoter
+from tests.support.state_machine import join_node
 
 
 def run_turn(voter: SingleVoter) -> None:
@@ -57,6 +60,18 @@ def test_an_idle_leader_still_announces_its_commit_index(tmp_path):
     voter.sent.clear()
     voter.time.now += 2 * COMMIT_BROADCAST_DELAY_S
     run_turn(voter)
+    announced = {peer: message.commit for peer, message in voter.take_sent(AppendEntries)}
+    assert announced == dict.fromkeys("bc", voter.node.journal.last_index)
+
+
+def test_the_other_voters_learn_of_a_new_job_at_once(tmp_path):
+    voter = start_leader(tmp_path)
+    commands = [encode_command(join_node("n")), encode_add_work("w1"), encode_command(ClaimWork("c1", "n"))]
+    voter.node.submit(commands, 5.0, lambda outcome: None)
+    run_turn(voter)
+    voter.sent.clear()
+    acknowledge_log(voter, "b")
+    assert voter.node.machine.state.jobs
     announced = {peer: message.commit for peer, message in voter.take_sent(AppendEntries)}
     assert announced == dict.fromkeys("bc", voter.node.journal.last_index)
 

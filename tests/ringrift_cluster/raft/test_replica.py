@@ -25,10 +25,12 @@ from statemachine.commands.work import AddWork
 from statemachine.errors import Done
 from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from statemachine.machine import HANDLERS, StateMachine
+from statemachine.query_inputs import InputRecorder
 from statemachine.replica import Consistency, Halted, NoLeader, ReadOnly, Stale
 from statemachine.types import PeerFacts
 from tests.ringrift_cluster.raft.loopback import Loopback, encode_add_work, free_ports
 from tests.support.messages import build_mention_pattern, mentions
+from tests.support.state_machine import join_node
 from tests.support.waiting import wait_until_async
 
 pytestmark = pytest.mark.system
@@ -268,6 +270,21 @@ async def test_a_wait_ends_with_its_entry_or_with_the_voter(tmp_path):
             await waiting
         with pytest.raises(Halted):
             await leader.wait_for(10**6, 30)
+
+
+async def test_a_wait_for_a_change_ends_only_with_an_entry_that_changes_the_inputs(tmp_path):
+    async with Loopback(tmp_path, "a") as cluster:
+        await cluster.start()
+        leader = await cluster.leader()
+        _, inputs = (await leader.read(lambda state: InputRecorder().run_query(lambda s: len(s.work), state))).value
+        waiting = asyncio.create_task(leader.wait_for_change(inputs, 600))
+        await leader.propose([encode_command(join_node("n"))])
+        await leader.read(lambda state: None)
+        assert not waiting.done()
+        await leader.propose([encode_add_work("w")])
+        async with asyncio.timeout(30):
+            await waiting
+            await leader.wait_for_change(inputs, 600)
 
 
 async def test_change_dropped_because_of_a_bug_is_shown_in_the_status(tmp_path, monkeypatch):

@@ -225,15 +225,15 @@ async def test_invalid_digest_is_rejected(name: str, client: httpx.AsyncClient) 
         assert (answer.status_code, answer.json()["code"]) == (400, "invalid")
 
 
-def log_of(data_dir: Path, job: str, text: str) -> None:
-    folder = data_dir / "jobs" / f"{id_to_file_name(job)}-1"
+def log_of(data_dir: Path, job: str, text: str, fence: int = 1) -> None:
+    folder = data_dir / "jobs" / f"{id_to_file_name(job)}-{fence}"
     folder.mkdir(parents=True)
     (folder / "stdout.log").write_text(text)
     (folder / "exit.json").write_text("{}")
 
 
-async def test_a_log_is_tailed_where_it_is(client: httpx.AsyncClient, tmp_path: Path) -> None:
-    log_of(tmp_path, "sp-0.1", "".join(f"line {n}\n" for n in range(500)))
+async def test_a_log_is_tailed_where_it_is(client: httpx.AsyncClient, replica: MemoryReplica, tmp_path: Path) -> None:
+    log_of(tmp_path, "sp-0.1", "".join(f"line {n}\n" for n in range(500)), replica.machine.state.jobs["sp-0.1"].fence)
     tail = await client.get("/jobs/sp-0.1/log?tail=2")
     assert tail.headers["content-type"].startswith("text/plain")
     assert tail.text == "line 498\nline 499\n"

@@ -9,6 +9,7 @@ import pytest
 
 from executors.jobs.job_dir import JobDir
 from executors.jobs.logs import MAX_TAIL_BYTES
+from tests.support.memory_replica import MemoryReplica
 
 LOG = "/jobs/sp-0.1/log?stream=stderr"
 ROTATED = b"Error: first \xff\n" + b"filler line\n" * 100_000
@@ -16,8 +17,8 @@ CURRENT = "ÉRROR: accents\nerror: a.*b\nerror: unfinished".encode()
 
 
 @pytest.fixture(autouse=True)
-def log_files(tmp_path: Path) -> None:
-    folder = JobDir(tmp_path, "sp-0.1", 1).path
+def log_files(client: httpx.AsyncClient, replica: MemoryReplica, tmp_path: Path) -> None:
+    folder = JobDir(tmp_path, "sp-0.1", replica.machine.state.jobs["sp-0.1"].fence).path
     folder.mkdir(parents=True)
     (folder / "stderr.log.1").write_bytes(ROTATED)
     (folder / "stderr.log").write_bytes(CURRENT)
