@@ -26,7 +26,7 @@ from statemachine.schema.cluster import Cluster, Event
 from statemachine.schema.figures import Totals
 from statemachine.schema.jobs import Job
 from statemachine.schema.peers import PeerStatus
-from statemachine.schema.work import Work
+from statemachine.schema.work import TYPES_WITH_RESULTS, Work
 from statemachine.settings.projects import ProjectVersion
 from statemachine.settings.templates import Template
 from statemachine.state import State
@@ -37,9 +37,6 @@ from statemachine.work.window import all_item_inputs
 
 #: The audit action with which a new leader records its term.
 ELECTED = "leader.elected"
-
-#: The work types whose results the pipeline, tests, tournaments and searches read.
-TYPES_WITH_RESULTS = frozenset({"initial", "selfplay", "training", "evaluation", "audit", "search"})
 
 
 class ResolvedInput(Struct, frozen=True):

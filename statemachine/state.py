@@ -49,7 +49,7 @@ from statemachine.schema.selfplay_nodes import SelfplaySamples, SelfplayVerdict
 from statemachine.schema.timings import PipelineTimings
 from statemachine.schema.tokens import Token
 from statemachine.schema.training_lines import TrainingLines
-from statemachine.schema.work import COMMAND_TEMPLATE_PREFIX, SWEEP_TEMPLATE_PREFIX, Work, WorkStatus
+from statemachine.schema.work import COMMAND_TEMPLATE_PREFIX, OPEN_WORK, SWEEP_TEMPLATE_PREFIX, Work, WorkStatus
 from statemachine.secret_values import SecretStore
 from statemachine.settings import branches as branch_settings
 from statemachine.settings import codec as settings_codec
@@ -315,9 +315,17 @@ class State:
         row = self.tables[table].get(key)
         if row is None or (isinstance(row, Work) and self._has_waiting_dependents(row)):
             return 0
+        if isinstance(row, Work) and row.line and row.status not in OPEN_WORK:
+            return self._compute_expiry_of_line_ms(row)
         return deadlines.effective_deadline_ms(
             table, row, self.peers, self.timing, self.retention, self.cluster.feature_level
         )
+
+    def _compute_expiry_of_line_ms(self, line: Work) -> int:
+        """Count a line's retention from the end of its sweep, so that a long sweep can be collected as a whole."""
+        end_ms, last_line = next(reversed(self.index.line_ends[line.spec.work_type]))
+        # The last line goes last, because the deadline queue relies on deadlines that never move earlier.
+        return min(end_ms, self.now_ms) + self.retention.work_ms + (line.work == last_line)
 
     def _has_waiting_dependents(self, row: Work) -> bool:
         """Return whether a completed item must be retained because items that depend on it may still run."""

@@ -24,6 +24,8 @@ _COMPLETED, _FAILED = WorkStatus.COMPLETED, WorkStatus.FAILED
 _STOP = Desired.STOP
 _SELFPLAY = Purpose.SELFPLAY
 _PIPELINE = Creator.PIPELINE
+#: Later than any time on the cluster clock.
+UNFINISHED_MS = 2**63
 
 
 class WorkGroup:
@@ -52,6 +54,8 @@ class WorkIndexes(DeadlineQueue):
         self.work_by_status: dict[WorkStatus, int] = dict.fromkeys(WorkStatus, 0)
         #: Number of items of each work type and status, without the items of shared jobs.
         self.work_by_type_and_status: dict[tuple[str, WorkStatus], int] = {}
+        #: (finished_at_ms, work ID) of the lines of each sweep. Unfinished lines are last, at `UNFINISHED_MS`.
+        self.line_ends: dict[str, SortedTuples[tuple[int, str]]] = {}
         #: Work classes with unfinished items or live jobs, by work type and then by config.
         self.classes: dict[str, dict[str, WorkGroup]] = {}
         #: The ID of the unfinished item that holds each unique name.
@@ -154,6 +158,8 @@ class WorkIndexes(DeadlineQueue):
             if origin.group:
                 delta = 1 if old is None else -1
                 add_or_remove_sorted_entry(self.numbered_evaluations, origin.group, (origin.number, key), delta)
+        if item.line and (old_status not in OPEN_WORK or new_status not in OPEN_WORK):
+            self._update_line_ends(key, old, new)
         if old_status is not None and not item.shares:
             self.work_by_status[old_status] -= 1
             adjust_count(self.work_by_type_and_status, (spec.work_type, old_status), -1)
@@ -187,6 +193,12 @@ class WorkIndexes(DeadlineQueue):
             if was_open:
                 self._remove_group_if_empty(spec.work_type, spec.config, group)
         return True
+
+    def _update_line_ends(self, key: str, old: Work | None, new: Work | None) -> None:
+        for line, delta in ((old, -1), (new, 1)):
+            if line is not None:
+                end_ms = UNFINISHED_MS if line.status in OPEN_WORK else line.finished_at_ms
+                add_or_remove_sorted_entry(self.line_ends, line.spec.work_type, (end_ms, key), delta)
 
     def _update_failed_items(self, key: str, old: Work | None, new: Work | None) -> None:
         for item, delta in ((old, -1), (new, 1)):

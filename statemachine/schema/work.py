@@ -94,6 +94,8 @@ class Reproduces(Struct, frozen=True, gc=False):
     candidate: bool
 
 
+#: The work types whose results the pipeline, tests, tournaments and searches read.
+TYPES_WITH_RESULTS = frozenset({"initial", "selfplay", "training", "evaluation", "audit", "search"})
 #: The work type of the items that run a command line.
 COMMAND_WORK_TYPE = "command"
 #: The template of such an item is named after the item. No setting can have that name, because it contains a space.

@@ -12,8 +12,7 @@ from msgspec.structs import replace
 from statemachine.commands.sweeps import AddLines
 from statemachine.commands.work import AddWork
 from statemachine.errors import Code, Refused
-from statemachine.queries import TYPES_WITH_RESULTS
-from statemachine.schema.work import COMMAND_WORK_TYPE, SWEEP_TEMPLATE_PREFIX, Work, WorkStatus
+from statemachine.schema.work import COMMAND_WORK_TYPE, SWEEP_TEMPLATE_PREFIX, TYPES_WITH_RESULTS, Work, WorkStatus
 from statemachine.transitions import handles
 from statemachine.txn import Txn
 from statemachine.work.queue import check_dependencies
