@@ -119,7 +119,7 @@ def start_job_process(order: dict[str, Any], output: job_output.JobOutput) -> in
             os.setpgid(0, 0)
             for target, stream in enumerate(streams):
                 os.dup2(stream, target)
-            for number in (signal.SIGPIPE, signal.SIGHUP, signal.SIGINT):
+            for number in (signal.SIGPIPE, signal.SIGXFSZ, signal.SIGHUP, signal.SIGINT):
                 signal.signal(number, signal.SIG_DFL)
             exec_program(order, order["argv"])
         except (OSError, ValueError, TypeError) as error:
