@@ -66,6 +66,7 @@ nav:
       - training/import-export.md
       - training/game-records.md
       - training/command-line.md
+      - training/sweeps.md
       - training/python-client.md
       - training/troubleshooting.md
   - Operations guides:

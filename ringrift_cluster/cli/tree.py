@@ -41,7 +41,7 @@ COMMANDS = {
             "explain_idle_node_or_waiting_item",
         ),
         "events": ("List cluster events, such as promotions and failures.", "events", "list_cluster_events"),
-        "work": ("Add, list, cancel and retry work items in the queue.", "work", "app"),
+        "work": ("Queue work items and sweeps, wait for them and get their outputs.", "work", "app"),
         "templates": ("List the job templates, which define how programs start.", "templates", "app"),
     },
     "Compare and experiment": {

@@ -5,7 +5,7 @@
 Default parts: etcd propose cluster postgres failover feed heartbeats
 
 Parts that run only when named, each with its own table: state_machine api_requests executor million transfers
-dashboard growth aged_state placing answers write_cost small_files large_files backup short_jobs
+dashboard growth aged_state placing answers write_cost small_files large_files backup short_jobs sweeps
 """
 
 from __future__ import annotations
@@ -31,6 +31,7 @@ ALONE = (
     "placing",
     "answers",
     "write_cost",
+    "sweeps",
     "short_jobs",
 )
 

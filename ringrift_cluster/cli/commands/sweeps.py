@@ -24,7 +24,8 @@ from ringrift_cluster.cli.render.live_area import can_redraw
 from ringrift_cluster.cli.render.output import print_notice
 from ringrift_cluster.cli.render.progress import format_progress_bar, show_progress
 from ringrift_cluster.client import Client, Invalid
-from ringrift_cluster.protocol.sweeps import QueuedLines, WorkProgress
+from ringrift_cluster.protocol.sweeps import NewLines, QueuedLines, WorkProgress
+from ringrift_cluster.protocol.unit_fields import add_units_to_unusual_numbers
 from ringrift_cluster.protocol.work import WorkFilter
 from statemachine.quantities import TIME_LIMIT_IN_SECONDS
 from statemachine.schema.work import Work, WorkStatus
@@ -56,6 +57,7 @@ def add_sweep(
     depends_on: Sequence[str],
 ) -> None:
     timeout_s = parse_duration_seconds(timeout, "--timeout", TIME_LIMIT_IN_SECONDS)
+    limits = add_units_to_unusual_numbers(NewLines(work_type, (), needs=needs, timeout_seconds=timeout_s), NewLines)
     lines = read_text_argument(file if file == "-" or file.startswith("@") else f"@{file}").split("\n")
     with show_progress() as show:
         try:
@@ -63,8 +65,8 @@ def add_sweep(
                 work_type,
                 lines,
                 project=resolve_project_name(call.client, project),
-                needs=needs,
-                timeout_s=timeout_s,
+                needs=limits.needs,
+                timeout_s=limits.timeout_seconds,
                 priority=priority,
                 depends_on=depends_on,
                 on_progress=lambda sent, total: show(f"{format_progress_bar(sent, total)} queueing {total:,} lines"),

@@ -46,7 +46,7 @@ from ringrift_cluster.protocol.work import (
 from statemachine.schema.work import WorkStatus
 from statemachine.types import HEX, Needs
 
-app = Group(help="Add, await, inspect, cancel and retry work items.")
+app = Group(help="Queue work items and sweeps, wait for them and get their outputs.")
 app.command("get")(download_work_outputs)
 app.command("wait")(wait_for_work_items)
 

@@ -31,7 +31,8 @@ ROUTES_BY_ROW = {
             /relay/{node_id}/metrics /relay/{node_id}/ready /relay/{node_id}/status /schedule /schedule/nodes
             /search/jobs /search/models /search/nodes /search/work /settings /settings/{name} /ssh_tournament/status
             /state/dump /status /sync/orphans /sync/status /tests /tests/{test_id} /tournament/bracket /tournament/list
-            /tournament/status /work /work/pending /work/status /work/{work_id} /work_names /work_queue_status
+            /tournament/status /work /work/pending /work/status /work/{work_id} /work_names /work_progress
+            /work_queue_status
             """,
         ),
         *_list_routes("POST", "/admin/jobs/reset-stale /relay/forward"),
@@ -74,8 +75,8 @@ ROUTES_BY_ROW = {
             /branches/take-back /branches/take-over /cmaes/apply /commands /configs/create /configs/delete
             /configs/pause /configs/resume /configs/set /elo/void /fleet/machines /gauntlet/cancel /matches/void
             /models/keep /models/promote /models/rollback /projects/add /projects/delete /projects/select
-            /settings/remove /sync/bucket/claim /sync/orphans/purge /sync/orphans/register /templates/delete /tokens
-            /tokens/revoke /workload/try
+            /settings/remove /sweeps /sync/bucket/claim /sync/orphans/purge /sync/orphans/register /templates/delete
+            /tokens /tokens/revoke /workload/try
             """,
         ),
     ],

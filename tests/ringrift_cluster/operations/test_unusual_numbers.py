@@ -47,6 +47,11 @@ REQUESTS = [
     ("POST /work/add", lambda value: [ITEM | {"needs": {"disk_bytes": value}}], *SIZES),
     ("POST /work/add", lambda value: {"items": [ITEM | {"timeout_seconds": value}]}, (0.01, "30M"), "10ms"),
     ("POST /commands", lambda value: {"argv": ["true"], "needs": {"ram_bytes": value}}, *SIZES),
+    (
+        "POST /sweeps",
+        lambda value: {"work_type": "s", "lines": [{"number": 1, "text": "true"}], "needs": {"ram_bytes": value}},
+        *SIZES,
+    ),
     ("POST /tokens", lambda value: {"name": "t", "scope": "read", "expires_seconds": value}, (7, "7M"), "7s"),
     (
         "POST /fleet/machines",

@@ -66,8 +66,9 @@ async def report_lines_while_last_line_runs(runner: JobContext) -> None:
         return
     await asyncio.sleep(SHARING_WINDOW_MS / 1000)  # Most shared jobs end earlier, and then report all lines.
     timer = PollTimer()
-    read_journal = partial(runner.resources.run_in_disk_pool, sweep_lines.read_journal, runner.folder.path)
-    while not (await read_journal()).is_closed:  # noqa: ASYNC110 - another process writes the journal
+    read_journal = partial(sweep_lines.read_journal, runner.folder.path)
+    # Another process writes the journal, so there is no event to wait for.
+    while not (await runner.resources.run_in_disk_pool(read_journal)).is_closed:  # noqa: ASYNC110
         await asyncio.sleep(timer.compute_pause_s())
     await _report_ended_lines(runner)
 

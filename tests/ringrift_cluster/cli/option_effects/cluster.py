@@ -34,6 +34,7 @@ FILES = {
     "other.bin": "other weights",
     "games.jsonl": '{"moves": [1]}\n',
     "more.txt": "1 2 3\n",
+    "lines.txt": "true\n",
     "items.jsonl": '{"work_type": "fit", "params": {"x": 3}}\n',
     "search.json": '{"space": {"x": {"low": 1, "high": 2}}}',
     "template.json": '{"argv": ["echo", "{x}", "{y}"], "defaults": {"x": "1", "y": "1"}, "summary": "(?P<loss>.)"}',
@@ -69,6 +70,8 @@ SETUP = (
     "work add probe solo --id queued --priority 0",
     "work add probe solo --id cancelled --priority 0",
     "work cancel cancelled",
+    "work add finished --id finished",
+    "work add ended --id ended",
     "settings change machine/a price_per_hour=1",
 )
 
@@ -95,10 +98,12 @@ def _build_fixed_responses() -> dict[str, object]:
 
 def _claim_and_finish_items(sandbox: Sandbox) -> None:
     sandbox.voter.commit_commands(ClaimWork("claim", "worker", ("probe",), limit=3))
+    sandbox.voter.commit_commands(ClaimWork("types", "worker", ("finished", "ended"), limit=2))
     jobs = sandbox.voter.machine.state.jobs
     output = Output("games.jsonl", GAMES_DIGEST, len(FILES["games.jsonl"]), "file")
     sandbox.voter.commit_commands(
         CompleteJob("done.1", jobs["done.1"].fence, outputs=(output,)),
+        *(CompleteJob(name, jobs[name].fence, outputs=(output,)) for name in ("finished.1", "ended.1")),
         FailJob("failed.1", jobs["failed.1"].fence, "invalid", "no such game", 1),
     )
 

@@ -1,0 +1,92 @@
+"""Compares sweeps with HyperQueue and xargs: python -m tests.bench.sweeps [--lines 10000] [--rounds 3]
+
+Each system gets one slot per core. Our time runs from the start of `work add` to the end of `work wait`, on one node
+that syncs its Raft log. HyperQueue's time runs from the submission to the end of the wait in its Python API, with its
+default of one stdout and one stderr file per task, and without a journal. Install it with the extra `bench`.
+"""
+
+from __future__ import annotations
+
+import argparse
+import compileall
+import os
+import statistics
+import subprocess
+import sys
+import tempfile
+import time
+from collections import defaultdict
+from pathlib import Path
+
+from tests.bench.releases import CURRENT, alternate
+from tests.bench.results import machine
+from tests.bench.short_jobs import PACKAGES, run_single_node
+
+SLOTS = len(os.sched_getaffinity(0))
+#: Each line's command, with its number. HyperQueue gets a shell only for the line that needs one.
+WORKLOADS = {"true": "true", "program that prints": "expr {} + 1", "pipe into a file": "echo {} | cat > result-{}"}
+
+HYPERQUEUE_PROGRAM = """
+import sys, time
+from pathlib import Path
+from hyperqueue import Job, LocalCluster
+from hyperqueue.cluster import WorkerConfig
+
+with LocalCluster(Path("server").absolute(), WorkerConfig(cores=int(sys.argv[1]))) as cluster:
+    client = cluster.client()
+    start_s, job = time.perf_counter(), Job()
+    for line in Path("lines").read_text().splitlines():
+        job.program(["bash", "-c", line] if "|" in line else line.split())
+    assert client.wait_for_jobs([client.submit(job)])
+    print(time.perf_counter() - start_s)
+"""
+
+
+def time_sweep(directory: Path) -> dict[str, float]:
+    with run_single_node(CURRENT, SLOTS) as node:
+
+        def time_command(*words: str) -> float:
+            start_s, command = time.perf_counter(), CURRENT.build_command("work", *words, "--api", node.url)
+            subprocess.run(command, check=True, stdout=subprocess.DEVNULL)
+            return time.perf_counter() - start_s
+
+        run_s = time_command("add", "s", "--each", f"{directory}/lines") + time_command("wait", "--type", "s")
+        return {"ringrift": run_s, "work get": time_command("get", "--type", "s", "--out", f"{directory}/results")}
+
+
+def time_hyperqueue(directory: Path) -> dict[str, float]:
+    command = [os.environ.get("HYPERQUEUE_PYTHON", sys.executable), "-c", HYPERQUEUE_PROGRAM, str(SLOTS)]
+    (directory / "server").mkdir()
+    output = subprocess.run(command, cwd=directory, check=True, capture_output=True, text=True).stdout
+    return {"HyperQueue": float(output.split()[-1])}
+
+
+def time_xargs(directory: Path) -> dict[str, float]:
+    start_s, command = time.perf_counter(), ["xargs", "-a", "lines", "-d", "\n", "-n", "1", "-P", str(SLOTS)]
+    subprocess.run([*command, "bash", "-c"], cwd=directory, check=True, stdout=subprocess.DEVNULL)
+    return {"xargs with bash": time.perf_counter() - start_s}
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--lines", type=int, default=10_000)
+    parser.add_argument("--rounds", type=int, default=3)
+    parser.add_argument("--workload", choices=WORKLOADS, action="append")
+    options = parser.parse_args()
+    for package in PACKAGES:
+        compileall.compile_dir(CURRENT.tree / package, quiet=1)
+    print(machine(), "\nLines per second: the median, and each round", flush=True)
+    for name in options.workload or WORKLOADS:
+        text = "".join(f"{WORKLOADS[name].replace('{}', str(number))}\n" for number in range(options.lines))
+        rates = defaultdict(list)
+        for time_system in alternate((time_sweep, time_hyperqueue, time_xargs), options.rounds):
+            with tempfile.TemporaryDirectory(prefix="bench-") as directory:
+                Path(directory, "lines").write_text(text)
+                for system, duration_s in time_system(Path(directory)).items():
+                    rates[system].append(round(options.lines / duration_s))
+        for system, values in rates.items():
+            print(f"{name:20} {system:16} {statistics.median(values):8,.0f} {values}", flush=True)
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,83 @@
+"""Sweeps on real nodes: the guide's commands, a project's code, and the loss of a machine."""
+
+from __future__ import annotations
+
+import os
+import re
+import signal
+import subprocess
+import sys
+from collections import Counter
+from contextlib import suppress
+from pathlib import Path
+
+import pytest
+
+from executors.process.job_processes import find_job_pids
+from ringrift_cluster.client import Client
+from tests.support.node_processes import TestCluster
+from tests.support.waiting import wait_until
+
+pytestmark = pytest.mark.cluster
+
+GUIDE = Path(__file__).resolve().parents[3] / "docs" / "training" / "sweeps.md"
+
+
+def run_script(cluster: TestCluster, directory: Path, *command: str) -> str:
+    url = cluster.leader().url
+    environment = {**os.environ, "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}", "RINGRIFT_API": url}
+    arguments = [argument.replace("127.0.0.1:8770", url) for argument in command]
+    return subprocess.check_output(arguments, cwd=directory, env=environment, text=True, timeout=180)
+
+
+def read_example(language: str) -> str:
+    return re.findall(rf"^```{language}\n(.*?)^```", GUIDE.read_text(), re.DOTALL | re.MULTILINE)[0]
+
+
+def test_the_examples_of_the_guide_collect_their_results(cluster: TestCluster, tmp_path: Path):
+    run_script(cluster, tmp_path, "bash", "-ec", read_example("sh"))
+    assert (tmp_path / "results/rates-2/result.txt").read_text() == "rate 0.01\n"
+    assert run_script(cluster, tmp_path, sys.executable, "-c", read_example("python")).split() == ["0", "81"]
+    with Client(cluster.leader().url) as client:
+        for number in (1, 50, 100):
+            job = client.work(f"squares-{number}").job.job
+            assert int(b"".join(client.job_log(job, follow=True))) == (number - 1) ** 2
+
+
+def test_lines_run_in_the_code_of_a_project(cluster: TestCluster, tmp_path: Path):
+    (tmp_path / "lines").write_text('python helper.py > "$RINGRIFT_OUT/path"\n' * 6)
+    script = """
+        ringrift-node init project
+        echo 'import sys; print(sys.prefix != sys.base_prefix)' > project/helper.py
+        ringrift-node pause --reason test; ringrift-node projects add project --no-try
+        ringrift-node pause project; ringrift-node resume
+        ringrift-node work add code --each lines --project ./project
+        ringrift-node work wait --type code
+        ringrift-node work get --type code
+    """
+    run_script(cluster, tmp_path, "bash", "-ec", script)
+    assert [path.read_text() for path in tmp_path.glob("code/*/path")] == ["True\n"] * 6
+
+
+def test_a_killed_node_repeats_only_unreported_lines_and_each_line_gets_its_own_result(
+    cluster: TestCluster, tmp_path: Path
+):
+    starts, gate, follower = tmp_path / "starts", tmp_path / "gate", cluster.nodes["f1"]
+    lines = [f"echo {number} | tee -a {starts}" for number in range(1, 301)]
+    lines[149] += f"; until [ -e {gate} ]; do sleep 0.05; done"
+    with Client(cluster.leader().url) as client:
+        client.add_sweep("kill", lines)
+        wait_until(lambda: client.work_progress("kill").unfinished == 1, "all but the long line", 120)
+        wait_until(lambda: "150" in starts.read_text().split(), "the start of the long line")
+        job = client.work("kill-150").job
+        follower.kill()
+        for pid in find_job_pids(str(follower.folder / "jobs" / f"{job.job}-{job.fence}")):
+            with suppress(ProcessLookupError):
+                os.kill(pid, signal.SIGKILL)
+        gate.touch()
+        follower.start()
+        assert client.wait_for_work("kill").by_status == {"completed": 300}
+        assert not client.download_outputs_of_type("kill", tmp_path / "results").missing
+    assert Counter(starts.read_text().split()) - Counter(map(str, range(1, 301))) == {"150": 1}
+    for number in range(1, 301):
+        assert (tmp_path / f"results/kill-{number}/stdout.log").read_text() == f"{number}\n"
