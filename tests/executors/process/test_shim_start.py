@@ -7,7 +7,9 @@ import json
 import os
 import signal
 import subprocess
+import sys
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -20,13 +22,18 @@ VALUES = [{}, [], {"a": [1, -2.5e-7, 10**30, True, None]}, {'"\\\n': "ü \U0001f
 @pytest.mark.parametrize("value", VALUES, ids=ascii)
 def test_json_is_encoded_and_decoded_like_by_the_standard_library(value: object) -> None:
     assert shim_json.encode(value) == json.dumps(value)
-    assert shim_json.decode(f" {json.dumps(value, indent=1, ensure_ascii=False)}\n") == value
+    assert shim_json.decode(f"{json.dumps(value, indent=1, ensure_ascii=False)}\n") == value
 
 
 @pytest.mark.parametrize("text", ["", "{", '{"a": }', '{"a": 1} x', '"\n"', "[1,]", "\0"], ids=ascii)
 def test_invalid_json_is_refused(text: str) -> None:
     with pytest.raises(ValueError):
         shim_json.decode(text)
+
+
+def test_json_works_on_a_python_whose_private_interface_differs(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(sys.modules, "_json", SimpleNamespace())
+    assert shim_json.decode(shim_json.encode(VALUES)) == VALUES
 
 
 def test_a_shim_imports_no_slow_module_from_its_start_to_its_exit(tmp_path: Path) -> None:

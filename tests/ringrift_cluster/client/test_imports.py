@@ -33,6 +33,7 @@ LIGHT = {
     "executors.backoff",
     "executors.engines",
     "executors.jobs",
+    "executors.pacing",
     "executors.text",
     "executors.text.suggestions",
     "executors.text.log_gaps",
