@@ -19,7 +19,6 @@ from statemachine.feature_levels import MINIMUM_FEATURE_LEVEL
 from statemachine.types import VoterInfo
 
 if TYPE_CHECKING:
-    from statemachine.query_inputs import QueryInputs
     from statemachine.state import State
 
 
@@ -207,8 +206,11 @@ class Replica(Protocol):
         """Wait until `index` is applied or the timeout expires, and return the applied index."""
         ...
 
-    async def wait_for_change(self, inputs: QueryInputs, timeout_s: float) -> None:
-        """Wait until the inputs of an earlier query have changed or the timeout expires."""
+    async def wait_for_state(self, condition: Callable[[State], bool], timeout_s: float) -> None:
+        """Wait until the state meets a condition or the timeout expires.
+
+        The condition runs on any thread and after most entries, so it may only look up single values by key.
+        """
         ...
 
     def status(self) -> ReplicaStatus: ...

@@ -319,10 +319,15 @@ class Agent:
             if self._view_inputs is None:
                 await self._replica.wait_for_index(applied_index + 1, self.options.tick_s)
             else:
-                await self._replica.wait_for_change(self._view_inputs, self.options.tick_s)
+                await self._replica.wait_for_state(partial(self._needs_pass, self._view_inputs), self.options.tick_s)
         except ReplicaError as error:
             log.info("event=follow_waits error=%s", error)
             await asyncio.sleep(self.options.tick_s)
+
+    def _needs_pass(self, inputs: QueryInputs, state: State) -> bool:
+        """A node without jobs leaves all other changes to its next tick, so that it ignores the jobs of other nodes."""
+        has_jobs = bool(self.runners.assigned or state.index.live_jobs.get(self.resources.peer))
+        return has_jobs and inputs.have_changed(state)
 
     @contextlib.contextmanager
     def _count_cpu_time_of_pass(self) -> Iterator[None]:

@@ -8,7 +8,6 @@ from statemachine import queries
 from statemachine.commands import Command, encode_command
 from statemachine.errors import Result
 from statemachine.queries import ResolvedInput
-from statemachine.query_inputs import QueryInputs
 from statemachine.replica import Consistency, Replica, ReplicaStatus
 from statemachine.state import State
 
@@ -49,9 +48,9 @@ class ReplicaClient:
         """Wait until a log index has been applied or the timeout passes, and return the applied index."""
         return await self._replica.wait_for(index, timeout_s)
 
-    async def wait_for_change(self, inputs: QueryInputs, timeout_s: float) -> None:
-        """Wait until the inputs of an earlier query have changed or the timeout passes."""
-        await self._replica.wait_for_change(inputs, timeout_s)
+    async def wait_for_state(self, condition: Callable[[State], bool], timeout_s: float) -> None:
+        """Wait until the state meets a condition or the timeout passes. See `Replica.wait_for_state`."""
+        await self._replica.wait_for_state(condition, timeout_s)
 
     async def resolve_file_holders(self, digest: str) -> ResolvedInput:
         """Look up the nodes that currently store a file."""

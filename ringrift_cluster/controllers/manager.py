@@ -210,7 +210,7 @@ class ControllerManager:
                 await self._replica.wait_for(run.log_index + 1, every_s)
             else:
                 with suppress(ReplicaError):  # A replica that has halted is no longer the leader.
-                    await self._replica.wait_for_change(run.inputs, every_s)
+                    await self._replica.wait_for_state(run.inputs.have_changed, every_s)
 
     def _record_run(self, name: str, rejections: Sequence[_Rejection], *, was_skipped: bool = False) -> None:
         """Record a run as failed if a command was rejected that stale state does not explain.

@@ -26,7 +26,6 @@ from ringrift_cluster.raft.snapshot_store import SnapshotFile
 from ringrift_cluster.raft.voter import Voter
 from statemachine.conditions import Condition
 from statemachine.machine import StateMachine
-from statemachine.query_inputs import QueryInputs
 from statemachine.replica import (
     Busy,
     CommittedProposal,
@@ -131,9 +130,9 @@ class RaftReplica:
         await self._wait_until(lambda: self._voter.status.applied >= index, timeout_s)
         return self._voter.status.applied
 
-    async def wait_for_change(self, inputs: QueryInputs, timeout_s: float) -> None:
-        """Wait until the inputs of an earlier query have changed or the timeout expires. Raises Halted."""
-        await self._wait_until(lambda: inputs.have_changed(self._voter.machine.state), timeout_s)
+    async def wait_for_state(self, condition: Callable[[State], bool], timeout_s: float) -> None:
+        """Wait until the state meets a condition or the timeout expires. Raises Halted."""
+        await self._wait_until(lambda: condition(self._voter.machine.state), timeout_s)
 
     async def _wait_until(self, condition: Callable[[], bool], timeout_s: float) -> None:
         """The consensus thread checks `condition` after it has applied entries, so other entries wake no caller."""

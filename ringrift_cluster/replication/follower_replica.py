@@ -28,7 +28,6 @@ from ringrift_cluster.replication.options import FollowerConfig
 from ringrift_cluster.replication.protocol import ENTRIES_NOT_RETAINED
 from ringrift_cluster.replication.voter_client import LogPositionRefused, TokenNoLongerValid, VoterClient, VoterFailed
 from statemachine import replica as rp
-from statemachine.query_inputs import QueryInputs
 from statemachine.replica import NEVER_MS, CommittedProposal, Consistency, ReadResult, ReplicaStatus
 from statemachine.snapshot_format import SnapshotDamaged
 from statemachine.state import State
@@ -293,11 +292,14 @@ class FollowerReplica:
         )
         return self.applier.applied
 
-    async def wait_for_change(self, inputs: QueryInputs, timeout_s: float) -> None:
-        """Wait until the inputs of an earlier query have changed or the timeout expires. Raises Halted."""
-        await self._run_on_replica_loop(
-            lambda: self.applier.wait_until(lambda: inputs.have_changed(self.live_state()), timeout_s)
-        )
+    async def wait_for_state(self, condition: Callable[[State], bool], timeout_s: float) -> None:
+        """Wait until the state meets a condition or the timeout expires. Raises Halted."""
+
+        def is_met() -> bool:
+            state = self.live_state()
+            return state is not None and condition(state)
+
+        await self._run_on_replica_loop(lambda: self.applier.wait_until(is_met, timeout_s))
 
     def metrics(self) -> dict[str, float]:
         """Return the replication metrics of this follower."""

@@ -15,7 +15,6 @@ from statemachine.entries import encode_entry
 from statemachine.errors import Rejected
 from statemachine.feature_levels import BASE_LEVEL, SUPPORTED_FEATURE_LEVEL
 from statemachine.machine import StateMachine
-from statemachine.query_inputs import QueryInputs
 from statemachine.replica import (
     CommittedProposal,
     Consistency,
@@ -138,10 +137,10 @@ class MemoryReplica:
                 break
         return self.machine.index
 
-    async def wait_for_change(self, inputs: QueryInputs, timeout_s: float) -> None:
+    async def wait_for_state(self, condition: Callable[[State], bool], timeout_s: float) -> None:
         loop = asyncio.get_running_loop()
         deadline = loop.time() + timeout_s
-        while not inputs.have_changed(self.live_state()) and loop.time() < deadline:
+        while not condition(self.live_state()) and loop.time() < deadline:
             await self.wait_for(self.machine.index + 1, deadline - loop.time())
 
     def status(self) -> ReplicaStatus:

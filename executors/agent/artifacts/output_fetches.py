@@ -69,7 +69,7 @@ class OutputFetcher:
         """Check the outputs, and return when the next check is due. Raises ReplicaError."""
         inputs = await self.check_outputs_of_other_nodes()
         await asyncio.sleep(min(self._timer.compute_pause_s(self._check_cpu_s, PAUSE_FACTOR), timeout_s))
-        await self._replica.wait_for_change(inputs, timeout_s)
+        await self._replica.wait_for_state(inputs.have_changed, timeout_s)
 
     def _find_outputs(self, state: State) -> tuple[tuple[set[str], set[_FetchRequest]], QueryInputs]:
         start_s = time.thread_time()

@@ -277,14 +277,14 @@ async def test_a_wait_for_a_change_ends_only_with_an_entry_that_changes_the_inpu
         await cluster.start()
         leader = await cluster.leader()
         _, inputs = (await leader.read(lambda state: InputRecorder().run_query(lambda s: len(s.work), state))).value
-        waiting = asyncio.create_task(leader.wait_for_change(inputs, 600))
+        waiting = asyncio.create_task(leader.wait_for_state(inputs.have_changed, 600))
         await leader.propose([encode_command(join_node("n"))])
         await leader.read(lambda state: None)
         assert not waiting.done()
         await leader.propose([encode_add_work("w")])
         async with asyncio.timeout(30):
             await waiting
-            await leader.wait_for_change(inputs, 600)
+            await leader.wait_for_state(inputs.have_changed, 600)
 
 
 async def test_change_dropped_because_of_a_bug_is_shown_in_the_status(tmp_path, monkeypatch):
