@@ -352,7 +352,9 @@ def test_every_documented_settings_file_key_exists(document: Path) -> None:
 @cache
 def known_variables() -> set[str]:
     """Return the environment variables of node settings and those that appear literally in the code."""
-    code = "".join(path.read_text() for package in PACKAGES for path in (ROOT / package).rglob("*.py"))
+    code = "".join(
+        path.read_text() for package in (*PACKAGES, "statemachine") for path in (ROOT / package).rglob("*.py")
+    )
     aliases = (getattr(field.validation_alias, "choices", ()) for field in Settings.model_fields.values())
     return {str(name) for names in aliases for name in names} | set(re.findall(r"\"(RINGRIFT_[A-Z0-9_]+)\"", code))
 

@@ -111,7 +111,7 @@ def add_work_items(
     """Queue work items, or a sweep of commands.
 
     With --each, line N becomes the item WORK_TYPE-N, and its output and its files in $RINGRIFT_OUT are stored.
-    Repeating the command queues no line twice. Continue with `work wait --type` and `work get --type`.
+    Repeating the command queues no line twice. Continue with `work wait --type TYPE` and `work get --type TYPE`.
 
     With --file, the other options define a base item, and each entry of the file overrides it. Parameters, requirements
     and inputs are overridden by name, and dependencies are added. --id ID names the entries ID-1, ID-2 and so on.

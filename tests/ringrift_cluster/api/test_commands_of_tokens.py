@@ -52,6 +52,7 @@ from statemachine.commands.peers import (
     VouchForPeer,
 )
 from statemachine.commands.tokens import RedeemToken, SetNodeKey
+from statemachine.commands.sweeps import ReportLines
 from statemachine.commands.work import AddWork, ClaimWork
 from statemachine.errors import Done, Rejected
 from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
@@ -107,6 +108,7 @@ OTHERS: list[Command] = [
     ReportInputTransfer("gpu-2", ("sp-0.1",), "ab" * 32, "gpu-2", "gpu-3", 5),
     StartOutputUpload("sp-0.1", 1, "ab" * 32, 5, "gpu-1"),
     ReportOutputUpload("gpu-2", "sp-0.1", "ab" * 32, "gpu-1"),
+    ReportLines("sp-0.1", 1),
     RestartJob("sp-0.1", 1, 1, "cuda", "CUDA error"),
     RenewJobs((JobProgress("sp-0.1", 1),)),
     IdempotentCommand("r-1", 10**9, ClaimWork("c-9", "gpu-2")),

@@ -74,6 +74,7 @@ EXPECTED = {
     "POST /abtest/result": 404,
     "POST /abtest/cancel": 404,
     "GET /commands/{work_id}": 404,
+    "GET /work_progress": 400,
     "POST /work/start": 404,
     "POST /work/complete": 404,
     "POST /work/fail": 404,
