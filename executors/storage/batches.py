@@ -12,9 +12,10 @@ import hashlib
 import logging
 from bisect import bisect_right
 from collections import Counter, defaultdict
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
+from contextvars import Context
 from functools import partial
-from itertools import accumulate
+from itertools import accumulate, starmap
 
 import httpx
 import msgspec
@@ -37,11 +38,13 @@ from statemachine.queries import ResolvedInput
 log = logging.getLogger(__name__)
 
 #: A response also contains a digest and two length prefixes per file.
-_MAX_RESPONSE_BYTES = MAX_BATCH_BYTES + 128 * MAX_BATCH_FILES
+MAX_RESPONSE_BYTES = MAX_BATCH_BYTES + 128 * MAX_BATCH_FILES
 #: How long a holder is asked for single files after a batch has failed.
 FALLBACK_S = 60.0
 #: How long a client's batch waits for one holder.
 RELAY_TIMEOUT_S = 20.0
+#: The number of holders that a node asks at a time for the batches of all its clients.
+MAX_CONCURRENT_RELAYS = 32
 #: Number of times that a batch is requested from a holder that is at its upload limit.
 MAX_BUSY_ATTEMPTS = 3
 #: Every worker may hold a file, and each worker behind a firewall costs a timeout.
@@ -51,6 +54,8 @@ MAX_HOLDERS_PER_FILE = 3
 BATCH_HEADER = "ringrift-batch"
 
 decode_batch = msgspec.msgpack.Decoder(dict[str, bytes]).decode
+#: Returns the unverified contents that a node sends through its reverse tunnel, given its ID and the digests.
+TunnelBatchRequest = Callable[[str, Sequence[str]], Awaitable[dict[str, bytes]]]
 
 
 def is_small_file(size_bytes: int) -> bool:
@@ -107,7 +112,11 @@ async def fetch_small_files(
 
 
 async def relay_small_files(
-    transfers: ArtifactDownloader, files: Iterable[ResolvedInput], room_bytes: int
+    transfers: ArtifactDownloader,
+    files: Iterable[ResolvedInput],
+    room_bytes: int,
+    request_through_tunnel: TunnelBatchRequest,
+    slots: asyncio.Semaphore,
 ) -> dict[str, bytes]:
     """Return the verified contents of as many small files as fit, from their holders and without storing them."""
     wanted = []
@@ -115,17 +124,49 @@ async def relay_small_files(
         if is_small_file(file.size_bytes) and file.size_bytes <= room_bytes:
             wanted.append(file)
             room_bytes -= file.size_bytes
-    contents: dict[str, bytes] = {}
-    for holder, assigned_files in _assign_files_to_holders(transfers, wanted, set()).items():
+
+    def accepts_connections(holder: Holder) -> bool:
+        return transfers.node_watch.is_file_server(holder[0]) or holder[1] in transfers.working_addresses
+
+    async def request_directly(holder: Holder, assigned_files: list[ResolvedInput]) -> dict[str, bytes]:
         try:
-            async with asyncio.timeout(RELAY_TIMEOUT_S):
+            async with slots, asyncio.timeout(RELAY_TIMEOUT_S):
                 sizes = {file.digest: file.size_bytes for file in assigned_files}
-                contents |= await _request_batch(transfers, holder, sizes)
+                # The request needs this node's permissions, and the current context has those of the client.
+                return await asyncio.create_task(_request_batch(transfers, holder, sizes), context=Context())
         except HolderBusyError:
-            continue
+            return {}
         except httpx.HTTPError, httpx.InvalidURL, BlobError, TimeoutError:
             transfers.no_batches_until_s[holder[0]] = transfers.clock_s() + FALLBACK_S
-    return await transfers.blobs.run_in_thread(_select_intact_files, contents)
+            return {}
+
+    async def request_indirectly(name: str, digests: list[str]) -> dict[str, bytes]:
+        async with slots:
+            return await request_through_tunnel(name, digests)
+
+    assignments = _assign_files_to_holders(transfers, wanted, set())
+    direct_files = {holder: assigned for holder, assigned in assignments.items() if accepts_connections(holder)}
+    direct_digests = {file.digest for assigned in direct_files.values() for file in assigned}
+    tunneled_digests = _assign_files_to_tunnels(transfers, (f for f in wanted if f.digest not in direct_digests))
+    responses = await gather_and_cancel_on_error(
+        [*starmap(request_directly, direct_files.items()), *starmap(request_indirectly, tunneled_digests.items())]
+    )
+    contents = {digest: data for response in responses for digest, data in response.items()}
+    wanted_contents = {file.digest: contents[file.digest] for file in wanted if file.digest in contents}
+    return await transfers.blobs.run_in_thread(_select_intact_files, wanted_contents)
+
+
+def _assign_files_to_tunnels(transfers: ArtifactDownloader, files: Iterable[ResolvedInput]) -> dict[str, list[str]]:
+    """Assign each file to a follower that holds it. A follower behind NAT answers only through its tunnel."""
+    watch = transfers.node_watch
+    digests_by_node = defaultdict(list)
+    for file in files:
+        for name, _ in file.holders:
+            is_avoided = watch.is_unreliable(name) or transfers.is_copy_excluded(file.digest, name)
+            if name != transfers.peer and not watch.is_voter(name) and not is_avoided:
+                digests_by_node[name].append(file.digest)
+                break
+    return digests_by_node
 
 
 def _assign_files_to_holders(
@@ -258,8 +299,8 @@ async def _request_batch(transfers: ArtifactDownloader, holder: Holder, sizes: M
             body += chunk
             transfers.node_watch.record_chunk(name)
             transfers.fetched_bytes += len(chunk)
-            if len(body) > _MAX_RESPONSE_BYTES:
-                raise BlobError(f"POST {url} returned more than {_MAX_RESPONSE_BYTES} bytes")
+            if len(body) > MAX_RESPONSE_BYTES:
+                raise BlobError(f"POST {url} returned more than {MAX_RESPONSE_BYTES} bytes")
             digest, done_bytes = locate_offset_in_batch(sizes, len(body))
             transfers.blobs.waiting_jobs.record_activity()
             transfers.blobs.waiting_jobs.record_position(TransferPosition(digest, name, done_bytes=done_bytes))

@@ -118,7 +118,9 @@ class RetryableForwardError(Problem):
     """Forwarding failed and is safe to retry, because the request did not reach its target or was a read."""
 
 
-async def forward_request(call: RequestContext, node: str, request: ForwardedRequest) -> NodeResponse:
+async def forward_request(
+    call: RequestContext, node: str, request: ForwardedRequest, *, retry_s: float | None = None
+) -> NodeResponse:
     """Send a request to `node` by any available route and return the response. Raises Problem on failure."""
     check_forwarding_allowed(call, request)
     services = call.services
@@ -126,7 +128,7 @@ async def forward_request(call: RequestContext, node: str, request: ForwardedReq
     is_self_or_voter = not is_other_node(call, node) or node in get_voter_http_addresses(call)
     if state is not None and node not in state.peers and not is_self_or_voter:
         raise Problem(Code.NOT_FOUND, f"no node {node!r} is known; GET /peers lists the nodes")
-    deadline_s = services.monotonic_s() + RETRY_S
+    deadline_s = services.monotonic_s() + (RETRY_S if retry_s is None else retry_s)
     while True:
         try:
             response = await try_send_locally_or_via_tunnel(call, node, request) or await _send_via_voters(

@@ -29,7 +29,7 @@ MAX_BODY_BYTES = 128 * 1024
 MAX_QUERY_CHARS = 2048
 #: Idle time after which a keepalive is sent, and idle time after which the receiver closes the connection.
 KEEPALIVE_INTERVAL_S, IDLE_TIMEOUT_S = 2.0, 10.0
-MEDIA_TYPES = r"^(?:application/(?:json|problem\+json|x-ndjson)|text/plain)(?:;[ -~]*)?$"
+MEDIA_TYPES = r"^(?:application/(?:json|msgpack|problem\+json|x-ndjson)|text/plain)(?:;[ -~]*)?$"
 KEEPALIVE_FRAME = frames.encode_frame(b"", 0)
 
 
@@ -117,6 +117,7 @@ class AllowedRoute:
 ALLOWED_REQUESTS = (
     AllowedRoute("GET", "/jobs/{job_id}/log", Scope.READ),
     AllowedRoute("GET", "/jobs/{job_id}/losses", Scope.READ),
+    AllowedRoute("POST", "/artifacts/batch", Scope.READ),
     AllowedRoute("GET", "/games/{digest}", Scope.READ),
     AllowedRoute("GET", "/peers/{peer_id}/gpus", Scope.READ),
     AllowedRoute("POST", "/games/play", Scope.SUBMIT),

@@ -38,7 +38,7 @@ from executors.agent.artifacts.replication import ArtifactReplicator
 from executors.agent.artifacts.scrubbing import ChecksumScrubber
 from executors.agent.replica_client import MAX_PROPOSAL_COMMANDS, ReplicaClient
 from executors.machine.host import Clock
-from executors.storage.batches import relay_small_files
+from executors.storage.batches import MAX_CONCURRENT_RELAYS, TunnelBatchRequest, relay_small_files
 from executors.storage.disk_errors import diagnose_error
 from executors.storage.errors import BlobError
 from executors.storage.upload_progress import query_incoming_bytes
@@ -122,6 +122,7 @@ class StorageService:
         self._listed_s = self._planned_s = self._new_files_planned_s = float("-inf")
         #: Fetches in progress for client requests, by digest.
         self._client_fetches: dict[str, asyncio.Task[None]] = {}
+        self._relay_slots = asyncio.Semaphore(MAX_CONCURRENT_RELAYS)
         #: Arrival times of uploaded files that the cluster does not list yet, by digest.
         self._staged: dict[str, float] = {}
         self._has_staged = asyncio.Event()
@@ -171,11 +172,13 @@ class StorageService:
             self._client_fetches[digest] = task
             task.add_done_callback(lambda _: self._client_fetches.pop(digest, None))
 
-    async def relay_batch_for_client(self, digests: Sequence[str], room_bytes: int) -> dict[str, bytes]:
-        """Return small files from other nodes, using this node's permissions instead of the client's."""
+    async def relay_batch_for_client(
+        self, digests: Sequence[str], room_bytes: int, request_through_tunnel: TunnelBatchRequest
+    ) -> dict[str, bytes]:
+        """Return small files from other nodes, without storing them."""
         state = self._replica.live_state()
         files = [resolve_input(state, "", digest) for digest in digests] if state is not None else []
-        return await asyncio.create_task(relay_small_files(self._transfers, files, room_bytes), context=Context())
+        return await relay_small_files(self._transfers, files, room_bytes, request_through_tunnel, self._relay_slots)
 
     async def _fetch_for_client(self, digest: str) -> None:
         try:

@@ -1,4 +1,4 @@
-"""The routes through which a node downloads or uploads many small artifacts at once."""
+"""The routes through which a node or a client downloads or uploads many small artifacts at once."""
 
 from __future__ import annotations
 
@@ -15,8 +15,8 @@ from executors.storage.reservations import NoRoom
 from executors.storage.upload import QuotaExceeded
 from executors.types import MAX_BATCH_BYTES, MAX_BATCH_FILES
 from ringrift_cluster.api.authorizer import ANONYMOUS, is_signed_by_node
+from ringrift_cluster.api.batch_relay import relay_batch
 from ringrift_cluster.api.call import RequestContext
-from ringrift_cluster.api.context import Services
 from ringrift_cluster.api.dependencies import NODE, READ
 from ringrift_cluster.api.openapi import declare_binary_body, declare_error_codes, declare_response_media
 from ringrift_cluster.api.router import Router
@@ -70,7 +70,7 @@ async def download_artifact_batch(call: RequestContext, body: ArtifactBatch, que
         raise Problem(
             "saturated", f"this node has reached its limit of {max_batches} batches; retry, or download single files"
         )
-    return BatchResponse(call.services, digests, bring=query.bring)
+    return BatchResponse(call, digests, bring=query.bring)
 
 
 @router.put(
@@ -114,20 +114,20 @@ async def upload_artifact_batch(call: RequestContext) -> StoredBatch:
 class BatchResponse(Response):
     """Reads small files and sends them within the limits of the node's `UploadLimiter`."""
 
-    def __init__(self, services: Services, digests: Sequence[str], *, bring: bool) -> None:
+    def __init__(self, call: RequestContext, digests: Sequence[str], *, bring: bool) -> None:
         super().__init__()
-        self._services = services
+        self._call = call
         self._digests = dict.fromkeys(digests)
         self._bring = bring
 
     async def __call__(self, scope: AsgiScope, receive: Receive, send: Send) -> None:
-        files = self._services.files
+        files = self._call.services.files
         with files.gate.track_upload(is_batch=True):
             contents = await asyncio.to_thread(read_batch, files.blobs, self._digests)
             absent_digests = [digest for digest in self._digests if digest not in contents]
-            if self._bring and absent_digests and (storage := files.storage()):
+            if self._bring and absent_digests:
                 room_bytes = MAX_BATCH_BYTES - sum(map(len, contents.values()))
-                contents |= await storage.relay_batch_for_client(absent_digests, room_bytes)
+                contents |= await relay_batch(self._call, absent_digests, room_bytes)
             content_bytes = sum(map(len, contents.values()))
             body = msgspec.msgpack.encode(contents)
             del contents  # A slow client would otherwise keep two copies in memory.

@@ -122,8 +122,9 @@ async def receive_relayed_response(call: RequestContext, answer_id: str) -> Answ
 async def forward_to_node(call: RequestContext, body: ForwardBody) -> ForwardedResponse:
     """Forward a request to another node of the cluster.
 
-    Only these paths can be forwarded: job logs, /health, /ready, /status, /metrics, /admin/health and /sync/orphans. An
-    admin token also allows /admin/restart, /admin/shutdown, /workload/try, /sync/orphans/purge and /sync/bucket/claim.
+    Only these paths can be forwarded: job logs, /artifacts/batch, /health, /ready, /status, /metrics, /admin/health and
+    /sync/orphans. An admin token also allows /admin/restart, /admin/shutdown, /workload/try, /sync/orphans/purge and
+    /sync/bucket/claim.
     """
     if not body.framed:
         return to_streaming_response(await forward_request(call, body.node_id, body.request))

@@ -13,6 +13,7 @@ from ringrift_cluster.client import Client
 
 OptionalConfig = Annotated[str, Argument(help="The config, if the cluster has several.", names="config")]
 MODEL_NAME = re.compile("g[0-9]+|champion")
+DIGEST_PREFIX = re.compile("[0-9a-f]{6,64}")
 
 
 def choose_config(client: Client, config: str) -> str:
@@ -28,10 +29,16 @@ def choose_config(client: Client, config: str) -> str:
 
 
 def choose_config_and_model(client: Client, config: str, model: str) -> tuple[str, str]:
-    """Resolve the arguments `[CONFIG] [MODEL]`, in which a single word such as `g3` or `othello/g3` is the model."""
+    """Resolve the arguments `[CONFIG] [MODEL]`, in which a single word is the model if it is not a config.
+
+    Such a word is a generation, as in `g3` or `othello/g3`, or the start of a digest.
+    """
     owner, _, name = config.rpartition("/")
     if not model and owner and MODEL_NAME.fullmatch(name) and config not in fetch_config_names(client):
         return owner, name
     if not model and MODEL_NAME.fullmatch(config) and config not in fetch_config_names(client):
         config, model = "", config
+    if not model and DIGEST_PREFIX.fullmatch(config) and config not in fetch_config_names(client):
+        row = client.model(config).model
+        return row.config, row.digest
     return choose_config(client, config), model or "champion"
