@@ -7,7 +7,7 @@ from collections.abc import Mapping, Sequence
 import msgspec
 from msgspec import Raw, Struct
 
-from statemachine.commands import Command, decode_msgpack_or_raise, encode_command
+from statemachine.commands import Command, build_command_decoder, decode_msgpack_or_raise, encode_command
 
 #: Size at which no more commands are batched into an entry.
 MAX_ENTRY_BYTES = 512 * 1024
@@ -32,6 +32,8 @@ class _EntryWithEncodedCommands(Struct, frozen=True, array_like=True):
 
 _encoder = msgspec.msgpack.Encoder()
 _decoder = msgspec.msgpack.Decoder(Entry)
+# A replica builds this decoder before it starts threads, which could otherwise see a half-built one.
+build_command_decoder()
 
 
 def encode_entry(clock_term: int, elapsed_ms: int, commands: Sequence[bytes]) -> bytes:

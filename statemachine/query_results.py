@@ -158,3 +158,25 @@ class Ranking(Struct, frozen=True):
     generation: int = -1
     #: The status of the model, or `baseline`.
     status: str = ""
+
+
+class LastCopy(Struct, frozen=True):
+    """A file that would be lost with a node."""
+
+    digest: str
+    kind: str
+    config: str
+    size_bytes: int
+
+
+class LastCopySummary(Struct, frozen=True):
+    """A summary of the files that would be lost with a node."""
+
+    count: int = 0
+    size_bytes: int = 0
+    #: Number of files by kind.
+    kinds: dict[str, int] = {}
+    #: The most valuable files, with models first and games last.
+    files: tuple[LastCopy, ...] = ()
+    #: Why the files cannot be copied, or empty if copying is possible.
+    obstacle: str = ""

@@ -12,7 +12,7 @@ from threading import Thread
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Self
 
-from ringrift_cluster.client.operations import Operations
+from ringrift_cluster.client.operations.lazy_groups import LazyOperations
 from ringrift_cluster.client.operations.operation import AsyncClientMarker, BlockingClientMarker
 from ringrift_cluster.client.session import (
     EmitValueStep,
@@ -91,7 +91,7 @@ def _make_streaming_client_method(flow: Callable[..., StreamFlow[Any]]) -> Calla
     return update_wrapper(call_streaming_operation, flow)
 
 
-class Client(Operations, BlockingClientMarker):
+class Client(LazyOperations, BlockingClientMarker):
     """A blocking client for the cluster API.
 
         with Client("a:8770,b:8770,c:8770") as cluster:
@@ -226,7 +226,7 @@ class Client(Operations, BlockingClientMarker):
                 response.close()
 
 
-class AsyncClient(Operations, AsyncClientMarker):
+class AsyncClient(LazyOperations, AsyncClientMarker):
     """An asynchronous client with the same methods as Client. Await them, or iterate over streams with `async for`."""
 
     def __init__(

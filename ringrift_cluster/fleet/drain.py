@@ -10,7 +10,7 @@ import msgspec
 from executors.text.plurals import format_count
 from ringrift_cluster.client import Client, Unavailable, Unreachable
 from statemachine.artifacts import last_copies
-from statemachine.artifacts.last_copies import LastCopySummary
+from statemachine.query_results import LastCopySummary
 
 #: How often the jobs of a draining node are checked.
 POLL_INTERVAL_S = 1.0

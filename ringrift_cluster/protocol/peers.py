@@ -9,9 +9,8 @@ from msgspec import Meta, Struct
 from ringrift_cluster.protocol.base import Cursor, Outcome, View
 from ringrift_cluster.protocol.machine_time import MachineTimeAccounts
 from ringrift_cluster.protocol.writes import DeduplicatedWrite, NodeId, Post, Reason
-from statemachine.artifacts.last_copies import LastCopySummary
 from statemachine.quantities import SECONDS
-from statemachine.query_results import Why
+from statemachine.query_results import LastCopySummary, Why
 from statemachine.schema.jobs import Job
 from statemachine.schema.peers import Peer
 from statemachine.types import Gpu, Id, Scope

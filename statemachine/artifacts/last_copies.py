@@ -6,11 +6,10 @@ from collections import Counter
 from collections.abc import Iterable, Sequence
 from zlib import crc32
 
-from msgspec import Struct
-
 from statemachine.artifacts.durability import Durability, is_permanent_node, storage_nodes
 from statemachine.artifacts.loss_files import iter_loss_files
 from statemachine.cluster.reliability import is_node_reliable
+from statemachine.query_results import LastCopy, LastCopySummary
 from statemachine.schema.artifacts import Artifact
 from statemachine.schema.peers import Peer, PeerStatus
 from statemachine.schema.work import OPEN_WORK
@@ -21,28 +20,6 @@ from statemachine.work.checkpoints import list_digests_to_restore
 COPY_MS = 600_000
 #: Maximum number of files listed in a summary.
 MAX_LISTED = 20
-
-
-class LastCopy(Struct, frozen=True):
-    """A file that would be lost with a node."""
-
-    digest: str
-    kind: str
-    config: str
-    size_bytes: int
-
-
-class LastCopySummary(Struct, frozen=True):
-    """A summary of the files that would be lost with a node."""
-
-    count: int = 0
-    size_bytes: int = 0
-    #: Number of files by kind.
-    kinds: dict[str, int] = {}
-    #: The most valuable files, with models first and games last.
-    files: tuple[LastCopy, ...] = ()
-    #: Why the files cannot be copied, or empty if copying is possible.
-    obstacle: str = ""
 
 
 def last_copies_on_node(state: State, node: str) -> list[Artifact]:

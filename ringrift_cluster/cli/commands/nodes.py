@@ -28,9 +28,9 @@ from ringrift_cluster.client.errors import Conflict
 from ringrift_cluster.fleet.drain import DrainProgress, watch_drain
 from ringrift_cluster.protocol.peers import PeerFilter, PeerView, Readmission
 from statemachine.artifacts import last_copies
-from statemachine.artifacts.last_copies import LastCopySummary
 from statemachine.clock import ClusterClock
 from statemachine.cluster.reliability import describe_node_status
+from statemachine.query_results import LastCopySummary
 from statemachine.schema.peers import Peer
 
 app = Group(help="List, drain, restart and retire nodes and their GPUs.")

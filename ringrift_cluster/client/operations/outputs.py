@@ -1,4 +1,7 @@
-"""Operations that download the outputs of work items, and the games of a config or a test."""
+"""Operations that download the outputs of work items, and the games of a config or a test.
+
+The modules that write files are imported on first use, because they load tarfile and OpenSSL.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +13,7 @@ from msgspec.structs import replace
 
 from ringrift_cluster.client.download_report import DownloadReport, describe_omission
 from ringrift_cluster.client.errors import Invalid, NotFound
-from ringrift_cluster.client.operations import game_listing, sweep_results, transfers
+from ringrift_cluster.client.operations import game_listing
 from ringrift_cluster.client.operations.game_listing import GamesKind
 from ringrift_cluster.client.operations.operation import OperationGroup, operation
 from ringrift_cluster.client.paths import build_resource_path
@@ -43,6 +46,8 @@ class OutputOperations(OperationGroup):
         An identical `path` is left untouched, and a different one is replaced. A directory is replaced only if it is
         an unchanged earlier download; otherwise, this raises FileExistsError.
         """
+        from ringrift_cluster.client.operations import transfers
+
         delivery = yield from transfers.deliver_artifact(self.session, digest, transfers.Destination(path, True))
         return delivery.size_bytes
 
@@ -53,6 +58,8 @@ class OutputOperations(OperationGroup):
         Identical files are skipped. If a different file has such a name, this raises FileExistsError and writes
         nothing. The download is complete if the result's `missing` is empty.
         """
+        from ringrift_cluster.client.operations import sweep_results, transfers
+
         page = yield from self.session.get("/outputs", OutputList, OutputFilter(work_id=work_id))
         if not page.outputs:
             view = yield from self.session.get(build_resource_path("work", work_id), WorkView)
@@ -75,6 +82,8 @@ class OutputOperations(OperationGroup):
         subdirectory. `on_progress` receives the number of files that have been delivered. A line of a sweep counts as
         one file.
         """
+        from ringrift_cluster.client.operations import sweep_results, transfers
+
         outputs: list[OutputFile] = []
         query = OutputFilter(work_type=work_type, limit=MAX_PAGE_SIZE)
         while True:
@@ -116,6 +125,8 @@ class OutputOperations(OperationGroup):
         unreachable, which raises NotFound. The result has `games` of `total_games`, and `omitted` gives the reasons for
         the difference.
         """
+        from ringrift_cluster.client.operations import transfers
+
         report = DownloadReport()
         joined_format = _identify_format(path.name) if join else ""
 

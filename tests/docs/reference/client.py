@@ -11,7 +11,7 @@ import msgspec
 from msgspec import Struct
 
 from ringrift_cluster import client
-from ringrift_cluster.client.operations import Operations
+from ringrift_cluster.client.operations.all_groups import Operations
 from tests.docs.reference.markdown import code, docstring, paragraph, table
 from tests.docs.reference.sample_node import read_openapi_document
 from tests.docs.reference.schemas import field_description, type_name

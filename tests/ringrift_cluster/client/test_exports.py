@@ -7,7 +7,7 @@ from typing import Any, get_args, get_type_hints
 from msgspec import Struct
 
 from ringrift_cluster import client
-from ringrift_cluster.client.operations import Operations
+from ringrift_cluster.client.operations.all_groups import Operations
 
 
 def iter_nested_types(hint: Any) -> Iterator[type]:

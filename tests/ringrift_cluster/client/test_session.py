@@ -22,7 +22,7 @@ from ringrift_cluster.client import (
     Unreachable,
 )
 from ringrift_cluster.client.errors import Refused
-from ringrift_cluster.client.operations import Operations
+from ringrift_cluster.client.operations.all_groups import Operations
 from ringrift_cluster.client.session import (
     EmitValueStep,
     HttpReply,

@@ -17,7 +17,7 @@ from executors.storage.errors import FileTooLarge
 from ringrift_cluster.api.examples import BEAT
 from ringrift_cluster.client.client import Client
 from ringrift_cluster.client.errors import ClientError
-from ringrift_cluster.client.operations import Operations
+from ringrift_cluster.client.operations.all_groups import Operations
 from ringrift_cluster.client.session import HttpReply, Next, Open
 from ringrift_cluster.connections.voters import MAX_RESPONSE_BYTES
 from ringrift_cluster.replication import protocol, voter_client

@@ -15,10 +15,10 @@ from ringrift_cluster.cli.core.durations import parse_duration_seconds
 from ringrift_cluster.client import Client, Problem, Unavailable
 from ringrift_cluster.fleet.drain import OVERDUE_S, STALLED_S, DrainProgress, watch_drain
 from ringrift_cluster.protocol.peers import PeerView
-from statemachine.artifacts.last_copies import LastCopySummary
 from statemachine.commands.artifacts import AddHolder, RegisterArtifact
 from statemachine.commands.peers import JoinPeer, LeavePeer
 from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
+from statemachine.query_results import LastCopySummary
 from statemachine.schema.jobs import Job
 from statemachine.schema.peers import PeerStatus
 from statemachine.types import PeerFacts

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from ringrift_cluster.cli.render.player_tests import format_test_headline, format_test_result
 from ringrift_cluster.client import Client, Unreachable
-from ringrift_cluster.client.operations import Operations
+from ringrift_cluster.client.operations.all_groups import Operations
 from ringrift_cluster.client.session import HttpReply, RequestFailure, Send, Session, Wait
 from ringrift_cluster.protocol.player_tests import PlayerTestKind, PlayerTestResult
 from ringrift_cluster.protocol.reviews import BookStatus, VerdictReview
