@@ -18,9 +18,9 @@ from ringrift_cluster.cli.core.durations import parse_duration_seconds
 from ringrift_cluster.cli.core.exit_codes import EXIT_INTERRUPTED, EXIT_REFUSED, fail
 from ringrift_cluster.cli.core.parameters import Option
 from ringrift_cluster.cli.core.shared_options import Limit, Node, Reason
-from ringrift_cluster.cli.render.configs import format_accounts
 from ringrift_cluster.cli.render.format import format_age, format_byte_size, get_first_line
 from ringrift_cluster.cli.render.job_details import JobLabeler, build_jobs_table, format_headline
+from ringrift_cluster.cli.render.machine_time import format_accounts
 from ringrift_cluster.cli.render.output import print_text
 from ringrift_cluster.cli.render.styles import join_styled, mark_verbatim
 from ringrift_cluster.cli.render.table import Cells, Fields, Printable

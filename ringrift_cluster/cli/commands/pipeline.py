@@ -14,13 +14,8 @@ from ringrift_cluster.cli.core.exit_codes import EXIT_NOT_FOUND, fail
 from ringrift_cluster.cli.core.parameters import Argument
 from ringrift_cluster.cli.core.unknown_names import NO_CONFIGS
 from ringrift_cluster.cli.render.branch_rows import Branches, format_config_label, group_branches_under_parents
-from ringrift_cluster.cli.render.configs import (
-    format_head,
-    format_limits,
-    format_machine_time,
-    format_parameter_value,
-    format_pause,
-)
+from ringrift_cluster.cli.render.configs import format_head, format_limits, format_parameter_value, format_pause
+from ringrift_cluster.cli.render.machine_time import format_machine_time
 from ringrift_cluster.cli.render.table import Fields, Printable, Table
 from ringrift_cluster.protocol.configs import ConfigParameter, ConfigView, StoredGames
 from ringrift_cluster.protocol.pipeline import PipelineStatus

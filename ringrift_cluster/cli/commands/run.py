@@ -20,7 +20,6 @@ from msgspec.structs import replace
 from executors.pacing import PollTimer
 from executors.text.units import format_readable_duration
 from ringrift_cluster.cli.commands.run_output import CommandOutput
-from ringrift_cluster.cli.commands.work import parse_resource_needs
 from ringrift_cluster.cli.core.argument_values import parse_name_value_pairs
 from ringrift_cluster.cli.core.command import Command
 from ringrift_cluster.cli.core.context import CliContext
@@ -119,7 +118,11 @@ def _choose_requested_priority(option: int | None) -> int:
 
 
 def _combine_requirements(text: str, node: str, gpus: int | None) -> Needs:
-    needs = parse_resource_needs(text) or Needs()
+    needs = Needs()
+    if text:
+        from ringrift_cluster.cli.commands.work import parse_resource_needs  # Its module is slow to import.
+
+        needs = parse_resource_needs(text) or needs
     if gpus is not None and needs.gpus not in (0, gpus):
         raise fail(f"--gpus {gpus} contradicts gpus={needs.gpus} in --needs; use only one of them.", EXIT_USAGE)
     if node and needs.peers:

@@ -226,9 +226,11 @@ class CliContext:
 
     def name_work_in(self, parts: Iterable[Printable]) -> Iterator[Printable]:
         """Replace the generated IDs in the sentences of some output with their names, if `shows_names`."""
+        if not self.shows_names:
+            return iter(parts)
         from ringrift_cluster.cli.core.work_names import name_work_in_part
 
-        return (name_work_in_part(self.client, part) if self.shows_names else part for part in parts)
+        return (name_work_in_part(self.client, part) for part in parts)
 
     def emit_list(
         self,

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from msgspec.structs import asdict
-
 from executors.text.plurals import format_count
 from ringrift_cluster.cli.render.format import format_age, format_duration, shorten_digest
 from ringrift_cluster.cli.render.styles import mark_verbatim
@@ -18,8 +16,6 @@ from ringrift_cluster.protocol.configs import (
     ConfigView,
     HeadView,
 )
-from ringrift_cluster.protocol.machine_time import MachineTimeAccounts
-from ringrift_cluster.protocol.overview import MachineTimeShares
 from statemachine.clock import ClockGap, ClusterClock
 from statemachine.commands.configs import LimitKind
 
@@ -44,15 +40,6 @@ def format_head(head: HeadView | None) -> str:
         return ""
     state = f" with the state {shorten_digest(head.state)}" if head.state else ""
     return f"training continues from {head.name}{state}"
-
-
-def format_machine_time(shares: MachineTimeShares | None) -> str:
-    if shares is None:
-        return ""
-    return (
-        f"self-play {shares.selfplay} %, training {shares.training} %, matches {shares.matches} %, "
-        f"start-up {shares.startup} %"
-    )
 
 
 def format_pause(config: ConfigView, gaps: tuple[ClockGap, ...] = ()) -> str:
@@ -89,11 +76,3 @@ def _format_stored_text(path: str, text: str | None) -> str:
 def _format_changed_value(value: ChangedValue) -> str:
     old, new = (_format_stored_text(value.path, text) for text in (value.old, value.new))
     return f"{value.path}: {new} (as before)" if value.old == value.new else f"{value.path}: {old} -> {new}"
-
-
-def format_accounts(accounts: MachineTimeAccounts | None) -> str:
-    """List the programs, and the other accounts that have at least half a percent of the time."""
-    shares = asdict(accounts) if accounts is not None else {}
-    shown = {name: round(share) for name, share in shares.items() if round(share) or name == "programs"}
-    text = ", ".join(f"{name.replace('_', ' ')} {share} %" for name, share in shown.items())
-    return text and f"{text} (last 10 min)"

@@ -37,7 +37,7 @@ class Abbreviated(str):
 def summarize_error(error: str) -> Abbreviated:
     """Return the first line of an error for a table. Its short form starts with the program's own message."""
     first_line = get_first_line(error)
-    return Abbreviated(first_line, re.sub(ERROR_PREAMBLE, "", first_line))
+    return Abbreviated(first_line, first_line and re.sub(ERROR_PREAMBLE, "", first_line))
 
 
 def escape_to_one_line(text: str) -> str:
@@ -52,7 +52,7 @@ def get_first_line(error: str) -> str:
 
 def escape_control_characters(text: str, allowed: str) -> str:
     """Escape all control characters in the text except those in `allowed`."""
-    if text.isprintable():
+    if text.isprintable() or (allowed and text.replace(allowed, "").isprintable()):
         return text
     if isinstance(text, Styled):
         return Styled(*((escape_control_characters(part, allowed), style) for part, style in text.parts))

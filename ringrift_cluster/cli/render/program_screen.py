@@ -18,9 +18,11 @@ MAX_OPEN_ROWS = 6
 #: A longer line is broken, which bounds the memory that one line takes.
 MAX_ROW_CHARS = 100_000
 
+#: The characters that are interpreted, besides the line break.
+_CONTROLS = "\x1b\r\x07\x08"
 _STRING_START = r"\x1b[]PX^_][^\x07\x1b\n]{0,4096}"
 _TOKEN = re.compile(
-    r"(?P<text>[^\x1b\r\n\x07\x08]+)"
+    rf"(?P<text>[^\n{_CONTROLS}]+)"
     r"|\x1b\[(?P<values>[0-?]{0,64})[ -/]{0,4}(?P<command>[@-~])"
     rf"|{_STRING_START}(?:\x07|\x1b\\)"  # Window titles, hyperlink targets and clipboard requests.
     r"|\x1b[ -/]{0,4}[0-~]"
@@ -88,15 +90,19 @@ class ProgramScreen:
     def feed(self, text: str) -> list[str]:
         """Interpret more output, and return the lines that can no longer change."""
         text = self._unfinished_sequence + text
-        unfinished = _UNFINISHED_SEQUENCE.search(text)
+        unfinished = _UNFINISHED_SEQUENCE.search(text) if "\x1b" in text else None
         self._unfinished_sequence = unfinished[0] if unfinished else ""
-        for token in _TOKEN.finditer(text.removesuffix(self._unfinished_sequence)):
+        text = text.removesuffix(self._unfinished_sequence)
+        position = 0
+        while token := _TOKEN.match(text, position):
+            position = token.end()
             if token["text"]:
                 self._write_text(token["text"])
             elif token["command"]:
                 self._apply_command(token["command"], token["values"])
             elif token[0] == "\n":
                 self._move_to_next_row()
+                position = self._pass_plain_lines(text, position)
             elif token[0] == "\r":
                 self._column, self._has_returned = 0, True
             elif token[0] == "\b":
@@ -110,6 +116,21 @@ class ProgramScreen:
         while lines and not lines[-1]:
             lines.pop()
         return lines
+
+    def _pass_plain_lines(self, text: str, start: int) -> int:
+        """After a line break, finalize the whole lines that need no interpretation. Return the position after them."""
+        if self._style or self._rows != [_Row()]:
+            return start
+        end = min(start + MAX_ROW_CHARS, len(text))
+        for control in _CONTROLS:
+            if (position := text.find(control, start, end)) >= 0:
+                end = position
+        if (end := text.rfind("\n", start, end)) < 0:
+            return start
+        lines = text[start:end].split("\n")
+        is_printable = all(map(str.isprintable, lines))
+        self._final_lines += lines if is_printable else [escape_control_characters(line, "\t") for line in lines]
+        return end + 1
 
     def _write_text(self, text: str) -> None:
         while text:

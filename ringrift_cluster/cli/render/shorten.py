@@ -12,7 +12,7 @@ ELLIPSIS = "\u2026"
 
 def measure_display_width(text: str) -> int:
     """Return the width of the text in terminal columns."""
-    if text.replace(ELLIPSIS, "").isascii():
+    if text.isascii() or text.replace(ELLIPSIS, "").isascii():
         return len(text)
     # Imported here because the import is slow.
     from rich.cells import cell_len

@@ -8,8 +8,8 @@ from collections.abc import Iterator, Sequence
 from msgspec.structs import replace
 
 from executors.text.plurals import format_count
-from ringrift_cluster.cli.render.configs import format_accounts, format_machine_time
 from ringrift_cluster.cli.render.format import format_duration, format_key_values
+from ringrift_cluster.cli.render.machine_time import format_accounts, format_machine_time
 from ringrift_cluster.cli.render.money import HOUR_MS, format_money
 from ringrift_cluster.cli.render.overview import build_overview_table
 from ringrift_cluster.cli.render.styles import Style, join_styled, style_text

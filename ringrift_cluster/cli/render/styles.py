@@ -36,6 +36,7 @@ _STATES = {
     Style.DIM: "cancelled stopped replaced skipped skip retired disabled dismissed revoked",
 }
 STATE_STYLES = {state: style for style, states in _STATES.items() for state in states.split()}
+_NON_WORD = re.compile(r"\W")
 
 
 class Styled(str):
@@ -46,7 +47,7 @@ class Styled(str):
     parts: tuple[tuple[str, str], ...]
 
     def __new__(cls, *parts: tuple[str, str]) -> Self:
-        styled = super().__new__(cls, "".join(text for text, _ in parts))
+        styled = super().__new__(cls, "".join([text for text, _ in parts]))
         styled.parts = parts
         return styled
 
@@ -62,7 +63,7 @@ def mark_verbatim(text: str) -> Styled:
 
 def style_state(state: str) -> Styled:
     """Colour a state such as `failed` or `running (attempt 2)` according to its first word."""
-    first_word = re.split(r"\W", state, maxsplit=1)[0].lower()
+    first_word = _NON_WORD.split(state, maxsplit=1)[0].lower()
     return style_text(str(state), STATE_STYLES.get(first_word, Style.PLAIN))
 
 
@@ -91,6 +92,8 @@ def copy_styles(source: str, text: str) -> str:
 
 def encode_styles(text: str) -> str:
     """Return the text with an escape sequence around each styled part."""
+    if not isinstance(text, Styled):
+        return text
     return "".join(
         f"\x1b[{style}m{part}\x1b[0m" if part and style not in (Style.PLAIN, Style.VERBATIM) else part
         for part, style in get_styled_parts(text)

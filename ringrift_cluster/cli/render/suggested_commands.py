@@ -47,8 +47,7 @@ _URL_CREDENTIALS = re.compile(r"://[^/,]*@")
 
 def add_given_options(text: str, *, only_in_backquotes: bool = False) -> str:
     """Return plain or styled text in which each suggested command has the options that the user gave."""
-    context = click.get_current_context(silent=True)
-    if context is None or "ringrift-node " not in text:
+    if "ringrift-node " not in text or (context := click.get_current_context(silent=True)) is None:
         return text
     pattern = _QUOTED_COMMAND if only_in_backquotes else f"{_QUOTED_COMMAND}|{BARE_COMMAND}"
 

@@ -9,6 +9,8 @@ import re
 import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from functools import cache, cached_property
+from itertools import chain
 from operator import attrgetter
 from typing import Any
 
@@ -104,8 +106,15 @@ class Table:
         if width != sys.maxsize and not wide:
             _fit_columns(columns, width)
         for cells in zip(*(column.render_cells() for column in columns), strict=True):
-            line = join_styled(*(text for cell in cells for text in (cell, GAP)))
-            yield copy_styles(line, line.rstrip())
+            yield _join_without_trailing_space([*chain.from_iterable(cells)])
+
+
+def _join_without_trailing_space(parts: list[tuple[str, str]]) -> Styled:
+    while parts:
+        text, style = parts.pop()
+        if text := text.rstrip():
+            return Styled(*parts, (text, style))
+    return Styled()
 
 
 class _Column:
@@ -113,11 +122,14 @@ class _Column:
 
     def __init__(self, name: str, values: Iterable[object]) -> None:
         self.heading = escape_to_one_line(name).upper()
-        self.cells = [_format_named_value(name, value) for value in values]
+        self.cells = self._full_cells = _format_named_values(name, values)
         self.is_numeric = any(isinstance(cell, Quantity) for cell in self.cells)
-        self.has_ids = all(_is_id_or_path(cell) for cell in self.cells if cell)
         self.width = self._measure_width()
         self._short_ids: dict[str, str] = {}
+
+    @cached_property
+    def has_ids(self) -> bool:
+        return all(_is_id_or_path(cell) for cell in self._full_cells if cell)
 
     def _measure_width(self) -> int:
         return max(map(measure_display_width, [self.heading, *self.cells]))
@@ -137,13 +149,19 @@ class _Column:
         self.width -= 1
         return True
 
-    def render_cells(self) -> Iterator[str]:
-        """Yield the heading and the cells, each padded to the column's width."""
+    def render_cells(self) -> Iterator[tuple[tuple[str, str], ...]]:
+        """Yield the styled parts of the heading and of each cell, padded to the column's width and followed by GAP."""
         for cell in (style_text(self.heading, Style.BOLD), *self.cells):
-            short_id = self._short_ids.get(cell)
-            text = copy_styles(cell, short_id) if short_id else shorten_text(cell, self.width)
-            padding = " " * (self.width - measure_display_width(text))
-            yield join_styled(padding, text) if self.is_numeric else join_styled(text, padding)
+            text, spare_width = cell, self.width - measure_display_width(cell)
+            if spare_width < 0:
+                short_id = self._short_ids.get(cell)
+                text = copy_styles(cell, short_id) if short_id else shorten_text(cell, self.width)
+                spare_width = self.width - measure_display_width(text)
+            before, after = (" " * spare_width, GAP) if self.is_numeric else ("", " " * spare_width + GAP)
+            if isinstance(text, Styled):
+                yield ((before, ""), *text.parts, (after, ""))
+            else:
+                yield ((before + text + after, ""),)
 
 
 def _is_id_or_path(cell: str) -> bool:
@@ -187,7 +205,7 @@ class Fields:
 
     def render_lines(self, width: int = sys.maxsize, *, wide: bool = False) -> Iterator[str]:
         texts = {
-            label.removeprefix(WIDE_MARK): _format_named_value(label.removeprefix(WIDE_MARK), value)
+            label.removeprefix(WIDE_MARK): _format_named_values(label.removeprefix(WIDE_MARK), [value])[0]
             for label, value in self.values.items()
             if wide or not label.startswith(WIDE_MARK)
         }
@@ -213,10 +231,12 @@ def wrap_text(text: str, width: int, indent: str = "") -> str:
     return lines.replace("\u00a0", " ")
 
 
-def _format_named_value(name: str, value: object) -> str:
-    text = _format_cell(value)
-    is_state = name.lower() in STATE_NAMES and not isinstance(text, Styled | Quantity)
-    return style_state(text) if is_state else text
+def _format_named_values(name: str, values: Iterable[object]) -> list[str]:
+    texts = [_format_cell(value) for value in values]
+    if name.lower() not in STATE_NAMES:
+        return texts
+    style_distinct_state = cache(style_state)
+    return [text if isinstance(text, (Styled, Quantity)) else style_distinct_state(text) for text in texts]
 
 
 def _format_cell(value: Any, format_spec: str = "", clock: ClusterClock = UNUSED_CLOCK) -> str:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import random
 import re
 import sys
 from collections.abc import Iterator
@@ -11,6 +12,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from ringrift_cluster.cli.render import program_screen
 from ringrift_cluster.cli.render.output import print_program_output, print_text
 from ringrift_cluster.cli.render.program_screen import MAX_OPEN_ROWS, MAX_ROW_CHARS, ProgramScreen
 from ringrift_cluster.cli.render.styles import encode_styles
@@ -24,6 +26,27 @@ def render(*chunks: str) -> list[str]:
     screen = ProgramScreen()
     lines = [line for chunk in chunks for line in screen.feed(chunk)]
     return [encode_styles(line) for line in (*lines, *screen.render_open_lines())]
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_passing_plain_lines_through_changes_nothing(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    class InterpretingScreen(ProgramScreen):
+        def _pass_plain_lines(self, text: str, start: int) -> int:
+            return start
+
+    monkeypatch.setattr(program_screen, "MAX_ROW_CHARS", 12)
+    texts = ["\n", "a\n", "word \n", "x" * 11, "y", " ", "\t", "\x00", "\u2028", "\u00a0", "\u754c"]
+    controls = ["\r", "\b", "\x07", "\x1b", "\x1b[A", "\x1b[K", "\x1b[2K", "\x1b[31m", "\x1b[0m", "\x1b]0;title"]
+    rng = random.Random(seed)
+    for _ in range(150):
+        screens = ProgramScreen(), InterpretingScreen()
+        for _ in range(4):
+            chunk = "".join(rng.choices([*texts[:3] * 4, *texts * 2, *controls], k=rng.randrange(20)))
+            fast, plain = (
+                ([*map(encode_styles, screen.feed(chunk))], [*map(encode_styles, screen.render_open_lines())])
+                for screen in screens
+            )
+            assert fast == plain
 
 
 @pytest.mark.parametrize(
