@@ -21,7 +21,7 @@ from statemachine.indexes.models import ModelIndexes
 from statemachine.indexes.nodes import PeerIndexes
 from statemachine.indexes.rented_jobs import RentedMachineJobIndexes
 from statemachine.indexes.work import WorkIndexes
-from statemachine.schema import TABLES
+from statemachine.schema.tables import TABLES
 from statemachine.state import EVERY_ENTRY, State
 
 #: Every entry advances the cluster clock. For a query that reads the clock, a shorter advance is not a change.

@@ -15,7 +15,7 @@ from typing import Any
 import msgspec
 from msgspec.structs import force_setattr
 
-from statemachine.schema import KEYS, Row
+from statemachine.schema.tables import KEYS, Row
 
 #: The tables whose rows also share values when a command writes them. Work items and jobs are written too often.
 HISTORY_TABLES = frozenset({"models", "derivations", "matches", "standings", "gauntlets"})

@@ -30,7 +30,7 @@ from msgspec.structs import replace
 from statemachine.artifacts.backups import BackupSelection, select_backup_artifacts
 from statemachine.errors import UNDECODABLE
 from statemachine.machine import StateMachine
-from statemachine.schema import TABLES, Row
+from statemachine.schema.tables import TABLES, Row
 from statemachine.secret_values import Secret, SecretStore
 from statemachine.shared_values import SharedValues
 from statemachine.state import State

@@ -16,7 +16,6 @@ from statemachine.clock import ClusterClock
 from statemachine.commands.work import AddWork, ClaimWork
 from statemachine.feature_levels import MINIMUM_FEATURE_LEVEL, REAL_TIME_COSTS, STRICT_DEPENDENCIES
 from statemachine.indexes import Indexes, deadlines
-from statemachine.schema import KEYS, TABLES, Row
 from statemachine.schema.artifacts import Artifact
 from statemachine.schema.branches import Branch, BranchStatus
 from statemachine.schema.champions import ChampionPeriod
@@ -46,6 +45,7 @@ from statemachine.schema.populations import Population
 from statemachine.schema.prices import PriceHistory
 from statemachine.schema.searches import OptionSearch, Search
 from statemachine.schema.selfplay_nodes import SelfplaySamples, SelfplayVerdict
+from statemachine.schema.tables import KEYS, TABLES, Row
 from statemachine.schema.timings import PipelineTimings
 from statemachine.schema.tokens import Token
 from statemachine.schema.training_lines import TrainingLines

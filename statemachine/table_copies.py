@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from statemachine.schema import Row
+from statemachine.schema.tables import Row
 
 #: Tables that are written outside of transactions. They stay small, so they are never copied.
 NOT_COPIED = ("cluster", "events")

@@ -12,6 +12,9 @@ from statemachine.schema.matches import Faults, Match, PairStanding
 from statemachine.schema.models import Model
 from statemachine.types import MatchResult, Tally
 
+#: Elo differences are clamped to this magnitude.
+MAX_ELO_DIFFERENCE = 2_000.0
+
 
 class ConfigResults(Struct, frozen=True):
     """The data needed to compute the ratings of one config."""

@@ -1,38 +1,65 @@
 """The types that the package exports. It imports them on first use, because the command line needs few of them."""
 
-# ruff: noqa: F401 - `__all__` of the package lists these names
+from ringrift_cluster.protocol.abtests import AbTestGames as AbTestGames
+from ringrift_cluster.protocol.abtests import NewAbTest as NewAbTest
+from ringrift_cluster.protocol.base import View as View
+from ringrift_cluster.protocol.branches import BranchFilter as BranchFilter
+from ringrift_cluster.protocol.branches import BranchStart as BranchStart
+from ringrift_cluster.protocol.branches import PopulationStart as PopulationStart
+from ringrift_cluster.protocol.champions import ChampionHistoryQuery as ChampionHistoryQuery
+from ringrift_cluster.protocol.command_runs import NewCommand as NewCommand
+from ringrift_cluster.protocol.costs import CostQuery as CostQuery
+from ringrift_cluster.protocol.elo import RankingQuery as RankingQuery
+from ringrift_cluster.protocol.fleet import MachineChange as MachineChange
+from ringrift_cluster.protocol.gauntlets import GauntletFilter as GauntletFilter
+from ringrift_cluster.protocol.gauntlets import GauntletRun as GauntletRun
+from ringrift_cluster.protocol.gauntlets import Thoroughness as Thoroughness
+from ringrift_cluster.protocol.jobs import JobFilter as JobFilter
+from ringrift_cluster.protocol.match_plans import PlanFilter as PlanFilter
+from ringrift_cluster.protocol.matches import MatchFilter as MatchFilter
+from ringrift_cluster.protocol.models import ModelFilter as ModelFilter
+from ringrift_cluster.protocol.models import ModelQuery as ModelQuery
+from ringrift_cluster.protocol.models import Remaking as Remaking
+from ringrift_cluster.protocol.overview import OverviewQuery as OverviewQuery
+from ringrift_cluster.protocol.peers import PeerFilter as PeerFilter
+from ringrift_cluster.protocol.player_tests import PlayerTestFilter as PlayerTestFilter
+from ringrift_cluster.protocol.player_tests import PlayerTestKind as PlayerTestKind
+from ringrift_cluster.protocol.player_tests import PlayerTestResult as PlayerTestResult
+from ringrift_cluster.protocol.problems import ProblemDocument
+from ringrift_cluster.protocol.projects import NewVersion as NewVersion
+from ringrift_cluster.protocol.schedule import OfWork as OfWork
+from ringrift_cluster.protocol.searches import Range as Range
+from ringrift_cluster.protocol.searches import SearchFilter as SearchFilter
+from ringrift_cluster.protocol.searches import SearchReport as SearchReport
+from ringrift_cluster.protocol.searches import SearchStart as SearchStart
+from ringrift_cluster.protocol.sprt import SprtBounds as SprtBounds
+from ringrift_cluster.protocol.ssh_tournaments import SshTournamentQuery as SshTournamentQuery
+from ringrift_cluster.protocol.ssh_tournaments import SshTournamentRun as SshTournamentRun
+from ringrift_cluster.protocol.tables import ModelSearch as ModelSearch
+from ringrift_cluster.protocol.tokens import NewToken as NewToken
+from ringrift_cluster.protocol.tournaments import MatchGames as MatchGames
+from ringrift_cluster.protocol.tournaments import NewTournament as NewTournament
+from ringrift_cluster.protocol.trials import Try as Try
+from ringrift_cluster.protocol.work import NewInput as NewInput
+from ringrift_cluster.protocol.work import NewWork as NewWork
+from ringrift_cluster.protocol.work import PendingPage as PendingPage
+from ringrift_cluster.protocol.work import WorkFilter as WorkFilter
+from statemachine.commands.orphans import RegisterOrphan as RegisterOrphan
+from statemachine.replica import Consistency as Consistency
+from statemachine.schema.jobs import Actual as Actual
+from statemachine.schema.models import Cost as Cost
+from statemachine.schema.models import Derivation as Derivation
+from statemachine.schema.models import ModelStatus as ModelStatus
+from statemachine.schema.models import Source as Source
+from statemachine.schema.models import Window as Window
+from statemachine.settings import Machine as Machine
+from statemachine.settings import Rented as Rented
+from statemachine.settings.projects import ProjectVersion as ProjectVersion
+from statemachine.types import JobProgress as JobProgress
+from statemachine.types import MatchResult as MatchResult
+from statemachine.types import Needs as Needs
+from statemachine.types import Output as Output
+from statemachine.types import Scope as Scope
+from statemachine.types import Tally as Tally
 
-from ringrift_cluster.protocol.abtests import AbTestGames, NewAbTest
-from ringrift_cluster.protocol.base import View
-from ringrift_cluster.protocol.branches import BranchFilter, BranchStart, PopulationStart
-from ringrift_cluster.protocol.champions import ChampionHistoryQuery
-from ringrift_cluster.protocol.command_runs import NewCommand
-from ringrift_cluster.protocol.costs import CostQuery
-from ringrift_cluster.protocol.elo import RankingQuery
-from ringrift_cluster.protocol.fleet import MachineChange
-from ringrift_cluster.protocol.gauntlets import GauntletFilter, GauntletRun, Thoroughness
-from ringrift_cluster.protocol.jobs import JobFilter
-from ringrift_cluster.protocol.match_plans import PlanFilter
-from ringrift_cluster.protocol.matches import MatchFilter
-from ringrift_cluster.protocol.models import ModelFilter, ModelQuery, Remaking
-from ringrift_cluster.protocol.overview import OverviewQuery
-from ringrift_cluster.protocol.peers import PeerFilter
-from ringrift_cluster.protocol.player_tests import PlayerTestFilter, PlayerTestKind, PlayerTestResult
-from ringrift_cluster.protocol.problems import ProblemDocument as Problem
-from ringrift_cluster.protocol.projects import NewVersion
-from ringrift_cluster.protocol.schedule import OfWork
-from ringrift_cluster.protocol.searches import Range, SearchFilter, SearchReport, SearchStart
-from ringrift_cluster.protocol.sprt import SprtBounds
-from ringrift_cluster.protocol.ssh_tournaments import SshTournamentQuery, SshTournamentRun
-from ringrift_cluster.protocol.tables import ModelSearch
-from ringrift_cluster.protocol.tokens import NewToken
-from ringrift_cluster.protocol.tournaments import MatchGames, NewTournament
-from ringrift_cluster.protocol.trials import Try
-from ringrift_cluster.protocol.work import NewInput, NewWork, PendingPage, WorkFilter
-from statemachine.commands.orphans import RegisterOrphan
-from statemachine.replica import Consistency
-from statemachine.schema.jobs import Actual
-from statemachine.schema.models import Cost, Derivation, ModelStatus, Source, Window
-from statemachine.settings import Machine, Rented
-from statemachine.settings.projects import ProjectVersion
-from statemachine.types import JobProgress, MatchResult, Needs, Output, Scope, Tally
+Problem = ProblemDocument

@@ -78,6 +78,7 @@ class StartedRequest(Struct, frozen=True):
     node_url: str
     #: The caller's arguments. Its `url` is only the path, because a retry can go to another node.
     request: Send
+    start_time: float
     handle: Any
 
 

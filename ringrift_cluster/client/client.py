@@ -8,6 +8,7 @@ from contextlib import closing
 from functools import update_wrapper
 from inspect import signature
 from pathlib import Path
+from queue import SimpleQueue
 from threading import Thread
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Self
@@ -164,8 +165,10 @@ class Client(LazyOperations, BlockingClientMarker):
                 return self._send(step)
             case Start(request):
                 return self._send_in_background(request)
-            case Finish(future):
-                return future.result()
+            case Finish(replies):
+                if isinstance(reply := replies.get(), Exception):
+                    raise reply
+                return reply
             case Wait():
                 time.sleep(step.seconds)  # This is the retry backoff, not a polling loop.
                 return None
@@ -178,19 +181,17 @@ class Client(LazyOperations, BlockingClientMarker):
         except HttpTransportError as error:
             return error.failed
 
-    def _send_in_background(self, request: Send) -> object:
-        from concurrent.futures import Future  # Imported lazily because it loads `logging`.
-
-        def send_and_store_reply() -> None:
+    def _send_in_background(self, request: Send) -> SimpleQueue[HttpReply | RequestFailure | Exception]:
+        def send_and_queue_reply() -> None:
             try:
-                future.set_result(self._send(request))
+                replies.put(self._send(request))
             except Exception as error:  # noqa: BLE001 - `Finish` raises the error in the caller's thread
-                future.set_exception(error)
+                replies.put(error)
 
-        future: Future[HttpReply | RequestFailure] = Future()
+        replies: SimpleQueue[HttpReply | RequestFailure | Exception] = SimpleQueue()
         # Python waits for the threads of an executor at exit, so Ctrl-C would wait for a slow node.
-        Thread(target=send_and_store_reply, name="request", daemon=True).start()
-        return future
+        Thread(target=send_and_queue_reply, name="request", daemon=True).start()
+        return replies
 
     def stream[T](self, flow: StreamFlow[T]) -> Iterator[T]:
         """Execute the steps of a streaming flow and yield the values that it emits."""

@@ -218,7 +218,7 @@ class Session:
         untried_urls = set(self._addresses)
         most_fetched_bytes = transfer_restarts = 0
         while True:
-            attempt_time = self._clock()
+            attempt_time = started.start_time if started else self._clock()
             node_url = started.node_url if started else self._choose_node_url((at_leader or write) and self._is_direct)
             send = Send(
                 method,
@@ -287,7 +287,7 @@ class Session:
         request = Send(method, path, params, body, headers, timeout_s)
         all_headers = self._build_request_headers(headers)
         handle = yield Start(Send(method, node_url + path, params, body, all_headers, self._timeout_s + timeout_s))
-        return StartedRequest(node_url, request, handle)
+        return StartedRequest(node_url, request, self._clock(), handle)
 
     def finish_request(self, started: StartedRequest, *, retry: bool = True) -> Flow[HttpReply]:
         """Wait for a started request, and retry it like any other. Raises ClientError."""

@@ -21,10 +21,9 @@ from statemachine.evaluation.meetings import PlanScoreboard
 from statemachine.evaluation.samples import ScoreSample, build_sample
 from statemachine.evaluation.sprt import Sprt
 from statemachine.schema.plans import Plan
+from statemachine.tallies import MAX_ELO_DIFFERENCE
 from statemachine.types import Format
 
-#: Elo differences are clamped to this magnitude.
-MAX_ELO_DIFFERENCE = 2_000.0
 #: Minimum number of games in a sequential test. With fewer games, the variance estimate is unreliable.
 MIN_GAMES = 40
 

@@ -14,9 +14,9 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 from statemachine.feature_levels import BASE_LEVEL, STOP_BEFORE_REQUEUE
-from statemachine.schema import Row
 from statemachine.schema.jobs import LIVE_JOB, Actual, Desired, Job
 from statemachine.schema.peers import Peer, PeerStatus
+from statemachine.schema.tables import Row
 from statemachine.schema.tokens import Token
 from statemachine.schema.work import LIVE_WORK, Work, WorkStatus
 from statemachine.settings import Retention, Timing

@@ -15,12 +15,12 @@ import msgspec
 from msgspec.structs import replace
 
 from statemachine.artifacts.old_files import MAX_OLD_FILES
-from statemachine.schema import TABLES
 from statemachine.schema.artifacts import LOSS_CURVES
 from statemachine.schema.gauntlets import GauntletStatus
 from statemachine.schema.job_times import HOUR_MS, JobTime
 from statemachine.schema.models import ModelStatus
 from statemachine.schema.prices import PriceHistory, PricePeriod
+from statemachine.schema.tables import TABLES
 from statemachine.schema.tokens import Token
 from statemachine.schema.work import OPEN_WORK
 from statemachine.settings import Retention

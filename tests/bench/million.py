@@ -36,9 +36,9 @@ from statemachine.commands.work import AddWork
 from statemachine.entries import encode_entry
 from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from statemachine.machine import StateMachine
-from statemachine.schema import Row
 from statemachine.schema.artifacts import Artifact
 from statemachine.schema.jobs import Actual, Desired, Job
+from statemachine.schema.tables import Row
 from statemachine.schema.work import Work, WorkStatus
 from statemachine.settings import codec as settings_codec
 from statemachine.types import Needs

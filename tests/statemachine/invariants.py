@@ -15,13 +15,13 @@ from statemachine.evaluation.elo import copy_result_rows, get_config_match_resul
 from statemachine.feature_levels import CHAMPION_PERIODS
 from statemachine.indexes import Indexes, deadlines
 from statemachine.indexes.sorted_tuples import SortedTuples
-from statemachine.schema import Row
 from statemachine.schema.branches import BranchStatus
 from statemachine.schema.champions import ChampionPeriod
 from statemachine.schema.gauntlets import GauntletStatus
 from statemachine.schema.jobs import JOB_TRANSITIONS, LIVE_JOB, Actual, Desired, Job
 from statemachine.schema.matches import Match
 from statemachine.schema.models import ModelStatus
+from statemachine.schema.tables import Row
 from statemachine.schema.work import LIVE_WORK, OPEN_WORK, WORK_TRANSITIONS, Work, WorkStatus
 from statemachine.state import State
 from statemachine.types import MatchResult, Tally

@@ -18,9 +18,9 @@ from statemachine.entries import decode_entry
 from statemachine.errors import Done
 from statemachine.feature_levels import BASE_LEVEL, SUPPORTED_FEATURE_LEVEL
 from statemachine.machine import HANDLERS, StateMachine
-from statemachine.schema import TABLES
 from statemachine.schema.jobs import Actual
 from statemachine.schema.models import ModelStatus
+from statemachine.schema.tables import TABLES
 from statemachine.schema.work import WorkStatus
 from tests.statemachine.invariants import check_indexes, check_rows
 from tests.support import histories, log_digests, pipelines

@@ -12,7 +12,7 @@ import pytest
 
 import statemachine
 from statemachine.commands import Effect
-from statemachine.schema import TABLES
+from statemachine.schema.tables import TABLES
 
 # These tests read the source instead of running it, so they add nothing to its coverage.
 pytestmark = pytest.mark.many_cases

@@ -10,12 +10,13 @@ import msgspec
 import pytest
 from msgspec import UNSET, Struct, UnsetType
 
-from statemachine import commands, schema, types
+from statemachine import commands, types
 from statemachine.commands.peers import DrainPeer
 from statemachine.commands.work import CancelWork
 from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from statemachine.machine import StateMachine
 from statemachine.schema.figures import Totals
+from statemachine.schema.tables import TABLE_LEVELS, TABLES
 from statemachine.settings import codec as settings_codec
 from statemachine.versioned_structs import SinceLevel, struct_type_at_level
 from tests.support.histories import generate_history
@@ -39,14 +40,14 @@ def test_a_field_of_a_released_command_row_or_setting_is_neither_new_nor_gone_no
     assert not problem, problem
 
 
-@pytest.mark.parametrize("table", schema.TABLES)
+@pytest.mark.parametrize("table", TABLES)
 def test_a_later_field_of_a_row_is_not_written_while_it_is_not_set(table):
-    kind = schema.TABLES[table]
+    kind = TABLES[table]
     first = {field.name for field in msgspec.structs.fields(struct_type_at_level(kind, 1))}
     written = [
         field.name
         for field in msgspec.structs.fields(kind)
-        if schema.TABLE_LEVELS.get(table, 1) == 1 and field.name not in first and field.default is not UNSET
+        if TABLE_LEVELS.get(table, 1) == 1 and field.name not in first and field.default is not UNSET
     ]
     assert not written, f"{kind.__name__}.{written[0]} must be UNSET by default; {HOW} says why"
 
@@ -59,8 +60,8 @@ def test_a_release_of_a_level_reads_every_row_of_that_level_whole(level):
     for entry in generate_history(seed=5, entries=400, level=level):
         machine.apply(*entry)
     for table, rows in machine.state.tables.items():
-        assert not rows or schema.TABLE_LEVELS.get(table, 1) <= level
-        known = struct_type_at_level(schema.TABLES[table], level)
+        assert not rows or TABLE_LEVELS.get(table, 1) <= level
+        known = struct_type_at_level(TABLES[table], level)
         for row in rows.values():
             written = msgspec.msgpack.encode(row)
             read = msgspec.msgpack.decode(written, type=known)
@@ -106,9 +107,9 @@ def holding(needs: type[Struct]) -> type[Struct]:
     [
         (mock.patch.object(commands, "Effect", DrainPeer | Tinted), "commands work.cancel colour is new"),
         (mock.patch.dict(settings_codec.GROUPS, retention=EagerSetting), "settings retention colour is new"),
-        (mock.patch.dict(schema.TABLES, totals=EagerRow), "rows totals colour is new"),
+        (mock.patch.dict(TABLES, totals=EagerRow), "rows totals colour is new"),
         (
-            mock.patch.dict(schema.TABLES, jobs=msgspec.defstruct("Job", [("needs", Colourful)])),
+            mock.patch.dict(TABLES, jobs=msgspec.defstruct("Job", [("needs", Colourful)])),
             "jobs needs.colour is new",
         ),
         (
@@ -132,7 +133,7 @@ def test_a_field_that_says_its_level_changes_no_earlier_one():
     before, newest = build_shapes(SUPPORTED_FEATURE_LEVEL), SUPPORTED_FEATURE_LEVEL + 1
     with (
         mock.patch.dict(settings_codec.GROUPS, retention=LaterSetting),
-        mock.patch.dict(schema.TABLES, totals=LaterRow),
+        mock.patch.dict(TABLES, totals=LaterRow),
     ):
         assert build_shapes(SUPPORTED_FEATURE_LEVEL) == before
         assert [*describe_differences(before, build_shapes(newest))] == [

@@ -29,8 +29,8 @@ from statemachine.deletion.resources import plan_deletion
 from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from statemachine.machine import StateMachine
 from statemachine.origins import add_item_origin, build_pipeline_origin
-from statemachine.schema import KEYS
 from statemachine.schema.cluster import OldClusterUpgrade
+from statemachine.schema.tables import KEYS
 from statemachine.snapshot_format import MAGIC, SnapshotDamaged, SnapshotHeader
 from statemachine.types import Dimension, Evidence, Format, Scope, Sizes, VoterInfo
 from tests.support.expiring_details import build_cluster_with_expired_details

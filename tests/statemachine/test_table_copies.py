@@ -12,7 +12,7 @@ from statemachine import snapshot_format, table_copies
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.work import CancelWork
 from statemachine.machine import StateMachine
-from statemachine.schema import Row
+from statemachine.schema.tables import Row
 from statemachine.settings import codec as settings_codec
 from statemachine.state import State
 from tests.statemachine.invariants import check_copies

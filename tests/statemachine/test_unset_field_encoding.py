@@ -7,7 +7,7 @@ from typing import Any, get_args, get_type_hints
 
 from msgspec import Struct
 
-from statemachine.schema import TABLES
+from statemachine.schema.tables import TABLES
 from statemachine.versioned_structs import struct_type_at_level
 
 #: msgspec chooses the header of a map from the number of fields, including unset fields.

@@ -20,7 +20,6 @@ from statemachine.entries import encode_entry
 from statemachine.errors import Done
 from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from statemachine.machine import StateMachine
-from statemachine.schema import Row
 from statemachine.schema.artifacts import Artifact
 from statemachine.schema.figures import Speed, Totals, Usage
 from statemachine.schema.gauntlets import Gauntlet, GauntletStatus
@@ -28,6 +27,7 @@ from statemachine.schema.jobs import Actual, Desired, Job
 from statemachine.schema.matches import Match, PairStanding, pair_key
 from statemachine.schema.models import Model, ModelStatus
 from statemachine.schema.peers import Peer, PeerStatus
+from statemachine.schema.tables import Row
 from statemachine.schema.work import Work, WorkStatus
 from statemachine.settings import codec as settings_codec
 from statemachine.state import State

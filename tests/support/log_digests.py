@@ -16,7 +16,7 @@ import msgspec
 
 from statemachine import queries, snapshot_format
 from statemachine.machine import StateMachine
-from statemachine.schema import TABLE_LEVELS
+from statemachine.schema.tables import TABLE_LEVELS
 from tests.support.histories import Log, generate_history
 from tests.support.shapes import GOLDEN, write_shapes
 

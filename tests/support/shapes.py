@@ -10,7 +10,8 @@ from typing import Any, get_args
 import msgspec
 from msgspec import Struct
 
-from statemachine import commands, schema
+from statemachine import commands
+from statemachine.schema.tables import TABLE_LEVELS, TABLES
 from statemachine.settings import codec as settings_codec
 from statemachine.versioned_structs import struct_type_at_level
 
@@ -29,7 +30,7 @@ def build_shapes(level: int) -> Shapes:
     groups = {name: settings_codec.get_setting_type_at_level(name, level) for name in settings_codec.GROUPS}
     known = {
         "commands": (effects, levels),
-        "rows": (schema.TABLES, schema.TABLE_LEVELS),
+        "rows": (TABLES, TABLE_LEVELS),
         "settings": (groups, settings_codec.GROUP_LEVELS),
     }
     return {

@@ -34,8 +34,8 @@ from ringrift_cluster.protocol.events import BOOKMARK_KIND, BOOKMARKS_HEADER, SE
 from ringrift_cluster.protocol.problems import Problem, StreamInterrupted
 from statemachine.errors import Code
 from statemachine.replica import ReadResult, ReplicaError, ReplicaStatus
-from statemachine.schema import TABLES, Row
 from statemachine.schema.cluster import Event
+from statemachine.schema.tables import TABLES, Row
 from statemachine.state import State
 
 dump_router = Router("state")

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterable, Iterator
 from pathlib import Path
-from typing import Annotated
+from typing import TYPE_CHECKING, Annotated
 
 from click.exceptions import Exit
 
@@ -20,10 +20,12 @@ from ringrift_cluster.cli.core.unknown_names import exit_if_config_is_unknown
 from ringrift_cluster.cli.render.format import escape_to_one_line
 from ringrift_cluster.cli.render.table import Cells, Printable, Table
 from ringrift_cluster.client import Client, NotFound
-from ringrift_cluster.client._game_importer import FileImportResult, GameImporter, GameImportSummary
 from ringrift_cluster.protocol.wire import decode_response
 from statemachine.settings.game_configs import GameConfig
 from statemachine.settings.templates import Template
+
+if TYPE_CHECKING:
+    from ringrift_cluster.client._game_importer import FileImportResult, GameImportSummary
 
 #: If more record files are given, the summary lists only those that could not be read.
 MAX_LISTED_FILES = 20
@@ -46,6 +48,9 @@ def import_game_files(
 
     If a file has grown since it was last added, only its new games are imported. An interrupted import can be repeated.
     """
+    # Imported here because it would add a third to the start of the other `games` commands.
+    from ringrift_cluster.client._game_importer import GameImporter, GameImportSummary
+
     refuse_mistyped_configs(call.client, [config], force=force)
     game_importer = GameImporter(call.client, config, _fetch_selfplay_template(call.client, config), games)
     paths = [file.expanduser() for file in files]

@@ -10,7 +10,6 @@ from click.exceptions import Exit
 
 from executors.text.plurals import format_count
 from executors.text.units import format_readable_duration
-from ringrift_cluster.cli.commands.why import format_explanation
 from ringrift_cluster.cli.core.clock import fetch_clock
 from ringrift_cluster.cli.core.command import Group
 from ringrift_cluster.cli.core.context import CliContext
@@ -18,6 +17,7 @@ from ringrift_cluster.cli.core.durations import parse_duration_seconds
 from ringrift_cluster.cli.core.exit_codes import EXIT_INTERRUPTED, EXIT_REFUSED, fail
 from ringrift_cluster.cli.core.parameters import Option
 from ringrift_cluster.cli.core.shared_options import Limit, Node, Reason
+from ringrift_cluster.cli.render.explanations import format_explanation
 from ringrift_cluster.cli.render.format import format_age, format_byte_size, get_first_line
 from ringrift_cluster.cli.render.job_details import JobLabeler, build_jobs_table, format_headline
 from ringrift_cluster.cli.render.machine_time import format_accounts

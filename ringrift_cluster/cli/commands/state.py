@@ -18,7 +18,7 @@ from ringrift_cluster.cli.render.table import Printable, Table
 from ringrift_cluster.client.operations.cluster import Dump
 from statemachine.machine import StateMachine
 from statemachine.queries import dump_tables as rows_of
-from statemachine.schema import TABLES
+from statemachine.schema.tables import TABLES
 
 state_app = Group(help="Inspect the replicated cluster state.")
 

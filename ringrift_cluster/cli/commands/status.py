@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import suppress
-from typing import Annotated
+from typing import TYPE_CHECKING, Annotated
 
 from click.exceptions import Exit
 from msgspec.structs import replace
@@ -18,8 +18,10 @@ from ringrift_cluster.client import Client, ClientError
 from ringrift_cluster.fleet.unfinished_creation import build_unfinished_creation_notice
 from ringrift_cluster.monitoring.alerts.availability import NODE_UNREACHABLE, VOTER_SILENT, find_voter_alerts
 from ringrift_cluster.protocol.overview import Overview
-from ringrift_cluster.protocol.peers import GpuView
 from ringrift_cluster.protocol.status import Status
+
+if TYPE_CHECKING:  # The module loads most row types, and only `-o wide` needs it.
+    from ringrift_cluster.protocol.peers import GpuView
 
 #: How long `status` waits for a starting node. After that, the reason for the delay is reported.
 STARTUP_WAIT_S = 5.0

@@ -15,12 +15,13 @@ from ringrift_cluster.cli.core.lookups import fetch_if_exists
 from ringrift_cluster.cli.core.parameters import Argument
 from ringrift_cluster.cli.core.project_arguments import replace_project_with_config
 from ringrift_cluster.cli.core.unknown_names import suggest_similar_resource_names
-from ringrift_cluster.cli.render.format import format_byte_size, get_first_line
+from ringrift_cluster.cli.render.explanations import format_explanation
+from ringrift_cluster.cli.render.format import format_byte_size
 from ringrift_cluster.cli.render.player_tests import format_test_headline
 from ringrift_cluster.cli.render.table import Printable
 from ringrift_cluster.client import Client, ClientError, NotFound
 from statemachine.cluster.reliability import is_node_reliable
-from statemachine.query_results import MAX_LISTED_REASONS, Why
+from statemachine.query_results import Why
 from statemachine.schema.peers import Peer
 from statemachine.schema.work import WorkStatus
 
@@ -96,10 +97,3 @@ def _format_gpu_memory_usage(call: CliContext, peer: Peer) -> Iterable[Printable
             parts.append(f"other processes {format_byte_size(gpu.foreign_bytes)}")
         usage = f"{format_byte_size(gpu.used_bytes)} of {format_byte_size(gpu.memory_bytes)} used"
         yield f"  GPU {number} {gpu.name}: {usage}{': ' if parts else ''}{', '.join(parts)}"
-
-
-def format_explanation(value: Why) -> Iterable[str]:
-    """Yield the summary, followed by each reason that the summary does not already mention."""
-    yield get_first_line(value.sentence)
-    for reason in value.reasons[MAX_LISTED_REASONS:]:
-        yield f"  {reason.code} ({reason.count}): {get_first_line(reason.detail)}"

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 from executors.text.plurals import format_names
 from ringrift_cluster.cli.commands.downloads import format_work_item_outputs
-from ringrift_cluster.cli.commands.why import format_explanation
+from ringrift_cluster.cli.render.explanations import format_explanation
 from ringrift_cluster.cli.render.format import format_age, get_first_line, shorten_digest
 from ringrift_cluster.cli.render.job_details import JobLabeler, build_jobs_table, format_error_output, format_headline
 from ringrift_cluster.cli.render.lineage import format_provenance_lines

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 from ringrift_cluster.cli.render.table import Printable, Table
 from ringrift_cluster.protocol.sprt import SprtHistory, SprtStatus
-from statemachine.evaluation.abtests import MAX_ELO_DIFFERENCE
+from statemachine.tallies import MAX_ELO_DIFFERENCE
 
 #: Number of points of the LLR history that are printed.
 HISTORY_ROWS = 10

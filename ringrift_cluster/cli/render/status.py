@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator, Sequence
+from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
@@ -18,11 +19,13 @@ from ringrift_cluster.monitoring.alerts.availability import NODE_UNREACHABLE, VO
 from ringrift_cluster.monitoring.alerts.failing_tasks import TASK_FAILING
 from ringrift_cluster.monitoring.alerts.responding_node import NODE_DEGRADED
 from ringrift_cluster.protocol.overview import BottleneckKind, ConfigOverview, ConfigState, Overview
-from ringrift_cluster.protocol.peers import GpuView
 from ringrift_cluster.protocol.status import Status
 from statemachine.query_results import Alarm
 from statemachine.replica import NEVER_MS
 from statemachine.types import NodeProblemCode
+
+if TYPE_CHECKING:  # The module loads most row types, and only `-o wide` needs it.
+    from ringrift_cluster.protocol.peers import GpuView
 
 #: A node that is this many entries behind, or has had no contact for this long, shows its Raft details.
 NOTABLE_LAG, NOTABLE_SILENCE_MS = 100, 5_000

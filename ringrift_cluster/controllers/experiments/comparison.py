@@ -20,7 +20,8 @@ from typing import Literal
 
 from msgspec import Struct
 
-from statemachine.evaluation.abtests import MAX_ELO_DIFFERENCE, critical_z_value
+from statemachine.evaluation.abtests import critical_z_value
+from statemachine.tallies import MAX_ELO_DIFFERENCE
 
 #: The significance level: the maximum probability of reporting a difference between equal sides.
 SIGNIFICANCE_LEVEL = 0.05

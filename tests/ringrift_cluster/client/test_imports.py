@@ -132,6 +132,38 @@ def test_a_command_that_asks_a_node_imports_only_what_it_uses(words: tuple[str, 
     assert not packages & SLOW
 
 
+@pytest.mark.parametrize(
+    ("command", "unused_modules"),
+    [
+        ("status", {"statemachine.commands", "statemachine.schema.tables", "hashlib", "tarfile"}),
+        ("run", {"statemachine.state", "tarfile"}),
+        ("jobs", {"statemachine.state", "tarfile"}),
+        ("games", {"statemachine.state", "asyncio"}),
+    ],
+)
+def test_a_frequent_command_leaves_out_slow_modules(command: str, unused_modules: set[str]) -> None:
+    code = (
+        "from ringrift_cluster.cli.app import build_application\nfrom ringrift_cluster.client import Client\n"
+        f"assert build_application().find_command({command!r}) and Client.status and Client.overview"
+    )
+    assert not loaded(code) & {*unused_modules, "ringrift_cluster.client.operations.all_groups"}
+
+
+@pytest.mark.parametrize(
+    "check",
+    [
+        "Client.download",
+        "AsyncClient('a:1').download",
+        "'download' in dir(Client)",
+        "'download' in dir(Client('a:1'))",
+        "not hasattr(Client, 'unknown') and not hasattr(Client('a:1'), 'unknown')",
+        "super(own := type('Own', (Client,), {}), own('a:1')).download",
+    ],
+)
+def test_operations_that_are_not_loaded_yet_behave_like_methods(check: str) -> None:
+    assert loaded(f"from ringrift_cluster.client import AsyncClient, Client\nassert {check}")
+
+
 def test_a_client_reads_certificates_without_cryptography_until_one_is_revoked(tmp_path: Path) -> None:
     authority = Authority(tmp_path)
     made = f"Client('a:1', ca=pathlib.Path({str(authority.ca)!r}))"

@@ -14,7 +14,7 @@ from ringrift_cluster.client import ClientError
 from statemachine.commands.artifacts import ForgetArtifact, RemoveArtifacts
 from statemachine.commands.models import RefuseModel
 from statemachine.commands.work import AddWork
-from tests.ringrift_cluster.cli.commands.stored_outputs import CONFIG, Worker, contents
+from tests.ringrift_cluster.cli.commands.stored_outputs import CONFIG, Worker, contents, sha256
 from tests.ringrift_cluster.cli.commands.stored_outputs import here as here
 from tests.ringrift_cluster.cli.commands.stored_outputs import worker as worker
 from tests.support.checkouts import write
@@ -95,6 +95,14 @@ def test_a_deleted_model_is_named_by_its_generation(cli: Any, worker: Worker, vo
     digest = json.loads(cli("models", "add", CONFIG, str(file), "--json"))["digest"]
     voter.commit_commands(RefuseModel(CONFIG, digest, "it cannot play"), ForgetArtifact(digest))
     assert "g1" in cli("models", "get", CONFIG, "g1", code=5)
+    assert contents(here) == {}
+
+
+def test_a_digest_alone_names_a_model(cli: Any, worker: Worker, here: Path) -> None:
+    digest = worker.add_model(b"weights")
+    for name in (digest, digest[:12]):
+        assert cli("models", "get", name, "--out", "-") == "weights"
+    cli("models", "get", sha256(b"other"), code=5)
     assert contents(here) == {}
 
 

@@ -22,7 +22,7 @@ from ringrift_cluster.controllers.experiments.comparison import (
     t_quantile,
 )
 from statemachine.evaluation.elo import compute_rankings, expected_score
-from statemachine.schema import PairStanding
+from statemachine.schema.matches import PairStanding
 from statemachine.tallies import ConfigResults
 from statemachine.types import Tally
 from tests.support.messages import numbers_in

@@ -20,7 +20,7 @@ from ringrift_cluster.controllers.experiments.population_rules import (
     parse_setting_range,
 )
 from statemachine.evaluation.elo import compute_rankings, expected_score
-from statemachine.schema import PairStanding
+from statemachine.schema.matches import PairStanding
 from statemachine.tallies import ConfigResults
 from statemachine.types import Tally
 
