@@ -13,7 +13,7 @@ from statemachine.schema.models import Model
 from statemachine.types import MatchResult, Tally
 
 #: Elo differences are clamped to this magnitude.
-MAX_ELO_DIFFERENCE = 2_000.0
+MAX_ELO_DIFFERENCE = 2_000
 
 
 class ConfigResults(Struct, frozen=True):

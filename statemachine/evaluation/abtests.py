@@ -84,7 +84,7 @@ def estimate_elo_difference(sample: ScoreSample, error: float) -> EloDifference:
 
 def score_to_elo(score: float, sample: ScoreSample) -> float:
     """Return the Elo difference at which `score` is the expected score, given the sample's seat distribution."""
-    low, high = -MAX_ELO_DIFFERENCE, MAX_ELO_DIFFERENCE
+    low, high = -float(MAX_ELO_DIFFERENCE), float(MAX_ELO_DIFFERENCE)
     for _ in range(40):
         middle = (low + high) / 2
         if sample.expected_score(middle) < score:

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext, redirect_stdout
 from enum import StrEnum
 from pathlib import Path, PurePosixPath
-from typing import Annotated, BinaryIO, cast
+from typing import TYPE_CHECKING, Annotated, BinaryIO, cast
 
 from msgspec.structs import replace
 
@@ -29,13 +29,15 @@ from ringrift_cluster.client.download_report import (
     format_name_list,
 )
 from ringrift_cluster.client.operations.game_listing import GamesKind
-from ringrift_cluster.client.operations.transfers import Destination, deliver_artifact
 from ringrift_cluster.protocol.base import View
 from ringrift_cluster.protocol.outputs import Downloaded
 from ringrift_cluster.protocol.work import WorkView
 from statemachine.replica import Consistency
 from statemachine.schema.artifacts import SWEEP_RESULTS
 from statemachine.schema.work import WorkStatus
+
+if TYPE_CHECKING:  # `transfers` loads tarfile and OpenSSL, which the other `work` commands do not need.
+    from ringrift_cluster.client.operations.transfers import Destination
 
 STDOUT = "-"
 #: Drawing the progress takes longer than writing a small file.
@@ -90,6 +92,8 @@ def _report_write_errors(target: object) -> Iterator[None]:
 @contextmanager
 def open_download_destination(call: CliContext, out: str, default_name: str) -> Iterator[Destination]:
     """Yield the place to which one download is written. `out` is a file, a directory, `-` for stdout, or empty."""
+    from ringrift_cluster.client.operations.transfers import Destination
+
     if out == STDOUT and call.as_json:
         raise fail("--json cannot be combined with --out -.", EXIT_USAGE)
     if is_stream(out):
@@ -167,6 +171,8 @@ def download_work_outputs(
             raise fail(f"the output {name!r} of {work_id} {problem}.", EXIT_NOT_FOUND)
         if output.kind == SWEEP_RESULTS:
             raise fail(f"the results of a line are one download; run `ringrift-node work get {work_id}`.", EXIT_USAGE)
+        from ringrift_cluster.client.operations.transfers import deliver_artifact
+
         with open_download_destination(call, out, PurePosixPath(name).name) as destination:
             delivery = call.client.run(deliver_artifact(call.client.session, output.digest, destination))
         report = DownloadReport()

@@ -146,7 +146,7 @@ def compare_mean_elo_of_runs(
     pooled_spread = compute_pooled_standard_deviation([runs, others, *groups])
     run_counts_text = _format_run_counts(*counts)
     if min(counts) < 2 or not pooled_spread.elo:
-        low, high = -int(MAX_ELO_DIFFERENCE), int(MAX_ELO_DIFFERENCE)
+        low, high = -MAX_ELO_DIFFERENCE, MAX_ELO_DIFFERENCE
         reason = " One run is not enough to compare the settings." if min(counts) < 2 else ""
         summary = f"Inconclusive: {difference:+d} Elo ({run_counts_text}).{reason}"
     else:
