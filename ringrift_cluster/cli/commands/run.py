@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import fcntl
 import os
-import secrets
 import stat
 import sys
 import termios
@@ -32,7 +31,6 @@ from ringrift_cluster.cli.core.work_names import replace_ids_with_names
 from ringrift_cluster.cli.render.output import emit_json, print_notice
 from ringrift_cluster.client import Client, ClientError, OutcomeUnknown, Unavailable, Unreachable
 from ringrift_cluster.protocol.command_runs import CommandStatus, NewCommand, QueuedCommand
-from ringrift_cluster.protocol.decoding import describe_error
 from ringrift_cluster.protocol.unit_fields import add_units_to_unusual_numbers, list_unit_fields
 from statemachine.quantities import TIME_LIMIT_IN_SECONDS
 from statemachine.schema.work import OPEN_WORK, URGENT_COMMAND_PRIORITY, WorkStatus
@@ -83,7 +81,7 @@ def run_command(
     """
     request = NewCommand(
         argv=tuple(command),
-        work_id=work_id or f"run-{secrets.token_hex(5)}",
+        work_id=work_id or f"run-{os.urandom(5).hex()}",
         project=project,
         env=parse_name_value_pairs(env, "--env"),
         needs=_combine_requirements(needs, node, gpus),
@@ -187,6 +185,8 @@ def _validate_request(request: NewCommand) -> None:
     except UnicodeEncodeError as error:
         raise fail(f"{error.object!r} is not valid UTF-8.", EXIT_USAGE) from error
     except msgspec.ValidationError as error:
+        from ringrift_cluster.protocol.decoding import describe_error  # A valid command need not load this module.
+
         raise fail(f"invalid command: {describe_error(error, NewCommand, root='')}.", EXIT_USAGE) from error
 
 
