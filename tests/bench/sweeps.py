@@ -32,7 +32,7 @@ from pathlib import Path
 from hyperqueue import Job, LocalCluster
 from hyperqueue.cluster import WorkerConfig
 
-with LocalCluster(Path("server").absolute(), WorkerConfig(cores=int(sys.argv[1]))) as cluster:
+with LocalCluster(str(Path("server").absolute()), WorkerConfig(cores=int(sys.argv[1]))) as cluster:
     client = cluster.client()
     start_s, job = time.perf_counter(), Job()
     for line in Path("lines").read_text().splitlines():

@@ -8,7 +8,6 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from executors.storage import directory_archive
-from executors.storage.publishing import publish_directory
 from executors.storage.tar_extraction import TreeArchiveError
 from ringrift_cluster.client import existing_files
 from ringrift_cluster.client.artifact_reader import ArtifactReader, WantedFile
@@ -68,7 +67,6 @@ def _download_and_unpack(reader: ArtifactReader, scratch: Path) -> Flow[Path]:
         directory_archive.unpack(archive, unpacked)
     except TreeArchiveError as error:
         raise Invalid(ProblemDocument("invalid", str(error))) from error
-    publish_directory(unpacked)
     return unpacked
 
 
