@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
+from functools import partial
 
 from executors.storage.batches import MAX_RESPONSE_BYTES, RELAY_TIMEOUT_S, decode_batch
 from ringrift_cluster.api.call import RequestContext
@@ -16,15 +17,17 @@ from statemachine.errors import UNDECODABLE
 
 async def relay_batch(call: RequestContext, digests: Sequence[str], room_bytes: int) -> dict[str, bytes]:
     """Return the verified contents of as many of the files as fit."""
-
-    async def request_through_tunnel(node: str, node_digests: Sequence[str]) -> dict[str, bytes]:
-        request = ForwardedRequest("POST", "/artifacts/batch", body=encode_request(ArtifactBatch(tuple(node_digests))))
-        try:
-            async with asyncio.timeout(RELAY_TIMEOUT_S):
-                response = await forward_request(call, node, request, retry_s=0.0)
-            return decode_batch(await read_bounded_body(response, MAX_RESPONSE_BYTES, RELAY_TIMEOUT_S))
-        except (Problem, TimeoutError, *UNDECODABLE):
-            return {}  # The client then requests each file, and that response explains the failure.
-
     storage = call.services.files.storage()
-    return await storage.relay_batch_for_client(digests, room_bytes, request_through_tunnel) if storage else {}
+    request_batch = partial(request_batch_through_tunnel, call)
+    return await storage.relay_batch_for_client(digests, room_bytes, request_batch) if storage else {}
+
+
+async def request_batch_through_tunnel(call: RequestContext, node: str, digests: Sequence[str]) -> dict[str, bytes]:
+    """Return a node's small files. That node uploads the larger ones to a voter, because a client waits for them."""
+    request = ForwardedRequest("POST", "/artifacts/batch", body=encode_request(ArtifactBatch(tuple(digests))))
+    try:
+        async with asyncio.timeout(RELAY_TIMEOUT_S):
+            response = await forward_request(call, node, request, retry_s=0.0)
+        return decode_batch(await read_bounded_body(response, MAX_RESPONSE_BYTES, RELAY_TIMEOUT_S))
+    except (Problem, TimeoutError, *UNDECODABLE):
+        return {}  # The client then requests each file, and that response explains the failure.

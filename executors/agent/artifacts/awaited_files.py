@@ -7,7 +7,7 @@ reports the transfers that `WaitingJobs` records.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from functools import partial
 
 from executors.agent.artifacts.node_store import NodeStore
@@ -23,6 +23,8 @@ from statemachine.state import State
 CHECKS_PER_REPORT = 5
 #: A file is sent through a voter if a job that waits for it has had no report of progress for this long.
 STALLED_MS = 15_000
+#: The number of checks for which a client's request counts. A client that still waits repeats its request sooner.
+CHECKS_PER_REQUEST = 15
 
 
 def find_awaited_files(state: State) -> dict[str, list[str]]:
@@ -76,11 +78,20 @@ class AwaitedFileTracker:
         #: The furthest position of each upload, so that an upload that fails repeatedly does not count as advancing.
         self._furthest_bytes: dict[tuple[str, str], int] = {}
         self._reported_push_count = 0
+        #: The files that a client waits for, and the check at which each request ends.
+        self._requested_until: dict[str, int] = {}
+
+    def add_requested_files(self, digests: Iterable[str]) -> None:
+        """Treat files as awaited, because a client's node cannot connect to this node to fetch them."""
+        self._requested_until |= dict.fromkeys(digests, self._check_count + CHECKS_PER_REQUEST)
 
     async def check_awaited_files(self) -> None:
         """Prioritize the awaited files, and report their progress if a report is due. Raises ReplicaError."""
         jobs_by_digest = await self._replica.read(find_awaited_files)
-        await self._replicator.prioritize_awaited_files(jobs_by_digest.keys())
+        self._requested_until = {key: end for key, end in self._requested_until.items() if end > self._check_count}
+        requested_digests = list(self._requested_until)
+        await self._replicator.prioritize_awaited_files([*jobs_by_digest, *requested_digests])
+        await self._replicator.relay_files_through_voters(requested_digests)
         self._check_count += 1
         if self._check_count % CHECKS_PER_REPORT == 0:
             await self._report_uploads(jobs_by_digest)

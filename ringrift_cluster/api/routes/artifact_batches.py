@@ -25,6 +25,7 @@ from ringrift_cluster.api.routing import MSGPACK
 from ringrift_cluster.api.writes import propose
 from ringrift_cluster.protocol.artifacts import ArtifactBatch, StoredBatch
 from ringrift_cluster.protocol.problems import Problem
+from ringrift_cluster.relay.asgi_request import RELAYED_CALLER
 from statemachine.cluster.tokens import GRANTS
 from statemachine.commands.artifacts import AddHolder
 from statemachine.errors import UNDECODABLE, Code
@@ -125,6 +126,8 @@ class BatchResponse(Response):
         with files.gate.track_upload(is_batch=True):
             contents = await asyncio.to_thread(read_batch, files.blobs, self._digests)
             absent_digests = [digest for digest in self._digests if digest not in contents]
+            if RELAYED_CALLER in self._call.scope and (storage := files.storage()):
+                storage.awaited_files.add_requested_files(absent_digests)
             if self._bring and absent_digests:
                 room_bytes = MAX_BATCH_BYTES - sum(map(len, contents.values()))
                 contents |= await relay_batch(self._call, absent_digests, room_bytes)

@@ -15,6 +15,7 @@ from starlette.types import Scope as Scope_
 from executors.storage.limits import MIN_PIECE_BYTES, WAITING_PIECE_INTERVAL_S, UploadLimiter
 from executors.storage.upload_progress import count_incoming_bytes
 from executors.types import FETCHED_BYTES_HEADER, SMALL_FILE_BYTES
+from ringrift_cluster.api.batch_relay import request_batch_through_tunnel
 from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.api.context import Services
 from ringrift_cluster.api.dependencies import READ
@@ -113,6 +114,9 @@ async def download_artifact(call: RequestContext, digest: str, query: ArtifactDo
             if query.bring and not fetched_bytes:
                 # A holder behind NAT first uploads the file to a storage node, from which this node then fetches it.
                 fetched_bytes = await storage.query_copy_progress(digest)
+                if not fetched_bytes and has_other_holder:
+                    holder = next(name for name, _ in locations.holders if name != own_node_id)
+                    await request_batch_through_tunnel(call, holder, [digest])
             source = " or ".join(name for name, _ in locations.holders if name != own_node_id) or "the bucket"
             detail = f"this node is still fetching artifact {digest} from {source}; retry shortly"
             raise Problem("saturated", detail, {FETCHED_BYTES_HEADER: str(fetched_bytes)})

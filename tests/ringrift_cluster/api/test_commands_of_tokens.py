@@ -51,8 +51,8 @@ from statemachine.commands.peers import (
     ReportNodeProblems,
     VouchForPeer,
 )
-from statemachine.commands.tokens import RedeemToken, SetNodeKey
 from statemachine.commands.sweeps import ReportLines
+from statemachine.commands.tokens import RedeemToken, SetNodeKey
 from statemachine.commands.work import AddWork, ClaimWork
 from statemachine.errors import Done, Rejected
 from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL

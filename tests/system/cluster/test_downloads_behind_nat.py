@@ -1,4 +1,4 @@
-"""Small files that only a follower behind NAT has can be downloaded through every node. Real processes."""
+"""Files that only a follower behind NAT has can be downloaded through every node. Real processes."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from executors.types import SMALL_FILE_BYTES
 from ringrift_cluster.client import Client
 from statemachine.commands.cluster import ChangeSetting
 from tests.support.node_processes import TestCluster, free_ports
@@ -15,12 +16,12 @@ from tests.support.waiting import wait_until
 pytestmark = pytest.mark.cluster
 
 
-def test_small_files_come_through_the_tunnel(tmp_path: Path) -> None:
+def test_files_of_any_size_reach_a_client_although_no_copy_is_planned(tmp_path: Path) -> None:
     cluster = TestCluster(tmp_path / "cluster", voters=1, followers=2)
     cluster.configure_nodes()
     voter, hidden_follower, other_follower = cluster.nodes.values()
     hidden_follower.flags += ("--advertise", f"127.0.0.1:{free_ports(1)[0]}")
-    games = [b"game %d\n" % number for number in range(3)]
+    games = [b"game %d\n" % number for number in range(3)] + [b"x" * SMALL_FILE_BYTES + b"\n"]
     try:
         cluster.start_nodes()
         cluster.leader().propose(ChangeSetting("artifacts", json.dumps({"copies": {"default": 0}})))
