@@ -21,10 +21,9 @@ from statemachine.evaluation.meetings import PlanScoreboard
 from statemachine.evaluation.samples import ScoreSample, build_sample
 from statemachine.evaluation.sprt import Sprt
 from statemachine.schema.plans import Plan
+from statemachine.tallies import MAX_ELO_DIFFERENCE
 from statemachine.types import Format
 
-#: Elo differences are clamped to this magnitude.
-MAX_ELO_DIFFERENCE = 2_000.0
 #: Minimum number of games in a sequential test. With fewer games, the variance estimate is unreliable.
 MIN_GAMES = 40
 
@@ -85,7 +84,7 @@ def estimate_elo_difference(sample: ScoreSample, error: float) -> EloDifference:
 
 def score_to_elo(score: float, sample: ScoreSample) -> float:
     """Return the Elo difference at which `score` is the expected score, given the sample's seat distribution."""
-    low, high = -MAX_ELO_DIFFERENCE, MAX_ELO_DIFFERENCE
+    low, high = -float(MAX_ELO_DIFFERENCE), float(MAX_ELO_DIFFERENCE)
     for _ in range(40):
         middle = (low + high) / 2
         if sample.expected_score(middle) < score:

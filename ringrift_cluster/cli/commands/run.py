@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import fcntl
 import os
-import secrets
 import stat
 import sys
 import termios
@@ -20,7 +19,6 @@ from msgspec.structs import replace
 from executors.pacing import PollTimer
 from executors.text.units import format_readable_duration
 from ringrift_cluster.cli.commands.run_output import CommandOutput
-from ringrift_cluster.cli.commands.work import parse_resource_needs
 from ringrift_cluster.cli.core.argument_values import parse_name_value_pairs
 from ringrift_cluster.cli.core.command import Command
 from ringrift_cluster.cli.core.context import CliContext
@@ -33,7 +31,6 @@ from ringrift_cluster.cli.core.work_names import replace_ids_with_names
 from ringrift_cluster.cli.render.output import emit_json, print_notice
 from ringrift_cluster.client import Client, ClientError, OutcomeUnknown, Unavailable, Unreachable
 from ringrift_cluster.protocol.command_runs import CommandStatus, NewCommand, QueuedCommand
-from ringrift_cluster.protocol.decoding import describe_error
 from ringrift_cluster.protocol.unit_fields import add_units_to_unusual_numbers, list_unit_fields
 from statemachine.quantities import TIME_LIMIT_IN_SECONDS
 from statemachine.schema.work import OPEN_WORK, URGENT_COMMAND_PRIORITY, WorkStatus
@@ -84,7 +81,7 @@ def run_command(
     """
     request = NewCommand(
         argv=tuple(command),
-        work_id=work_id or f"run-{secrets.token_hex(5)}",
+        work_id=work_id or f"run-{os.urandom(5).hex()}",
         project=project,
         env=parse_name_value_pairs(env, "--env"),
         needs=_combine_requirements(needs, node, gpus),
@@ -119,7 +116,11 @@ def _choose_requested_priority(option: int | None) -> int:
 
 
 def _combine_requirements(text: str, node: str, gpus: int | None) -> Needs:
-    needs = parse_resource_needs(text) or Needs()
+    needs = Needs()
+    if text:
+        from ringrift_cluster.cli.commands.work import parse_resource_needs  # Its module is slow to import.
+
+        needs = parse_resource_needs(text) or needs
     if gpus is not None and needs.gpus not in (0, gpus):
         raise fail(f"--gpus {gpus} contradicts gpus={needs.gpus} in --needs; use only one of them.", EXIT_USAGE)
     if node and needs.peers:
@@ -184,6 +185,8 @@ def _validate_request(request: NewCommand) -> None:
     except UnicodeEncodeError as error:
         raise fail(f"{error.object!r} is not valid UTF-8.", EXIT_USAGE) from error
     except msgspec.ValidationError as error:
+        from ringrift_cluster.protocol.decoding import describe_error  # A valid command need not load this module.
+
         raise fail(f"invalid command: {describe_error(error, NewCommand, root='')}.", EXIT_USAGE) from error
 
 

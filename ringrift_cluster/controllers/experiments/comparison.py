@@ -20,7 +20,8 @@ from typing import Literal
 
 from msgspec import Struct
 
-from statemachine.evaluation.abtests import MAX_ELO_DIFFERENCE, critical_z_value
+from statemachine.evaluation.abtests import critical_z_value
+from statemachine.tallies import MAX_ELO_DIFFERENCE
 
 #: The significance level: the maximum probability of reporting a difference between equal sides.
 SIGNIFICANCE_LEVEL = 0.05
@@ -145,7 +146,7 @@ def compare_mean_elo_of_runs(
     pooled_spread = compute_pooled_standard_deviation([runs, others, *groups])
     run_counts_text = _format_run_counts(*counts)
     if min(counts) < 2 or not pooled_spread.elo:
-        low, high = -int(MAX_ELO_DIFFERENCE), int(MAX_ELO_DIFFERENCE)
+        low, high = -MAX_ELO_DIFFERENCE, MAX_ELO_DIFFERENCE
         reason = " One run is not enough to compare the settings." if min(counts) < 2 else ""
         summary = f"Inconclusive: {difference:+d} Elo ({run_counts_text}).{reason}"
     else:
