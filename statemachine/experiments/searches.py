@@ -44,7 +44,7 @@ from statemachine.schema.searches import (
     Search,
     SearchStatus,
 )
-from statemachine.schema.work import OPEN_WORK
+from statemachine.schema.work import OPEN_WORK, SWEEP_TEMPLATE_PREFIX
 from statemachine.state import State
 from statemachine.transitions import handles
 from statemachine.txn import Txn
@@ -128,7 +128,7 @@ def start_search(txn: Txn, cmd: StartSearch, names: tuple[str, ...] = (), confir
     for problem in iter_search_spec_errors(cmd, names):
         raise Refused(Code.INVALID, f"search {cmd.search!r}: {problem}")
     template = cmd.evaluation.template if cmd.evaluation else ""
-    if template and txn.state.template(template) is None:
+    if template.startswith(SWEEP_TEMPLATE_PREFIX) or (template and txn.state.template(template) is None):
         raise Refused(Code.INVALID, f"setting template/{template} does not exist; add it or specify another template")
     confirmation = BestCandidateReevaluation(confirmations) if confirmations else UNSET
     search = Search(
