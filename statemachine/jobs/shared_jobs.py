@@ -21,7 +21,7 @@ from statemachine.schema.work import LIVE_WORK, SharedLines, Work, WorkStatus
 from statemachine.transitions import handles
 from statemachine.txn import Txn
 from statemachine.types import Output
-from statemachine.work import assignment, failures
+from statemachine.work import assignment
 from statemachine.work.eligibility import find_item_obstacle
 from statemachine.work.queue import list_unfinished_lines, pass_outputs_to_dependents
 
@@ -141,4 +141,3 @@ def _finish_line(
         reason="",
     )
     pass_outputs_to_dependents(txn, line.work)
-    failures.clear_failures_after_success(txn, line)

@@ -23,6 +23,8 @@ def clear_failures_after_success(txn: Txn, completed: Work) -> None:
     # A reproduction runs old code, so it says nothing about the stage.
     if open_failures is None or completed.reproduces or not txn.cluster.supports(CLEARED_FAILURES):
         return
+    if completed.is_of_sweep:
+        return  # Each line is another command, so its success says nothing about the failed ones.
     template = get_source_template_name(txn.state, spec.template)
     is_stage = _is_template_of_stage(txn.state, completed, template)
     for failed_at_ms, name in open_failures:
