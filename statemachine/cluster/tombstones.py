@@ -13,6 +13,7 @@ from statemachine.commands.work import AddWork
 from statemachine.errors import Code, Refused
 from statemachine.origins import get_origin_of_new_item, is_controller_origin
 from statemachine.schema.deletions import Tombstone
+from statemachine.schema.work import SWEEP_TEMPLATE_PREFIX
 from statemachine.state import State
 
 #: The author of the settings that a profile creates.
@@ -70,6 +71,8 @@ def refuse_retry_of_deleted_resource(state: State, spec: AddWork) -> None:
     refuse_config_being_purged(state, spec.config)
     template = state.template(spec.template)
     setting = f"template/{spec.template}" if template is None else f"project/{template.project}"
+    if spec.template.startswith(SWEEP_TEMPLATE_PREFIX):  # This template disappears with its project.
+        setting = f"project/{spec.template.removeprefix(SWEEP_TEMPLATE_PREFIX)}"
     if setting in state.tombstones and setting not in state.settings:
         raise Refused(
             Code.CONFLICT, f"cannot retry work item {spec.work!r}: {setting} has been deleted; create it again first"

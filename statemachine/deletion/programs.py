@@ -85,7 +85,11 @@ def _find_unfinished_items(state: State, templates: Collection[str], configs: Co
     """Yield the items that may still run one of the templates, except the pipeline items of `configs`."""
     active_item_ids = {state.jobs[name].work for job_ids in state.index.live_jobs.values() for name in job_ids}
     unfinished = (item for name, item in state.work.items() if item.status in OPEN_WORK or name in active_item_ids)
-    for name in sorted(item.work for item in unfinished if item.spec.template in templates):
+    items = [item for item in unfinished if item.spec.template in templates]
+    for sweep in sorted({item.spec.work_type for item in items if item.is_of_sweep}):
+        command = f"ringrift-node jobs cancel --type {sweep}"
+        yield Dependency(DependencyKind.ITEM, sweep, f"the sweep {sweep} has not finished", command)
+    for name in sorted(item.work for item in items if not item.is_of_sweep):
         item = state.work[name]
         if item.spec.config in configs and is_controller_item(item):
             continue
