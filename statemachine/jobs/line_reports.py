@@ -32,13 +32,16 @@ def record_ended_lines(txn: Txn, cmd: ReportLines) -> None:
     lines = {line.work: line for line in list_unfinished_lines(txn.state, item)}
     outcomes = [outcome for outcome in cmd.outcomes if lines.pop(outcome.work, None) is not None]
     if cmd.archive is not None and any(outcome.has_results for outcome in outcomes):
-        job = _register_archive(txn, item, job, cmd.archive)
+        _register_archive(txn, item, job, cmd.archive)
+    if job.output_upload and cmd.last_line:
+        # A job with an upload, even a failed one, counts as one whose program has ended.
+        txn.jobs.put(job.job, replace(job, output_upload=UNSET))
     names, ended_ms = item.shares.names, item.shares.ended_ms
     for outcome in outcomes:
         # The cluster records the start of a job after its program has started.
         start_ms = max(min(job.started_at_ms + ended_ms, txn.now_ms - outcome.run_ms), 1)
         shared_jobs.record_outcome_of_line(txn, job, outcome, start_ms, cmd.archive)
-        ended_ms += outcome.run_ms
+        ended_ms = min(ended_ms + outcome.run_ms, txn.now_ms)
     if cmd.last_line in names:
         names = names[: names.index(cmd.last_line) + 1]
         last_line = lines.pop(cmd.last_line, None)
@@ -48,10 +51,7 @@ def record_ended_lines(txn: Txn, cmd: ReportLines) -> None:
     txn.work.change(item.work, shares=SharedLines(names, ended_ms))
 
 
-def _register_archive(txn: Txn, item: Work, job: Job, archive: Output) -> Job:
+def _register_archive(txn: Txn, item: Work, job: Job, archive: Output) -> None:
     artifact_registry.register_output(txn, archive, item, job)
-    if not job.output_upload:
-        return job
-    result_copies.register_uploaded_copies(txn, replace(job, outputs=(archive,)), job.output_upload)
-    # A job with an upload counts as one whose program has ended.
-    return txn.jobs.put(job.job, replace(job, output_upload=UNSET))
+    if job.output_upload:
+        result_copies.register_uploaded_copies(txn, replace(job, outputs=(archive,)), job.output_upload)

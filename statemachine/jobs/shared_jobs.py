@@ -10,6 +10,7 @@ first unfinished line gets the outcome, so that no line can end shared jobs fore
 
 from __future__ import annotations
 
+from msgspec import UNSET
 from msgspec.structs import replace
 
 from statemachine.commands.sweeps import LineOutcome, PlaceLines
@@ -83,11 +84,13 @@ def record_outcome_of_line(txn: Txn, job: Job, outcome: LineOutcome, start_ms: i
         actual=Actual.FAILED if outcome.error_class else Actual.SUCCEEDED,
         granted_at_ms=start_ms,
         started_at_ms=start_ms,
-        finished_at_ms=start_ms + outcome.run_ms,
+        finished_at_ms=min(start_ms + outcome.run_ms, txn.now_ms),
         outputs=(archive,) if archive is not None and outcome.has_results else (),
         exit_code=outcome.exit_code,
         error_class=outcome.error_class,
         error=outcome.error,
+        reason="",
+        output_upload=UNSET,
     )
     _finish_line(txn, txn.work.require(outcome.work), run, outcome.error_class, outcome.error)
 
