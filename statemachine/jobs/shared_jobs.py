@@ -18,7 +18,7 @@ from statemachine.commands.work import AddWork, PlaceWork
 from statemachine.errors import Code, Refused
 from statemachine.jobs import retries
 from statemachine.schema.jobs import Actual, Desired, Job, SharedRun
-from statemachine.schema.work import LIVE_WORK, SharedLines, Work, WorkStatus
+from statemachine.schema.work import LIVE_WORK, SHARED_ITEM_NAME, SharedLines, Work, WorkStatus
 from statemachine.transitions import handles
 from statemachine.txn import Txn
 from statemachine.types import Output
@@ -63,7 +63,7 @@ def assign_lines_to_shared_job(txn: Txn, cmd: PlaceLines) -> dict[str, object]:
 
 def _add_item_of_shared_job(txn: Txn, first_line: Work, names: tuple[str, ...]) -> Work:
     seq = txn.next_seq()
-    while (name := f"shared-{seq}") in txn.work.rows:
+    while (name := f"{SHARED_ITEM_NAME}-{seq}") in txn.work.rows:
         seq = txn.next_seq()
     timeout_ms = first_line.spec.timeout_ms + SHARING_WINDOW_MS
     spec = replace(first_line.spec, work=name, depends_on=(), timeout_ms=timeout_ms)

@@ -12,7 +12,14 @@ from msgspec.structs import replace
 from statemachine.commands.sweeps import AddLines
 from statemachine.commands.work import AddWork
 from statemachine.errors import Code, Refused
-from statemachine.schema.work import COMMAND_WORK_TYPE, SWEEP_TEMPLATE_PREFIX, TYPES_WITH_RESULTS, Work, WorkStatus
+from statemachine.schema.work import (
+    COMMAND_WORK_TYPE,
+    SHARED_ITEM_NAME,
+    SWEEP_TEMPLATE_PREFIX,
+    TYPES_WITH_RESULTS,
+    Work,
+    WorkStatus,
+)
 from statemachine.transitions import handles
 from statemachine.txn import Txn
 from statemachine.work.queue import check_dependencies
@@ -54,7 +61,7 @@ def queue_lines(txn: Txn, cmd: AddLines) -> int:
 
 
 def _refuse_invalid_sweep(txn: Txn, cmd: AddLines) -> None:
-    if cmd.work_type in TYPES_WITH_RESULTS or cmd.work_type == COMMAND_WORK_TYPE:
+    if cmd.work_type in (*TYPES_WITH_RESULTS, COMMAND_WORK_TYPE, SHARED_ITEM_NAME):
         raise Refused(Code.INVALID, f"the work type {cmd.work_type!r} is built in; give the sweep a name of its own")
     if cmd.needs.nodes > 1:
         raise Refused(Code.INVALID, f"a line runs on one node, but the sweep needs {cmd.needs.nodes}; omit `nodes`")
