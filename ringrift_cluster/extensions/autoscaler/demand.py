@@ -18,12 +18,13 @@ from ringrift_cluster.controllers.sizing.shares import compute_machine_shares, c
 from ringrift_cluster.controllers.training.failed_generations import find_training_failure
 from ringrift_cluster.controllers.training.selfplay_limits import compute_selfplay_job_limit
 from ringrift_cluster.scheduler.gpu_sharing import build_max_jobs_per_gpu_function, count_selfplay_jobs_fitting_node
+from ringrift_cluster.scheduler.line_sharing import choose_lines_per_job
 from ringrift_cluster.scheduler.selfplay_failures import find_selfplay_failures
 from ringrift_cluster.scheduler.surplus import get_usable_job_count
 from statemachine.conditions import Condition
 from statemachine.jobs.time_limits import has_outlasted_node
 from statemachine.schema.peers import Peer, PeerStatus
-from statemachine.schema.work import WorkStatus
+from statemachine.schema.work import SWEEP_TEMPLATE_PREFIX, WorkStatus
 from statemachine.settings import Autoscaling
 from statemachine.settings.automatic_sizes import apply_sizes
 from statemachine.state import State
@@ -81,6 +82,7 @@ def group_pending_items_into_demands(state: State) -> list[WaitingDemand]:
 
     A growth attempt never causes a rental, so neither its items nor those that wait because of it are counted.
     The items of a deepened search are not counted either. Their group remains, in case no node can run them.
+    The lines of a sweep that would share a job count as one item.
     """
     is_unavailable = cache(partial(availability.is_artifact_unavailable, state))
     counts: Counter[tuple[JobProgramIdentity, Needs]] = Counter()
@@ -115,6 +117,10 @@ def group_pending_items_into_demands(state: State) -> list[WaitingDemand]:
             # The unexamined items are assumed to resemble the last one, unless a pause may be holding them.
             if last_key is not None and config not in state.paused_configs:
                 counts[last_key] += max(len(group.queue) - MAX_EXAMINED_ITEMS, 0)
+    for key, count in counts.items():
+        program, _ = key
+        if program.template.startswith(SWEEP_TEMPLATE_PREFIX):
+            counts[key] = math.ceil(count / choose_lines_per_job(state, program.work_type))
     for node, held_needs in _iter_resources_held_by_growth(state):
         for key, count in counts.most_common():
             program, needs = key
