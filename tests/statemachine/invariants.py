@@ -96,12 +96,31 @@ def _check_gangs(state: State) -> None:
         assert not any(member.outputs for member in members if member.rank)
 
 
+def _check_shared_jobs(state: State) -> None:
+    """Check that a line belongs to at most one live job, and that only the job's last line is running."""
+    for job in state.jobs.values():
+        if job.shared:
+            assert job.actual not in LIVE_JOB, "the row of a line in a shared job is live"
+            assert not job.desired_on_return
+            assert state.work[job.work].line
+    for key, row in state.work.items():
+        if row.shares:
+            assert row.grants == 1, "the item of a shared job was repeated"
+            assert row.status not in (WorkStatus.PENDING, WorkStatus.FAILED)
+        if row.status in LIVE_WORK and (owner := state.work[state.jobs[row.job].work]) is not row:
+            assert row.line
+            assert owner.shares
+            assert owner.status in LIVE_WORK, "a line waits for a shared job that has ended"
+            assert key in (owner.shares.names if row.status is WorkStatus.CLAIMED else owner.shares.names[-1:])
+
+
 def _check_work_and_jobs(state: State) -> None:
     current_jobs = [job for job in state.jobs.values() if job.actual in LIVE_JOB and not job.replaced]
     attempts = {(job.work, _first_job(job)) for job in current_jobs}
     live = Counter(work for work, _ in attempts)
     assert all(n == 1 for n in live.values()), "an item has two live attempts"
     _check_gangs(state)
+    _check_shared_jobs(state)
     fences = [job.fence for job in state.jobs.values()]
     assert len(set(fences)) == len(fences)
     assert max(fences, default=0) <= state.cluster.fence
@@ -125,7 +144,8 @@ def _check_work_and_jobs(state: State) -> None:
             assert key in live, "an item is still assigned although all members of its gang have ended"
         elif row.status is WorkStatus.CLAIMED:
             assert job is not None
-            assert job.actual in (Actual.PENDING, Actual.STARTING)
+            # A line stays claimed in a running shared job, unless it is the last line.
+            assert job.actual in (LIVE_JOB if job.work != key else (Actual.PENDING, Actual.STARTING))
         elif row.status is WorkStatus.RUNNING:
             assert job is not None
             assert job.actual is Actual.RUNNING
@@ -259,7 +279,9 @@ def check_indexes(state: State) -> None:
     fresh = rebuilt(state)
     assert plain_indexes(state.index) == plain_indexes(fresh.index)
     index = state.index
-    assert {s: n for s, n in index.work_by_status.items() if n} == Counter(w.status for w in state.work.values())
+    listed = [w for w in state.work.values() if not w.shares]
+    assert {s: n for s, n in index.work_by_status.items() if n} == Counter(w.status for w in listed)
+    assert index.work_by_type_and_status == Counter((w.spec.work_type, w.status) for w in listed)
     assert {s: n for s, n in index.peers_by_status.items() if n} == Counter(p.status for p in state.peers.values())
     live = [j for j in state.jobs.values() if j.actual in LIVE_JOB]
     assert index.total_live_jobs == len(live)

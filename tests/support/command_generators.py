@@ -203,6 +203,7 @@ from tests.support.state_machine import (
     join_node,
     participant,
 )
+from tests.support.sweep_histories import generate_sweep_commands
 
 PEERS = tuple(f"node{n}" for n in range(6))
 CONFIGS = ("connect4_2p", "hex8_3p")
@@ -829,4 +830,5 @@ LEVEL_4_MAKERS = (
     generate_deletion_commands,
     generate_growth_commands,
     generate_replacement_commands,
+    generate_sweep_commands,
 )
