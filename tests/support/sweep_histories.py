@@ -45,7 +45,7 @@ def _generate_reports(job: Job, names: tuple[str, ...], rng: random.Random) -> I
     ended_count = rng.randrange(len(names))
     error_classes = rng.choices(("", "user", "infrastructure"), (4, 1, 1), k=ended_count)
     outcomes = tuple(
-        LineOutcome(name, rng.randrange(2_000), bool(error_class), error_class, error_class, rng.random() < 0.5)
+        LineOutcome(name, rng.randrange(2_000), int(bool(error_class)), error_class, error_class, rng.random() < 0.5)
         for name, error_class in zip(names, error_classes, strict=False)
     )
     archive = Output("lines", digest_of(f"{job.job} lines"), 90, SWEEP_RESULTS)
