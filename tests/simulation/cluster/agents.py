@@ -35,6 +35,7 @@ from tests.simulation.cluster.outputs import SimulatedUploader
 from tests.simulation.cluster.programs import MEMORY_ERROR, START_ERROR, Programs, is_from_user
 from tests.simulation.cluster.stops import DECLARED, FINISHED, Ending, judge_ending
 from tests.simulation.cluster.storage import Storage
+from tests.simulation.cluster.sweep_lines import LINE_ERROR, WINDOW_MS, LineRun, SweepLines
 from tests.simulation.cluster.units import STEP_MS
 from tests.simulation.cluster.world import World
 from tests.support.state_machine import digest_of
@@ -53,6 +54,7 @@ class Agents:
         self._programs = programs
         self.inputs = Inputs(world, storage.network)
         self.checkpoints = Checkpoints(world, storage, self.inputs)
+        self.lines = SweepLines(world, storage)
         #: The chance that a running program fails in one step.
         self.failure_chance = 0.0
         #: The config and work type of each stage whose program fails on every node.
@@ -76,6 +78,7 @@ class Agents:
         for machine in self._world.machines.values():
             if machine.is_cut_off:
                 self.run_programs_offline(machine)
+        self.lines.step()
         machines = [machine for machine in list(self._world.machines.values()) if machine.is_reachable]
         connected = [machine for machine in machines if self._connect(machine)]
         if connected:
@@ -286,7 +289,8 @@ class Agents:
         return isinstance(response, Done) and response.value == {"over": [], "stop": []}
 
     def _start_program(self, machine: Machine, job: Job, checkpoint: str) -> None:
-        duration_ms = self._programs.draw_duration_ms(job)
+        lines = self.lines.list_lines(job)
+        duration_ms = sum(line.run_ms for line in lines) or self._programs.draw_duration_ms(job)
         self.checkpoints.restore(job, checkpoint)
         if self._cluster.accepts(ReportJob(job.job, job.fence, "running")):
             del machine.preparations[job.job]
@@ -299,6 +303,8 @@ class Agents:
                 self._programs.runs_out_of_memory(job),
                 machine.game_defect,
             )
+            if lines:
+                self.lines.start_lines(machine, job, lines)
             for observe in self.start_observers:
                 observe(job)
 
@@ -331,7 +337,9 @@ class Agents:
         process = machine.processes[job.job]
         process.remaining_ms -= STEP_MS
         machine.worked_at_ms = self._world.now_ms
-        if machine.has_broken_gpus and job.gpus:
+        if run := self.lines.runs.get(job.fence):
+            self._run_lines(machine, job, run)
+        elif machine.has_broken_gpus and job.gpus:
             self._record_gpu_outcome(machine, job, succeeded=False)
             self.fail_job(machine, job, "cuda", "no CUDA GPUs are available")
         elif machine.defect is Defect.PLAYER_CANNOT_START and job.work_type == "evaluation":
@@ -354,6 +362,20 @@ class Agents:
         elif job.work_type == "training" and not job.rank and self._world.is_due_every(CHECKPOINT_MINUTES):
             self.checkpoints.save(job)
             self.checkpoints.pack(machine, job, final=False)
+
+    def _run_lines(self, machine: Machine, job: Job, run: LineRun) -> None:
+        self.lines.record_starts(run)
+        if run.elapsed_ms >= WINDOW_MS or not run.is_running:
+            self.lines.report_ended_lines(job)
+        if run.is_running:
+            self._world.event_counts["long line"] += run.is_reported
+            return
+        last_line = run.lines[-1]
+        if last_line.exit_code:
+            self.fail_job(machine, job, "user", LINE_ERROR, last_line.exit_code)
+        else:
+            outputs = (self.lines.pack_results([last_line.work], job),) if last_line.has_results else ()
+            self._finish_program(machine, job, CompleteJob(job.job, job.fence, outputs=outputs))
 
     def kill_program_while_it_saves(self, machine: Machine, job: Job, *, after_snapshot: bool) -> None:
         """Leave a torn checkpoint, optionally after a snapshot that caught the same save half way."""
@@ -427,6 +449,7 @@ class Agents:
             self._world.findings.report(Rule.CONSISTENCY, f"the result of the live job {job.job} was refused")
 
     def fail_job(self, machine: Machine, job: Job, error_class: str, error: str, exit_code: int = 0) -> None:
+        self.lines.report_ended_lines(job)
         loss_file = None
         if machine.processes.pop(job.job, None):
             self.checkpoints.pack(machine, job, final=True)

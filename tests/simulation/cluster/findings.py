@@ -64,6 +64,8 @@ class Rule(StrEnum):
     REQUIREMENTS = "requirements"
     #: An item loses no attempt to an unsuitable node or despite progress, and a broken program quarantines no node.
     RETRIES = "retries"
+    #: Each line of a sweep has one outcome of its own, runs again only with a reason, and holds up no other line.
+    SWEEPS = "sweeps"
     #: A deleted config stays deleted, takes nothing else with it, and starts over from nothing.
     DELETION = "deletion"
     #: A paused config starts no pipeline job, and a limit pauses its config exactly once.

@@ -33,6 +33,7 @@ from tests.simulation.cluster.scenario import (
 from tests.simulation.cluster.simulation import Simulation, adapt_product
 from tests.simulation.cluster.stops import ENDINGS
 from tests.simulation.cluster.submitter import Submitter
+from tests.simulation.cluster.sweeps import SweepUser
 from tests.simulation.cluster.trainers import Workload
 from tests.simulation.cluster.trials import TrialUser
 from tests.simulation.cluster.units import HOUR_MS
@@ -72,6 +73,7 @@ class RandomRun(Simulation):
         self._faults = Faults(world, self.agents, self.storage.disks)
         self._users = Users(world, self.storage, self.programs)
         self._submitter = Submitter(world)
+        self._sweep_user = SweepUser(world, seed)
 
     def start_cluster(self) -> None:
         world, scenario = self.world, self.scenario
@@ -128,6 +130,7 @@ class RandomRun(Simulation):
             self._faults.inject_at_random()
             self._users.act_at_random()
             self._submitter.act_at_random()
+            self._sweep_user.act_at_random()
             self._pausing_user.act_at_random()
             self._promoting_user.act_at_random()
             self._trial_user.act_at_random()

@@ -61,6 +61,7 @@ from tests.simulation.cluster.oracle.spending import SpendingOracle
 from tests.simulation.cluster.oracle.stalls import StallOracle, is_config_stall
 from tests.simulation.cluster.oracle.stops import check_stopped_job
 from tests.simulation.cluster.oracle.surplus import SurplusOracle
+from tests.simulation.cluster.oracle.sweeps import SweepOracle
 from tests.simulation.cluster.oracle.training import TrainingOracle
 from tests.simulation.cluster.oracle.transfers import TransferOracle
 from tests.simulation.cluster.oracle.unread_games import UnreadGamesOracle
@@ -70,6 +71,7 @@ from tests.simulation.cluster.outputs import wait_for_next_step
 from tests.simulation.cluster.programs import Programs
 from tests.simulation.cluster.scenario import CONFIGS
 from tests.simulation.cluster.storage import Storage
+from tests.simulation.cluster.sweep_lines import WINDOW_MS
 from tests.simulation.cluster.units import HOUR_MS
 from tests.simulation.cluster.world import World
 from tests.statemachine.invariants import check_indexes, check_rows
@@ -157,6 +159,7 @@ class Simulation:
         self.agents.discard_observers.append(self._outages.observe_discarded_result)
         self._deviations = DeviationOracle(world)
         self.agents.start_observers.append(self._deviations.observe_start)
+        self._sweeps = SweepOracle(world, self.agents.lines)
         commands = CommandOracle(world)
         self.agents.start_observers.append(commands.observe_start)
         self.agents.finish_observers.append(self._results.observe_finish)
@@ -192,6 +195,7 @@ class Simulation:
             self._replacements.observe_restore,
             self._upgrades.observe_restore,
             self._deviations.observe_restore,
+            self._sweeps.observe_restore,
             self.pilots.restart_deadlines,
         ]
 
@@ -245,6 +249,7 @@ class Simulation:
         self._results.check_waiting_jobs()
         self.agents.step()
         self._upgrades.check_step()
+        self._sweeps.check_step()
         world.cluster.run_controllers(world.now_ms)
         self._scaling.step()
         self._files.check_step()
@@ -301,6 +306,8 @@ def adapt_product(seed: int) -> Iterator[None]:
     with ExitStack() as stack:
         for name, value in THRESHOLDS.items():
             stack.enter_context(patch(name, value))
+        stack.enter_context(patch("statemachine.jobs.shared_jobs.SHARING_WINDOW_MS", WINDOW_MS))
+        stack.enter_context(patch("ringrift_cluster.scheduler.line_sharing.SHARED_JOB_MS", WINDOW_MS * 2 // 3))
         # A node checks its awaited files once per step, which is longer than the interval between two real reports.
         stack.enter_context(patch("executors.agent.artifacts.awaited_files.CHECKS_PER_REPORT", 1))
         virtual_asyncio = SimpleNamespace(sleep=wait_for_next_step)

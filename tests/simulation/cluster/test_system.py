@@ -49,6 +49,7 @@ COVERAGE = {
     *("stalled config", "withheld promotion", "manual promotion", "mature gate"),
     *("VoidNodeMatches", "withdrawal", "ExcludeNode", "HoldVerdict", "alert nodes_failing_tests"),
     *("one-move games", "fast nonsense", "ExcludeFromSelfplay", "ReadmitToSelfplay"),
+    *("AddLines", "PlaceLines", "ReportLines", "long line"),
     *("UpgradeOldCluster", "node upgrade", "automatic raise", "alert upgrade_held", "alert upgrade_blocked"),
 }
 

@@ -1,4 +1,4 @@
-"""Finds the tokens, machines and running tests that remain after everything has been shut down."""
+"""Finds the tokens, machines, running tests and lines that remain after everything has been shut down."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ from collections.abc import Iterator
 
 from statemachine.schema.gauntlets import GauntletStatus
 from statemachine.schema.plans import PlanStatus
+from statemachine.schema.work import OPEN_WORK
 from tests.simulation.cluster.scenario import JOIN_TOKENS
 from tests.simulation.cluster.world import World
 
@@ -23,4 +24,5 @@ def list_leftovers(world: World) -> Iterator[str]:
     yield from (
         f"the gating match {name}" for name, test in state.gauntlets.items() if test.status is GauntletStatus.RUNNING
     )
+    yield from (f"the line {name}" for name, item in state.work.items() if item.line and item.status in OPEN_WORK)
     yield from (f"the job {name}" for jobs in state.index.live_jobs.values() for name in jobs)

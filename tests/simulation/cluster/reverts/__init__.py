@@ -17,6 +17,7 @@ from tests.simulation.cluster.reverts import (
     recovery,
     rent,
     retries,
+    sweeps,
     training,
     upgrades,
 )
@@ -32,6 +33,7 @@ REVERTS = (
     | recovery.REVERTS
     | retries.REVERTS
     | rent.REVERTS
+    | sweeps.REVERTS
     | training.REVERTS
     | upgrades.REVERTS
 )

@@ -1,0 +1,56 @@
+"""Scenarios about sweeps whose lines share jobs."""
+
+from __future__ import annotations
+
+from statemachine.commands.sweeps import AddLines, SweepLine
+from statemachine.commands.work import CancelWork, RetryWork
+from statemachine.schema.work import OPEN_WORK
+from statemachine.types import Needs
+from tests.simulation.cluster.directed.runner import DirectedRun
+from tests.simulation.cluster.sweep_lines import LineRun, write_line
+from tests.simulation.cluster.units import HOUR_MS
+
+LINE_COUNT = 60
+
+
+def _start_sweep(run: DirectedRun, long_lines: tuple[int, ...] = ()) -> None:
+    """Queue lines for two GPUs. Every seventh line fails, and every third one has results."""
+    run.start_cluster()
+    lines = tuple(
+        SweepLine(
+            number, write_line(900 if number in long_lines else 20, int(number % 7 == 0), writes_file=number % 3 == 0)
+        )
+        for number in range(1, LINE_COUNT + 1)
+    )
+    run.send(AddLines("grid", lines, HOUR_MS, needs=Needs(gpus=1)))
+
+
+def _wait_for_shared_job(run: DirectedRun) -> LineRun:
+    runs = run.agents.lines.runs
+    return run.wait_until(
+        lambda: next((job for job in runs.values() if job.is_running and 1 < job.started_count < len(job.lines)), None)
+    )
+
+
+def _require_all_outcomes(run: DirectedRun) -> None:
+    run.wait_until(lambda: all(item.status not in OPEN_WORK for item in run.state.work.values()))
+    statuses = [run.state.work[f"grid-{number}"].status for number in range(1, LINE_COUNT + 1)]
+    assert statuses == ["completed" if number % 7 else "failed" for number in range(1, LINE_COUNT + 1)]
+
+
+def run_long_line_among_short_ones(run: DirectedRun) -> None:
+    _start_sweep(run, long_lines=(6,))
+    _require_all_outcomes(run)
+
+
+def interrupt_shared_jobs(run: DirectedRun) -> None:
+    _start_sweep(run)
+    machine = _wait_for_shared_job(run).machine
+    machine.power_off()
+    machine.power_on()
+    run.run_for(minutes=1)
+    name = _wait_for_shared_job(run).lines[-1].work
+    run.send(CancelWork(name))
+    run.run_for(minutes=1)
+    run.send(RetryWork(name))
+    _require_all_outcomes(run)
