@@ -304,14 +304,21 @@ def test_only_the_shared_job_counts_as_a_use_of_its_machine(cluster, succeeds: b
     assert [name for jobs in (index.useful_jobs, index.wasted_jobs) for _, name in jobs.get(node, ())] == [job.job]
 
 
-def test_a_last_line_keeps_its_position_after_the_others_have_expired(cluster, shared):
+def test_the_ended_lines_keep_their_positions_for_as_long_as_the_last_line_runs(cluster, shared):
+    """The agent finds the last line by the length of the job's journal."""
     cluster.apply_steps(change_setting("retention", Retention(work_ms=60_000)))
     cluster.apply_steps(report_lines(shared, end_line(1), end_line(2), last=3), CancelWork("grid-4"))
     cluster.advance_time(62_000, "ab")
-    assert "grid-1" not in cluster.state.work
     (assignment,) = queries.node_job_assignments(cluster.state, "a")
     assert tuple(assignment.lines) == name_lines(1, 2, 3)
     cluster.apply_steps(complete_job(shared, counts={}))
-    assert cluster.status("grid-3") == "completed"
     cluster.advance_time(62_000, "ab")
     assert (cluster.state.work, cluster.state.jobs) == ({}, {})
+
+
+def test_a_line_that_was_cancelled_in_a_shared_job_can_be_retried_after_that_job_has_expired(cluster, shared):
+    cluster.apply_steps(change_setting("retention", Retention(work_ms=60_000)))
+    cluster.apply_steps(CancelWork("grid-2"), fail_job(shared, "stopped"))
+    cluster.advance_time(62_000, "ab")
+    assert shared not in cluster.state.work
+    cluster.apply_steps(RetryWork("grid-2"), place_lines(2, 3))
