@@ -110,18 +110,12 @@ def node_job_assignments(state: State, peer: str) -> list[Assignment]:
         version = project_versions.find_project_version_of_job(state, template, job.version)
         archive = resolve_input(state, "project", version.digest) if version is not None else None
         optional = is_result_optional(state, work)
-        lines = _collect_lines(state, work)
+        line_items = filter(None, map(state.work.get, work.shares.names)) if work.shares else (work,)
+        lines = {item.work: item.line for item in line_items if item.line}
         result.append(
             Assignment(job, work, template, inputs, lease_end_ms, checkpoint, version, archive, optional, lines)
         )
     return result
-
-
-def _collect_lines(state: State, item: Work) -> dict[str, str]:
-    if not item.shares:
-        return {item.work: item.line} if item.line else {}
-    # The node identifies a line by its position, and the last line can outlast the rows of the others.
-    return {name: (line.line or "") if (line := state.work.get(name)) else "" for name in item.shares.names}
 
 
 def resolve_input(state: State, name: str, digest: str) -> ResolvedInput:
