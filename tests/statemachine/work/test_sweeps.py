@@ -13,7 +13,7 @@ from statemachine.commands.sweeps import SweepLine
 from statemachine.commands.work import AddWork, CancelWork, RetryWork
 from statemachine.deletion.resources import plan_deletion
 from statemachine.errors import Code
-from statemachine.feature_levels import SWEEPS
+from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL, SWEEPS
 from statemachine.generated_ids import build_result_directory_name
 from statemachine.schema.work import SHARED_ITEM_NAME, SWEEP_TEMPLATE_PREFIX
 from statemachine.settings.projects import ProjectVersion
@@ -94,7 +94,7 @@ def test_a_line_runs_in_the_code_and_with_the_interpreter_of_its_project():
     assert outside.is_result_optional
 
 
-@pytest.mark.parametrize("level", [SWEEPS - 1, SWEEPS])
+@pytest.mark.parametrize("level", [SWEEPS - 1, SUPPORTED_FEATURE_LEVEL])
 def test_no_other_work_can_name_the_template_of_sweeps(level: int):
     """Earlier releases refuse these commands too, and may be replicas of the same log."""
     cluster = given(level=level)
