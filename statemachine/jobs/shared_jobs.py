@@ -74,7 +74,7 @@ def _add_item_of_shared_job(txn: Txn, first_line: Work, names: tuple[str, ...]) 
 
 def return_lines_to_queue(txn: Txn, lines: list[Work]) -> None:
     for line in lines:
-        txn.work.change(line.work, status=WorkStatus.PENDING, job="")
+        txn.work.change(line.work, status=WorkStatus.PENDING, job="", attempts=0)
 
 
 def record_outcome_of_line(txn: Txn, job: Job, outcome: LineOutcome, start_ms: int, archive: Output | None) -> None:

@@ -146,6 +146,11 @@ def test_a_repeated_or_late_report_changes_nothing(cluster, shared):
         assert rows_digest(cluster.state) == digest
 
 
+def test_a_last_line_that_another_report_hands_back_has_used_no_attempt(cluster, shared):
+    cluster.apply_steps(report_lines(shared, last=2), report_lines(shared, last=1))
+    assert (cluster.status("grid-2"), cluster.state.work["grid-2"].attempts) == ("pending", 0)
+
+
 def test_a_report_starts_a_job_whose_node_was_restarting(cluster):
     cluster.apply_steps(place_lines(1, 2), report_lines("grid-1", end_line(1, run_ms=2**62), last=2))
     assert cluster.job("grid-2").actual == "running"
