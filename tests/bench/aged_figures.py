@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
-import itertools
 import statistics
 import subprocess
 import sys
@@ -18,23 +16,17 @@ import psutil
 
 from ringrift_cluster.replication.compressed_snapshots import MEDIA_TYPE
 from statemachine.commands import encode_command
-from statemachine.commands.matches import RecordMatch
-from statemachine.commands.peers import RecordHeartbeats
-from statemachine.types import Beat
-from tests.bench.aged_nodes import create_cluster
+from tests.bench.aged_nodes import RATINGS, TIMEOUT_S, build_heartbeats, create_cluster, report_results, start_nodes
 from tests.bench.aged_sample import Tables
 from tests.support.node_processes import NodeProcess
 from tests.support.waiting import wait_until
 
-TIMEOUT_S = 300
 DASHBOARD = (
     "/status?loops=false",
     "/overview?stages=true",
     "/elo/champions?limit=200",
     "/costs?rows=false&nodes=false",
 )
-#: This request waits for the first fit.
-RATINGS = "/elo/history?champions=true"
 #: More entries than a voter retains before a snapshot.
 MISSED_ENTRIES = 5_200
 #: The pause lets new results arrive and the short-lived caches expire.
@@ -48,17 +40,16 @@ class AgedCluster:
         self._cluster = create_cluster(tables, folder, voters=3, followers=followers + 1)
         nodes = list(self._cluster.nodes.values())
         self._voters, self._followers = nodes[:3], nodes[3:]
-        self._heartbeats = RecordHeartbeats(tuple(Beat(peer.peer, 1) for peer in tables["peers"]))
-        self._match = tables["matches"][-1]
+        self._tables = tables
         self._http = httpx.Client(timeout=TIMEOUT_S, trust_env=False)
         self._has_ended = threading.Event()
 
     def measure(self) -> Iterator[Figure]:
         try:
-            _start_nodes(self._voters)
+            start_nodes(self._voters)
             leader = self._cluster.leader()
             first_term = leader.get("/raft/state")["term"]
-            threading.Thread(target=self._report_results, args=(leader,), daemon=True).start()
+            threading.Thread(target=report_results, args=(leader, self._tables, self._has_ended), daemon=True).start()
             yield from self._measure_requests(leader)
             yield from self._measure_returning_voter(leader)
             yield from self._measure_followers(leader)
@@ -68,14 +59,6 @@ class AgedCluster:
         finally:
             self._has_ended.set()
             self._cluster.stop()
-
-    def _report_results(self, leader: NodeProcess) -> None:
-        """Keep the simulated machines alive, and outdate the ratings every second."""
-        for number in itertools.count():
-            if self._has_ended.wait(1):
-                return
-            with contextlib.suppress(httpx.HTTPError):  # The count of elections shows an outage.
-                leader.propose(self._heartbeats, RecordMatch(f"m{number}", self._match.config, self._match.result))
 
     def _get(self, node: NodeProcess, *paths: str) -> None:
         for path in paths:
@@ -109,13 +92,13 @@ class AgedCluster:
         voter = next(voter for voter in self._voters if voter is not leader)
         voter.kill()
         body, headers = (
-            msgspec.msgpack.encode([encode_command(self._heartbeats)]),
+            msgspec.msgpack.encode([encode_command(build_heartbeats(self._tables))]),
             {"content-type": "application/msgpack"},
         )
         for _ in range(MISSED_ENTRIES):
             self._http.post(f"{leader.url}/propose", content=body, headers=headers).raise_for_status()
         yield "Snapshot, MB", self._download_mb(leader, "/feed/backup", "*/*")
-        _start_nodes([voter])
+        start_nodes([voter])
         metrics_url = f"{voter.url}/metrics"
         wait_until(lambda: "snapshots_installed_total 1" in self._http.get(metrics_url).text, "a snapshot", TIMEOUT_S)
         self._get(voter, RATINGS, *DASHBOARD)
@@ -127,21 +110,14 @@ class AgedCluster:
 
     def _measure_followers(self, leader: NodeProcess) -> Iterator[Figure]:
         first, *others = self._followers
-        _start_nodes([first])
+        start_nodes([first])
         yield "New follower until it is ready, CPU s", sum(psutil.Process(first.process.pid).cpu_times()[:2])
         yield "Follower, MB", _read_memory_mb(first)
         first.kill()
         start_s = time.monotonic()
-        _start_nodes(others)
+        start_nodes(others)
         yield f"{len(others)} followers at once until they are ready, s", time.monotonic() - start_s
         yield "Download of a follower, MB", self._download_mb(leader, "/feed/snapshot", MEDIA_TYPE)
-
-
-def _start_nodes(nodes: list[NodeProcess]) -> None:
-    for node in nodes:
-        node.start()
-    for node in nodes:
-        wait_until(lambda node=node: node.get("/raft/state", TIMEOUT_S)["ready"], f"{node.name} to be ready", TIMEOUT_S)
 
 
 def _read_memory_mb(node: NodeProcess, field: str = "VmRSS") -> float:

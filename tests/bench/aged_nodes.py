@@ -2,22 +2,32 @@
 
 from __future__ import annotations
 
+import contextlib
+import itertools
 import os
 import secrets
+import threading
 from pathlib import Path
 
+import httpx
 from msgspec.structs import replace
 
 from ringrift_cluster.raft.data_dir import DataDir
 from ringrift_cluster.raft.log import Journal
 from ringrift_cluster.raft.log_store import SqliteJournalStore
 from statemachine import snapshot_format
+from statemachine.commands.matches import RecordMatch
+from statemachine.commands.peers import RecordHeartbeats
 from statemachine.schema.cluster import Voters
-from statemachine.types import VoterInfo
+from statemachine.types import Beat, VoterInfo
 from tests.bench.aged_sample import Tables
-from tests.support.node_processes import TestCluster
+from tests.support.node_processes import NodeProcess, TestCluster
+from tests.support.waiting import wait_until
 
 CLUSTER_ID, LOG_INDEX = "0" * 24, 1_000_000
+TIMEOUT_S = 300
+#: This request waits for the first fit.
+RATINGS = "/elo/history?champions=true"
 
 
 def write_snapshot(tables: Tables, path: Path, voters: tuple[str, ...] = ()) -> None:
@@ -57,3 +67,24 @@ def create_cluster(tables: Tables, folder: Path, voters: int, followers: int) ->
         store.write(journal.pop_unwritten_changes())
         store.close()
     return cluster
+
+
+def start_nodes(nodes: list[NodeProcess]) -> None:
+    for node in nodes:
+        node.start()
+    for node in nodes:
+        wait_until(lambda node=node: node.get("/raft/state", TIMEOUT_S)["ready"], f"{node.name} to be ready", TIMEOUT_S)
+
+
+def build_heartbeats(tables: Tables) -> RecordHeartbeats:
+    return RecordHeartbeats(tuple(Beat(peer.peer, 1) for peer in tables["peers"]))
+
+
+def report_results(leader: NodeProcess, tables: Tables, has_ended: threading.Event) -> None:
+    """Keep the simulated machines alive, and outdate the ratings every second."""
+    heartbeats, match = build_heartbeats(tables), tables["matches"][-1]
+    for number in itertools.count():
+        if has_ended.wait(1):
+            return
+        with contextlib.suppress(httpx.HTTPError):  # The measurements show an outage.
+            leader.propose(heartbeats, RecordMatch(f"m{number}", match.config, match.result))
