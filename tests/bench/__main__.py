@@ -6,6 +6,7 @@ Default parts: etcd propose cluster postgres failover feed heartbeats
 
 Parts that run only when named, each with its own table: state_machine api_requests executor million transfers
 dashboard growth aged_state placing answers write_cost small_files large_files backup short_jobs sweeps
+interfaces transfers_and_listings
 """
 
 from __future__ import annotations
@@ -33,6 +34,8 @@ ALONE = (
     "write_cost",
     "sweeps",
     "short_jobs",
+    "interfaces",
+    "transfers_and_listings",
 )
 
 

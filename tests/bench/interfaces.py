@@ -13,14 +13,17 @@ import sys
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack
+from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import NamedTuple
 
 from tests.bench.interfaces_clusters import CLUSTERS, load_aged_tables, run_site
 from tests.bench.interfaces_link import open_link
 from tests.bench.interfaces_probes import Measurement, Probe, Row, list_rows
 from tests.bench.interfaces_rows import UNTIMED_COMMANDS, UNTIMED_METHODS
-from tests.bench.releases import CURRENT, Release, alternate, unpack_baseline
+from tests.bench.releases import CURRENT, Release, alternate
 from tests.bench.results import machine
+from tests.compat.upgrade import unpack
 
 
 class Result(NamedTuple):
@@ -79,8 +82,8 @@ def main(arguments: Sequence[str] | None = None) -> list[Result]:
     if not rows:
         parser.error(f"no row matches {options.rows!r}; rows have names such as `jobs list` and `client.jobs`")
     results = []
-    with ExitStack() as stack:
-        baselines = [stack.enter_context(unpack_baseline(options.against, options.against))] if options.against else []
+    with TemporaryDirectory(prefix="release-") as folder:
+        baselines = [Release(options.against, unpack(options.against, Path(folder, "tree")))] if options.against else []
         for cluster in options.clusters:
             for result in measure_cluster(cluster, [*baselines, CURRENT], rows, options.delays_ms, options.rounds):
                 print(format_result(result), file=sys.stderr, flush=True)

@@ -75,6 +75,7 @@ def load_aged_tables() -> Tables:
 @contextmanager
 def run_site(release: Release, tables: Tables | None, gateway_count: int) -> Iterator[Site]:
     """Run the aged cluster with these tables, or else the small cluster."""
+    release.compile_modules()
     with ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="bench-")))
         if tables is None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import compileall
 import shutil
 import sys
 import tempfile
@@ -36,6 +37,11 @@ class Release(NamedTuple):
         """Return the command that runs this release's command line."""
         launcher = ["env", f"--chdir={self.tree}", f"PYTHONPATH={self.tree}"]
         return [*launcher, sys.executable, "-m", "ringrift_cluster", *arguments]
+
+    def compile_modules(self) -> None:
+        """Write the bytecode that an installed release has. With PYTHONDONTWRITEBYTECODE, no import would write it."""
+        for package in ("executors", "ringrift_cluster", "statemachine"):
+            compileall.compile_dir(self.tree / package, quiet=1)
 
 
 CURRENT = Release("current", ROOT)
