@@ -4,8 +4,6 @@ import { h, svg } from "./dom.js";
 import { TIME_AXIS, valueTicks } from "./axes.js";
 import { number } from "./text.js";
 
-export { GAMES_AXIS, STEP_AXIS } from "./axes.js";
-
 const scale = (from, to, low, high) => (value) => low + ((value - from) / (to - from || 1)) * (high - low);
 
 /** Build the SVG path of a line, with a gap at each null value. */

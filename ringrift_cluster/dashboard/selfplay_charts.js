@@ -3,7 +3,8 @@
 
 import { h } from "./dom.js";
 import { card, cardWidth } from "./cards.js";
-import { GAMES_AXIS, chart, legendList } from "./chart.js";
+import { GAMES_AXIS } from "./axes.js";
+import { chart, legendList } from "./chart.js";
 import { pluralize } from "./text.js";
 
 const MIN_CHART_WIDTH = 320;

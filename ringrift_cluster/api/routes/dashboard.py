@@ -18,6 +18,7 @@ from starlette.types import Send
 
 import ringrift_cluster
 from ringrift_cluster.api.call import RequestContext
+from ringrift_cluster.api.dashboard_bundle import bundle_modules
 from ringrift_cluster.api.dependencies import READ
 from ringrift_cluster.api.router import Router
 from ringrift_cluster.api.routing import ApiRoute
@@ -27,6 +28,8 @@ from statemachine.errors import Code
 
 FILES = Path(ringrift_cluster.__file__).parent / "dashboard"
 PAGE = "index.html"
+#: The page loads all scripts as the bundle, except the one that reports a failure to load the bundle.
+BUNDLE, CLASSIC_SCRIPT = "bundle.js", "load_error.js"
 MEDIA_TYPES = {
     ".css": "text/css; charset=utf-8",
     ".html": "text/html; charset=utf-8",
@@ -59,14 +62,15 @@ class StaticFile:
 @cache
 def load_static_files() -> dict[str, StaticFile]:
     """Return the dashboard's static files by name. The files are read from disk only once."""
+    texts = {path.name: path.read_text(encoding="utf-8") for path in FILES.iterdir() if path.suffix in MEDIA_TYPES}
+    modules = {name: text for name, text in texts.items() if name.endswith(".js") and name != CLASSIC_SCRIPT}
     static_files = {}
-    for path in FILES.iterdir():
-        if path.suffix in MEDIA_TYPES:
-            plain = path.read_bytes()
-            compressed = gzip.compress(plain, mtime=0)
-            # The ETag is weak because the compressed and uncompressed forms share it.
-            etag = f'W/"{hashlib.sha256(plain).hexdigest()[:16]}"'
-            static_files[path.name] = StaticFile(MEDIA_TYPES[path.suffix], plain, compressed, etag)
+    for name, text in (texts | {BUNDLE: bundle_modules(modules)}).items():
+        plain = text.encode()
+        compressed = gzip.compress(plain, mtime=0)
+        # The ETag is weak because the compressed and uncompressed forms share it.
+        etag = f'W/"{hashlib.sha256(plain).hexdigest()[:16]}"'
+        static_files[name] = StaticFile(MEDIA_TYPES[Path(name).suffix], plain, compressed, etag)
     return static_files
 
 

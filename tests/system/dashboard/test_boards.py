@@ -257,7 +257,8 @@ def test_every_column_of_connect_four_is_reached_by_keyboard(
 SHOW_RECENT_GAMES = """
 const [configs, done] = arguments
 const modules = ['recent_game', 'dom', 'polling'].map((name) => import(`./dashboard/${name}.js`))
-Promise.all(modules).then(([{ recentGame }, { render }, { store }]) => {
+Promise.all(modules).then(async ([{ recentGame }, { render }, { store }]) => {
+  store.status = await (await fetch('status')).json()
   const list = document.body.insertBefore(document.createElement('div'), document.body.firstChild)
   list.style.width = `${innerHeight / 2}px`
   const draw = () => {

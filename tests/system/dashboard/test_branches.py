@@ -84,7 +84,8 @@ def test_a_curve_ends_with_the_machine_time_of_its_run(page: Page, empty_page: s
     page.open(empty_page)
     script = """
     const [done] = arguments
-    import('./dashboard/chart.js').then(({ STEP_AXIS, chart }) => {
+    const modules = ['axes', 'chart'].map((name) => import(`./dashboard/${name}.js`))
+    Promise.all(modules).then(([{ STEP_AXIS }, { chart }]) => {
       const line = (until) => ({ name: 'a', stepped: true, until, points: [{ x: 0, y: 1 }, { x: 2, y: 3 }] })
       const drawn = chart([line(5), line(undefined)], { from: 0, to: 10, width: 1066, xAxis: STEP_AXIS })
       const paths = [...drawn.querySelectorAll('.series')]

@@ -7,9 +7,10 @@ import re
 import httpx
 import pytest
 
-from ringrift_cluster.api.routes.dashboard import FILES, load_static_files
+from ringrift_cluster.api.routes.dashboard import BUNDLE, FILES, load_static_files
 
 BROWSER = {"accept": "text/html,application/xhtml+xml,*/*;q=0.8"}
+BROWSER_CONNECTIONS = 6
 
 
 async def test_a_browser_gets_the_page_and_a_program_the_banner(client: httpx.AsyncClient) -> None:
@@ -54,6 +55,7 @@ async def test_no_other_file_is_served(client: httpx.AsyncClient, name: str) -> 
 
 def test_the_files_load_only_each_other() -> None:
     names = {path.name for path in FILES.iterdir()}
+    names.add(BUNDLE)
     assert names == set(load_static_files())
     for path in FILES.iterdir():
         text = path.read_text()
@@ -61,6 +63,16 @@ def test_the_files_load_only_each_other() -> None:
         assert set(loaded) <= names, path
         assert re.findall(r"innerHTML|outerHTML|insertAdjacentHTML|document\.write|\beval\s*\(", text) == []
         assert set(re.findall(r"https?://[^\s\"'`]+", text)) <= {"http://www.w3.org/2000/svg"}, path
+
+
+async def test_a_browser_needs_one_round_trip_for_all_scripts_and_styles(client: httpx.AsyncClient) -> None:
+    page = await client.get("/", headers=BROWSER)
+    paths = re.findall(r'<(?:script|link rel="stylesheet")[^>]* (?:src|href)="(.+?)"', page.text)
+    assert 0 < len(paths) <= BROWSER_CONNECTIONS
+    for path in paths:
+        text = (await client.get(f"/{path}")).raise_for_status().text
+        # This also finds a form of these statements that the bundle does not support.
+        assert re.findall(r"^@?(?:import|export)\b.*", text, re.MULTILINE) == []
 
 
 def test_every_imported_name_is_exported() -> None:
