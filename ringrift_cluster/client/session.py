@@ -33,7 +33,7 @@ from ringrift_cluster.client._steps import (
 )
 from ringrift_cluster.client.errors import OutcomeUnknown, Unreachable, build_client_error, parse_error_response
 from ringrift_cluster.client.paths import API_PATH_ROOTS
-from ringrift_cluster.protocol.base import MAX_PAGE_SIZE, Cursor, Outcome, View
+from ringrift_cluster.protocol.base import MAX_PAGE_SIZE, Cursor, Outcome, Page, View
 from ringrift_cluster.protocol.problems import ProblemDocument
 from ringrift_cluster.protocol.voters import Leader
 from ringrift_cluster.protocol.wire import FEATURE_LEVEL_HEADER, decode_response, encode_request
@@ -153,7 +153,9 @@ class Session:
         if isinstance(query, View) and self.written > query.index:
             wait_s = max(wait_s, _CATCH_UP_S)
             query_params |= {"index": str(self.written), "wait": str(wait_s)}
-        response = yield from self.send_request("GET", path, params=query_params, timeout_s=wait_s)
+        # Only a page has a limited size. Compressing the many pages of a long list would slow down a local client.
+        headers = {} if isinstance(query, Page) else {"accept-encoding": "gzip"}
+        response = yield from self.send_request("GET", path, params=query_params, headers=headers, timeout_s=wait_s)
         return _decode_reply(response, kind)
 
     def get_from_leader[T](self, path: str, kind: type[T]) -> Flow[T]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import select
 import ssl
+import zlib
 from base64 import b64encode
 from collections.abc import Callable, Iterator
 from functools import partial
@@ -18,6 +19,7 @@ from ringrift_cluster.connections.peer_user import check_server_user
 #: Timeout for establishing a connection. A running node accepts connections much faster than this.
 CONNECT_S = 3.0
 CHUNK_BYTES = 1 << 16
+_GZIP_FORMAT = 16 + zlib.MAX_WBITS
 OTHER_USER_ADVICE = (
     "run your own node on another port and set RINGRIFT_API to its address, or, to use that user's node, pass both its"
     " address (--api) and a token from its owner (--token-file); in Python, pass the token and"
@@ -43,9 +45,15 @@ class SocketResponse:
         self.headers = {name.lower(): value for name, value in response.getheaders()}
 
     def read(self) -> bytes:
-        """Return the whole body."""
+        """Return the whole body, decompressed."""
         # With a known length, the body arrives in one buffer, which `join` does not copy.
-        return b"".join(self._iter_body(self._response.read if self._response.length else self._read_chunk))
+        body = b"".join(self._iter_body(self._response.read if self._response.length else self._read_chunk))
+        if self.headers.get("content-encoding") != "gzip":
+            return body
+        try:
+            return zlib.decompress(body, _GZIP_FORMAT)
+        except zlib.error as error:
+            raise HttpTransportError(f"the compressed response is damaged: {error}", sent=True) from error
 
     def iter_body_chunks(self) -> Iterator[bytes]:
         """Yield the body as it arrives. Raises HttpTransportError if the body is truncated."""

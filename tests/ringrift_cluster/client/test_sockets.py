@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gzip
 import socket
 import threading
 from collections.abc import Iterator, Sequence
@@ -13,6 +14,7 @@ from ringrift_cluster.client.session import Send
 from ringrift_cluster.client.sockets import HttpConnectionPool, HttpTransportError
 
 HELLO = b"HTTP/1.1 200 OK\r\ncontent-length: 5\r\n\r\nhello"
+COMPRESSED = b"HTTP/1.1 200 OK\r\ncontent-encoding: gzip\r\n\r\n" + gzip.compress(b"hello")
 
 
 @contextmanager
@@ -46,6 +48,7 @@ def ask(sockets: HttpConnectionPool, url: str, **headers: str) -> tuple[int, byt
     ("answer", "found"),
     [
         (HELLO, (200, b"hello")),
+        (COMPRESSED, (200, b"hello")),
         (b"HTTP/1.1 100 Continue\r\n\r\n" + HELLO, (200, b"hello")),
         (b"HTTP/1.1 404 No\r\ntransfer-encoding: chunked\r\n\r\n3\r\nabc\r\n2\r\nde\r\n0\r\n\r\n", (404, b"abcde")),
         (b"HTTP/1.1 200 OK\r\n\r\nto the end", (200, b"to the end")),
@@ -59,7 +62,14 @@ def test_response_is_read_completely_with_any_framing(answer: bytes, found: tupl
 
 @pytest.mark.parametrize(
     "answer",
-    [b"", b"HTTP/1.1 200 OK\r\n", HELLO[:-1], b"HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n3\r\nab", b"?"],
+    [
+        b"",
+        b"HTTP/1.1 200 OK\r\n",
+        HELLO[:-1],
+        COMPRESSED[:-1],
+        b"HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n3\r\nab",
+        b"?",
+    ],
 )
 def test_truncated_response_means_the_request_may_have_arrived(answer: bytes) -> None:
     with node([answer]) as url, closing(HttpConnectionPool(None)) as sockets:
