@@ -7,7 +7,7 @@ from typing import Annotated
 
 from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.core.parameters import Argument, Option
-from ringrift_cluster.cli.core.player_names import fetch_player_names
+from ringrift_cluster.cli.core.player_names import fetch_rated_player_names
 from ringrift_cluster.cli.render.branch_rows import format_config_label, group_branches_under_parents
 from ringrift_cluster.cli.render.format import Quantity
 from ringrift_cluster.cli.render.intervals import format_margin_of_error
@@ -65,9 +65,9 @@ def _build_rating_table(client: Client, config: str, rows: Sequence[Ranking | Ge
     def get_player(row: Ranking | Generation) -> str:
         return row.participant if isinstance(row, Ranking) else row.model
 
-    names = fetch_player_names(client, ((config, get_player(row)) for row in rows))
+    names = fetch_rated_player_names(client, config, {get_player(row): row.generation for row in rows})
     cells: Cells = {
-        "player": lambda row: names[config, get_player(row)],
+        "player": lambda row: names[get_player(row)],
         "95%_CI": lambda row: format_margin_of_error(row.stderr),
         "W-D-L": lambda row: Quantity(f"{row.wins}-{row.draws}-{row.losses}"),
         "status": lambda row: row.status if row.anchored else f"{row.status} not comparable".strip(),
