@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from itertools import islice
+from itertools import count, islice
 from operator import attrgetter
 from typing import Any
 
@@ -20,6 +20,8 @@ from ringrift_cluster.protocol.base import ALL_ROWS, MAX_PAGE_SIZE
 MAX_LISTED = 10
 #: A readable name is looked up among this many of the newest jobs or work items.
 MAX_NAMED_IDS = 1_000
+#: The longest text that a node searches for.
+MAX_SEARCH_CHARS = 256
 
 
 def fetch_all_pages(read_page: Callable[[Any], Any], query_type: Callable[..., Any]) -> Iterator[Any]:
@@ -31,22 +33,38 @@ def fetch_all_pages(read_page: Callable[[Any], Any], query_type: Callable[..., A
         yield page
 
 
-def _fetch_all_resource_ids(client: Client, kind: str) -> Iterator[str]:
-    # Imported here because a command with an exact ID does not need these modules.
-    from ringrift_cluster.protocol import jobs, match_plans, player_tests, searches, ssh_tournaments, work
+def _search_ids(client: Client, kind: str, words: str) -> Iterator[str]:
+    """Yield the IDs of the jobs or work items whose text has all these words, newest first."""
+    from ringrift_cluster.protocol import tables
 
+    searches: dict[str, tuple[str, Any, Any, str]] = {
+        "item": ("/search/work", tables.WorkTable, tables.WorkSearch, "work_id"),
+        "job": ("/search/jobs", tables.JobTable, tables.JobSearch, "job"),
+    }
+    path, table_type, query_type, id_field = searches[kind]
+    for offset in count(0, MAX_PAGE_SIZE):
+        query = query_type(text=words[:MAX_SEARCH_CHARS], limit=MAX_PAGE_SIZE, offset=offset)
+        table = client.run(client.session.get(path, table_type, query))
+        yield from map(attrgetter(id_field), table.rows)
+        if offset + MAX_PAGE_SIZE >= table.total:
+            return
+
+
+def _fetch_candidate_ids(client: Client, kind: str, words: str = "") -> Iterator[str]:
+    """Yield at least the IDs that contain all these words. The node filters its largest tables."""
+    # Imported here because a command with an exact ID does not need these modules.
+    from ringrift_cluster.protocol import match_plans, player_tests, searches, ssh_tournaments
+
+    if kind in ("item", "job"):
+        yield from _search_ids(client, kind, words)
+        return
     endpoints: dict[str, tuple[Callable[[Any], Any], Callable[..., Any], str, str]] = {
-        "item": (client.work_list, work.WorkFilter, "items", "spec.work"),
-        "job": (client.jobs, lambda **page: jobs.JobFilter(ended=True, **page), "ended_jobs", "job"),
         "test": (client.tests, player_tests.PlayerTestFilter, "tests", "test_id"),
         "tournament": (client.tournaments, match_plans.PlanFilter, "tournaments", "tournament_id"),
         "ssh-tournament": (client.ssh_tournaments, ssh_tournaments.SshTournamentQuery, "runs", "run_id"),
         "search": (client.searches, searches.SearchFilter, "searches", "search_id"),
     }
     read_page, query_type, rows_field, id_field = endpoints[kind]
-    if kind == "job":
-        # A list with finished jobs has only the first page of the active jobs.
-        yield from (job.job for job in client.jobs(limit=ALL_ROWS).active_jobs)
     for page in fetch_all_pages(read_page, query_type):
         yield from map(attrgetter(id_field), getattr(page, rows_field))
 
@@ -54,7 +72,7 @@ def _fetch_all_resource_ids(client: Client, kind: str) -> Iterator[str]:
 def _fetch_ids_with_prefix(client: Client, kind: str, prefix: str) -> set[str]:
     if kind == "test":  # Tests never expire, so there can be too many to download.
         return {test.test_id for test in client.tests(id_prefix=prefix, limit=ALL_ROWS).tests}
-    return {name for name in _fetch_all_resource_ids(client, kind) if name.startswith(prefix)}
+    return {name for name in _fetch_candidate_ids(client, kind, prefix) if name.startswith(prefix)}
 
 
 def expand_id_prefix(client: Client, kind: str, prefix: str) -> str:
@@ -97,7 +115,7 @@ def expand_shortened_id(text: str, fetch_id_groups: Callable[[], Iterable[Iterab
 def _resolve_work_name(client: Client, text: str, kinds: Iterable[str]) -> str:
     """Return the ID of the only job or work item with a name such as `Training g4`. Return other text as it is."""
     for kind in kinds:
-        names = fetch_work_names(client, islice(_fetch_all_resource_ids(client, kind), MAX_NAMED_IDS))
+        names = fetch_work_names(client, islice(_fetch_candidate_ids(client, kind), MAX_NAMED_IDS))
         matches = [work_id for work_id, name in names.items() if text in (name.name, format_full_name(name))]
         if matches:
             return _choose_only_match(text, matches, advice="Specify the ID")
@@ -113,13 +131,14 @@ def expand_shortened_argument(client: Client, text: str, id_kind: str, name_kind
         return _resolve_work_name(client, text, kinds) if "item" in name_kinds.split() else text
 
     def fetch_id_groups() -> Iterator[Iterable[str]]:
+        words = text.replace("...", " ").replace(ELLIPSIS, " ")
         for kind in dict.fromkeys(f"{id_kind} {name_kinds}".split()):
             if kind in ("item", "job"):
                 # Commands such as `logs` accept both.
-                yield _fetch_all_resource_ids(client, kind)
-                yield _fetch_all_resource_ids(client, "job" if kind == "item" else "item")
+                yield _fetch_candidate_ids(client, kind, words)
+                yield _fetch_candidate_ids(client, "job" if kind == "item" else "item", words)
             elif kind == id_kind:
-                yield _fetch_all_resource_ids(client, kind)
+                yield _fetch_candidate_ids(client, kind, words)
             else:
                 yield (name if isinstance(name, str) else name.value for name in KINDS[kind](client, ""))
 
