@@ -27,7 +27,7 @@ from ringrift_cluster.relay.asgi_request import RELAYED_CALLER
 MAX_FILE_BYTES = 16 * 1024 * 1024
 #: A dead node becomes suspect only after a while. All attempts together must end before the client gives up.
 RESPONSE_WAIT_S, MAX_ASKED_NODES = 2.0, 3
-#: `losses` sends a request for each run, and only the first should wait for a node that does not respond.
+#: `losses` sends a request for each run, and only the first few should wait for a node that does not respond.
 SILENCE_MEMORY_S = 10.0
 
 

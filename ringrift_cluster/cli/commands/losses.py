@@ -17,6 +17,7 @@ from executors.tracking.recorder import derive_training_run_name, get_run_direct
 from executors.tracking.tensorboard import ScalarPoint
 from executors.types import Curve
 from ringrift_cluster.cli.commands.downloads import STDOUT, is_stream, open_download_destination
+from ringrift_cluster.cli.core.concurrent_reads import fetch_concurrently
 from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.core.default_config import OptionalConfig, choose_config
 from ringrift_cluster.cli.core.exit_codes import EXIT_NOT_FOUND, EXIT_USAGE, exit_code_for_error, fail
@@ -29,9 +30,10 @@ from ringrift_cluster.cli.render.table import Printable, Table, wrap_text
 from ringrift_cluster.client import Client, ClientError, NotFound, Unreachable
 from ringrift_cluster.client.destinations import write_via_draft_file
 from ringrift_cluster.client.existing_files import discard_draft_if_identical
-from ringrift_cluster.protocol.jobs import JobFilter, JobLosses
+from ringrift_cluster.protocol.jobs import JobLosses
+from ringrift_cluster.protocol.tables import JobRow, JobSearch, JobTable
 from statemachine.schema.artifacts import LOSS_CURVES
-from statemachine.schema.jobs import LIVE_JOB, Job
+from statemachine.schema.jobs import LIVE_JOB
 
 #: Number of points to fetch per loss curve: for the summary table, and for an export.
 SUMMARY_POINTS, EXPORT_POINTS = 2, 2000
@@ -89,8 +91,9 @@ def show_training_losses(
     if as_csv or out:
         _export_losses_as_csv(call, config, jobs, out or STDOUT)
     else:
+        reports = _fetch_reports(call, jobs, EXPORT_POINTS if tensorboard else SUMMARY_POINTS)
         call.emit(
-            [_fetch_training_losses(call.client, job, tensorboard) for job in jobs],
+            [_build_training_losses(job, reports[job], tensorboard) for job in jobs],
             lambda runs: _format_loss_report(config, runs, tensorboard),
         )
 
@@ -99,12 +102,10 @@ def _export_losses_as_csv(call: CliContext, config: str, jobs: list[_TrainingJob
     """Write each point, oldest run first. Exit with an error if curves that still exist cannot be read."""
     rows: list[list[str | float]] = [["run", "job", "loss", "step", "seconds", "value"]]
     errors: list[ClientError] = []
-    for job in reversed(jobs):
-        try:
-            report = _fetch_curves(call.client, job, EXPORT_POINTS)
-        except ClientError as error:
-            print_notice(f"the losses of {job.job} are omitted: {error}")
-            errors.append(error)
+    for job, report in reversed(_fetch_reports(call, jobs, EXPORT_POINTS).items()):
+        if isinstance(report, ClientError):
+            print_notice(f"the losses of {job.job} are omitted: {report}")
+            errors.append(report)
             continue
         for name, curve in report.losses.items():
             for step, seconds, value in zip(curve.steps, curve.seconds, curve.values, strict=True):
@@ -132,16 +133,18 @@ def _export_losses_as_csv(call: CliContext, config: str, jobs: list[_TrainingJob
 
 def _fetch_latest_training_jobs(client: Client, config: str, last: int) -> list[_TrainingJob]:
     """Return the latest job of each recent training run on each node that ran it."""
-    response = client.jobs(JobFilter(ended=True, work_type="training", config=config, limit=min(2 * last, 1000)))
-    jobs = sorted([*response.active_jobs, *response.ended_jobs], key=lambda job: -job.granted_at_ms)
-    latest_jobs = {(job.work, job.peer): job for job in reversed(jobs)}
-    items = list(dict.fromkeys(job.work for job in jobs))[:last]
+    # A search examines all jobs at once, whereas a list needs a request for each part of the table.
+    query = JobSearch(work_type="training", config=config, limit=2 * last)
+    table = client.run(client.session.get("/search/jobs", JobTable, query))
+    jobs = table.rows
+    latest_jobs = {(job.work_id, job.node): job for job in reversed(jobs)}
+    items = list(dict.fromkeys(job.work_id for job in jobs))[:last]
     listed_jobs = [
-        _TrainingJob(job.job, job.work, config, job.peer, _describe_job_state(job))
+        _TrainingJob(job.job, job.work_id, config, job.node, _describe_job_state(job))
         for job in jobs
-        if job.work in items and latest_jobs[job.work, job.peer] is job
+        if job.work_id in items and latest_jobs[job.work_id, job.node] is job
     ]
-    if len(items) < last and not response.next:
+    if len(items) < last and len(jobs) == table.total:
         # The curves of a retained model outlast its job.
         for file in client.artifacts(kind=LOSS_CURVES, config=config, limit=len(jobs) + last).artifacts:
             if file.job and file.name not in items and len(items) < last:
@@ -150,10 +153,24 @@ def _fetch_latest_training_jobs(client: Client, config: str, last: int) -> list[
     return listed_jobs
 
 
-def _describe_job_state(job: Job) -> str:
+def _describe_job_state(job: JobRow) -> str:
     if job.replaced:
         return "replaced"
-    return "runs" if job.actual in LIVE_JOB else str(job.actual)
+    return "runs" if job.status in LIVE_JOB else job.status
+
+
+def _fetch_reports(
+    call: CliContext, jobs: list[_TrainingJob], max_points: int
+) -> dict[_TrainingJob, JobLosses | ClientError]:
+    """Return the curves of each job, or the error that explains their absence."""
+
+    def fetch_report(client: Client, job: _TrainingJob) -> JobLosses | ClientError:
+        try:
+            return _fetch_curves(client, job, max_points)
+        except ClientError as error:
+            return error
+
+    return dict(zip(jobs, fetch_concurrently(call, fetch_report, jobs), strict=True))
 
 
 def _fetch_curves(client: Client, job: _TrainingJob, max_points: int) -> JobLosses:
@@ -169,11 +186,10 @@ def _fetch_curves(client: Client, job: _TrainingJob, max_points: int) -> JobLoss
         raise
 
 
-def _fetch_training_losses(client: Client, job: _TrainingJob, folder: Path | None) -> TrainingLosses:
-    try:
-        report = _fetch_curves(client, job, EXPORT_POINTS if folder else SUMMARY_POINTS)
-    except ClientError as error:
-        return TrainingLosses(job.work, job.peer, job.state, problem=str(error))
+def _build_training_losses(job: _TrainingJob, report: JobLosses | ClientError, folder: Path | None) -> TrainingLosses:
+    """Summarize a job's curves, and export them if there is a folder."""
+    if isinstance(report, ClientError):
+        return TrainingLosses(job.work, job.peer, job.state, problem=str(report))
     curves = {name: curve for name, curve in report.losses.items() if curve.steps}
     if not curves:
         return TrainingLosses(report.run, job.peer, job.state, problem=NO_LOSSES)
