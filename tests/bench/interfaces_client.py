@@ -19,7 +19,7 @@ def main() -> None:
         start_s, problem = time.monotonic(), ""
         try:
             with Client(url) as client:
-                result = eval(f"client.{call}", {"client": client, "Path": Path})  # noqa: S307 - a row of the benchmark
+                result = eval(f"client.{call}", {"client": client, "Path": Path})
                 if isinstance(result, Iterator):
                     list(result)
         except Exception as error:  # noqa: BLE001 - the table reports the error

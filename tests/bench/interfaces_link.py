@@ -21,7 +21,6 @@ class Traffic:
 
     #: The longest chain of connection setups and requests in which each one began after the previous one had ended.
     round_trips: int = 0
-    requests: int = 0
     chunks: list[bytes] = field(default_factory=list)
     #: The times of `time.monotonic` at which the operation first connected, and at which the link last delivered data.
     connected_at_s: float = 0.0
@@ -128,7 +127,6 @@ class Link:
         """Count a request at its first chunk. HTTP/1.1 sends the next request only after a response."""
         if connection.awaits_response:
             return
-        self.traffic.requests += 1
         connection.depth = max(connection.depth if connection.is_new else 0, self.traffic.round_trips) + 1
         connection.is_new, connection.awaits_response = False, True
 

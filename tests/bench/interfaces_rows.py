@@ -120,9 +120,8 @@ COMMANDS = [
     "artifacts status",
     "artifacts sync",
     "artifacts orphans --node v1",
-    "artifacts register --dry-run",
     "artifacts purge --node v1 --dry-run",
-    "state dump --table models",
+    "state dump --table models --json",
 ]
 
 #: Maps each reason to the commands that it excludes. A group stands for all its commands that have no row.
@@ -130,6 +129,7 @@ UNTIMED_COMMANDS = {
     "runs until it is stopped, or waits for a person": "train, demo, serve, games play",
     "sends no request": "init, projects schema, cluster restore, cluster certs, cluster raft, cluster examples",
     "needs SSH or a provider": "fleet, tournament ssh",
+    "waits for each machine, and the simulated machines do not respond": "artifacts register",
     "needs the built-in learner": "configs create, models export",
     "needs a GPU, a bucket, several voters or tokens": (
         "nodes gpus, artifacts claim-bucket, cluster voters, cluster tokens, nodes join-command"

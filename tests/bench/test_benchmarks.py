@@ -10,7 +10,9 @@ import sys
 import tempfile
 from pathlib import Path
 
+import httpx
 import pytest
+from starlette.responses import PlainTextResponse
 
 from tests.bench import (
     cluster,
@@ -18,6 +20,8 @@ from tests.bench import (
     feed,
     gpu_feed_openspiel,
     heartbeats,
+    interfaces,
+    interfaces_rows,
     job_cache,
     large_files,
     project_packages,
@@ -27,7 +31,9 @@ from tests.bench import (
 )
 from tests.bench.gpu_feed_job import Event
 from tests.bench.gpu_feed_replay import SimulatedGpu, replay_shared_job
+from tests.bench.interfaces_link import open_link
 from tests.bench.results import Results
+from tests.support.http_server import serve_app
 from tests.support.wheels import configure_air_gapped_machine, write_wheel
 
 
@@ -43,6 +49,32 @@ def test_table_compares_results_and_lists_missing_measurements() -> None:
     assert "| in process, one client, p50 | 2.00 ms | 1.00 ms | 2.00 x |" in table
     assert not any("cycles" in line for line in table)
     assert table[-1] == "Not measured: PostgreSQL is not installed"
+
+
+def test_every_interface_is_timed_or_has_a_reason() -> None:
+    assert interfaces_rows.find_unlisted_interfaces() == [], "add them to tests/bench/interfaces_rows.py"
+    assert "#nodes" in interfaces_rows.list_view_addresses()
+
+
+def test_the_link_counts_the_connection_and_each_sequential_request() -> None:
+    with (
+        serve_app(PlainTextResponse("x" * 100_000)) as url,
+        open_link(httpx.URL(url).port, round_trip_s=0) as link,
+        httpx.Client(trust_env=False) as http,
+    ):
+        assert [len(http.get(link.url).text) for _ in range(3)] == [100_000] * 3
+        assert link.traffic.round_trips == 4
+        assert link.traffic.count_compressed_bytes() < 300_000 < link.traffic.count_bytes()
+        link.start_counting()
+        http.get(link.url)
+        assert link.traffic.round_trips == 1
+
+
+@pytest.mark.cluster
+@pytest.mark.long("test-benchmarks")
+def test_every_command_and_client_read_of_the_interfaces_benchmark_succeeds() -> None:
+    results = interfaces.main(["--clusters", "small", "--delays-ms", "0", "--rows", "^(?!dashboard )"])
+    assert [result for result in results if result.measurements[0].problem] == []
 
 
 def test_the_replay_of_search_processes_is_limited_by_the_slowest_resource() -> None:
@@ -128,6 +160,7 @@ def test_the_cost_of_a_write_is_compared_with_the_release(capsys: pytest.Capture
         "tests.bench.api_requests",
         "tests.bench.short_jobs --rounds 1 --jobs 10 --runs 1 --seconds 0.5",
         "tests.bench.aged_state",
+        "tests.bench.transfers_and_listings --rounds 1 --remote-files 3 --files 20 --log-mb 1 --jobs 200",
         "tests.bench.aged_state --workload project --machines 10 --days 1 --followers 1",
     ],
 )
