@@ -1,4 +1,4 @@
-"""Measures the size of the dashboard's first load, and the load that open dashboards put on an idle voter.
+"""Measures the load that open dashboards put on an idle voter.
 
     python -m tests.bench.dashboard [--machines 500] [--pages 50] [--seconds 120] [--view strength]
 
@@ -40,7 +40,6 @@ HEARTBEAT_INTERVAL_S = 10
 class Request(NamedTuple):
     at_s: float
     path: str
-    transferred_bytes: int
 
     @property
     def is_static(self) -> bool:
@@ -68,12 +67,9 @@ def send_heartbeats(voter: NodeProcess, names: list[str], finished: threading.Ev
 def recorded_requests(browser: webdriver.Chrome) -> list[Request]:
     entries = browser.execute_script(
         "return [...performance.getEntriesByType('navigation'), ...performance.getEntriesByType('resource')]"
-        ".map((entry) => [entry.startTime / 1000, entry.name, entry.transferSize])"
+        ".map((entry) => [entry.startTime / 1000, entry.name])"
     )
-    return [
-        Request(at_s, urlsplit(url)._replace(scheme="", netloc="", fragment="").geturl(), size)
-        for at_s, url, size in entries
-    ]
+    return [Request(at_s, urlsplit(url)._replace(scheme="", netloc="", fragment="").geturl()) for at_s, url in entries]
 
 
 async def replay(url: str, requests: list[Request], pages: int, seconds: float) -> Counter[int]:
@@ -113,7 +109,6 @@ def main() -> None:
             httpx.post(f"{voter.url}/admin/pause", json={"paused": True}, trust_env=False).raise_for_status()
             browser.get(f"{voter.url}/#{options.view}")
             wait_until(lambda: browser.find_elements("css selector", "#foot a"), "the first load", 120)
-            first_load = recorded_requests(browser)
             # The browser stays open in both periods, so its own requests do not affect the difference.
             idle = cpu_percent(cluster, options.seconds)[voter.name]
             requests = [request for request in recorded_requests(browser) if not request.is_static]
@@ -124,10 +119,6 @@ def main() -> None:
             finished.set()
             cluster.stop()
     print(f"{status['alive_peers']} live nodes, jobs: {status['jobs']}")
-    print(f"first load: {sum(request.transferred_bytes for request in first_load) / 1000:.0f} KB,", end=" ")
-    print(
-        f"of which files: {sum(request.transferred_bytes for request in first_load if request.is_static) / 1000:.0f} KB"
-    )
     print(f"one dashboard: {len(requests) / options.seconds:.2f} requests per second,", end=" ")
     print(dict(Counter(request.path.partition("?")[0] for request in requests)))
     print(f"{options.pages} dashboards: responses by status {dict(statuses)}")
