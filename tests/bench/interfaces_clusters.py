@@ -19,7 +19,7 @@ import msgspec
 from msgspec.structs import replace
 
 from statemachine.commands.peers import DrainPeer
-from statemachine.schema import TABLES
+from statemachine.schema.tables import TABLES
 from tests.bench.aged_history import add_history
 from tests.bench.aged_nodes import RATINGS, TIMEOUT_S, create_cluster, report_results, start_nodes
 from tests.bench.aged_sample import GENERATIONS_PER_DAY, Tables, simulate_sample

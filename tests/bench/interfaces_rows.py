@@ -75,6 +75,7 @@ COMMANDS = [
     f"* {_ADD_WORK}; work cancel {{new}}",
     f"{_ADD_WORK}; * work cancel {{new}}",
     f"{_ADD_WORK}; work cancel {{new}}; * work retry {{new}}; work cancel {{new}}",
+    "work wait --type initial",
     "templates list",
     "templates show project-selfplay",
     "tests list",
@@ -155,6 +156,7 @@ CLIENT_ARGUMENTS = {
     "download_games": "Path('{folder}/{new}'), config='{trained}'",
     "download_output": "'{games}', Path('{folder}/{new}')",
     "download_outputs": "'{work}', Path('{folder}/{new}')",
+    "download_outputs_of_type": "'initial', Path('{folder}/{new}')",
     "dump": "'models'",
     "events": "last=100",
     "game": "'{games}'",
@@ -177,15 +179,17 @@ CLIENT_ARGUMENTS = {
     "test_choices": "'{config}'",
     "test_wait": "'{gating}'",
     "wait_for_command": "'command'",
+    "wait_for_work": "'initial'",
     "why": "'waiting-item'",
     "work": "'{work}'",
+    "work_progress": "'initial'",
 }
 
 #: The generated methods of `WriteOperations` are writes too.
 UNTIMED_METHODS = {
     "needs SSH": "ssh_tournament_status",
     "is a write": (
-        "abtest_result, abtest_start, add_games, add_version, add_voter, branch_start, change_machines, "
+        "abtest_result, abtest_start, add_games, add_sweep, add_version, add_voter, branch_start, change_machines, "
         "change_setting, claim_bucket, config_create, config_resume, config_set, drain, gauntlet_run, pin_model, "
         "population_start, purge_orphans, register_orphans, remove_artifacts, remove_games, remove_node_games, "
         "remove_voter, reproduce, restart, run_command, search_report, search_start, send, shutdown, "
