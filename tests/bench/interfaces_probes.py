@@ -7,7 +7,7 @@ import sys
 import time
 import uuid
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack
 from functools import cached_property
 from pathlib import Path
 from typing import NamedTuple
@@ -41,18 +41,19 @@ class Probe:
         self._site, self._link, self._stack = site, link, stack
 
     def measure_command(self, row: str) -> Measurement:
+        problems = []
         for line in self._fill_in(row).split("; "):
             arguments = line.lstrip("*! ").split()
             if line.startswith("*") or "; " not in row:
                 traffic, start_s = self._link.start_counting(), time.monotonic()
                 run = run_on_terminal(self._site.build_command(self._link.url, *arguments))
-                problem = run.tail if run.exit_code and not line.startswith("!") else ""
                 setup_s = max(traffic.connected_at_s - start_s, 0) + self._link.round_trip_s
-                measurement = self._build_measurement(run.seconds, traffic, problem, setup_s)
-                continue
-            with suppress(*([RuntimeError] if line.startswith("!") else [])):
-                self._site.run_command(*arguments)
-        return measurement
+                measurement = self._build_measurement(run.seconds, traffic, "", setup_s)
+            else:
+                run = run_on_terminal(self._site.build_command(self._site.voter_url, *arguments))
+            if run.exit_code and not line.startswith("!"):
+                problems.append(run.tail)
+        return measurement._replace(problem="; ".join(problems))
 
     def measure_client_call(self, call: str) -> Measurement:
         requests, results = self._client_process.stdin, self._client_process.stdout

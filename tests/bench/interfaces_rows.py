@@ -18,7 +18,7 @@ from ringrift_cluster.client import Client
 from ringrift_cluster.client.operations.writes import WriteOperations
 
 _ADD_WORK = "work add waiting --id {new} --force"
-_START_TEST = "tests start {trained} g1 g2 --id {new}"
+_START_TEST = "tests start {trained} g1 g2 --games 10000 --fixed --id {new}"
 _START_TOURNAMENT = "tournament start {trained} g1 g2 g3 --games 10000 --id {new}"
 _START_SEARCH = "search start --space x=0..1 --id {new}"
 _FAIL_JOB = "! run --id {new} -- false"
