@@ -109,7 +109,9 @@ def finish_lines_of_ended_job(txn: Txn, job: Job, error_class: str, reason: str)
         return
     if not error_class and lines[0].status is not WorkStatus.RUNNING:
         raise Refused(Code.INVALID, f"the shared job {job.job!r} has not reported its last line; report it first")
-    return_lines_to_queue(txn, lines[1:])
+    # Any line of a lost job may have brought down the machine, so all of them must run alone from now on.
+    ended_lines = lines if error_class == "lost" and job.started_at_ms else lines[:1]
+    return_lines_to_queue(txn, lines[len(ended_lines) :])
     assert item.shares
     start_ms = ended_job.started_at_ms and min(ended_job.started_at_ms + item.shares.ended_ms, ended_job.finished_at_ms)
     run = replace(
@@ -117,7 +119,8 @@ def finish_lines_of_ended_job(txn: Txn, job: Job, error_class: str, reason: str)
         granted_at_ms=start_ms or ended_job.granted_at_ms,
         started_at_ms=start_ms,
     )
-    _finish_line(txn, lines[0], run, error_class, reason, was_stop_requested=job.desired is Desired.STOP)
+    for line in ended_lines:
+        _finish_line(txn, line, run, error_class, reason, was_stop_requested=job.desired is Desired.STOP)
 
 
 def _build_run(job: Job, *, has_own_logs: bool) -> Job:

@@ -226,13 +226,14 @@ def test_the_success_of_a_shared_job_clears_no_failure(cluster):
 
 
 @pytest.mark.parametrize("loss", [join_node("a", incarnation=2, boot="boot2"), LeavePeer("a", 1)])
-def test_after_a_loss_the_unreported_lines_return_and_the_first_runs_alone(cluster, shared, loss: Step):
+def test_after_a_loss_the_unreported_lines_return_and_run_alone(cluster, shared, loss: Step):
     cluster.apply_steps(report_lines(shared, end_line(1)))
     cluster.advance_time(cluster.state.timing.suspect_after_ms + 2_000, "b").apply_steps(loss)
     assert list_statuses(cluster) == ["completed", "pending", "pending", "pending"]
     assert cluster.state.work["grid-2"].attempts == 0
     cluster.assert_refused(place_lines(2, 3, peer="b"), Code.INELIGIBLE, "grid-2")
-    cluster.apply_steps(assign_work("grid-2", "b"), place_lines(3, 4, peer="b"))
+    cluster.assert_refused(place_lines(3, 4, peer="b"), Code.INELIGIBLE, "grid-3")
+    cluster.apply_steps(assign_work("grid-2", "b"))
 
 
 def test_a_job_whose_lease_has_expired_cannot_report_its_lines(cluster, shared):
