@@ -19,6 +19,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import select
 import signal
 import sys
@@ -44,6 +45,8 @@ _IGNORED_SIGNALS = (signal.SIGPIPE, signal.SIGXFSZ)
 #: The signals that a whole process group can receive. They are meant for the line.
 _GROUP_SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGQUIT, signal.SIGUSR1, signal.SIGUSR2)
 _FIRST_SIGNAL_EXIT_CODE = 129
+#: Words that Bash would pass on unchanged. The excluded names are also programs, which differ from Bash's own.
+_PLAIN_COMMAND = re.compile(r"(?!(?:echo|kill|printf|pwd|test|time)\b)[\w./-]+(?: +[\w./,:@%+=-]+)*", re.ASCII)
 
 
 def choose_log_path(directory: str, stream: str) -> str:
@@ -59,7 +62,7 @@ class LineRunner:
         self._job_dir, self._out, self._cwd = job_dir, f"{job_dir}/out", os.getcwd()  # noqa: PTH109
         self._shell = shell
         self._deadline_s = time.monotonic() + window_s
-        self._environment = _read_original_environment()
+        self._environment = _read_original_environment() | {b"PWD": os.fsencode(self._cwd)}
         self._journal = os.open(f"{job_dir}/{JOURNAL_FILE}", os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o644)
         self._readers, self._writers = zip(*(os.pipe() for _ in STREAMS), strict=True)
         self._buffers = [bytearray() for _ in STREAMS]
@@ -80,10 +83,7 @@ class LineRunner:
         """Run a line and record its outcome. Does not return if the line becomes the last one."""
         self._exit_if_signaled()
         start_s = time.monotonic()
-        actions = [(os.POSIX_SPAWN_DUP2, writer, target) for target, writer in enumerate(self._writers, 1)]
-        argv = [*self._shell, text]
-        pid = os.posix_spawnp(argv[0], argv, self._environment, file_actions=actions, setsigdef=_IGNORED_SIGNALS)
-        exit_code = None
+        pid, exit_code = self._start_line(text), None
         while exit_code is None and self._may_continue():
             self._read_output(max(self._deadline_s - time.monotonic(), 0))
             exit_code = _reap_line(pid, os.WNOHANG)
@@ -93,6 +93,19 @@ class LineRunner:
             pass
         self._move_results(f"{self._job_dir}/{RESULTS_DIR}/{name}")
         os.write(self._journal, f"{exit_code} {round(1000 * (time.monotonic() - start_s))}\n".encode())
+
+    def _start_line(self, text: str) -> int:
+        """Start a plain command directly, as make does, because starting Bash takes longer than many commands."""
+        if _PLAIN_COMMAND.fullmatch(text):
+            try:
+                return self._spawn(text.split())
+            except OSError:
+                pass  # Bash runs a builtin or a script without a shebang line, and explains any other error.
+        return self._spawn([*self._shell, text])
+
+    def _spawn(self, argv: list[str]) -> int:
+        actions = [(os.POSIX_SPAWN_DUP2, writer, target) for target, writer in enumerate(self._writers, 1)]
+        return os.posix_spawnp(argv[0], argv, self._environment, file_actions=actions, setsigdef=_IGNORED_SIGNALS)
 
     def run_last_line(self, text: str) -> NoReturn:
         os.write(self._journal, f"{LAST_LINE_MARK}\n".encode())
@@ -119,7 +132,8 @@ class LineRunner:
         return bool(events)
 
     def _move_results(self, directory: str) -> None:
-        os.makedirs(self._out, exist_ok=True)  # noqa: PTH103 - the line may have deleted its directory
+        if not os.path.isdir(self._out):  # noqa: PTH112
+            os.mkdir(self._out)  # The line has deleted its directory.
         if any(self._buffers) or os.listdir(self._out):
             os.rename(self._out, directory)
             os.mkdir(self._out)

@@ -7,7 +7,6 @@ leader without slots serves 50 simulated workers, which send heartbeats and comp
 from __future__ import annotations
 
 import argparse
-import compileall
 import statistics
 import subprocess
 import threading
@@ -16,7 +15,6 @@ from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
-from itertools import product
 from pathlib import Path
 
 import httpx
@@ -35,7 +33,6 @@ from tests.bench.results import machine
 from tests.support.node_processes import NodeProcess, TestCluster
 from tests.support.waiting import wait_until
 
-PACKAGES = ("ringrift_cluster", "executors", "statemachine")
 SLOT_COUNTS = (2, 8)
 WORKER_COUNT = 50
 WORKER_JOB_S, WORKER_HEARTBEAT_S = 2.0, 1.0
@@ -202,8 +199,8 @@ def main(arguments: Sequence[str] | None = None) -> dict[str, list[float]]:
     samples: defaultdict[str, defaultdict[Release, list[float]]] = defaultdict(lambda: defaultdict(list))
     with unpack_baseline("0.8.0") as baseline:
         releases = (baseline, CURRENT)
-        for release, package in product(releases, PACKAGES):
-            compileall.compile_dir(release.tree / package, quiet=2)  # An installation has its bytecode too.
+        for release in releases:
+            release.compile_modules()
         for release in alternate(releases, options.rounds):
             for case, value in measure_release(release, options).items():
                 samples[case][release].append(value)

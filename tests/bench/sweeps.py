@@ -1,14 +1,14 @@
 """Compares sweeps with HyperQueue and xargs: python -m tests.bench.sweeps [--lines 10000] [--rounds 3]
 
 Each system gets one slot per core. Our time runs from the start of `work add` to the end of `work wait`, on one node
-that syncs its Raft log. HyperQueue's time runs from the submission to the end of the wait in its Python API, with its
-default of one stdout and one stderr file per task, and without a journal. Install it with the extra `bench`.
+that syncs its Raft log. HyperQueue's time runs from the submission to the end of the wait in its Python API, without
+a journal. By default, it writes a stdout and a stderr file per task; a second row discards the output instead. Install
+it with the extra `bench`.
 """
 
 from __future__ import annotations
 
 import argparse
-import compileall
 import os
 import statistics
 import subprocess
@@ -16,11 +16,12 @@ import sys
 import tempfile
 import time
 from collections import defaultdict
+from functools import partial
 from pathlib import Path
 
 from tests.bench.releases import CURRENT, alternate
 from tests.bench.results import machine
-from tests.bench.short_jobs import PACKAGES, run_single_node
+from tests.bench.short_jobs import run_single_node
 
 SLOTS = len(os.sched_getaffinity(0))
 #: Each line's command, with its number. HyperQueue gets a shell only for the line that needs one.
@@ -34,9 +35,10 @@ from hyperqueue.cluster import WorkerConfig
 
 with LocalCluster(str(Path("server").absolute()), WorkerConfig(cores=int(sys.argv[1]))) as cluster:
     client = cluster.client()
+    streams = {} if sys.argv[2] == "files" else {"stdout": None, "stderr": None}
     start_s, job = time.perf_counter(), Job()
     for line in Path("lines").read_text().splitlines():
-        job.program(["bash", "-c", line] if "|" in line else line.split())
+        job.program(["bash", "-c", line] if "|" in line else line.split(), **streams)
     assert client.wait_for_jobs([client.submit(job)])
     print(time.perf_counter() - start_s)
 """
@@ -54,11 +56,11 @@ def time_sweep(directory: Path) -> dict[str, float]:
         return {"ringrift": run_s, "work get": time_command("get", "--type", "s", "--out", f"{directory}/results")}
 
 
-def time_hyperqueue(directory: Path) -> dict[str, float]:
-    command = [os.environ.get("HYPERQUEUE_PYTHON", sys.executable), "-c", HYPERQUEUE_PROGRAM, str(SLOTS)]
+def time_hyperqueue(logs: str, directory: Path) -> dict[str, float]:
+    command = [os.environ.get("HYPERQUEUE_PYTHON", sys.executable), "-c", HYPERQUEUE_PROGRAM, str(SLOTS), logs]
     (directory / "server").mkdir()
     output = subprocess.run(command, cwd=directory, check=True, capture_output=True, text=True).stdout
-    return {"HyperQueue": float(output.split()[-1])}
+    return {f"HyperQueue, {logs}": float(output.split()[-1])}
 
 
 def time_xargs(directory: Path) -> dict[str, float]:
@@ -73,19 +75,19 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--workload", choices=WORKLOADS, action="append")
     options = parser.parse_args()
-    for package in PACKAGES:
-        compileall.compile_dir(CURRENT.tree / package, quiet=1)
+    CURRENT.compile_modules()
     print(machine(), "\nLines per second: the median, and each round", flush=True)
+    systems = time_sweep, partial(time_hyperqueue, "files"), partial(time_hyperqueue, "no logs"), time_xargs
     for name in options.workload or WORKLOADS:
         text = "".join(f"{WORKLOADS[name].replace('{}', str(number))}\n" for number in range(options.lines))
         rates = defaultdict(list)
-        for time_system in alternate((time_sweep, time_hyperqueue, time_xargs), options.rounds):
+        for time_system in alternate(systems, options.rounds):
             with tempfile.TemporaryDirectory(prefix="bench-") as directory:
                 Path(directory, "lines").write_text(text)
                 for system, duration_s in time_system(Path(directory)).items():
                     rates[system].append(round(options.lines / duration_s))
         for system, values in rates.items():
-            print(f"{name:20} {system:16} {statistics.median(values):8,.0f} {values}", flush=True)
+            print(f"{name:20} {system:20} {statistics.median(values):8,.0f} {values}", flush=True)
 
 
 if __name__ == "__main__":
