@@ -74,20 +74,11 @@ def become_subreaper() -> None:
     if sys.platform != "linux":
         return
     try:
-        _call_prctl(PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
+        import ctypes  # Imported lazily, because the import takes 1 to 2 ms.
+
+        ctypes.CDLL(None).prctl(PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
     except (ImportError, OSError, AttributeError):
         pass  # ctypes or prctl is unavailable. Orphans can still be found by their environment.
-
-
-def _call_prctl(*arguments: int) -> None:
-    """Use the core of `ctypes`, whose own import takes several milliseconds, unless this Python has another core."""
-    core = __import__("_ctypes")
-    try:
-        core.call_function(core.dlsym(core.dlopen(None), "prctl"), arguments)
-    except (AttributeError, TypeError):
-        import ctypes
-
-        ctypes.CDLL(None).prctl(*arguments)
 
 
 def list_child_pids() -> list[int]:

@@ -8,14 +8,9 @@ The shim imports this module, so its rules apply here too.
 
 from __future__ import annotations
 
+import json
 import os
 import sys
-
-TYPE_CHECKING = False
-if TYPE_CHECKING or __package__:
-    from executors.process import shim_json
-else:
-    import shim_json
 
 #: This file exists in a job directory whose inputs include links. It is a JSON list of their relative paths.
 LINKED_INPUTS_FILE = "linked-inputs"
@@ -35,7 +30,7 @@ def protect_linked_inputs(job_dir: str) -> None:
     list_path = f"{job_dir}/{LINKED_INPUTS_FILE}"
     if sys.platform == "linux" and os.geteuid() == 0 and os.access(list_path, os.F_OK):
         with open(list_path, encoding="utf-8") as file:
-            paths = [f"{job_dir}/{path}" for path in shim_json.decode(file.read())]
+            paths = [f"{job_dir}/{path}" for path in json.load(file)]
         if not mount_files_read_only(paths):
             enforce_file_modes_for_root()
 

@@ -8,6 +8,7 @@ The shim imports this module, so its rules apply here too.
 
 from __future__ import annotations
 
+import json
 import os
 
 TYPE_CHECKING = False
@@ -15,10 +16,9 @@ if TYPE_CHECKING:
     from typing import Any
 
 if TYPE_CHECKING or __package__:
-    from executors.process import oom_kills, shim_json
+    from executors.process import oom_kills
 else:
     import oom_kills
-    import shim_json
 
 SAMPLE_FILE = "memory.json"
 MACHINE_MEMORY = "/proc/meminfo"
@@ -66,7 +66,7 @@ class MemorySampler:
         try:
             descriptor = os.open(self._path, os.O_WRONLY | os.O_CREAT | os.O_NONBLOCK, 0o600)
             try:
-                os.write(descriptor, shim_json.encode(sample).encode().ljust(SAMPLE_BYTES))
+                os.write(descriptor, json.dumps(sample).encode().ljust(SAMPLE_BYTES))
             finally:
                 os.close(descriptor)
         except OSError:

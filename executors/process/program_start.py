@@ -9,6 +9,7 @@ The shim imports this module, so its rules apply here too.
 from __future__ import annotations
 
 import errno
+import json
 import os
 import signal
 import sys
@@ -18,12 +19,11 @@ if TYPE_CHECKING:
     from typing import Any
 
 if TYPE_CHECKING or __package__:
-    from executors.process import job_output, linked_inputs, oom_kills, shim_json, short_tmpdir, stop_signals
+    from executors.process import job_output, linked_inputs, oom_kills, short_tmpdir, stop_signals
 else:
     import job_output
     import linked_inputs
     import oom_kills
-    import shim_json
     import short_tmpdir
     import stop_signals
 
@@ -55,30 +55,12 @@ def exec_program(order: dict[str, Any], argv: list[str]) -> None:
         linked_inputs.protect_linked_inputs(job_dir)
     os.chdir(order["cwd"])
     require_shebang_interpreter(argv[0], order["env"])
-    env = {**order["env"], **shim_json.decode(os.environ.get(SECRETS, "{}"))}
+    env = {**order["env"], **json.loads(os.environ.get(SECRETS, "{}"))}
     if "grace_s" in order:
         env = stop_signals.add_torchrun_variables(env, order["grace_s"], order.get("stop_target", "group"))
     if "RINGRIFT_JOB_ID" in env:  # The installers in a project's build would take the plugin for an installed package.
         env = add_torch_plugin(env)
-    exec_first_working_path(argv, env)
-
-
-def list_program_paths(program: str, env: dict[str, str]) -> list[str]:
-    """Return the paths at which a program is searched. `os.get_exec_path` would import `warnings`, which is slow."""
-    folders = [""] if "/" in program else env.get("PATH", os.defpath).split(os.pathsep)
-    return [os.path.join(folder, program) for folder in folders]  # noqa: PTH118
-
-
-def exec_first_working_path(argv: list[str], env: dict[str, str]) -> None:
-    """Like `os.execvpe`, which would call `os.get_exec_path`."""
-    errors = []
-    for path in list_program_paths(argv[0], env):
-        try:
-            os.execve(path, argv, env)  # noqa: S606
-        except OSError as error:
-            errors.append(error)
-    # The error of a file that exists explains more than the absence of the others.
-    raise next((error for error in errors if error.errno not in (errno.ENOENT, errno.ENOTDIR)), errors[-1])
+    os.execvpe(argv[0], argv, env)  # noqa: S606
 
 
 def add_torch_plugin(env: dict[str, str]) -> dict[str, str]:
@@ -102,7 +84,8 @@ def require_shebang_interpreter(program: str, env: dict[str, str]) -> None:
 
     The kernel's error for this case is "No such file or directory", which wrongly suggests that the script is missing.
     """
-    path = next((path for path in list_program_paths(program, env) if os.access(path, os.X_OK)), "")
+    folders = [""] if "/" in program else [f"{folder}/" for folder in os.get_exec_path(env)]
+    path = next((folder + program for folder in folders if os.access(folder + program, os.X_OK)), "")
     try:
         with open(path, "rb") as file:
             line = file.readline(256)

@@ -32,6 +32,7 @@ modules are also uploaded to SSH hosts, so they must run on Python 3.8.
 
 from __future__ import annotations
 
+import json
 import os
 import signal
 import sys
@@ -51,7 +52,6 @@ if TYPE_CHECKING or __package__:
         oom_kills,
         program_start,
         shim_files,
-        shim_json,
         shim_watchdog,
         short_tmpdir,
         stop_signals,
@@ -65,7 +65,6 @@ else:
     import oom_kills
     import program_start
     import shim_files
-    import shim_json
     import shim_watchdog
     import short_tmpdir
     import stop_signals
@@ -263,7 +262,7 @@ def main(job_dir: str) -> int:
     else:
         ticks = (job_processes.read_proc_stat(pid) or ("", 0))[1]
         pids = {"pid": pid, "pgid": pid, "ticks": ticks}
-        shim_files.write_atomically(f"{job_dir}/pids.json", shim_json.encode(pids))
+        shim_files.write_atomically(f"{job_dir}/pids.json", json.dumps(pids))
         cleanup = ExitCleanup(order, job_dir, reader, guard, output)
         status, cause = supervise_job_process(order, job_dir, pid, reader, guard, output, tmpdir, sampler, cleanup)
         record["oom_kills"] = max(oom_kills.read_oom_kill_count() - earlier_oom_kills, 0)

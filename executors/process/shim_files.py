@@ -9,16 +9,13 @@ The shim imports this module, so its rules apply here too. The docstring of `shi
 from __future__ import annotations
 
 import errno
+import json
 import os
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
 
-if TYPE_CHECKING or __package__:
-    from executors.process import shim_json
-else:
-    import shim_json
 
 SHIM_KILLED_FILE = "shim-killed"
 RESERVED_EXIT_FILE, RESERVED_EXIT_BYTES = "exit.json.reserved", 4096
@@ -57,7 +54,7 @@ def overwrite_file(path: str, text: str) -> None:
 
 def write_exit_record(job_dir: str, record: dict[str, Any]) -> None:
     """Write exit.json atomically, through a file that was reserved before the job could fill the disk."""
-    path, text = f"{job_dir}/exit.json", shim_json.encode(record)
+    path, text = f"{job_dir}/exit.json", json.dumps(record)
     reserved_path = f"{job_dir}/{RESERVED_EXIT_FILE}"
     try:
         overwrite_file(reserved_path, text)
@@ -80,7 +77,7 @@ def read_json_record(path: str) -> dict[str, Any] | None:
     """Return the JSON object that `write_atomically` wrote to a file, or None if it is missing or invalid."""
     try:
         with open(path, encoding="utf-8") as file:
-            value = shim_json.decode(file.read(1 << 20))
+            value = json.loads(file.read(1 << 20))
     except (OSError, ValueError, RecursionError):
         return None
     return value if isinstance(value, dict) else None

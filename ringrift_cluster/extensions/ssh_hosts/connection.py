@@ -50,7 +50,6 @@ from executors.process import (
     run_shim,
     shim,
     shim_files,
-    shim_json,
     shim_watchdog,
     short_tmpdir,
     stop_signals,
@@ -246,7 +245,7 @@ def read_module_sources_for_host() -> Mapping[str, str]:
     modules += [linked_inputs, verified_marks, working_copies]
     modules += [checkpoint_recovery, publishing, direct_log, log_excerpt]
     modules += [durable_files, job_cache, oom_kills, paced_writes, short_tmpdir, stop_signals]
-    modules += [boot_clock, job_processes, program_start, run_shim, shim_files, shim_json, shim_watchdog]
+    modules += [boot_clock, job_processes, program_start, run_shim, shim_files, shim_watchdog]
     files = {module.__name__.replace(".", "/") + ".py": Path(str(module.__file__)) for module in modules}
     folder = Path(str(remote.__file__)).parent
     files |= {f"ringrift_cluster/extensions/ssh_hosts/remote/{file.name}": file for file in folder.glob("*.py")}
