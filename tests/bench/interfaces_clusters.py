@@ -33,6 +33,7 @@ MACHINES, DAYS = 40, 90
 TRAINED_CONFIG = "connect-four"
 #: `losses` and the dashboard show 10 training runs. The controllers of the aged cluster pause longer between passes.
 SMALL_GENERATIONS, AGED_GENERATIONS = 10, 3
+SWEEP_LINES = 100
 #: The sizes with which a generation of the starter project takes about a second.
 QUICK_SIZES = {"games_per_job = 200": 4, "ahead_games = 800": 4, "games_between = 400": 4, "window_games = 2000": 8}
 
@@ -97,6 +98,7 @@ def run_site(release: Release, tables: Tables | None, gateway_count: int) -> Ite
             has_ended = threading.Event()
             stack.callback(has_ended.set)
             threading.Thread(target=report_results, args=(voter, tables, has_ended), daemon=True).start()
+        (folder / "lines").write_text("".join(f"expr {number}\n" for number in range(1, SWEEP_LINES + 1)))
         site = Site(release, voter.url, [node.port for node in gateways], {"folder": str(folder)})
         _train_project(site, voter, folder / "project", SMALL_GENERATIONS if tables is None else AGED_GENERATIONS)
         site.names.update(_create_records(site, voter, TRAINED_CONFIG if tables is None else KEY))

@@ -76,6 +76,8 @@ COMMANDS = [
     f"{_ADD_WORK}; * work cancel {{new}}",
     f"{_ADD_WORK}; work cancel {{new}}; * work retry {{new}}; work cancel {{new}}",
     "work wait --type initial",
+    "* work add {new} --each {folder}/lines; work wait --type {new}",
+    "work add {new} --each {folder}/lines; work wait --type {new}; * work get --type {new} --out {folder}/{new}/",
     "templates list",
     "templates show project-selfplay",
     "tests list",
