@@ -252,7 +252,7 @@ def list_work_items(
     """
     query = WorkFilter(status=status, work_type=work_type, config=config, limit=limit, after=after)
     page = call.client.work_list(query)
-    labels = call.label_work(item.work for item in page.items)
+    labels = call.label_work(item.work for item in page.items if item.spec.config)
     if call.as_json:
         page = msgspec.structs.replace(page, items=[fill_in_spec_defaults(item) for item in page.items])
     # A name includes the type, and a list of failed items needs the space for their errors.
@@ -262,7 +262,7 @@ def list_work_items(
         "+attempts +job reason"
     )
     cells: Cells = {
-        "work": lambda row: labels[row.work],
+        "work": lambda row: labels.get(row.work, row.work),
         "when": lambda row: row.finished_at_ms or row.created_at_ms,
         "reason": lambda row: summarize_error(row.reason),
         "attempts": lambda row: f"{row.attempts}/{row.spec.max_attempts}",

@@ -6,14 +6,16 @@ import re
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from dataclasses import replace
+from itertools import batched
+from urllib.parse import quote
 
 from ringrift_cluster.cli.render.format import Abbreviated
 from ringrift_cluster.cli.render.table import Fields, Printable, Table
 from ringrift_cluster.client import Client, ClientError
 from ringrift_cluster.protocol.work import WorkName, WorkNames, WorkNamesQuery
 
-#: The query of a request has a limited length.
-IDS_PER_REQUEST = 50
+#: The URL of a request is limited to 8 KiB.
+MAX_QUERY_BYTES = 7_000
 #: A command in backquotes, or else a word with at least two hyphens, which may be a generated ID.
 _COMMAND_OR_ID = re.compile(r"`[^`]*`|(?<![\w./-])(\w[\w.]*-[\w.]*-[\w.-]*\w)")
 
@@ -21,10 +23,11 @@ _COMMAND_OR_ID = re.compile(r"`[^`]*`|(?<![\w./-])(\w[\w.]*-[\w.]*-[\w.-]*\w)")
 def fetch_work_names(client: Client, ids: Iterable[str]) -> dict[str, WorkName]:
     """Return the name of each ID that has one."""
     unique_ids, names = list(dict.fromkeys(ids)), dict[str, WorkName]()
+    longest_id_bytes = max((len(quote(f"{work_id},", safe="")) for work_id in unique_ids), default=1)
     # Names are a convenience, and a token may lack the scope.
     with suppress(ClientError):
-        for start in range(0, len(unique_ids), IDS_PER_REQUEST):
-            query = WorkNamesQuery(ids=",".join(unique_ids[start : start + IDS_PER_REQUEST]))
+        for batch in batched(unique_ids, max(MAX_QUERY_BYTES // longest_id_bytes, 1), strict=False):
+            query = WorkNamesQuery(ids=",".join(batch))
             names |= client.run(client.session.get("/work_names", WorkNames, query)).names
     return {work_id: name for work_id, name in names.items() if name.config}
 

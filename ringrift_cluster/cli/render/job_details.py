@@ -21,7 +21,8 @@ JobLabeler = Callable[[Iterable[str]], Mapping[str, str]]
 
 
 def build_jobs_table(rows: Sequence[Job], clock: ClusterClock, label_jobs: JobLabeler | None = None) -> Table:
-    labels = label_jobs(job.job for job in rows) if label_jobs else {}
+    # Only the work of a config has generated IDs, so a sweep of any size needs no request for names.
+    labels = label_jobs(job.job for job in rows if job.config) if label_jobs else {}
     cells: Cells = {
         "job": lambda job: labels.get(job.job, job.job),
         "status": _get_job_status,

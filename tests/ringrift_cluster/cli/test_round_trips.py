@@ -13,7 +13,9 @@ from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from ringrift_cluster.api.app import create_app
 from ringrift_cluster.api.context import Services
+from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.core.player_names import fetch_player_names, fetch_rated_player_names
+from ringrift_cluster.cli.core.work_names import fetch_work_names
 from ringrift_cluster.client import Client
 from ringrift_cluster.operations import lookups
 from statemachine.commands.work import AddWork
@@ -105,6 +107,23 @@ def test_an_abbreviated_id_costs_the_same_in_a_long_queue(
     assert traffic.paths.count("/work/needle-item") == 1
     assert len(traffic.paths) == requests
     assert traffic.response_bytes < 1.5 * response_bytes
+
+
+def test_a_terminal_asks_for_no_names_of_work_that_a_user_has_added(
+    cli: Any, voter: FakeVoter, traffic: Traffic, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(CliContext, "shows_names", True)
+    voter.commit_commands(*(AddWork(f"hay-{number}", "hay") for number in range(60)))
+    assert "hay-59" in cli("work", "list")
+    assert "/work_names" not in traffic.paths
+
+
+@pytest.mark.parametrize("filler", ["a", "a" * 100, ":" * 100])
+def test_names_are_found_among_many_ids_of_any_length(voter: FakeVoter, url: str, filler: str) -> None:
+    voter.commit_commands(start_training_job(voter.commit_commands, CONFIG, 1, "a"))
+    (job_id,) = voter.machine.state.jobs
+    with Client(url) as client:
+        assert list(fetch_work_names(client, [*(f"{filler}{number}" for number in range(1_500)), job_id])) == [job_id]
 
 
 def test_a_response_without_pages_is_compressed(cli: Any, voter: FakeVoter, traffic: Traffic) -> None:
