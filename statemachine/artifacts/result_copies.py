@@ -12,7 +12,7 @@ from statemachine.artifacts.replication import compute_free_storage_bytes
 from statemachine.cluster.reliability import is_node_reliable
 from statemachine.commands.artifacts import AddHolder
 from statemachine.feature_levels import OUTPUT_UPLOADS
-from statemachine.schema.artifacts import TRAINING_STATE
+from statemachine.schema.artifacts import SWEEP_RESULTS, TRAINING_STATE
 from statemachine.schema.jobs import Job, OutputUpload
 from statemachine.schema.work import Work
 from statemachine.state import State
@@ -40,7 +40,7 @@ def get_store_node(state: State, job: Job) -> str:
 
 
 def select_irreplaceable_outputs(state: State, work: Work, job: Job, outputs: Sequence[Output]) -> list[Output]:
-    """Return a job's models and training states, unless the settings ask for no further copy of them."""
+    """Return a job's models, training states and sweep results, unless the settings ask for no further copy of them."""
     if not state.cluster.supports(OUTPUT_UPLOADS):
         return []
     copies_on_storage = int(get_store_node(state, job) in Durability(state).permanent_storage)
@@ -48,7 +48,7 @@ def select_irreplaceable_outputs(state: State, work: Work, job: Job, outputs: Se
     for output in outputs:
         # A later stage turns the files of a training job into the model.
         kind = "model" if output.kind != TRAINING_STATE and chains.has_later_stage(state, work) else output.kind
-        if kind in ("model", TRAINING_STATE) and configured_copies(state, kind) > copies_on_storage:
+        if kind in ("model", TRAINING_STATE, SWEEP_RESULTS) and configured_copies(state, kind) > copies_on_storage:
             selected.append(output)
     return selected
 

@@ -14,9 +14,10 @@ from statemachine.commands.peers import DrainPeer, JoinEphemeralPeer, JoinPeer, 
 from statemachine.errors import Code
 from statemachine.feature_levels import OUTPUT_UPLOADS, SUPPORTED_FEATURE_LEVEL
 from statemachine.jobs import hung_jobs
-from statemachine.schema.artifacts import TRAINING_STATE
+from statemachine.schema.artifacts import SWEEP_RESULTS, TRAINING_STATE
 from statemachine.schema.jobs import Actual
 from statemachine.settings import Artifacts, Machine, Rented, Timing
+from statemachine.types import Output
 from statemachine.work.chains import NEXT_ITEM
 from tests.statemachine.invariants import check_indexes
 from tests.support.state_machine import (
@@ -136,6 +137,14 @@ def select_outputs(cluster: StateMachineCluster) -> list[Any]:
 def test_models_and_states_wait_unless_the_settings_ask_for_no_other_copy(node: str, copies: int, waits: bool) -> None:
     cluster = start_training(change_setting("artifacts", Artifacts(copies={"model": copies})), node=node)
     assert select_outputs(cluster) == [MODEL, STATE] * waits
+
+
+@pytest.mark.parametrize(("node", "copies", "waits"), [("gpu", 1, True), ("voter", 1, False), ("voter", 2, True)])
+def test_the_results_of_a_sweep_wait_for_their_copies_on_storage(node: str, copies: int, waits: bool) -> None:
+    cluster = start_training(change_setting("artifacts", Artifacts(copies={"default": copies})), node=node)
+    archive = Output("lines", MODEL.digest, 1, SWEEP_RESULTS)
+    selected = select_irreplaceable_outputs(cluster.state, cluster.state.work["w"], cluster.job("w"), [archive])
+    assert selected == [archive] * waits
 
 
 def test_all_outputs_wait_if_a_later_stage_makes_the_model_from_them() -> None:

@@ -81,3 +81,16 @@ def test_a_killed_node_repeats_only_unreported_lines_and_each_line_gets_its_own_
     assert Counter(starts.read_text().split()) - Counter(map(str, range(1, 301))) == {"150": 1}
     for number in range(1, 301):
         assert (tmp_path / f"results/kill-{number}/stdout.log").read_text() == f"{number}\n"
+
+
+def test_the_files_of_a_completed_line_outlast_its_worker(cluster: TestCluster, tmp_path: Path):
+    follower = cluster.nodes["f1"]
+    with Client(cluster.leader().url) as client:
+        client.add_sweep("last", [f"echo {number}" for number in range(50)])
+        client.wait_for_work("last")
+        follower.kill()
+        try:
+            assert not client.download_outputs_of_type("last", tmp_path).missing
+        finally:
+            follower.start()
+    assert sorted(int(path.read_text()) for path in tmp_path.glob("last-*/stdout.log")) == list(range(50))
