@@ -60,7 +60,7 @@ class WorkProgress(Struct, frozen=True):
     work_type: str
     #: The number of items in each status that any item has.
     by_status: dict[WorkStatus, int]
-    #: Why the first pending item waits. Empty if an item of this type is running, or if none is pending.
+    #: Why the items wait, if none has a job or if a job is on an unreachable node. Otherwise empty.
     why: str = ""
 
     @property

@@ -51,11 +51,13 @@ def queue_lines(txn: Txn, cmd: AddLines) -> int:
             txn.work.put(spec.work, item)
             added_count += 1
         elif existing.line != line.text or replace(existing.spec, at_ms=cmd.at_ms) != spec:
-            difference = "other options" if existing.line == line.text else "another command"
+            difference = "another command; add new commands at the end of the file"
+            if existing.line == line.text:
+                difference = "another project, time limit, priority, needs or dependencies; repeat the earlier options"
             raise Refused(
                 Code.CONFLICT,
-                f"line {line.number} already exists as the work item {spec.work!r} with {difference}; "
-                "add new commands at the end of the file, or choose another work type",
+                f"line {line.number} already exists as the work item {spec.work!r} with {difference}, "
+                "or choose another work type",
             )
     return added_count
 

@@ -17,7 +17,7 @@ from ringrift_cluster.cli.core.id_prefixes import expand_id_prefix, expand_short
 from ringrift_cluster.cli.core.parameters import Argument, Option
 from ringrift_cluster.cli.core.shared_options import Reason
 from ringrift_cluster.cli.core.unknown_names import exit_if_config_is_unknown
-from ringrift_cluster.cli.render.output import print_text
+from ringrift_cluster.cli.render.output import print_notice, print_text
 from ringrift_cluster.client import Client, NotFound
 from ringrift_cluster.client.proposals import propose_commands
 from ringrift_cluster.protocol.work import WorkFilter
@@ -160,7 +160,18 @@ def _select_items(client: Client, statuses: str, config: str, work_type: str) ->
     items = [item for page in fetch_all_pages(client.work_list, query_type) for item in page.items]
     if not items:
         exit_if_config_is_unknown(client, config)
+    if not items and work_type:
+        print_notice(_describe_items_of_type(client, work_type))
     return items
+
+
+def _describe_items_of_type(client: Client, work_type: str) -> str:
+    try:
+        counts = client.work_progress(work_type).by_status
+    except NotFound as error:
+        return str(error)
+    listed_counts = ", ".join(f"{count:,} {status}" for status, count in counts.items())
+    return f"the items of the type {work_type!r} are {listed_counts}; --status selects among them"
 
 
 def _apply_to_items(

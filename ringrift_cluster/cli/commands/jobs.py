@@ -30,6 +30,7 @@ from ringrift_cluster.cli.render.table import Printable
 from ringrift_cluster.client import Client, ClientError, NotFound
 from ringrift_cluster.protocol.base import MAX_PAGE_SIZE
 from ringrift_cluster.protocol.jobs import JobFilter, JobList
+from ringrift_cluster.protocol.work import WorkView
 from statemachine.quantities import HOURS
 from statemachine.schema.jobs import LIVE_JOB, Actual, Job
 from statemachine.schema.work import WorkStatus
@@ -134,18 +135,24 @@ def _resolve_job_id(client: Client, name: str, *, wait: bool = False) -> str:
         item = client.work(name)
     except NotFound:
         return name
-    if wait and item.work.status == WorkStatus.PENDING:
+    if wait and _is_waiting_for_job(item):
         print_notice(f"waiting for {name} to start: {item.why.sentence}")
         if item.jobs:
             print_notice(f"`ringrift-node logs {item.jobs[0].job}` prints the previous log")
         # A short job can start and fail between two checks, which leaves the item queued.
         earlier_grants, timer = item.work.grants, PollTimer()
-        while item.work.status == WorkStatus.PENDING and item.work.grants == earlier_grants:
+        while _is_waiting_for_job(item) and item.work.grants == earlier_grants:
             time.sleep(timer.compute_pause_s())  # The API has no request that waits for a status change.
             item = client.work(name)
     if not item.jobs:
         raise fail(f"{name} has no job: {item.why.sentence}.", EXIT_NOT_FOUND)
     return item.jobs[0].job
+
+
+def _is_waiting_for_job(item: WorkView) -> bool:
+    """A line of a shared job has no log before it has ended there, or has become the job's last line."""
+    is_in_shared_job = item.job is not None and item.job.work != item.work.work
+    return item.work.status == WorkStatus.PENDING or (item.work.status == WorkStatus.CLAIMED and is_in_shared_job)
 
 
 def _find_gang_job_id_by_rank(client: Client, job_id: str, rank: int) -> str:

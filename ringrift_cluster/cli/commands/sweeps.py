@@ -57,6 +57,8 @@ def add_sweep(
     depends_on: Sequence[str],
 ) -> None:
     timeout_s = parse_duration_seconds(timeout, "--timeout", TIME_LIMIT_IN_SECONDS)
+    if not timeout_s:
+        raise fail(f"--timeout cannot be {timeout!r}: expected a positive duration, such as 2h.", EXIT_USAGE)
     limits = add_units_to_unusual_numbers(NewLines(work_type, (), needs=needs, timeout_seconds=timeout_s), NewLines)
     lines = read_text_argument(file if file == "-" or file.startswith("@") else f"@{file}").split("\n")
     with show_progress() as show:
@@ -130,7 +132,8 @@ def _list_unsuccessful_items(client: Client, work_type: str) -> list[Work]:
 
 def _format_outcome(progress: WorkProgress, items: Sequence[Work]) -> Iterable[str]:
     for item in items[:MAX_LISTED_FAILURES]:
-        yield f"{item.work} {item.status}: {summarize_error(item.reason)}"
+        cause = summarize_error(item.reason).removeprefix(item.status)
+        yield f"{item.work} {item.status}" + (f": {summarize_error(item.reason)}" if cause else "")
     if len(items) > MAX_LISTED_FAILURES:
         yield f"... and {len(items) - MAX_LISTED_FAILURES:,} more, which --json lists"
     yield f"{progress.work_type}: {format_work_counts(progress)}"
@@ -139,3 +142,6 @@ def _format_outcome(progress: WorkProgress, items: Sequence[Work]) -> Iterable[s
             f"see a log with `ringrift-node logs {failed_item.work}`, and run the failed items again with "
             f"`ringrift-node jobs retry --type {progress.work_type}`"
         )
+    if WorkStatus.CANCELLED in progress.by_status:
+        command = f"ringrift-node jobs retry --type {progress.work_type} --status cancelled"
+        yield f"queue the cancelled items again with `{command}`"

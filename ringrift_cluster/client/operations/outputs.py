@@ -74,7 +74,7 @@ class OutputOperations(OperationGroup):
 
     @operation
     def download_outputs_of_type(
-        self, work_type: str, directory: Path, *, on_progress: Callable[[int], None] | None = None
+        self, work_type: str, directory: Path | str, *, on_progress: Callable[[int], None] | None = None
     ) -> Flow[Downloaded]:
         """Download the outputs of all completed work items of a type, each into its subdirectory of `directory`.
 
@@ -84,7 +84,7 @@ class OutputOperations(OperationGroup):
         """
         from ringrift_cluster.client.operations import sweep_results, transfers
 
-        outputs: list[OutputFile] = []
+        directory, outputs = Path(directory), list[OutputFile]()
         query = OutputFilter(work_type=work_type, limit=MAX_PAGE_SIZE)
         while True:
             page = yield from self.session.get("/outputs", OutputList, query)

@@ -81,12 +81,14 @@ class SweepOperations(OperationGroup):
         return progress
 
 
-def _select_commands(lines: Iterable[str]) -> list[SweepLine]:
+def _select_commands(lines: Iterable[object]) -> list[SweepLine]:
     """Number the lines that are commands. Raises Invalid for any line that a later request would be refused for."""
     if isinstance(lines, str):
         raise _build_error("`lines` is one string, but a list of lines is expected; use `text.splitlines()`")
     commands = []
     for number, line in enumerate(lines, 1):
+        if not isinstance(line, str):
+            raise _build_error(f"line {number} is {line!r}, but a string is expected; join words with `shlex.join`")
         # Joining files can leave a byte order mark at the start of any line.
         text = line.lstrip("\ufeff").strip()
         if not text or text.startswith("#"):

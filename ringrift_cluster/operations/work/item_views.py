@@ -101,7 +101,8 @@ def get_work_item(state: State, work_id: str, query: View) -> WorkView:
     item = require_work_item(state, work_id)
     numbers = range(item.grants, max(item.grants - MAX_LISTED_JOBS, 0), -1)
     # Clients take the first job for the item's log and outputs, so a reinstated job precedes its replacement.
-    shared_jobs = [item.job] if item.line else []  # A line has no job of its own until it has ended in a shared job.
+    # The log of a shared job is that of its last line, which is the only one that starts an attempt there.
+    shared_jobs = [item.job] if item.line and item.attempts else []
     job_ids = dict.fromkeys((*shared_jobs, get_last_job_id(item), *(f"{work_id}.{number}" for number in numbers)))
     jobs = [state.jobs[job_id] for job_id in job_ids if job_id in state.jobs][:MAX_LISTED_JOBS]
     latest_job = jobs[0] if jobs else None

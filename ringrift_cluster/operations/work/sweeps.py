@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from executors.text.suggestions import known_names_hint
+from ringrift_cluster.diagnostics.node_survey import is_job_on_unreachable_node
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
 from ringrift_cluster.operations.planning import Planner, Proposal, Sender
 from ringrift_cluster.protocol.problems import Problem
@@ -51,6 +52,11 @@ def require_work_type(state: State, work_type: str) -> dict[WorkStatus, int]:
 def get_work_progress(state: State, query: WorkTypeQuery) -> WorkProgress:
     """Count the work items of one type by status."""
     by_status = require_work_type(state, query.work_type)
-    waiting_items = queries.pending_work_items(state, query.work_type, 1) if LIVE_WORK.isdisjoint(by_status) else []
+    if LIVE_WORK.isdisjoint(by_status):
+        waiting_items = queries.pending_work_items(state, query.work_type, 1)
+    else:
+        live_jobs = (state.jobs[job_id] for job_ids in state.index.live_jobs.values() for job_id in job_ids)
+        jobs = (job for job in live_jobs if job.work_type == query.work_type and is_job_on_unreachable_node(state, job))
+        waiting_items = [state.work[job.work] for job in jobs]
     why = SchedulingExplainer(state).explain_item(waiting_items[0]).sentence if waiting_items else ""
     return WorkProgress(query.work_type, by_status, why)

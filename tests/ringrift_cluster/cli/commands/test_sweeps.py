@@ -5,10 +5,12 @@ from __future__ import annotations
 import json
 import random
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
+from ringrift_cluster.cli.commands import jobs
 from ringrift_cluster.client import Client, Conflict, Invalid, proposals
 from ringrift_cluster.client.operations import sweeps
 from statemachine.commands.jobs import CompleteJob, FailJob
@@ -74,7 +76,7 @@ def test_invalid_options_queue_nothing(cli: Any, voter: FakeVoter, words: list[s
     assert not voter.machine.state.work
 
 
-@pytest.mark.parametrize("lines", ["true", [], ["# nothing", ""]])
+@pytest.mark.parametrize("lines", ["true", [], ["# nothing", ""], [["echo", "a"]]])
 def test_a_sweep_needs_a_list_with_a_command(worker: Worker, lines: Any):
     with pytest.raises(Invalid):
         worker.client.add_sweep("s", lines)
@@ -129,13 +131,38 @@ def test_a_retry_by_type_repeats_only_the_failed_lines(cli: Any, worker: Worker)
     assert list_statuses(worker.voter) == ["completed"] * 3 + ["pending"]
 
 
+def test_the_log_of_a_shared_job_belongs_only_to_its_last_line(worker: Worker, monkeypatch: pytest.MonkeyPatch):
+    worker.client.add_sweep("s", ["true"] * 3)
+    key = share_job(worker.voter, 3)
+    assert [worker.client.work(f"s-{number}").jobs for number in (1, 2, 3)] == [[], [], []]
+    report = ReportLines(*key, (LineOutcome("s-1", 1),), None, "s-2")
+    monkeypatch.setattr(jobs, "time", SimpleNamespace(sleep=lambda _: worker.voter.commit_commands(report)))
+    assert jobs._resolve_job_id(worker.client, "s-1", wait=True) == "s-1.1"
+    assert jobs._resolve_job_id(worker.client, "s-2", wait=True) == key[0]
+
+
+def test_the_wait_names_a_silent_node_that_holds_lines(worker: Worker):
+    worker.client.add_sweep("s", ["true"] * 3)
+    share_job(worker.voter, 3)
+    assert not worker.client.work_progress("s").why
+    worker.voter.pass_time(60)
+    assert "gpu-1" in worker.client.work_progress("s").why
+
+
+def test_the_wait_prints_the_command_that_resumes_a_cancelled_sweep(cli: Any, worker: Worker):
+    worker.client.add_sweep("s", ["true"] * 2)
+    cli("jobs", "cancel", "--type", "s", "--yes")
+    cli(*cli("work", "wait", "--type", "s", code=1).split("`")[-2].split()[1:])
+    assert list_statuses(worker.voter) == ["pending"] * 2
+
+
 def test_cancelling_a_sweep_takes_few_requests_and_stops_its_shared_job(cli: Any, worker: Worker, monkeypatch):
     monkeypatch.setattr(proposals, "COMMANDS_PER_REQUEST", 10)
     worker.client.add_sweep("s", ["true"] * 25)
     job, _ = share_job(worker.voter, 3)
     running = json.loads(cli("work", "list", "--status", "claimed,running", "--json"))["items"]
     assert [item["spec"]["work"] for item in running] == ["s-3", "s-2", "s-1"]
-    assert worker.client.work("s-2").jobs[0].job == job
+    assert worker.client.work("s-2").job.job == job
     index = worker.voter.status().applied
     cli("jobs", "cancel", "--type", "s", "--yes")
     assert worker.voter.status().applied == index + 3
