@@ -12,6 +12,7 @@ from executors.agent.reconcile import LocalJobPhase
 from executors.agent.runner.steps import sweep_lines
 from executors.jobs.scratch_files import delete_scratch_files, measure_disk_usage
 from executors.process.line_runner import MAX_BUFFERED_BYTES
+from executors.storage import directory_archive
 from statemachine.commands.sweeps import AddLines, PlaceLines, SweepLine
 from statemachine.commands.work import CancelWork
 from statemachine.schema.jobs import LIVE_JOB, Job
@@ -187,10 +188,10 @@ async def test_cancelling_a_line_keeps_the_ended_lines_and_repeats_only_the_inte
 
 
 async def test_lines_whose_results_cannot_be_stored_run_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
-    def fail_to_pack(*arguments: object) -> None:
+    def fail_to_pack(*arguments: object, **options: object) -> None:
         raise OSError("the disk is full")
 
-    monkeypatch.setattr(sweep_lines, "_pack_results", fail_to_pack)
+    monkeypatch.setattr(directory_archive, "pack", fail_to_pack)
     async with run_agent_node(tmp_path) as node:
         await run_lines(node, ["echo a", "true", "echo b"])
         assert list_statuses(node) == ["pending", "completed", "pending"]
