@@ -92,7 +92,7 @@ MAX_BATCH_BYTES = MAX_COMMAND_BYTES
 LEADER_POLL_INTERVAL_S = 0.25
 #: Controllers run on the consensus thread, so each sleeps for a multiple of the CPU time of its last run. With smaller
 #: factors, the controllers of an overloaded leader could occupy that whole thread.
-SLEEP_FACTOR, DISPATCH_SLEEP_FACTOR, BACKLOG_SLEEP_FACTOR = 29, 11, 3
+SLEEP_FACTOR, DISPATCH_SLEEP_FACTOR, BACKLOG_SLEEP_FACTOR = 29, 19, 3
 #: A free slot waits for these controllers. They run again after their own commands, as a job may have ended meanwhile.
 DISPATCHERS = frozenset({"population", "placement"})
 #: The longest pause of a controller that has had nothing to do for a while. On a busy cluster, its inputs change with
