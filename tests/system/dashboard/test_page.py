@@ -178,8 +178,8 @@ def test_a_dialog_opens_right_after_one_was_closed(page: Page, url: str) -> None
         page.wait_for_text(address.partition("/")[2], f"{DIALOG} h2")
 
 
-def test_job_log_updates_while_the_job_runs(page: Page, url: str, tmp_path: Path) -> None:
-    log = JobDir(tmp_path, "sp-0.1", 1).path / "stdout.log"
+def test_job_log_updates_while_the_job_runs(page: Page, url: str, replica: MemoryReplica, tmp_path: Path) -> None:
+    log = JobDir(tmp_path, "sp-0.1", replica.live_state().jobs["sp-0.1"].fence).path / "stdout.log"
     log.parent.mkdir(parents=True)
     log.write_text("game 1: <b>won</b>\n")
     page.open(f"{url}/#job/sp-0.1")
