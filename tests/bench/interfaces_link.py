@@ -68,7 +68,7 @@ class Link:
             any(connection.awaits_response for connection in list(self._connections))
             or time.monotonic() < self.traffic.active_at_s + quiet_s
         ):
-            time.sleep(0.02)
+            time.sleep(0.02)  # The proxy thread only records its traffic, and signals no event.
 
     async def serve(self, started: threading.Event, stopped: threading.Event) -> None:
         server = await asyncio.start_server(self._relay_connection, "127.0.0.1", 0)

@@ -88,7 +88,7 @@ class Probe:
     def _wait_for_view(self) -> None:
         self._link.wait_until_quiet(QUIET_S)
         while self._browser.execute_script("return document.querySelector('main h1')?.textContent == 'Loading…'"):
-            time.sleep(QUIET_S)
+            time.sleep(QUIET_S)  # WebDriver reports no change of the page.
             self._link.wait_until_quiet(QUIET_S)
 
     def _fill_in(self, text: str) -> str:

@@ -112,7 +112,7 @@ def measure_run_command(release: Release, node: NodeProcess, count: int) -> Figu
 
 def measure_cpu_percent(node: NodeProcess, duration_s: float) -> float:
     cpu_s = read_node_cpu_s(node)
-    time.sleep(duration_s)
+    time.sleep(duration_s)  # This is the period of the measurement.
     return 100 * (read_node_cpu_s(node) - cpu_s) / duration_s
 
 
