@@ -18,11 +18,15 @@ from executors.game_rules.openspiel_strings import WRAPPED_GAME, GameString, par
 
 #: A game that reaches this number of plies is a draw. OpenSpiel allows 17,695 plies in chess.
 MAX_PLIES = 1_000
+#: The same limit in a game with chance, in which each chance event is a ply too.
+MAX_PLIES_WITH_CHANCE = 3 * MAX_PLIES
 MAX_PLAYERS = 8
 #: Number of distinct lines of OpenSpiel's own output that are shown as warnings.
 MAX_LIBRARY_WARNINGS = 5
 #: The workloads store observations as float16, and add up to this many planes besides one for each seat.
 MAX_ADDED_PLANES = 3
+#: The further planes of a game with chance.
+CHANCE_PLANES = 2
 #: Training holds an int32 action and a float32 probability for each legal action, padded to the widest position.
 CHOICE_BYTES = 8
 
@@ -42,12 +46,15 @@ class OpenSpielGameProperties:
     actions: int
     #: Estimated memory of one position in a training window.
     position_bytes: int
-    #: Mean number of plies in random games.
+    #: Mean number of plies in random games, including chance events.
     plies: int
     #: OpenSpiel's own warnings, and the reasons to expect that the game will be learned badly.
     warnings: tuple[str, ...] = ()
     #: Number of cells in a plane of the observation, or 1 if the observation is no board.
     cells: int = 1
+    has_chance: bool = False
+    #: Mean number of legal actions in random games.
+    choices: int = 1
 
 
 def load(rules: str) -> Any:
@@ -68,18 +75,27 @@ def load(rules: str) -> Any:
         with _suppress_stderr():
             game = pyspiel.load_game(rules)
             obstacles = _list_unsupported_properties(game.get_type(), game.num_players())
-            if not obstacles and game.new_initial_state().is_chance_node():
-                obstacles = ["a random starting position"]
+            if not obstacles and not has_chance(game) and game.new_initial_state().is_chance_node():
+                obstacles = ["a random starting position, although it declares that it has no chance events"]
     except (RuntimeError, ValueError, TypeError, IndexError, MemoryError) as error:
         reason = " ".join(str(error).split()).rstrip(".")
         raise UnsupportedGameError(f"OpenSpiel cannot load {rules!r}: {reason}.") from None
     if obstacles:
         raise UnsupportedGameError(
             f"The OpenSpiel game {rules} is not supported: it has {' and '.join(obstacles)}. The built-in workloads "
-            f"need a zero-sum game for 2 to {MAX_PLAYERS} players who take turns, "
-            "with perfect information and no chance."
+            f"need a zero-sum game for 2 to {MAX_PLAYERS} players who take turns, with perfect information. "
+            "To train any other game, run your own programs as a project; `ringrift-node init` creates an example."
         )
     return game
+
+
+def has_chance(game: Any) -> bool:
+    return bool(game.get_type().chance_mode.name != "DETERMINISTIC")
+
+
+def limit_plies(game: Any) -> int:
+    """Return the number of plies at which a game of a `pyspiel.Game` is cut off as a draw."""
+    return MAX_PLIES_WITH_CHANCE if has_chance(game) else MAX_PLIES
 
 
 def measure_game_properties(rules: str) -> OpenSpielGameProperties:
@@ -94,24 +110,28 @@ def measure_game_properties(rules: str) -> OpenSpielGameProperties:
         _check_start_positions(game_string)
         game = load(str(game_string))
         with _suppress_stderr():
-            samples = openspiel_samples.play_sample_games(game, MAX_PLIES)
+            samples = openspiel_samples.play_sample_games(game, limit_plies(game))
     except BrokenGameError as error:
         raise UnsupportedGameError(f"The OpenSpiel game {rules} is not supported: {error}.") from None
     except RuntimeError as error:
         reason = " ".join(str(error).split()).rstrip(".")
         raise UnsupportedGameError(f"OpenSpiel failed in a random game of {rules}: {reason}.") from None
-    if not any(samples.lengths):
+    if not samples.choices:
         raise UnsupportedGameError(f"The OpenSpiel game {rules} is over before the first move; check its parameters.")
     planes, height, width = infer_observation_shape(game)
+    planes += MAX_ADDED_PLANES + CHANCE_PLANES * has_chance(game) + game.num_players()
+    warnings = openspiel_samples.list_sample_warnings(game, samples, limit_plies(game))
     return OpenSpielGameProperties(
         str(game),
         game.get_type().long_name,
         game.num_players(),
         game.num_distinct_actions(),
-        2 * (planes + MAX_ADDED_PLANES + game.num_players()) * height * width + CHOICE_BYTES * samples.most_choices,
+        2 * planes * height * width + CHOICE_BYTES * max(samples.choices),
         round(sum(samples.lengths) / len(samples.lengths)),
-        (*_collect_library_warnings(str(game)), *openspiel_samples.list_sample_warnings(game, samples, MAX_PLIES)),
+        (*_collect_library_warnings(str(game)), *warnings),
         height * width,
+        has_chance(game),
+        round(sum(samples.choices) / len(samples.choices)),
     )
 
 
@@ -120,7 +140,7 @@ def _check_start_positions(game_string: GameString) -> None:
     for layer in game_string.list_layers():
         wrapped_game, history = layer.parameters.get(WRAPPED_GAME), layer.parameters.get("history")
         if layer.name == "start_at" and wrapped_game and history:
-            # `load` explains these errors later. It would refuse a random start, which a history can determine.
+            # `load` explains these errors later.
             with _suppress_stderr(), suppress(RuntimeError, ValueError):
                 game = _import_pyspiel().load_game(str(wrapped_game))
                 openspiel_samples.check_opening(game, str(history).split(";"))
@@ -160,7 +180,7 @@ def list_supported_game_names() -> list[str]:
 def _list_unsupported_properties(game_type: Any, players: int) -> list[str]:
     """Return the properties of a game that the search or the network cannot handle."""
     has_property = {
-        "chance events": game_type.chance_mode.name != "DETERMINISTIC",
+        "chance events whose outcomes it does not list": game_type.chance_mode.name == "SAMPLED_STOCHASTIC",
         "hidden information": game_type.information.name == "IMPERFECT_INFORMATION",
         "simultaneous moves": game_type.dynamics.name != "SEQUENTIAL",
         "only one player" if players == 1 else f"{players} players": not 2 <= players <= MAX_PLAYERS,

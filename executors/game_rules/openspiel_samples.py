@@ -23,7 +23,8 @@ class SampleGames:
     lengths: list[int] = field(default_factory=list)
     #: The returns of the games that ended within the limit.
     returns: list[Sequence[float]] = field(default_factory=list)
-    most_choices: int = 0
+    #: The number of legal actions at each move of a player.
+    choices: list[int] = field(default_factory=list)
     #: Whether each examined action changed the cell of its own number, for a tensor with the planes first or last.
     fits_planes_first: bool = True
     fits_planes_last: bool = True
@@ -35,9 +36,12 @@ def play_sample_games(game: Any, max_plies: int) -> SampleGames:
     for _ in range(SAMPLE_GAMES):
         state = game.new_initial_state()
         while state.move_number() < max_plies and not state.is_terminal():
+            if state.is_chance_node():
+                state.apply_action(_sample_checked_outcome(game, state, generator))
+                continue
             actions = _list_checked_actions(state)
             state.observation_tensor(state.current_player())  # Some parameters make only this call fail.
-            samples.most_choices = max(samples.most_choices, len(actions))
+            samples.choices.append(len(actions))
             action = generator.choice(actions)
             if state.move_number() < AXIS_ORDER_PLIES:
                 _examine_axis_order(game, state, action, samples)
@@ -76,14 +80,25 @@ def check_opening(game: Any, actions: Sequence[str]) -> None:
         state.apply_action(legal_actions[action])
 
 
+def _sample_checked_outcome(game: Any, state: Any, generator: random.Random) -> int:
+    if game.get_type().chance_mode.name == "DETERMINISTIC":
+        raise BrokenGameError(f"it has a chance event {_name_moment(state)}, although it declares that it has none")
+    state.observation_tensor(0)  # The network also evaluates chance nodes.
+    if not (pairs := state.chance_outcomes()):
+        raise BrokenGameError(f"it has a chance event without outcomes {_name_moment(state)}; check its parameters")
+    outcome: int = generator.choices(pairs, [probability for _, probability in pairs])[0][0]
+    return outcome
+
+
 def _list_checked_actions(state: Any) -> list[int]:
-    moment = f"after {state.move_number()} random moves"
-    if state.is_chance_node():
-        raise BrokenGameError(f"it has a chance event {moment}, although it declares that it has none")
     actions: list[int] = state.legal_actions()
     if not actions:
-        raise BrokenGameError(f"it has no legal action {moment}, but is not over; check its parameters")
+        raise BrokenGameError(f"it has no legal action {_name_moment(state)}, but is not over; check its parameters")
     return actions
+
+
+def _name_moment(state: Any) -> str:
+    return f"after {state.move_number()} random moves"
 
 
 def _examine_axis_order(game: Any, state: Any, action: int, samples: SampleGames) -> None:

@@ -14,6 +14,7 @@ from executors.workloads.contract import EXIT_OK, EXIT_STOPPED, Arguments, StopS
 from executors.workloads.engines import sample
 from executors.workloads.evaluator import AsyncNetwork, Network
 from executors.workloads.games.base import AnyGame, Array, State
+from executors.workloads.games.chance import resolve_chance
 from executors.workloads.nn.modelfile import MAX_BLOCKS, MAX_CHANNELS, NetSpec
 
 #: Random plies before the measurement. They keep the games apart, so that the cache does not serve most positions.
@@ -48,15 +49,17 @@ class CountedAsyncNetwork(CountedNetwork):
 
 def random_positions(game: AnyGame, count: int, generator: np.random.Generator) -> State:
     """Return ``count`` unfinished positions after up to OPENING_PLIES random plies."""
-    state: State = game.start(count)
+    state: State = resolve_chance(game, game.start(count), generator)
     for _ in range(OPENING_PLIES):
-        state = _restart_finished_games(game, game.step(state, sample(game.legal(state), generator)))
+        state = _continue_games(game, game.step(state, sample(game.legal(state), generator)), generator)
     return state
 
 
-def _restart_finished_games(game: AnyGame, state: State) -> State:
+def _continue_games(game: AnyGame, state: State, generator: np.random.Generator) -> State:
+    """Return positions with a player to move. A finished game starts again."""
+    state = resolve_chance(game, state, generator)
     finished = np.flatnonzero(game.done(state))
-    state.put(finished, game.start(len(finished)))
+    state.put(finished, resolve_chance(game, game.start(len(finished)), generator))
     return state
 
 
@@ -109,7 +112,7 @@ def main(arguments: Sequence[str], stop: StopSignal) -> int:
     while not plies or time.perf_counter() - start < args.seconds:
         if stop.requested:
             return EXIT_STOPPED
-        state = _restart_finished_games(game, game.step(state, engine.decide(state).action))
+        state = _continue_games(game, game.step(state, engine.decide(state).action), generator)
         plies += 1
     elapsed = time.perf_counter() - start
     share = counted.positions / elapsed / network_positions_per_s

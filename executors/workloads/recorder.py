@@ -10,6 +10,8 @@ from executors.workloads.games.openspiel import OpenSpielState
 from executors.workloads.shards import NO_ACTION, OpenSpielPositions, Positions, concatenate_padded
 
 SEARCH_SHARE = 0.1  # Weight of each ply's search estimate in the score target, which averages over about 10 plies.
+#: The same in a game with chance, where later plies add more luck than information. Stored games depend on both.
+SEARCH_SHARE_WITH_CHANCE = 0.5
 
 
 class Recorder:
@@ -44,6 +46,12 @@ class Recorder:
         self._started[number] = True
         self._plies.append(columns)
 
+    def add_outcomes(self, state: State, outcomes: Array, number: Array) -> None:
+        """Record chance nodes, so that the network learns their scores. Those of an opening are omitted."""
+        rows = np.flatnonzero(self._started[number])
+        no_policy = np.zeros((len(rows), self.game.actions), np.float16)
+        self.add(state.take(rows), Decision(outcomes[rows], no_policy), number[rows])
+
     def finish(self, number: Array, scores: Array) -> None:
         self._finished[number] = True
         self._scores[number] = scores
@@ -60,10 +68,11 @@ class Recorder:
         starts = np.flatnonzero(np.diff(game, prepend=-1))
         ply = np.arange(len(game)) - np.repeat(starts, np.diff(np.append(starts, len(game))))
         score = np.take_along_axis(self._scores[game], seats, 1)
+        target = targets(score.astype(np.float32), search_score, ply, mover, has_chance=self.game.has_chance)
         return (OpenSpielPositions if self.game.openspiel else Positions)(
             **columns,
             score=score,
-            target=targets(score.astype(np.float32), search_score, ply, mover).astype(np.float16),
+            target=target.astype(np.float16),
             ply=ply.astype(np.int32),
             seed=np.full(len(game), self.seed, np.int64),
         )
@@ -71,38 +80,38 @@ class Recorder:
 
 def _pad_action_lists_to_matrix(rows: list[list[int]]) -> Array:
     """Return lists of actions as an int32 matrix that is padded with NO_ACTION."""
-    matrix = np.full((len(rows), max(map(len, rows), default=1)), NO_ACTION, np.int32)
+    matrix = np.full((len(rows), max([1, *map(len, rows)])), NO_ACTION, np.int32)
     for matrix_row, actions in zip(matrix, rows, strict=True):
         matrix_row[: len(actions)] = actions
     return matrix
 
 
-def targets(score: Array, belief: Array, ply: Array, mover: Array | None = None) -> Array:
+def targets(score: Array, belief: Array, ply: Array, mover: Array | None = None, *, has_chance: bool = False) -> Array:
     """Compute the score targets [rows, players] for training, starting with the player to move.
 
     ``score`` is the game outcome, and ``belief`` [rows] is the search's estimate for the player to move. Each target
     mixes SEARCH_SHARE of that estimate with the next ply's target, or with the outcome on the last ply. A late blunder
     therefore has less effect on the targets of early positions. If a ply was not searched, its target is the outcome.
+    In a game with chance, such a ply takes the next ply's target instead, as a chance node must.
 
     ``mover`` [rows] is the seat to move. Without it, the seats are assumed to move in strict rotation.
     """
-    target = score.copy()
+    target, share = score.copy(), SEARCH_SHARE_WITH_CHANCE if has_chance else SEARCH_SHARE
     is_last_ply = np.append(ply[1:] == 0, True)
     seats = _compute_player_indices_at_next_ply(score, ply, mover)
     for turn in range(int(ply.max(initial=-1)), -1, -1):
-        rows = np.flatnonzero((ply == turn) & ~np.isnan(belief))
+        rows = np.flatnonzero((ply == turn) & (has_chance | ~np.isnan(belief)))
         following = np.take_along_axis(target[(rows + 1) % len(target)], seats[rows], 1)
         next_target = np.where(is_last_ply[rows, None], score[rows], following)
         mover_estimate, opponent_targets = belief[rows, None], next_target[:, 1:]
         sums = opponent_targets.sum(1, keepdims=True)
         opponent_shares = np.where(sums > 0, opponent_targets / np.maximum(sums, 1e-6), 1 / opponent_targets.shape[1])
-        target[rows] = (1 - SEARCH_SHARE) * next_target + SEARCH_SHARE * np.concatenate(
-            [mover_estimate, (1 - mover_estimate) * opponent_shares], 1
-        )
+        estimates = np.concatenate([mover_estimate, (1 - mover_estimate) * opponent_shares], 1)
+        target[rows] = np.where(np.isnan(mover_estimate), next_target, (1 - share) * next_target + share * estimates)
     return target
 
 
-def beliefs(score: Array, target: Array, ply: Array, mover: Array | None = None) -> Array:
+def beliefs(score: Array, target: Array, ply: Array, mover: Array | None = None, *, has_chance: bool = False) -> Array:
     """Recover the search estimates [rows, players], starting with the player to move, by inverting `targets`.
 
     Positions that were not searched get NaN.
@@ -110,8 +119,9 @@ def beliefs(score: Array, target: Array, ply: Array, mover: Array | None = None)
     is_last_ply = np.append(ply[1:] == 0, True)
     following = np.take_along_axis(np.roll(target, -1, 0), _compute_player_indices_at_next_ply(score, ply, mover), 1)
     next_target = np.where(is_last_ply[:, None], score, following)
-    estimates = (target - (1 - SEARCH_SHARE) * next_target) / SEARCH_SHARE
-    return np.where((target == score).all(1, keepdims=True), np.nan, estimates)
+    share, unsearched_target = (SEARCH_SHARE_WITH_CHANCE, next_target) if has_chance else (SEARCH_SHARE, score)
+    estimates = (target - (1 - share) * next_target) / share
+    return np.where((target == unsearched_target).all(1, keepdims=True), np.nan, estimates)
 
 
 def _compute_player_indices_at_next_ply(score: Array, ply: Array, mover: Array | None) -> Array:

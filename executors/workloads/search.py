@@ -26,6 +26,7 @@ from executors.workloads._search.state_sizes import measure_state_bytes
 from executors.workloads._search.trees import TreeBatch
 from executors.workloads.evaluator import Evaluation, Evaluator
 from executors.workloads.games.base import Array, Game, State
+from executors.workloads.games.chance import find_chance
 from executors.workloads.games.openspiel import OpenSpielGame, OpenSpielState
 
 #: Weight of search scores relative to the logits before any action has been visited.
@@ -114,11 +115,13 @@ class GumbelSearch[S: State]:
                 sizes[visits] = len(list(round_))
 
     def run(self, root: S, noise: Array) -> Improved:
-        """Search unfinished positions. ``noise`` [batch, actions] is Gumbel(0, 1) to explore, or 0 for greedy play.
+        """Search positions with a player to move. ``noise`` [batch, actions] is Gumbel(0, 1) to explore, or 0.
 
         With an `AsyncNetwork`, two parts of the batch take turns: one is searched while the other is evaluated.
         """
         count = len(self.game.mover(root))
+        if self.game.has_chance and find_chance(root).any():
+            raise ValueError("The search was given a chance node; apply an outcome first.")
         noise = np.broadcast_to(noise, (count, self.game.actions))
         round_sizes = self._limit_rounds(is_exploring=bool(noise.any())) if count > 1 else self._round_sizes
         lane_count = 2 if self._overlaps and count >= OVERLAP_FROM else 1
@@ -161,16 +164,23 @@ class GumbelSearch[S: State]:
         """Search a batch, yielding whenever it has to wait for the network. Return the fields of `Improved`."""
         capacity = len(noise) * round_sizes.shape[1]  # A node for the root and for each simulation.
         settings = np.array([(self._kept_actions, VISIT_OFFSET, self.score_scale, self._score_span)], SETTINGS)
-        trees = TreeBatch(self.game, settings, round_sizes, noise, capacity)
+        trees = TreeBatch(self.game, settings, round_sizes, noise, self._derive_seeds(root, noise), capacity)
         positions = self._create_positions(root, capacity)
         wait_for_leaves = positions.submit_roots()
         while True:
             yield
             trees.attach_leaves(wait_for_leaves())
-            parents, actions = trees.select_leaves()
+            parents, actions = trees.select_leaves(positions.list_outcomes)
             if not len(parents):
                 return trees.compute_results()
             wait_for_leaves = positions.submit_children(parents, actions)
+
+    def _derive_seeds(self, root: S, noise: Array) -> Array:
+        """Return the seeds of the sampled outcomes. A tree depends only on its position and noise, not on its batch."""
+        if not self.game.has_chance:
+            return np.zeros(len(noise), np.uint64)
+        seeds: Array = self.game.identity(root) + noise[:, 0].astype(np.float64).view(np.uint64)
+        return (seeds ^ (seeds >> np.uint64(32))) * np.uint64(0xBF58476D1CE4E5B9)
 
     def _create_positions(self, root: S, capacity: int) -> GamePositions[S] | OpenSpielPositions:
         game: object = self.game

@@ -30,6 +30,7 @@ from executors.workloads.contract import (
 from executors.workloads.engines import NAMES, Decision, Engine, Weights, sample
 from executors.workloads.evaluator import Network
 from executors.workloads.games.base import AnyGame, Array, State
+from executors.workloads.games.chance import find_chance, pick_outcomes
 from executors.workloads.nn.modelfile import MAX_BLOCKS, MAX_CHANNELS, NetSpec
 from executors.workloads.recorder import (
     Recorder,
@@ -93,8 +94,8 @@ def play(
 ) -> Iterator[int]:
     """Play games 0 to count - 1, ``batch`` at a time, and yield the number of finished games after each ply.
 
-    Each game starts with a uniformly chosen number of random plies, from 0 to ``opening_plies``, which are not
-    recorded. A game that ends during these plies is restarted. When a game finishes, the next game takes its slot in
+    Each game starts with a uniformly chosen number of random moves, from 0 to ``opening_plies``, which are not
+    recorded. A game that ends during these moves is restarted. When a game finishes, the next game takes its slot in
     the batch. Finished games are also counted in ``outcomes``. Returns early if ``stop`` is requested.
     """
     size = min(batch, count)
@@ -104,15 +105,22 @@ def play(
     plies = np.zeros(count, np.int64)
     queued, finished = size, 0
     while len(game_ids) and not stop.requested:
-        action = sample(game.legal(state), generator)
-        past_opening = np.flatnonzero(plies[game_ids] >= opening_lengths[game_ids])
-        if len(past_opening):
-            engine_positions = state.take(past_opening)
-            decision = seating.decide(engine_positions, game_ids[past_opening])
-            action[past_opening] = decision.action
-            recorder.add(engine_positions, decision, game_ids[past_opening])
-        state = game.step(state, action)
-        plies[game_ids] += 1
+        # The other games wait for the chance events, so that each search gets the whole batch.
+        if len(chance_slots := np.flatnonzero(find_chance(state))):
+            chance_nodes = state.take(chance_slots)
+            action = pick_outcomes(chance_nodes, generator.random(len(chance_slots)))
+            recorder.add_outcomes(chance_nodes, action, game_ids[chance_slots])
+            state.put(chance_slots, game.step(chance_nodes, action))
+        else:
+            action = sample(game.legal(state), generator)
+            past_opening = np.flatnonzero(plies[game_ids] >= opening_lengths[game_ids])
+            if len(past_opening):
+                engine_positions = state.take(past_opening)
+                decision = seating.decide(engine_positions, game_ids[past_opening])
+                action[past_opening] = decision.action
+                recorder.add(engine_positions, decision, game_ids[past_opening])
+            state = game.step(state, action)
+            plies[game_ids] += 1
         restart_slots = np.flatnonzero(game.done(state) & (plies[game_ids] <= opening_lengths[game_ids]))
         if len(restart_slots):
             state.put(restart_slots, game.start(len(restart_slots)))
@@ -205,7 +213,8 @@ def play_share(
         nonlocal written, shard_count
         positions = recorder.drain()
         positions = replace(positions, game=positions.game + numbers.start)
-        shards.write(out_dir / share.name_shard(shard_count), game.key, positions, game.openspiel)
+        path = out_dir / share.name_shard(shard_count)
+        shards.write(path, game.key, positions, game.openspiel, has_chance=game.has_chance)
         report = Message(MessageKind.SHARD, finished - written, len(positions))
         written = finished
         shard_count += 1

@@ -18,8 +18,8 @@ from executors.storage.durable_files import write_atomically
 from executors.workloads.contract import WorkloadError, read_bounded
 from executors.workloads.games.base import AnyGame
 
-#: Format 2 holds `OpenSpielPositions`. Shards of the built-in games keep format 1.
-FORMAT, OPENSPIEL_FORMAT = 1, 2
+#: Format 2 holds `OpenSpielPositions`, and format 3 adds chance events. A shard has the oldest format that can hold it.
+FORMAT, OPENSPIEL_FORMAT, CHANCE_FORMAT = 1, 2, 3
 #: Fills the rows of `OpenSpielPositions.choices` and `OpenSpielPositions.moves`.
 NO_ACTION = -1
 MAX_SHARD_BYTES = 4 << 30
@@ -78,6 +78,8 @@ class OpenSpielPositions(Positions):
     - ``policy``, float16, with the shape of ``choices``: the policy target for each of these actions.
     - ``moves``, int32 [rows, any]: the action that was played, padded with NO_ACTION. In the first row of a game, the
       actions of the random opening precede it.
+
+    A chance event is a row without choices, whose move is the outcome. Those before the first row are in its moves.
     """
 
     choices: Array
@@ -110,10 +112,18 @@ _DTYPES: dict[str, type] = {
 _OPENSPIEL_DTYPES = _DTYPES | {"observation": np.float16, "choices": np.int32, "moves": np.int32}
 
 
-def write(path: Path, config: str, positions: Positions, openspiel: str = "", *, compression_level: int = 6) -> None:
+def write(
+    path: Path,
+    config: str,
+    positions: Positions,
+    openspiel: str = "",
+    *,
+    has_chance: bool = False,
+    compression_level: int = 6,
+) -> None:
     """Write one shard, of the OpenSpiel game ``openspiel`` if it is given. Equal positions produce identical bytes."""
     arrays: dict[str, Array] = {
-        "format": np.array(OPENSPIEL_FORMAT if openspiel else FORMAT, np.int64),
+        "format": np.array(CHANCE_FORMAT if has_chance else OPENSPIEL_FORMAT if openspiel else FORMAT, np.int64),
         "config": np.frombuffer(config.encode(), np.uint8),
     }
     if openspiel:
@@ -153,7 +163,8 @@ def read_for(path: Path, game: AnyGame) -> Positions:
     shapes |= dict.fromkeys(("policy", "choices"), arrays["choices"].shape[1:2] or (1,))
     shapes |= dict.fromkeys(("score", "target"), (game.players,))
     _validate_shard_arrays(path, arrays, _OPENSPIEL_DTYPES, shapes)
-    for name in ("choices", "moves"):
+    # Outcomes have their own numbers, and only a replay uses the moves.
+    for name in ("choices",) if game.has_chance else ("choices", "moves"):
         if arrays[name].min(initial=0) < NO_ACTION or arrays[name].max(initial=0) >= game.actions:
             raise WorkloadError(f"The {name} array in the data file {path} contains actions that do not exist.")
     return OpenSpielPositions(**arrays)
@@ -189,7 +200,7 @@ def _decode_text_array(array: Array | None) -> str:
 
 def _read_shard_arrays(path: Path, config: str, openspiel: str, names: Sequence[str] = ()) -> dict[str, Array]:
     with _open_shard(path) as archive:
-        if archive["format"].tolist() not in (FORMAT, OPENSPIEL_FORMAT):
+        if archive["format"].tolist() not in (FORMAT, OPENSPIEL_FORMAT, CHANCE_FORMAT):
             raise WorkloadError(f"The data file {path} has a format version that this release does not support.")
         for stored, expected in (
             (_decode_text_array(archive["config"]), config),

@@ -11,7 +11,6 @@ from typing import Any
 
 import numpy as np
 
-from executors.game_rules.openspiel_rules import MAX_PLIES
 from executors.workloads import games, players
 from executors.workloads.evaluator import Evaluator, Network
 from executors.workloads.games.base import AnyGame, State
@@ -51,13 +50,4 @@ class TrainedModel:
 
 def wrap_position(game: OpenSpielGame, position: Any, actions: Sequence[int]) -> OpenSpielState:
     """Return a `pyspiel.State` as a batch of one position, in which the search chooses among ``actions``."""
-    history = position.history()
-    return replace(
-        game.start(1),
-        states=np.fromiter([position.clone()], object, 1),
-        choices=np.fromiter([list(actions)], object, 1),
-        mover=np.array([position.current_player()]),
-        passed=np.array([bool(history) and history[-1] >= game.cells]),
-        # Training cuts off a game at MAX_PLIES, but another program can continue it.
-        ply=np.array([min(position.move_number(), MAX_PLIES - 1)]),
-    )
+    return replace(game.wrap_position(position), choices=np.fromiter([list(actions)], object, 1))

@@ -223,7 +223,8 @@ def validate(network: ResidualNet, window: Window) -> dict[str, str]:
         training_targets, validation_targets = window.training[1:][number - 1], window.validation[1:][number - 1]
         baseline = training_targets.mean(0).clamp(min=1e-6).log()
         if name == "policy" and len(window.validation) > 3:
-            baseline = -(window.validation[3] != NO_ACTION).sum(1, keepdim=True).log()  # Uniform over legal actions.
+            # Uniform over the legal actions, of which a chance node has none.
+            baseline = -(window.validation[3] != NO_ACTION).sum(1, keepdim=True).clamp(min=1).log()
         metrics[f"validation_{name}_loss"] = f"{loss:.4f}"
         metrics[f"constant_{name}_loss"] = f"{float(-(validation_targets * baseline).sum(1).mean()):.4f}"
     return metrics

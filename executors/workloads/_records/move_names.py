@@ -23,7 +23,7 @@ def wrap_state(position: Any, choices: list[int]) -> OpenSpielState:
     """Return a `pyspiel.State` as a batch, for naming its moves or, without choices, for reading its result."""
     states, choice_lists = (np.fromiter([value], object, 1) for value in (position, choices))
     zeros = np.zeros(1, np.int64)
-    return OpenSpielState(states, choice_lists, zeros, np.array([not choices]), zeros > 0, zeros)
+    return OpenSpielState(states, choice_lists, zeros, np.array([not choices]), zeros > 0, zeros, zeros > 0, zeros > 0)
 
 
 class MoveNames:

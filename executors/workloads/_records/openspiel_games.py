@@ -113,6 +113,8 @@ class OpenSpielGames:
             np.zeros(rows, np.bool_),
             np.append(False, moves[:-1, 0] >= game.cells),
             plies + self._start.move_number(),
+            np.zeros(rows, np.bool_),
+            np.zeros(rows, np.bool_),
         )
         choice_counts = np.fromiter(map(len, choices), np.int64, rows)
         padded_choices = np.full((rows, choice_counts.max()), NO_ACTION, np.int32)

@@ -21,7 +21,7 @@ SubmitToNetwork = Callable[[Array], Callable[[], tuple[Array, Array]]]
 
 
 class Leaves(NamedTuple):
-    """A batch of positions with their evaluation. A finished game has no actions.
+    """A batch of positions with their evaluation. Finished games and chance nodes have no actions.
 
     `actions` and `logits` list the legal actions of all positions in turn, and `action_counts` divides these lists.
     `scores` is float32 [batch, seats].

@@ -13,6 +13,11 @@ import numpy as np
 
 from executors.workloads.games.base import Array
 
+#: The `mover` of a chance node. Its edges are outcomes, whose `logit` is the probability itself.
+CHANCE = -1
+#: The `edge_count` of a chance node until its second visit, and the action of the leaf that this visit creates. Most
+#: chance nodes get only one visit, and a node can have thousands of outcomes.
+UNLISTED = -1
 #: A position in a tree. A finished game has no edges.
 NODE = np.dtype(
     [
@@ -24,7 +29,7 @@ NODE = np.dtype(
         ("visits", np.int64),
         ("score_sum", np.float32),  # The scores of these visits for the player who moves at the parent.
         ("top_logit", np.float32),
-        ("prior", np.float64),  # Relative to the parent's most likely action.
+        ("prior", np.float64),  # Relative to the parent's most likely action. Unused below a chance node.
         ("unopened_mass", np.float64),  # The priors of the unopened edges, relative to the best one. 0 if unknown.
     ]
 )

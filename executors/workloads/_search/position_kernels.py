@@ -120,10 +120,13 @@ def encode_openspiel_positions(
     movers: Integers,
     progress: Float16Bits,
     has_passed: Flags,
+    is_chance: Flags,
+    is_continued: Flags,
     action_counts: Integers,
     actions: Integers,
     cells: int,
     players: int,
+    has_legal_plane: int,
     hash_keys: Hashes,
     observations: Float16BitRows,
     hashes: Hashes,
@@ -133,11 +136,10 @@ def encode_openspiel_positions(
     Finished games have no row in `tensors`, and are skipped.
     """
     size, seats_start = tensors.shape[1], observations.shape[1] - players * cells
-    has_legal_plane = size + cells < seats_start
     tensor_count = end = 0
     for row in range(len(movers)):
         first, end = end, end + action_counts[row]
-        if first == end:
+        if first == end and not is_chance[row]:
             continue
         tensor, observation = tensors[tensor_count], observations[row]
         tensor_count += 1
@@ -150,8 +152,9 @@ def encode_openspiel_positions(
         for index in range(size if other_bits else 0):
             if tensor[index] and not observation[index]:
                 observation[index] = _round_to_float16(np.int64(tensor[index]))
-        is_pass_shown = has_legal_plane and has_passed[row]
+        is_pass_shown = has_legal_plane > 0 and has_passed[row]
         context = (movers[row] << 17) + (np.int64(progress[row]) << 1) + is_pass_shown
+        context += (np.int64(is_chance[row]) << 24) + (np.int64(is_continued[row]) << 25)
         key = np.uint64(context) * _ODD_MULTIPLIER
         for index in range(size):
             key += np.uint64(observation[index]) * hash_keys[index]
@@ -162,6 +165,10 @@ def encode_openspiel_positions(
                 observation[size + actions[index]] = _FLOAT16_ONE
         if is_pass_shown:
             _fill_values(observation, size + cells, size + 2 * cells, _FLOAT16_ONE)
+        if is_chance[row]:
+            _fill_values(observation, seats_start - 3 * cells, seats_start - 2 * cells, _FLOAT16_ONE)
+        if is_continued[row]:
+            _fill_values(observation, seats_start - 2 * cells, seats_start - cells, _FLOAT16_ONE)
         _fill_values(observation, seats_start - cells, seats_start, progress[row])
         mover_start = seats_start + movers[row] * cells
         _fill_values(observation, mover_start, mover_start + cells, _FLOAT16_ONE)

@@ -2,6 +2,10 @@
 
 All unopened edges of a node share one completed score. The choice of an edge therefore needs only the opened edges, the
 unopened edge with the highest prior, and the sum of the remaining priors.
+
+The network evaluates a chance node like any other, which gives a score without luck. Each further visit samples an
+outcome. Every node has a seed for these samples, which only an outcome changes, so the actions of a position are
+compared with the same dice.
 """
 
 from __future__ import annotations
@@ -12,11 +16,14 @@ from typing import Any
 import numpy as np
 
 from executors.workloads._search.layout import (
+    CHANCE,
+    UNLISTED,
     Doubles,
     Edges,
     FloatRows,
     Floats,
     Halvings,
+    Hashes,
     IntegerRows,
     Integers,
     Nodes,
@@ -25,12 +32,17 @@ from executors.workloads._search.layout import (
 
 #: Smaller differences between the scores of a node's actions are mostly noise, and are not fully stretched.
 _SCORE_RESOLUTION = 1e-3
+#: The network's score of a chance node counts as much as this many sampled outcomes.
+_NETWORK_SAMPLES = 8
+#: 2**64 divided by the golden ratio. Its multiples spread evenly, so a few samples cover the outcomes of a die.
+_GOLDEN_STEP = np.uint64(0x9E3779B97F4A7C15)
 
 
 def attach_leaves(
     nodes: Nodes,
     edges: Edges,
     scores: FloatRows,
+    sums: FloatRows,
     first_leaf: int,
     first_edge: int,
     movers: Integers,
@@ -46,7 +58,37 @@ def attach_leaves(
         node = nodes[first_leaf + row]
         node["mover"], node["first_edge"], node["edge_count"] = movers[row], first_edge, action_counts[row]
         first_edge += action_counts[row]
-        _back_up_scores(nodes, scores, first_leaf + row)
+        if movers[row] == CHANCE:
+            node["edge_count"] = UNLISTED
+        _back_up_scores(nodes, edges, scores, sums, first_leaf + row)
+    return first_edge
+
+
+def attach_outcomes(
+    nodes: Nodes,
+    edges: Edges,
+    seeds: Hashes,
+    first_leaf: int,
+    first_edge: int,
+    parents: Integers,
+    actions: Integers,
+    outcome_counts: Integers,
+    outcomes: Integers,
+    probabilities: Doubles,
+) -> int:
+    """Give the parents of the UNLISTED leaves their edges, and sample those leaves. Return the edges now in use."""
+    for index in range(len(outcomes)):
+        edge = edges[first_edge + index]
+        edge["action"], edge["child"], edge["logit"] = outcomes[index], -1, probabilities[index]
+    listed_count = 0
+    for row in range(len(actions)):
+        if actions[row] == UNLISTED:
+            node = nodes[parents[row]]
+            node["first_edge"], node["edge_count"] = first_edge, outcome_counts[listed_count]
+            first_edge += outcome_counts[listed_count]
+            listed_count += 1
+            sampled_edge = _sample_outcome(nodes, edges, seeds, parents[row])
+            actions[row] = _link_leaf(nodes, edges, seeds, parents[row], sampled_edge, first_leaf + row)
     return first_edge
 
 
@@ -54,6 +96,8 @@ def select_leaves(
     nodes: Nodes,
     edges: Edges,
     scores: FloatRows,
+    sums: FloatRows,
+    seeds: Hashes,
     settings: Settings,
     noise: FloatRows,
     round_sizes: IntegerRows,
@@ -81,16 +125,16 @@ def select_leaves(
                     child = np.int64(edges[edge]["child"])
                     while child >= 0 and nodes[child]["edge_count"]:
                         parent = child
-                        edge = _choose_edge(nodes, edges, scores, settings[0], scratch, parent)
-                        child = np.int64(edges[edge]["child"])
+                        if nodes[parent]["mover"] == CHANCE:
+                            edge = _sample_outcome(nodes, edges, seeds, parent)
+                        else:
+                            edge = _choose_edge(nodes, edges, scores, settings[0], scratch, parent)
+                        child = np.int64(-1 if edge == UNLISTED else edges[edge]["child"])
                     if child >= 0:
-                        _back_up_scores(nodes, scores, child)
+                        _back_up_scores(nodes, edges, scores, sums, child)
                         continue
-                    edges[edge]["child"] = first_leaf + leaf_count
-                    leaf = nodes[first_leaf + leaf_count]
-                    leaf["parent"] = parent
-                    leaf["prior"] = math.exp(np.float64(edges[edge]["logit"] - nodes[parent]["top_logit"]))
-                    parents[leaf_count], actions[leaf_count] = parent, edges[edge]["action"]
+                    parents[leaf_count] = parent
+                    actions[leaf_count] = _link_leaf(nodes, edges, seeds, parent, edge, first_leaf + leaf_count)
                     leaf_count += 1
                     break
             # Every row of `round_sizes` ends with a 0.
@@ -135,13 +179,73 @@ def write_results(
     return len(halvings)
 
 
-def _back_up_scores(nodes: Nodes, scores: FloatRows, leaf: Any) -> None:
-    node = nodes[leaf]
-    while node["parent"] >= 0:
-        parent = nodes[node["parent"]]
+def _link_leaf(nodes: Nodes, edges: Edges, seeds: Hashes, parent: Any, edge: Any, leaf: Any) -> Any:
+    """Make a new node the child of an edge, and return the edge's action."""
+    if edge == UNLISTED:
+        return UNLISTED
+    edges[edge]["child"], nodes[leaf]["parent"], seed = leaf, parent, seeds[parent]
+    if nodes[parent]["mover"] == CHANCE:
+        seed = (seed + np.uint64(edge - nodes[parent]["first_edge"] + 1)) * _GOLDEN_STEP
+        seed = (seed ^ (seed >> np.uint64(32))) * _GOLDEN_STEP
+    seeds[leaf] = seed
+    nodes[leaf]["prior"] = math.exp(np.float64(edges[edge]["logit"] - nodes[parent]["top_logit"]))
+    return np.int64(edges[edge]["action"])
+
+
+def _sample_outcome(nodes: Nodes, edges: Edges, seeds: Hashes, parent: Any) -> Any:
+    """Return the edge for the next visit of a chance node, or UNLISTED if the node has no edges yet."""
+    node = nodes[parent]
+    remainder = np.float64((seeds[parent] + np.uint64(node["visits"]) * _GOLDEN_STEP) >> np.uint64(11)) * 2.0**-53
+    sampled_edge = np.int64(UNLISTED)
+    for edge in range(node["first_edge"], node["first_edge"] + node["edge_count"]):
+        if edges[edge]["logit"] > 0:
+            sampled_edge = edge
+            remainder -= edges[edge]["logit"]
+            if remainder < 0:
+                break
+    return sampled_edge
+
+
+def _back_up_scores(nodes: Nodes, edges: Edges, scores: FloatRows, sums: FloatRows, leaf: Any) -> None:
+    """Add a visit to each node above a leaf. The last row of `sums` holds the scores that are passed upward."""
+    update = sums[len(sums) - 1]
+    for seat in range(len(update)):
+        update[seat] = scores[leaf, seat]
+    index = leaf
+    while nodes[index]["parent"] >= 0:
+        node = nodes[index]
+        if node["mover"] == CHANCE and index != leaf:
+            _revise_chance_node(nodes, edges, scores, sums, index)
         node["visits"] += 1
-        node["score_sum"] += scores[leaf, parent["mover"]]
-        node = parent
+        for seat in range(len(update)):
+            sums[index, seat] += update[seat]
+        node["score_sum"] = sums[index, nodes[node["parent"]]["mover"]]
+        index = node["parent"]
+
+
+def _revise_chance_node(nodes: Nodes, edges: Edges, scores: FloatRows, sums: FloatRows, index: Any) -> None:
+    """Replace the scores that are passed upward, so that the mean of a chance node's visits is its best estimate.
+
+    The plain mean of a few samples is mostly luck. The estimate therefore moves from the network's score to that of the
+    outcomes as they are sampled, and is their exact expectation when all are known.
+    """
+    node, update = nodes[index], sums[len(sums) - 1]
+    sample_count, known_mass, total_weight = node["visits"], 0.0, 0.0
+    for seat in range(len(update)):
+        update[seat] = 0
+    for edge in range(node["first_edge"], node["first_edge"] + node["edge_count"]):
+        child = edges[edge]["child"]
+        if child >= 0:
+            # A rare outcome also stands for the similarly rare ones that no sample has hit.
+            weight = max(np.float64(edges[edge]["logit"]), 1 / sample_count)
+            known_mass += edges[edge]["logit"]
+            total_weight += weight
+            for seat in range(len(update)):
+                update[seat] += weight * sums[child, seat] / nodes[child]["visits"]
+    trust = max(known_mass, sample_count / (sample_count + _NETWORK_SAMPLES))
+    for seat in range(len(update)):
+        estimate = scores[index, seat] + trust * (update[seat] / total_weight - scores[index, seat])
+        update[seat] = (sample_count + 1) * estimate - sums[index, seat]
 
 
 def _summarize_children(

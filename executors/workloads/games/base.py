@@ -60,6 +60,11 @@ class Game[S: State](Protocol):
         ...
 
     @property
+    def has_chance(self) -> bool:
+        """Whether the game has chance events. See `games.chance`."""
+        ...
+
+    @property
     def players(self) -> int: ...
 
     @property

@@ -18,6 +18,8 @@ from executors.workloads.games.symmetries import discover_symmetries
 
 #: The bits of the float16 number 1.
 _ONE = np.uint16(0x3C00)
+#: OpenSpiel's `current_player` at a chance node.
+CHANCE_PLAYER = -1
 
 
 @dataclass(frozen=True, slots=True)
@@ -25,11 +27,14 @@ class OpenSpielState(State):
     """A batch of OpenSpiel positions.
 
     - ``states``, object [batch]: OpenSpiel's states. They are never modified, so batches can share them.
-    - ``choices``, object [batch]: the list of legal actions, which is empty if the game is over.
-    - ``mover``, int64 [batch]: the seat of the player to move, or 0 if the game is over.
+    - ``choices``, object [batch]: the list of legal actions, which is empty at a chance node and if the game is over.
+    - ``mover``, int64 [batch]: the seat of the player to move, or 0 if the game is over. At a chance node, it is the
+      last player who has moved, or 0.
     - ``done``, bool [batch]: whether the game is over.
     - ``passed``, bool [batch]: whether the last action was not a cell of the board, such as a pass.
-    - ``ply``, int64 [batch]: the number of actions that have been played.
+    - ``ply``, int64 [batch]: the number of actions and chance outcomes so far.
+    - ``chance``, bool [batch]: whether the position is a chance node, whose `Game.step` takes an outcome as its action.
+    - ``continued``, bool [batch]: whether the player to move also made the previous ply, in a game with chance.
     """
 
     states: Array
@@ -38,6 +43,8 @@ class OpenSpielState(State):
     done: Array
     passed: Array
     ply: Array
+    chance: Array
+    continued: Array
 
 
 class OpenSpielGame:
@@ -49,12 +56,14 @@ class OpenSpielGame:
     1. OpenSpiel's observation tensor for the player to move.
     2. With one action per cell: the legal actions, and whether the last action was a pass. Two passes end a game of Go,
        but OpenSpiel's tensor does not show the first one.
-    3. The number of plies played, as a fraction of ``longest``.
-    4. One plane per seat, which is 1 for the player to move. Most tensors do not show whose turn it is.
+    3. With chance: whether the position is a chance node, and whether the player to move also made the previous ply.
+       Backgammon's tensor does not show whether half of a double has been played.
+    4. The number of plies played, as a fraction of ``longest``.
+    5. One plane per seat, which is 1 for the player to move. Most tensors do not show whose turn it is.
 
     ``height``, ``width`` and ``longest`` follow OpenSpiel's declarations even where those are wrong, because stored
     models and games depend on them. ``board`` is the true arrangement of a plane's values. A game can exceed
-    ``longest``, and is cut off only at ``MAX_PLIES``.
+    ``longest``, and is cut off only at ``max_plies``.
 
     ``actions_per_cell`` is the number of consecutive actions that appear to belong to each cell, or 0. It is inferred
     from the sizes alone, so the network must not depend on it being right.
@@ -72,13 +81,16 @@ class OpenSpielGame:
         self.players: int = self._game.num_players()
         self.actions: int = self._game.num_distinct_actions()
         self.longest: int = min(max(self._game.max_game_length(), 1), openspiel_rules.MAX_PLIES)
+        self.has_chance = openspiel_rules.has_chance(self._game)
+        self.max_plies = openspiel_rules.limit_plies(self._game)
         self._observer = make_observation(self._game)
         self.tensor_planes, self.height, self.width = openspiel_rules.infer_observation_shape(self._game)
         self.cells = self.height * self.width
         self.board = openspiel_defects.find_board_layout(self.openspiel, self.height, self.width)
         per_cell, other_actions = divmod(self.actions, self.cells)
         self.actions_per_cell = per_cell if self.cells > 1 and other_actions <= 2 else 0
-        self.planes = self.tensor_planes + 2 * (self.actions_per_cell == 1) + 1 + self.players
+        added_planes = 2 * (self.actions_per_cell == 1) + openspiel_rules.CHANCE_PLANES * self.has_chance + 1
+        self.planes = self.tensor_planes + added_planes + self.players
         self.preference = np.ones(self.actions)
         self._hash_keys = np.random.default_rng(0).integers(2**64, size=self.planes * self.cells, dtype=np.uint64)
         # A search spends most of its own time in these calls, so the wrapper of OpenSpiel's C++ observer is skipped.
@@ -92,7 +104,20 @@ class OpenSpielGame:
     def start(self, count: int) -> OpenSpielState:
         initial = self._game.new_initial_state()
         plies = np.full(count, initial.move_number(), np.int64)
-        return self._build_state_batch([initial] * count, np.zeros(count, np.bool_), plies)
+        return self._build_state_batch([initial] * count, np.zeros(count, np.bool_), plies, np.zeros(count, np.int64))
+
+    def wrap_position(self, position: Any) -> OpenSpielState:
+        """Return a copy of a `pyspiel.State` as a batch of one position."""
+        history = position.full_history()
+        last_mover = next((entry.player for entry in reversed(history) if entry.player >= 0), 0)
+        return self._build_state_batch(
+            [position.clone()],
+            np.array([bool(history) and history[-1].action >= self.cells]),
+            # Training cuts off a game at `max_plies`, but another program can continue it.
+            np.array([min(position.move_number(), self.max_plies - 1)]),
+            np.array([last_mover]),
+            np.array([bool(history) and history[-1].player >= 0]),
+        )
 
     def legal(self, state: OpenSpielState) -> Array:
         counts = np.fromiter(map(len, state.choices), np.int64, len(state.choices))
@@ -112,7 +137,9 @@ class OpenSpielGame:
     def step(self, state: OpenSpielState, action: Array) -> OpenSpielState:
         moves = zip(state.states.tolist(), state.done.tolist(), action.tolist(), strict=True)
         children = [position if done else position.child(move) for position, done, move in moves]
-        return self._build_state_batch(children, action >= self.cells, state.ply + ~state.done)
+        return self._build_state_batch(
+            children, action >= self.cells, state.ply + ~state.done, state.mover, ~state.chance
+        )
 
     def observe(self, state: OpenSpielState) -> Array:
         return self._build_observations(state, self.legal(state))
@@ -144,16 +171,21 @@ class OpenSpielGame:
             return np.frombuffer(b"".join(map(bytes, choices)), np.uint8).astype(np.int64)
         return np.fromiter(chain.from_iterable(choices), np.int64)
 
-    def _build_state_batch(self, states: Sequence[Any], passed: Array, ply: Array) -> OpenSpielState:
+    def _build_state_batch(
+        self, states: Sequence[Any], passed: Array, ply: Array, last_mover: Array, follows_move: Array | bool = False
+    ) -> OpenSpielState:
+        """``follows_move`` says whether a player, and not chance, has made the previous ply."""
         count = len(states)
-        choices = list(map(methodcaller("legal_actions"), states))
-        for row in np.flatnonzero(ply >= openspiel_rules.MAX_PLIES):
-            choices[row] = []
-        done = np.fromiter(map(len, choices), np.int64, count) == 0
-        mover = np.fromiter(map(methodcaller("current_player"), states), np.int64, count) * ~done
-        return OpenSpielState(
-            np.fromiter(states, object, count), np.fromiter(choices, object, count), mover, done, passed, ply
-        )
+        player = np.fromiter(map(methodcaller("current_player"), states), np.int64, count)
+        is_cut_off = ply >= self.max_plies
+        chance = (player == CHANCE_PLAYER) & ~is_cut_off
+        rows = zip(states, (chance | is_cut_off).tolist(), strict=True)
+        choices = np.fromiter(([] if is_empty else state.legal_actions() for state, is_empty in rows), object, count)
+        has_choices = np.fromiter(map(len, choices), np.int64, count) > 0
+        mover = np.where(chance, last_mover, player * has_choices)
+        continued = has_choices & (player == last_mover) & follows_move & self.has_chance
+        done = ~has_choices & ~chance
+        return OpenSpielState(np.fromiter(states, object, count), choices, mover, done, passed, ply, chance, continued)
 
     def _build_observations(self, state: OpenSpielState, legal: Array) -> Array:
         """Assemble the planes as the bits of float16 numbers, because NumPy converts to float16 slowly.
@@ -166,6 +198,9 @@ class OpenSpielGame:
         if self.actions_per_cell == 1:
             planes[:, self.tensor_planes] = legal[:, : self.cells] * _ONE
             planes[:, self.tensor_planes + 1] = state.passed[:, None] * _ONE
+        if self.has_chance:
+            planes[:, -3 - self.players] = state.chance[:, None] * _ONE
+            planes[:, -2 - self.players] = state.continued[:, None] * _ONE
         planes[:, -1 - self.players] = self._encode_progress(state.ply)[:, None]
         planes[np.arange(count), state.mover - self.players] = _ONE
         return planes.view(np.float16).reshape(count, self.planes, self.height, self.width)

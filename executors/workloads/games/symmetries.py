@@ -47,7 +47,8 @@ class CellActionGame[S: State](Game[S], Protocol):
 
 def discover_symmetries[S: State](game: CellActionGame[S]) -> tuple[Symmetry, ...]:
     """Return the rotations and reflections that preserve the initial position and the rules."""
-    if not game.actions_per_cell or game.board.depth > 1:
+    # The outcomes of chance events have no known mirror images.
+    if not game.actions_per_cell or game.board.depth > 1 or game.has_chance:
         return ()
     grid = np.arange(game.cells).reshape(game.board.rows, game.board.columns)
     images = [grid[::-1], grid[:, ::-1], grid[::-1, ::-1]]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from typing import Any
 
 import numpy as np
 import pytest
@@ -151,9 +152,9 @@ def test_a_position_with_few_moves_does_not_hold_up_its_batch(simulations: int, 
 def test_the_trees_in_memory_are_limited_by_their_bytes(monkeypatch: pytest.MonkeyPatch) -> None:
     tree_counts: list[int] = []
 
-    def create_trees(game: AnyGame, settings: Array, sizes: Array, noise: Array, capacity: int) -> TreeBatch:
+    def create_trees(game: AnyGame, settings: Array, sizes: Array, noise: Array, *others: Any) -> TreeBatch:
         tree_counts.append(len(noise))
-        return TreeBatch(game, settings, sizes, noise, capacity)
+        return TreeBatch(game, settings, sizes, noise, *others)
 
     def search_game(rules: str) -> Array:
         game, generator = games.load("game", rules), np.random.default_rng(1)
