@@ -246,6 +246,8 @@ def condition(network: ResidualNet, window: Window) -> dict[str, str]:
 
 def _quantize_on_window(game: AnyGame, window: Window, graph: bytes) -> bytes:
     """Return the int8 version of a graph, calibrated on training positions, or b"" if it is not accurate enough."""
+    if game.has_chance:
+        return b""  # The moves of such a game often differ by less than the rounding error.
     from executors.workloads.nn import quantization  # The built-in games are trained without ONNX Runtime.
 
     observations, _, _, choices = (

@@ -13,7 +13,7 @@ from torch.nn import functional
 from executors.game_rules.openspiel_defects import BoardLayout
 from executors.workloads.games.openspiel import OpenSpielGame
 from executors.workloads.nn.final_board import FinalBoardHead
-from executors.workloads.nn.layers import Block, Convolution, ResidualNet, zero_outputs
+from executors.workloads.nn.layers import Block, Convolution, DenseLayer, ResidualNet, zero_outputs
 from executors.workloads.nn.modelfile import NetSpec
 
 #: Number of feature maps that the dense policy head reads on a board, and the size of its hidden layer.
@@ -56,18 +56,21 @@ class GeneralNet(ResidualNet):
         self.other_actions = game.actions - actions_per_cell * game.cells
         channels, has_board = spec.channels, game.cells > 1
         size, maps = (3, DENSE_MAPS) if has_board else (1, channels)
-        self.stem = Convolution((game.planes + (game.players - 1) * game.tensor_planes) * depth, channels, size)
+        # The int8 graph of a game without chance is made from convolutions.
+        layer = DenseLayer if game.has_chance and not has_board else nn.Conv2d
+        inputs = (game.planes + (game.players - 1) * game.tensor_planes) * depth
+        self.stem = Convolution(inputs, channels, size, layer)
         self.cell_bias = nn.Parameter(torch.zeros(1, channels, rows, columns))
-        blocks = [Block(channels, overview=False, size=size) for _ in range(spec.blocks)]
+        blocks = [Block(channels, overview=False, size=size, layer=layer) for _ in range(spec.blocks)]
         if has_board:
             for block in blocks[1::2]:
                 block.overview = BoardMean(channels)
         self.blocks = nn.Sequential(*blocks)
-        self.policy_maps = nn.Conv2d(channels, maps, 1)
+        self.policy_maps = layer(channels, maps, 1)
         self.policy_hidden = nn.Linear(maps * rows * columns, DENSE_HIDDEN)
         self.policy = nn.Linear(DENSE_HIDDEN, game.actions)
         self.cell_policy = nn.Conv2d(channels, actions_per_cell, 1) if actions_per_cell else None
-        self.add_score_head(channels, game.players)
+        self.add_score_head(channels, game.players, layer)
         zero_outputs(self.policy, self.score, *([self.cell_policy] if self.cell_policy else []))
         self.final_board = None
         if spec.architecture > 1 and has_board:

@@ -18,15 +18,33 @@ class _BatchNorm(nn.BatchNorm2d):
         return functional.batch_norm(features, *statistics, self.weight, self.bias, self.training, momentum, self.eps)
 
 
+class DenseLayer(nn.Conv2d):
+    """A convolution of size 1 for a board of one cell. A matrix product does the same several times faster."""
+
+    def forward(self, features: Tensor) -> Tensor:
+        return _multiply_features(features, self.weight, self.bias)
+
+
+def _multiply_features(features: Tensor, weight: Tensor, bias: Tensor | None) -> Tensor:
+    return functional.linear(features.flatten(1), weight.flatten(1), bias).view(-1, len(weight), 1, 1)
+
+
 class Convolution(nn.Module):
     """A convolution that preserves height and width, followed by batch normalization."""
 
-    def __init__(self, inputs: int, outputs: int, size: int) -> None:
+    def __init__(self, inputs: int, outputs: int, size: int, layer: type[nn.Conv2d] = nn.Conv2d) -> None:
         super().__init__()
-        self.convolution = nn.Conv2d(inputs, outputs, size, padding=size // 2, bias=False)
+        self.convolution = layer(inputs, outputs, size, padding=size // 2, bias=False)
         self.norm = _BatchNorm(outputs)
 
     def forward(self, features: Tensor) -> Tensor:
+        if isinstance(self.convolution, DenseLayer) and not self.training:
+            # The ONNX exporter folds a normalization only into a convolution.
+            mean, variance = self.norm.running_mean, self.norm.running_var
+            assert mean is not None and variance is not None  # noqa: PT018
+            scale = self.norm.weight / (variance + self.norm.eps).sqrt()
+            weight = self.convolution.weight.flatten(1) * scale[:, None]
+            return _multiply_features(features, weight, self.norm.bias - mean * scale)
         normalised: Tensor = self.norm(self.convolution(features))
         return normalised
 
@@ -48,10 +66,10 @@ class BoardMeans(nn.Module):
 class Block(nn.Module):
     """A residual block with two convolutions."""
 
-    def __init__(self, channels: int, *, overview: bool, size: int = 3) -> None:
+    def __init__(self, channels: int, *, overview: bool, size: int = 3, layer: type[nn.Conv2d] = nn.Conv2d) -> None:
         super().__init__()
-        self.first = Convolution(channels, channels, size)
-        self.second = Convolution(channels, channels, size)
+        self.first = Convolution(channels, channels, size, layer)
+        self.second = Convolution(channels, channels, size, layer)
         self.overview: nn.Module | None = BoardMeans(channels) if overview else None
 
     def forward(self, features: Tensor) -> Tensor:
@@ -72,8 +90,8 @@ class ResidualNet(nn.Module):
     spec: NetSpec
     blocks: nn.Sequential
 
-    def add_score_head(self, channels: int, players: int) -> None:
-        self.score_maps = nn.Conv2d(channels, SCORE_MAPS, 1)
+    def add_score_head(self, channels: int, players: int, layer: type[nn.Conv2d] = nn.Conv2d) -> None:
+        self.score_maps = layer(channels, SCORE_MAPS, 1)
         self.score_hidden = nn.Linear(2 * SCORE_MAPS, SCORE_HIDDEN)
         self.score = nn.Linear(SCORE_HIDDEN, players)
 
