@@ -11,8 +11,8 @@ optimal  The optimal policy of Pig. The model searches every position that it ca
          away. That estimate includes the effect of the move number.
 gnubg    GNU Backgammon without lookahead or noise, cubeless, playing for the win alone.
          It sleeps for 10 ms in each turn, so 1,000 games take 5 minutes more than their CPU time.
-mcts     OpenSpiel's C++ MCTS with one random rollout per leaf, c = 2 and the solver. Trial games set its simulations so
-         that it gets at least the CPU time that the model needs for one position at a time.
+mcts     OpenSpiel's C++ MCTS with one random rollout per leaf, c = 2 and the solver. It gets at least the CPU time that
+         the model needs for one position at a time, which is measured in trial games against random play.
 random   Uniformly random moves.
 """
 
@@ -41,9 +41,11 @@ from tests.bench.openspiel import Result
 from tests.bench.pig import PigSolution, Player
 
 DEFAULT_GAMES = 1000
-TRIAL_GAMES, TRIAL_SIMULATIONS = 4, 16
-#: MCTS gets this multiple of the model's time in the trial games, because the games of the match differ from them.
+TRIAL_GAMES = 4
+#: MCTS gets this multiple of the model's time, because it leaves time unspent in the solved positions of an endgame.
 TIME_MARGIN = 1.25
+#: The weight of the latest search in the estimated cost of a simulation, which falls as the rollouts get shorter.
+COST_WEIGHT = 0.02
 
 
 @dataclass
@@ -77,9 +79,33 @@ def build_random_player(generator: np.random.Generator) -> Player:
     return lambda positions: [int(generator.choice(position.legal_actions())) for position in positions]
 
 
-def build_mcts_player(rules: Any, simulations: int, seed: int) -> Player:
-    bot = pyspiel.MCTSBot(rules, pyspiel.RandomRolloutEvaluator(1, seed), 2.0, simulations, 1000, True, seed, False)
-    return lambda positions: [bot.step(position) for position in positions]
+class EqualTimeMcts:
+    """OpenSpiel's MCTS with a budget of CPU time per move. A wall-clock limit would weaken it on a busy machine."""
+
+    def __init__(self, move_s: float, seed: int) -> None:
+        #: The number of simulations of each move.
+        self.simulations: list[int] = []
+        self._move_s, self._unspent_s = move_s, 0.0
+        self._recent_s, self._recent_simulations = COST_WEIGHT * move_s, COST_WEIGHT
+        self._rollouts = pyspiel.RandomRolloutEvaluator(1, seed)
+
+    def choose_actions(self, positions: Sequence[Any]) -> list[int]:
+        return [self._choose_action(position) for position in positions]
+
+    def _choose_action(self, position: Any) -> int:
+        # A search ends early if the move is forced or the position is solved. Later moves get the unspent time.
+        budget_s = self._move_s + min(max(self._unspent_s, 0), self._move_s)
+        # The first simulation only evaluates the root.
+        limit = max(math.ceil(budget_s * self._recent_simulations / self._recent_s), 2)
+        bot = pyspiel.MCTSBot(position.get_game(), self._rollouts, 2.0, limit, 1000, True, len(self.simulations), False)
+        start_s = time.process_time()
+        root = bot.mcts_search(position)
+        spent_s = time.process_time() - start_s
+        self.simulations.append(root.explore_count)
+        self._unspent_s += self._move_s - spent_s
+        self._recent_s += COST_WEIGHT * (spent_s - self._recent_s)
+        self._recent_simulations += COST_WEIGHT * (root.explore_count - self._recent_simulations)
+        return int(root.best_child().action)
 
 
 def play_games(
@@ -105,18 +131,11 @@ def play_match(
     return Result(int((scores == 1).sum()), int((scores < 0.5).sum()), int((scores == 0.5).sum()))
 
 
-def calibrate_mcts(game: OpenSpielGame, player: Player, generator: np.random.Generator) -> tuple[int, float]:
-    """Return the simulations of MCTS, and the player's milliseconds per move when it gets one position at a time."""
+def measure_single_move_ms(game: OpenSpielGame, player: Player, generator: np.random.Generator) -> float:
+    """Return the player's CPU time per move when it gets one position at a time, as `ModelBot` does."""
     single_player = TimedPlayer(lambda positions: [player([position])[0] for position in positions])
-    simulations = TRIAL_SIMULATIONS
-    while True:
-        mcts = TimedPlayer(build_mcts_player(pyspiel.load_game(game.openspiel), simulations, 0))
-        play_games(game, single_player, mcts, TRIAL_GAMES, generator)
-        factor = TIME_MARGIN * single_player.move_ms / mcts.move_ms
-        # The first simulation only evaluates the root.
-        simulations = max(math.ceil(factor * simulations), 2)
-        if factor < TIME_MARGIN:  # The time is not proportional to the simulations, so a large increase needs a trial.
-            return simulations, single_player.move_ms
+    play_games(game, single_player, build_random_player(generator), TRIAL_GAMES, generator)
+    return single_player.move_ms
 
 
 def score_against_optimal(
@@ -162,13 +181,14 @@ def measure_model(args: argparse.Namespace) -> None:
                 result = play_match(game, player, opponent, count, generator)
             opponent_time = f"{opponent.move_ms:.2f} ms"
         case "mcts":
-            simulations, single_ms = calibrate_mcts(game, search, generator)
+            single_ms = measure_single_move_ms(game, search, generator)
             print(f"CPU time per move: model {single_ms:.2f} ms for one position at a time", flush=True)
-            opponent = TimedPlayer(build_mcts_player(pyspiel.load_game(game.openspiel), simulations, args.seed))
+            mcts = EqualTimeMcts(TIME_MARGIN * single_ms / 1000, args.seed)
+            opponent = TimedPlayer(mcts.choose_actions)
             result = play_match(game, player, opponent, count, generator)
-            opponent_time = f"{opponent.move_ms:.2f} ms with {simulations} simulations"
+            opponent_time = f"{opponent.move_ms:.2f} ms with {np.mean(mcts.simulations):.1f} simulations on average"
             if opponent.move_ms < single_ms:
-                opponent_time += ", which is LESS than the model's time; repeat the match"
+                opponent_time += ", which is LESS than the model's time"
         case _:
             opponent = TimedPlayer(build_random_player(generator))
             result = play_match(game, player, opponent, count, generator)
