@@ -139,8 +139,15 @@ def _find_antichess_defect(game: GameString) -> str:
     return ""
 
 
+def _find_backgammon_defect(game: GameString) -> str:
+    if game.is_enabled("hyper_backgammon"):
+        return "OpenSpiel scores every game of hyper-backgammon as a draw; remove `hyper_backgammon`"
+    return ""
+
+
 _CHECKS: Mapping[str, Callable[[GameString], str]] = {
     "antichess": _find_antichess_defect,
+    "backgammon": _find_backgammon_defect,
     "cursor_go": _find_go_defect,
     "go": _find_go_defect,
     "hex": _find_hex_defect,

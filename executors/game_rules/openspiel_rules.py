@@ -52,7 +52,8 @@ class OpenSpielGameProperties:
     warnings: tuple[str, ...] = ()
     #: Number of cells in a plane of the observation, or 1 if the observation is no board.
     cells: int = 1
-    has_chance: bool = False
+    #: Whether random games had chance events after the first move. A random starting position alone is no luck.
+    has_luck: bool = False
     #: Mean number of legal actions in random games.
     choices: int = 1
 
@@ -75,8 +76,8 @@ def load(rules: str) -> Any:
         with _suppress_stderr():
             game = pyspiel.load_game(rules)
             obstacles = _list_unsupported_properties(game.get_type(), game.num_players())
-            if not obstacles and not has_chance(game) and game.new_initial_state().is_chance_node():
-                obstacles = ["a random starting position, although it declares that it has no chance events"]
+            if not obstacles:
+                game.new_initial_state()  # Some parameters make only this call fail.
     except (RuntimeError, ValueError, TypeError, IndexError, MemoryError) as error:
         reason = " ".join(str(error).split()).rstrip(".")
         raise UnsupportedGameError(f"OpenSpiel cannot load {rules!r}: {reason}.") from None
@@ -90,7 +91,8 @@ def load(rules: str) -> Any:
 
 
 def has_chance(game: Any) -> bool:
-    return bool(game.get_type().chance_mode.name != "DETERMINISTIC")
+    """Return whether a `pyspiel.Game` has chance events. Chess960 does not declare its random starting position."""
+    return bool(game.get_type().chance_mode.name != "DETERMINISTIC" or game.new_initial_state().is_chance_node())
 
 
 def limit_plies(game: Any) -> int:
@@ -130,7 +132,7 @@ def measure_game_properties(rules: str) -> OpenSpielGameProperties:
         round(sum(samples.lengths) / len(samples.lengths)),
         (*_collect_library_warnings(str(game)), *warnings),
         height * width,
-        has_chance(game),
+        samples.has_luck,
         round(sum(samples.choices) / len(samples.choices)),
     )
 

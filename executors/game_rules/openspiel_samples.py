@@ -25,6 +25,8 @@ class SampleGames:
     returns: list[Sequence[float]] = field(default_factory=list)
     #: The number of legal actions at each move of a player.
     choices: list[int] = field(default_factory=list)
+    #: Whether a chance event has followed a move.
+    has_luck: bool = False
     #: Whether each examined action changed the cell of its own number, for a tensor with the planes first or last.
     fits_planes_first: bool = True
     fits_planes_last: bool = True
@@ -34,9 +36,10 @@ def play_sample_games(game: Any, max_plies: int) -> SampleGames:
     """Play the same random games at every call. Raises BrokenGameError, and any error of the game itself."""
     generator, samples = random.Random(0), SampleGames()
     for _ in range(SAMPLE_GAMES):
-        state = game.new_initial_state()
+        state, earlier_moves = game.new_initial_state(), len(samples.choices)
         while state.move_number() < max_plies and not state.is_terminal():
             if state.is_chance_node():
+                samples.has_luck |= len(samples.choices) > earlier_moves
                 state.apply_action(_sample_checked_outcome(game, state, generator))
                 continue
             actions = _list_checked_actions(state)
@@ -81,7 +84,7 @@ def check_opening(game: Any, actions: Sequence[str]) -> None:
 
 
 def _sample_checked_outcome(game: Any, state: Any, generator: random.Random) -> int:
-    if game.get_type().chance_mode.name == "DETERMINISTIC":
+    if game.get_type().chance_mode.name == "DETERMINISTIC" and state.move_number():
         raise BrokenGameError(f"it has a chance event {_name_moment(state)}, although it declares that it has none")
     state.observation_tensor(0)  # The network also evaluates chance nodes.
     if not (pairs := state.chance_outcomes()):

@@ -138,7 +138,9 @@ def interpreter(monkeypatch: pytest.MonkeyPatch) -> Iterator[Any]:
 
 
 @pytest.mark.system
-@pytest.mark.parametrize(("key", "rules"), [("hex8_3p", ""), ("game", "tic_tac_toe"), ("game", "pentago")])
+@pytest.mark.parametrize(
+    ("key", "rules"), [("hex8_3p", ""), ("game", "tic_tac_toe"), ("game", "pentago"), ("game", "pig(winscore=10)")]
+)
 def test_the_interpreter_gives_the_results_of_the_machine_code(key: str, rules: str, interpreter: Any) -> None:
     game, generator = games.load(key, rules), np.random.default_rng(1)
     state, noise = benchmark.random_positions(game, 3, generator), generator.gumbel(size=(3, game.actions))
@@ -170,7 +172,11 @@ def test_float16_is_rounded_as_by_numpy() -> None:
 
 @pytest.mark.system
 @pytest.mark.parametrize(
-    "rules", ["othello", "go(board_size=3)", "chess", "oware", "chinese_checkers(players=3)", "python_tic_tac_toe"]
+    "rules",
+    [
+        *("othello", "go(board_size=3)", "chess", "oware", "chinese_checkers(players=3)", "python_tic_tac_toe"),
+        *("backgammon", "pig(players=3)", "banqi"),
+    ],
 )
 def test_the_network_gets_the_observations_of_the_game(rules: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("executors.workloads._search.positions._TENSOR_BYTES", 4_000)  # Several parts per batch.

@@ -109,7 +109,7 @@ def test_one_generation_is_played_trained_gated_replayed_and_played_against(tmp_
 @pytest.mark.parametrize(
     ("rules", "reason"),
     [
-        ("backgammon", "chance"),
+        ("2048", "only one player"),
         ("phantom_ttt", "hidden"),
         ("oshi_zumo", "simultaneous"),
         ("morpion_solitaire", "player"),
