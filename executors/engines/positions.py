@@ -44,6 +44,8 @@ class Position(Struct, frozen=True, omit_defaults=True):
     labels: tuple[tuple[Row, Column, Annotated[str, Meta(max_length=4)]], ...] = ()
     #: The player to move, starting from 1.
     player: Annotated[int, Meta(ge=0, le=9)] = 0
+    #: Whether chance moves instead of a player, as in a roll of dice. `text` then describes the outcome.
+    chance: bool = False
     #: The cells of the move that was played from this position. The last cell is the destination.
     move: tuple[tuple[Row, Column], ...] = ()
     #: A description of the move.
@@ -62,6 +64,8 @@ class Position(Struct, frozen=True, omit_defaults=True):
     players: Annotated[tuple[Annotated[str, Meta(max_length=MAX_PLAYER_NAME_LENGTH)], ...], Meta(max_length=9)] = ()
 
     def __post_init__(self) -> None:
+        if self.chance and self.player:
+            raise ValueError(f"a position with `chance` has no player to move, but `player` is {self.player}; omit it")
         if self.appearance is not None:
             check_appearance(self.appearance, self.board, self.grid)
 
@@ -102,6 +106,14 @@ def describe_game_result(last: Position) -> str:
     if len(winners) == 1:
         return f"player {winners[0]} won"
     return "a draw" if len(winners) == len(last.value) else f"players {' and '.join(winners)} drew"
+
+
+def describe_move(position: Position) -> str:
+    """Describe the move that was played from a position, such as "player 2 played e2" or "chance: dice 6-2"."""
+    if position.chance:
+        return f"chance: {position.text or 'in [ ]'}"
+    mover = f"player {position.player}" if position.player else "an unknown player"
+    return f"{mover} played {position.text or 'in [ ]'}"
 
 
 def keep_last_positions(positions: tuple[Position, ...], count: int) -> tuple[Position, ...]:

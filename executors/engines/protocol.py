@@ -7,6 +7,9 @@
 
 A response is a position in the format of a `[show]` command, plus its legal moves. If there are no legal moves, the
 game is over and `value` is the result.
+
+A chance event is a move without a player. The program draws an outcome, and responds with `"chance": true` and that
+outcome as its only move and its `choice`. Later requests contain the outcome, so the program needs no memory of it.
 """
 
 from __future__ import annotations
@@ -24,8 +27,9 @@ from statemachine.errors import UNDECODABLE
 
 #: Maximum number of moves in a game, and maximum size of a response.
 MAX_MOVES, MAX_BYTES = 5_000, 1024 * 1024
+MAX_MOVE_LENGTH = 100
 
-Move = Annotated[str, Meta(min_length=1, max_length=100)]
+Move = Annotated[str, Meta(min_length=1, max_length=MAX_MOVE_LENGTH)]
 
 
 class Turn(Position, frozen=True, omit_defaults=True):
@@ -33,8 +37,10 @@ class Turn(Position, frozen=True, omit_defaults=True):
 
     #: Legal moves by name. Each value lists the cells that the user selects, in order, to make the move.
     moves: dict[Move, tuple[tuple[Row, Column], ...]] = {}
-    #: The move that the model would play.
+    #: The move that the model would play, or the outcome of a chance event.
     choice: str = ""
+    #: An example of a typed move. If it is set, the program also reads spellings that `moves` does not list.
+    notation: Annotated[str, Meta(max_length=MAX_MOVE_LENGTH)] = ""
 
 
 class _ErrorResponse(Struct):
@@ -71,7 +77,7 @@ def parse_response(line: bytes) -> Turn:
         raise EngineResponseError(
             f"the program's response is not a valid position: {decoder_errors.explain(error)}: {excerpt}"
         ) from None
-    if turn.moves and not turn.player:
+    if turn.moves and not turn.player and not turn.chance:
         raise EngineResponseError(
             "the program's response does not specify the player to move; set `player`, starting from 1"
         )

@@ -22,6 +22,7 @@ from executors.workloads import games, players
 from executors.workloads.contract import WorkloadError
 from executors.workloads.evaluator import Evaluator, Network
 from executors.workloads.games.base import Array, Game, State
+from executors.workloads.games.chance import pick_outcomes, resolve_chance
 from executors.workloads.games.dropk import Drop, DropK
 from executors.workloads.games.grid import LEAST_SHARE, Grid, shares
 from executors.workloads.games.openspiel import OpenSpielGame, OpenSpielState
@@ -36,6 +37,7 @@ BEGIN, MOST = 2, 256
 TRIALS = 3
 #: Time budget in seconds for one move by every player.
 ROUND_S = 0.8
+OUTCOME_PREFIX = "chance:"
 
 
 class TimedSearch[S: State]:
@@ -49,8 +51,12 @@ class TimedSearch[S: State]:
         self._evaluated_count = 0
         self._clock = clock
         self.simulations = BEGIN
+        #: The operating system seeds the dice of the real game. The search does not use them.
+        self._dice = np.random.default_rng()
         for _ in range(TRIALS):
-            self._search_within_time_budget(game.start(1))
+            state = resolve_chance(game, game.start(1), self._dice)
+            if not game.done(state)[0]:  # Chance alone can end a game.
+                self._search_within_time_budget(state)
 
     def _run_network_and_count_positions(self, observation: Array) -> tuple[Array, Array]:
         self._evaluated_count += len(observation)
@@ -81,39 +87,71 @@ class TimedSearch[S: State]:
 
 
 class OpenSpielPlayer(TimedSearch[OpenSpielState]):
-    """Plays an OpenSpiel game. Moves have the names that `OpenSpielView` gives them."""
+    """Plays an OpenSpiel game. Moves have the names that `OpenSpielView` gives them.
+
+    The outcome of a chance event is a move too, such as `chance:4`. It is drawn only when a request reaches the event.
+    """
 
     def __init__(self, game: OpenSpielGame, network: Network, clock: Callable[[], float] = time.perf_counter) -> None:
         super().__init__(game, network, clock)
         self._view = OpenSpielView(game)
+        #: The moves of the previous request, and its states from the start. The next request usually continues them.
+        self._moves: list[str] = []
+        self._states = [game.start(1)]
 
     def turn(self, moves: Sequence[str]) -> Turn:
         """Replay the moves and return the resulting position with the model's choice of move. Raises BadMove."""
-        game, view = self._game, self._view
-        state = game.start(1)
-        for move in moves:
-            action = view.find_action(state, move)
-            if action is None:
-                reason = "the game is already over" if state.done[0] else "it is not a legal move"
-                raise BadMove(f"cannot play the move {move!r}: {reason}")
-            state = game.step(state, np.array([action]))
-        position = view.position(state)
+        *earlier, state = self._replay_moves(moves)
+        view = self._view
+        turn = replace(Turn(**asdict(view.position(state, earlier))), appearance=view.appearance)
         if state.done[0]:
-            return replace(Turn(**asdict(position)), value=shares(game.scores(state)[0]), appearance=view.appearance)
-        result, names = self._search_within_time_budget(state), view.move_names(state)
-        choice = int(result.action[0])
+            return replace(turn, value=shares(self._game.scores(state)[0]))
+        if state.chance[0]:
+            outcome = int(pick_outcomes(state, self._dice.random(1))[0])
+            name = f"{OUTCOME_PREFIX}{outcome}"
+            return replace(turn, text=view.name_move(state, [outcome]), moves={name: ()}, choice=name)
+        result = self._search_within_time_budget(state)
+        actions = [int(result.action[0])]
+        if view.is_within_move(following := self._game.step(state, result.action)):
+            actions.append(int(self._search_within_time_budget(following).action[0]))
+        choice, legal_moves = view.name_move(state, actions), view.list_moves(state)
         # Clients that do not know `appearance` have no coordinates, so the empty cells carry their names.
-        cell_names = tuple((*cell, name) for action, name in names.items() for cell in view.cells(action))
+        cell_names = tuple((*cell, name) for name, (action, *_) in legal_moves.items() for cell in view.cells(action))
         return replace(
-            Turn(**asdict(view.with_move(state, choice, result.policy[0]))),
-            move=(),
-            text=names[choice],
-            labels=position.labels + cell_names,
-            appearance=view.appearance,
+            turn,
+            text=choice,
+            policy=view.with_move(state, actions[0], result.policy[0]).policy,
+            labels=turn.labels + cell_names,
             value=shares(self._estimate_player_scores(state, int(state.mover[0]), float(result.score[0]))),
-            moves={name: view.locate_move(state, action) for action, name in names.items()},
-            choice=names[choice],
+            moves={name: view.locate_move(state, action) for name, (action, *_) in legal_moves.items()},
+            choice=choice,
+            notation=view.notation,
         )
+
+    def _replay_moves(self, moves: Sequence[str]) -> list[OpenSpielState]:
+        """Return the initial state and the state after each move. Raises BadMove."""
+        while self._moves != list(moves[: len(self._moves)]):
+            del self._moves[-1], self._states[-1]
+        for move in moves[len(self._moves) :]:
+            state = self._states[-1]
+            for action in self._parse_move(state, move):
+                state = self._game.step(state, np.array([action]))
+            self._moves.append(move)
+            self._states.append(state)
+        return self._states
+
+    def _parse_move(self, state: OpenSpielState, move: str) -> tuple[int, ...]:
+        if state.done[0]:
+            raise BadMove(f"cannot play the move {move!r}: the game is already over")
+        if not state.chance[0]:
+            return self._view.find_move(state, move)
+        outcomes = {f"{OUTCOME_PREFIX}{outcome}": outcome for outcome, _ in state.states[0].chance_outcomes()}
+        if move not in outcomes:
+            raise BadMove(
+                f"cannot play the move {move!r}: a chance event is due; "
+                "request the position before this move, and append its `choice`"
+            )
+        return (outcomes[move],)
 
 
 class ModelPlayer(TimedSearch[Drop]):

@@ -50,29 +50,31 @@ def _replay_openspiel_game(game: OpenSpielGame, rows: shards.OpenSpielPositions)
     actions = rows.moves[rows.moves != shards.NO_ACTION].tolist()
     states, view = [game.start(1)], OpenSpielView(game)
     for action in actions:
-        if action not in states[-1].choices[0]:
+        if states[-1].done[0] or action not in states[-1].states[0].legal_actions():
             raise WorkloadError(f"Move {len(states)} of the recorded game is illegal in {game.openspiel}.")
         states.append(game.step(states[-1], np.array([action])))
     opening_plies = len(actions) - len(rows)
     movers = np.concatenate([state.mover for state in states[opening_plies:-1]])
-    estimates = recorder.beliefs(rows.score.astype(np.float32), rows.target.astype(np.float32), rows.ply, movers)
+    scores, targets = rows.score.astype(np.float32), rows.target.astype(np.float32)
+    estimates = recorder.beliefs(scores, targets, rows.ply, movers, has_chance=game.has_chance)
     positions = [
         replace(
-            view.position(state),
+            view.position(state, states[:ply]),
             move=view.locate_move(state, action),
-            text=f"{view.move_names(state)[action]} (random opening)",
+            text=view.name_move(state, [action]) + ("" if state.chance[0] else " (random opening)"),
         )
-        for state, action in zip(states, actions[:opening_plies], strict=False)
+        for ply, (state, action) in enumerate(zip(states, actions[:opening_plies], strict=False))
     ]
     for row, (state, action) in enumerate(zip(states[opening_plies:-1], actions[opening_plies:], strict=True)):
         policy, is_legal = np.zeros(game.actions), rows.choices[row] != shards.NO_ACTION
         policy[rows.choices[row, is_legal]] = rows.policy[row, is_legal]
         value = () if np.isnan(estimates[row]).any() else shares(np.roll(estimates[row], movers[row]))
-        positions.append(replace(view.with_move(state, action, policy), value=value))
+        positions.append(replace(view.with_move(state, action, policy, states[: opening_plies + row]), value=value))
     positions[0] = replace(positions[0], appearance=view.appearance)
     # After a resignation, or in a game that release 0.4.0 cut off early, the rules still have a player to move.
     outcome = np.roll(rows.score[-1], movers[-1])
-    return [*positions, replace(view.position(states[-1]), player=0, value=shares(outcome))]
+    final = replace(view.position(states[-1], states[:-1]), player=0, chance=False, value=shares(outcome))
+    return [*positions, final]
 
 
 def _build_display_positions(game: DropK, rows: shards.Positions) -> list[Position]:

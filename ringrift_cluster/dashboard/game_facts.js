@@ -2,7 +2,7 @@
 
 import { nameCell } from "./board_geometry.js";
 import { nameSide } from "./board_pieces.js";
-import { formatList, number, pluralize } from "./text.js";
+import { capitalize, formatList, number, pluralize } from "./text.js";
 
 export const gameAddress = (...parts) => `#games/${parts.map(encodeURIComponent).join("/")}`;
 export const appearanceOf = (positions) => positions[0].appearance ?? {};
@@ -43,11 +43,21 @@ export function describeMove(appearance, { text, move = [] }) {
   return appearance.surface === "frame" && /^\d+( \(|$)/.test(text) ? `column ${text}` : text;
 }
 
-/** Say what a side has played, such as "Black played c4" or "Black passed". */
+/** Say what a side has played, such as "Black played c4", "Black passed" or "Chance: dice 6-2". */
 export function announceMove(appearance, position) {
+  if (position.chance) return `Chance: ${describeMove(appearance, position)}`;
   const side = position.player ? nameSide(appearance, position.player) : "A player";
   const move = describeMove(appearance, position);
   return move.toLowerCase() === "pass" ? `${side} passed` : `${side} played ${move}`;
+}
+
+/** Announce consecutive moves and outcomes of chance. A side is named once for all of its moves in a row. */
+export function announceMoves(appearance, positions) {
+  const sentence = positions.map((position, index) => {
+    const isSameSide = positions.slice(0, index).findLast(({ chance }) => !chance)?.player === position.player;
+    return position.chance || isSameSide ? describeMove(appearance, position) : announceMove(appearance, position);
+  }).join(", ");
+  return sentence && capitalize(sentence);
 }
 
 /** Label the ply with an index in a move list. In chess, only White's plies have a number, which counts full moves. */

@@ -47,11 +47,11 @@ export function moveList(positions, index, select) {
   revealedMove = positions[index];
   return h("div", { key: "moves", class: "moves", tabindex: 0, role: "group", "aria-label": "Moves" },
     positions.length === 1 && h("p", { class: "dim" }, "No moves yet"),
-    h("ol", null, positions.slice(0, -1).map((position, moveIndex) => h("li", null,
+    h("ol", { class: positions[0].grid === "text" ? "long-names" : null }, positions.slice(0, -1).map((position, moveIndex) => h("li", null,
       h(select ? "button" : "span", { class: "move", tabindex: select && -1, title: describeMove(appearance, position), "aria-current": moveIndex + 1 === index ? "step" : null, onclick: select && (() => select(moveIndex + 1)) },
         h("small", null, numberMove(positions, moveIndex)),
         position.player ? h("span", { class: `swatch ${colorClass(appearance, position.player)}` }) : null,
-        h("span", { class: "name" }, nameMove(appearance, position)))))));
+        h("span", { class: position.chance ? "name dim" : "name" }, nameMove(appearance, position)))))));
 }
 
 /** Chart a player's expected score over the game on a fixed scale from 0 to 100 %, with a mark at `index`. */

@@ -9,6 +9,12 @@ export const findCandidates = (turn, picked) => Object.entries(turn.moves).filte
 /** Return the moves that no further cell can select, such as a pass or the promotions of a pawn. */
 export const findButtonMoves = (turn, picked) => findCandidates(turn, picked).filter(([, cells]) => turn.grid === "text" || cells.length === picked.length).map(([move]) => move);
 
+/** Keep the moves that match what the user has typed so far. Each typed word must start a word of the move's name. */
+export function filterMoves(moves, typed) {
+  const words = typed.toLowerCase().replaceAll("-", "/").split(/[\s,]+/);
+  return moves.filter((move) => words.every((word) => ` ${move.toLowerCase()}`.includes(` ${word}`)));
+}
+
 /**
  * Map the cells that can be selected to {label, startsOver}. While a piece is picked, the user can also pick another
  * piece instead, or put the piece back.

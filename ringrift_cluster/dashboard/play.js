@@ -6,23 +6,24 @@ import { nameSide, pieceIcon } from "./board_pieces.js";
 import { board } from "./boards.js";
 import { championHistory } from "./champions.js";
 import { isGame } from "./branch_groups.js";
-import { announceMove, appearanceOf, describeOutcome, findWinners, gameAddress } from "./game_facts.js";
+import { announceMoves, appearanceOf, describeOutcome, findWinners, gameAddress } from "./game_facts.js";
 import { countPlayers, isKeyForBoard, moveList, playerList, scoreChart } from "./game_panel.js";
-import { findButtonMoves, findCandidates, findNearestCell, findNextCell, findSelectableCells } from "./move_picker.js";
+import { filterMoves, findButtonMoves, findCandidates, findNearestCell, findNextCell, findSelectableCells } from "./move_picker.js";
 import { hasScope, store } from "./polling.js";
 import { capitalize, join, number, pluralize } from "./text.js";
 
 const RETRY_DELAY_MS = 1_000;
 const MAX_OPPONENTS = 8;
+const MAX_MOVE_LENGTH = 100;
 
 /**
  * Create the state of a new game.
  *
  * `player` is the user's player number, or 0 for the side that moves first. `moves` holds the move names, and `turns`
  * the position before each move and the current position. `picked` lists the cells selected so far for the next move,
- * and `cursor` is the cell that the keyboard has selected.
+ * `cursor` is the cell that the keyboard has selected, and `typed` is the text in the field for the next move.
  */
-const newGame = (address, player) => ({ address, player, moves: [], turns: [], picked: [], cursor: "", pendingMoves: null, name: "", result: "", error: "" });
+const newGame = (address, player) => ({ address, player, moves: [], turns: [], picked: [], cursor: "", typed: "", pendingMoves: null, name: "", result: "", error: "" });
 let game = newGame(null, 0);
 let showsHints = false;
 /** The cursor is hidden while the user plays with a mouse or by touch. */
@@ -46,10 +47,12 @@ async function requestReply(moves) {
   while (game === requestedGame) {
     try {
       const response = await post("games/play", { config, model, player: requestedGame.player || 1, moves });
-      Object.assign(requestedGame, { moves: response.moves, turns: [...requestedGame.turns.slice(0, moves.length), ...response.positions], name: response.name, result: response.result, pendingMoves: null });
-      // Player 1 does not start in every game, so take back any moves that the model made for the first side.
+      Object.assign(requestedGame, { moves: response.moves, turns: [...requestedGame.turns.slice(0, moves.length), ...response.positions], name: response.name, result: response.result, typed: "", pendingMoves: null });
+      document.querySelector("#play .move-entry")?.reset();
+      // Player 1 does not start in every game, so take back any moves that the model made for the first side. If the
+      // game starts with chance, which can decide who moves first, the user remains player 1.
       const [firstTurn] = response.positions;
-      if (!requestedGame.player) Object.assign(requestedGame, { player: firstTurn.player || 1 }, firstTurn.moves && { moves: [], turns: [firstTurn], result: "" });
+      if (!requestedGame.player) Object.assign(requestedGame, { player: firstTurn.player || 1 }, firstTurn.moves && !firstTurn.chance && { moves: [], turns: [firstTurn], result: "" });
     } catch (error) {
       if (error.code === "saturated") {
         await new Promise((resolve) => setTimeout(resolve, RETRY_DELAY_MS));
@@ -72,13 +75,20 @@ const findUsersLastTurn = () => game.turns.findLastIndex((turn, index) => index 
 function undo() {
   const index = findUsersLastTurn();
   if (index < 0 || game.pendingMoves) return;
-  Object.assign(game, { moves: game.moves.slice(0, index), turns: game.turns.slice(0, index + 1), picked: [], result: "", error: "" });
+  Object.assign(game, { moves: game.moves.slice(0, index), turns: game.turns.slice(0, index + 1), picked: [], typed: "", result: "", error: "" });
   redraw();
 }
 
 function playMove(move) {
   if (usesKeyboard) focusBoard();
   requestReply([...game.moves, move]);
+}
+
+function playTypedMove(event) {
+  event.preventDefault();
+  const moves = buttonMoves();
+  const move = game.typed.trim() || (moves.length === 1 && moves[0]);
+  if (isUsersTurn() && move) requestReply([...game.moves, move]);
 }
 
 /** Return the cell under the keyboard cursor or, if that cell is not selectable, the nearest cell that continues the move. */
@@ -147,7 +157,7 @@ const recordGame = () => ({
   result: game.result,
   positions: game.turns.map((turn, index) => {
     const move = game.moves[index];
-    return move === undefined ? turn : { ...turn, move: turn.moves[move], text: move };
+    return move === undefined ? turn : { ...turn, move: turn.moves[move], text: (turn.chance && turn.text) || move };
   }),
 });
 
@@ -172,13 +182,14 @@ function opponentList(config) {
         `g${model.generation} `, h("small", null, `${number(model.elo)} Elo`)))));
 }
 
-/** Say what the other players have just played, and what the user can do next. */
+/** Say what the other players and chance have just played, and what the user can do next. */
 function describeTurn(appearance) {
   if (game.picked.length && buttonMoves().length) return "Choose a move below the board";
   const replies = game.pendingMoves ? [] : game.turns.slice(findUsersLastTurn() + 1, -1);
   const cursor = usesKeyboard && selectableCells().get(cursorCell());
   return join([
-    replies.map(({ player, text, choice }) => announceMove(appearance, { player, text: text || choice })).join(", "),
+    announceMoves(appearance, replies.map(({ player, chance, text, choice }) => ({ player, chance, text: text || choice }))),
+    showsHints && isUsersTurn() && currentTurn().grid === "text" && `${game.name} would play ${currentTurn().choice}`,
     game.result && currentTurn().text,
     cursor && `Enter selects ${cursor.label}`,
   ]) || `You play ${nameSide(appearance, game.player)}`;
@@ -188,6 +199,18 @@ function moveButton(appearance, move) {
   const promotedPiece = appearance.pieces === "chess" && /=([KQRBN])/.exec(move)?.[1];
   const title = promotedPiece ? [pieceIcon(appearance, game.player, promotedPiece), move] : ["pass", "swap"].includes(move) ? capitalize(move) : move;
   return h("button", { key: move, value: move, onclick: () => playMove(move) }, title);
+}
+
+/** The field for a game that reads typed moves. It stays while the model thinks, so that it keeps the focus. */
+function moveEntry() {
+  const { notation } = currentTurn();
+  const oninput = ({ target }) => {
+    game.typed = target.value;
+    redraw();
+  };
+  return notation && h("form", { key: "entry", class: "move-entry", onsubmit: playTypedMove },
+    h("input", { name: "move", value: game.typed, controlled: true, oninput, maxlength: MAX_MOVE_LENGTH, placeholder: `A move, such as ${notation}`, "aria-label": "Your move", autocomplete: "off", autocapitalize: "none", spellcheck: "false" }),
+    h("button", { class: "primary", disabled: !isUsersTurn() }, "Play"));
 }
 
 function boardSection({ positions }) {
@@ -200,7 +223,8 @@ function boardSection({ positions }) {
     h("p", { class: "turn", role: "status" }, game.error ? h("span", { class: "bad" }, game.error) : describeTurn(appearance)),
     h("div", { key: "stage", class: "board-area", tabindex: 0, role: "application", "aria-label": "Select a cell with the arrow keys and press Enter" },
       board(turn, { appearance, label, lastMove: positions.at(-2)?.move, showsPolicy: showsHints && isUsersTurn(), isRotated: isRotated(), pending, pick })),
-    h("p", { key: "choices", class: "choices move-choices", role: "group", "aria-label": "Other moves" }, buttonMoves().map((move) => moveButton(appearance, move))));
+    moveEntry(),
+    h("p", { key: "choices", class: "choices move-choices", role: "group", "aria-label": "Other moves" }, filterMoves(buttonMoves(), game.typed).map((move) => moveButton(appearance, move))));
 }
 
 function sideSection(record, config) {

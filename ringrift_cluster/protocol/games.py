@@ -101,7 +101,8 @@ class Playing(Write[Played], frozen=True):
     The model runs on a schedulable node and bypasses the work queue. If the move takes more than a few seconds, the
     response is 503 `saturated`; retry the request to get the move.
 
-    The model plays for every other player. Nodes store no game state. To undo a move, omit it from the next request.
+    The model plays for every other player. Nodes store no game state, so the returned `moves` include the outcomes of
+    chance events. To undo a move, omit it and all later moves from the next request.
     """
 
     route = Post(

@@ -134,8 +134,7 @@ def _format_board_position(value: ShownGame, file: GamesFile, number: int) -> It
     if number > moves:
         yield "final position; use --move N to show the position before move N"
         return
-    mover = f"player {position.player}" if position.player else "an unknown player"
-    yield f"move {number} of {moves}: {mover} plays {position.text or 'in [ ]'}"
+    yield f"move {number} of {moves}: {positions.describe_move(position)}"
     if position.value:
         yield "expected: " + ", ".join(f"{score:.0%} player {n}" for n, score in enumerate(position.value, 1))
     if position.policy:

@@ -9,13 +9,13 @@ import click
 import msgspec
 
 from executors.engines import positions
-from executors.engines.protocol import Turn
+from executors.engines.protocol import MAX_MOVE_LENGTH, Turn
 from executors.text.plurals import format_names
 from ringrift_cluster.cli.commands.train.local_run import LocalRunContext
 from ringrift_cluster.cli.core.default_config import OptionalConfig, choose_config_and_model
 from ringrift_cluster.cli.core.parameters import Argument, Option
 from ringrift_cluster.cli.render.output import print_text
-from ringrift_cluster.client import Client, Unavailable
+from ringrift_cluster.client import Client, ClientError, Unavailable
 from ringrift_cluster.protocol.games import Played
 
 #: Maximum number of legal moves listed before each prompt.
@@ -29,7 +29,7 @@ def play_against_model(
     model: Annotated[
         str, Argument(help="A generation such as g12, or a digest prefix. Default: the champion.", names="model")
     ] = "",
-    player: Annotated[int, Option(help="Your player number. Player 1 moves first.", min=1, max=9)] = 1,
+    player: Annotated[int, Option(help="Your player number. In most games, player 1 moves first.", min=1, max=9)] = 1,
 ) -> None:
     """Play against a model in the terminal.
 
@@ -64,7 +64,8 @@ class _InteractiveGame:
             if self.latest.result:
                 self._print_lines(self.latest.result)
                 return
-            word = click.prompt("your move", prompt_suffix=": ", err=True).strip()
+            only_move = next(iter(self._legal_moves)) if len(self._legal_moves) == 1 else None
+            word = click.prompt("your move", default=only_move, prompt_suffix=": ", err=True).strip()
             if word == "quit" and word not in self._legal_moves:
                 return
             self._handle_input(word)
@@ -73,26 +74,44 @@ class _InteractiveGame:
     def _legal_moves(self) -> dict[str, tuple[tuple[int, int], ...]]:
         return self.latest.positions[-1].moves
 
+    def _find_users_last_move(self) -> int:
+        """Return the index of the user's last move, or -1 if there is none."""
+        return max((index for index, turn in enumerate(self.history[:-1]) if turn.player == self._player), default=-1)
+
     def _handle_input(self, entry: str) -> None:
         turn = self.latest.positions[-1]
-        if entry not in turn.moves and entry.upper() in turn.moves:  # Go has capital letters.
-            entry = entry.upper()
-        if entry in turn.moves:
-            response = self._request_positions([*self.latest.moves, entry])
-            self.history[-1] = msgspec.structs.replace(turn, move=turn.moves[entry], text=entry)
-            self.history += response.positions
-            self.latest = response
+        # Go has capital letters, and OpenSpiel's names have underscores for spaces.
+        spellings = (entry, entry.upper(), "_".join(entry.split()))
+        if move := next((spelling for spelling in spellings if spelling in turn.moves), ""):
+            self._play_move(move)
         elif entry == "hint":
             self._print_lines(f"{self.latest.name} would play {turn.choice}")
-        elif entry in ("back", "new"):
-            user_turns = [index for index, position in enumerate(self.history[:-1]) if position.player == self._player]
-            keep = user_turns[-1] if user_turns and entry == "back" else 0
-            self.latest = self._request_positions(self.latest.moves[:keep])
-            self.history = [*self.history[:keep], *self.latest.positions]
+        elif entry == "new":
+            self._return_to_move(0)
+        elif entry == "back":
+            if (index := self._find_users_last_move()) >= 0:
+                self._return_to_move(index)
+        elif turn.notation and 0 < len(entry) <= MAX_MOVE_LENGTH:
+            try:
+                self._play_move(entry)
+            except ClientError as error:
+                if error.code != "bad_move":
+                    raise
+                self._print_lines(f"{error}. Commands: {COMMANDS_HELP}")
         else:
             self._print_lines(
                 f"{entry!r} is not a legal move; {self._format_legal_moves(len(turn.moves))}. Commands: {COMMANDS_HELP}"
             )
+
+    def _play_move(self, move: str) -> None:
+        turn = self.latest.positions[-1]
+        self.latest = self._request_positions([*self.latest.moves, move])
+        self.history[-1] = msgspec.structs.replace(turn, move=turn.moves.get(move, ()), text=move)
+        self.history += self.latest.positions
+
+    def _return_to_move(self, index: int) -> None:
+        self.latest = self._request_positions(self.latest.moves[:index])
+        self.history = [*self.history[:index], *self.latest.positions]
 
     def _request_positions(self, moves: list[str]) -> Played:
         while True:
@@ -106,9 +125,9 @@ class _InteractiveGame:
     def _format_board(self) -> Iterable[str]:
         position = self.latest.positions[-1]
         if len(self.history) > 1:
-            previous = self.history[-2]
-            yield f"player {previous.player} played {previous.text or 'in [ ]'}"
-            position = msgspec.structs.replace(position, move=previous.move[-1:])
+            replies = self.history[self._find_users_last_move() + 1 : -1]
+            yield from map(positions.describe_move, replies or self.history[-2:-1])
+            position = msgspec.structs.replace(position, move=self.history[-2].move[-1:])
         yield from positions.render_board_text(position, self.history[0].appearance)
         if position.value and position.moves:
             yield "expected score: " + ", ".join(f"player {n} {score:.0%}" for n, score in enumerate(position.value, 1))
@@ -116,7 +135,8 @@ class _InteractiveGame:
             yield self._format_legal_moves(MAX_LISTED_MOVES)
 
     def _format_legal_moves(self, limit: int) -> str:
-        return f"legal moves: {format_names([*self._legal_moves], limit, separator=' ')}"
+        separator = ", " if any(" " in move for move in self._legal_moves) else " "
+        return f"legal moves: {format_names([*self._legal_moves], limit, separator=separator)}"
 
     def _print_lines(self, *lines: str) -> None:
         for line in lines:
