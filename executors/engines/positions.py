@@ -108,12 +108,12 @@ def describe_game_result(last: Position) -> str:
     return "a draw" if len(winners) == len(last.value) else f"players {' and '.join(winners)} drew"
 
 
-def describe_move(position: Position) -> str:
+def describe_move(position: Position, verb: str = "played") -> str:
     """Describe the move that was played from a position, such as "player 2 played e2" or "chance: dice 6-2"."""
     if position.chance:
         return f"chance: {position.text or 'in [ ]'}"
     mover = f"player {position.player}" if position.player else "an unknown player"
-    return f"{mover} played {position.text or 'in [ ]'}"
+    return f"{mover} {verb} {position.text or 'in [ ]'}"
 
 
 def keep_last_positions(positions: tuple[Position, ...], count: int) -> tuple[Position, ...]:

@@ -134,7 +134,7 @@ def _format_board_position(value: ShownGame, file: GamesFile, number: int) -> It
     if number > moves:
         yield "final position; use --move N to show the position before move N"
         return
-    yield f"move {number} of {moves}: {positions.describe_move(position)}"
+    yield f"move {number} of {moves}: {positions.describe_move(position, 'plays')}"
     if position.value:
         yield "expected: " + ", ".join(f"{score:.0%} player {n}" for n, score in enumerate(position.value, 1))
     if position.policy:

@@ -27,6 +27,7 @@ def test_lines_of_text_stay_as_they_are() -> None:
     ("printed", "why"),
     [
         (b"\n", None),
+        (b'{"board": ["."], "chance": true, "player": 2}', r"chance.*\b2\b"),
         (b'{"board": ["."]}\nloading\n', r"\b2\b.*loading"),
         (b'{"board": []}', "board"),
         (b'{"board": ["."], "value": [2]}', "value"),
