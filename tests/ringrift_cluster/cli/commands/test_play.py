@@ -42,8 +42,11 @@ for line in sys.stdin:
 
 
 @pytest.fixture
-def template(tmp_path: Path) -> Template:
-    return sticks.program(tmp_path)
+def template(tmp_path: Path, request: pytest.FixtureRequest) -> Template:
+    if not hasattr(request, "param"):
+        return sticks.program(tmp_path)
+    (tmp_path / "program.py").write_text(request.param)
+    return Template(argv=("{python}", str(tmp_path / "program.py")))
 
 
 @pytest.fixture
@@ -78,7 +81,7 @@ def test_a_game_is_played_to_its_end_with_moves_taken_back(url: str) -> None:
     assert game["result"] in said
 
 
-@pytest.mark.parametrize("template", [Template(argv=("{python}", "-c", DICE_PROGRAM.replace("{", "{{").replace("}", "}}")))])
+@pytest.mark.parametrize("template", [DICE_PROGRAM], indirect=True, ids=["dice"])
 def test_all_rolls_are_shown_and_a_move_is_taken_back_without_a_new_roll(url: str) -> None:
     done = play(url, "back jump b,a c back c", "--json")
     game = json.loads(done.stdout)
