@@ -41,8 +41,8 @@ class BackgammonBoard(TextBoard):
             *(_describe_side(state, side) for side in range(2)),
             f"{SYMBOLS[seat]} moves from 24 to 1, home {('bottom', 'top')[seat]} right",
         ]
-        if mover < 0:
-            return lines
+        if mover < 0:  # A constant height keeps the controls of a replay in place.
+            return [*lines, "The game is over" if state.is_terminal() else "The dice are rolled next"]
         remark = ", second half" if _is_mid_double(state) else ""
         return [*lines, f"{SYMBOLS[seat]} (player {seat + 1}) to play {_format_dice(state)}{remark}"]
 

@@ -126,7 +126,8 @@ class _InteractiveGame:
         position = self.latest.positions[-1]
         if len(self.history) > 1:
             replies = self.history[self._find_users_last_move() + 1 : -1]
-            yield from map(positions.describe_move, replies or self.history[-2:-1])
+            for turn in replies or self.history[-2:-1]:
+                yield positions.describe_move(msgspec.structs.replace(turn, text=turn.text or turn.choice))
             position = msgspec.structs.replace(position, move=self.history[-2].move[-1:])
         yield from positions.render_board_text(position, self.history[0].appearance)
         if position.value and position.moves:

@@ -133,7 +133,7 @@ def test_castling_en_passant_and_promotion_can_be_selected() -> None:
     view = OpenSpielView(game)
     assert view.appearance is not None
     position = pyspiel.load_game("chess").new_initial_state(SPECIAL_MOVES)
-    state = game._build_state_batch([position], np.zeros(1, np.bool_), np.zeros(1, np.int64))
+    state = game.wrap_position(position)
     cells = {
         name: "".join(view.appearance.name_cell(*cell) for cell in view.locate_move(state, action))
         for action, name in view.move_names(state).items()

@@ -166,7 +166,7 @@ def start_game(page: Page, url: str, services: Services) -> Callable[[str, Any],
         view = OpenSpielView(game)
 
         async def play(digest: str, moves: tuple[str, ...], player: int, within_s: float) -> tuple[Turn, ...]:
-            state = game._build_state_batch([initial], np.zeros(1, np.bool_), np.zeros(1, np.int64))
+            state = game.wrap_position(initial)
             for move in moves:
                 state = game.step(state, np.array([view.find_action(state, move)]))
             turns = []

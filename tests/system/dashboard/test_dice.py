@@ -10,8 +10,8 @@ from ringrift_cluster.api.context import Services
 from tests.ringrift_cluster.api.conftest import CONFIG
 from tests.support.openspiel_players import InProcessEngine
 from tests.system.dashboard.page import Page
-from tests.system.dashboard.test_all_views import phone  # noqa: F401 - a fixture
-from tests.system.dashboard.test_boards import find_violations, url, wait_for_moves  # noqa: F401 - a fixture
+from tests.system.dashboard.test_all_views import TOO_WIDE, phone  # noqa: F401 - a fixture
+from tests.system.dashboard.test_boards import url, wait_for_moves  # noqa: F401 - a fixture
 
 FITS_WITHOUT_SCROLLING = "const board = document.querySelector('pre.lines'); return board.scrollWidth <= board.clientWidth"
 
@@ -35,7 +35,7 @@ def test_backgammon_moves_are_typed_or_selected_and_undo_keeps_the_roll(
     first_moves, board, legal_moves = wait_for_moves(page, 3), page.text("pre.lines"), page.texts(".move-choices button")
     assert all(name.lower() in page.text(".turn").lower() for name in first_moves), "the model has won the first roll"
     assert page.run_script(FITS_WITHOUT_SCROLLING)
-    assert find_violations(page) == []
+    assert page.run_script(TOO_WIDE) == []
 
     page.type("input[name=move]", "24/")
     assert page.texts(".move-choices button") == [move for move in legal_moves if "24/" in move]
