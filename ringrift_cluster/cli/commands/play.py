@@ -59,8 +59,11 @@ class _InteractiveGame:
         """Play until the game is over or the user quits. Raises Abort on Ctrl-C or end of input."""
         opponent = f"{self.latest.config} {self.latest.name}"
         self._print_lines(f"You are player {self._player} against {opponent}; {COMMANDS_HELP}.")
+        printed_response = None
         while True:
-            self._print_lines("", *self._format_board())
+            if self.latest is not printed_response:  # A tall board would push a hint or an error off the screen.
+                self._print_lines("", *self._format_board())
+                printed_response = self.latest
             if self.latest.result:
                 self._print_lines(self.latest.result)
                 return
