@@ -118,7 +118,9 @@ class OpenSpielView:
 
     def _format_policy(self, state: OpenSpielState, policy: Array) -> str:
         """List the likeliest moves. In backgammon, several actions have the same name."""
-        names = {a: self.name_move(state, [a]) for a in state.choices[0]} if self._backgammon else self.move_names(state)
+        names = (
+            {a: self.name_move(state, [a]) for a in state.choices[0]} if self._backgammon else self.move_names(state)
+        )
         shares = defaultdict[str, float](float)
         for action, name in names.items():
             shares[name] += float(policy[action])

@@ -106,7 +106,9 @@ def test_a_move_is_read_in_common_spellings(name: str, spellings: list[str]) -> 
         assert notation.find_move(spelling, NAMES, blots={18, 11, 7, 2}) == name
 
 
-@pytest.mark.parametrize("text", ["24/18", "18/24 11/13", "24/18 13/11 x", "26/20", "24/", "8/5(9)", "\u00b2/1", "13/5"])
+@pytest.mark.parametrize(
+    "text", ["24/18", "18/24 11/13", "24/18 13/11 x", "26/20", "24/", "8/5(9)", "\u00b2/1", "13/5"]
+)
 def test_a_partial_unreadable_or_ambiguous_move_is_refused(text: str) -> None:
     with pytest.raises(BadMove, match=re.escape(repr(text))):
         notation.find_move(text, NAMES, blots={18, 11, 7, 2})

@@ -36,6 +36,7 @@ def test_a_stored_game_is_replayed_with_its_dice(tmp_path: Path, rules: str) -> 
     assert selfplay.main(words, StopSignal()) == 0
     game, file = OpenSpielGame("game", rules), tmp_path / "out/games-00000.npz"
     rows = shards.read_for(file, game)
+    assert isinstance(rows, shards.OpenSpielPositions)
     moves = rows.moves[rows.game == rows.game[-1]]
     *positions, final = parse_game_positions(b"\n".join(map(msgspec.json.encode, show.read(file, 2))))
     state = game.start(1).states[0].clone()

@@ -169,7 +169,7 @@ def start_game(page: Page, url: str, services: Services) -> Callable[[str, Any],
             state = game.wrap_position(initial)
             for move in moves:
                 state = game.step(state, np.array([view.find_action(state, move)]))
-            turns = []
+            turns: list[Turn] = []
             while True:
                 names = view.move_names(state)
                 turn = replace(Turn(**asdict(view.position(state))), appearance=view.appearance)

@@ -13,7 +13,9 @@ from tests.system.dashboard.page import Page
 from tests.system.dashboard.test_all_views import TOO_WIDE, phone  # noqa: F401 - a fixture
 from tests.system.dashboard.test_boards import url, wait_for_moves  # noqa: F401 - a fixture
 
-FITS_WITHOUT_SCROLLING = "const board = document.querySelector('pre.lines'); return board.scrollWidth <= board.clientWidth"
+FITS_WITHOUT_SCROLLING = (
+    "const board = document.querySelector('pre.lines'); return board.scrollWidth <= board.clientWidth"
+)
 
 
 @pytest.fixture
@@ -32,7 +34,11 @@ def test_backgammon_moves_are_typed_or_selected_and_undo_keeps_the_roll(
     phone: None,  # noqa: F811
 ) -> None:
     start_game("backgammon", 0)
-    first_moves, board, legal_moves = wait_for_moves(page, 3), page.text("pre.lines"), page.texts(".move-choices button")
+    first_moves, board, legal_moves = (
+        wait_for_moves(page, 3),
+        page.text("pre.lines"),
+        page.texts(".move-choices button"),
+    )
     assert all(name.lower() in page.text(".turn").lower() for name in first_moves), "the model has won the first roll"
     assert page.run_script(FITS_WITHOUT_SCROLLING)
     assert page.run_script(TOO_WIDE) == []
