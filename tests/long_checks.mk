@@ -61,7 +61,7 @@ simulate-ratings: $(STAMP) ## compare the ratings of up to 1,000 generations wit
 
 simulate-sprt: $(STAMP) ## simulate the error rates and cluster use of sequential tests, and search estimates; takes 8 minutes
 	$(BIN)/python -m pytest -q -s --long simulate-sprt tests/statemachine/evaluation tests/ringrift_cluster/controllers \
-		tests/ringrift_cluster/extensions/searches
+		tests/ringrift_cluster/extensions/searches tests/simulation/generations
 
 ##@ Real processes under faults
 
