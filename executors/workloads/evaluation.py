@@ -5,7 +5,8 @@ has n games of one A against n - 1 copies of B, and n games of one B against n -
 therefore expect half of the points each.
 
 Games from the same opening are strongly correlated, so a job reuses an opening only in a game as small as
-tic-tac-toe, which has too few.
+tic-tac-toe, which has too few. In a game with chance, the games of a group also share their dice. If the dice alone
+vary the games enough, an opening has only the moves that ``--opening-plies`` demands, and may repeat.
 """
 
 from __future__ import annotations
@@ -27,6 +28,9 @@ from executors.workloads.contract import EXIT_OK, Arguments, Job, StopSignal, Wo
 from executors.workloads.engines import Engine, Heuristic, sample
 from executors.workloads.equal_time import EQUAL_TIME, EqualTimeEngine, TimedEngine
 from executors.workloads.games.base import AnyGame, Array, State
+from executors.workloads.games.chance import pick_outcomes, resolve_chance
+from executors.workloads.games.openspiel import OpenSpielGame
+from executors.workloads.match_dice import MatchDice
 
 OPENINGS, PLAYER_A, PLAYER_B = 0, 1, 2
 OPENING_TRIES = 100
@@ -34,6 +38,7 @@ OPENING_TRIES = 100
 #: that pick the same opening would play nearly identical games.
 SEQUENCES = 1 << 20
 SAMPLE_GAMES = 32
+CHANCE_SAMPLE_GAMES = 7
 MAX_OPENING_PLIES = int(MATCH_OPENING_PLIES.maximum)
 DRAW = -1
 
@@ -44,8 +49,28 @@ def seatings(seats: int) -> Array:
     return single_seat if seats == 2 else np.concatenate([single_seat, ~single_seat])
 
 
+def is_varied_by_chance(game: AnyGame) -> bool:
+    """Return whether the chance events of most random games are as unlikely to repeat as an opening must be."""
+    if not (isinstance(game, OpenSpielGame) and game.has_chance):
+        return False
+    generator, varied_games = np.random.default_rng(0), 0
+    for _ in range(CHANCE_SAMPLE_GAMES):
+        state, probability = game.start(1), 1.0
+        while not state.done[0] and probability * SEQUENCES > 1:
+            if state.chance[0]:
+                action = pick_outcomes(state, generator.random(1))
+                probability *= dict(state.states[0].chance_outcomes())[action[0]]
+            else:
+                action = sample(game.legal(state), generator)
+            state = game.step(state, action)
+        varied_games += not state.done[0]
+    return 2 * varied_games > CHANCE_SAMPLE_GAMES
+
+
 def opening_plies(game: AnyGame, fewest: int) -> int:
     """Return the number of random opening plies needed to make duplicate openings within a match unlikely."""
+    if is_varied_by_chance(game):
+        return fewest
     if game.openspiel:
         sequences = np.cumprod(_measure_opening_branching_factors(game))
         return min(max(fewest, int((sequences < SEQUENCES).sum()) + 1), len(sequences))
@@ -60,11 +85,13 @@ def _measure_opening_branching_factors(game: AnyGame) -> list[float]:
 
     An opening may take up to a third of a typical random game, so that the players decide the result.
     """
-    state, generator, branching = game.start(SAMPLE_GAMES), np.random.default_rng(0), list[float]()
+    generator, branching = np.random.default_rng(0), list[float]()
+    state = resolve_chance(game, game.start(SAMPLE_GAMES), generator)
+    state = state.take(~game.done(state))
     while len(branching) < 3 * MAX_OPENING_PLIES and 2 * len(game.done(state)) > SAMPLE_GAMES:
         legal = game.legal(state)
         branching.append(float(legal.sum(1).mean()))
-        state = game.step(state, sample(legal, generator))
+        state = resolve_chance(game, game.step(state, sample(legal, generator)), generator)
         state = state.take(~game.done(state))
     return branching[: len(branching) // 3]
 
@@ -73,7 +100,8 @@ class Openings:
     """Generates distinct random opening positions in which the player to move has no immediate win.
 
     Openings start with ``plies`` random plies. The length increases when most sampled positions are duplicates. An
-    OpenSpiel game repeats openings instead once they have reached their maximum length.
+    OpenSpiel game repeats openings instead once they have reached their maximum length, or from the start if chance
+    varies its games.
     """
 
     def __init__(self, game: AnyGame, plies: int, generator: np.random.Generator) -> None:
@@ -81,7 +109,9 @@ class Openings:
         self.plies = plies
         self.generator = generator
         self.dealt = np.zeros(0, np.uint64)
-        self._most_plies = len(_measure_opening_branching_factors(game)) if game.openspiel else None
+        self.may_repeat = is_varied_by_chance(game)
+        has_length_limit = game.openspiel and not self.may_repeat
+        self._most_plies = len(_measure_opening_branching_factors(game)) if has_length_limit else None
 
     def deal(self, count: int) -> State:
         """Return ``count`` unused openings. Raises WorkloadError if nearly all games end during the opening."""
@@ -92,7 +122,7 @@ class Openings:
             unique_rows = np.sort(np.unique(identity, return_index=True)[1])
             new_rows = unique_rows[~np.isin(identity[unique_rows], self.dealt)]
             has_few_new = 2 * len(new_rows) < len(identity)
-            if has_few_new and self.plies == self._most_plies:
+            if self.may_repeat or (has_few_new and self.plies == self._most_plies):
                 new_rows, has_few_new = np.arange(len(identity)), False
             batches.append(state.take(new_rows))
             self.dealt = np.concatenate([self.dealt, identity[new_rows]])
@@ -109,21 +139,38 @@ class Openings:
         game = self.game
         state: State = game.start(count)
         for _ in range(self.plies):
+            state = resolve_chance(game, state, self.generator)
             # A finished game has no legal actions, so pass it an arbitrary action, which `step` ignores.
             state = game.step(state, sample(game.legal(state) | game.done(state)[:, None], self.generator))
         return state.take(~game.done(state) & ~game.winning(state).any(1))
 
 
 def play_out(
-    game: AnyGame, state: State, a_sits: Array, a: Engine[State], b: Engine[State], stop: StopSignal
+    game: AnyGame,
+    state: State,
+    a_sits: Array,
+    a: Engine[State],
+    b: Engine[State],
+    stop: StopSignal,
+    dice: MatchDice | None = None,
 ) -> Array | None:
     """Play all games to the end and return the winning seats, int64 [games], or None if a stop was requested.
 
-    A drawn game has the value DRAW. ``a_sits``, bool [games, seats], is true where player A is seated.
+    A drawn game has the value DRAW. ``a_sits``, bool [games, seats], is true where player A is seated. A game with
+    chance needs ``dice``.
     """
     winner = np.full(len(a_sits), DRAW)
     game_ids = np.arange(len(a_sits))
-    while len(game_ids):
+    while True:
+        if dice is not None:
+            state = dice.roll(game, state, game_ids)
+        finished = game.done(state)
+        if finished.any():
+            scores = game.scores(state.take(finished))
+            winner[game_ids[finished]] = np.where(scores.max(1) == 1, scores.argmax(1), DRAW)
+            game_ids, state = game_ids[~finished], state.take(~finished)
+        if not len(game_ids):
+            return winner
         if stop.requested:
             return None
         a_moves = a_sits[game_ids, game.mover(state)]
@@ -132,12 +179,6 @@ def play_out(
             if moves.any():
                 action[moves] = engine.decide(state.take(moves)).action
         state = game.step(state, action)
-        finished = game.done(state)
-        if finished.any():
-            scores = game.scores(state.take(finished))
-            winner[game_ids[finished]] = np.where(scores.max(1) == 1, scores.argmax(1), DRAW)
-            game_ids, state = game_ids[~finished], state.take(~finished)
-    return winner
 
 
 @dataclass(frozen=True, slots=True)
@@ -227,10 +268,10 @@ def main(arguments: Sequence[str], stop: StopSignal) -> int:
     finished_groups = 0
     while finished_groups < args.groups:
         count = min(max(1, args.batch // group_size), args.groups - finished_groups)
-        state = openings.deal(count)
-        winner = play_out(
-            game, state.take(np.arange(count).repeat(group_size)), np.tile(pattern, (count, 1)), a, b, stop
-        )
+        groups = np.arange(count).repeat(group_size)
+        state = openings.deal(count).take(groups)
+        dice = MatchDice(args.seed, finished_groups + groups)
+        winner = play_out(game, state, np.tile(pattern, (count, 1)), a, b, stop, dice)
         if winner is None:
             break
         winners.append(winner.reshape(count, group_size))
@@ -242,9 +283,10 @@ def main(arguments: Sequence[str], stop: StopSignal) -> int:
     counts = {"games": outcome.games, "groups": outcome.groups}
     metrics = {
         "score": f"{outcome.half_points / (2 * outcome.games):.4f}",
-        "distinct_openings": str(len(np.unique(openings.dealt[:finished_groups]))),
         "device": players.device_name((a.timed.engine if isinstance(a, EqualTimeEngine) else a, b), args.device),
     }
+    if not openings.may_repeat:
+        metrics["distinct_openings"] = str(len(np.unique(openings.dealt[:finished_groups])))
     if isinstance(a, EqualTimeEngine):
         metrics |= a.metrics
     job.progress(counts, metrics, force=True)
