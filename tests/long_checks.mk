@@ -59,7 +59,7 @@ simulate-generations: $(STAMP) ## simulate 2,000 generations, then a collapse an
 simulate-ratings: $(STAMP) ## compare the ratings of up to 1,000 generations with known strengths; takes 10 minutes (ARGS="--seeds 20" prints a table)
 	$(if $(ARGS),$(BIN)/python -m tests.simulation.ratings $(ARGS),$(LONG_TESTS))
 
-simulate-sprt: $(STAMP) ## simulate the error rates and cluster use of sequential tests, and search estimates; takes 8 minutes
+simulate-sprt: $(STAMP) ## simulate the error rates and cluster use of sequential tests, and search estimates; takes 10 minutes
 	$(BIN)/python -m pytest -q -s --long simulate-sprt tests/statemachine/evaluation tests/ringrift_cluster/controllers \
 		tests/ringrift_cluster/extensions/searches tests/simulation/generations
 

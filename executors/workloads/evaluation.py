@@ -156,14 +156,14 @@ def play_out(
 ) -> Array | None:
     """Play all games to the end and return the winning seats, int64 [games], or None if a stop was requested.
 
-    A drawn game has the value DRAW. ``a_sits``, bool [games, seats], is true where player A is seated. A game with
-    chance needs ``dice``.
+    A drawn game has the value DRAW. ``a_sits``, bool [games, seats], is true where player A is seated. Without
+    ``dice``, each game has its own dice, from a fixed seed.
     """
     winner = np.full(len(a_sits), DRAW)
     game_ids = np.arange(len(a_sits))
+    dice = dice or MatchDice(0, game_ids)
     while True:
-        if dice is not None:
-            state = dice.roll(game, state, game_ids)
+        state = dice.roll(game, state, game_ids)
         finished = game.done(state)
         if finished.any():
             scores = game.scores(state.take(finished))

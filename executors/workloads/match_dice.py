@@ -40,8 +40,8 @@ class MatchDice:
             if not len(rows):
                 return state
             nodes = cast(OpenSpielState, state.take(rows))
-            outcome_counts = [len(position.legal_actions()) for position in nodes.states]
-            quantiles = np.array(list(map(self._draw_quantile, game_ids[rows].tolist(), outcome_counts)))
+            events = zip(game_ids[rows].tolist(), nodes.states, strict=True)
+            quantiles = np.array([self._draw_quantile(game_id, len(node.legal_actions())) for game_id, node in events])
             state = type(state).join([state])  # The caller's batch must not change.
             state.put(rows, game.step(nodes, pick_outcomes(nodes, quantiles)))
 

@@ -157,6 +157,7 @@ def test_the_cost_of_a_write_is_compared_with_the_release(capsys: pytest.Capture
     [
         "tests.bench.million --items 2000 --seconds 0.5",
         "tests.bench.state_machine",
+        "tests.bench.same_dice einstein_wurfelt_nicht --pairs 20",
         "tests.bench.api_requests",
         "tests.bench.short_jobs --rounds 1 --jobs 10 --runs 1 --seconds 0.5",
         "tests.bench.aged_state",

@@ -16,7 +16,6 @@ from executors.workloads.games.openspiel import OpenSpielGame
 from executors.workloads.match_dice import MatchDice
 from tests.executors.workloads import programs
 
-
 ROLL, STOP = 0, 1
 
 

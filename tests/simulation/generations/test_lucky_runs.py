@@ -7,16 +7,14 @@ from msgspec.structs import replace
 
 from tests.simulation.generations.lucky_runs import LuckyRun, build_config
 
+pytestmark = pytest.mark.long("simulate-sprt")
+
 GENERATIONS = 60
-LONG = pytest.mark.long("simulate-sprt")
 #: The initial games of a generation, the seconds of a game, and the Elo that a generation gains.
 RUNS = [(500, 0.03, 1), (500, 0.15, 5), (2_000, 0.03, 1)]
 
 
-@pytest.mark.system
-@pytest.mark.parametrize(
-    ("games_between", "game_s", "gain_elo"), [RUNS[0], *(pytest.param(*run, marks=LONG) for run in RUNS[1:])]
-)
+@pytest.mark.parametrize(("games_between", "game_s", "gain_elo"), RUNS)
 def test_the_default_gate_promotes_every_model_at_little_cost(games_between: int, game_s: float, gain_elo: int) -> None:
     run = LuckyRun(build_config(games_between), 1, gain_elo, game_s)
     report = run.train(GENERATIONS)
@@ -28,7 +26,6 @@ def test_the_default_gate_promotes_every_model_at_little_cost(games_between: int
     assert not run.state.branches
 
 
-@LONG
 @pytest.mark.parametrize("seed", [1, 2, 3])
 @pytest.mark.parametrize(("games_between", "game_s", "gain_elo"), RUNS)
 def test_gating_tests_promote_the_accumulated_gains(
@@ -45,7 +42,6 @@ def test_gating_tests_promote_the_accumulated_gains(
     assert report.selfplay_lag < 1
 
 
-@LONG
 def test_a_real_loss_raises_an_alert_without_gating_tests() -> None:
     run = LuckyRun(build_config(500), 1, 1, 0.03)
     run.train(20)
