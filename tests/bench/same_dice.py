@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import argparse
 from pathlib import Path
+from typing import Any
 
 import numpy as np
 from open_spiel.python.observation import make_observation
@@ -57,7 +58,7 @@ class LinearPlayer:
         return Decision(table.argmax(1), legal)
 
 
-def fit_linear_players(game: OpenSpielGame) -> list[LinearPlayer]:
+def fit_linear_players(game: OpenSpielGame) -> list[Engine[Any]]:
     generator = np.random.default_rng(0)
     state, game_ids = resolve_chance(game, game.start(RANDOM_GAMES), generator), np.arange(RANDOM_GAMES)
     feature_batches, id_batches, results = [], [], np.zeros(RANDOM_GAMES, np.float32)
@@ -68,7 +69,7 @@ def fit_linear_players(game: OpenSpielGame) -> list[LinearPlayer]:
         results[game_ids] = 2 * game.scores(state)[:, 0] - 1
         state, game_ids = state.take(~state.done), game_ids[~state.done]
     features, ids = np.concatenate(feature_batches), np.concatenate(id_batches)
-    fitted_players = []
+    fitted_players: list[Engine[Any]] = []
     for is_fitted in (ids < FITTED_SHARE * RANDOM_GAMES, ids >= (1 - FITTED_SHARE) * RANDOM_GAMES):
         inputs = features[is_fitted]
         gram = inputs.T @ inputs + RIDGE * np.eye(inputs.shape[1])
