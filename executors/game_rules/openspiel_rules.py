@@ -52,7 +52,6 @@ class OpenSpielGameProperties:
     warnings: tuple[str, ...] = ()
     #: Number of cells in a plane of the observation, or 1 if the observation is no board.
     cells: int = 1
-    #: Whether random games had chance events after the first move. A random starting position alone is no luck.
     has_luck: bool = False
     #: Mean number of legal actions in random games.
     choices: int = 1
@@ -90,9 +89,13 @@ def load(rules: str) -> Any:
     return game
 
 
+def has_luck(game: Any) -> bool:
+    """Return whether a `pyspiel.Game` declares chance events. Chess960 does not, although its start is random."""
+    return bool(game.get_type().chance_mode.name != "DETERMINISTIC")
+
+
 def has_chance(game: Any) -> bool:
-    """Return whether a `pyspiel.Game` has chance events. Chess960 does not declare its random starting position."""
-    return bool(game.get_type().chance_mode.name != "DETERMINISTIC" or game.new_initial_state().is_chance_node())
+    return has_luck(game) or game.new_initial_state().is_chance_node()
 
 
 def limit_plies(game: Any) -> int:
@@ -132,7 +135,7 @@ def measure_game_properties(rules: str) -> OpenSpielGameProperties:
         round(sum(samples.lengths) / len(samples.lengths)),
         (*_collect_library_warnings(str(game)), *warnings),
         height * width,
-        samples.has_luck,
+        has_luck(game),
         round(sum(samples.choices) / len(samples.choices)),
     )
 

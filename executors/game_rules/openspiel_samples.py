@@ -25,8 +25,6 @@ class SampleGames:
     returns: list[Sequence[float]] = field(default_factory=list)
     #: The number of legal actions at each move of a player.
     choices: list[int] = field(default_factory=list)
-    #: Whether a chance event has followed a move.
-    has_luck: bool = False
     #: Whether each examined action changed the cell of its own number, for a tensor with the planes first or last.
     fits_planes_first: bool = True
     fits_planes_last: bool = True
@@ -36,10 +34,9 @@ def play_sample_games(game: Any, max_plies: int) -> SampleGames:
     """Play the same random games at every call. Raises BrokenGameError, and any error of the game itself."""
     generator, samples = random.Random(0), SampleGames()
     for _ in range(SAMPLE_GAMES):
-        state, earlier_moves = game.new_initial_state(), len(samples.choices)
+        state = game.new_initial_state()
         while state.move_number() < max_plies and not state.is_terminal():
             if state.is_chance_node():
-                samples.has_luck |= len(samples.choices) > earlier_moves
                 state.apply_action(_sample_checked_outcome(game, state, generator))
                 continue
             actions = _list_checked_actions(state)

@@ -16,6 +16,9 @@ from executors.workloads.search import GumbelSearch, softmax
 
 NAMES = (*BASELINES, *ENGINES)
 HEURISTIC_CHUNK = 16384
+#: The share of random moves in the self-play of a game with luck. Its search hardly looks beyond the network's scores,
+#: so the score of a move that is never played would stay wrong.
+RANDOM_MOVE_SHARE = 0.1
 
 
 @dataclass(frozen=True, slots=True)
@@ -164,4 +167,8 @@ class GumbelMcts[S: State]:
         shape = (len(self.game.mover(state)), self.game.actions)
         noise = np.zeros(shape) if self.generator is None else self.generator.gumbel(size=shape)
         result = self.search.run(state, noise)
-        return Decision(result.action, result.policy, result.score)
+        action = result.action
+        if self.generator is not None and self.game.has_luck:
+            is_random = self.generator.random(len(action)) < RANDOM_MOVE_SHARE
+            action[is_random] = sample(self.game.legal(state.take(is_random)), self.generator)
+        return Decision(action, result.policy, result.score)

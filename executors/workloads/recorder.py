@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import numpy as np
 
 from executors.workloads.engines import Decision
@@ -68,14 +70,11 @@ class Recorder:
         starts = np.flatnonzero(np.diff(game, prepend=-1))
         ply = np.arange(len(game)) - np.repeat(starts, np.diff(np.append(starts, len(game))))
         score = np.take_along_axis(self._scores[game], seats, 1)
-        target = targets(score.astype(np.float32), search_score, ply, mover, has_chance=self.game.has_chance)
-        return (OpenSpielPositions if self.game.openspiel else Positions)(
-            **columns,
-            score=score,
-            target=target.astype(np.float16),
-            ply=ply.astype(np.int32),
-            seed=np.full(len(game), self.seed, np.int64),
+        rows = (OpenSpielPositions if self.game.openspiel else Positions)(
+            **columns, score=score, target=score, ply=ply.astype(np.int32), seed=np.full(len(game), self.seed, np.int64)
         )
+        target = targets(score.astype(np.float32), search_score, ply, mover, weigh_estimates(self.game, rows))
+        return replace(rows, target=target.astype(np.float16))
 
 
 def _pad_action_lists_to_matrix(rows: list[list[int]]) -> Array:
@@ -86,32 +85,48 @@ def _pad_action_lists_to_matrix(rows: list[list[int]]) -> Array:
     return matrix
 
 
-def targets(score: Array, belief: Array, ply: Array, mover: Array | None = None, *, has_chance: bool = False) -> Array:
+def weigh_estimates(game: AnyGame, rows: Positions) -> Array | None:
+    """Return the weight of each ply's search estimate in a game with chance, and None for any other game.
+
+    The plies after a random move say nothing about the position before it. The less the search has favored the played
+    move, the more its own estimate therefore replaces them.
+    """
+    if not (game.has_chance and isinstance(rows, OpenSpielPositions)):
+        return None
+    played = rows.moves[np.arange(len(rows)), (rows.moves != NO_ACTION).sum(1) - 1]
+    policy = rows.policy.astype(np.float32)
+    favor = (policy * (rows.choices == played[:, None])).sum(1) / policy.max(1, initial=1e-6)
+    weights: Array = 1 - (1 - SEARCH_SHARE_WITH_CHANCE) * favor
+    return weights
+
+
+def targets(score: Array, belief: Array, ply: Array, mover: Array | None = None, weights: Array | None = None) -> Array:
     """Compute the score targets [rows, players] for training, starting with the player to move.
 
     ``score`` is the game outcome, and ``belief`` [rows] is the search's estimate for the player to move. Each target
     mixes SEARCH_SHARE of that estimate with the next ply's target, or with the outcome on the last ply. A late blunder
     therefore has less effect on the targets of early positions. If a ply was not searched, its target is the outcome.
-    In a game with chance, such a ply takes the next ply's target instead, as a chance node must.
 
-    ``mover`` [rows] is the seat to move. Without it, the seats are assumed to move in strict rotation.
+    ``mover`` [rows] is the seat to move. Without it, the seats are assumed to move in strict rotation. ``weights`` from
+    `weigh_estimates` replace SEARCH_SHARE. A ply without a search, such as a chance node, then takes the next target.
     """
-    target, share = score.copy(), SEARCH_SHARE_WITH_CHANCE if has_chance else SEARCH_SHARE
+    target = score.copy()
     is_last_ply = np.append(ply[1:] == 0, True)
     seats = _compute_player_indices_at_next_ply(score, ply, mover)
     for turn in range(int(ply.max(initial=-1)), -1, -1):
-        rows = np.flatnonzero((ply == turn) & (has_chance | ~np.isnan(belief)))
+        rows = np.flatnonzero((ply == turn) & (~np.isnan(belief) | (weights is not None)))
         following = np.take_along_axis(target[(rows + 1) % len(target)], seats[rows], 1)
         next_target = np.where(is_last_ply[rows, None], score[rows], following)
         mover_estimate, opponent_targets = belief[rows, None], next_target[:, 1:]
         sums = opponent_targets.sum(1, keepdims=True)
         opponent_shares = np.where(sums > 0, opponent_targets / np.maximum(sums, 1e-6), 1 / opponent_targets.shape[1])
         estimates = np.concatenate([mover_estimate, (1 - mover_estimate) * opponent_shares], 1)
+        share = SEARCH_SHARE if weights is None else weights[rows, None]
         target[rows] = np.where(np.isnan(mover_estimate), next_target, (1 - share) * next_target + share * estimates)
     return target
 
 
-def beliefs(score: Array, target: Array, ply: Array, mover: Array | None = None, *, has_chance: bool = False) -> Array:
+def beliefs(score: Array, target: Array, ply: Array, mover: Array | None = None, weights: Array | None = None) -> Array:
     """Recover the search estimates [rows, players], starting with the player to move, by inverting `targets`.
 
     Positions that were not searched get NaN.
@@ -119,7 +134,7 @@ def beliefs(score: Array, target: Array, ply: Array, mover: Array | None = None,
     is_last_ply = np.append(ply[1:] == 0, True)
     following = np.take_along_axis(np.roll(target, -1, 0), _compute_player_indices_at_next_ply(score, ply, mover), 1)
     next_target = np.where(is_last_ply[:, None], score, following)
-    share, unsearched_target = (SEARCH_SHARE_WITH_CHANCE, next_target) if has_chance else (SEARCH_SHARE, score)
+    share, unsearched_target = (SEARCH_SHARE, score) if weights is None else (weights[:, None], next_target)
     estimates = (target - (1 - share) * next_target) / share
     return np.where((target == unsearched_target).all(1, keepdims=True), np.nan, estimates)
 

@@ -56,7 +56,7 @@ def _replay_openspiel_game(game: OpenSpielGame, rows: shards.OpenSpielPositions)
     opening_plies = len(actions) - len(rows)
     movers = np.concatenate([state.mover for state in states[opening_plies:-1]])
     scores, targets = rows.score.astype(np.float32), rows.target.astype(np.float32)
-    estimates = recorder.beliefs(scores, targets, rows.ply, movers, has_chance=game.has_chance)
+    estimates = recorder.beliefs(scores, targets, rows.ply, movers, recorder.weigh_estimates(game, rows))
     positions = [
         replace(
             view.position(state, states[:ply]),

@@ -65,6 +65,11 @@ class Game[S: State](Protocol):
         ...
 
     @property
+    def has_luck(self) -> bool:
+        """Whether chance does more than choose the starting position."""
+        ...
+
+    @property
     def players(self) -> int: ...
 
     @property

@@ -43,7 +43,7 @@ class DropK:
     def __init__(self, key: str, board: Board, k: int, players: int) -> None:
         self.key = key
         self.openspiel = ""
-        self.has_chance = False
+        self.has_chance = self.has_luck = False
         self.players = players
         self.actions = self.width = board.width
         self.height = board.height

@@ -82,8 +82,10 @@ class OpenSpielGame:
         self.actions: int = self._game.num_distinct_actions()
         self.longest: int = min(max(self._game.max_game_length(), 1), openspiel_rules.MAX_PLIES)
         self.has_chance = openspiel_rules.has_chance(self._game)
+        self.has_luck = openspiel_rules.has_luck(self._game)
         self.max_plies = openspiel_rules.limit_plies(self._game)
         self._observer = make_observation(self._game)
+        self.tensor_shape: tuple[int, ...] = tuple(self._game.observation_tensor_shape())
         self.tensor_planes, self.height, self.width = openspiel_rules.infer_observation_shape(self._game)
         self.cells = self.height * self.width
         self.board = openspiel_defects.find_board_layout(self.openspiel, self.height, self.width)

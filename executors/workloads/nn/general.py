@@ -42,6 +42,9 @@ class GeneralNet(ResidualNet):
     the actions are numbered by cell. The dense head works with any numbering. Without a board, all convolutions have
     size 1, which makes the network a residual multilayer perceptron.
 
+    In a game with chance, the rows of a tensor with two axes are read as scales, such as Pig's scores with one value
+    for each number. Their running sums let similar numbers share what the network learns, which luck makes scarce.
+
     Architecture 2 arranges the cells as on the true board, and predicts the final board if the game has a board.
     """
 
@@ -58,6 +61,7 @@ class GeneralNet(ResidualNet):
         size, maps = (3, DENSE_MAPS) if has_board else (1, channels)
         # The int8 graph of a game without chance is made from convolutions.
         layer = DenseLayer if game.has_chance and not has_board else nn.Conv2d
+        self.scales = game.tensor_shape if layer is DenseLayer and len(game.tensor_shape) == 2 else ()
         inputs = (game.planes + (game.players - 1) * game.tensor_planes) * depth
         self.stem = Convolution(inputs, channels, size, layer)
         self.cell_bias = nn.Parameter(torch.zeros(1, channels, rows, columns))
@@ -99,6 +103,9 @@ class GeneralNet(ResidualNet):
 
     def _compute_features(self, planes: Tensor) -> Tensor:
         tensor = planes[:, : self.tensor_planes]
+        if self.scales:
+            tensor = (tensor.reshape(-1, *self.scales).cumsum(2) - 0.5).reshape(-1, self.tensor_planes, 1, 1)
+            planes = torch.cat([tensor, planes[:, self.tensor_planes :]], 1)
         signs = torch.split(2 * planes[:, 1 - self.players :] - 1, 1, 1)
         planes = self._arrange_cells(torch.cat([planes, *(tensor * sign for sign in signs)], 1))
         features = self.stem(planes.contiguous(memory_format=torch.channels_last)) + self.cell_bias

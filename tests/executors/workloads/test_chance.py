@@ -214,7 +214,8 @@ def test_a_chance_node_learns_the_score_of_the_position_that_followed() -> None:
     first_seat_targets = rows.target[np.arange(len(rows)), movers]
     inner_rows = np.flatnonzero(is_chance[:-1] & (rows.ply[1:] > 0))
     assert np.array_equal(first_seat_targets[inner_rows], first_seat_targets[inner_rows + 1])
-    estimates = recorder.beliefs(rows.score.astype("f4"), rows.target.astype("f4"), rows.ply, movers, has_chance=True)
+    weights = recorder.weigh_estimates(game, rows)
+    estimates = recorder.beliefs(rows.score.astype("f4"), rows.target.astype("f4"), rows.ply, movers, weights)
     assert np.isnan(estimates[is_chance]).all()
     assert -0.01 < np.nanmin(estimates) < np.nanmax(estimates) < 1.01
 
