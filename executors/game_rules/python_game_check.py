@@ -56,7 +56,7 @@ def check_game_module(directory: Path, rules: str, mode: str) -> GameReport:
     try:
         return _build_report(directory, rules, mode)
     except (GameModuleError, UnsupportedGameError) as error:
-        return GameReport(error=str(error).rstrip("."))
+        return GameReport(error=str(error).rstrip(".") + _suggest_fix(error))
     except (Exception, SystemExit, TimeLimitExceeded) as error:  # noqa: BLE001 - the user's code can raise anything.
         return GameReport(error=python_games.describe_exception(error, directory) + _suggest_fix(error))
 
@@ -159,7 +159,7 @@ def measure_moves_per_second(game: Any) -> int:
     initial = state = game.new_initial_state()
     start_s = time.process_time()
     for _ in range(TIMED_MOVES):
-        observer.set_from(state, state.current_player())
+        observer.set_from(state, max(state.current_player(), 0))  # Chance has a negative number.
         state = state.child(generator.choice(state.legal_actions()))
         if state.is_terminal() or state.move_number() >= openspiel_rules.MAX_PLIES:
             state = initial
@@ -171,7 +171,7 @@ def _suggest_fix(error: BaseException) -> str:
         return "; a method returned the wrong type: `_legal_actions` and `returns` must return lists of numbers"
     if "pure virtual function" in str(error):
         return "; define this method in your class"
-    return ""
+    return "".join(f"; {note}" for note in getattr(error, "__notes__", ()))
 
 
 def _raise_time_limit_exceeded(*_: object) -> NoReturn:

@@ -10,21 +10,24 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
-from executors.game_rules.openspiel_rules import MAX_PLIES
+from executors.game_rules.openspiel_rules import MAX_PLIES, limit_plies
+from executors.game_rules.python_game_chance import ChanceOutcomesError, read_chance_outcomes
 from executors.game_rules.python_games import GameModuleError
 
 #: The check ends after this many games, or after the game in which it reaches this many moves.
 MAX_GAMES, MAX_TOTAL_MOVES = 100, 3_000
 FINGERPRINT_GAMES = 5
+MAX_CONSECUTIVE_CHANCE_EVENTS = 500
 #: Game files store observations as float16.
 MAX_OBSERVATION_VALUE = 65_504
 RETURNS_TOLERANCE = 1e-6
 LISTED_ACTIONS = 20
+_CHANCE_PLAYER = -1
 
 #: The methods of `pyspiel.State` that self-play or a match calls.
 _CALLED_METHODS = frozenset(
     {
-        *("action_to_string", "apply_action", "child", "clone", "current_player", "history"),
+        *("action_to_string", "apply_action", "chance_outcomes", "child", "clone", "current_player", "history"),
         *("is_chance_node", "is_terminal", "legal_actions", "move_number"),
         *("observation_tensor", "returns"),
     }
@@ -34,16 +37,32 @@ _SHARED_STATE_ADVICE = (
     "keep everything that a move changes in attributes of the state that `__init__` creates, not in a class "
     "attribute, a global variable, a default argument or the game object"
 )
-_RANDOMNESS_ADVICE = "the rules must not depend on random numbers, the time, or the order of a set of strings"
+_RANDOMNESS_ADVICE = (
+    "the rules must not depend on random numbers, the time, or the order of a set of strings; for dice, let "
+    "`current_player` return `pyspiel.PlayerId.CHANCE` and list the results in `chance_outcomes`"
+)
+_OBSERVER_NOTE = "the network also evaluates chance nodes, so `set_from` must work before the outcome is known"
 
 
 class _Position(NamedTuple):
-    """Everything that training can see of a state."""
+    """Everything that training can see of a state other than a chance node. The fingerprint hashes its `repr`."""
 
     player: int
     actions: tuple[int, ...]
     observation: bytes
     returns: tuple[float, ...]
+
+
+class _ChanceNode(NamedTuple):
+    """Everything that training can see of a chance node. Its `actions` are the outcomes that can occur."""
+
+    player: int
+    actions: tuple[int, ...]
+    observation: bytes
+    probabilities: bytes
+
+
+_Node = _Position | _ChanceNode
 
 
 def check_game_rules(game: Any, games: int = MAX_GAMES) -> None:
@@ -62,7 +81,7 @@ def check_game_rules(game: Any, games: int = MAX_GAMES) -> None:
             break
     if not has_finished_game:
         raise GameModuleError(
-            f"no random game ended within {MAX_PLIES:,} moves, so training would have no results to learn from; "
+            f"no random game ended within {limit_plies(game):,} moves, so training would have no results to learn from; "
             "check `is_terminal`, or add a rule that ends the game"
         )
     if total_moves and len(observations) == 1:
@@ -94,24 +113,24 @@ class _RuleChecker:
         self._observer = self._create_observer()
         self._observation_size = self._observer.tensor.size
 
-    def play_random_game(self, generator: random.Random) -> tuple[list[int], list[_Position]]:
+    def play_random_game(self, generator: random.Random) -> tuple[list[int], list[_Node]]:
         """Play without cloning a state. Return the actions, and the positions from the first to the last."""
         untouched, state = self._game.new_initial_state(), self._game.new_initial_state()
         actions: list[int] = []
         positions = [self._read_position(state)]
         untouched_position = self._read_position(untouched)
-        while positions[-1].actions and len(actions) < MAX_PLIES:
-            if len(actions) >= self._game.max_game_length():
-                raise GameModuleError(
-                    f"a random game is not over after max_game_length={self._game.max_game_length()} moves; "
-                    "check `is_terminal`, or raise `max_game_length` in the GameInfo"
-                )
+        player_moves, consecutive_events, max_plies = 0, 0, limit_plies(self._game)
+        while positions[-1].actions and len(actions) < max_plies:
+            is_chance = isinstance(positions[-1], _ChanceNode)
+            player_moves += not is_chance
+            consecutive_events = consecutive_events + 1 if is_chance else 0
+            self._check_length(actions, player_moves, consecutive_events)
             if difference := _name_difference(positions[-1], self._read_position(state)):
                 raise GameModuleError(
-                    f"two calls give different {difference} {_describe_history(actions)}; {_RANDOMNESS_ADVICE}, and "
-                    "only `_apply_action` may change the state"
+                    f"two calls give different {difference} {_describe_history(actions)}; only `_apply_action` may "
+                    f"change the state, and {_RANDOMNESS_ADVICE}"
                 )
-            actions.append(generator.choice(positions[-1].actions))
+            actions.append(_choose_action(positions[-1], generator))
             state.action_to_string(actions[-1])
             state.apply_action(actions[-1])
             reject_hidden_methods(state)
@@ -124,7 +143,7 @@ class _RuleChecker:
                 )
         return actions, positions
 
-    def check_replay(self, actions: Sequence[int], positions: Sequence[_Position]) -> None:
+    def check_replay(self, actions: Sequence[int], positions: Sequence[_Node]) -> None:
         """Check that the same actions lead to the same positions."""
         state = self._game.new_initial_state()
         for ply, expected in enumerate(positions):
@@ -135,7 +154,7 @@ class _RuleChecker:
             if ply < len(actions):
                 state.apply_action(actions[ply])
 
-    def check_clones(self, actions: Sequence[int], positions: Sequence[_Position]) -> None:
+    def check_clones(self, actions: Sequence[int], positions: Sequence[_Node]) -> None:
         """Check that a search, which tries several actions on clones of a state, sees the same positions."""
         state = self._game.new_initial_state()
         for ply, action in enumerate(actions):
@@ -154,6 +173,20 @@ class _RuleChecker:
                 )
             state = child
 
+    def _check_length(self, actions: Sequence[int], player_moves: int, consecutive_events: int) -> None:
+        """Check the counts of a game, which include the move or event that follows `actions`."""
+        if player_moves > self._game.max_game_length():
+            raise GameModuleError(
+                f"a random game is not over after max_game_length={self._game.max_game_length()} moves; "
+                "check `is_terminal`, or raise `max_game_length` in the GameInfo"
+            )
+        if consecutive_events > MAX_CONSECUTIVE_CHANCE_EVENTS:
+            raise GameModuleError(
+                f"more than {MAX_CONSECUTIVE_CHANCE_EVENTS} chance events follow each other "
+                f"{_describe_history(actions[:-MAX_CONSECUTIVE_CHANCE_EVENTS])}; `_apply_action` must end the event, "
+                "so that `current_player` returns a player again"
+            )
+
     def _create_observer(self) -> Any:
         from open_spiel.python.observation import make_observation
 
@@ -168,16 +201,37 @@ class _RuleChecker:
             )
         return observer
 
-    def _read_position(self, state: Any) -> _Position:
+    def _read_position(self, state: Any) -> _Node:
         if state.is_terminal():
             return _Position(-1, (), self._read_observation(state, 0), self._read_returns(state))
         player = int(state.current_player())
+        if player == _CHANCE_PLAYER:
+            return self._read_chance_node(state)
         if not 0 <= player < self._game.num_players():
             raise GameModuleError(
                 f"`current_player` returned {player} {_describe_history(state.history())}; expected 0 to "
-                f"{self._game.num_players() - 1} until the game is over, because chance is not supported"
+                f"{self._game.num_players() - 1}, or `pyspiel.PlayerId.CHANCE`, until the game is over"
             )
         return _Position(player, self._read_actions(state), self._read_observation(state, player), ())
+
+    def _read_chance_node(self, state: Any) -> _ChanceNode:
+        if self._game.get_type().chance_mode.name == "DETERMINISTIC":
+            raise GameModuleError(
+                f"`current_player` returned {_CHANCE_PLAYER}, which means chance, {_describe_history(state.history())}, "
+                "but the GameType's `chance_mode` is DETERMINISTIC; declare EXPLICIT_STOCHASTIC"
+            )
+        try:
+            outcomes, probabilities = read_chance_outcomes(state, self._game.max_chance_outcomes())
+        except ChanceOutcomesError as error:
+            raise GameModuleError(
+                f"`chance_outcomes` returned {error} {_describe_history(state.history())}; {error.advice}"
+            ) from None
+        try:
+            observations = [self._read_observation(state, player) for player in range(self._game.num_players())]
+        except Exception as error:
+            error.add_note(_OBSERVER_NOTE)
+            raise
+        return _ChanceNode(_CHANCE_PLAYER, outcomes, b"".join(observations), probabilities)
 
     def _read_actions(self, state: Any) -> tuple[int, ...]:
         actions, limit = state.legal_actions(), self._game.num_distinct_actions()
@@ -223,7 +277,7 @@ class _RuleChecker:
             return tensor.tobytes()
         raise GameModuleError(f"the observer {problem} {_describe_history(state.history())}; {advice}")
 
-    def _check_observer_is_cleared(self, state: Any, expected: _Position) -> None:
+    def _check_observer_is_cleared(self, state: Any, expected: _Node) -> None:
         self._observer = self._create_observer()
         if self._read_position(state) == expected:
             raise GameModuleError(
@@ -231,9 +285,17 @@ class _RuleChecker:
             )
 
 
-def _name_difference(first: _Position, second: _Position) -> str:
+def _choose_action(node: _Node, generator: random.Random) -> int:
+    if isinstance(node, _ChanceNode):
+        return generator.choices(node.actions, np.frombuffer(node.probabilities).tolist())[0]
+    return generator.choice(node.actions)
+
+
+def _name_difference(first: _Node, second: _Node) -> str:
     """Return the name of the first part in which two positions differ, or an empty string."""
     names = ("players to move", "legal actions", "observations", "returns")
+    if isinstance(first, _ChanceNode):
+        names = ("players to move", "chance outcomes", "observations", "probabilities")
     return next((name for name, one, other in zip(names, first, second, strict=True) if one != other), "")
 
 
