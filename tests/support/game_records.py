@@ -60,7 +60,7 @@ def write_random_games(path: Path, rules: str, count: int, opening_plies: int = 
     recorder, seating = Recorder(game, 0, count), selfplay.Seating(game, [Random(game, generator)])
     for _ in selfplay.play(game, seating, recorder, count, count, opening_plies, generator, StopSignal()):
         pass
-    shards.write(path, key or game.key, recorder.drain(), game.openspiel)
+    shards.write(path, key or game.key, recorder.drain(), game.openspiel, has_chance=game.has_chance)
     return path
 
 

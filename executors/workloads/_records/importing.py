@@ -116,7 +116,14 @@ class _Importer:
             return
         game, positions = self._game, Positions.join(self._pending_games)
         self._pending_games, self._pending_bytes = [], 0
-        shards.write(self._shard_path, game.key, positions, game.openspiel, compression_level=_COMPRESSION_LEVEL)
+        shards.write(
+            self._shard_path,
+            game.key,
+            positions,
+            game.openspiel,
+            has_chance=game.has_chance,
+            compression_level=_COMPRESSION_LEVEL,
+        )
         del positions
         yield ShardReady(shards.read_for(self._shard_path, game).games)
 

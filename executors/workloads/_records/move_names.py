@@ -15,6 +15,7 @@ from executors.workloads.games.openspiel_view import OpenSpielView
 _CELL = re.compile(r"[a-z][0-9]+|pass|pa|ps|--")
 _PASS_SPELLINGS = ("pa", "ps", "--")
 _CHESS_MOVE = re.compile(r"([KQRBN]?[a-h]?[1-8]?)[-:]?(x?[a-h][1-8])(?:=?([QRBNqrbn]))?|O-O(?:-O)?")
+_OUTCOME_NUMBER = re.compile(r"#([0-9]{1,10})$")
 #: With more columns, the moves of a transcript need separators.
 MAX_DIGIT_COLUMNS = 9
 
@@ -52,6 +53,24 @@ class MoveNames:
         names = self._view.move_names(wrap_state(position, position.legal_actions()))
         # A word that starts with this sign would be read as a comment.
         return {action: f"_{name}" if name.startswith("#") else name for action, name in names.items()}
+
+
+class _ChanceNames(MoveNames):
+    """An outcome has its number after its name, so that an event does not have to name thousands of outcomes."""
+
+    def name_action(self, position: Any, action: int) -> str:
+        if not position.is_chance_node():
+            return super().name_action(position, action)
+        name = "_".join(position.action_to_string(action).replace("#", " ").split())
+        return f"{name or '_'}#{action}"
+
+    def find_action(self, position: Any, word: str) -> int | None:
+        if position.is_chance_node() and (number := _OUTCOME_NUMBER.search(word)):
+            outcome = int(number[1])
+            # Naming an outcome that does not exist can crash OpenSpiel.
+            if outcome in position.legal_actions() and self.name_action(position, outcome) == word:
+                return outcome
+        return super().find_action(position, word)
 
 
 class _FixedNames(MoveNames):
@@ -117,6 +136,8 @@ def split_joined_moves(words: list[str], move_pattern: re.Pattern[str]) -> list[
 
 def choose_move_names(game: OpenSpielGame) -> MoveNames:
     name, board = game.openspiel.partition("(")[0], choose_board(game)
+    if game.has_chance:
+        return _ChanceNames(game)
     if name == "chess":
         return _ChessNames(game)
     if board is None or not (isinstance(board, StoneBoard) or name == "connect_four"):

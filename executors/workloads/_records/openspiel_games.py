@@ -7,7 +7,6 @@ from typing import Any
 
 import numpy as np
 
-from executors.game_rules.openspiel_rules import MAX_PLIES
 from executors.workloads._records.move_names import choose_move_names, wrap_state
 from executors.workloads._records.record import (
     PlayedGame,
@@ -22,7 +21,7 @@ from executors.workloads._records.record import (
     quote,
 )
 from executors.workloads.games.base import Array
-from executors.workloads.games.openspiel import OpenSpielGame, OpenSpielState
+from executors.workloads.games.openspiel import CHANCE_PLAYER, OpenSpielGame, OpenSpielState
 from executors.workloads.shards import NO_ACTION, OpenSpielPositions, Positions
 
 
@@ -55,20 +54,20 @@ class OpenSpielGames:
             # The players have removed dead stones. Under these rules, they would have had to capture them first.
             del actions[-2:]
             final_scores = None
-        if not actions:
+        if all(state.is_chance_node() for state in states[: len(actions)]):
             raise SkippedGameError(Reason.NO_MOVES, "the game has no moves")
         scores = decide_scores(record, stated_scores, final_scores, self._game.players)
         positions = self._build_positions(states[: len(actions)], choices[: len(actions)], actions, scores)
         return positions, _identify_game(positions, scores)
 
     def _play_moves(self, record: Record) -> tuple[list[Any], list[list[int]], list[int], Scores | None]:
-        """Return each position with its legal actions, the actions that were played, and the stated result."""
+        """Return each position with its legal actions or outcomes, those that were played, and the stated result."""
         states, choices, actions = [self._start], [self._start.legal_actions()], list[int]()
 
         def play_action(action: int) -> None:
             actions.append(action)
             states.append(states[-1].child(action))
-            choices.append(states[-1].legal_actions() if len(actions) < MAX_PLIES else [])
+            choices.append(states[-1].legal_actions() if len(actions) < self._game.max_plies else [])
 
         words = self.split_moves(record.moves)
         for number, word in enumerate(words, 1):
@@ -102,29 +101,41 @@ class OpenSpielGames:
     def _build_positions(
         self, states: list[Any], choices: list[list[int]], actions: list[int], scores: Scores
     ) -> OpenSpielPositions:
-        game, rows = self._game, len(actions)
-        moves = np.array(actions, np.int32)[:, None]
-        movers = np.array([state.current_player() for state in states], np.int64)
-        plies = np.arange(rows)
-        batch = OpenSpielState(
-            np.fromiter(states, object, rows),
-            np.fromiter(choices, object, rows),
-            movers,
-            np.zeros(rows, np.bool_),
-            np.append(False, moves[:-1, 0] >= game.cells),
-            plies + self._start.move_number(),
-            np.zeros(rows, np.bool_),
-            np.zeros(rows, np.bool_),
-        )
-        choice_counts = np.fromiter(map(len, choices), np.int64, rows)
-        padded_choices = np.full((rows, choice_counts.max()), NO_ACTION, np.int32)
-        padded_choices[np.arange(choice_counts.max()) < choice_counts[:, None]] = list(chain.from_iterable(choices))
-        turns = (np.arange(game.players) + movers[:, None] - self._first_seat) % game.players
+        game, batch = self._game, self._build_state_batch(states, choices, actions)
+        # As in self-play, the chance events before the first move have no rows of their own.
+        opening_plies = int(batch.chance.argmin())
+        batch = batch.take(np.arange(opening_plies, len(actions)))
+        rows = len(actions) - opening_plies
+        played = np.array(actions[opening_plies:], np.int32)[:, None]
+        moves = np.full((rows, opening_plies + 1), NO_ACTION, np.int32)
+        moves[:, :1] = played
+        moves[0] = actions[: opening_plies + 1]
+        choice_counts = np.fromiter(map(len, batch.choices), np.int64, rows)
+        is_choice = np.arange(choice_counts.max()) < choice_counts[:, None]
+        padded_choices = np.full(is_choice.shape, NO_ACTION, np.int32)
+        padded_choices[is_choice] = list(chain.from_iterable(batch.choices))
+        turns = (np.arange(game.players) + batch.mover[:, None] - self._first_seat) % game.players
         score = np.array(scores, np.float16)[turns]
-        policy = (padded_choices == moves).astype(np.float16)
-        zeros = np.zeros(rows, np.int64)
-        return OpenSpielPositions(
-            game.observe(batch), policy, score, score, zeros, plies.astype(np.int32), zeros, padded_choices, moves
+        policy = (padded_choices == played).astype(np.float16)
+        zeros, plies = np.zeros(rows, np.int64), np.arange(rows, dtype=np.int32)
+        return OpenSpielPositions(game.observe(batch), policy, score, score, zeros, plies, zeros, padded_choices, moves)
+
+    def _build_state_batch(self, states: list[Any], choices: list[list[int]], actions: list[int]) -> OpenSpielState:
+        """Return the positions of one game as `OpenSpielGame.step` would, without its cost for each ply."""
+        count, plies = len(states), np.arange(len(states))
+        players = np.array([state.current_player() for state in states], np.int64)
+        is_chance = players == CHANCE_PLAYER
+        latest_moves = np.maximum.accumulate(np.where(is_chance, 0, plies))
+        player_choices = ([] if is_event else legal for legal, is_event in zip(choices, is_chance, strict=True))
+        return OpenSpielState(
+            states=np.fromiter(states, object, count),
+            choices=np.fromiter(player_choices, object, count),
+            mover=players[latest_moves].clip(min=0),
+            done=np.zeros(count, np.bool_),
+            passed=np.append(False, np.array(actions[:-1]) >= self._game.cells),
+            ply=plies + self._start.move_number(),
+            chance=is_chance,
+            continued=np.append(False, np.diff(players) == 0) & ~is_chance & self._game.has_chance,
         )
 
     def read_played_game(self, rows: Positions) -> PlayedGame:
@@ -135,7 +146,7 @@ class OpenSpielGames:
             if action not in position.legal_actions():
                 raise SkippedGameError(Reason.ILLEGAL_MOVE, f"move {len(moves) + 1} is the action {action}")
             moves.append(self._names.name_action(position, action))
-            last_mover = position.current_player()
+            last_mover = last_mover if position.is_chance_node() else position.current_player()
             position = position.child(action)
         scores = self._order_by_first_move(rows.score[-1], last_mover)
         # People leave dead stones on the board, so a count would not give the margin of their record.
