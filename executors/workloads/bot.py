@@ -13,7 +13,7 @@ from executors.game_rules import openspiel_rules
 from executors.workloads.contract import WorkloadError
 from executors.workloads.games.base import State
 from executors.workloads.games.openspiel import OpenSpielGame
-from executors.workloads.trained_model import DEFAULT_SIMULATIONS, MAX_SIMULATIONS, TrainedModel, wrap_position
+from executors.workloads.trained_model import DEFAULT_SIMULATIONS, MAX_SIMULATIONS, TrainedModel
 
 #: The built-in games that OpenSpiel also has, with the same actions.
 _OPENSPIEL_NAMES = {"connect4_2p": "connect_four"}
@@ -43,7 +43,7 @@ class ModelBot(pyspiel.Bot):  # type: ignore[misc]
         self.game = openspiel_rules.load(rules)
 
     def step(self, state: Any) -> int:
-        """Return the action for the player to move. Raises ValueError for a finished game or another game."""
+        """Return the action for the player to move. Raises ValueError if no player is to move, or for another game."""
         return self.step_with_policy(state)[1]
 
     def step_with_policy(self, state: Any) -> tuple[list[tuple[int, float]], int]:
@@ -67,8 +67,12 @@ class ModelBot(pyspiel.Bot):  # type: ignore[misc]
             raise ValueError(f"the model plays {self.game}, not {their_game}; create the state from `bot.game`")
         if position.is_terminal():
             raise ValueError("the game is over, so there is no action to choose")
+        if position.is_chance_node():
+            raise ValueError(
+                "a chance event is due, so no player is to move; apply one of `state.chance_outcomes()` first"
+            )
         if isinstance(game, OpenSpielGame):
-            return wrap_position(game, position, position.legal_actions())
+            return game.wrap_position(position)
         if len(position.history()) != sum(map(str(position).count, "xo")):
             raise ValueError("a Connect Four state needs its history; create the state by applying actions")
         state: State = game.start(1)

@@ -28,6 +28,16 @@ class TensorDescription:
     meaning: str
 
 
+_CHANCE_INPUTS = (
+    TensorDescription("last_player", "int64", (), "state.full_history()[-1].player if state.history() else -1"),
+    TensorDescription("is_chance_node", "int64", (), "state.is_chance_node()"),
+)
+_CHANCE_CONVENTIONS = (
+    "At a chance node, only `value` has a meaning. There, `legal_actions_mask` must be all 0, and the last player who "
+    "has moved is both `current_player` and the argument of `state.observation_tensor`."
+)
+
+
 class OpenSpielInputs:
     """The inputs for an OpenSpiel game, which are named after the methods of `pyspiel.State`."""
 
@@ -35,13 +45,16 @@ class OpenSpielInputs:
         self._game = game
         self.summary = f"the OpenSpiel game {game.openspiel}"
         self.conventions = "Actions and players have OpenSpiel's numbers, and `state` is a pyspiel.State."
+        if game.has_chance:
+            self.conventions += f" {_CHANCE_CONVENTIONS}"
         tensor_size = game.tensor_planes * game.cells
-        self.tensors = (
+        self.tensors: tuple[TensorDescription, ...] = (
             TensorDescription("observation_tensor", "float32", (tensor_size,), "state.observation_tensor()"),
             TensorDescription("legal_actions_mask", "float32", (game.actions,), "state.legal_actions_mask()"),
             TensorDescription("current_player", "int64", (), "state.current_player()"),
             TensorDescription("move_number", "int64", (), "state.move_number()"),
             TensorDescription("last_action", "int64", (), "state.history()[-1] if state.history() else -1"),
+            *(_CHANCE_INPUTS if game.has_chance else ()),
         )
 
     def add_encoder(self, graph: Graph) -> tuple[str, str]:
@@ -60,6 +73,11 @@ class OpenSpielInputs:
         if game.actions_per_cell == 1:
             planes.append(graph.add("Gather", "legal_actions_mask", np.arange(game.cells)[None], axis=1))
             planes.append(add_constant_planes(graph.add("GreaterOrEqual", "last_action", np.array([game.cells]))))
+        if game.has_chance:
+            is_chance = graph.add("Greater", "is_chance_node", np.array([0]))
+            moved_last = graph.add("Equal", "last_player", "current_player")
+            planes.append(add_constant_planes(is_chance))
+            planes.append(add_constant_planes(graph.add("And", moved_last, graph.add("Not", is_chance))))
         planes.append(graph.add("Div", add_constant_planes("move_number"), np.array([game.longest], np.float32)))
         planes.append(add_constant_planes(graph.add("Equal", mover, np.arange(game.players))))
         shape = np.array([0, game.planes, game.height, game.width])
@@ -86,6 +104,9 @@ class OpenSpielInputs:
             "move_number": np.rint(planes[:, -1 - game.players, 0] * game.longest).astype(np.int64),
             "last_action": last_action,
         }
+        if game.has_chance:
+            is_chance, is_continued = planes[:, -3 - game.players : -1 - game.players, 0].T > 0
+            inputs |= {"last_player": np.where(is_continued, movers, -1), "is_chance_node": is_chance.astype(np.int64)}
         return inputs, movers
 
 

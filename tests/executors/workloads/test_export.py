@@ -30,6 +30,8 @@ from tests.support.model_files import write_random_model
 
 MANUAL = Path(__file__).parents[3] / "docs" / "training" / "use-model.md"
 GO = "go(board_size=3)"
+#: The actions of Pig.
+ROLL, STOP = 0, 1
 slow = pytest.mark.long("test-slow")
 
 
@@ -56,6 +58,19 @@ def export_and_open(folder: Path) -> Any:
     for tensor in (*session.get_inputs(), *session.get_outputs()):
         assert re.search(rf"{tensor.name}: \w+ \[{', '.join(map(str, tensor.shape))}\]", description)
     return session
+
+
+class DescribedChanceNode:
+    """A chance node with the replacements that the description requires."""
+
+    def __init__(self, state: Any, last_mover: int) -> None:
+        self._state = state
+        self.current_player = lambda: last_mover
+        self.observation_tensor = lambda: state.observation_tensor(last_mover)
+        self.legal_actions_mask = lambda: [0] * state.num_distinct_actions()
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._state, name)
 
 
 def evaluate_from_description(session: Any, states: list[Any]) -> list[Array]:
@@ -96,6 +111,30 @@ def test_the_description_is_enough_to_get_the_outputs_of_the_network(tmp_path: P
         np.testing.assert_allclose(policy, expected_policy, rtol=0.005, atol=1e-6)
         np.testing.assert_allclose(value, expected_value, atol=1e-4)
     assert np.ptp(values[:, 0]) > 0.001
+
+
+@pytest.mark.system
+@pytest.mark.parametrize("rules", ["backgammon", *slow_cases("pig(players=3)", "einstein_wurfelt_nicht", "yacht")])
+def test_the_description_is_enough_in_a_game_with_chance(tmp_path: Path, rules: str) -> None:
+    network = write_random_model(tmp_path / "model.pt", "game", rules)
+    session, game = export_and_open(tmp_path), games.load("game", rules)
+    state, generator, last_mover = pyspiel.load_game(rules).new_initial_state(), random.Random(0), 0
+    exported, continued_count = PortableNetwork(tmp_path / "model.onnx"), 0
+    while not state.is_terminal() and state.move_number() < 40:
+        expected_policy, expected_value = predict(network, game, state.history())
+        continued_count += game.wrap_position(state).continued[0]
+        if state.is_chance_node():
+            _, values = evaluate_from_description(session, [DescribedChanceNode(state, last_mover)])
+        else:
+            last_mover = state.current_player()
+            policies, values = evaluate_from_description(session, [state])
+            np.testing.assert_allclose(policies[0], expected_policy, rtol=0.005, atol=1e-6)
+        np.testing.assert_allclose(values[0], expected_value, atol=1e-4)
+        # The search gives the exported file observations instead of inputs.
+        _, scores = exported(game.observe(game.wrap_position(state)))
+        np.testing.assert_allclose(np.roll(scores[0], last_mover), expected_value, atol=1e-4)
+        state.apply_action(generator.choice(state.legal_actions()))
+    assert (continued_count > 0) == (rules == "backgammon")
 
 
 @pytest.mark.parametrize(
@@ -172,6 +211,25 @@ def test_the_bot_refuses_another_game_a_finished_game_and_an_empty_search(folder
         bot.step(play_actions(bot.game, 0, 3, 1, 4, 2))
     with pytest.raises(ValueError, match="0"):
         ModelBot(folder / "best.pt", simulations=0)
+
+
+@pytest.mark.system
+def test_the_bot_plays_a_game_with_dice_and_refuses_a_chance_node(tmp_path: Path) -> None:
+    write_random_model(tmp_path / "best.pt", "game", "pig(winscore=6,horizon=12)")
+    export_model(tmp_path / "best.pt", tmp_path / "best.onnx")
+    for name in ("best.pt", "best.onnx"):
+        bot = ModelBot(tmp_path / name, simulations=16)
+        state = play_actions(bot.game, ROLL, 1)
+        assert sum(pyspiel.evaluate_bots(state, [bot, pyspiel.make_uniform_random_bot(1, 0)], 0)) == 0
+        assert state.is_terminal()
+        assert bot.step(play_actions(bot.game, ROLL, 5)) == STOP
+        with pytest.raises(ValueError, match="chance_outcomes"):
+            bot.step(play_actions(bot.game, ROLL))
+
+
+def test_a_game_without_chance_keeps_its_inputs(folder: Path) -> None:
+    names = [tensor.name for tensor in onnxruntime.InferenceSession(folder / "best.onnx").get_inputs()]
+    assert names == ["observation_tensor", "legal_actions_mask", "current_player", "move_number", "last_action"]
 
 
 def test_only_a_seed_varies_the_moves(folder: Path) -> None:
