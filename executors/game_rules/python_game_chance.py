@@ -54,4 +54,6 @@ def _split_pairs(pairs: Any) -> tuple[np.ndarray, np.ndarray]:
                 return outcomes, probabilities.astype(np.float64)
         except TypeError, ValueError:
             pass
-    raise ChanceOutcomesError(reprlib.repr(pairs), "expected a list of pairs (outcome, probability) with integer outcomes")
+    raise ChanceOutcomesError(
+        reprlib.repr(pairs), "expected a list of pairs (outcome, probability) with integer outcomes"
+    )

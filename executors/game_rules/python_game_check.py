@@ -157,13 +157,21 @@ def measure_moves_per_second(game: Any) -> int:
 
     generator, observer = random.Random(0), make_observation(game)
     initial = state = game.new_initial_state()
+    max_plies = openspiel_rules.limit_plies(game)
     start_s = time.process_time()
     for _ in range(TIMED_MOVES):
         observer.set_from(state, max(state.current_player(), 0))  # Chance has a negative number.
-        state = state.child(generator.choice(state.legal_actions()))
-        if state.is_terminal() or state.move_number() >= openspiel_rules.MAX_PLIES:
+        state = state.child(_choose_random_action(state, generator))
+        if state.is_terminal() or state.move_number() >= max_plies:
             state = initial
     return round(TIMED_MOVES / max(time.process_time() - start_s, 1e-6))
+
+
+def _choose_random_action(state: Any, generator: random.Random) -> Any:
+    if not state.is_chance_node():
+        return generator.choice(state.legal_actions())
+    outcomes, probabilities = zip(*state.chance_outcomes(), strict=True)
+    return generator.choices(outcomes, probabilities)[0]
 
 
 def _suggest_fix(error: BaseException) -> str:

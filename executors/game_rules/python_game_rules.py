@@ -10,12 +10,12 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
-from executors.game_rules.openspiel_rules import MAX_PLIES, limit_plies
+from executors.game_rules.openspiel_rules import has_chance, limit_plies
 from executors.game_rules.python_game_chance import ChanceOutcomesError, read_chance_outcomes
 from executors.game_rules.python_games import GameModuleError
 
-#: The check ends after this many games, or after the game in which it reaches this many moves.
-MAX_GAMES, MAX_TOTAL_MOVES = 100, 3_000
+#: The check ends after this many games, or after the game in which it reaches this many moves or chance outcomes.
+MAX_GAMES, MAX_TOTAL_MOVES, MAX_TOTAL_OUTCOMES = 100, 3_000, 2_000_000
 FINGERPRINT_GAMES = 5
 MAX_CONSECUTIVE_CHANCE_EVENTS = 500
 #: Game files store observations as float16.
@@ -28,7 +28,7 @@ _CHANCE_PLAYER = -1
 _CALLED_METHODS = frozenset(
     {
         *("action_to_string", "apply_action", "chance_outcomes", "child", "clone", "current_player", "history"),
-        *("is_chance_node", "is_terminal", "legal_actions", "move_number"),
+        *("full_history", "is_chance_node", "is_terminal", "legal_actions", "move_number"),
         *("observation_tensor", "returns"),
     }
 )
@@ -74,15 +74,20 @@ def check_game_rules(game: Any, games: int = MAX_GAMES) -> None:
         actions, positions = checker.play_random_game(generator)
         checker.check_replay(actions, positions)
         checker.check_clones(actions, positions)
-        observations.update(position.observation for position in positions)
+        observations.update(position.observation for position in positions if isinstance(position, _Position))
         has_finished_game |= not positions[-1].actions
         total_moves += len(actions)
-        if total_moves >= MAX_TOTAL_MOVES:
+        if total_moves >= MAX_TOTAL_MOVES or checker.checked_outcomes >= MAX_TOTAL_OUTCOMES:
             break
     if not has_finished_game:
         raise GameModuleError(
-            f"no random game ended within {limit_plies(game):,} moves, so training would have no results to learn from; "
-            "check `is_terminal`, or add a rule that ends the game"
+            f"no random game ended within {limit_plies(game):,} moves, so training would have no results to learn "
+            "from; check `is_terminal`, or add a rule that ends the game"
+        )
+    if has_chance(game) and not checker.checked_outcomes:
+        raise GameModuleError(
+            "the GameType's `chance_mode` declares chance, but no random game had a chance event; `current_player` "
+            "must return `pyspiel.PlayerId.CHANCE` before each roll, or declare DETERMINISTIC"
         )
     if total_moves and len(observations) == 1:
         raise GameModuleError(
@@ -112,6 +117,7 @@ class _RuleChecker:
         self._game = game
         self._observer = self._create_observer()
         self._observation_size = self._observer.tensor.size
+        self.checked_outcomes = 0
 
     def play_random_game(self, generator: random.Random) -> tuple[list[int], list[_Node]]:
         """Play without cloning a state. Return the actions, and the positions from the first to the last."""
@@ -215,9 +221,9 @@ class _RuleChecker:
         return _Position(player, self._read_actions(state), self._read_observation(state, player), ())
 
     def _read_chance_node(self, state: Any) -> _ChanceNode:
-        if self._game.get_type().chance_mode.name == "DETERMINISTIC":
+        if not has_chance(self._game):
             raise GameModuleError(
-                f"`current_player` returned {_CHANCE_PLAYER}, which means chance, {_describe_history(state.history())}, "
+                f"`current_player` returned CHANCE ({_CHANCE_PLAYER}) {_describe_history(state.history())}, "
                 "but the GameType's `chance_mode` is DETERMINISTIC; declare EXPLICIT_STOCHASTIC"
             )
         try:
@@ -226,6 +232,7 @@ class _RuleChecker:
             raise GameModuleError(
                 f"`chance_outcomes` returned {error} {_describe_history(state.history())}; {error.advice}"
             ) from None
+        self.checked_outcomes += len(outcomes)
         try:
             observations = [self._read_observation(state, player) for player in range(self._game.num_players())]
         except Exception as error:

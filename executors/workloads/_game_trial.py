@@ -54,17 +54,20 @@ def play_games(game: OpenSpielGame, count: int) -> TrialGames:
             break
     with tempfile.TemporaryDirectory() as directory:
         path = Path(directory, "games.npz")
-        shards.write(path, game.key, recorder.drain(), game.openspiel)
+        shards.write(path, game.key, recorder.drain(), game.openspiel, has_chance=game.has_chance)
         positions = shards.read_for(path, game)
     assert isinstance(positions, shards.OpenSpielPositions)
     first_rows = np.flatnonzero(positions.ply == 0)
-    # The scores of a row start with its player to move.
-    scores_by_seat = np.roll(positions.score[first_rows], int(game.start(1).mover[0]), 1)
+    # The scores of a row start with its player to move, whom chance can choose.
+    first_movers = positions.observation[first_rows, -game.players :, 0, 0].argmax(1)
+    columns = (np.arange(game.players) - first_movers[:, None]) % game.players
+    scores_by_seat = np.take_along_axis(positions.score[first_rows], columns, 1)
     wins_by_seat = tuple((scores_by_seat == 1).sum(0).tolist())
     return TrialGames(len(first_rows), wins_by_seat, _has_ambiguous_observations(game, positions))
 
 
 def _has_ambiguous_observations(game: OpenSpielGame, positions: shards.OpenSpielPositions) -> bool:
+    # A chance node has no choices, but its plane `chance` keeps it apart from every position that has some.
     # The number of plies and the plane of legal moves do not tell the network what is missing from the board.
     added_planes = [game.planes - 1 - game.players, *([game.tensor_planes] if game.actions_per_cell == 1 else [])]
     observations = np.delete(positions.observation, added_planes, 1)

@@ -25,10 +25,7 @@ RANDOM_START = (
     ("CHANCE if self.dice", "CHANCE if self.draws or self.dice"),
     ("return list_outcomes(self.dice)", "return LOTS if self.draws else list_outcomes(self.dice)"),
     ("class Game(", "LOTS = [(lot, (lot + 1) / 4_501_500) for lot in range(3000)]\nclass Game("),
-    (
-        "        if self.dice:",
-        "        if self.draws:\n            self.player, self.draws = action % 2, self.draws - 1\n        elif self.dice:",
-    ),
+    ("if self.dice:", "if self.draws: self.player, self.draws = action % 2, self.draws - 1\n        elif self.dice:"),
 )
 
 

@@ -28,7 +28,7 @@ MISTAKES = {
     "NaN probability": (return_outcomes("[(1, 1.0), (2, np.nan)]"), "nan"),
     "repeated outcome": (return_outcomes("[(1, 0.5), (7, 0.25), (7, 0.25)]"), "outcome 7"),
     "negative outcome": (return_outcomes("[(-3, 0.5), (1, 0.5)]"), "outcome -3"),
-    "outcome too large": (return_outcomes("[(1, 0.5), (37, 0.5)]"), "max_chance_outcomes=37"),
+    "outcome too large": (return_outcomes("[(1, 0.5), (19, 0.5)]"), "max_chance_outcomes=19"),
     "no outcome": (return_outcomes("[]"), "current_player"),
     "no result": (return_outcomes("None"), "None"),
     "no probabilities": (return_outcomes("[1, 2]"), "[1, 2]"),
@@ -39,6 +39,14 @@ MISTAKES = {
     "random probabilities": (return_outcomes("[(1, (p := generator.random())), (2, 1 - p)]"), "probabilities"),
     "rolls by itself": ([(SCORE, SCORE.replace("action", "int(generator.integers(1, 7))"))], "chance_outcomes"),
     "declared without chance": ([("EXPLICIT_STOCHASTIC", "DETERMINISTIC")], "chance_mode"),
+    "players choose their dice": (
+        [("pyspiel.PlayerId.CHANCE if self.dice", "self.player if self.dice"), ("2 * self.goal", "99")],
+        "CHANCE",
+    ),
+    "constant observation": (
+        [("def set_from(self, state, player):", "def set_from(self, state, player):\n        return")],
+        "set_from",
+    ),
     "endless chance": ([(SCORE, "pass"), (END_OF_TURN, "pass")], "_apply_action"),
     "longer than declared": ([("2 * self.goal", "1")], "max_game_length=1"),
     "NaN at a chance node": ([(OBSERVE, "self.tensor[2:] = np.nan if state.dice else 0")], "nan"),
@@ -55,7 +63,7 @@ CORRECT_GAMES = {
 
 def build_game(*replacements: tuple[str, str]) -> Any:
     namespace: dict[str, Any] = {}
-    setup = (REGISTRATION, "generator = np.random.default_rng(0)"), ("product(range(1, 7)", "product((1, 2, 6)")
+    setup = (REGISTRATION, "generator = np.random.default_rng(0)"), ("MAX_DICE = 6", "MAX_DICE = 3")
     exec(edit_example(*setup, *replacements, example=DICE_EXAMPLE), namespace)
     return namespace["Game"]({"goal": 10})
 
@@ -75,6 +83,18 @@ def test_a_correct_game_passes(name: str, monkeypatch: pytest.MonkeyPatch) -> No
     game = build_game(*CORRECT_GAMES[name])
     python_game_rules.check_game_rules(game, games=2)
     assert measure_moves_per_second(game) > 0
+
+
+def test_the_check_plays_fewer_games_if_events_have_many_outcomes(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(python_game_rules, "MAX_TOTAL_OUTCOMES", 3000)
+    count_draws = ("def chance_outcomes(self):", "def chance_outcomes(self):\n        Game.calls += self.draws > 0")
+    call_counts = []
+    for games in (1, 100):
+        game = build_game(*RANDOM_START, count_draws)
+        type(game).calls = 0
+        python_game_rules.check_game_rules(game, games)
+        call_counts.append(type(game).calls)
+    assert call_counts[0] == call_counts[1] > 0
 
 
 def test_an_exception_of_the_observer_at_a_chance_node_gets_a_note() -> None:

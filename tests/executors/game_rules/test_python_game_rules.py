@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from executors.game_rules import python_game_rules, python_games
+from executors.game_rules import openspiel_rules, python_game_rules, python_games
 from executors.game_rules.python_games import GameModuleError
 from executors.workloads.games.openspiel import OpenSpielGame
 from tests.support.python_games import REGISTRATION, edit_example, write_files
@@ -75,7 +75,7 @@ def build_game(*replacements: tuple[str, str]) -> Any:
 
 @pytest.mark.parametrize("mistake", MISTAKES)
 def test_each_mistake_is_found(mistake: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(python_game_rules, "MAX_PLIES", 10)
+    monkeypatch.setattr(openspiel_rules, "MAX_PLIES", 10)
     replacements, cause = MISTAKES[mistake]
     with pytest.raises(GameModuleError) as error:
         python_game_rules.check_game_rules(build_game(*replacements), games=10)
@@ -89,6 +89,11 @@ def test_the_example_passes_and_its_fingerprint_follows_the_rules() -> None:
         for edits in ([], [('"|-"', '"VH"')], [("if self.player == 0 else [1.0", "if self.player == 1 else [1.0")])
     )
     assert original == renamed != changed
+
+
+def test_the_fingerprint_of_a_game_without_chance_is_that_of_earlier_releases() -> None:
+    fingerprint = python_game_rules.compute_rules_fingerprint(build_game())
+    assert fingerprint == "4b5c89ec094dc15ef1e5587e2e0782ac08b4dbded25a3c9eb623d9d1736a9615"
 
 
 def test_the_adapter_reads_a_python_observer_with_any_attributes(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -29,7 +29,15 @@ from tests.ringrift_cluster.api.guarded import hash_secret
 from tests.ringrift_cluster.cli.calls import runner
 from tests.support.fake_voters import FakeVoter, build_services
 from tests.support.http_server import serve_app
-from tests.support.python_games import EXAMPLE, REGISTRATION, edit_example, find_line_number, write_files
+from tests.support.python_games import (
+    DICE_EXAMPLE,
+    EXAMPLE,
+    RANDOM_START,
+    REGISTRATION,
+    edit_example,
+    find_line_number,
+    write_files,
+)
 
 pytestmark = pytest.mark.system
 
@@ -186,6 +194,28 @@ def check_files(tmp_path: Path, files: dict[str, str], module: str, rules: str =
 )
 def test_files_directories_and_packages_are_accepted(tmp_path: Path, files: dict[str, str], module: str) -> None:
     assert check_files(tmp_path, files, module).properties.rules == RULES
+
+
+@LONG
+@pytest.mark.parametrize("edits", [(), RANDOM_START], ids=["example", "random start"])
+def test_a_game_with_dice_is_accepted(tmp_path: Path, edits: tuple[tuple[str, str], ...]) -> None:
+    assert check_files(
+        tmp_path, {"g.py": edit_example(*edits, example=DICE_EXAMPLE)}, "g.py", "hog"
+    ).properties.has_chance
+
+
+@LONG
+@pytest.mark.parametrize(
+    ("edit", "cause"),
+    [
+        (("def chance_outcomes", "def _chance_outcomes"), "(?i)chance_?outcomes"),
+        (("np.arange(MAX_DICE) < state.dice", "1 / (not state.dice)"), r"g\.py, line \d+.*chance node"),
+        (("EXPLICIT_STOCHASTIC", "SAMPLED_STOCHASTIC"), "outcomes"),
+    ],
+)
+def test_mistakes_of_a_game_with_dice_are_refused(tmp_path: Path, edit: tuple[str, str], cause: str) -> None:
+    with pytest.raises(BadProject, match=cause):
+        check_files(tmp_path, {"g.py": edit_example(edit, example=DICE_EXAMPLE)}, "g.py", "hog")
 
 
 @LONG

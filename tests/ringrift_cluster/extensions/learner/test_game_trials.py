@@ -10,7 +10,7 @@ from executors.game_rules.trial_reports import BoardReading, TrialGames, TrialRe
 from ringrift_cluster.extensions.learner import game_trials
 from ringrift_cluster.projects.manifest import BadProject
 from tests.ringrift_cluster.extensions.learner.test_game_module import check_files
-from tests.support.python_games import edit_example, find_line_number, write_files
+from tests.support.python_games import DICE_EXAMPLE, RANDOM_START, edit_example, find_line_number, write_files
 
 pytestmark = pytest.mark.system
 
@@ -22,6 +22,11 @@ BOARD = BoardReading((2, 4, 4), 4, 4, 2, 1)
 def try_variant(directory: Path, *replacements: tuple[str, str]) -> TrialReport:
     tree = write_files(directory / "tree", {"g.py": edit_example(*replacements)})
     return game_trials.try_game_module(Path("g.py"), tree, RULES)
+
+
+def try_dice_variant(directory: Path, *replacements: tuple[str, str]) -> TrialReport:
+    tree = write_files(directory / "tree", {"g.py": edit_example(*replacements, example=DICE_EXAMPLE)})
+    return game_trials.try_game_module(Path("g.py"), tree, "hog(goal=10)")
 
 
 def count_warnings(report: TrialReport, *, is_own_game: bool = True) -> int:
@@ -77,6 +82,17 @@ def test_an_observation_that_omits_a_part_of_the_position_gets_a_warning(tmp_pat
         ("np.concatenate([is_empty, ~is_empty])", "is_empty[0]"),
     )
     assert report.games.has_ambiguous_observations
+
+
+def test_wins_are_counted_by_seat_if_chance_chooses_the_first_player(tmp_path: Path) -> None:
+    result = ("[1.0, -1.0] if self.scores[0] >= self.goal else [-1.0, 1.0]", "[-1.0, 1.0]")
+    report = try_dice_variant(tmp_path, *RANDOM_START, result)
+    assert report.games == TrialGames(game_trials.TRIAL_GAMES, (0, game_trials.TRIAL_GAMES), False)
+
+
+def test_a_chance_node_may_look_like_the_position_before_it(tmp_path: Path) -> None:
+    report = try_dice_variant(tmp_path, ("np.arange(MAX_DICE) < state.dice", "0"))
+    assert not report.games.has_ambiguous_observations
 
 
 def test_a_seat_without_a_win_in_few_games_gets_no_warning() -> None:
