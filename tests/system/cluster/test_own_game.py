@@ -8,17 +8,25 @@ import shlex
 import shutil
 import subprocess
 import sys
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 from tests.support.node_processes import TestCluster
-from tests.support.python_games import EXAMPLE, edit_example
+from tests.support.python_games import DICE_EXAMPLE, EXAMPLE, edit_example
 from tests.support.waiting import wait_until
 
 ROOT = EXAMPLE.parents[2]
 MOVE = "self.player = 1 - self.player"
+
+
+def run_command(url: str, directory: Path, *words: str, keys: str = "") -> Any:
+    command = [sys.executable, "-m", "ringrift_cluster", *words, "--json", "--api", url]
+    result = subprocess.run(command, input=keys, cwd=directory, text=True, capture_output=True, timeout=600)
+    assert result.returncode == 0, result.stderr
+    return json.loads(result.stdout)
 
 
 @pytest.mark.cluster
@@ -34,12 +42,7 @@ def test_the_example_is_learned_on_nodes_that_lack_its_file(tmp_path: Path) -> N
     try:
         cluster.start()
         node = cluster.leader()
-
-        def run(*words: str, keys: str = "") -> Any:
-            command = [sys.executable, "-m", "ringrift_cluster", *words, "--json", "--api", node.url]
-            result = subprocess.run(command, input=keys, cwd=workstation, text=True, capture_output=True, timeout=600)
-            assert result.returncode == 0, result.stderr
-            return json.loads(result.stdout)
+        run = partial(run_command, node.url, workstation)
 
         def list_champions(config: str) -> list[dict[str, Any]]:
             return node.get("/elo/history?champions=true")["configs"].get(config, [])
@@ -80,5 +83,24 @@ def test_the_example_is_learned_on_nodes_that_lack_its_file(tmp_path: Path) -> N
         wait_until(lambda: not node.get("/projects")["projects"][0]["versions"][0]["running"] or None, "no jobs")
         run("projects", "delete", "dom", "--yes")
         assert node.get("/projects")["projects"] == []
+    finally:
+        cluster.stop()
+
+
+@pytest.mark.cluster
+@pytest.mark.long("test-openspiel")
+def test_the_example_with_dice_trains_and_its_games_and_models_are_exported(tmp_path: Path) -> None:
+    cluster = TestCluster(tmp_path, voters=1, followers=1, cpu_slots=1)
+    try:
+        cluster.start()
+        node = cluster.leader()
+        run = partial(run_command, node.url, tmp_path)
+        run("configs", "create", "hog", "--openspiel", "hog(goal=20)", "--module", str(DICE_EXAMPLE))
+        wait_until(lambda: any(row["generation"] for row in node.get("/models")["models"]) or None, "a model", 600)
+        run("configs", "pause", "hog")
+        assert run("models", "export", "hog", "g1", "--out", "hog.onnx")["size_bytes"]
+        run("games", "get", "hog", "--newest", "1", "--out", "games.txt")
+        distinct_games = {line.partition(" # ")[0] for line in (tmp_path / "games.txt").read_text().splitlines()}
+        assert run("games", "add", "hog", "games.txt")["games"] == len(distinct_games)
     finally:
         cluster.stop()
