@@ -100,11 +100,13 @@ CONSIDERED = Parameter(
     int,
     16,
     "Moves that the search compares. With fewer, it searches each more deeply. The usual value is half of "
-    "`simulations`, from 4 to 16, and follows a change of `simulations`.",
+    "`simulations`, from 4 to 16, and follows a change of `simulations`. A game with dice has 64.",
     1,
     1024,
     engine=GUMBEL_MCTS,
 )
+#: In a game with luck, one simulation gives a good score of a move, so the search compares nearly all moves.
+CONSIDERED_WITH_LUCK = 64
 TEMPERATURE = Parameter(
     "temperature",
     float,

@@ -3,7 +3,7 @@
 At the root, actions are sampled without replacement using Gumbel noise and narrowed down by sequential halving. Below
 the root, the search picks the action that moves the visit counts closest to the improved policy. See Danihelka et al.,
 "Policy improvement by planning with Gumbel" (ICLR 2022), sections 3 to 5. With more than two players, each edge stores
-the score of the player who chooses it (max-n).
+the score of the player who chooses it (max-n). `tree_kernels` describes chance nodes.
 
 Sequential halving visits the remaining root actions in rounds. Their subtrees are disjoint, so the simulations of a
 round run together and share one call of the network, with the same result as if they ran one after another.
@@ -19,6 +19,7 @@ from typing import cast
 
 import numpy as np
 
+from executors.engines.learner_parameters import CONSIDERED_WITH_LUCK
 from executors.workloads._search.layout import EDGE, NODE, SETTINGS
 from executors.workloads._search.machine_code import is_compiled
 from executors.workloads._search.positions import GamePositions, OpenSpielPositions
@@ -31,6 +32,8 @@ from executors.workloads.games.openspiel import OpenSpielGame, OpenSpielState
 
 #: Weight of search scores relative to the logits before any action has been visited.
 VISIT_OFFSET = 50.0
+#: Luck makes the scores of a position's actions differ less, so they need more weight.
+_SCORE_SCALE_WITH_LUCK = 3
 #: In a game with more than twice this many actions, a node keeps only this many: those with the highest priors.
 KEPT_ACTIONS = 64
 #: Minimum number of positions for which the search is split in two to overlap it with inference. Smaller batches take
@@ -93,15 +96,15 @@ class GumbelSearch[S: State]:
         evaluate: Callable[[S], Evaluation],
         simulations: int,
         *,
-        considered: int = 16,
+        considered: int | None = None,
         score_scale: float = 1.0,
         score_span: float = 0.0,
     ) -> None:
         self.game = game
         self.evaluate = evaluate
         self.simulations = simulations
-        self.score_scale = score_scale
-        self._max_considered = min(considered, game.actions)
+        self.score_scale = score_scale * (_SCORE_SCALE_WITH_LUCK if game.has_luck else 1)
+        self._max_considered = min(considered or (CONSIDERED_WITH_LUCK if game.has_luck else 16), game.actions)
         self._submit = evaluate.submit if isinstance(evaluate, Evaluator) else partial(partial, evaluate)
         self._overlaps = isinstance(evaluate, Evaluator) and evaluate.overlaps
         self._score_span = score_span

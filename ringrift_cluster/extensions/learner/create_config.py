@@ -109,7 +109,7 @@ def create_config(
     simulations: Annotated[
         int | None,
         Option(
-            help="Simulations per self-play move. Default: automatic, from 8, or from 64 with --gpu.",
+            help="Simulations per self-play move. Default: from 8, or from 64 with --gpu.",
             **_get_range(SIMULATIONS),
         ),
     ] = None,
@@ -120,8 +120,8 @@ def create_config(
     Specify either --openspiel or --from. For your own OpenSpiel game, add --module. To train with your own
     programs, use `projects add`.
 
-    An OpenSpiel game must have perfect information and no chance. This machine and all nodes that run jobs need the
-    package extra `openspiel`.
+    An OpenSpiel game must have perfect information, and can have dice. This machine and all nodes that run jobs need
+    the package extra `openspiel`.
     """
     validate_config_name(name)
     new_values = parse_assignments(values or ())
@@ -209,7 +209,7 @@ def _create_openspiel_config(
         facts, sizes, gpu=gpu, has_fixed_depth=SIMULATIONS.name in given_sizes
     )
     config = enable_growth(config, sizes, facts.cells)
-    if not gpu:
+    if not (gpu or facts.has_luck):
         config = schedule_mature_batch(config, facts)
     config = fit_ram_to_nodes(config, nodes)
     if project:

@@ -17,6 +17,7 @@ from ringrift_cluster.config.settings_profiles import (
     build_builtin_game_config,
     builtin_job_templates,
 )
+from ringrift_cluster.extensions.learner.luck_settings import adapt_config_to_luck, adapt_cpu_sizes_to_luck
 from statemachine.quantities import GIB
 from statemachine.settings.game_configs import GameConfig, Stage, count_games_per_group
 from statemachine.settings.search_depth import GPU_CONCURRENT_GAMES, choose_default_max_depth, derive_considered_actions
@@ -95,6 +96,8 @@ def build_openspiel_game_config(
             mature_games=_count_games(facts, MATURE_POSITIONS),
         )
         config = replace(config, gate=gate)
+    if facts.has_luck:
+        config = adapt_config_to_luck(config, gpu=gpu)
     return map_pipeline_stages(config, bind_stage_to_game)
 
 
@@ -154,7 +157,9 @@ def choose_default_hyperparameters(facts: OpenSpielGameProperties, *, gpu: bool 
         lines="off",
         value_weight="1",
     )
-    return _scale_for_gpus(sizes, facts) if gpu else sizes
+    if gpu:
+        return _scale_for_gpus(sizes, facts)
+    return adapt_cpu_sizes_to_luck(sizes, facts) if facts.has_luck else sizes
 
 
 def _scale_for_gpus(sizes: PipelineHyperparameters, facts: OpenSpielGameProperties) -> PipelineHyperparameters:
