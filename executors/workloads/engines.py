@@ -18,7 +18,7 @@ NAMES = (*BASELINES, *ENGINES)
 HEURISTIC_CHUNK = 16384
 #: The share of random moves in the self-play of a game with luck. Its search hardly looks beyond the network's scores,
 #: so the score of a move that is never played would stay wrong.
-RANDOM_MOVE_SHARE = 0.1
+RANDOM_MOVE_SHARE = 0.05
 
 
 @dataclass(frozen=True, slots=True)

@@ -13,7 +13,7 @@ from executors.workloads.shards import NO_ACTION, OpenSpielPositions, Positions,
 
 SEARCH_SHARE = 0.1  # Weight of each ply's search estimate in the score target, which averages over about 10 plies.
 #: The same in a game with chance, where later plies add more luck than information. Stored games depend on both.
-SEARCH_SHARE_WITH_CHANCE = 0.5
+SEARCH_SHARE_WITH_CHANCE = 0.2
 
 
 class Recorder:
@@ -32,6 +32,9 @@ class Recorder:
     def add(self, state: State, decision: Decision, number: Array) -> None:
         """Record one ply for each game whose ID is in ``number``."""
         search_score = np.full(len(number), np.nan) if decision.score is None else decision.score
+        if self.game.has_chance:
+            # An untrained network gives all players the same score, which would erase the results from the targets.
+            search_score = np.where(np.isclose(search_score, 1 / self.game.players), np.nan, search_score)
         columns = {
             "observation": self.game.observe(state),
             "policy": decision.policy.astype(np.float16),

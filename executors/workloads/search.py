@@ -87,7 +87,8 @@ class GumbelSearch[S: State]:
     actions would otherwise differ by less than ``score_span`` logits.
 
     A position with few actions must not hold up a batch. A forced move therefore gets no more rounds than a position
-    with ``considered`` actions. With noise and over 64 simulations, that limit applies to every position of a batch.
+    with ``considered`` actions. With noise, and with luck or over 64 simulations, that limit applies to every position
+    of a batch.
     """
 
     def __init__(
@@ -147,7 +148,8 @@ class GumbelSearch[S: State]:
         """Each round waits for the network, and the fewer actions a position has, the more rounds it would need."""
         round_sizes = self._round_sizes.copy()
         # Fewer simulations weaken the choice between actions, so greedy play shortens only forced moves.
-        shortened_rows = slice(None) if is_exploring and self.simulations > _FULL_SEARCH_UP_TO else slice(2)
+        shortens_all = is_exploring and (self.simulations > _FULL_SEARCH_UP_TO or self.game.has_luck)
+        shortened_rows = slice(None) if shortens_all else slice(2)
         round_sizes[shortened_rows, np.count_nonzero(round_sizes[-1]) :] = 0
         return round_sizes
 

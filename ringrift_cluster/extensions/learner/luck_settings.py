@@ -15,7 +15,8 @@ from statemachine.settings.game_configs import GameConfig, count_games_per_group
 
 #: The plies of the first self-play jobs, including chance events.
 JOB_POSITIONS = 25_000
-SAMPLES_PER_POSITION, BATCH_SIZE = 2, 256
+#: A game with more legal moves than this gets a wider search and network.
+NARROW_CHOICES = 8
 #: The learning rate by the number of positions that self-play has produced.
 LEARNING_RATES = {0: "0.003", 1_000_000: "0.0015", 2_500_000: "0.00075", 6_000_000: "0.0004"}
 #: A shorter match says little, and spends much of its time on starting the program.
@@ -33,7 +34,9 @@ def adapt_cpu_sizes_to_luck(sizes: PipelineHyperparameters, facts: OpenSpielGame
     games_per_job = min(max(JOB_POSITIONS // facts.plies, 8), 1_024)
     groups_per_job = max(min(MATCH_GAMES, games_per_job) // count_games_per_group(facts.players), 4)
     job_games = groups_per_job * count_games_per_group(facts.players)
-    simulations = 16 if facts.choices > 8 else 8
+    is_wide = facts.choices > NARROW_CHOICES
+    # The positions of a wide game cost more to play, so training samples them more often.
+    simulations, channels, batch_size, samples_per_position = (24, 128, 512, 2) if is_wide else (8, 64, 256, 1)
     sizes = replace(
         sizes,
         games_per_job=games_per_job,
@@ -41,8 +44,8 @@ def adapt_cpu_sizes_to_luck(sizes: PipelineHyperparameters, facts: OpenSpielGame
         window_games=4 * games_per_job,
         simulations=simulations,
         harness_simulations=simulations,
-        steps=1000 * facts.plies * SAMPLES_PER_POSITION // BATCH_SIZE + 1,
-        batch_size=BATCH_SIZE,
+        steps=1000 * facts.plies * samples_per_position // batch_size + 1,
+        batch_size=batch_size,
         learning_rates={positions // facts.plies: rate for positions, rate in LEARNING_RATES.items()},
         groups_per_job=groups_per_job,
         floor_games=job_games,
@@ -53,7 +56,7 @@ def adapt_cpu_sizes_to_luck(sizes: PipelineHyperparameters, facts: OpenSpielGame
         policy_temperature="2",
         value_weight="3",
     )
-    return sizes if facts.cells > 1 else replace(sizes, channels=128, blocks=1)
+    return sizes if facts.cells > 1 else replace(sizes, channels=channels, blocks=1)
 
 
 def adapt_config_to_luck(config: GameConfig, *, gpu: bool) -> GameConfig:
