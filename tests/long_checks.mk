@@ -151,7 +151,7 @@ test-openspiel: $(STAMP) ## try twelve OpenSpiel games, then learn five; needs D
 	$(ISOLATED) tests.bench.openspiel $(ARGS)
 	$(if $(ARGS),,$(ISOLATED) tests.bench.network_growth)
 
-test-engines: $(STAMP) ## play against GTP and UCI engines; needs Debian's gnugo, grhino and stockfish, and downloads python-chess
+test-engines: $(STAMP) ## play against GTP and UCI engines; needs Debian's gnubg, gnugo, grhino and stockfish, and downloads python-chess
 	$(LONG_TESTS)
 
 test-fastchess: $(STAMP) ## test the example for UCI engines with a build of fastchess (FASTCHESS=PROGRAM)

@@ -1,6 +1,10 @@
 """Measures a model of a game with dice against an opponent.
 
     python -m tests.bench.dice_strength MODEL --opponent optimal|gnubg|mcts|random [--games N] [--simulations 64]
+    python -m tests.bench.dice_strength MODEL --opponent ... --train GAME --minutes N
+
+With --train, a real cluster of a voter and a follower with one CPU slot first trains with the defaults, and its
+champion is written to MODEL. Minutes are the CPU time of both nodes and all their jobs.
 
 The model takes each seat in turn, and searches all games as one batch. A draw between two players counts half.
 Intervals have a confidence of 95 %. A move is one OpenSpiel action, so a double in backgammon is two moves.
@@ -38,6 +42,7 @@ from executors.workloads.trained_model import DEFAULT_SIMULATIONS, MAX_SIMULATIO
 from tests.bench.gnubg_player import GnubgPlayer
 from tests.bench.gtp_opponents import Z_95, MatchError
 from tests.bench.openspiel import Result
+from tests.bench.openspiel_strength import ROOT, train_champions
 from tests.bench.pig import PigSolution, Player
 
 DEFAULT_GAMES = 1000
@@ -210,11 +215,15 @@ def main() -> None:
         help="write Pig's tables to PREFIX-seat0.npy and PREFIX-seat1.npy: true at [own score, opponent's score, "
         "turn total] where the model rolls",
     )
+    parser.add_argument("--train", metavar="GAME")
+    parser.add_argument("--minutes", type=float, default=10)
     args = parser.parse_args()
     if args.save_policy and (args.opponent != "optimal" or args.games):
         parser.error("--save-policy needs --opponent optimal without --games")
     if args.save_policy and not Path(args.save_policy).parent.is_dir():
         parser.error(f"the directory of --save-policy {args.save_policy} does not exist; create it first")
+    if args.train:
+        train_champions(args.train.partition("(")[0], args.train, ROOT, {args.minutes: args.model.resolve()})
     try:
         measure_model(args)
     except (MatchError, WorkloadError) as error:

@@ -11,7 +11,6 @@ from msgspec.structs import replace
 from executors.game_rules.openspiel_rules import OpenSpielGameProperties
 from ringrift_cluster.extensions.learner import openspiel_settings
 from ringrift_cluster.extensions.learner.growth_limits import enable_growth
-from ringrift_cluster.extensions.learner.luck_gate import adapt_gate_to_luck
 from statemachine import queries
 from statemachine.champions.periods import list_champion_periods
 from statemachine.commands.jobs import CompleteJob
@@ -34,15 +33,15 @@ START_S = 1.5
 
 def build_config(games_between: int) -> GameConfig:
     """Return the config of a game with chance, with generations that start at this size."""
-    facts = OpenSpielGameProperties("game", "Game", players=2, actions=2, position_bytes=500, plies=50)
+    facts = OpenSpielGameProperties("game", "Game", players=2, actions=2, position_bytes=500, plies=50, has_luck=True)
     sizes = replace(
         openspiel_settings.choose_default_hyperparameters(facts),
         games_per_job=games_between // 2,
         games_between=games_between,
         window_games=games_between,
     )
-    config = openspiel_settings.build_openspiel_game_config(facts, sizes, has_fixed_depth=True)
-    return enable_growth(adapt_gate_to_luck(config), sizes, facts.cells)
+    config = openspiel_settings.build_openspiel_game_config(facts, sizes)
+    return enable_growth(config, sizes, facts.cells)
 
 
 class RunReport(NamedTuple):

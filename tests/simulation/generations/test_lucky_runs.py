@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import pytest
-from msgspec.structs import replace
 
+from statemachine import queries
 from tests.simulation.generations.lucky_runs import LuckyRun, build_config
+from tests.simulation.generations.workloads import KEY
 
 pytestmark = pytest.mark.long("simulate-sprt")
 
@@ -14,35 +15,32 @@ GENERATIONS = 60
 RUNS = [(500, 0.03, 1), (500, 0.15, 5), (2_000, 0.03, 1)]
 
 
+@pytest.mark.parametrize("seed", [1, 2, 3])
 @pytest.mark.parametrize(("games_between", "game_s", "gain_elo"), RUNS)
-def test_the_default_gate_promotes_every_model_at_little_cost(games_between: int, game_s: float, gain_elo: int) -> None:
-    run = LuckyRun(build_config(games_between), 1, gain_elo, game_s)
+def test_nearly_every_model_is_promoted(games_between: int, game_s: float, gain_elo: int, seed: int) -> None:
+    run = LuckyRun(build_config(games_between), seed, gain_elo, game_s)
     report = run.train(GENERATIONS)
     print(report)
-    assert report.promotions >= GENERATIONS - 1
+    assert run.head.training_jobs >= GENERATIONS - 1, "training has never returned to an older model"
+    assert report.promotions >= 0.9 * GENERATIONS
+    assert report.champion_lag_elo < 2 * gain_elo
     assert (report.rollbacks, report.alerts) == (0, set())
     assert report.selfplay_lag < 1
-    assert report.match_share <= 0.15
+    assert report.match_share <= 0.2
     assert not run.state.branches
 
 
-@pytest.mark.parametrize("seed", [1, 2, 3])
-@pytest.mark.parametrize(("games_between", "game_s", "gain_elo"), RUNS)
-def test_gating_tests_promote_the_accumulated_gains(
-    games_between: int, game_s: float, gain_elo: int, seed: int
-) -> None:
-    config = build_config(games_between)
-    run = LuckyRun(replace(config, gate=replace(config.gate, promote="test")), seed, gain_elo, game_s)
-    report = run.train(GENERATIONS)
-    print(report, f"{len(run.state.branches)} attempts to grow")
-    assert run.head.training_jobs >= GENERATIONS - 1, "training has never returned to an older model"
-    assert report.promotions >= 3
-    assert report.champion_lag_elo < config.gate.elo1 / 2
-    assert (report.rollbacks, report.alerts) == (0, set())
-    assert report.selfplay_lag < 1
+def test_a_collapsed_model_is_not_promoted() -> None:
+    run = LuckyRun(build_config(500), 1, 1, 0.03)
+    run.train(10)
+    healthy_elo = run.head.learned_elo
+    run.draw_elo_gain = lambda training_jobs: -300
+    run.run_generations(4)
+    assert run.truths[queries.champion_digest(run.state, KEY)].learned_elo >= healthy_elo
+    assert "collapse" in run.alert_counts
 
 
-def test_a_real_loss_raises_an_alert_without_gating_tests() -> None:
+def test_a_slow_decline_raises_an_alert() -> None:
     run = LuckyRun(build_config(500), 1, 1, 0.03)
     run.train(20)
     run.draw_elo_gain = lambda training_jobs: -10

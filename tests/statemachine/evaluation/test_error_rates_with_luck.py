@@ -26,6 +26,7 @@ SPRTS = {
     "gate": Sprt(0, 70, 0.05, 0.05, exact=True),
     "mature gate": Sprt(0, 35, 0.05, 0.05, exact=True),
     "regression": Sprt(-70, 0, 0.05, 0.05, exact=True),
+    "gate with luck": Sprt(-70, 0, 0.05, 0.001, exact=True),
     "A/B": Sprt(0, 35, 0.025, 0.05, exact=True, two_sided=True),
 }
 
@@ -56,7 +57,8 @@ def test_a_sequential_test_keeps_its_error_rates(name: str, is_h1_true: bool, de
     accepted, games = np.array([simulate_test(test, elo, decisive_share, rng) for _ in range(TESTS)]).T
     error_rate = np.mean(accepted != is_h1_true)
     print(f"{name}, {elo} Elo, {decisive_share} decisive: error rate {error_rate:.2%}, {games.mean():.0f} games")
-    assert error_rate <= MAX_ERROR_RATE
+    nominal_rate = test.beta if is_h1_true else 0.05
+    assert error_rate <= nominal_rate + 2 * (nominal_rate / TESTS) ** 0.5
 
 
 @pytest.mark.parametrize("elo", [0, 1.5, 5, 35])
