@@ -168,7 +168,8 @@ def infer_observation_shape(game: Any) -> tuple[int, int, int]:
     if len(shape) == 3:
         return shape[0], shape[1], shape[2]
     side = isqrt(shape[-1])
-    if len(shape) == 2 and side * side == shape[1]:
+    # With luck, such rows are scales, as in Pig, whose length is a square only by coincidence.
+    if len(shape) == 2 and side * side == shape[1] and not has_luck(game):
         return shape[0], side, side
     return prod(shape), 1, 1
 

@@ -57,10 +57,10 @@ def random_positions(game: AnyGame, count: int, generator: np.random.Generator) 
 
 def _continue_games(game: AnyGame, state: State, generator: np.random.Generator) -> State:
     """Return positions with a player to move. A finished game starts again."""
-    state = resolve_chance(game, state, generator)
-    finished = np.flatnonzero(game.done(state))
-    state.put(finished, resolve_chance(game, game.start(len(finished)), generator))
-    return state
+    positions: State = resolve_chance(game, state, generator)
+    finished = np.flatnonzero(game.done(positions))
+    positions.put(finished, resolve_chance(game, game.start(len(finished)), generator))
+    return positions
 
 
 def network_speed(network: Network, observation: Array, seconds: float) -> float:

@@ -181,11 +181,13 @@ class GumbelSearch[S: State]:
             wait_for_leaves = positions.submit_children(parents, actions)
 
     def _derive_seeds(self, root: S, noise: Array) -> Array:
-        """Return the seeds of the sampled outcomes. A tree depends only on its position and noise, not on its batch."""
+        """Return the seeds of the sampled outcomes. They depend only on a root and its noise."""
         if not self.game.has_chance:
             return np.zeros(len(noise), np.uint64)
         seeds: Array = self.game.identity(root) + noise[:, 0].astype(np.float64).view(np.uint64)
-        return (seeds ^ (seeds >> np.uint64(32))) * np.uint64(0xBF58476D1CE4E5B9)
+        seeds ^= seeds >> np.uint64(32)
+        seeds *= np.uint64(0xBF58476D1CE4E5B9)
+        return seeds
 
     def _create_positions(self, root: S, capacity: int) -> GamePositions[S] | OpenSpielPositions:
         game: object = self.game

@@ -212,7 +212,8 @@ class Session:
     ) -> Flow[HttpReply]:
         """Send a request and retry on transient errors. Set `opens` for a streaming response. Raises ClientError."""
         start_time = self._clock()
-        self.waits_since = self.waits_since or start_time
+        if self.waits_since is None:  # The error of an earlier call does not explain this call's wait.
+            self.waits_since, self.trouble = start_time, ""
         pauses = _BACKOFF.retry_delays()
         ambiguous_problem: ProblemDocument | None = None
         node_problem: ProblemDocument | None = None
@@ -382,7 +383,7 @@ class Session:
 
         If no leader is found, the write goes to any node, which forwards it.
         """
-        self.waits_since = self._clock()
+        self.waits_since, self.trouble = self._clock(), ""
         if self.leader_url is not None or self._clock() < self._avoid_leader_until:
             return
         for _ in range(len(self._addresses)):

@@ -22,8 +22,9 @@ const MAX_MOVE_LENGTH = 100;
  * `player` is the user's player number, or 0 for the side that moves first. `moves` holds the move names, and `turns`
  * the position before each move and the current position. `picked` lists the cells selected so far for the next move,
  * `cursor` is the cell that the keyboard has selected, and `typed` is the text in the field for the next move.
+ * `model` is the digest from the first response, because a promotion must not change the opponent.
  */
-const newGame = (address, player) => ({ address, player, moves: [], turns: [], picked: [], cursor: "", typed: "", pendingMoves: null, name: "", result: "", error: "" });
+const newGame = (address, player) => ({ address, player, model: "", moves: [], turns: [], picked: [], cursor: "", typed: "", pendingMoves: null, name: "", result: "", error: "" });
 let game = newGame(null, 0);
 let showsHints = false;
 /** The cursor is hidden while the user plays with a mouse or by touch. */
@@ -46,8 +47,8 @@ async function requestReply(moves) {
   redraw();
   while (game === requestedGame) {
     try {
-      const response = await post("games/play", { config, model, player: requestedGame.player || 1, moves });
-      Object.assign(requestedGame, { moves: response.moves, turns: [...requestedGame.turns.slice(0, moves.length), ...response.positions], name: response.name, result: response.result, typed: "", pendingMoves: null });
+      const response = await post("games/play", { config, model: requestedGame.model || model, player: requestedGame.player || 1, moves });
+      Object.assign(requestedGame, { model: response.model, moves: response.moves, turns: [...requestedGame.turns.slice(0, moves.length), ...response.positions], name: response.name, result: response.result, typed: "", pendingMoves: null });
       document.querySelector("#play .move-entry")?.reset();
       // Player 1 does not start in every game, so take back any moves that the model made for the first side. If the
       // game starts with chance, which can decide who moves first, the user remains player 1.

@@ -199,7 +199,7 @@ def _sample_outcome(nodes: Nodes, edges: Edges, seeds: Hashes, parent: Any) -> A
     sampled_edge = np.int64(UNLISTED)
     for edge in range(node["first_edge"], node["first_edge"] + node["edge_count"]):
         if edges[edge]["logit"] > 0:
-            sampled_edge = edge
+            sampled_edge = np.int64(edge)
             remainder -= edges[edge]["logit"]
             if remainder < 0:
                 break

@@ -53,6 +53,7 @@ class _InteractiveGame:
         self._quiet = quiet
         #: The latest server response, and all positions of the game so far.
         self.latest = self._request_positions([])
+        self._model = self.latest.model  # A promotion must not change the opponent.
         self.history: list[Turn] = [*self.latest.positions]
 
     def play(self) -> None:
@@ -84,7 +85,7 @@ class _InteractiveGame:
     def _handle_input(self, entry: str) -> None:
         turn = self.latest.positions[-1]
         # Go has capital letters, and OpenSpiel's names have underscores for spaces.
-        spellings = (entry, entry.upper(), "_".join(entry.split()))
+        spellings = (entry, entry.upper(), entry.lower(), "_".join(entry.split()))
         if move := next((spelling for spelling in spellings if spelling in turn.moves), ""):
             self._play_move(move)
         elif entry == "hint":

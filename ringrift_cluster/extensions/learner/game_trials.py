@@ -65,8 +65,11 @@ def _has_board(board: BoardReading) -> bool:
 def _iter_board_warnings(board: BoardReading, *, is_own_game: bool) -> Iterator[str]:
     shape = list(board.observation_shape)
     if not _has_board(board):
-        advice = f"; if the game has a board, {_SHAPE_ADVICE}" if is_own_game else ""
-        yield f"no board was found in the observation {shape}, so the network is fully connected{advice}"
+        if is_own_game:
+            yield (
+                f"no board was found in the observation {shape}, so the network is fully connected; "
+                f"if the game has a board, {_SHAPE_ADVICE}"
+            )
     elif is_own_game and len(shape) == 2:
         yield (
             f"the observation {shape} is read as {format_count(board.planes, 'plane')} of {board.rows}x"

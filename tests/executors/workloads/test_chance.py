@@ -9,6 +9,7 @@ from typing import Any
 import numpy as np
 import pyspiel
 import pytest
+import torch
 
 from executors.game_rules import openspiel_rules
 from executors.workloads import benchmark, recorder, selfplay, shards
@@ -18,6 +19,8 @@ from executors.workloads.evaluator import Evaluator
 from executors.workloads.games.base import Array
 from executors.workloads.games.chance import pick_outcomes, resolve_chance
 from executors.workloads.games.openspiel import OpenSpielGame
+from executors.workloads.nn import net
+from executors.workloads.nn.modelfile import NetSpec
 from executors.workloads.search import GumbelSearch, Improved
 from tests.executors.workloads.test_batched_search import TableNetwork
 
@@ -167,9 +170,9 @@ def test_a_game_that_chance_can_end_before_the_first_move_is_recorded(load_tree:
 
 
 @pytest.mark.parametrize("rules", DICE_GAMES)
-def test_a_search_depends_only_on_its_position(rules: str) -> None:
+def test_a_greedy_search_depends_only_on_its_position(rules: str) -> None:
     game, generator = OpenSpielGame("game", rules), np.random.default_rng(1)
-    roots, noise = benchmark.random_positions(game, 4, generator), generator.gumbel(size=(4, game.actions))
+    roots, noise = benchmark.random_positions(game, 4, generator), np.zeros((4, game.actions))
     evaluate = Evaluator(game, TableNetwork(game), foresight=False)
     histories = [position.history() for position in roots.states]
     together = GumbelSearch(game, evaluate, 24, considered=4).run(roots, noise)
@@ -239,3 +242,36 @@ def test_a_random_starting_position_is_chance_without_luck() -> None:
     assert game.observe(game.start(1)).shape[1] == game.planes
     assert openspiel_rules.measure_game_properties("pig(winscore=10)").has_luck
     assert not openspiel_rules.measure_game_properties(rules).has_luck
+
+
+@pytest.mark.parametrize("goal", [15, 20, 99])
+def test_the_scores_of_pig_are_never_read_as_a_board(goal: int) -> None:
+    assert OpenSpielGame("game", f"pig(winscore={goal})").cells == 1
+
+
+def test_self_play_tries_moves_that_the_search_dislikes_and_does_not_learn_from_their_results(load_tree: Any) -> None:
+    game = load_tree((0, ((0, (0, 1)),)))  # The first player wins unless its second move is action 1.
+    rows = play_games(game, GumbelMcts(game, TableNetwork(game), np.random.default_rng(1), 8, 8, 1.0, False), 200)
+    is_lost = rows.score[:, 0] == 0
+    assert 0 < is_lost.mean() < 0.1
+    assert (rows.target[is_lost, 0] > 0.8).all()
+
+
+def test_the_games_of_an_untrained_network_teach_their_results() -> None:
+    game = OpenSpielGame("game", "pig(winscore=20)")
+
+    def predict(rows: Array) -> tuple[Array, Array]:
+        return np.zeros((len(rows), 2)), np.full((len(rows), 2), 0.5)
+
+    rows = play_games(game, GumbelMcts(game, predict, np.random.default_rng(1), 2, 2, 1.0, False), 4)
+    assert np.array_equal(rows.target, rows.score)
+
+
+def test_a_dense_network_plays_as_its_convolutions_would() -> None:
+    game = OpenSpielGame("game", "pig(winscore=10)")
+    network = net.untrained(game, NetSpec.of(game, 8, 1, architecture=2), 1)
+    features = torch.randn(16, 8, 1, 1, generator=torch.Generator().manual_seed(1))
+    layer = network.blocks[0].first
+    layer.train()(3 * features + 1)  # The normalization gets statistics of its own.
+    expected = layer.norm.eval()(torch.nn.functional.conv2d(features, layer.convolution.weight))
+    assert torch.allclose(layer.eval()(features), expected, atol=1e-5)

@@ -303,3 +303,10 @@ def test_the_onnx_example_of_the_manual_needs_only_onnxruntime_and_pyspiel(folde
     state = pyspiel.load_game("tic_tac_toe").new_initial_state()
     policy, _ = evaluate_from_description(onnxruntime.InferenceSession(folder / "best.onnx"), [state])
     assert printed.startswith(state.action_to_string(policy.argmax()))
+
+
+@slow
+def test_the_onnx_example_of_the_manual_rolls_the_first_dice(tmp_path: Path) -> None:
+    write_random_model(tmp_path / "model.pt", "game", "backgammon")
+    export_model(tmp_path / "model.pt", tmp_path / "best.onnx")
+    assert "/" in run_manual_example("openspiel_game", tmp_path, ["torch", "executors"])

@@ -388,3 +388,14 @@ def test_a_method_of_either_client_shows_the_parameters_and_the_text_of_its_requ
         assert client.drain.__doc__ == Operations.drain.__doc__
     assert inspect.iscoroutinefunction(AsyncClient.drain)
     assert not inspect.iscoroutinefunction(Client.drain)
+
+
+@pytest.mark.parametrize("is_write", [False, True])
+def test_a_new_call_does_not_wait_because_of_an_earlier_error(is_write: bool) -> None:
+    play = Play().given("a:8770", problem(404, "not_found"))
+    with pytest.raises(NotFound):
+        play.run(Operations.leader(play))
+    assert play.session.trouble
+    next(Operations.work_add(play, NewWork(work_type="x", work_id="w")) if is_write else Operations.leader(play))
+    assert play.session.waits_since is not None
+    assert not play.session.trouble

@@ -17,6 +17,7 @@ from executors.engines.protocol import Turn
 from ringrift_cluster.api.app import create_app
 from ringrift_cluster.api.context import Services
 from ringrift_cluster.cli.app import app
+from ringrift_cluster.client import Client
 from statemachine.settings.templates import Template
 from tests.executors import sticks
 from tests.ringrift_cluster.api.conftest import CONFIG, orders, replica, services, works_here  # noqa: F401 - fixtures
@@ -96,3 +97,15 @@ def test_a_program_gets_the_whole_game(url: str) -> None:
     assert mentions(game["result"], 1)
     assert len(game["positions"]) == len(game["moves"]) + 1
     assert all(position["move"] for position in game["positions"][:-1])
+
+
+def test_the_opponent_of_the_first_move_plays_the_whole_game(url: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    requested_models, request_move = [], Client.play
+
+    def record_request(client: Client, *arguments: Any, model: str, player: int) -> Any:
+        requested_models.append(model)
+        return request_move(client, *arguments, model=model, player=player)
+
+    monkeypatch.setattr(Client, "play", record_request)
+    game = json.loads(play(url, "1 back 1", "--json").stdout)
+    assert requested_models[1:] == [game["model"]] * 3

@@ -40,7 +40,8 @@ def count_warnings(report: TrialReport, *, is_own_game: bool = True) -> int:
 def test_the_board_of_an_openspiel_game_is_reported(rules: str, rows: int, columns: int, symmetries: int) -> None:
     report = game_trials.read_openspiel_board(rules)
     assert (report.board.rows, report.board.columns, report.board.symmetries) == (rows, columns, symmetries)
-    assert count_warnings(report, is_own_game=False) == (rows == 1)
+    assert count_warnings(report, is_own_game=False) == 0
+    assert count_warnings(report) == (rows == 1)
 
 
 def test_a_correct_game_is_played_without_a_warning(tmp_path: Path) -> None:
