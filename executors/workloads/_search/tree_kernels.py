@@ -32,8 +32,8 @@ from executors.workloads._search.layout import (
 
 #: Smaller differences between the scores of a node's actions are mostly noise, and are not fully stretched.
 _SCORE_RESOLUTION = 1e-3
-#: The network's score of a chance node counts as much as this many sampled outcomes.
-_NETWORK_SAMPLES = 8
+#: The network's score of a chance node counts as much as this many samples, while most outcomes are unknown.
+_NETWORK_SAMPLES = 16
 #: 2**64 divided by the golden ratio. Its multiples spread evenly, so a few samples cover the outcomes of a die.
 _GOLDEN_STEP = np.uint64(0x9E3779B97F4A7C15)
 
@@ -242,7 +242,7 @@ def _revise_chance_node(nodes: Nodes, edges: Edges, scores: FloatRows, sums: Flo
             total_weight += weight
             for seat in range(len(update)):
                 update[seat] += weight * sums[child, seat] / nodes[child]["visits"]
-    trust = max(known_mass, sample_count / (sample_count + _NETWORK_SAMPLES))
+    trust = sample_count / (sample_count + _NETWORK_SAMPLES * max(1 - known_mass, 0.0))
     for seat in range(len(update)):
         estimate = scores[index, seat] + trust * (update[seat] / total_weight - scores[index, seat])
         update[seat] = (sample_count + 1) * estimate - sums[index, seat]
