@@ -95,11 +95,12 @@ def _collect_results(state: State, game: str, models: Iterable[Model]) -> Config
 
 
 def collect_promotion_match_results(state: State, models: Iterable[Model]) -> dict[str, MatchResult]:
-    """Return the results of the gauntlets that promoted these models, keyed by player pair."""
+    """Return the results of the gauntlets that promoted these models for a gain, keyed by player pair."""
     results = {}
     for model in models:
         gauntlet = find_gauntlet_that_promoted_model(state, model)
-        if gauntlet is not None and not is_equal_time_test(state, gauntlet):
+        # A test that demands no gain passes nearly every model, so its games are not biased.
+        if gauntlet is not None and gauntlet.spec.elo1 > 0 and not is_equal_time_test(state, gauntlet):
             opponent = gauntlet.spec.opponent
             _, _, harness = opponent.partition("@")
             candidate = f"{model.digest}@{harness}"

@@ -349,12 +349,13 @@ def test_two_players_who_never_met_a_baseline_share_the_error_of_their_differenc
     assert [r.stderr for r in rows] == pytest.approx([SCALE / math.sqrt(100 / 4) / 2] * 2)
 
 
-def promoted_by_test(fresh: int) -> StateMachineCluster:
+def promoted_by_test(fresh: int, elo1: int = 70) -> StateMachineCluster:
     """Build a model that was promoted after winning 100 pairs, and then scored 50 % in `fresh` further pairs."""
     cluster = given(*train_candidate("old"), *train_candidate("new"))
     old, new = participant("old"), participant("new")
     cluster.apply_steps(PromoteModel(CONFIG, digest_of("old"), "", Evidence("initial")))
-    cluster.apply_steps(StartGauntlet("g", CONFIG, digest_of("new"), old), add_work("e", "evaluation", gauntlet="g"))
+    start = StartGauntlet("g", CONFIG, digest_of("new"), old, elo0=elo1 - 70, elo1=elo1)
+    cluster.apply_steps(start, add_work("e", "evaluation", gauntlet="g"))
     cluster.apply_steps(
         claim_work("c", work_types=("evaluation",)), complete_job("e", match=build_pair_result(new, old, wins=100))
     )
@@ -372,6 +373,11 @@ def test_a_promoted_model_is_rated_by_games_that_did_not_promote_it_once_it_has_
     rated_games = [select_rated_games(results.standings[0], results.promoting) for results in (few, enough)]
     assert [games.count_impartial_games() for games in rated_games] == [96, 100]
     assert {round(row.elo) for row in compute_rankings(enough)} == {1500}
+
+
+def test_the_games_of_a_test_that_demands_no_gain_count_fully():
+    results = get_config_match_results(promoted_by_test(50, elo1=0).state, CONFIG)
+    assert compute_rankings(results)[0].games == 200 + 100
 
 
 def test_a_promoting_test_whose_match_was_voided_at_level_1_is_left_in_the_ratings():
