@@ -35,6 +35,7 @@ GAMES = [
     ("corrected_board", "dots_and_boxes"),
     ("one_row", "mnk(m=4,n=1,k=2)"),
     ("no_board", "nim"),
+    ("dice", "pig(winscore=5)"),
     ("three_players", "quoridor(board_size=3,players=3)"),
     ("four_players", "quoridor(board_size=3,players=4)"),
 ]
