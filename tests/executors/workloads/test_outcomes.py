@@ -38,8 +38,8 @@ def test_the_counts_agree_with_the_recorded_games(key: str, rules: str) -> None:
 
 def test_the_length_includes_the_opening_and_a_game_that_is_cut_off_is_no_draw(monkeypatch: pytest.MonkeyPatch) -> None:
     pytest.importorskip("pyspiel")
-    game = games.load("ttt", "tic_tac_toe")
     monkeypatch.setattr(openspiel_rules, "MAX_PLIES", 4)
+    game = games.load("ttt", "tic_tac_toe")
     counts, positions = play_random_games(game, opening_plies=2)
     assert counts == {"moves": 4 * GAMES, "draws": 0, "cut_off_games": GAMES, "wins_seat_1": 0, "wins_seat_2": 0}
     assert len(positions) < counts["moves"]
