@@ -222,6 +222,6 @@ def test_every_supported_game_agrees_with_its_declarations(name: str) -> None:
     game = openspiel_rules.load(name)
     samples = openspiel_samples.play_sample_games(game, openspiel_rules.MAX_PLIES)
     assert not openspiel_defects.find_defect(name)
-    assert max(samples.lengths) <= game.max_game_length()
+    assert max(samples.lengths) <= game.max_move_number()
     assert samples.fits_planes_first or not samples.fits_planes_last
     assert all(sum(returns) == pytest.approx(0) for returns in samples.returns)

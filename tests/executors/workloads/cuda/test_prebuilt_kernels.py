@@ -120,7 +120,7 @@ def test_no_network_needs_a_compiler(tmp_path: Path, config: str, rules: str) ->
     game = games.load(config, rules)
     window = load_random_games(tmp_path, game)
     # Batch normalization needs two values per channel.
-    smallest_batch = 2 if config == "no_board" else 1
+    smallest_batch = 2 if config in ("no_board", "dice") else 1
     for (channels, blocks), batch_size in product(SIZES, (smallest_batch, 8)):
         for spec in list_specs(game, channels, blocks):
             assert not find_overridden_calls(game, window, spec, batch_size), (spec, batch_size)

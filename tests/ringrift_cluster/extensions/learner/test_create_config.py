@@ -45,7 +45,7 @@ def test_a_game_is_created_once_and_bad_input_changes_nothing(tmp_path: Path, op
         create("hex3", "--openspiel", "othello", code=EXIT_REFUSED)
         for size in ("--channels=7", "--simulations=8", "--simulations=64", "epochs=2"):
             create("hex3", *HEX, size, code=EXIT_REFUSED)
-        assert "chance" in create("dice", "--openspiel", "backgammon", code=EXIT_USAGE)
+        assert "hidden" in create("cards", "--openspiel", "kuhn_poker", code=EXIT_USAGE)
         for name in ("hex.3", "hex 3", "h" * 33):
             create(name, *HEX, code=EXIT_USAGE)
         assert settings() == created

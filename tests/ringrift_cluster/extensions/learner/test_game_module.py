@@ -201,7 +201,7 @@ def test_files_directories_and_packages_are_accepted(tmp_path: Path, files: dict
 def test_a_game_with_dice_is_accepted(tmp_path: Path, edits: tuple[tuple[str, str], ...]) -> None:
     assert check_files(
         tmp_path, {"g.py": edit_example(*edits, example=DICE_EXAMPLE)}, "g.py", "hog"
-    ).properties.has_chance
+    ).properties.has_luck
 
 
 @LONG
