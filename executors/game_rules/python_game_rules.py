@@ -235,7 +235,7 @@ class _RuleChecker:
         self.checked_outcomes += len(outcomes)
         try:
             observations = [self._read_observation(state, player) for player in range(self._game.num_players())]
-        except Exception as error:
+        except Exception as error:  # The user's observer can raise anything.
             error.add_note(_OBSERVER_NOTE)
             raise
         return _ChanceNode(_CHANCE_PLAYER, outcomes, b"".join(observations), probabilities)
