@@ -66,7 +66,7 @@ class Game[S: State](Protocol):
 
     @property
     def has_luck(self) -> bool:
-        """Whether chance does more than choose the starting position."""
+        """Whether the game declares chance events. Chess960 has a random start, but no luck."""
         ...
 
     @property

@@ -19,7 +19,7 @@ class _BatchNorm(nn.BatchNorm2d):
 
 
 class DenseLayer(nn.Conv2d):
-    """A convolution of size 1 for a board of one cell. A matrix product does the same several times faster."""
+    """A convolution of size 1 for a board of one cell. A matrix product does the same up to twice as fast."""
 
     def forward(self, features: Tensor) -> Tensor:
         return _multiply_features(features, self.weight, self.bias)
