@@ -15,18 +15,21 @@ five terms:
 
 Usage is the machine time of running jobs plus that of finished jobs, which decays over time. The jobs of a growth
 attempt count as self-play of its parent config. All of a config's jobs count against its share of self-play.
+`branch_shares` divides that usage among a config and its experiment branches.
 """
 
 from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from functools import partial
 from itertools import islice
 from typing import NamedTuple
 
 from msgspec import Struct
 
 from ringrift_cluster.scheduler.aging import is_aging_pass, is_queue_starving
+from ringrift_cluster.scheduler.branch_shares import adjust_rank_for_lead, compute_leads, divide_usage
 from ringrift_cluster.scheduler.critical_path import CriticalPathRank, compute_critical_path_rank
 from ringrift_cluster.scheduler.curriculum import (
     LearningProgress,
@@ -195,6 +198,16 @@ class RunningJobUsage:
             spent_ms = len(grant_times) * now_ms - sum(charged_from)
             yield gpus > 0, work_type, config, spent_ms * max(gpus, 1) / sharers
 
+    def estimate_training_loop_ms(self, state: State, key: str) -> float:
+        """Return the machine time of a config's jobs except matches. Self-play counts with its planned duration."""
+        total_ms = 0.0
+        for (work_type, config, gpus, sharers), grant_times in self._grant_times.items():
+            if config == key and work_type != "evaluation":
+                min_ms = state.configs()[key].selfplay.job_ms if work_type == "selfplay" else 0
+                run_ms = sum(max(state.now_ms - granted_ms, min_ms) for granted_ms in grant_times.values())
+                total_ms += run_ms * max(gpus, 1) / sharers
+        return total_ms
+
 
 def _build_usage_group_key(job: Job) -> tuple[str, str, int, int]:
     return job.work_type, job.config, len(job.gpus), job.sharers or 1
@@ -244,6 +257,23 @@ class FairShareBalance:
             for _, _, head_name in islice(group.queue, 1):
                 needs = state.resource_needs(state.work[head_name].spec)
                 self._add_usage(needs.gpus > 0, work_type, config, 0.0)
+        #: How far each config of an experiment is ahead of the others in machine time.
+        self._leads: dict[str, float] = {}
+        for parent in state.index.branches:
+            self._divide_usage_of_family(parent, shares, running)
+
+    def _divide_usage_of_family(self, parent: str, shares: Mapping[str, float], running: RunningJobUsage) -> None:
+        on_gpu = self._plays_on_gpu.get(parent, False)
+        family = (parent, *self.state.index.branches[parent])
+        members = {key: shares[key] for key in family if key in shares and self._plays_on_gpu.get(key) is on_gpu}
+        if parent not in members or len(members) == 1:
+            return
+        leads = compute_leads(self.state, parent, members, partial(running.estimate_training_loop_ms, self.state))
+        self._leads |= leads
+        tracker = self.get_config_tracker(on_gpu=on_gpu)
+        usage_ms = sum(tracker.used.get(key, 0.0) for key in members)
+        for key, part_ms in divide_usage(usage_ms, members, leads).items():
+            tracker.add_usage(key, part_ms - tracker.used.get(key, 0.0))
 
     def charge_job(self, job: Job) -> None:
         """Charge the usage of a job that is running or about to start."""
@@ -291,6 +321,8 @@ class FairShareBalance:
     def get_urgency_ignoring_shares(self, item: Work) -> UrgencyKey:
         """Return the part of a work item's sort key that does not depend on fair shares."""
         blocked_result = compute_critical_path_rank(self.state, item)
+        if lead := self._leads.get(item.spec.config):
+            blocked_result = adjust_rank_for_lead(self.state, item, blocked_result, lead)
         priority = item.spec.priority
         if priority > self._max_stage_priority:
             critical_rank = CriticalPathRank.VERDICT
