@@ -406,3 +406,5 @@ SILENT_EPHEMERAL_NODES = 9
 DISPLACED_PROCESSES = 9
 #: A work item can run a line of a sweep, and short lines can share a job.
 SWEEPS = 9
+#: A branch counts its parent's machine time from its start, records the parent's values, and ends with a test.
+BRANCH_VERDICTS = 9

@@ -125,6 +125,10 @@ def build_population_round_id(population: str, number: int) -> str:
     return f"{population}-round-{number}"
 
 
+def build_branch_test_id(branch: str, number: int) -> str:
+    return f"{branch}-final-{number}"
+
+
 def build_weights_test_id(digest: str) -> str:
     return f"{HEURISTIC}-{digest[:16]}"
 

@@ -24,7 +24,7 @@ from ringrift_cluster.controllers.evaluation import target_elo
 from ringrift_cluster.controllers.evaluation.audits import queue_evaluation_spot_checks
 from ringrift_cluster.controllers.evaluation.match_plans import advance_match_plans
 from ringrift_cluster.controllers.evaluation.ratings import queue_missing_rating_games
-from ringrift_cluster.controllers.experiments.branches import end_over_budget_or_failing_branches
+from ringrift_cluster.controllers.experiments.branch_tests import finish_experiments
 from ringrift_cluster.controllers.experiments.growth import grow_stalled_networks
 from ringrift_cluster.controllers.experiments.populations import advance_population_rounds
 from ringrift_cluster.controllers.garbage_collection import expire_artifacts
@@ -76,7 +76,7 @@ POLICIES: Mapping[str, tuple[Policy, float]] = {
     "deviations": (exclude_deviating_nodes, 10.0),
     "replacement": (replace_jobs_of_unreliable_nodes, 1.0),
     "audits": (queue_evaluation_spot_checks, 30.0),
-    "branches": (end_over_budget_or_failing_branches, 5.0),
+    "branches": (finish_experiments, 5.0),
     #: Population-based training. The unrelated `population` controller above queues self-play.
     "branch_populations": (advance_population_rounds, 5.0),
     "growth": (grow_stalled_networks, 5.0),

@@ -20,7 +20,7 @@ from typing import NamedTuple
 from ringrift_cluster.controllers.evaluation.rating_estimates import estimate_new_champions
 from ringrift_cluster.controllers.evaluation.rating_fit import RatingFit
 from ringrift_cluster.controllers.evaluation.rating_sources import Family, RatingSource, identify_family
-from ringrift_cluster.controllers.experiments.branch_results import ConfigWithBranches, snapshot_config_and_branches
+from ringrift_cluster.controllers.experiments.branch_snapshots import ConfigWithBranches, snapshot_config_and_branches
 from statemachine.evaluation.elo import copy_result_rows, get_results_version
 from statemachine.query_results import Ranking
 from statemachine.replica import Replica, ReplicaError, Stale

@@ -7,21 +7,24 @@ import { withParams } from "./address.js";
 import { badge } from "./badges.js";
 import { branchCharts } from "./branch_curves.js";
 import { branchAddress, branchesAddress } from "./branch_groups.js";
+import { formatMoney } from "./cost.js";
 import { hasScope, readCached } from "./polling.js";
+import { testAddress } from "./test_table.js";
 import { capitalize, formatList, join, margin95, number, pluralize, shortenDigests, signed, spellNumber } from "./text.js";
 
 const MAX_BRANCHES = 50;
 const MAX_LINKS = 4;
 
 const formatHours = (value) => Number(value.toPrecision(3)).toLocaleString("en");
-const sum = (runs, field) => runs.reduce((total, run) => total + run[field], 0);
+const sum = (runs, field) => runs.reduce((total, run) => total + (run[field] ?? 0), 0);
 /** Return a run's name without the prefix of its parent config. */
 const runName = (branch, run) => run.branch.slice(branch.parent.length + 1);
 
-/** Describe the machine time of some runs, such as "12 of 40 machine hours". */
+/** Describe the machine time and the cost of some runs, such as "12 of 40 machine hours · USD 6.00". */
 export function describeUsage(runs) {
   const budgetHours = sum(runs, "promised_gpu_hours");
-  return `${formatHours(sum(runs, "gpu_hours"))}${budgetHours ? ` of ${formatHours(budgetHours)}` : ""} machine hours`;
+  const hours = `${formatHours(sum(runs, "gpu_hours"))}${budgetHours ? ` of ${formatHours(budgetHours)}` : ""} machine hours`;
+  return join([hours, Number.isFinite(runs[0].cents) && formatMoney(sum(runs, "cents"))]);
 }
 
 const statusBadge = (status) => (status === "taken over" ? badge("promoted") : badge(status));
@@ -32,6 +35,9 @@ export const differences = ({ runs }) => [...new Map(runs.flatMap((run) => run.d
 
 /** Return the server's conclusion about a branch, or the next step if there is no comparison yet. */
 const conclusion = (branch) => branch.readings[0]?.sentence ?? branch.next;
+
+const verdictLine = ({ verdict, test }) => (verdict || test) && h("p", { class: "verdict" },
+  verdict && [h("strong", null, `Verdict: ${verdict}`), test && " · "], test && h("a", { href: testAddress({ kind: "ab", test_id: test }) }, verdict ? "Show the test" : "Show the deciding test"));
 
 /** Split a conclusion into its first sentence, which ends with statistics in parentheses, and the remaining text. */
 function splitFirstSentence(text) {
@@ -46,11 +52,11 @@ function splitFirstSentence(text) {
 export function branchesHeading(branches, game, hasOlderBranches = false) {
   if (!branches.length) return game ? `${game} has no experiment branches` : "No experiment branches";
   if (branches.length === 1) return withInlineCode(shortenDigests(splitFirstSentence(conclusion(branches[0]))[0]));
-  const withVerdict = (verdict) => branches.filter(({ readings: [comparison] }) => comparison?.about === "settings" && comparison.verdict === verdict);
+  const withVerdict = (verdict) => branches.filter(({ verdict: finalVerdict, readings: [comparison] }) => (finalVerdict || comparison?.about === "settings") && comparison.verdict === verdict);
   const better = withVerdict("better").sort((a, b) => b.readings[0].low - a.readings[0].low);
   if (better.length) return shortenDigests(splitFirstSentence(conclusion(better[0]))[0]);
   const countText = `${hasOlderBranches ? "latest " : ""}${spellNumber(branches.length)} branches`;
-  return withVerdict("worse").length === branches.length ? `None of the ${countText} learns better than its parent` : `Inconclusive: none of the ${countText} is significantly better than its parent`;
+  return withVerdict("worse").length === branches.length || branches.every(({ verdict }) => verdict) ? `None of the ${countText} learns better than its parent` : `Inconclusive: none of the ${countText} is significantly better than its parent`;
 }
 
 /** Render the action buttons for a branch, or for one of its runs. */
@@ -83,7 +89,7 @@ function branchListItem(branch, game) {
     h("div", null, h("a", { href: branchAddress(branch) }, h("strong", null, name)), statusBadges(branch), h("p", { class: "dim" }, join([!game && `branch of ${parent}`, runs.length > 1 && pluralize(runs.length, "run")]))),
     h("div", null, describeUsage(runs), progressBar(runs, name), h("p", { class: "dim" }, `${pluralize(sum(runs, "games"), "game")} · `, championLinks(experimentRuns))),
     branch.population ? h("p", null, shortenDigests(formatRanges(branch.population))) : h("ul", null, differences(branch).map((difference) => h("li", null, shortenDigests(`${difference.field} ${difference.value}`), h("span", { class: "dim" }, ` (parent: ${shortenDigests(difference.parent) || "not set"})`)))),
-    h("div", null, h("p", null, withInlineCode(shortenDigests(conclusion(branch)))), branch.readings.length > 0 && h("p", { class: "dim" }, withInlineCode(shortenDigests(branch.next))), actionButtons(branch)));
+    h("div", null, verdictLine(branch), h("p", null, withInlineCode(shortenDigests(conclusion(branch)))), branch.readings.length > 0 && h("p", { class: "dim" }, withInlineCode(shortenDigests(branch.next))), actionButtons(branch)));
 }
 
 const formatSettings = (settings) => Object.entries(settings).map(([field, value]) => `${field.split(".").at(-1)} ${value}`).join(", ");
@@ -103,23 +109,28 @@ function roundsSection(population) {
     ])));
 }
 
+const parentRows = ({ parent, parent_usage: usage }) => (usage ? [[
+  [h("a", { href: `#config/${encodeURIComponent(parent)}` }, h("strong", null, parent)), h("span", { class: "dim" }, "parent, during the experiment")], describeUsage([usage]), "", "",
+]] : []);
+
 /** Render the details of one branch. */
 function branchDetails(branch) {
   const { runs, parent, population, readings: [first, ...others], next } = branch;
   const changedSettings = differences(branch);
   const hasRunActions = runs.length > 1 && hasScope("admin");
   return [
+    verdictLine(branch),
     first && h("p", null, withInlineCode(shortenDigests([`Compared at equal ${first.at}, ${first.spent} each, with a 95 % confidence interval.`, splitFirstSentence(first.sentence)[1], next].filter(Boolean).join(" ")))),
     others.map((comparison) => h("p", null, shortenDigests(`At equal ${comparison.at}, ${comparison.spent} each: ${comparison.sentence}`))),
     !population && changedSettings.length > 0 && h("section", { class: "card differs" }, h("h2", null, "Changed settings"),
       table(["Setting", branch.name, parent], changedSettings.map((difference) => [difference.field, h("strong", null, shortenDigests(difference.value)), shortenDigests(difference.parent) || "not set"]))),
     population && roundsSection(population),
     h("section", { class: "card runs" }, h("h2", null, population ? pluralize(runs.length, "member") : runs.length > 1 ? pluralize(runs.length, "run") : "Progress"),
-      table(["Run", "Machine time", "Games", "Champion", ...(hasRunActions ? ["Actions"] : [])], runs.map((run) => [
+      table(["Run", "Machine time", "Games", "Champion", ...(hasRunActions ? ["Actions"] : [])], [...runs.map((run) => [
         [h("a", { href: `#config/${encodeURIComponent(run.branch)}` }, h("strong", null, runName(branch, run))), " ", statusBadge(run.status), h("span", { class: "dim" }, join([run.control && "control run", population && run.differences.map((difference) => `${difference.field.split(".").at(-1)} ${difference.value}`).join(", "), shortenDigests(run.reason)]))],
         [describeUsage([run]), progressBar([run], run.branch)],
         h("a", { href: `#games/${encodeURIComponent(run.branch)}` }, number(run.games)), modelLink(run), ...(hasRunActions ? [actionButtons(branch, run)] : []),
-      ]))),
+      ]), ...parentRows(branch)])),
   ];
 }
 

@@ -91,7 +91,10 @@ function createForm(form) {
   return element;
 }
 
-async function formDialog(kind, config, requested) {
+async function formDialog(kind, requestedConfig, requested) {
+  // A finished branch has no settings with which games could be played, so its models play in its parent.
+  const { branches } = store.status;
+  const config = branches[requestedConfig]?.running === false ? parentGame(requestedConfig, branches) : requestedConfig;
   if (!hasScope("submit")) throw new Error("Starting a test requires a token with the scope submit.");
   if (!config) throw new Error("There is no config to test yet.");
   const choices = await readChoices(config, requested);

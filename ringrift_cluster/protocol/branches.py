@@ -200,7 +200,7 @@ class OwnSetting(Struct, frozen=True):
     field: str
     #: The branch's value.
     value: str
-    #: The parent's current value, or its value before the branch was applied to it. Empty if the parent has none.
+    #: The parent's value when the branch started. Empty if the parent has none.
     parent: str
 
 
@@ -231,6 +231,16 @@ class BranchRun(Struct, frozen=True):
     generation: int
     started_at_ms: int
     finished_at_ms: int
+    #: The cost of `gpu_hours` in hundredths of the cluster's currency. Null unless every machine has a price.
+    cents: float | None = None
+
+
+class ParentUsage(Struct, frozen=True):
+    """The resources that the parent config has used from the start of a branch until their final comparison."""
+
+    gpu_hours: float
+    #: The cost of `gpu_hours` in hundredths of the cluster's currency. Null unless every machine has a price.
+    cents: float | None
 
 
 class BranchReading(Struct, frozen=True):
@@ -309,6 +319,12 @@ class BranchView(Struct, frozen=True):
     next: str
     #: Null unless the runs belong to population-based training.
     population: PopulationView | None = None
+    #: The result of a finished experiment: `better`, `worse` or `no difference above N Elo`. Empty until it is known.
+    verdict: str = ""
+    #: The ID of the A/B test that decides the experiment. Empty if there is none.
+    test: str = ""
+    #: Null unless the branch is compared with its parent.
+    parent_usage: ParentUsage | None = None
 
 
 class BranchList(Struct, frozen=True):

@@ -7,8 +7,10 @@ from typing import Annotated
 from msgspec import Meta
 
 from statemachine.commands.base import BaseCommand
-from statemachine.feature_levels import EXPERIMENT_BRANCHES
+from statemachine.commands.plans import StartPlan
+from statemachine.feature_levels import BRANCH_VERDICTS, EXPERIMENT_BRANCHES
 from statemachine.types import HEX_OR_NOTHING, NamePart, Natural, Ref, Scope, Short, Text, Value
+from statemachine.versioned_structs import SinceLevel
 
 
 class BranchSpec(Value, frozen=True):
@@ -41,6 +43,8 @@ class StartBranches(BaseCommand, frozen=True, tag="branch.start"):
     required_scope = Scope.ADMIN
 
     branches: Annotated[tuple[BranchSpec, ...], Meta(min_length=1, max_length=64)]
+    #: The parent's present value of each field that the branches change, as it is displayed.
+    parent_values: Annotated[dict[Short, Text], Meta(max_length=65), SinceLevel(BRANCH_VERDICTS)] = {}
 
 
 class EndBranch(BaseCommand, frozen=True, tag="branch.end"):
@@ -52,6 +56,17 @@ class EndBranch(BaseCommand, frozen=True, tag="branch.end"):
     branch: Ref
     status: Short
     reason: Annotated[str, Meta(min_length=1, max_length=256)]
+
+
+class CompareBranch(BaseCommand, frozen=True, tag="branch.compare"):
+    """Make the comparison of a finished branch final, and start the test that decides it."""
+
+    required_level = BRANCH_VERDICTS
+    required_scope = Scope.ADMIN
+
+    branch: Ref
+    #: None unless the branch and its rival are single runs with different champions.
+    test: StartPlan | None = None
 
 
 class TakeOverBranch(BaseCommand, frozen=True, tag="branch.take-over"):

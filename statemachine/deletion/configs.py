@@ -77,12 +77,21 @@ def _list_user_additions(state: State, rows: ConfigRows) -> list[list[str]]:
     # External workers also upload their games, but without a name.
     uploads = [file.digest for file in rows.files if not file.job and (file.kind != "games" or file.name)]
     configs = _list_names_without_growth_attempts(state, rows)
-    return [sorted(names) for names in (configs, rows.plans, rows.searches, items, uploads)]
+    return [
+        sorted(names)
+        for names in (configs, _list_plans_without_final_tests(state, rows), rows.searches, items, uploads)
+    ]
 
 
 def _list_names_without_growth_attempts(state: State, rows: ConfigRows) -> list[str]:
     """Return the config and the branches that users have started. A growth attempt is part of the pipeline."""
     return [name for name in rows.names if name not in state.index.growth_parents]
+
+
+def _list_plans_without_final_tests(state: State, rows: ConfigRows) -> set[str]:
+    """The cancellation of a branch starts its test, which must not block the deletion that the user is preparing."""
+    comparisons = (state.branches[name].comparison for name in rows.names[1:])
+    return set(rows.plans) - {comparison.test for comparison in comparisons if comparison}
 
 
 def _find_running_experiments(state: State, rows: ConfigRows) -> Iterator[Dependency]:
@@ -94,7 +103,7 @@ def _find_running_experiments(state: State, rows: ConfigRows) -> Iterator[Depend
     for name in sorted(rows.searches):
         if state.searches[name].status is SearchStatus.RUNNING:
             yield plans.describe_running_search(state.searches[name])
-    for name in sorted(rows.plans):
+    for name in sorted(_list_plans_without_final_tests(state, rows)):
         if state.plans[name].status is PlanStatus.RUNNING:
             yield plans.describe_running_test(state.plans[name])
 

@@ -11,14 +11,16 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 
+from msgspec import UNSET
 from msgspec.structs import replace
 
 from statemachine import queries, stored_texts
-from statemachine.accounting import usage
+from statemachine.accounting import spending, usage
 from statemachine.champions.periods import record_champion
 from statemachine.cluster import control as cluster_control
 from statemachine.commands.branches import (
     BranchSpec,
+    CompareBranch,
     EndBranch,
     StartBranches,
     TakeBackBranch,
@@ -29,10 +31,11 @@ from statemachine.commands.gauntlets import ConcludeGauntlet
 from statemachine.commands.models import PromoteModel, RollbackModel
 from statemachine.commands.work import CancelWork
 from statemachine.errors import Code, Refused
-from statemachine.evaluation import gauntlets
+from statemachine.evaluation import gauntlets, plans
 from statemachine.feature_levels import (
     BRANCH_NESTING_CHECK,
     BRANCH_POSITION_COUNTS,
+    BRANCH_VERDICTS,
     CHECKED_TAKEOVERS,
     GROUPED_COMMANDS,
     LATE_TAKEOVER_UNDO,
@@ -41,7 +44,7 @@ from statemachine.models import line_changes
 from statemachine.models import registry as model_registry
 from statemachine.models.networks import find_growth_attempt_of_model
 from statemachine.models.rejections import reject_candidate
-from statemachine.schema.branches import Branch, BranchStatus, TakeoverUndoRecord
+from statemachine.schema.branches import Branch, BranchStatus, FinalComparison, TakeoverUndoRecord
 from statemachine.schema.champions import PeriodCause
 from statemachine.schema.figures import Spent, Totals
 from statemachine.schema.gauntlets import GauntletStatus
@@ -72,6 +75,8 @@ def start_branches(txn: Txn, cmd: StartBranches) -> dict[str, object]:
         raise Refused(Code.INVALID, "branch names must be unique, but two of the requested branches have the same name")
     for spec in cmd.branches:
         _start_branch(txn, spec)
+        if cmd.parent_values:
+            txn.branches.change(spec.branch, parent_values=cmd.parent_values)
     return {"branches": names}
 
 
@@ -87,7 +92,7 @@ def _start_branch(txn: Txn, spec: BranchSpec) -> None:
             f"{parent} has no champion to start from yet; start its branches from scratch, or try again later",
         )
     totals = usage.config_totals(txn, parent)
-    spent = totals.spent or Spent()
+    spent = _measure_spending(txn, parent) if txn.cluster.supports(BRANCH_VERDICTS) else totals.spent or Spent()
     untrained_games = totals.champion_game_count if spec.anew else totals.untrained_game_count
     initial_totals = Totals(
         key, games_at_training=-untrained_games, spent=spent, games_before=totals.champion_game_count
@@ -103,6 +108,11 @@ def _start_branch(txn: Txn, spec: BranchSpec) -> None:
     line_changes.start_branch_line(txn, key, champion)
     line_changes.inherit_head_of_parent(txn, key, parent)
     txn.emit("BranchStarted", key, config=parent, changes=", ".join(spec.changes), version=spec.version)
+
+
+def _measure_spending(txn: Txn, key: str) -> Spent:
+    """Include the running jobs, whose whole time would otherwise count as used after this moment."""
+    return spending.compute_spending_by_config(txn.state, [key])[key]
 
 
 def _iter_branch_spec_errors(txn: Txn, spec: BranchSpec) -> Iterator[str]:
@@ -145,10 +155,28 @@ def end_branch(txn: Txn, cmd: EndBranch) -> str:
     if branch.status is not BranchStatus.RUNNING:
         return branch.status
     status = BranchStatus(cmd.status)
-    _cancel_open_work(txn, branch, cmd.reason)
+    _stop_training(txn, branch, cmd.reason)
     txn.branches.change(branch.branch, status=status, finished_at_ms=txn.now_ms, reason=cmd.reason)
     txn.emit("BranchEnded", branch.branch, config=branch.spec.parent, status=status, reason=cmd.reason)
     return status
+
+
+def _stop_training(txn: Txn, branch: Branch, reason: str) -> None:
+    _cancel_open_work(txn, branch, reason)
+    is_population_member = f"{branch.spec.parent}.{branch.spec.group}" in txn.populations.rows
+    if txn.cluster.supports(BRANCH_VERDICTS) and not branch.growth and not is_population_member:
+        txn.branches.change(branch.branch, comparison=FinalComparison())
+
+
+@handles(CompareBranch)
+def compare_branch(txn: Txn, cmd: CompareBranch) -> None:
+    branch = txn.branches.require(cmd.branch)
+    if not branch.is_comparison_due:
+        raise Refused(Code.ILLEGAL_TRANSITION, f"branch {cmd.branch!r} is running or has already been compared")
+    if cmd.test is not None:
+        plans.start_plan(txn, cmd.test)
+    comparison = FinalComparison(_measure_spending(txn, branch.spec.parent), cmd.test.plan if cmd.test else "")
+    txn.branches.change(cmd.branch, comparison=comparison)
 
 
 def _cancel_open_work(txn: Txn, branch: Branch, reason: str) -> None:
@@ -199,7 +227,7 @@ def apply_branch_to_parent(txn: Txn, cmd: TakeOverBranch) -> dict[str, object]:
     if branch.growth and not (champion and txn.models.require(champion).generation):
         raise Refused(Code.CONFLICT, f"cannot take over branch {key}: it has not trained its larger network")
     if branch.status is BranchStatus.RUNNING:
-        _cancel_open_work(txn, branch, stored_texts.BRANCH_TAKEN_OVER.render(txn, parent=parent))
+        _stop_training(txn, branch, stored_texts.BRANCH_TAKEN_OVER.render(txn, parent=parent))
     replaced = dict(_apply_branch_settings(txn, branch, cmd.by))
     model = txn.models.require(champion) if champion else None
     if model is not None and model.config == key:
@@ -361,6 +389,8 @@ def _choose_champion_to_restore(txn: Txn, parent: str, replaced: str) -> str:
 def _mark_branch_running(txn: Txn, branch: str) -> None:
     """Mark a branch as running and reset its start time, so that earlier failures do not count."""
     txn.branches.change(branch, status=BranchStatus.RUNNING, reason="", started_at_ms=txn.now_ms, finished_at_ms=0)
+    if (row := txn.branches.require(branch)).comparison:
+        txn.branches.put(branch, replace(row, comparison=UNSET))
 
 
 def restart_branch(txn: Txn, branch: str, like: str, changes: Mapping[str, str]) -> None:

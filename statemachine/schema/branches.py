@@ -8,7 +8,7 @@ from msgspec import UNSET, Struct, UnsetType
 
 from statemachine.commands.branches import BranchSpec
 from statemachine.commands.growth import GrowthStep
-from statemachine.feature_levels import NETWORK_GROWTH
+from statemachine.feature_levels import BRANCH_VERDICTS, NETWORK_GROWTH
 from statemachine.schema.figures import Spent
 from statemachine.schema.models import Model
 from statemachine.types import TextEnum
@@ -43,6 +43,15 @@ class TakeoverUndoRecord(Struct, frozen=True, gc=False):
     model: Model | None = None
 
 
+class FinalComparison(Struct, frozen=True, gc=False):
+    """The comparison of a finished branch with its parent or its control run."""
+
+    #: The parent's spending when the comparison was made. None while the comparison is due.
+    parent_spent: Spent | None = None
+    #: The ID of the test between the compared champions, or empty if there is none.
+    test: str = ""
+
+
 class Branch(Struct, frozen=True, gc=False):
     """One run of a training experiment, keyed by its config name."""
 
@@ -62,7 +71,15 @@ class Branch(Struct, frozen=True, gc=False):
     taken_over: TakeoverUndoRecord | None = None
     #: Set if the branch is an attempt to grow its parent's network. Such a branch trains on its parent's games.
     growth: Annotated[GrowthStep | UnsetType, SinceLevel(NETWORK_GROWTH)] = UNSET
+    #: The parent's value of each changed field when the branch started.
+    parent_values: Annotated[dict[str, str] | UnsetType, SinceLevel(BRANCH_VERDICTS)] = UNSET
+    #: Set when an experiment's run finishes. Growth attempts and populations have tests of their own.
+    comparison: Annotated[FinalComparison | UnsetType, SinceLevel(BRANCH_VERDICTS)] = UNSET
 
     @property
     def branch(self) -> str:
         return self.spec.branch
+
+    @property
+    def is_comparison_due(self) -> bool:
+        return self.comparison is not UNSET and self.comparison.parent_spent is None

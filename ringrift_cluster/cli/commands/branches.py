@@ -16,6 +16,7 @@ from ringrift_cluster.cli.core.shared_options import DEFAULT_REASON, Config, Lim
 from ringrift_cluster.cli.core.unknown_names import exit_if_config_is_unknown
 from ringrift_cluster.cli.render.format import Quantity
 from ringrift_cluster.cli.render.intervals import format_margin_of_error
+from ringrift_cluster.cli.render.money import HOUR_MS, format_money
 from ringrift_cluster.cli.render.output import print_warnings
 from ringrift_cluster.cli.render.table import Printable, Table
 from ringrift_cluster.cli.render.unit_fields import format_config_text
@@ -178,7 +179,7 @@ def list_branches(call: CliContext, config: OfConfig = "", limit: Limit = 50) ->
         "machine_hours": lambda row: Quantity(
             _format_gpu_hours(row.runs, row.population.gpu_hours if row.population else 0)
         ),
-        "reading": lambda row: row.readings[0].sentence if row.readings else row.next,
+        "reading": lambda row: row.verdict or (row.readings[0].sentence if row.readings else row.next),
     }
     columns = "branch=name config=parent status machine_hours +differs reading"
     call.emit_list(page, columns, cells, config=config, empty="no branches")
@@ -223,26 +224,44 @@ def _format_branch_details(branch: BranchView) -> Iterable[Printable]:
     if branch.population is not None:
         yield from _format_population_round_history(branch.population)
     elif differences:
-        promoted = any(run.status == "taken over" for run in branch.runs)
-        names = ["field", branch.name, f"{branch.parent} before" if promoted else branch.parent]
         yield Table(
-            names,
+            ["field", branch.name, branch.parent],
             [
                 (path, format_config_text(path, change.value), format_config_text(path, change.parent) or "not set")
                 for path, change in differences.items()
             ],
         )
-    yield Table(
-        ["run", "status", "machine hours", "games", "champion", "reason"],
-        [
-            (run.branch, run.status, Quantity(_format_gpu_hours([run])), run.games, _format_champion(run), run.reason)
-            for run in branch.runs
-        ],
-    )
+    yield _build_table_of_runs(branch)
+    if branch.verdict:
+        yield f"verdict: {branch.verdict}"
     for comparison in branch.readings:
         yield f"at equal {comparison.at}, {comparison.spent} each: {comparison.sentence}"
     if branch.next:
         yield branch.next
+
+
+def _build_table_of_runs(branch: BranchView) -> Table:
+    rows = [
+        {
+            "run": run.branch,
+            "status": run.status,
+            "machine hours": Quantity(_format_gpu_hours([run])),
+            "cost": _format_cents(run.cents),
+            "games": run.games,
+            "champion": _format_champion(run),
+            "reason": run.reason,
+        }
+        for run in branch.runs
+    ]
+    if usage := branch.parent_usage:
+        hours, cost = Quantity(f"{usage.gpu_hours:.3g}"), _format_cents(usage.cents)
+        rows.append({"run": branch.parent, "status": "parent", "machine hours": hours, "cost": cost})
+    columns = [name for name in rows[0] if name != "cost" or rows[0][name]]
+    return Table(columns, [[row.get(name, "") for name in columns] for row in rows])
+
+
+def _format_cents(cents: float | None) -> Quantity:
+    return Quantity("" if cents is None else format_money(cents * HOUR_MS))
 
 
 def _format_population_round_history(row: PopulationView) -> Iterable[Printable]:

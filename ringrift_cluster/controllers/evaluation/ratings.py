@@ -6,7 +6,7 @@ experiment branches, also play each other in the most informative pairings. Thes
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import combinations, product
 
 from msgspec.structs import replace
@@ -31,14 +31,12 @@ from ringrift_cluster.controllers.work_items import (
 )
 from ringrift_cluster.scheduler.match_budget import may_start_rating_games
 from statemachine import generated_ids, queries
-from statemachine.champions.periods import iter_stored_periods_newest_first
 from statemachine.commands import Command
 from statemachine.commands.origins import Purpose
 from statemachine.conditions import Condition
 from statemachine.evaluation.elo import collect_promotion_match_results
-from statemachine.evaluation.pair_results import IMPARTIAL_GAMES, select_rated_games
+from statemachine.evaluation.pair_results import select_rated_games
 from statemachine.origins import has_purpose
-from statemachine.schema.champions import PeriodCause
 from statemachine.schema.matches import PairStanding, pair_key
 from statemachine.schema.work import Work
 from statemachine.settings.game_configs import GameConfig
@@ -146,22 +144,13 @@ def _queue_rating_games_for_next_pair(state: State, key: str, config: GameConfig
 
 
 def _choose_next_player_pair(state: State, key: str, config: GameConfig) -> tuple[str, str] | None:
-    """Choose the next two players for rating games, in this order of preference:
-
-    1. The champions of an experiment branch and its parent, until they have played enough games to be compared.
-
-    2. The pair whose games are most informative for all ratings, until the `rating_games` budget is spent.
-    """
+    """Choose the pair whose games are most informative for all ratings, until the `rating_games` budget is spent."""
     # The network of a growth attempt is rated only after the switch, which moves it to the parent config.
     branch_keys = [name for name in state.index.branches.get(key, ()) if name not in state.index.growth_parents]
     config_keys = (key, *branch_keys)
 
     def is_available(digest: str) -> bool:
         return queries.is_model_available(state, digest) and state.models[digest].config in config_keys
-
-    branch_pair = _find_uncompared_branch_pair(state, key, config, is_available)
-    if branch_pair is not None:
-        return branch_pair
 
     recent_champions = queries.champion_history(state, *config_keys, limit=2 * MAX_CHAMPIONS)
     contenders = [
@@ -217,34 +206,3 @@ def _is_result_certain(state: State, key: str, config: GameConfig, baseline: str
             score = total_half_points / (2 * total_game_count)
             return score >= CERTAIN_SCORE or (1 - score >= CERTAIN_SCORE and age <= MAX_CHAMPIONS_AFTER_LOSS)
     return False
-
-
-def _find_uncompared_branch_pair(
-    state: State, key: str, config: GameConfig, is_available: Callable[[str], bool]
-) -> tuple[str, str] | None:
-    """Return the champions of a branch and its parent if both are available and have played too few games."""
-    for branch in state.index.branches.get(key, {}).values():
-        until_ms = branch.finished_at_ms or state.now_ms
-        branch_champion = _find_champion_at_time(state, branch.branch, until_ms)
-        parent_champion = _find_champion_at_time(state, branch.spec.parent, until_ms)
-        if branch.taken_over is not None and parent_champion == branch_champion:
-            # The promotion ended the branch, so its rival is the champion that the promotion replaced.
-            parent_champion = branch.taken_over.before
-        if branch_champion == parent_champion:
-            # Games of a model against itself are not recorded, so this pair would be chosen forever.
-            continue
-        if not is_available(branch_champion) or not is_available(parent_champion):
-            continue
-        branch_player = rated_player_name(branch_champion, config)
-        parent_player = rated_player_name(parent_champion, config)
-        _, games = get_head_to_head_score(state, key, branch_player, parent_player)
-        if games < IMPARTIAL_GAMES:
-            return branch_player, parent_player
-    return None
-
-
-def _find_champion_at_time(state: State, key: str, at_ms: int) -> str:
-    """Return the model that was a config's champion at `at_ms`, or "" if there was none or a branch inherited it."""
-    periods = iter_stored_periods_newest_first(state, key)
-    period = next((period for period in periods if period.started_at_ms <= at_ms), None)
-    return period.model if period and period.cause is not PeriodCause.INHERITED else ""

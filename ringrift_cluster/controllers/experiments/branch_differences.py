@@ -1,10 +1,11 @@
-"""Lists the differences between the current settings of an experiment branch and those of its parent config."""
+"""Lists the differences between the settings of an experiment branch and those of its parent config."""
 
 from __future__ import annotations
 
 from typing import Any
 
 import msgspec
+from msgspec.structs import replace
 
 from ringrift_cluster.controllers.training.first_model import INITIAL_PARAMS, read_first_model_params
 from ringrift_cluster.controllers.training.train import compute_scheduled_training_params
@@ -27,10 +28,16 @@ VERSION = "version"
 
 
 def list_overridden_settings(state: State, branch: Branch) -> list[OwnSetting]:
-    """Return each setting that a branch overrides, with the parent's value.
+    """Return each setting that a branch overrides, with the parent's value when the branch started.
 
-    If the parent has taken over the branch, the parent's value from before the takeover is used.
+    A branch from before feature level 9 has no record of that value. It gets the parent's current value, or the value
+    from before the branch's promotion.
     """
+    recorded_values = branch.parent_values or {}
+    return [replace(row, parent=recorded_values.get(row.field, row.parent)) for row in _list_differences(state, branch)]
+
+
+def _list_differences(state: State, branch: Branch) -> list[OwnSetting]:
     if step := branch.growth:
         return [
             OwnSetting("channels", str(step.larger.channels), str(step.smaller.channels)),
@@ -70,14 +77,14 @@ def _decode_overrides(branch: Branch) -> list[tuple[str, Any]]:
 def _format_parent_value(state: State, branch: Branch, config: GameConfig, path: str) -> str:
     """Return the value that is in effect, which for a parameter of the first model may not be the configured one."""
     parent = branch.spec.parent
-    value = format_current_config_field(state, parent, config, path)
+    value = _format_current_config_field(state, parent, config, path)
     champion = branch.taken_over.before if branch.taken_over else queries.champion_digest(state, parent)
     if not champion or not path.startswith(INITIAL_PARAMS):
         return value
     return read_first_model_params(state, champion, config).get(path, value and f"{value} (for new networks)")
 
 
-def format_current_config_field(state: State, key: str, config: GameConfig, path: str) -> str:
+def _format_current_config_field(state: State, key: str, config: GameConfig, path: str) -> str:
     """Return the current value of a config field. A parameter may come from a schedule or from the job template."""
     fields = msgspec.json.decode(settings_codec.encode_all_fields(config))
     section = find_parent_object(fields, path) or {}
@@ -86,7 +93,7 @@ def format_current_config_field(state: State, key: str, config: GameConfig, path
         return _format_value(section.get(name, ""))
     scheduled_value = _get_params_scheduled_by_game_count(state, key, config, parent_path[0]).get(name)
     if scheduled_value is not None:
-        return f"{scheduled_value} (current scheduled value)"
+        return f"{scheduled_value} (scheduled)"
     return section.get(name) or _get_template_defaults(state, config, parent_path[:-1]).get(name, "")
 
 

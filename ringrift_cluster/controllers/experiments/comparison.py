@@ -40,6 +40,8 @@ SINGLE_RUN_CAVEAT = "One run per side is not enough to compare the settings."
 type Timeline[T] = Sequence[tuple[float, T]]
 #: The scores of runs with identical settings.
 Runs = Sequence[float]
+#: How the first side compares with the second.
+Side = Literal["better", "worse", "undecided"]
 
 
 class EloComparisonResult(Struct, frozen=True):
@@ -52,12 +54,9 @@ class EloComparisonResult(Struct, frozen=True):
     #: The number of runs on the first side and on the second side.
     runs: tuple[int, int]
     about: Literal["champions", "settings"]
-    #: How the first side compares with the second.
-    verdict: Literal["better", "worse", "undecided"]
-    #: The complete summary. For a comparison of settings, it includes the text of `settles`.
+    verdict: Side
+    #: The complete summary.
     sentence: str
-    #: Advice on how to detect a smaller difference. Empty if the result is conclusive or no estimate is possible.
-    settles: str = ""
 
 
 class RunToRunEloDeviation(Struct, frozen=True):
@@ -105,7 +104,6 @@ def compare_champions(champion: str, other: str, elo: float, stderr: float) -> E
     half_width = critical_z_value(SIGNIFICANCE_LEVEL) * stderr
     low, high = math.floor(elo - half_width), math.ceil(elo + half_width)
     difference = round(elo)
-    advice = ""
     if low > 0:
         summary = f"{champion} is stronger than {other}: {difference:+d} Elo ({low} to {high}). {SINGLE_RUN_CAVEAT}"
     elif high < 0:
@@ -114,10 +112,8 @@ def compare_champions(champion: str, other: str, elo: float, stderr: float) -> E
         summary = f"Both runs have the same champion, {champion}."
     else:
         summary = f"No significant difference between {champion} and {other}: {difference:+d} Elo ({low} to {high})."
-        detectable_elo = (critical_z_value(SIGNIFICANCE_LEVEL) + critical_z_value(2 - 2 * POWER)) * stderr / 2
-        advice = f"Playing 4 times as many games would detect a difference of {_round_up_to_ten(detectable_elo)} Elo."
     return EloComparisonResult(
-        difference, low, high, (1, 1), "champions", _derive_verdict_from_interval(low, high), summary, advice
+        difference, low, high, (1, 1), "champions", _derive_verdict_from_interval(low, high), summary
     )
 
 
@@ -164,14 +160,12 @@ def compare_mean_elo_of_runs(
             details = f"{difference:+d} Elo{usage_text} ({low} to {high}; {run_counts_text})"
             summary = f'"{branch}" learns {direction} than its parent: {details}.'
     verdict = _derive_verdict_from_interval(low, high)
-    advice = ""
     if verdict == "undecided" and pooled_spread.elo:
         suggested_runs = _suggest_larger_run_count(min(counts))
         spread = RunToRunEloDeviation(pooled_spread.elo, earlier_spread.freedom)
-        detectable_elo = _round_up_to_ten(estimate_detectable_elo_difference(suggested_runs, spread))
-        advice = f"{suggested_runs} runs per side would detect a difference of {detectable_elo} Elo."
-        summary += f" {advice}"
-    return EloComparisonResult(difference, low, high, counts, "settings", verdict, summary, advice)
+        detectable_elo = round_up_to_ten(estimate_detectable_elo_difference(suggested_runs, spread))
+        summary += f" {suggested_runs} runs per side would detect a difference of {detectable_elo} Elo."
+    return EloComparisonResult(difference, low, high, counts, "settings", verdict, summary)
 
 
 def compute_pooled_standard_deviation(groups: Iterable[Runs]) -> RunToRunEloDeviation:
@@ -241,7 +235,7 @@ def _sum_squared_deviations(runs: Runs) -> float:
     return sum((number - mean) ** 2 for number in runs)
 
 
-def _derive_verdict_from_interval(low: int, high: int) -> Literal["better", "worse", "undecided"]:
+def _derive_verdict_from_interval(low: int, high: int) -> Side:
     if low > 0:
         return "better"
     if high < 0:
@@ -265,5 +259,5 @@ def _suggest_larger_run_count(runs: int) -> int:
     return 2 * runs
 
 
-def _round_up_to_ten(elo: float) -> int:
+def round_up_to_ten(elo: float) -> int:
     return 10 * math.ceil(elo / 10)

@@ -6,6 +6,7 @@ from functools import partial
 
 from executors.text.suggestions import similar_ids_hint
 from ringrift_cluster.controllers.experiments import population_history
+from ringrift_cluster.controllers.experiments.branch_differences import list_overridden_settings
 from ringrift_cluster.operations.experiments.branch_specs import (
     build_branch_specs,
     build_population_command,
@@ -24,10 +25,13 @@ from ringrift_cluster.protocol.branches import (
     PopulationStarted,
 )
 from ringrift_cluster.protocol.problems import Problem
-from statemachine.commands.branches import StartBranches, TakeBackBranch, TakeOverBranch
+from statemachine.commands.branches import BranchSpec, StartBranches, TakeBackBranch, TakeOverBranch
 from statemachine.errors import Code
-from statemachine.schema.branches import Branch
+from statemachine.feature_levels import BRANCH_VERDICTS
+from statemachine.schema.branches import Branch, BranchStatus
+from statemachine.schema.figures import Spent
 from statemachine.state import State
+from statemachine.types import MAX_TEXT_CHARS
 
 
 @Planner
@@ -38,7 +42,7 @@ def start_branch(request: BranchStart, state: State) -> Proposal[BranchesStarted
     enabled_count = sum(config.enabled for config in filter(None, map(state.config, family)))
     new_count = sum(spec.branch not in state.branches for spec in specs)
     return Proposal(
-        StartBranches(specs),
+        StartBranches(specs, _read_parent_values(state, specs[0])),
         lambda outcome: BranchesStarted(
             branches=[spec.branch for spec in specs if not spec.control],
             controls=[spec.branch for spec in specs if spec.control],
@@ -49,6 +53,13 @@ def start_branch(request: BranchStart, state: State) -> Proposal[BranchesStarted
             index=outcome.index,
         ),
     )
+
+
+def _read_parent_values(state: State, spec: BranchSpec) -> dict[str, str]:
+    if not state.cluster.supports(BRANCH_VERDICTS):
+        return {}
+    draft = Branch(spec, BranchStatus.RUNNING, seq=0, started_at_ms=0, start=Spent())
+    return {row.field: row.parent[:MAX_TEXT_CHARS] for row in list_overridden_settings(state, draft)}
 
 
 @Planner

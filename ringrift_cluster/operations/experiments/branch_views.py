@@ -6,16 +6,14 @@ from msgspec.structs import replace
 
 from ringrift_cluster.controllers.evaluation.rating_sources import RatingSource, read_rating_source
 from ringrift_cluster.controllers.experiments import population_history
-from ringrift_cluster.controllers.experiments.branch_results import (
-    HOUR_MS,
+from ringrift_cluster.controllers.experiments.branch_results import HOUR_MS, ExperimentComparison, compare_experiment
+from ringrift_cluster.controllers.experiments.branch_snapshots import (
     ConfigWithBranches,
-    ExperimentComparison,
     ExperimentRuns,
-    compare_experiment,
-    describe_next_step,
     group_branches_by_experiment,
     snapshot_config_and_branches,
 )
+from ringrift_cluster.controllers.experiments.branch_verdicts import ExperimentOutcome, decide_experiment
 from ringrift_cluster.controllers.rating_cache import ConfigRatings
 from ringrift_cluster.diagnostics.growth import describe_attempt_outlook
 from ringrift_cluster.operations.lookups import paginate
@@ -25,8 +23,10 @@ from ringrift_cluster.protocol.branches import (
     BranchReading,
     BranchRun,
     BranchView,
+    ParentUsage,
 )
 from statemachine.schema.branches import Branch, BranchStatus
+from statemachine.schema.figures import Spent
 from statemachine.state import State
 
 
@@ -60,29 +60,43 @@ def build_branch_view(
 ) -> BranchView:
     running = any(run.status is BranchStatus.RUNNING for run in group.runs)
     population = family.populations.get(group.name)
-    comparisons: list[ExperimentComparison] = []
+    parent_usage = None
     if population is not None:
         # Population members learn from each other, so they cannot be compared as independent runs.
         taken_over = any(run.taken_over is not None for run in group.runs)
         next_step = population_history.describe_next_step(population, running=running, taken_over=taken_over)
+        outcome = ExperimentOutcome([], "", next_step)
     elif group.runs[0].growth:
         # A growth attempt is judged at equal thinking time, not at equal machine time.
-        next_step = growth_outlooks.get(group.runs[0].branch, "")
+        outcome = ExperimentOutcome([], "", growth_outlooks.get(group.runs[0].branch, ""))
     else:
-        comparisons = _compare_at_time_of_fit(family, group, ratings)
-        next_step = describe_next_step(family, group, comparisons)
-        if ratings.is_outdated and not comparisons:
-            has_champions = all(family.standings[run.branch].champion for run in group.runs)
-            next_step = "The ratings include no games between the champions yet." if has_champions else next_step
+        outcome = decide_experiment(family, group, _compare_at_time_of_fit(family, group, ratings))
+        has_champions = all(family.standings[run.branch].champion for run in group.runs)
+        if ratings.is_outdated and not outcome.comparisons and has_champions:
+            outcome = replace(outcome, next_step="The ratings include no games between the champions yet.")
+        # A branch that finished before feature level 9 has no record of its parent's spending at that time.
+        if len(group.runs) == 1 and (running or group.runs[0].comparison):
+            parent_usage = ParentUsage(
+                *_measure_usage(family, group.runs[0], family.get_parent_spending(group.runs[0]))
+            )
     return BranchView(
         parent=group.parent,
         name=group.name,
         running=running,
         runs=[_build_run_view(family, run) for run in group.runs],
-        readings=[build_struct_from_attributes(BranchReading, reading, reading.comparison) for reading in comparisons],
-        next=next_step,
+        readings=[build_struct_from_attributes(BranchReading, row, row.comparison) for row in outcome.comparisons],
+        next=outcome.next_step,
         population=population_history.build_round_history(population) if population is not None else None,
+        verdict=outcome.verdict,
+        test=outcome.test,
+        parent_usage=parent_usage,
     )
+
+
+def _measure_usage(family: ConfigWithBranches, branch: Branch, spent: Spent) -> tuple[float, float | None]:
+    """Return the hours and the cents since a branch's start. A job of the parent that was lost since is not charged."""
+    hours = max(spent.machine_ms - branch.start.machine_ms, 0) / HOUR_MS
+    return hours, max(spent.cent_ms - branch.start.cent_ms, 0) / HOUR_MS if family.priced else None
 
 
 def _compare_at_time_of_fit(
@@ -103,6 +117,7 @@ def _compare_at_time_of_fit(
 def _build_run_view(family: ConfigWithBranches, branch: Branch) -> BranchRun:
     standing, spec = family.standings[branch.branch], branch.spec
     champion = family.models.get(standing.champion)
+    hours, cents = _measure_usage(family, branch, standing.spent)
     return build_struct_from_attributes(
         BranchRun,
         branch,
@@ -110,7 +125,8 @@ def _build_run_view(family: ConfigWithBranches, branch: Branch) -> BranchRun:
         status=str(branch.status),
         reason=branch.reason or family.stall_reasons.get(branch.branch, ""),
         differences=family.differences[branch.branch],
-        gpu_hours=(standing.spent.machine_ms - branch.start.machine_ms) / HOUR_MS,
+        gpu_hours=hours,
+        cents=cents,
         promised_gpu_hours=spec.machine_ms / HOUR_MS,
         start_gpu_hours=branch.start.machine_ms / HOUR_MS,
         games=standing.games,

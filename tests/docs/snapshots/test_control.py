@@ -217,7 +217,7 @@ def test_comparisons(snapshot: SnapshotAssertion) -> None:
         "one run of each": compare_mean_elo_of_runs("fast", [40], [0]),
     }
     messages = {case: comparison.sentence for case, comparison in comparisons.items()}
-    assert listing(messages | {"what settles equal champions": comparisons["equal champions"].settles}) == snapshot
+    assert listing(messages) == snapshot
 
 
 def test_branch_results(snapshot: SnapshotAssertion) -> None:

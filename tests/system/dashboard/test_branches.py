@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import re
+import subprocess
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -14,9 +16,12 @@ from selenium import webdriver
 from ringrift_cluster.api.app import create_app
 from ringrift_cluster.api.context import Services
 from statemachine.schema.branches import BranchStatus
+from statemachine.settings.machines import Machine
+from tests.simulation.scheduling.experiments import BRANCH, PARENT, Experiment
 from tests.support.fake_voters import FakeVoter, build_services
 from tests.support.fleet import Fleet
 from tests.support.http_server import serve_app
+from tests.support.state_machine import change_setting
 from tests.system.dashboard.page import Page
 
 GAME = "connect4_2p"
@@ -78,6 +83,37 @@ def test_branch_can_be_taken_over_taken_back_and_ended(page: Page, url: str, fle
         assert (fleet.state.branches[SLOW].status, fleet.state.branches[SLOW].reason) == (status, reason)
         page.press("ESCAPE")
     assert page.console_messages() == []
+
+
+def test_a_finished_branch_shows_the_verdict_and_the_costs_of_the_command_line(page: Page, tmp_path: Path) -> None:
+    experiment = Experiment(gain=150)
+    (node,) = experiment.add_nodes(1, slots=4)
+    experiment.apply(change_setting(f"machine/{node}", Machine(cents=4_000)))
+    experiment.run(200)
+    experiment.start_branch({RATE: '"3e-4"'}, budget_s=300)
+    experiment.run_until(lambda: experiment.read_outcome().test and experiment.read_outcome().verdict)
+    experiment.run(300)
+    voter = FakeVoter("a", tmp_path)
+    voter.adopt(experiment.machine)
+    with serve_app(create_app(build_services(voter, {"a": "http://127.0.0.1:1"}))) as url:
+        command = [sys.executable, "-m", "ringrift_cluster", "--url", url, "branch", "show", PARENT, "other"]
+        lines = subprocess.run(command, capture_output=True, text=True, check=True).stdout.splitlines()
+        page.open(f"{url}/#branches/{PARENT}/other")
+        page.wait_for_text("better", ".verdict")
+        assert "verdict: better" in lines
+        printed_rows = [line for line in lines if line.split()[0] in (BRANCH, PARENT)]
+        shown_usage = page.texts("#branches .runs tbody td:nth-child(2)")
+        for printed, shown in zip(printed_rows, shown_usage, strict=True):
+            hours, *_, cost = map(float, re.findall(r"\d+\.\d+", shown))
+            assert {hours, cost} <= set(map(float, re.findall(r"\d+\.\d+", printed)))
+            assert (hours, cost) == pytest.approx((300 / 3_600, 10 * 300 / 3_600), rel=0.25)
+
+        champion = experiment.state.index.champions[BRANCH]
+        for address in (f"#test/{champion}", f"#cup/{BRANCH}"):
+            page.open(f"{url}/?{len(address)}{address}")
+            page.wait_for(".test-form")
+            assert page.run_script("return document.querySelector('.test-form [name=config]').value") == PARENT
+        page.browser.get("about:blank")
 
 
 def test_a_curve_ends_with_the_machine_time_of_its_run(page: Page, empty_page: str) -> None:

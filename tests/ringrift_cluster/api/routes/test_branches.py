@@ -150,6 +150,16 @@ async def test_a_branch_is_found_by_its_name_as_a_config_and_has_no_settings_of_
     assert_refused(answer, 404, f"ringrift-node branch show {CONFIG} x")
 
 
+async def test_a_branch_shows_the_value_that_its_parent_had_when_the_branch_started(
+    client: httpx.AsyncClient, replica: MemoryReplica
+) -> None:
+    config = replica.machine.state.stored_configs[CONFIG]
+    assert (await start(client, changes={"weight": 5})).status_code == 200
+    replica.commit_commands(change_setting(f"config/{CONFIG}", msgspec.structs.replace(config, weight=77)))
+    (view,) = (await client.get("/branches")).json()["branches"]
+    assert view["runs"][0]["differences"] == [{"field": "weight", "value": "5", "parent": str(config.weight)}]
+
+
 async def test_the_reply_counts_the_configs_that_share_the_machines(client: httpx.AsyncClient) -> None:
     async def count_sharing(**body: Any) -> int:
         return (await start(client, changes={"weight": 7}, **body)).json()["sharing"]

@@ -9,15 +9,13 @@ import pytest
 from msgspec.structs import replace
 
 from ringrift_cluster.controllers.evaluation.rating_fit import RatingFit
-from ringrift_cluster.controllers.experiments.branch_results import (
-    HOUR_MS,
+from ringrift_cluster.controllers.experiments.branch_results import HOUR_MS, ExperimentComparison, compare_experiment
+from ringrift_cluster.controllers.experiments.branch_snapshots import (
     ConfigProgress,
     ConfigWithBranches,
-    ExperimentComparison,
-    compare_experiment,
-    describe_next_step,
     group_branches_by_experiment,
 )
+from ringrift_cluster.controllers.experiments.branch_verdicts import ExperimentOutcome, decide_experiment
 from statemachine.commands.branches import BranchSpec
 from statemachine.schema.branches import Branch, BranchStatus, TakeoverUndoRecord
 from statemachine.schema.champions import ChampionPeriod, PeriodCause
@@ -91,10 +89,14 @@ def family(branches: Iterable[Branch], champions: str, met: str, ends: str = "",
     )
 
 
-def read(found: RatedFamily, name: str = "slow") -> tuple[list[ExperimentComparison], str]:
+def decide(found: RatedFamily, name: str) -> ExperimentOutcome:
     group = group_branches_by_experiment(found.branches)[f"{GAME}.{name}"]
-    made = compare_experiment(found, group, RatingFit(found.table).joint)
-    return made, describe_next_step(found, group, made)
+    return decide_experiment(found, group, compare_experiment(found, group, RatingFit(found.table).joint))
+
+
+def read(found: RatedFamily, name: str = "slow") -> tuple[list[ExperimentComparison], str]:
+    outcome = decide(found, name)
+    return outcome.comparisons, outcome.next_step
 
 
 def test_champions_are_compared_at_equal_machine_time() -> None:
@@ -146,11 +148,9 @@ def test_unconnected_champions_are_not_compared_and_play_next() -> None:
 def test_a_from_scratch_branch_is_compared_only_with_its_control_run() -> None:
     runs = [branch("wide", anew=True), branch("wide-control", group="wide", control=True, anew=True)]
     met = "ours-control:50-50 theirs-control:99-1"
-    (reading,), after = read(family(runs, "wide:15:ours wide-control:12:control :14:theirs", met), "wide")
+    (reading,), _ = read(family(runs, "wide:15:ours wide-control:12:control :14:theirs", met), "wide")
     assert reading.players == (digest_of("ours"), digest_of("control"))
     assert (reading.comparison.verdict, reading.comparison.difference) == ("undecided", 0)
-    players = " ".join(digest[:12] for digest in reading.players)
-    assert f"ringrift-node tests start hex8_2p {players} --fixed --games 400" in after
 
 
 def test_a_branch_without_a_champion_is_reported() -> None:
@@ -190,13 +190,20 @@ def test_repeated_runs_allow_a_comparison_of_settings(several: ConfigWithBranche
     assert reading.spent in reading.comparison.sentence
 
 
-def test_advice_for_an_undecided_comparison_appears_once(several: ConfigWithBranches) -> None:
+def test_finished_runs_have_a_verdict_and_running_ones_have_none(several: ConfigWithBranches) -> None:
+    assert decide(several, "fast").verdict == "better"
+    rows = (replace(several.branches[0], status=BranchStatus.RUNNING), *several.branches[1:])
+    assert decide(replace(several, branches=rows), "fast").verdict == ""
+
+
+def test_runs_without_a_significant_difference_state_the_largest_plausible_one(several: ConfigWithBranches) -> None:
     rows = several.table.standings
     close = tuple(replace(row, tally=(Tally(1, 1, 50 + n, 50, 0),)) for n, row in enumerate(rows))
-    (reading,), after = read(replace(several, table=replace(several.table, standings=close)), "fast")
-    assert reading.comparison.settles
-    assert reading.comparison.sentence.count(reading.comparison.settles) == 1
-    assert (reading.comparison.verdict, after) == ("undecided", "")
+    outcome = decide(replace(several, table=replace(several.table, standings=close)), "fast")
+    comparison = outcome.comparisons[0].comparison
+    (bound,) = numbers_in(outcome.verdict)
+    assert comparison.verdict == "undecided"
+    assert 0 <= bound - max(-comparison.low, comparison.high) < 10
 
 
 def test_a_run_that_ended_early_is_left_out(several: ConfigWithBranches) -> None:

@@ -78,19 +78,12 @@ def test_the_champions_of_a_branch_meet_those_of_its_parent():
     assert met()
 
 
-def test_the_champion_of_a_promoted_branch_plays_no_rating_games_against_itself():
-    """The promotion ends the branch, and makes its champion that of the parent in the same instant."""
+def test_a_branch_that_ends_with_the_champion_of_its_parent_needs_no_test():
     fleet = learning(BranchSpec(SLOW, GAME, "slow", CHANGES))
-    while not fleet.state.totals[SLOW].promotions:
-        fleet.run_round()
-    fleet.apply(TakeOverBranch(SLOW, "it learns faster"))
-    earlier_items = set(fleet.state.work)
-    for _ in range(15):
-        fleet.run_round()
-    new_items = [item for name, item in fleet.state.work.items() if name not in earlier_items]
-    pairs = [[file.digest for file in item.spec.inputs] for item in new_items if item.spec.unique == f"rating/{GAME}"]
-    assert pairs
-    assert all(len(set(pair)) == len(pair) for pair in pairs)
+    fleet.apply(EndBranch(SLOW, "cancelled", "a mistake"))
+    fleet.run_policies(names=["branches"])
+    assert not fleet.state.branches[SLOW].is_comparison_due
+    assert (fleet.state.plans, fleet.refused) == ({}, [])
 
 
 @pytest.mark.system

@@ -53,7 +53,6 @@ def check(found: EloComparisonResult) -> None:
     better, worse = found.low > 0, found.high < 0
     assert found.verdict == ("better" if better else "worse" if worse else "undecided")
     assert found.low <= found.difference <= found.high
-    assert found.settles == "" or found.verdict == "undecided"
 
 
 @given(elos, st.floats(0, 500))

@@ -21,6 +21,7 @@ def list_leftovers(world: World) -> Iterator[str]:
     yield from (f"the machine {name}" for name, machine in world.machines.items() if machine.is_rented)
     yield from (f"the inventory entry {name}" for name, machine in state.machines().items() if machine.rented)
     yield from (f"the test {name}" for name, plan in state.plans.items() if plan.status is PlanStatus.RUNNING)
+    yield from (f"the comparison of {name}" for name, branch in state.branches.items() if branch.is_comparison_due)
     yield from (
         f"the gating match {name}" for name, test in state.gauntlets.items() if test.status is GauntletStatus.RUNNING
     )
