@@ -104,11 +104,11 @@ class StorageStatus(Struct, frozen=True):
 
 
 class Curve(Struct, frozen=True):
-    """The values of one loss metric over a series of training steps."""
+    """The values of one loss or other scalar over a series of training steps."""
 
     #: The training step of each value.
     steps: list[int]
-    #: Seconds since the training job's first loss report.
+    #: Seconds since the training job's first report.
     seconds: list[int]
-    #: Loss values. A value that was not finite is null.
+    #: A value that was not finite is null.
     values: list[float | None]

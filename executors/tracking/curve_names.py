@@ -1,12 +1,16 @@
-"""Names of loss curves, and the data split (training, validation or test) that a name refers to."""
+"""Names of curves, their priority, and the data split (training, validation or test) that a name refers to."""
 
 from __future__ import annotations
 
 import re
+import zlib
+from functools import lru_cache
 from pathlib import PurePosixPath
 
 #: The maximum length of a curve name.
-MAX_NAME_CHARS = 64
+MAX_NAME_CHARS = 100
+#: The maximum number of curves of a training job. `rank_curve` decides which are kept.
+MAX_CURVES = 64
 #: A regular expression for the words that identify a data split.
 SPLIT_WORDS = r"train(?:ing)?|val(?:id(?:ation|ating|ate)?)?|eval(?:uation|uating)?|test(?:ing)?"
 TRAIN = "train"
@@ -21,13 +25,25 @@ _NO_LOSS = re.compile(
 )
 
 
+@lru_cache(maxsize=4096)
 def normalize_curve_name(text: str) -> str:
     """Normalize a name for use as a curve name, such as `Train Loss` to `train_loss`."""
-    return re.sub(r"[\s()\[\]-]+", "_", text.strip(" ./-()[]").lower())[:MAX_NAME_CHARS]
+    name = re.sub(r"[\s()\[\]-]+", "_", text.strip(" ./-()[]").lower())
+    name = "".join(filter(str.isprintable, name))
+    if len(name) <= MAX_NAME_CHARS:
+        return name
+    # The checksum keeps long names distinct, and the end of a name usually says what is measured.
+    return f"{name[:45]}~{zlib.crc32(name.encode()):08x}~{name[-45:]}"
 
 
+@lru_cache(maxsize=4096)
 def is_loss_name(name: str) -> bool:
     return "loss" in name.lower() and _NO_LOSS.search(name) is None
+
+
+def rank_curve(name: str) -> tuple[bool, bool, int, str]:
+    """Return a sort key that puts losses first. Names with a digit come last, because they are usually per layer."""
+    return not is_loss_name(name), any(map(str.isdigit, name)), len(name), name
 
 
 def detect_train_val_split(text: str) -> str:
@@ -36,6 +52,7 @@ def detect_train_val_split(text: str) -> str:
     return splits.pop() if len(splits) == 1 else ""
 
 
+@lru_cache(maxsize=256)
 def detect_data_split_from_path(path: str) -> str:
     """Return the split that a metrics file's path identifies, as in metrics_val.json or logs/validation/."""
     file = PurePosixPath(path)
@@ -48,14 +65,11 @@ def detect_data_split_from_path(path: str) -> str:
 
 def add_data_split_prefix(name: str, split: str) -> str:
     """Prefix a curve name with a split, unless the name has its own. Training losses need no prefix."""
-    return f"{split}_{name}"[:MAX_NAME_CHARS] if split not in ("", TRAIN) and not detect_train_val_split(name) else name
+    is_needed = split not in ("", TRAIN) and not detect_train_val_split(name)
+    return normalize_curve_name(f"{split}_{name}") if is_needed else name
 
 
-def strip_train_val_label(name: str) -> str:
-    """Return a curve name without its split, such as `loss` for `Loss/train` and for `val_loss`."""
-    return re.sub(r"[_./]+", "_", _SPLIT_WORD.sub("", name)).strip("_")
-
-
+@lru_cache(maxsize=4096)
 def build_canonical_curve_key(name: str) -> str:
-    """Return a key that is equal for all spellings of a curve. A loss without a split counts as a training loss."""
-    return f"{detect_train_val_split(name) or TRAIN}:{strip_train_val_label(name)}"
+    """Return a key that is equal for all spellings of a curve. A name without a split belongs to the training split."""
+    return f"{detect_train_val_split(name) or TRAIN}:{re.sub(r'[_./]+', '_', _SPLIT_WORD.sub('', name)).strip('_')}"

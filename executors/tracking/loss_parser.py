@@ -1,4 +1,4 @@
-"""Extracts loss values from a training job's printed lines and from the rows of its metrics files. No I/O.
+"""Extracts the losses from a training job's printed lines, and all scalars from the rows of its files. No I/O.
 
 A line such as `Epoch [3/20], Train Loss: 0.71, Val Loss: 0.80` yields `train_loss` and `val_loss` at step 3. A number
 is a loss only if the program calls it one: its name contains "loss" and is not a setting such as `loss_weight`, or it
@@ -31,7 +31,8 @@ MAX_DEPTH = 4
 #: The names of columns whose value identifies the data split of a row.
 SPLIT_COLUMNS = ("split", "phase", "mode", "stage", "set", "subset", "dataset", "type")
 
-_WORDS = f"{SPLIT_WORDS}|policy|value|total|avg|average|mean|actor|critic|entropy|aux|constant"
+#: A word that is part of the name after it, unlike a value, a unit of time, a counter, a log level or "the".
+_NAME_WORD = r"(?<!=)(?!(?:nan|inf|[mu]?s|sec|(?:step|iter|epoch)s?\d*|debug|info|warning|the)\b)[^\W\d_]\w*+[ -]"
 #: A number ends with a digit, so that it excludes following punctuation. The atomic group prevents a partial match.
 _NUMBER = (
     r"(?P<value>(?>[-+]?(?:\d(?:[\d.,_']*\d)?|[.,]\d+)(?:\.?[eE][-+]?\d+)?)|[-+]?(?:nan|inf(?:inity)?)\b)(?![\w%])"
@@ -39,8 +40,8 @@ _NUMBER = (
 #: The separator between a name and its value, such as `=`, `: `, `': '` or `': tensor(`.
 _SEPARATOR = r"""["'\])]{0,2}\s*(?:[:=]|is\b)?\s*(?:[\w.]+\(|["'])?"""
 _LOSS = re.compile(
-    rf"(?<![\w./-])(?P<name>(?:(?:{_WORDS})[ -]){{0,3}}[\w./]*loss(?![a-z])[\w./]*(?: ?[(\[](?:{SPLIT_WORDS})[)\]])?)"
-    rf"{_SEPARATOR}{_NUMBER}",
+    rf"(?<![\w./-])(?P<name>(?:{_NAME_WORD})*[\w./]*loss(?![a-z])[\w./]*(?: ?[(\[](?:{SPLIT_WORDS})[)\]])?)"
+    rf"{_SEPARATOR}{_NUMBER}(?!\.[a-z])",
     re.IGNORECASE,
 )
 #: One entry of a list of parts. The list ends at the first other word, because any metric may follow it.
@@ -81,9 +82,9 @@ _RUN_SUMMARY = "train_runtime"
 
 
 class LossReport(NamedTuple):
-    """The loss values and progress counters reported in one line or row."""
+    """The values and progress counters reported in one line or row."""
 
-    losses: dict[str, float]
+    values: dict[str, float]
     counters: dict[str, int]
     #: The losses whose names the program did not print, and which are derived from their positions in the line.
     guessed_names: frozenset[str] = frozenset()
@@ -219,78 +220,84 @@ def _is_count_of_lost_games(name: str, value: float, match_results: Mapping[str,
 
 def _parse_step_and_epoch_counters(line: str, first_loss_at: int) -> dict[str, int]:
     matches = list(_COUNTER.finditer(line))
-    counters = _extract_progress_counters((match["name"], match["value"].rstrip(",.'")) for match in matches)
+    counters = _pop_progress_counters({match["name"].lower(): match["value"].rstrip(",.'") for match in matches[::-1]})
     if counters.keys() == {"epoch"} and (position := _POSITION.search(line, matches[0].end(), first_loss_at)):
-        counters |= _extract_progress_counters([("batch", position["value"])])
+        counters |= _pop_progress_counters({"batch": position["value"]})
     return counters
 
 
-def parse_losses_from_row(row: Mapping[str, Any], split: str = "") -> LossReport | None:
-    """Extract the losses from a JSON Lines object or a table row, or return None if it has none.
+def parse_scalars_from_row(row: Mapping[str, Any], split: str = "") -> LossReport | None:
+    """Extract all numbers from a JSON Lines object or a table row. Return None if it has no loss and no step counter.
 
     The forms `{"tag": "loss/policy", "value": 0.3}` and `{"losses": {"policy": 0.3}}` are also supported. `split`
-    applies to losses for which neither the name nor a column such as `phase` identifies a data split.
+    applies to values for which neither the name nor a column such as `phase` identifies a data split.
     """
-    leaves = {name.strip().lower(): value for name, value in _flatten_nested_values(row)}
-    if _RUN_SUMMARY in leaves and leaves[_RUN_SUMMARY] != "":
+    leaves = dict(_flatten_nested_values(row))
+    if leaves.get(_RUN_SUMMARY, "") != "":
         return None
     tag = next((leaves[key] for key in ("tag", "metric", "name") if isinstance(leaves.get(key), str)), None)
-    if tag and "value" in leaves:
-        leaves[tag] = leaves.pop("value")
     split = next(
         filter(None, (detect_train_val_split(str(leaves[key])) for key in SPLIT_COLUMNS if key in leaves)), split
     )
-    match_results = {
-        key: count
-        for key in ("win", "wins", "draw", "draws")
-        if (count := parse_loss_value(leaves.get(key))) is not None
-    }
-    losses = {
-        add_data_split_prefix(normalize_curve_name(name), split): value
+    counters = _pop_progress_counters(leaves)
+    if tag and "value" in leaves:
+        leaves[normalize_curve_name(tag)] = leaves.pop("value")
+    scalars = {
+        name: value
         for name, raw_value in leaves.items()
-        if is_loss_name(name)
-        and (value := parse_loss_value(raw_value)) is not None
-        and not _is_count_of_lost_games(name, value, match_results)
+        # The `counts` of a progress line are not metrics, and a column without a name is the index of a data frame.
+        if name and not name.startswith("counts/") and (value := parse_loss_value(raw_value)) is not None
     }
-    return LossReport(losses, _extract_progress_counters(leaves.items())) if losses else None
+    match_results = {name: scalars[name] for name in ("win", "wins", "draw", "draws") if name in scalars}
+    if "loss" in scalars and _is_count_of_lost_games("loss", scalars["loss"], match_results):
+        scalars["losses"] = scalars.pop("loss")
+    if not scalars or not (counters or any(map(is_loss_name, scalars))):
+        return None
+    return LossReport({add_data_split_prefix(name, split): value for name, value in scalars.items()}, counters)
 
 
-def _flatten_nested_values(
-    row: Mapping[str, Any], parent_name: str = "", split: str = "", depth: int = MAX_DEPTH
-) -> Iterator[tuple[str, Any]]:
-    """Yield the name and value of each leaf in nested objects.
-
-    Leaves under `losses` get the suffix `_loss`, and losses under a key such as `val` get that split as a prefix.
-    """
-    for name, value in row.items():
-        if isinstance(value, Mapping):
-            holds_settings = mentions_loss(name) and not is_loss_name(name.lower().replace("losses", "loss"))
-            if depth and not holds_settings and name != "total":  # In a progress line, `total` holds target values.
-                yield from _flatten_nested_values(value, name, detect_train_val_split(name) or split, depth - 1)
-        elif isinstance(name, str):
-            leaf = f"{name}_loss" if _LOSS_WORD.match(parent_name) and not _LOSS_WORD.search(name) else name
-            yield add_data_split_prefix(leaf, split) if _LOSS_WORD.search(leaf) else leaf, value
+def _flatten_nested_values(row: Mapping[str, Any], depth: int = MAX_DEPTH) -> Iterator[tuple[str, Any]]:
+    """Yield the curve name and value of each leaf in nested objects."""
+    for key, value in row.items():
+        name = normalize_curve_name(key)
+        if not isinstance(value, Mapping):
+            yield name, value
+        elif depth and name != "total":  # In a progress line, `total` holds target values.
+            for inner_name, leaf in _flatten_nested_values(value, depth - 1):
+                yield _join_nested_names(name, inner_name), leaf
 
 
-def _extract_progress_counters(pairs: Iterable[tuple[str, Any]]) -> dict[str, int]:
+def _join_nested_names(outer_name: str, inner_name: str) -> str:
+    if outer_name in ("loss", "losses"):
+        return inner_name if "loss" in inner_name else f"{inner_name}_loss"
+    if outer_name == "metrics" or re.fullmatch(SPLIT_WORDS, outer_name):
+        return add_data_split_prefix(inner_name, detect_train_val_split(outer_name))
+    return normalize_curve_name(f"{outer_name}/{inner_name}")
+
+
+def _pop_progress_counters(columns: dict[str, Any]) -> dict[str, int]:
+    """Remove the counters from a row and return them. The shortest name counts: `step` rather than `accuracy_step`."""
     counters: dict[str, int] = {}
+    matches = filter(None, map(_COUNTER_COLUMN.fullmatch, columns))
     # KataGo's validation rows have both `nsamp`, the size of the validation set, and `nsamp_train`.
-    for name, text in sorted(pairs, key=lambda pair: not pair[0].endswith("_train")):
-        match = _COUNTER_COLUMN.fullmatch(name.lower())
-        if match and not _NO_COUNTER_COLUMN.search(match[0]) and (count := numbers.parse_count(str(text))) is not None:
-            counters.setdefault(next(counter for counter in COUNTERS if counter.startswith(match[1])), count)
+    for match in sorted(matches, key=lambda match: (not match[0].endswith("_train"), len(match[0]))):
+        counter = next(counter for counter in COUNTERS if counter.startswith(match[1]))
+        count = None if _NO_COUNTER_COLUMN.search(match[0]) else numbers.parse_count(str(columns[match[0]]))
+        if count is not None and counter not in counters:
+            counters[counter] = count
+            del columns[match[0]]
     return counters
 
 
 def parse_loss_value(value: object) -> float | None:
-    """Convert a reported loss to a float, or return None if it is not a number."""
+    """Convert a reported value to a float, or return None if it is not a number."""
     if isinstance(value, bool) or not isinstance(value, int | float | str):
         return None
     try:
         if not isinstance(value, str):
             return float(value)
         parsed = numbers.parse_number(value)
-        if parsed is None or parsed.unit == "%":
+        if parsed is None:
             return None
         # A loss of 1,234 more likely has a decimal comma than a thousands separator.
         return float(parsed.alternative or parsed.exact_value)

@@ -1,4 +1,4 @@
-"""Reads the loss curves that this node has recorded for training jobs."""
+"""Reads the curves that this node has recorded for training jobs."""
 
 from __future__ import annotations
 
@@ -10,15 +10,15 @@ from threading import Lock
 from msgspec import Struct
 
 from executors.tracking import tensorboard
-from executors.tracking.curve_names import strip_train_val_label
+from executors.tracking.curve_names import MAX_CURVES, rank_curve
 from executors.tracking.recorder import FOLDER, get_run_directory
 from executors.tracking.tensorboard import ScalarPoint
 from executors.types import Curve
 
-#: The maximum number of loss curves returned. Total losses are preferred, then curves with more points.
-MAX_CURVES = 8
 #: The number of values per curve in a stored file, which is the most that a client can request.
 MAX_STORED_POINTS = 2000
+#: Only the curves of the highest priority are stored in such detail, because each request decodes the whole file.
+DETAILED_CURVES, MAX_COARSE_POINTS = 8, 300
 #: The number of event files whose points are cached, so that only newly appended data has to be read.
 MAX_CACHED_FILES = 16
 
@@ -50,7 +50,7 @@ class LossFileReader:
         with self._lock:
             for path in sorted(files, key=lambda path: path.name):
                 if points := self._read_event_file(path):
-                    first_step = min(point.step for point in points)
+                    first_step = min((point.step for point in points if point.values), default=math.inf)
                     merged = [point for point in merged if point.step < first_step] + points
         return merged
 
@@ -72,30 +72,36 @@ class LossFileReader:
 
 
 def build_loss_curves(points: Sequence[ScalarPoint], max_points: int) -> dict[str, Curve]:
-    """Group points into one curve per loss, each evenly downsampled to at most the given number of values."""
-    samples = _sample_each_loss(points, max_points)
+    """Group points into one curve per name, each evenly downsampled to at most the given number of values."""
+    samples = _sample_each_curve(points, max_points)
     return {name: _build_loss_curve(name, sample, points[0].at_s) for name, sample in samples.items()}
 
 
 def encode_loss_file(points: Sequence[ScalarPoint], now_s: float) -> bytes:
     """Return an event file with only the values that a client can request."""
     values_by_point: dict[int, dict[str, float]] = {}
-    for name, sample in _sample_each_loss(points, MAX_STORED_POINTS).items():
+    for name, sample in _sample_each_curve(points, MAX_STORED_POINTS).items():
         for point in sample:
             values_by_point.setdefault(id(point), {})[name] = point.values[name]
-    kept_points = (point._replace(values=values) for point in points if (values := values_by_point.get(id(point))))
+    kept_points = [point._replace(values=values) for point in points if (values := values_by_point.get(id(point)))]
+    if omitted := find_omitted_description(points):
+        kept_points.append(ScalarPoint(0, now_s, {}, omitted))
     return tensorboard.encode_file_header(now_s) + tensorboard.encode_points(kept_points)
 
 
-def _sample_each_loss(points: Sequence[ScalarPoint], max_points: int) -> dict[str, list[ScalarPoint]]:
+def find_omitted_description(points: Sequence[ScalarPoint]) -> str:
+    """Return the description of the curves and files that a recording has omitted, or "" if it is complete."""
+    return next((point.omitted for point in reversed(points) if point.omitted), "")
+
+
+def _sample_each_curve(points: Sequence[ScalarPoint], max_points: int) -> dict[str, list[ScalarPoint]]:
     by_name: dict[str, list[ScalarPoint]] = {}
     for point in points:
         for name in point.values:
             by_name.setdefault(name, []).append(point)
-    shown = sorted(
-        by_name, key=lambda name: (strip_train_val_label(name) not in ("loss", "total_loss"), -len(by_name[name]))
-    )
-    return {name: downsample_loss_points(by_name[name], max_points) for name in sorted(shown[:MAX_CURVES])}
+    names = sorted(by_name, key=rank_curve)[:MAX_CURVES]
+    limits = dict.fromkeys(names[DETAILED_CURVES:], min(max_points, MAX_COARSE_POINTS))
+    return {name: downsample_loss_points(by_name[name], limits.get(name, max_points)) for name in sorted(names)}
 
 
 def downsample_loss_points(points: Sequence[ScalarPoint], max_points: int) -> list[ScalarPoint]:

@@ -11,9 +11,16 @@ from collections.abc import Iterator
 from itertools import islice
 from pathlib import Path
 
+from executors.tracking.curve_names import (
+    add_data_split_prefix,
+    detect_data_split_from_path,
+    normalize_curve_name,
+    rank_curve,
+)
+
 PROGRESS = "progress.jsonl"
-#: The maximum number of metrics files read per job.
-MAX_FILES = 16
+#: The maximum number of metrics files read per job. PyTorch's `add_scalars` writes one file for each curve.
+MAX_FILES = 80
 #: The maximum number of directory entries examined in each of the searched directories, including subdirectories.
 MAX_ENTRIES = 2_000
 #: The number of bytes that identify the earlier contents of a file.
@@ -33,7 +40,7 @@ def is_csv_or_tsv_file(path: str) -> bool:
     return path.endswith((".csv", ".tsv"))
 
 
-def find_metrics_files(job_dir: Path, limit: int | None = MAX_FILES) -> list[str]:
+def find_metrics_files(job_dir: Path) -> list[str]:
     """Return the relative paths of the metrics files that the job's program has written, likeliest names first.
 
     Before the program starts, return the metrics files that it will find.
@@ -57,7 +64,24 @@ def find_metrics_files(job_dir: Path, limit: int | None = MAX_FILES) -> list[str
             is_new = path.startswith("out/") or entry.stat().st_mtime_ns > started_ns
             if is_new and path not in (PROGRESS, "losses.json") and entry.is_file(follow_symlinks=False):
                 paths.append(path)
-    return sorted(paths, key=lambda path: (not _METRICS_NAME.search(Path(path).name), path))[:limit]
+    return sorted(paths, key=_rank_metrics_file)
+
+
+def _rank_metrics_file(path: str) -> tuple[bool, int, tuple[bool, bool, int, str], str]:
+    directory, name = os.path.split(path)
+    return not _METRICS_NAME.search(name), path.count("/"), rank_curve(directory), name
+
+
+def name_event_curve(job_dir: Path, source: str, tag: str) -> str:
+    """Return the curve name for a tag of an event file.
+
+    PyTorch's `add_scalars("loss", {"policy": 0.3})` writes the tag `loss` to the subdirectory `loss_policy` of the
+    writer's directory. That curve is named `loss/policy`.
+    """
+    writer_directory, _, key = os.path.dirname(source).rpartition(f"/{tag.replace('/', '_')}_")
+    if writer_directory and any((job_dir / writer_directory).glob("*tfevents*")):
+        tag = f"{tag}/{key}"
+    return add_data_split_prefix(normalize_curve_name(tag), detect_data_split_from_path(source))
 
 
 def checksum_bytes_before_offset(path: Path, offset: int) -> int:

@@ -1,4 +1,4 @@
-"""Reads and writes TensorBoard event files that contain a program's losses by step.
+"""Reads and writes TensorBoard event files that contain a program's scalars by step.
 
 A file is a sequence of records, each consisting of a length, a checksum of the length, the data, and a checksum of the
 data. The data is a TensorFlow `Event` protocol buffer, of which only the fields for scalar values are supported.
@@ -39,8 +39,9 @@ _LENGTH = re.compile(rb"(?=(..\0\0\0\0\0\0))", re.DOTALL)
 #: Matches the field headers of a summary, its first value and that value's tag, and captures the length of the tag.
 _FIRST_TAG = re.compile(rb"\*[\x80-\xff]?.\n[\x80-\xff]?.\n(.)", re.DOTALL)
 _MASK = 0xA282EAD8
-#: Field numbers in the Event, Summary and Summary.Value messages.
-_AT, _STEP, _VERSION, _SUMMARY = 1, 2, 3, 5
+#: Field numbers in the Event, LogMessage, Summary and Summary.Value messages.
+_AT, _STEP, _VERSION, _SUMMARY, _LOG = 1, 2, 3, 5, 6
+_MESSAGE = 2
 _VALUE = 1
 _TAG, _NUMBER, _TENSOR = 1, 2, 8
 #: Field numbers in the TensorProto message, in which TensorFlow 2 stores scalars.
@@ -55,6 +56,8 @@ class ScalarPoint(NamedTuple):
     step: int
     at_s: float
     values: Mapping[str, float]
+    #: In a point without values, a description of everything that the recording has omitted so far.
+    omitted: str = ""
 
 
 def encode_points(points: Iterable[ScalarPoint]) -> bytes:
@@ -77,13 +80,14 @@ def decode_points(data: bytes) -> tuple[list[ScalarPoint], int]:
     return points, end
 
 
-def read_loss_records(file: BinaryIO, max_records: int) -> list[bytes]:
-    """Read the records that mention a loss from a trainer's event file, starting at the current position.
+def read_records_by_tag(file: BinaryIO, max_records: int) -> dict[bytes, list[bytes]]:
+    """Read records from the current position of a trainer's event file, grouped by the tag of their first value.
 
     The file is left at the first unread record. Large records, such as images, are skipped without reading them. The
     records are neither verified nor decoded, which takes far longer; pass a sample of them to `decode_points`.
     """
-    records, offset, size = [], file.tell(), os.fstat(file.fileno()).st_size
+    records: dict[bytes, list[bytes]] = {}
+    offset, size = file.tell(), os.fstat(file.fileno()).st_size
     for _ in range(max_records):
         head = file.read(_HEAD.size)
         if len(head) < _HEAD.size:
@@ -92,17 +96,13 @@ def read_loss_records(file: BinaryIO, max_records: int) -> list[bytes]:
         end = offset + _HEAD.size + length + _CHECK.size
         if end > size:
             break
-        if length <= MAX_RECORD_BYTES and b"loss" in (data := file.read(length + _CHECK.size)).lower():
-            records.append(head + data)
-        offset = file.seek(end)
+        if length > MAX_RECORD_BYTES:
+            file.seek(end)
+        elif match := _FIRST_TAG.search(data := file.read(length + _CHECK.size)):
+            records.setdefault(data[match.end() : match.end() + match[1][0]], []).append(head + data)
+        offset = end
     file.seek(offset)
     return records
-
-
-def extract_first_summary_tag(record: bytes) -> bytes:
-    """Return the tag of a record's first value without decoding the record, or b"" if it is not recognized."""
-    match = _FIRST_TAG.search(record, _HEAD.size)
-    return record[match.end() : match.end() + match[1][0]] if match else b""
 
 
 def repair_event_file(path: Path) -> bool:
@@ -185,6 +185,9 @@ def _encode_version_event(at_s: float) -> bytes:
 
 
 def _encode_point_event(point: ScalarPoint) -> bytes:
+    at = encode_field(_AT, DOUBLE, struct.pack("<d", point.at_s))
+    if point.omitted:
+        return at + encode_bytes_field(_LOG, encode_bytes_field(_MESSAGE, point.omitted.encode()))
     values = b"".join(
         encode_bytes_field(
             _VALUE,
@@ -194,7 +197,7 @@ def _encode_point_event(point: ScalarPoint) -> bytes:
         for name, value in point.values.items()
     )
     step = encode_field(_STEP, VARINT, encode_varint(point.step))
-    return encode_field(_AT, DOUBLE, struct.pack("<d", point.at_s)) + step + encode_bytes_field(_SUMMARY, values)
+    return at + step + encode_bytes_field(_SUMMARY, values)
 
 
 def _convert_float32_overflow_to_inf(value: float) -> float:
@@ -203,7 +206,7 @@ def _convert_float32_overflow_to_inf(value: float) -> float:
 
 
 def _decode_point(event: bytes) -> ScalarPoint | None:
-    """Decode an event into a point, or return None if it has no scalar values."""
+    """Decode an event into a point, or return None if it has no scalar values and no message."""
     try:
         fields = dict(iter_fields(event))
         values = {}
@@ -215,9 +218,10 @@ def _decode_point(event: bytes) -> ScalarPoint | None:
                 values[parts[_TAG].decode()] = scalar
         at_s = struct.unpack("<d", fields[_AT])[0] if _AT in fields else 0.0
         step = int.from_bytes(fields.get(_STEP, b""), "little")
+        omitted = dict(iter_fields(fields[_LOG])).get(_MESSAGE, b"").decode() if _LOG in fields else ""
     except ValueError, IndexError, struct.error:
         return None  # The event was written by another program or release.
-    return ScalarPoint(step, at_s, values) if values else None
+    return ScalarPoint(step, at_s, values, omitted) if values or omitted else None
 
 
 def _decode_scalar_tensor(tensor: bytes) -> float | None:

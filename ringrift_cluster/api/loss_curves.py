@@ -8,7 +8,8 @@ from urllib.parse import urlencode
 from fastapi import Response
 
 from executors.tracking import tensorboard
-from executors.tracking.reader import build_loss_curves
+from executors.tracking.curve_names import is_loss_name
+from executors.tracking.reader import build_loss_curves, find_omitted_description
 from executors.tracking.recorder import derive_training_run_name
 from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.api.context import NodeFileServices
@@ -37,7 +38,7 @@ async def serve_loss_curves(call: RequestContext, job_id: str, max_points: int) 
     files, is_relayed = call.services.files, RELAYED_CALLER in call.scope
     is_recorded_here = sources.recording_node == call.services.replica.status().node_id
     report = await asyncio.to_thread(_read_local_curves, files, sources, max_points, is_recorded_here=is_recorded_here)
-    if report.losses or (not sources.digest and (is_recorded_here or is_relayed)):
+    if report.curves or (not sources.digest and (is_recorded_here or is_relayed)):
         return report
     problem = sources.problem
     if is_relayed:
@@ -69,4 +70,7 @@ def _read_local_curves(
         points = files.losses.read_points(sources.config, sources.work)
     run = derive_training_run_name(sources.config, sources.work)
     started_ms = round(points[0].at_s * 1000) if points else 0
-    return JobLosses(sources.config, run, started_ms, build_loss_curves(points, max_points))
+    curves = build_loss_curves(points, max_points)
+    losses = {name: curve for name, curve in curves.items() if is_loss_name(name)}
+    scalars = {name: curve for name, curve in curves.items() if name not in losses}
+    return JobLosses(sources.config, run, started_ms, losses, scalars, find_omitted_description(points))

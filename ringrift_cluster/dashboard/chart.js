@@ -52,7 +52,7 @@ function visiblePoints(points, x, from, to, stepped) {
       pointByPixel.set(pixel, pointByPixel.get(pixel)?.gap ? { ...point, gap: true } : point);
     }
   }
-  return [...(precedingPoint ? [{ ...precedingPoint, x: from, mark: false, ringed: false, label: "" }] : []), ...pointByPixel.values()];
+  return [...(precedingPoint ? [{ ...precedingPoint, x: from, reportedX: precedingPoint.x, mark: false, ringed: false, label: "" }] : []), ...pointByPixel.values()];
 }
 
 /**
@@ -113,13 +113,12 @@ function spacedLabels(lines, x) {
   return labelled;
 }
 
+const nearestPoint = (points, xValue) => points.reduce((nearest, point) => (Math.abs(point.x - xValue) < Math.abs(nearest.x - xValue) ? point : nearest), points[0]);
+
 /** Return the point of a line at an x value: the preceding point for a stepped line, otherwise the nearest point. */
 function pointAt(line, xValue) {
-  if (xValue > line.until) return undefined;
-  const last = line.points.findLast((point) => point.x <= xValue);
-  if (line.stepped || !last) return last;
-  const next = line.points.find((point) => point.x > xValue);
-  return next && next.x - xValue < xValue - last.x ? next : last;
+  if (xValue > line.until || !(xValue >= line.points[0]?.x)) return undefined;
+  return line.stepped ? line.points.findLast((point) => point.x <= xValue) : nearestPoint(line.points, xValue);
 }
 
 /**
@@ -170,7 +169,13 @@ export function chart(lines, { label, from, to, width, height = 300, low, high, 
     for (const end of ["x1", "x2"]) line.setAttribute(end, x(xValue));
     line.setAttribute("visibility", "visible");
     const values = visibleLines.map((series) => [series, pointAt(series, xValue)]).filter(([, point]) => point);
-    text.textContent = `${xAxis.describe(xValue)}: ${values.map(([series, point]) => [series.name, point.tooltip ?? format(point.y)].filter(Boolean).join(" ")).join(", ") || "no data"}`;
+    const position = xAxis.describe(xValue);
+    const describeValue = ([series, point]) => {
+      // A line without a point at the cursor must not pass off its nearest value as the value there.
+      const ownPosition = series.stepped ? position : xAxis.describe(point.reportedX ?? point.x);
+      return [series.name, point.tooltip ?? String(format(point.y)), ownPosition !== position && `(${ownPosition})`].filter(Boolean).join(" ");
+    };
+    text.textContent = `${position}: ${values.map(describeValue).join(", ") || "no data"}`;
   };
   const hideValues = ({ currentTarget: target }) => {
     const [line, text] = cursorElements(target);
@@ -187,7 +192,9 @@ export function chart(lines, { label, from, to, width, height = 300, low, high, 
   const onPointerMove = (event) => {
     const box = event.currentTarget.getBoundingClientRect();
     const xValue = from + (((event.clientX - box.left) * (width / box.width) - left) / (right - left)) * (to - from);
-    showValuesAt(event.currentTarget, Math.min(Math.max(xValue, from), to));
+    // Only a stepped line has a value between its points.
+    const isContinuous = visibleLines.every((line) => line.stepped || !line.points.length);
+    showValuesAt(event.currentTarget, isContinuous ? Math.min(Math.max(xValue, from), to) : nearestPoint(allPoints, xValue).x);
   };
 
   return h("figure", { class: "chart" },

@@ -7,7 +7,7 @@ import { isGame, parentGame } from "./branch_groups.js";
 import { cardWidth } from "./cards.js";
 import { STEP_AXIS } from "./axes.js";
 import { chart, legendList, legendMarker } from "./chart.js";
-import { accumulateSteps, curvePoints, hasCurves, isBaselineMetric, pairMetrics, readRuns, smooth } from "./losses.js";
+import { accumulateSteps, allCurves, curvePoints, hasCurves, isBaselineMetric, pairMetrics, readRuns, smooth } from "./losses.js";
 import { store } from "./polling.js";
 import { join, pluralize } from "./text.js";
 import { chartWidth, configNames, filterBar, inputFilter, selectFilter } from "./widgets.js";
@@ -19,7 +19,9 @@ const MAX_LEGEND_ENTRIES = 18;
 
 const format = (value) => Number(value.toPrecision(3));
 const metricTitle = (name) => name.replaceAll("_", " ");
-const metricNames = (runs) => [...new Set(runs.flatMap((run) => Object.keys(run.response.losses)))].sort();
+/** Return the names of the curves in some responses, losses first. */
+const metricNames = (responses) => ["losses", "scalars"].flatMap((group) => [...new Set(responses.flatMap((response) => Object.keys(response[group] ?? {})))].sort());
+const omissionNote = (response) => response?.omitted && h("p", { class: "dim omitted" }, `${response.run}: ${response.omitted}`);
 
 /** Return the configs to compare. Default: the first config that has been trained, and its branches. */
 function selectedConfigs({ configs }) {
@@ -34,7 +36,7 @@ const withBranches = (game) => configNames().filter((name) => parentGame(name, s
 /** Return one line per run, each starting at its own first step. */
 const linesByRun = (histories, metric, weight) => histories.flatMap(({ config, runs }) => runs.filter(hasCurves).reverse().map((run) => ({
   name: histories.length > 1 ? `${config} ${run.response.run}` : run.response.run, href: `#job/${encodeURIComponent(run.job.job)}`,
-  segments: run.response.losses[metric] ? [curvePoints(run.response.losses[metric])] : [],
+  segments: [allCurves(run.response)[metric]].filter(Boolean).map((curve) => curvePoints(curve)),
 }))).map((line, kind) => toChartLine({ ...line, kind }, weight));
 
 /** Return one line per config, with its runs end to end. A branch starts where its parent was at that time. */
@@ -48,7 +50,7 @@ function linesByConfig(histories, metric, weight) {
   }
   return histories.map(({ config }, kind) => toChartLine({
     name: config, kind, href: `#config/${encodeURIComponent(config)}`,
-    segments: layouts.get(config).filter(({ run }) => run.response.losses[metric]).map(({ run, offset }) => curvePoints(run.response.losses[metric], offset).map((point) => ({ ...point, run: run.response.run }))),
+    segments: layouts.get(config).filter(({ run }) => allCurves(run.response)[metric]).map(({ run, offset }) => curvePoints(allCurves(run.response)[metric], offset).map((point) => ({ ...point, run: run.response.run }))),
   }, weight));
 }
 
@@ -86,17 +88,18 @@ function metricCharts(pairs, linesOf, { from = 0, to, log, height, minWidth }) {
   ];
 }
 
-/** Return the charts for a run's losses, without those that have too few values to form a curve. */
-function pairCurvesOfRun({ losses }) {
-  const maxPointCount = Math.max(...Object.values(losses).map(({ steps }) => steps.length));
-  return pairMetrics(Object.keys(losses).filter((name) => !isBaselineMetric(name)).sort()).filter(({ training }) => maxPointCount < 3 || losses[training].steps.length > 2);
+/** Return the charts for a run's curves, without those that have too few values to form a curve. */
+function pairCurvesOfRun(response) {
+  const curvesByName = allCurves(response);
+  const maxPointCount = Math.max(...Object.values(curvesByName).map(({ steps }) => steps.length));
+  return pairMetrics(metricNames([response]).filter((name) => !isBaselineMetric(name))).filter(({ training }) => maxPointCount < 3 || curvesByName[training].steps.length > 2);
 }
 
 /** Render the curves of one job, from a response of `GET /jobs/{job}/losses`. */
 export function jobCurves(response) {
   const pairs = pairCurvesOfRun(response);
-  return pairs.length > 0 && h("section", { key: "losses", id: "losses" }, h("h2", null, "Losses"),
-    metricCharts(pairs, (metric) => [toChartLine({ name: "", kind: 0, segments: [curvePoints(response.losses[metric])] }, 0)], { height: 190, minWidth: 290 }));
+  return pairs.length > 0 && h("section", { key: "losses", id: "losses" }, h("h2", null, "Training curves"), omissionNote(response),
+    metricCharts(pairs, (metric) => [toChartLine({ name: "", kind: 0, segments: [curvePoints(allCurves(response)[metric])] }, 0)], { height: 190, minWidth: 290 }));
 }
 
 /** Say how many runs are still loading or unavailable. */
@@ -105,16 +108,16 @@ function describeMissingRuns(runs) {
   return join([loadingCount && `Loading ${pluralize(loadingCount, "run")}…`, failedCount && `The curves of ${pluralize(failedCount, "run")} are unavailable, because they have expired or no reachable node has them.`]);
 }
 
-/** Render the curves of a config's latest runs. */
+/** Render the losses of a config's latest runs. The other scalars are in the Curves view, because there can be many. */
 export function lossCurves(history) {
   const runs = history.runs.filter(hasCurves);
   if (!runs.length) return null;
   const { response: latest, isRunning } = runs.at(-1);
-  const pairs = pairCurvesOfRun(latest);
+  const pairs = pairCurvesOfRun({ losses: latest.losses });
   if (!pairs.length) return null;
   const compareAddress = withParams("#curves", { configs: [...new Set([history.config, ...withBranches(parentGame(history.config, store.status.branches))])].join(",") });
   return h("section", { key: "losses", id: "losses" },
-    h("h2", null, `Losses of ${latest.run}${isRunning ? " (running)" : ""}`, h("small", null, h("a", { href: compareAddress }, "Compare runs and branches"))),
+    h("h2", null, `Losses of ${latest.run}${isRunning ? " (running)" : ""}`, h("small", null, h("a", { href: compareAddress }, "All curves, runs and branches"))),
     metricCharts(pairs, (metric) => linesByRun([history], metric, 0), { height: 190, minWidth: 290 }));
 }
 
@@ -140,7 +143,7 @@ export const curves = {
   load: (_, params) => readRuns(selectedConfigs(params), Math.min(Math.max(Math.floor(Number(params.runs)) || Number(RUN_LIMITS[0]), 1), 100)),
   draw(_, histories, params) {
     const runs = histories.flatMap((history) => history.runs);
-    const allPairs = pairMetrics(metricNames(runs.filter(hasCurves)));
+    const allPairs = pairMetrics(metricNames(runs.filter(hasCurves).map((run) => run.response)));
     const pairs = selectPairs(allPairs, params.metric);
     const weight = Math.min(Math.max(Number(params.smoothing) || 0, 0), 0.999);
     const isCumulative = params.x !== "step";
@@ -155,6 +158,7 @@ export const curves = {
         selectFilter("Scale", "scale", params, [["", "linear"], ["log", "logarithmic"]]),
         ["from", "to"].map((name) => inputFilter(name === "from" ? "From step" : "To step", name, params, { type: "number", min: 0, maxlength: null }))),
       h("p", { class: "dim", role: "status" }, join([missingRuns, isCumulative && histories.some((history) => history.hasEarlierRuns) && "Steps are counted from the first run that is shown.", params.scale === "log" && "Values that are not positive are omitted."])),
+      omissionNote(runs.findLast((run) => run.response?.omitted)?.response),
       allPairs.length > 0
         ? h("section", null, h("h2", null, isCumulative ? "One line per config" : "One line per run"),
           metricCharts(pairs, (metric) => (isCumulative ? linesByConfig : linesByRun)(histories, metric, weight),

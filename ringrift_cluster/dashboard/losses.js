@@ -94,7 +94,10 @@ export function pairMetrics(names) {
 /** Return whether a metric is the loss of a constant prediction, which the built-in trainer reports for comparison. */
 export const isBaselineMetric = (name) => name.startsWith("constant_");
 
-export const hasCurves = (run) => Object.keys(run.response?.losses ?? {}).length > 0;
+/** Return the curves in a response by name: the losses, followed by the other scalars. */
+export const allCurves = (response) => ({ ...response?.losses, ...response?.scalars });
+
+export const hasCurves = (run) => Object.keys(allCurves(run.response)).length > 0;
 
 /** Return a curve's points. There is a gap at a missing value, and between runs unless each has a single value. */
 export const curvePoints = ({ steps, values }, offset = 0) =>
@@ -116,7 +119,7 @@ export function smooth(points, weight) {
 export function accumulateSteps(runs, start) {
   let [offset, end, previousLastStep] = [start, start, -1];
   return runs.map((run) => {
-    const curves = Object.values(run.response.losses);
+    const curves = Object.values(allCurves(run.response));
     const [firstStep, lastStep] = [Math.min(...curves.map(({ steps }) => steps[0])), Math.max(...curves.map(({ steps }) => steps.at(-1)))];
     if (firstStep < previousLastStep || firstStep === lastStep) offset = end;
     [end, previousLastStep] = [offset + lastStep, lastStep];

@@ -67,7 +67,7 @@ class LossQuery(Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class JobLosses(Struct, frozen=True):
-    """The loss curves that a training job has reported so far, by name. `run` is its display name, such as g12."""
+    """The curves that a training job has reported so far, by name. `run` is its display name, such as g12."""
 
     config: str
     #: The display name of the training run, such as `g12`.
@@ -75,3 +75,12 @@ class JobLosses(Struct, frozen=True):
     #: The time of the first report, on the clock of the job's node.
     began_at_ms: int
     losses: dict[str, Curve]
+    #: The curves that are not losses, such as an accuracy or the learning rate.
+    scalars: dict[str, Curve] = {}
+    #: A description of the curves and files that exceeded the limits. Empty if there are none.
+    omitted: str = ""
+
+    @property
+    def curves(self) -> dict[str, Curve]:
+        """The losses, followed by the other scalars."""
+        return self.losses | self.scalars

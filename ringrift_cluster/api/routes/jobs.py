@@ -113,7 +113,7 @@ async def _fetch_remote_log(call: RequestContext, job_id: str, query: JobLogQuer
 
 @router.get("/jobs/{job_id:any}/losses", dependencies=[READ], responses=declare_error_codes("unreachable"))
 async def get_loss_curves(call: RequestContext, job_id: str, query: LossQuery) -> JobLosses | Response:
-    """Get the loss curves of a running or finished training job.
+    """Get the losses and other scalars of a running or finished training job.
 
     Any node can serve this request. The curves of an ended job come from a replicated file, and those of a running job
     from its node. Losses from earlier attempts on that node are included. The ID of a work item selects its newest

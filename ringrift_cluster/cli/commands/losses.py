@@ -51,7 +51,7 @@ class _TrainingJob(NamedTuple):
 
 
 class TrainingLosses(msgspec.Struct, frozen=True):
-    """A training run with the first and last value of each loss. `file` is the exported TensorBoard file, if any."""
+    """A training run with the first and last value of each curve. `file` is the exported TensorBoard file, if any."""
 
     run: str
     node: str
@@ -60,6 +60,8 @@ class TrainingLosses(msgspec.Struct, frozen=True):
     losses: dict[str, tuple[float | None, float | None]] = {}
     file: str = ""
     problem: str = ""
+    scalars: dict[str, tuple[float | None, float | None]] = {}
+    omitted: str = ""
 
 
 def show_training_losses(
@@ -67,10 +69,10 @@ def show_training_losses(
     config: OptionalConfig = "",
     last: Annotated[int, Option(help="Number of training runs to show, newest first.", min=1, max=200)] = 10,
     tensorboard: Annotated[
-        Path | None, Option(help="Export the losses to this directory, for `tensorboard --logdir DIRECTORY`.")
+        Path | None, Option(help="Export all curves to this directory, for `tensorboard --logdir DIRECTORY`.")
     ] = None,
     as_csv: Annotated[
-        bool, Option("--csv", help="Print the loss curves as CSV, one row per point.", excludes="--json --tensorboard")
+        bool, Option("--csv", help="Print all curves as CSV, one row per point.", excludes="--json --tensorboard")
     ] = False,
     out: Annotated[
         str,
@@ -80,7 +82,10 @@ def show_training_losses(
         ),
     ] = "",
 ) -> None:
-    """Show the first and last losses of each training run. Runs in progress are included."""
+    """Show the first and last losses of each training run, and the other scalars of the newest.
+
+    Runs in progress are included.
+    """
     config = choose_config(call.client, config)
     jobs = _fetch_latest_training_jobs(call.client, config, last)
     if not jobs:
@@ -107,7 +112,9 @@ def _export_losses_as_csv(call: CliContext, config: str, jobs: list[_TrainingJob
             print_notice(f"the losses of {job.job} are omitted: {report}")
             errors.append(report)
             continue
-        for name, curve in report.losses.items():
+        if report.omitted:
+            print_notice(f"{report.run}: {report.omitted}")
+        for name, curve in report.curves.items():
             for step, seconds, value in zip(curve.steps, curve.seconds, curve.values, strict=True):
                 rows.append([report.run, job.job, name, step, seconds, "nan" if value is None else value])
     if len(errors) == len(jobs):
@@ -190,7 +197,7 @@ def _build_training_losses(job: _TrainingJob, report: JobLosses | ClientError, f
     """Summarize a job's curves, and export them if there is a folder."""
     if isinstance(report, ClientError):
         return TrainingLosses(job.work, job.peer, job.state, problem=str(report))
-    curves = {name: curve for name, curve in report.losses.items() if curve.steps}
+    curves = {name: curve for name, curve in report.curves.items() if curve.steps}
     if not curves:
         return TrainingLosses(report.run, job.peer, job.state, problem=NO_LOSSES)
     file = ""
@@ -204,9 +211,12 @@ def _build_training_losses(job: _TrainingJob, report: JobLosses | ClientError, f
         except OSError as error:
             raise fail(f"{path} cannot be written: {error.strerror}; choose another directory.", EXIT_USAGE) from error
         file = str(path)
-    steps = max(curve.steps[-1] for curve in curves.values())
-    ends = {name: (curve.values[0], curve.values[-1]) for name, curve in curves.items()}
-    return TrainingLosses(report.run, job.peer, job.state, steps, ends, file)
+    steps = max(curve.steps[-1] for curve in (report.losses or curves).values())
+    losses, scalars = (
+        {name: (curve.values[0], curve.values[-1]) for name, curve in group.items() if curve.steps}
+        for group in (report.losses, report.scalars)
+    )
+    return TrainingLosses(report.run, job.peer, job.state, steps, losses, file, scalars=scalars, omitted=report.omitted)
 
 
 def _convert_loss_curves_to_points(report: JobLosses) -> list[ScalarPoint]:
@@ -217,7 +227,7 @@ def _convert_loss_curves_to_points(report: JobLosses) -> list[ScalarPoint]:
             yield (seconds, step), name, float("nan") if value is None else value
 
     samples = sorted(
-        (sample for name, curve in report.losses.items() for sample in values(name, curve)),
+        (sample for name, curve in report.curves.items() for sample in values(name, curve)),
         key=lambda sample: sample[0],
     )
     return [
@@ -238,11 +248,16 @@ def _format_loss_report(config: str, runs: list[TrainingLosses], folder: Path | 
         head = (run_name, run.node, "running" if run.state == "runs" else run.state, run.steps)
         rows += [(*head, name, *map(_format_loss, ends)) for name, ends in run.losses.items()]
         if not run.losses:
-            rows.append((*head, "unavailable" if run.problem in unread_runs else run.problem, None, None))
+            rows.append((*head, "unavailable" if run.problem in unread_runs else NO_LOSSES, None, None))
     is_node_needed = len({row[0] for row in rows}) < len(runs)
     yield Table(["run", "node" if is_node_needed else "+node", "state", "steps", "loss", "first", "last"], rows)
     for problem, run_names in unread_runs.items():
         yield from wrap_text(f"{', '.join(run_names)}: {problem}", NOTE_WIDTH, indent="  ").splitlines()
+    if newest := next((run for run in runs if run.scalars or run.omitted), None):
+        yield ""
+        rows = [(newest.run, name, *map(_format_loss, ends)) for name, ends in newest.scalars.items()]
+        yield Table(["run", "scalar", "first", "last"], rows)
+        yield from wrap_text(newest.omitted, NOTE_WIDTH).splitlines()
     if folder is not None:
         yield f"tensorboard --logdir {folder}"
 

@@ -169,7 +169,7 @@ class WorkOperations(OperationGroup):
 
     @operation
     def job_losses(self, job_id: str, *, most: int = 300) -> Flow[JobLosses]:
-        """Return the losses that a training job has reported so far, with at most `most` values per series."""
+        """Return the losses and other scalars of a training job so far, with at most `most` values per curve."""
         return self.session.get(f"{build_resource_path('jobs', job_id)}/losses", JobLosses, LossQuery(most=most))
 
     @stream_operation

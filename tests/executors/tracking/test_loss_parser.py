@@ -36,6 +36,14 @@ from executors.tracking.steps import StepCounter
             {"policy_loss": 0.31, "value_loss": 0.22, "total_loss": 0.53},
             {"iteration": 100},
         ),
+        (
+            "step 1 pi loss 2.1 v loss 0.5 l2 loss 0.01 lr 0.01",
+            {"pi_loss": 2.1, "v_loss": 0.5, "l2_loss": 0.01},
+            {"step": 1},
+        ),
+        ("Value Loss=0.5 Moves Left Loss=0.2 kl-loss 3", {"value_loss": 0.5, "moves_left_loss": 0.2, "kl_loss": 3}, {}),
+        ("10:00 INFO loss 0.5, best loss 0.4", {"loss": 0.5, "best_loss": 0.4}, {}),
+        ("device=cuda loss=0.5 took 3 ms aux loss 1", {"loss": 0.5, "aux_loss": 1}, {}),
         ("loss=1,234", {"loss": 1.234}, {}),
         ("epoch 3, loss: 2.345, acc: 0.5", {"loss": 2.345}, {"epoch": 3}),
         ("The loss is 12.345.", {"loss": 12.345}, {}),
@@ -71,7 +79,7 @@ from executors.tracking.steps import StepCounter
 def test_losses_are_found_as_programs_print_them(line: str, found: dict[str, float], counters: dict[str, int]) -> None:
     report = loss_parser.parse_losses_from_line(line)
     assert report is not None
-    assert (report.losses, report.counters) == (found, counters)
+    assert (report.values, report.counters) == (found, counters)
     assert any(word in line.lower() for word in loss_parser.LOSS_WORDS)
 
 
@@ -98,8 +106,8 @@ def test_losses_are_found_as_programs_print_them(line: str, found: dict[str, flo
 def test_parts_without_the_word_loss_are_guesses(line: str, parts: dict[str, float]) -> None:
     report = loss_parser.parse_losses_from_line(line)
     assert report is not None
-    assert {name: report.losses[name] for name in report.guessed_names} == parts
-    assert len(report.losses) == len(parts) + line.lower().count("loss")
+    assert {name: report.values[name] for name in report.guessed_names} == parts
+    assert len(report.values) == len(parts) + line.lower().count("loss")
     assert any(word in line.lower() for word in loss_parser.LOSS_WORDS)
 
 
@@ -115,7 +123,7 @@ def test_other_metrics_beside_losses_never_become_losses() -> None:
         line = generator.choice([", ", " | ", " "]).join(f"{name}{separator}{values[name]}" for name in names)
         report = loss_parser.parse_losses_from_line(line)
         expected = {name.replace(" ", "_"): values[name] for name in loss_names}
-        assert (report.losses if report else {}) == expected, line
+        assert (report.values if report else {}) == expected, line
 
 
 @pytest.mark.parametrize(
@@ -127,6 +135,7 @@ def test_other_metrics_beside_losses_never_become_losses() -> None:
         "no loss yet",
         "loss 5%",
         "lossless 5",
+        "virtual loss 3",
         "loss 5.25%",
         "arena: win: 7, loss: 3, draw: 0",
         "win 0.55 draw 0.05 loss 0.40",
@@ -152,9 +161,21 @@ def test_other_lines_have_none(line: str) -> None:
             '{"counts": {"steps": 5}, "total": {"steps": 9}, "metrics": {"loss": "0.5", "constant_loss": "2"}}',
             {"loss": 0.5, "constant_loss": 2.0},
         ),
-        ('{"step": 5, "loss": 0.5, "lossless": 1, "loss_weights": {"policy": 1.5, "value_loss": 2}}', {"loss": 0.5}),
+        (
+            '{"step": 5, "loss": 0.5, "lossless": 1, "loss_weights": {"policy": 1.5, "value_loss": 2}}',
+            {"loss": 0.5, "lossless": 1, "loss_weights/policy": 1.5, "loss_weights/value_loss": 2},
+        ),
+        (
+            '{"step": 5, "policy": {"loss": 2, "acc": 0.5}, "value": {"loss": 1}}',
+            {"policy/loss": 2, "policy/acc": 0.5, "value/loss": 1},
+        ),
+        ('{"acc_step": 1, "step": 5, "lr": 1e-7, "device": "cpu"}', {"acc_step": 1, "lr": 1e-7}),
+        ('{"step": 5, "win": 7, "loss": 3}', {"win": 7, "losses": 3}),
         ('{"step": 5, "train": {"loss": 0.5}, "val": {"loss": 0.9}}', {"loss": 0.5, "val_loss": 0.9}),
-        ('{"time_per_step": 12, "loss_step": 2, "step": 5, "Phase": "Validation"}', {"val_loss_step": 2.0}),
+        (
+            '{"time_per_step": 12, "loss_step": 2, "step": 5, "Phase": "Validation"}',
+            {"val_loss_step": 2.0, "val_time_per_step": 12},
+        ),
         ('{"tag": "loss/policy", "value": 0.3, "step": 5}', {"loss/policy": 0.3}),
         ('{"losses": {"policy": 0.3, "total": 1}, "step": "5"}', {"policy_loss": 0.3, "total_loss": 1.0}),
         (
@@ -164,7 +185,7 @@ def test_other_lines_have_none(line: str) -> None:
     ],
 )
 def test_rows_of_files_are_understood(row: str, found: dict[str, float]) -> None:
-    assert loss_parser.parse_losses_from_row(json.loads(row)) == LossReport(found, {"step": 5})
+    assert loss_parser.parse_scalars_from_row(json.loads(row)) == LossReport(found, {"step": 5})
 
 
 def test_every_number_is_read_before_any_punctuation() -> None:
@@ -200,4 +221,4 @@ def test_a_long_line_takes_no_time(line: str) -> None:
 def test_a_diverged_loss_stays_in_its_curve(value: str) -> None:
     report = loss_parser.parse_losses_from_line(f"step 2 loss {value} val_loss {value}")
     assert report is not None
-    assert set(report.losses) == {"loss", "val_loss"}
+    assert set(report.values) == {"loss", "val_loss"}

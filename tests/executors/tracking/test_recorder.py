@@ -104,6 +104,7 @@ def test_files_are_read_as_well_and_count_before_what_is_printed(folder: Path) -
     one.record_new_losses(1003)
     found = build_loss_curves(LossFileReader(folder.parents[1]).read_points(CONFIG, WORK), 10)
     assert {name: curve.values for name, curve in found.items()} == {
+        "accuracy": [0.3, 0.4],
         "policy_loss": [0.9],
         "train_loss": [0.5, 0.25],
         "value_loss": [0.25],

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+import json
 import os
 from pathlib import Path
 
 import pytest
 
-from executors.tracking import tensorboard
-from executors.tracking.reader import LossFileReader, build_loss_curves
+from executors.tracking import sources, tensorboard
+from executors.tracking.curve_names import MAX_CURVES
+from executors.tracking.reader import LossFileReader, build_loss_curves, encode_loss_file, find_omitted_description
 from executors.tracking.recorder import LossRecorder, find_loss_curve_names, get_run_directory
 from executors.tracking.tensorboard import ScalarPoint
 
@@ -35,6 +37,9 @@ class Job:
         curves = build_loss_curves(self._reader.read_points("c", "w"), 1000)
         return {name: list(zip(curve.steps, curve.values, strict=True)) for name, curve in curves.items()}
 
+    def read_stored_points(self) -> list[ScalarPoint]:
+        return tensorboard.decode_points(encode_loss_file(self._reader.read_points("c", "w"), 1000.0))[0]
+
 
 @pytest.fixture
 def job(tmp_path: Path) -> Job:
@@ -59,7 +64,7 @@ def events(tag: str, *values: float) -> bytes:
         },
         {
             "tree/logs/train/events.out.tfevents.1.test-host": events("loss", 0.5, 0.25),
-            "tree/logs/validation/events.out.tfevents.1.test-host": events("loss", 0.75, 1.5) + events("accuracy", 1),
+            "tree/logs/validation/events.out.tfevents.1.test-host": events("loss", 0.75, 1.5),
         },
         {"stdout.log": "Train:\nloss 0.5\nValidation\n  loss 0.75\nTrain:\nloss 0.25\n-- Validation --\n  loss 1.5\n"},
     ],
@@ -67,8 +72,10 @@ def events(tag: str, *values: float) -> bytes:
 def test_training_and_validation_are_separate_curves(job: Job, files: dict[str, str | bytes]) -> None:
     for name, content in files.items():
         job.write(name, content)
-    assert find_loss_curve_names(job.folder, None) == sorted(TWO_CURVES)
-    assert job.curves() == TWO_CURVES
+    names, curves = find_loss_curve_names(job.folder, None), job.curves()
+    assert names == sorted(curves)
+    curves.pop("val_nsamp", None)  # The size of KataGo's validation set.
+    assert curves == TWO_CURVES
 
 
 def test_table_that_is_rewritten_with_a_new_column_is_read_again(job: Job) -> None:
@@ -95,12 +102,17 @@ def test_event_file_that_is_flushed_late_replaces_the_printed_curve(job: Job) ->
 @pytest.mark.parametrize("is_file_late", [False, True])
 def test_losses_in_a_file_displace_guesses_but_not_named_losses(job: Job, name: str, is_file_late: bool) -> None:
     line = "step 1 loss 0.5 (policy 0.3), kl loss 0.1, val loss 0.75, aux loss 0.2 | Test: loss 1.5\n"
-    named = {"loss", "val_loss", "test_loss"}
+    named = {"loss", "kl_loss", "val_loss", "test_loss"}
     job.write("stdout.log", line)
     if is_file_late:
-        assert job.curves().keys() == named | {"policy_loss", "loss_2", "val_aux_loss"}
+        assert job.curves().keys() == named | {"policy_loss", "val_aux_loss"}
     job.write(name, '{"step": 1, "loss": 0.25}\n')
-    assert job.curves() == {"loss": [(1, 0.25)], "val_loss": [(1, 0.75)], "test_loss": [(1, 1.5)]}
+    assert job.curves() == {
+        "loss": [(1, 0.25)],
+        "kl_loss": [(1, 0.1)],
+        "val_loss": [(1, 0.75)],
+        "test_loss": [(1, 1.5)],
+    }
     job.write("stdout.log", line)
     assert job.curves().keys() == named
 
@@ -163,3 +175,85 @@ def test_rare_validation_rows_survive_sampling(job: Job) -> None:
     rows = (f"{step},0.5,\n" + (f"{step},,0.75\n" if step % 1000 == 1 else "") for step in range(3000))
     job.write("out/metrics.csv", "step,loss,val_loss\n" + "".join(rows))
     assert job.curves()["val_loss"] == [(1, 0.75), (1001, 0.75), (2001, 0.75)]
+
+
+@pytest.mark.system
+def test_every_scalar_of_pytorchs_writer_has_its_own_curve(job: Job) -> None:
+    from torch.utils.tensorboard import SummaryWriter
+
+    with SummaryWriter(job.folder / "runs") as writer:
+        for step in (1, 2):
+            writer.add_scalars("loss", {"policy": 2 * step, "value": 3 * step}, step)
+            writer.add_scalars("Top/Accuracy", {"train": 4 * step, "val": 5 * step, "by/seat": 6 * step}, step)
+            writer.add_scalar("learning_rate", 1.2345e-7 * step, step)
+            writer.add_scalar("entropy", 7 * step, step, new_style=True, double_precision=True)
+            writer.add_histogram_raw("weights", 0, 1, 2, 1, 1, [0, 1], [1, 1], step)
+            writer.add_text("notes", "text", step)
+    slopes = {"loss/policy": 2, "loss/value": 3, "top/accuracy/train": 4, "top/accuracy/val": 5}
+    slopes |= {"top/accuracy/by/seat": 6, "entropy": 7}
+    expected = {name: [(1, slope), (2, 2 * slope)] for name, slope in slopes.items()}
+    assert job.curves(ended=True) == expected | {"learning_rate": [(1, 1.2345e-7), (2, 2.469e-7)]}
+    assert find_omitted_description(job.read_stored_points()) == ""
+
+
+@pytest.mark.parametrize(
+    ("files", "names"),
+    [
+        (
+            {"runs/actor/tfevents": events("loss", 1), "runs/critic/tfevents": events("loss", 2)},
+            {"loss", "critic/loss"},
+        ),
+        ({"out/actor.csv": "step,loss\n1,1\n", "out/critic.csv": "step,loss\n1,2\n"}, {"loss", "critic/loss"}),
+        ({"out/metrics.csv": "step,loss\n1,1\n", "runs/tfevents": events("loss", 1)}, {"loss"}),
+        ({"runs/loss_sweep/tfevents": events("loss", 1)}, {"loss"}),
+        (
+            {"out/log.csv": ",step,lr\n0,1,1e-7\n", "stdout.log": "loss 1.5 (policy 0.5)\n"},
+            {"lr", "loss", "policy_loss"},
+        ),
+    ],
+)
+def test_sources_do_not_hide_each_other(job: Job, files: dict[str, str | bytes], names: set[str]) -> None:
+    for name, content in files.items():
+        job.write(name, content)
+    assert job.curves().keys() == names
+
+
+def test_long_names_stay_distinct(job: Job) -> None:
+    job.write("out/tfevents", b"".join(events(f"{'x' * 90}{middle}{'y' * 90}", 1) for middle in "ab"))
+    assert len(job.curves()) == 2
+
+
+@pytest.mark.parametrize("name", ["out/tfevents", "out/metrics.jsonl"])
+def test_many_scalars_displace_no_loss_and_are_reported(job: Job, name: str) -> None:
+    def report(step: int, names: list[str]) -> None:
+        row = json.dumps({"step": step, **dict.fromkeys(names, 0.5)}) + "\n"
+        points = (ScalarPoint(step, 0.0, {tag: 0.5}) for tag in names)
+        job.write(name, tensorboard.encode_points(points) if sources.is_event_file(name) else row)
+
+    layers, late_names = [f"g/{layer}" for layer in range(300)], ["validation_accuracy", "validation_policy_loss"]
+    report(1, [*layers, "loss"])
+    job.curves()
+    report(2, [*layers, *late_names, "loss"])
+    curves = job.curves(ended=True)
+    assert curves["loss"] == [(1, 0.5), (2, 0.5)]
+    assert curves.keys() >= set(late_names)
+    (recording,) = (job.folder.parent / "losses").glob("*/*/*")
+    recorded_points, _ = tensorboard.decode_points(recording.read_bytes())
+    assert len({tag for point in recorded_points for tag in point.values}) == MAX_CURVES
+    assert str(303 - MAX_CURVES) in find_omitted_description(job.read_stored_points())
+
+
+def test_files_beyond_the_limit_are_reported(job: Job, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(sources, "MAX_FILES", 2)
+    for name, tag in [("runs", "lr"), ("runs/grad_1", "grad"), ("runs/loss_policy", "loss")]:
+        job.write(f"{name}/tfevents", events(tag, 1))
+    assert job.curves().keys() == {"lr", "loss/policy"}
+    assert "grad_1" in find_omitted_description(job.read_stored_points())
+
+
+def test_a_backlog_is_read_to_its_end_after_the_program_exits(job: Job, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("executors.tracking.recorder.MAX_EVENTS_PER_POLL", 2)
+    monkeypatch.setattr("executors.tracking.recorder.READ_BYTES", 21)
+    job.write("out/tfevents", events("loss", *range(1, 10)))
+    job.write("out/log.csv", "step,lr\n" + "".join(f"{step},{step}\n" for step in range(1, 10)))
+    assert job.curves(ended=True) == {name: [(step, step) for step in range(1, 10)] for name in ("loss", "lr")}

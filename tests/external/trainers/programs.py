@@ -39,9 +39,9 @@ def summary_writer(out: str) -> Curves:
             writer.add_scalar("accuracy", 0.5, step)
             writer.add_histogram("loss_per_sample", FEATURES, step)
             writer.add_text("loss_notes", "x" * 100_000, step)
-    starts = {"loss/val": 2.0, "double_loss": 3.0, "policy_loss": 4.0, "val_policy_loss": 5.0}
+    starts = {"loss/val": 2.0, "double_loss": 3.0, "policy_loss/train": 4.0, "policy_loss/val": 5.0}
     curves = {name: [start + step for step in range(4)] for name, start in starts.items()}
-    return curves | {"loss/train": [1 / (step + 1) for step in range(4)]}
+    return curves | {"loss/train": [1 / (step + 1) for step in range(4)], "accuracy": [0.5] * 4}
 
 
 def lightning_csv(out: str) -> Curves:

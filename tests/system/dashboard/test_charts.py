@@ -14,7 +14,7 @@ from ringrift_cluster.api.app import create_app
 from ringrift_cluster.api.context import Services
 from statemachine.clock import ClockGap, ClusterClock
 from tests.support.http_server import serve_app
-from tests.system.dashboard.page import Page
+from tests.system.dashboard.page import Page, numbers
 
 long = pytest.mark.long("test-dashboard")
 SUFFIXES = {"K": "e3", "M": "e6", "B": "e9", "T": "e12"}
@@ -104,6 +104,29 @@ def test_an_open_interval_reaches_the_edge_without_stretching_the_axis(page: Pag
     }"""
     (closed_labels, *closed), (open_labels, *opened) = call_module(page, "chart", function, [False, True])
     assert (open_labels, closed, opened) == (closed_labels, [0, False], [1, False])
+
+
+@long
+@pytest.mark.parametrize("point_count", [5, 2000])
+def test_the_readout_pairs_each_value_with_its_own_step(page: Page, point_count: int) -> None:
+    function = """({ chart }, count) => import('./dashboard/axes.js').then(({ STEP_AXIS }) => {
+      const line = (name, spacing) => ({ name, points: Array.from({ length: count }, (_, n) => ({ x: n * spacing, y: n * spacing })) })
+      const options = { from: 5, to: 10 * (count - 1), width: 400, xAxis: STEP_AXIS }
+      const figure = document.body.appendChild(chart([line('a', 10), line('b', 30)], options))
+      const box = figure.firstChild.getBoundingClientRect()
+      return Array.from({ length: 50 }, (_, n) => {
+        figure.firstChild.dispatchEvent(new PointerEvent('pointermove', { clientX: box.left + (n * box.width) / 49 }))
+        return figure.querySelector('.reading').textContent
+      })
+    })"""
+    script = f"import('./dashboard/chart.js').then((module) => ({function})(module, arguments[0])).then(arguments[1])"
+    readings = page.browser.execute_async_script(script, point_count)
+    assert len(set(readings)) >= 5
+    for reading in readings:
+        position, values = reading.split(": ")
+        for text in values.split(", "):
+            value, *own_step = numbers(text)
+            assert [value] == (own_step or numbers(position)), reading
 
 
 @long

@@ -68,3 +68,18 @@ def test_stored_curves_are_shown_without_their_node(
     page.wait_for_text("g6", "#losses h2")
     page.open(f"{url}/#model/{report.outputs[0].digest}")
     page.wait_for("#model-losses .series")
+
+
+def test_each_scalar_has_a_chart_of_its_own(page: Page, url: str, services: Services, replica: MemoryReplica) -> None:
+    job = start_training_job(replica.commit_commands, CONFIG, 6, replica.status().node_id).job
+    points = [ScalarPoint(step, 1e9, {"loss": 9 - step, "accuracy": step / 9, "lr": 1.25e-7}) for step in range(5)]
+    add_losses(services.files.logs.data_dir, CONFIG, 6, [*points, ScalarPoint(0, 1e9, {}, omitted="grad/17")])
+    for address in (f"job/{job}", f"curves?configs={CONFIG}"):
+        page.open(f"{url}/#{address}")
+        page.wait_for_text("grad/17", ".omitted")
+        assert [title.split()[:2] for title in page.texts("[data-metric] h3")] == [
+            ["loss", "5"],
+            ["accuracy", "0.444"],
+            ["lr", "1.25e-7"],
+        ]
+    assert page.console_messages() == []

@@ -31,8 +31,9 @@ def test_losses_are_told_and_written_for_tensorboard(tmp_path: Path) -> None:
     start_training_job(voter.commit_commands, CONFIG, 2, "a")
     services = build_services(voter, {"a": "http://127.0.0.1:1"})
     told = [
-        ScalarPoint(0, 1e9, {"policy_loss": 2.5, "value_loss": 1.0, "=1+loss": -0.5}),
+        ScalarPoint(0, 1e9, {"policy_loss": 2.5, "value_loss": 1.0, "=1+loss": -0.5, "lr": 1.25e-7}),
         ScalarPoint(9, 1e9 + 60, {"policy_loss": float("nan")}),
+        ScalarPoint(0, 1e9 + 60, {}, omitted="grad/17"),
     ]
     add_losses(services.files.logs.data_dir, CONFIG, 2, told)
     with serve_app(create_app(services)) as url:
@@ -43,14 +44,16 @@ def test_losses_are_told_and_written_for_tensorboard(tmp_path: Path) -> None:
             return done.output
 
         said = losses(CONFIG)
-        assert mentions(said, "g1 g2 policy_loss 2.5 nan value_loss =1+loss")
-        assert [one["run"] for one in json.loads(losses(CONFIG, "--last", "1", "--json"))] == ["g2"]
+        assert mentions(said, "g1 g2 policy_loss 2.5 nan value_loss =1+loss lr 1.25e-07 grad/17")
+        (run,) = json.loads(losses(CONFIG, "--last", "1", "--json"))
+        assert (run["run"], run["scalars"], "lr" in run["losses"]) == ("g2", {"lr": [1.25e-7, 1.25e-7]}, False)
         table = losses(CONFIG, "--csv")
         rows = [line.split(",") for line in table.splitlines() if line.startswith("g2,")]
         assert {(row[2], row[3], row[5]) for row in rows} == {
             ("policy_loss", "0", "2.5"),
             ("policy_loss", "9", "nan"),
             ("value_loss", "0", "1.0"),
+            ("lr", "0", "1.25e-07"),
             ("'=1+loss", "0", "-0.5"),
         }
         losses(CONFIG, "--out", str(tmp_path / "losses.csv"))
@@ -68,7 +71,7 @@ def test_losses_are_told_and_written_for_tensorboard(tmp_path: Path) -> None:
         assert "square8_2p" in losses("square8_2p", code=5)
     assert [path.relative_to(out).parts[:2] for path in out.rglob("*tfevents*")] == [(CONFIG, "g2")]
     found = LossFileReader(out.parent).read_points(CONFIG, training_work_id(CONFIG, 2))
-    assert [(point.step, point.at_s, len(point.values)) for point in found] == [(0, 1e9, 3), (9, 1e9 + 60, 1)]
+    assert [(point.step, point.at_s, len(point.values)) for point in found] == [(0, 1e9, 4), (9, 1e9 + 60, 1)]
 
 
 def test_a_dead_node_costs_no_wait_and_a_model_keeps_its_curves(
