@@ -25,7 +25,7 @@ _NO_LOSS = re.compile(
 )
 
 
-@lru_cache(maxsize=4096)
+@lru_cache(maxsize=16_384)
 def normalize_curve_name(text: str) -> str:
     """Normalize a name for use as a curve name, such as `Train Loss` to `train_loss`."""
     name = re.sub(r"[\s()\[\]-]+", "_", text.strip(" ./-()[]").lower())

@@ -20,7 +20,7 @@ import heapq
 import json
 import os
 import re
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from functools import cache, partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -233,7 +233,7 @@ class LossRecorder:
     def _select_recorded_values(self, source: str, report: LossReport) -> dict[str, float]:
         """Return the values of a report by curve name, without those that are omitted or come from another source."""
         # A trainer may continue a curve in a new event file of the same directory.
-        source = f"{os.path.dirname(source)}/" if sources.is_event_file(source) else source
+        source = f"{Path(source).parent}/" if sources.is_event_file(source) else source
         state, values = self._state, {}
         owners = state.sources
         if source not in OUTPUT_LOGS and any(map(is_loss_name, report.values)):
@@ -310,7 +310,13 @@ class LossRecorder:
             lines = losses.flatten_multiline_reports(terminal.split_visible_lines(text))
             return map(self._parse_printed_line, _sample_each_kind(list(filter(self._line_may_contain_loss, lines))))
         rows = _parse_table_rows(header, text.splitlines()) if header else _parse_json_rows(text.splitlines())
-        return (losses.parse_scalars_from_row(row, curve_names.detect_data_split_from_path(source)) for row in rows)
+        split = curve_names.detect_data_split_from_path(source)
+        return (losses.parse_scalars_from_row(self._remove_omitted_columns(row), split) for row in rows)
+
+    def _remove_omitted_columns(self, row: Mapping[str, object]) -> dict[str, object]:
+        """Spare the parser the thousands of columns of per-layer statistics."""
+        omitted = self._omitted_curves
+        return {name: value for name, value in row.items() if curve_names.normalize_curve_name(name) not in omitted}
 
     def _line_may_contain_loss(self, line: str) -> bool:
         if line.startswith(output_patterns.PROGRESS_WARNING_PREFIX):

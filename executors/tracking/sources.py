@@ -78,7 +78,7 @@ def name_event_curve(job_dir: Path, source: str, tag: str) -> str:
     PyTorch's `add_scalars("loss", {"policy": 0.3})` writes the tag `loss` to the subdirectory `loss_policy` of the
     writer's directory. That curve is named `loss/policy`.
     """
-    writer_directory, _, key = os.path.dirname(source).rpartition(f"/{tag.replace('/', '_')}_")
+    writer_directory, _, key = str(Path(source).parent).rpartition(f"/{tag.replace('/', '_')}_")
     if writer_directory and any((job_dir / writer_directory).glob("*tfevents*")):
         tag = f"{tag}/{key}"
     return add_data_split_prefix(normalize_curve_name(tag), detect_data_split_from_path(source))

@@ -38,7 +38,7 @@ function exactLabels(values, isLinear = true) {
   const decimals = Math.max(0, ...values.map((value) => formatPlain(value).split(".")[1]?.length ?? 0));
   const formatAligned = (value) => value.toLocaleString("en", { minimumFractionDigits: decimals });
   const formats = [isLinear && decimals <= MAX_DIGITS ? formatAligned : formatPlain, formatShort, formatScientific];
-  const [plain, short, scientific] = formats.map((format) => values.map((value) => format(value).replace(/^-/, "−").replace("E", "e")));
+  const [plain, short, scientific] = formats.map((format) => values.map((value) => format(value).replace(/^-/, "−").replace("E", "e").replace(/^0e0$/, "0")));
   const longest = (labels) => Math.max(...labels.map((label) => label.length));
   if (longest(plain) > 7 && longest(scientific) + 1 < Math.min(longest(plain), longest(short))) return scientific;
   return longest(plain) > 5 && longest(short) + 1 < longest(plain) ? short : plain;

@@ -168,12 +168,13 @@ export function chart(lines, { label, from, to, width, height = 300, low, high, 
     line.dataset.at = xValue;
     for (const end of ["x1", "x2"]) line.setAttribute(end, x(xValue));
     line.setAttribute("visibility", "visible");
-    const values = visibleLines.map((series) => [series, pointAt(series, xValue)]).filter(([, point]) => point);
+    const values = visibleLines.map((series) => [series, pointAt(series, xValue)]).filter(([, point]) => point)
+      .sort(([, a], [, b]) => (b.x === xValue) - (a.x === xValue));
     const position = xAxis.describe(xValue);
     const describeValue = ([series, point]) => {
       // A line without a point at the cursor must not pass off its nearest value as the value there.
       const ownPosition = series.stepped ? position : xAxis.describe(point.reportedX ?? point.x);
-      return [series.name, point.tooltip ?? String(format(point.y)), ownPosition !== position && `(${ownPosition})`].filter(Boolean).join(" ");
+      return [series.name, point.tooltip ?? String(format(point.y)), ownPosition !== position && `at ${ownPosition}`].filter(Boolean).join(" ");
     };
     text.textContent = `${position}: ${values.map(describeValue).join(", ") || "no data"}`;
   };

@@ -16,6 +16,8 @@ const RUN_LIMITS = ["10", "1", "5", "25", "100"];
 const SMOOTHING_WEIGHTS = [["", "none"], "0.6", "0.9", "0.99"];
 const MAX_CONFIGS = 6;
 const MAX_LEGEND_ENTRIES = 18;
+/** Further charts of a job are behind a disclosure, so that its log stays within reach. */
+const MAX_JOB_CHARTS = 8;
 
 const format = (value) => Number(value.toPrecision(3));
 const metricTitle = (name) => name.replaceAll("_", " ");
@@ -98,8 +100,11 @@ function pairCurvesOfRun(response) {
 /** Render the curves of one job, from a response of `GET /jobs/{job}/losses`. */
 export function jobCurves(response) {
   const pairs = pairCurvesOfRun(response);
+  const drawCharts = (shownPairs) => metricCharts(shownPairs, (metric) => [toChartLine({ name: "", kind: 0, segments: [curvePoints(allCurves(response)[metric])] }, 0)], { height: 190, minWidth: 290 });
+  const furtherPairs = pairs.slice(MAX_JOB_CHARTS);
   return pairs.length > 0 && h("section", { key: "losses", id: "losses" }, h("h2", null, "Training curves"), omissionNote(response),
-    metricCharts(pairs, (metric) => [toChartLine({ name: "", kind: 0, segments: [curvePoints(allCurves(response)[metric])] }, 0)], { height: 190, minWidth: 290 }));
+    drawCharts(pairs.slice(0, MAX_JOB_CHARTS)),
+    furtherPairs.length > 0 && h("details", null, h("summary", null, pluralize(furtherPairs.length, "more chart")), drawCharts(furtherPairs)));
 }
 
 /** Say how many runs are still loading or unavailable. */

@@ -119,7 +119,8 @@ export function smooth(points, weight) {
 export function accumulateSteps(runs, start) {
   let [offset, end, previousLastStep] = [start, start, -1];
   return runs.map((run) => {
-    const curves = Object.values(allCurves(run.response));
+    // Another scalar may count something other than training steps, such as games.
+    const curves = Object.values(Object.keys(run.response.losses).length ? run.response.losses : run.response.scalars);
     const [firstStep, lastStep] = [Math.min(...curves.map(({ steps }) => steps[0])), Math.max(...curves.map(({ steps }) => steps.at(-1)))];
     if (firstStep < previousLastStep || firstStep === lastStep) offset = end;
     [end, previousLastStep] = [offset + lastStep, lastStep];

@@ -11,6 +11,7 @@ import pytest
 import torch
 from torch.optim.adamw import adamw
 
+from executors.tracking.curve_names import is_loss_name
 from executors.tracking.reader import LossFileReader, build_loss_curves
 from executors.tracking.recorder import LossRecorder, get_run_directory
 from executors.workloads import games, selfplay, training
@@ -96,9 +97,9 @@ def test_the_recorded_curves_are_the_reported_losses(
     LossRecorder(job_dir, get_run_directory(tmp_path / "losses", "c", "w"), None).record_new_losses(1000, ended=True)
     curves = build_loss_curves(LossFileReader(tmp_path).read_points("c", "w"), 100)
     metrics = programs.result(job_dir)["metrics"]
-    assert len(curves) == curve_count
+    assert sum(map(is_loss_name, curves)) == curve_count
     assert {name: (curve.steps[-1], curve.values[-1]) for name, curve in curves.items()} == {
-        name: (20, float(value)) for name, value in metrics.items() if name.endswith("loss")
+        name: (20, float(value)) for name, value in metrics.items() if name.endswith("loss") or name in curves
     }
 
 

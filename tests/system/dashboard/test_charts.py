@@ -110,7 +110,7 @@ def test_an_open_interval_reaches_the_edge_without_stretching_the_axis(page: Pag
 @pytest.mark.parametrize("point_count", [5, 2000])
 def test_the_readout_pairs_each_value_with_its_own_step(page: Page, point_count: int) -> None:
     function = """({ chart }, count) => import('./dashboard/axes.js').then(({ STEP_AXIS }) => {
-      const line = (name, spacing) => ({ name, points: Array.from({ length: count }, (_, n) => ({ x: n * spacing, y: n * spacing })) })
+      const line = (name, gap) => ({ name, points: [...Array(count).keys()].map((n) => ({ x: n * gap, y: n * gap })) })
       const options = { from: 5, to: 10 * (count - 1), width: 400, xAxis: STEP_AXIS }
       const figure = document.body.appendChild(chart([line('a', 10), line('b', 30)], options))
       const box = figure.firstChild.getBoundingClientRect()

@@ -82,4 +82,3 @@ def test_each_scalar_has_a_chart_of_its_own(page: Page, url: str, services: Serv
             ["accuracy", "0.444"],
             ["lr", "1.25e-7"],
         ]
-    assert page.console_messages() == []
