@@ -248,7 +248,7 @@ def parse_scalars_from_row(row: Mapping[str, Any], split: str = "") -> LossRepor
         # The `counts` of a progress line are not metrics, and a column without a name is the index of a data frame.
         if name and not name.startswith("counts/") and (value := parse_loss_value(raw_value)) is not None
     }
-    match_results = {name: scalars[name] for name in ("win", "wins", "draw", "draws") if name in scalars}
+    match_results = {name: value for name, value in scalars.items() if name.removesuffix("s") in ("win", "draw")}
     if "loss" in scalars and _is_count_of_lost_games("loss", scalars["loss"], match_results):
         scalars["losses"] = scalars.pop("loss")
     if not scalars or not (counters or any(map(is_loss_name, scalars))):

@@ -18,11 +18,13 @@ const MAX_CONFIGS = 6;
 const MAX_LEGEND_ENTRIES = 18;
 /** Further charts of a job are behind a disclosure, so that its log stays within reach. */
 const MAX_JOB_CHARTS = 8;
+let showsAllJobCharts = false;
 
 const format = (value) => Number(value.toPrecision(3));
 const metricTitle = (name) => name.replaceAll("_", " ");
-/** Return the names of the curves in some responses, losses first. */
-const metricNames = (responses) => ["losses", "scalars"].flatMap((group) => [...new Set(responses.flatMap((response) => Object.keys(response[group] ?? {})))].sort());
+/** Return the names of the curves in some responses: losses first, and per-layer statistics last. */
+const metricNames = (responses) => ["losses", "scalars"].flatMap((group) => [...new Set(responses.flatMap((response) => Object.keys(response[group] ?? {})))]
+  .sort((a, b) => /\d/.test(a) - /\d/.test(b) || a.localeCompare(b, "en", { numeric: true })));
 const omissionNote = (response) => response?.omitted && h("p", { class: "dim omitted" }, `${response.run}: ${response.omitted}`);
 
 /** Return the configs to compare. Default: the first config that has been trained, and its branches. */
@@ -104,7 +106,7 @@ export function jobCurves(response) {
   const furtherPairs = pairs.slice(MAX_JOB_CHARTS);
   return pairs.length > 0 && h("section", { key: "losses", id: "losses" }, h("h2", null, "Training curves"), omissionNote(response),
     drawCharts(pairs.slice(0, MAX_JOB_CHARTS)),
-    furtherPairs.length > 0 && h("details", null, h("summary", null, pluralize(furtherPairs.length, "more chart")), drawCharts(furtherPairs)));
+    furtherPairs.length > 0 && h("details", { open: showsAllJobCharts, ontoggle: ({ target }) => { showsAllJobCharts = target.open; } }, h("summary", null, pluralize(furtherPairs.length, "more chart")), drawCharts(furtherPairs)));
 }
 
 /** Say how many runs are still loading or unavailable. */
