@@ -19,7 +19,7 @@ const ALERT_VIEWS = {
 };
 
 function findAlertView(kind, config) {
-  if (!ALERT_VIEWS[kind]) return undefined;
+  if (!ALERT_VIEWS[kind] || (kind === "cluster_paused" && !hasScope("admin"))) return undefined;
   const [address, title] = ALERT_VIEWS[kind];
   const { path, params } = parseAddress(address);
   return [withParams(path, { ...params, config }), title];

@@ -2,13 +2,17 @@
 
 const TOKEN_STORAGE_KEY = "ringrift-token";
 
-export class ApiError extends Error {
+/** An error response or, if `status` is 0, a missing response. */
+class ApiError extends Error {
   constructor(status, code, detail) {
     super(detail);
     this.status = status;
     this.code = code;
   }
 }
+
+/** Return whether the node refused a request, so that repeating it would not help. */
+export const isRejection = ({ status }) => status >= 400 && status < 500 && status !== 429;
 
 export const token = {
   get: () => sessionStorage.getItem(TOKEN_STORAGE_KEY) ?? "",
@@ -18,10 +22,13 @@ export const token = {
 async function request(path, options = {}) {
   const headers = { accept: "application/json", ...options.headers };
   if (token.get()) headers.authorization = `Bearer ${token.get()}`;
-  const response = await fetch(path, { ...options, headers, cache: "no-store", signal: options.signal ?? AbortSignal.timeout(15_000) });
+  const signal = options.signal ?? AbortSignal.timeout(15_000);
+  const response = await fetch(path, { ...options, headers, cache: "no-store", signal }).catch(() => {
+    throw new ApiError(0, signal.aborted ? "timeout" : "disconnected", `the node at ${location.host} did not respond`);
+  });
   if (response.ok) return response;
   const problem = await response.json().catch(() => ({}));
-  throw new ApiError(response.status, problem.code ?? "", problem.detail ?? `${response.status} ${response.statusText}`);
+  throw new ApiError(response.status, problem.code ?? "", problem.detail ?? `the node or a proxy responded with HTTP status ${response.status}`);
 }
 
 export const read = async (path) => (await request(path)).json();
@@ -32,8 +39,17 @@ export const readLines = async (path, headers = {}) => {
   const text = await (await request(path, { headers: { accept: "application/x-ndjson", ...headers } })).text();
   return text.split("\n").filter(Boolean).map((line) => JSON.parse(line));
 };
-export const post = async (path, body) =>
-  (await request(path, { method: "POST", body: JSON.stringify(body), headers: { "content-type": "application/json" } })).json();
+
+let lastWriteIndex = 0;
+
+export async function post(path, body) {
+  const response = await request(path, { method: "POST", body: JSON.stringify(body), headers: { "content-type": "application/json" } });
+  lastWriteIndex = Number(response.headers.get("ringrift-index"));
+  return response.json();
+}
+
+/** Wait until this node has applied the last write, which the leader has committed. The write is valid even if that fails. */
+export const waitForLastWrite = () => read(`work/pending?limit=1&index=${lastWriteIndex}&wait=5`).catch(() => {});
 
 /**
  * Return the API path of one record. Work items get a tilde, which distinguishes an item named "pending" from the

@@ -8,7 +8,7 @@ import { chart, historyPoints, legendList } from "./chart.js";
 import { championHistory, explainPeriodMarks } from "./champions.js";
 import { pauseButton, ratingSummary } from "./config_cards.js";
 import { parametersCard } from "./config_parameters.js";
-import { modelButton } from "./download.js";
+import { artifactButton } from "./download.js";
 import { branchesAddress, branchesLink, isGame, parentGame } from "./branch_groups.js";
 import { asValidationLine, lossCurves } from "./curves.js";
 import { PROGRESS_AXES, axisButtons, championLine, championProgressLine, eloChart, rangeButtons, selectProgressRange } from "./elo_chart.js";
@@ -56,7 +56,7 @@ function generationsTable(name, models, { gauntlets, names }) {
       const match = matchByModel.get(model.model);
       return [
         h("a", { href: `#model/${model.model}` }, h("strong", null, `g${model.generation}`)),
-        statusBadge({ status: model.status, gating: { result: match?.status } }), match && gatingScore(match, names), formatRating(model), formatTime(toLocalTime(model.created_at_ms)), modelButton(model.model, "Download"),
+        statusBadge({ status: model.status, gating: { result: match?.status } }), match && gatingScore(match, names), formatRating(model), formatTime(toLocalTime(model.created_at_ms)), artifactButton(model.model, `${name}-g${model.generation}`, "Download"),
       ];
     }), [3, 5])),
   ];
@@ -151,7 +151,7 @@ export const config = {
           ]), branchRelation(name))),
         h("div", { class: "actions" },
           isEvaluationOnly && h("a", { class: "button", href: withParams("#tests", { config: name }) }, "View tests"),
-          h("a", { class: "button", href: `#games/${encodeURIComponent(name)}` }, "View games"), champion && modelButton(champion.model, "Download champion"),
+          h("a", { class: "button", href: `#games/${encodeURIComponent(name)}` }, "View games"), champion && artifactButton(champion.model, `${name}-g${champion.generation}`, "Download champion"),
           hasScope("submit") && rows.length > 0 && h("a", { class: "button", href: `#cup/${encodeURIComponent(name)}` }, "Tournament …"), row && pauseButton(row))),
       row?.stages.length > 0 && card("pipeline", stageList(row), bottleneckNote(row)),
       (!isEvaluationOnly || rows.length > 0) && eloCard(history, rows, params.axis),

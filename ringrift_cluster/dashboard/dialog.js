@@ -1,5 +1,6 @@
 // Shows the modal dialog that the URL fragment selects, such as #work/sp-1, #drain/gpu-1 or #history/games_per_hour.
 
+import { runAction } from "./actions.js";
 import { loadRequestedNames } from "./job_names.js";
 import { h, render } from "./dom.js";
 import { branchActionDialog, startBranchDialog } from "./branch_actions.js";
@@ -10,23 +11,46 @@ import { tournamentDialog } from "./tournament.js";
 import { keepDialog, promoteDialog } from "./model_actions.js";
 import { configPauseDialog, dismissDialog, drainDialog, stopDialog, workDialog } from "./work_dialogs.js";
 import { historyDialog } from "./history.js";
-import { decodeName, post, read, token } from "./api.js";
-import { invalidateCaches, store } from "./polling.js";
+import { tokenDialog } from "./session.js";
+import { decodeName, isRejection, post, read } from "./api.js";
+import { hasScope, store } from "./polling.js";
+import { errorMessage } from "./widgets.js";
 
-const REFRESH_MS = 3_000;
+/** How long a button that has replaced another one ignores input, because the user may have aimed at the old button. */
+const REPLACED_BUTTON_DELAY_MS = 600;
 const dialog = document.getElementById("detail");
-/** The outcome of the last action, as {text, isError}. */
-let feedback = null;
-let refreshTimer = 0;
+
+/**
+ * Create the state of the dialog at a URL fragment.
+ *
+ * `content` is the last result of the dialog's function, and `error` the reason why the last call failed. `feedback` is
+ * the outcome of the last action, as {text, isError}. Of overlapping loads, only number `loadCount` is displayed.
+ */
+const newState = (address) => ({ address, content: null, error: null, feedback: null, loadCount: 0, isActionRunning: false, replacedButtonTimer: 0 });
+let state = newState(location.hash);
 
 /**
  * Close the dialog and restore the view's URL immediately. The browser's "close" event may fire after the next click.
  */
 function closeDialog() {
-  clearTimeout(refreshTimer);
-  feedback = null;
+  state = newState("");
   dialog.close();
   dispatchEvent(new Event("closed"));
+}
+
+/** An action is also blocked while the dialog is out of date, because the action's effect may have changed. */
+const isActionBlocked = () => Boolean(!state.content || state.isActionRunning || state.replacedButtonTimer || state.error || store.error);
+const findActionButton = () => dialog.querySelector("button[name=action]");
+
+function drawStatus() {
+  if (!dialog.open) return;
+  const { content, feedback } = state;
+  const error = content && (store.error ?? state.error);
+  render(dialog.querySelector(".notices"),
+    feedback && h("p", { key: "feedback", class: feedback.isError ? "feedback bad" : "feedback" }, feedback.text),
+    error && h("p", { key: "outdated", class: "outdated" }, "This dialog may be out of date. ", errorMessage(error), " Retrying…"));
+  // A `disabled` button would lose the focus.
+  findActionButton()?.setAttribute("aria-disabled", isActionBlocked());
 }
 
 /**
@@ -34,58 +58,44 @@ function closeDialog() {
  *
  * `label` names the action and its object, such as "Cancel work item". `send` receives the reason and the field values.
  * If it returns a URL fragment, the dashboard navigates there. The reason is optional, as in the command line;
- * `defaultReason` replaces an empty one.
+ * `defaultReason` replaces an empty one. If the token lacks `scope`, a note replaces the form.
  */
-export function actionForm(label, send, { danger = false, fields = [], needsReason = true, isReasonOptional = true, defaultReason = "" } = {}) {
+export function actionForm(label, send, { scope = "admin", danger = false, fields = [], needsReason = true, defaultReason = "" } = {}) {
   async function submit(event) {
     event.preventDefault();
+    if (isActionBlocked()) return;
     const form = event.target;
+    const actionState = Object.assign(state, { isActionRunning: true, feedback: null });
+    drawStatus();
     let nextAddress;
     try {
-      nextAddress = await send(form.elements.reason?.value || defaultReason, Object.fromEntries(new FormData(form)));
-      feedback = { text: `${label}: done.` };
+      nextAddress = await runAction(() => send(form.elements.reason?.value || defaultReason, Object.fromEntries(new FormData(form))));
+      actionState.feedback = { text: `${label}: done.` };
       form.reset();
     } catch (error) {
-      feedback = { text: `${label} failed: ${error.message}`, isError: true };
+      actionState.feedback = { text: [`${label}: ${error.status === 0 ? "the outcome is unknown" : "failed"}. `, errorMessage(error)], isError: true };
     }
-    invalidateCaches();
-    dispatchEvent(new Event("poll"));
-    if (typeof nextAddress === "string") location.hash = nextAddress;
-    else await openDialog();
+    if (actionState !== state) return;
+    if (typeof nextAddress === "string") {
+      location.hash = nextAddress;
+      return;
+    }
+    await loadDialog();
+    actionState.isActionRunning = false;
+    drawStatus();
   }
+  if (!hasScope(scope)) return h("p", { class: "dim missing-scope" }, `"${label}" requires a token with the scope `, h("code", null, scope), ".");
   return h("form", { key: label, class: "action-form", onsubmit: submit },
     fields,
-    needsReason && h("input", { name: "reason", placeholder: isReasonOptional ? "Reason (optional)" : "Reason", "aria-label": `${label}: reason`, maxlength: 200, required: !isReasonOptional, autocomplete: "off" }),
-    h("button", { class: danger ? "danger" : "primary" }, label));
-}
-
-async function tokenDialog() {
-  function submit(event) {
-    event.preventDefault();
-    token.set(event.target.elements.secret.value.trim());
-    event.target.reset();
-    invalidateCaches();
-    store.events = [];
-    store.notable = [];
-    closeDialog();
-    dispatchEvent(new Event("poll"));
-  }
-  return {
-    title: "API token",
-    body: [
-      h("p", null, "The dashboard sends the token to this node with every request, and discards it when you close the tab. Actions that the token does not permit are hidden."),
-      h("form", { class: "action-form", onsubmit: submit },
-        h("input", { name: "secret", type: "password", "aria-label": "Token", autocomplete: "off", autofocus: true, placeholder: "Token" }),
-        h("button", { class: "primary" }, "Use token")),
-      token.get() && h("button", { onclick: () => { token.set(""); invalidateCaches(); closeDialog(); dispatchEvent(new Event("poll")); } }, "Remove token"),
-    ],
-  };
+    needsReason && h("input", { name: "reason", placeholder: "Reason (optional)", "aria-label": `${label}: reason`, maxlength: 200, autocomplete: "off" }),
+    h("button", { name: "action", class: danger ? "danger" : "primary" }, label));
 }
 
 async function pauseDialog() {
   const { paused, pause_reason: pauseReason } = await read("status");
   const setPaused = (shouldPause) => (reason) => post("admin/pause", { paused: shouldPause, reason });
   return {
+    live: true,
     title: paused ? "The cluster is paused" : "Pause the cluster",
     body: [
       h("p", null, paused ? `No new jobs are scheduled. Reason: ${pauseReason || "none given"}.` : "While the cluster is paused, no jobs are scheduled and no work items can be claimed. Running jobs continue."),
@@ -94,37 +104,71 @@ async function pauseDialog() {
   };
 }
 
+/**
+ * The dialogs, keyed by the first segment of the URL fragment. Each function returns {title, body, live}. A `live`
+ * dialog is reloaded with every poll.
+ */
 const DIALOGS = {
   branch: branchActionDialog, "start-branch": startBranchDialog, dismiss: dismissDialog, drain: drainDialog, work: workDialog, stop: stopDialog, promote: promoteDialog, keep: keepDialog, test: testDialog,
   "new-test": newTestDialog, "cancel-test": cancelTestDialog, cup: startTournamentDialog, tournament: tournamentDialog, history: historyDialog, pause: pauseDialog, "pause-config": configPauseDialog, transfer: transferDialog, token: tokenDialog,
 };
 
+function drawContent({ title, body }) {
+  const previousButton = findActionButton();
+  render(dialog,
+    h("header", { key: "head" }, h("h2", { id: "detail-title" }, title), h("button", { onclick: closeDialog }, "Close")),
+    h("div", { key: "notices", class: "notices", role: "status", unmanaged: true }),
+    h("div", { key: state.address, class: "body" }, body));
+  if (dialog.open && previousButton !== findActionButton()) delayReplacedButton(state);
+  if (!dialog.open) dialog.showModal();
+}
+
+function delayReplacedButton(delayedState) {
+  clearTimeout(delayedState.replacedButtonTimer);
+  delayedState.replacedButtonTimer = setTimeout(() => {
+    delayedState.replacedButtonTimer = 0;
+    drawStatus();
+  }, REPLACED_BUTTON_DELAY_MS);
+}
+
 /** Show the dialog that the URL selects, or close the dialog if the URL selects none. */
-export async function openDialog() {
-  clearTimeout(refreshTimer);
-  const address = location.hash;
-  const [, kind, name] = /^#([\w-]+)(?:\/(.+))?$/s.exec(address) ?? [];
+async function loadDialog() {
+  const [, kind, name] = /^#([\w-]+)(?:\/(.+))?$/s.exec(state.address) ?? [];
   if (!Object.hasOwn(DIALOGS, kind ?? "")) {
     dialog.close();
     return;
   }
-  let content;
+  const loadingState = state;
+  const loadNumber = ++state.loadCount;
+  let content = null;
+  let error = null;
   try {
     const buildContent = () => DIALOGS[kind](decodeName(name ?? ""), actionForm);
     content = await buildContent();
     if (await loadRequestedNames()) content = await buildContent();
-  } catch (error) {
-    content = { title: decodeName(name ?? kind), body: [h("p", { class: "bad" }, error.message)] };
+  } catch (loadError) {
+    error = loadError;
   }
-  if (address !== location.hash) return;
-  render(dialog,
-    h("header", { key: "head" }, h("h2", { id: "detail-title" }, content.title), h("button", { onclick: closeDialog }, "Close")),
-    h("div", { key: address, class: "body" }, feedback && h("p", { key: "feedback", role: "status", class: feedback.isError ? "feedback bad" : "feedback" }, feedback.text), content.body));
-  if (!dialog.open) dialog.showModal();
-  if (content.live) refreshTimer = setTimeout(() => (document.hidden ? (refreshTimer = setTimeout(openDialog, REFRESH_MS)) : openDialog()), REFRESH_MS);
+  if (loadingState !== state || loadNumber !== state.loadCount) return;
+  // Keep the content, and the user's input, after a transient failure.
+  Object.assign(state, { error, content: error ? !isRejection(error) && state.content : content });
+  if (!state.content) drawContent({ title: decodeName(name ?? kind), body: h("p", { class: "bad" }, errorMessage(error)) });
+  else if (!error) drawContent(content);
+  drawStatus();
+}
+
+/** Bring the dialog up to date after a poll. A running action reloads the dialog itself. */
+export async function refreshDialog() {
+  const isDue = !state.content || state.content.live || state.error;
+  if (isDue && !store.error && !state.isActionRunning) await loadDialog();
+  else drawStatus();
 }
 
 dialog.addEventListener("cancel", closeDialog);
 // A stray click must not discard the input of a long form.
 dialog.addEventListener("click", (event) => event.target === dialog && !dialog.querySelector(".test-form") && closeDialog());
-addEventListener("hashchange", () => { feedback = null; openDialog(); });
+addEventListener("hashchange", () => {
+  state = newState(location.hash);
+  // Until the first poll has loaded the token's permissions, the dialog waits for `refreshDialog`.
+  if (store.rights) loadDialog();
+});

@@ -2,9 +2,12 @@
 
 import { h } from "./dom.js";
 import { read, readFile } from "./api.js";
+import { shortenDigests } from "./text.js";
 
 const RETRY_DELAY_MS = 1_500;
 const MAX_ATTEMPTS = 40;
+/** The paths that are being downloaded. The button cannot hold that state, because a redraw would reset it. */
+const runningPaths = new Set();
 
 /** Download a file. If this node has no copy of an artifact, retry while the node fetches one from another node. */
 async function fetchFile(path) {
@@ -18,24 +21,29 @@ async function fetchFile(path) {
   }
 }
 
-/** Render a button that saves a file. `readSuffix` returns text to append to the file name. */
+/** Render a button that saves a file. `readSuffix` returns the extension that the file name must end with. */
 export function downloadButton(path, fileName, label, readSuffix = () => "") {
-  async function start({ currentTarget: button }) {
-    button.disabled = true;
+  async function start({ detail: clickCount }) {
+    if (clickCount > 1 || runningPaths.has(path)) return;
+    runningPaths.add(path);
+    dispatchEvent(new Event("draw"));
     try {
-      const url = URL.createObjectURL(await fetchFile(path));
-      h("a", { href: url, download: fileName + await readSuffix() }).click();
+      const [file, suffix] = await Promise.all([fetchFile(path), readSuffix()]);
+      const url = URL.createObjectURL(file);
+      h("a", { href: url, download: fileName.endsWith(suffix) ? fileName : fileName + suffix }).click();
       setTimeout(() => URL.revokeObjectURL(url), 60_000);
     } catch (error) {
-      alert(`The download of ${fileName} failed: ${error.message}`);
+      alert(`The download of ${fileName} failed: ${error.message}.`);
     }
-    button.disabled = false;
+    runningPaths.delete(path);
+    dispatchEvent(new Event("draw"));
   }
-  return h("button", { onclick: start, title: `Download ${fileName}` }, label);
+  return h("button", { onclick: start, title: `Download ${fileName}`, "aria-disabled": runningPaths.has(path) && "true" }, label);
 }
 
 /** Return the extension that identifies a file's format, including that of a wrapper, as in ".bin.gz". */
 export const formatSuffix = (name) => /(\.[a-z][^./]*)?\.(gz|bz2|xz|zst|tar)$|\.[^./]+$/i.exec(name)?.[0] ?? "";
 
-export const artifactButton = (digest, fileName, label, readSuffix) => downloadButton(`artifacts/${digest}?bring=true`, fileName, label, readSuffix);
-export const modelButton = (digest, label, fileName = digest.slice(0, 12)) => artifactButton(digest, fileName, label, async () => formatSuffix((await read(`artifacts/${digest}/info`)).artifact.name));
+/** Render a button that saves an artifact. A name such as "model" gets the extension of the file that the job wrote. */
+export const artifactButton = (digest, fileName, label) =>
+  downloadButton(`artifacts/${digest}?bring=true`, shortenDigests(fileName), label, async () => formatSuffix((await read(`artifacts/${digest}/info`)).artifact.name));

@@ -39,7 +39,8 @@ async function loadPreviews(loading) {
       const game = await runInTurn(() => readGame(loading.file, gameNumber, { isWanted, onlyEnd: !isWhole }));
       loading.previews.set(gameNumber, { game, isWhole, low: isWhole ? findLowestScore(game) : null });
     } catch (error) {
-      if (!isWanted()) break;
+      // After a lost connection, the next drawing tries again.
+      if (!isWanted() || error.status === 0) break;
       // The next games would fail too, because the file has ended or the node cannot read it.
       const unread = loading.wantedNumbers.filter((other) => other >= gameNumber && !isLoaded(loading.previews.get(other)));
       for (const other of unread) loading.previews.set(other, { error });

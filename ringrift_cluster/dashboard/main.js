@@ -1,6 +1,7 @@
 // Entry point. Polls the cluster every few seconds while the tab is visible, and renders the view that the URL selects.
 
 import { parseAddress } from "./address.js";
+import { isRejection } from "./api.js";
 import { h, render } from "./dom.js";
 import { POLL_INTERVAL_MS, failedSources, poll, store, withCommonSources } from "./polling.js";
 import { branches } from "./branches.js";
@@ -23,8 +24,11 @@ import { outageBanner } from "./outage_banner.js";
 import { strength } from "./strength.js";
 import { testPage } from "./test_page.js";
 import { tests } from "./tests.js";
-import { openDialog } from "./dialog.js";
+import { refreshDialog } from "./dialog.js";
+import { ignoreRepeatedInput } from "./repeated_input.js";
+import { signInPage } from "./session.js";
 import { formatTime, number, pluralize } from "./text.js";
+import { errorMessage } from "./widgets.js";
 
 /**
  * The views, keyed by the first segment of the URL fragment.
@@ -69,16 +73,16 @@ async function loadViewData() {
     result = { data: await VIEWS[viewName].load?.(name, params), loadedMs: Date.now() };
   } catch (error) {
     // Keep showing the previous data after a transient failure, but not if the request itself was rejected.
-    const isRejected = error.status >= 400 && error.status < 500 && error.status !== 429;
-    result = { ...(viewData.address === address && !isRejected && viewData), error };
+    result = { ...(viewData.address === address && !isRejection(error) && viewData), error };
   }
   if (view.address === address) viewData = { ...result, address, path };
 }
 
 function viewContent() {
   const { viewName, name, params, path } = view;
+  if (store.isSignedOut) return signInPage(store.error);
   if (!store.status || (VIEWS[viewName].load && viewData.path !== path)) return h("h1", null, "Loading…");
-  if (VIEWS[viewName].load && !viewData.loadedMs) return [h("h1", null, name || "This view could not be loaded"), h("p", { class: "bad" }, viewData.error.message)];
+  if (VIEWS[viewName].load && !viewData.loadedMs) return [h("h1", null, name || "This view could not be loaded"), h("p", { class: "bad" }, errorMessage(viewData.error))];
   return VIEWS[viewName].draw(name, viewData.data, params);
 }
 
@@ -110,7 +114,7 @@ function draw() {
   const alerts = collectAlerts();
   const isLive = VIEWS[view.viewName].isLiveWithoutLeader && !store.error;
   const banner = outageBanner(isLive);
-  render(byId("views"), Object.entries(VIEWS).filter(([, { title }]) => title).map(([viewName, { title }]) =>
+  render(byId("views"), !store.isSignedOut && Object.entries(VIEWS).filter(([, { title }]) => title).map(([viewName, { title }]) =>
     h("a", { href: `#${viewName}`, "aria-current": [view.viewName, VIEWS[view.viewName].parentView].includes(viewName) ? "page" : null }, title)));
   render(byId("controls"), controls(alerts));
   render(byId("standstill"), banner);
@@ -126,33 +130,41 @@ let pollTimer = 0;
 let isPolling = false;
 let isPollRequested = false;
 
-async function pollAndDraw() {
-  clearTimeout(pollTimer);
-  isPollRequested = isPolling;
-  if (document.hidden || isPolling) return;
-  isPolling = true;
+async function loadAndDraw() {
   await poll(VIEWS[view.viewName].sources());
+  // The reload discards the data that the token has read.
+  if (store.isSignedOut && store.status) return location.reload();
   if (!store.error) {
     await loadViewData();
     // Building the view requests the names of new jobs, which would otherwise be drawn as IDs for a moment.
     viewContent();
     await loadRequestedNames();
   }
-  isPolling = false;
-  if (store.error?.status === 401 && location.hash !== "#token" && !byId("detail").open) location.hash = "#token";
   draw();
-  // Stop polling until the user enters another token.
-  if (store.error?.status === 401) return;
+  if (store.isSignedOut) document.querySelector("#sign-in input").focus();
+  else await refreshDialog();
+}
+
+async function pollAndDraw() {
+  clearTimeout(pollTimer);
+  isPollRequested = isPolling;
+  if (document.hidden || isPolling || store.isSignedOut) return;
+  isPolling = true;
+  // An error in one view must not end the polling.
+  await loadAndDraw().catch(reportError);
+  isPolling = false;
   const intervalMs = (viewData.address === view.address && VIEWS[view.viewName].pollIntervalMs?.(viewData.data)) || POLL_INTERVAL_MS;
   // Add jitter so that tabs that were opened together do not keep polling at the same time.
   pollTimer = setTimeout(pollAndDraw, isPollRequested ? 0 : intervalMs * (0.9 + 0.2 * Math.random()));
 }
 
+ignoreRepeatedInput();
 setTheme(localStorage.getItem(THEME_STORAGE_KEY) || undefined);
 selectView();
 draw();
 document.addEventListener("visibilitychange", pollAndDraw);
 addEventListener("poll", pollAndDraw);
+addEventListener("online", pollAndDraw);
 addEventListener("draw", draw);
 addEventListener("resize", draw);
 addEventListener("hashchange", () => {
@@ -169,4 +181,4 @@ addEventListener("hashchange", () => {
   pollAndDraw();
 });
 addEventListener("closed", () => history.replaceState(null, "", view.address));
-pollAndDraw().then(openDialog);
+pollAndDraw();

@@ -3,7 +3,7 @@
 import { h } from "./dom.js";
 import { withParams } from "./address.js";
 import { badge } from "./badges.js";
-import { modelButton } from "./download.js";
+import { artifactButton } from "./download.js";
 import { hasScope, readCached } from "./polling.js";
 import { formatRating, join, pluralize } from "./text.js";
 
@@ -45,7 +45,7 @@ export function modelActions(row) {
     stored && hasScope("submit") && dialogLink("test", "Test …"),
     stored && hasScope("admin") && status !== "champion" && dialogLink("promote", status === "former" ? "Restore as champion …" : "Promote …"),
     (stored || row.pinned) && hasScope("admin") && dialogLink("keep", row.pinned ? "Unpin …" : "Pin …"),
-    stored && modelButton(digest, "Download", `${config}-${ownName}`),
+    stored && artifactButton(digest, `${config}-${ownName}`, "Download"),
   ];
 }
 

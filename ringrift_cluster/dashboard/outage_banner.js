@@ -3,6 +3,7 @@
 import { h, withInlineCode } from "./dom.js";
 import { store } from "./polling.js";
 import { formatList, formatTime, pluralize } from "./text.js";
+import { errorMessage } from "./widgets.js";
 
 const stepList = (...steps) => h("ol", { class: "steps" }, steps.filter(Boolean).map((step) => h("li", null, typeof step === "string" ? withInlineCode(step) : step)));
 
@@ -16,7 +17,7 @@ function requestErrorBanner({ status, message }) {
   const since = store.lastResponseMs ? ` (last status received: ${formatTime(store.lastResponseMs)})` : "";
   const name = store.status?.node_id ?? "This node";
   const links = otherNodeLinks();
-  if (status) return [h("h1", null, `${name} is returning errors${since}`), h("p", null, withInlineCode(message))];
+  if (status) return [h("h1", null, `${name} is returning errors${since}`), h("p", null, errorMessage({ message }))];
   return [
     h("h1", null, `${name} is not responding${since}`),
     stepList(
@@ -57,9 +58,7 @@ function noLeaderBanner() {
  */
 export function outageBanner(isViewLive) {
   const { status, error } = store;
-  if (error?.status === 401) {
-    return [h("h1", null, "This node requires an API token"), h("p", null, error.message, " ", h("a", { class: "button", href: "#token" }, "Enter a token"))];
-  }
+  if (store.isSignedOut) return null;
   const banner = error ? requestErrorBanner(error) : status && !status.leader_id ? noLeaderBanner() : null;
   return banner && [banner, status && !isViewLive && h("p", { class: "dim" }, `Showing the last known state, as of ${formatTime(error ? store.lastResponseMs : Math.min(store.lastLeaderMs || Infinity, lastLeaderContactMs()))}. `,
     !error && h("a", { href: "#cluster" }, "Show the current state of the voters"))];

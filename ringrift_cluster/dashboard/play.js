@@ -11,6 +11,7 @@ import { countPlayers, isKeyForBoard, moveList, playerList, scoreChart } from ".
 import { filterMoves, findButtonMoves, findCandidates, findNearestCell, findNextCell, findSelectableCells } from "./move_picker.js";
 import { hasScope, store } from "./polling.js";
 import { capitalize, join, number, pluralize } from "./text.js";
+import { errorMessage } from "./widgets.js";
 
 const RETRY_DELAY_MS = 1_000;
 const MAX_OPPONENTS = 8;
@@ -22,9 +23,10 @@ const MAX_MOVE_LENGTH = 100;
  * `player` is the user's player number, or 0 for the side that moves first. `moves` holds the move names, and `turns`
  * the position before each move and the current position. `picked` lists the cells selected so far for the next move,
  * `cursor` is the cell that the keyboard has selected, and `typed` is the text in the field for the next move.
+ * `unansweredMoves` are the moves of the request that failed with `error`.
  * `model` is the digest from the first response, because a promotion must not change the opponent.
  */
-const newGame = (address, player) => ({ address, player, model: "", moves: [], turns: [], picked: [], cursor: "", typed: "", pendingMoves: null, name: "", result: "", error: "" });
+const newGame = (address, player) => ({ address, player, model: "", moves: [], turns: [], picked: [], cursor: "", typed: "", pendingMoves: null, unansweredMoves: [], name: "", result: "", error: "" });
 let game = newGame(null, 0);
 let showsHints = false;
 /** The cursor is hidden while the user plays with a mouse or by touch. */
@@ -59,7 +61,7 @@ async function requestReply(moves) {
         await new Promise((resolve) => setTimeout(resolve, RETRY_DELAY_MS));
         continue;
       }
-      Object.assign(requestedGame, { pendingMoves: null, error: error.message });
+      Object.assign(requestedGame, { pendingMoves: null, error, unansweredMoves: moves });
     }
     break;
   }
@@ -221,7 +223,7 @@ function boardSection({ positions }) {
   const pending = game.pendingMoves && { player: game.player, cells: turn.moves[game.pendingMoves.at(-1)] };
   const label = `The board after ${pluralize(game.moves.length, "move")}`;
   return h("section", { class: "card table", "aria-label": "Board" },
-    h("p", { class: "turn", role: "status" }, game.error ? h("span", { class: "bad" }, game.error) : describeTurn(appearance)),
+    h("p", { class: "turn", role: "status" }, game.error ? h("span", { class: "bad" }, errorMessage(game.error)) : describeTurn(appearance)),
     h("div", { key: "stage", class: "board-area", tabindex: 0, role: "application", "aria-label": "Select a cell with the arrow keys and press Enter" },
       board(turn, { appearance, label, lastMove: positions.at(-2)?.move, showsPolicy: showsHints && isUsersTurn(), isRotated: isRotated(), pending, pick })),
     moveEntry(),
@@ -255,6 +257,8 @@ export const play = {
   load(name) {
     const config = name || Object.keys(store.status.totals).filter((key) => isGame(key, store.status.branches)).sort()[0];
     if (game.address !== config && config && hasScope("submit")) startGame(config, 0);
+    // A view is loaded only while the node responds, so the connection is back.
+    else if (game.error?.status === 0) requestReply(game.unansweredMoves);
   },
   draw(name) {
     const [config] = (name || game.address || "").split("/");
@@ -267,7 +271,7 @@ export const play = {
       h("p", { class: "dim" }, join([config, game.name && `against ${game.name}`]), " · ", gamesLink),
       record ? h("div", { key: "game", class: "game" }, boardSection(record), sideSection(record, config))
         : h("section", { class: "card game-record" },
-          h("p", { class: game.error ? "bad" : "dim" }, game.error || "The game engine is starting on a node that accepts jobs."),
+          h("p", { class: game.error ? "bad" : "dim" }, game.error ? errorMessage(game.error) : "The game engine is starting on a node that accepts jobs."),
           game.error && [h("p", null, h("button", { name: "retry", onclick: () => startGame(game.address, game.player) }, "Try again")), opponentList(config)]),
     ];
   },

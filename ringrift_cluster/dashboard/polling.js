@@ -4,7 +4,7 @@
 // otherwise at a longer interval. A hidden tab sends no requests.
 
 import { withParams } from "./address.js";
-import { ApiError, read, readLines, recordPath } from "./api.js";
+import { read, readLines, recordPath } from "./api.js";
 import { withWorkDefaults } from "./api_defaults.js";
 import { readList } from "./lists.js";
 
@@ -40,9 +40,10 @@ const SOURCES = {
  * All data fetched so far.
  *
  * Each key of SOURCES holds that source's latest response. `waitReasons` is keyed by work type. `quorum` is set only
- * while there is no leader. `error` is the error of the last poll, if it failed.
+ * while there is no leader. `error` is the error of the last poll, if it failed. `isSignedOut` is set when the node
+ * refuses the token, or requires one.
  */
-export const store = { status: null, events: [], notable: [], waitReasons: {}, quorum: null, error: null, lastResponseMs: 0, lastLeaderMs: 0 };
+export const store = { status: null, events: [], notable: [], waitReasons: {}, quorum: null, error: null, isSignedOut: false, lastResponseMs: 0, lastLeaderMs: 0 };
 
 /** Return the real time since a cluster timestamp, which includes the gaps in which the cluster clock stood still. */
 export function computeAgeMs(atMs) {
@@ -81,7 +82,7 @@ async function refresh(name, nowMs) {
     Object.assign(record, { receivedMs: nowMs, error: null, intervalFactor: 1 + JSON.stringify(response).length / LARGE_RESPONSE_BYTES }, isBehind && { eventSeq: -1 });
   } catch (error) {
     // One failed or slow request does not mean that the node is down.
-    if (error.status === 401 || !(error instanceof ApiError || error.name === "TimeoutError")) throw error;
+    if (error.code === "disconnected") throw error;
     record.error = error;
   }
 }
@@ -123,12 +124,23 @@ async function readWaitReasons(nowMs) {
   }
 }
 
+async function readStatus() {
+  try {
+    return await read("status?loops=false");
+  } catch (error) {
+    store.isSignedOut = error.status === 401 || error.code === "forbidden";
+    throw error;
+  }
+}
+
 /** Poll the status and the data sources that are due. The pseudo-source "events" selects the event list. */
 export async function poll(sources) {
   const nowMs = Date.now();
   try {
     const previousSeq = store.status?.event_seq;
-    store.status = await read("status?loops=false");
+    store.status = await readStatus();
+    // Any source may have changed while the node did not respond.
+    if (store.error?.code === "disconnected") invalidateCaches();
     store.lastResponseMs = nowMs;
     if (previousSeq !== undefined && previousSeq !== store.status.event_seq) lastEventClockMs = store.status.clock_ms;
     if (store.status.leader_id) [store.quorum, store.lastLeaderMs] = [null, nowMs];
@@ -176,9 +188,10 @@ export async function readCached(path, maxAgeS, quietMaxAgeS = maxAgeS, readPath
 export const readListCached = (path, query, field, maxAgeS, quietMaxAgeS = maxAgeS) =>
   readCached(withParams(path, query), maxAgeS, quietMaxAgeS, () => readList(path, query, field));
 
-/** Clear the caches so that the next poll refetches every data source. Call this after an action or a token change. */
+/** Clear the caches so that the next poll refetches every data source. */
 export function invalidateCaches() {
   for (const record of Object.values(fetches)) record.atMs = 0;
+  for (const reason of Object.values(store.waitReasons)) reason.atMs = 0;
   responseCache.clear();
 }
 

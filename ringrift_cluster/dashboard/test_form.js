@@ -1,14 +1,15 @@
 // The dialog that starts an A/B test, a gating test or a tournament. The form redraws itself, so it keeps its input.
 
-import { h, render, withInlineCode } from "./dom.js";
+import { h, render } from "./dom.js";
+import { runAction } from "./actions.js";
 import { withParams } from "./address.js";
 import { post, read } from "./api.js";
 import { parentGame } from "./branch_groups.js";
 import { readModelRows } from "./model_widgets.js";
-import { hasScope, invalidateCaches, store } from "./polling.js";
+import { hasScope, store } from "./polling.js";
 import { listChallengers, segmentedField, selectField, testFields } from "./test_fields.js";
 import { PARAM_PREFIX, buildRequest, generateTestId } from "./test_requests.js";
-import { configNames } from "./widgets.js";
+import { configNames, errorMessage } from "./widgets.js";
 
 const MAX_LISTED_MODELS = 40;
 const KINDS = [["ab", "A/B test"], ["gating", "Gating test"], ["tournament", "Tournament"]];
@@ -42,7 +43,7 @@ function createForm(form) {
         h("div", { key: `kinds ${form.values.config}` }, segmentedField(form, "kind", "Kind", kinds))),
       h("div", { key: `fields ${form.values.config}`, class: "fields" }, testFields(form)),
       h("footer", { key: "foot" },
-        h("p", { role: "alert", class: "form-error" }, withInlineCode(form.error ?? "")),
+        h("p", { role: "alert", class: "form-error" }, form.error),
         store.status.paused && h("p", { class: "hint" }, "The cluster is paused, so no games are played until it is resumed."),
         h("button", { key: "start", class: "primary", "aria-disabled": String(Boolean(form.isBusy)) }, form.values.kind === "tournament" ? "Start tournament" : "Start test")));
   }
@@ -54,7 +55,7 @@ function createForm(form) {
     try {
       await send();
     } catch (error) {
-      form.error = error.status ? error.message.replace(generatedId, generatedId.slice(0, 8)) : `The node did not respond (${error.message}). You can safely try again.`;
+      form.error = [errorMessage({ message: error.message.replace(generatedId, generatedId.slice(0, 8)) }), error.status === 0 && " You can safely try again."];
     }
     form.isBusy = false;
     draw();
@@ -79,11 +80,9 @@ function createForm(form) {
     if (form.isBusy || form.isStarted) return;
     const { path, body, address } = buildRequest(readFields(), form.choices, generatedId);
     await whileBusy(async () => {
-      await post(path, body);
+      await runAction(() => post(path, body));
       form.isStarted = true;
-      invalidateCaches();
       location.hash = address;
-      dispatchEvent(new Event("poll"));
     });
   }
 

@@ -157,7 +157,7 @@ export async function cancelTestDialog(address, actionForm) {
     body: [
       h("p", { class: "lead" }, await describeUnfinishedWork(id), ` The test ${test.name} ends without a verdict after ${pluralize(countGames(test), "game")}, and cannot be resumed. Recorded games still count toward the ratings.`),
       CONSEQUENCES[kind] && h("p", null, CONSEQUENCES[kind]),
-      actionForm("Cancel test", cancel, { danger: true }),
+      actionForm("Cancel test", cancel, { scope: kind === "ab" ? "submit" : "admin", danger: true }),
     ],
   };
 }

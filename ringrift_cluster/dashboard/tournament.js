@@ -47,7 +47,7 @@ export async function tournamentDialog(id, actionForm) {
       hasScope("submit") && tournament.status === "running" && [
         h("h3", null, "Cancel the tournament"),
         h("p", null, await describeUnfinishedWork(id), " The tournament ends without a winner. Recorded games still count toward the ratings."),
-        actionForm("Cancel tournament", (reason) => post("tournament/cancel", { tournament_id: id, reason }), { danger: true }),
+        actionForm("Cancel tournament", (reason) => post("tournament/cancel", { tournament_id: id, reason }), { scope: "submit", danger: true }),
       ],
     ],
   };

@@ -1,9 +1,9 @@
 // Elements that several views share: links, definition lists, filters and tables that the server sorts and pages.
 
-import { h } from "./dom.js";
+import { h, withInlineCode } from "./dom.js";
 import { setParams } from "./address.js";
 import { computeAgeMs, store } from "./polling.js";
-import { formatDuration, number, shortenDigests } from "./text.js";
+import { capitalizeMessage, formatDuration, number, shortenDigests } from "./text.js";
 
 export const PAGE_SIZE = 50;
 const TYPING_DELAY_MS = 300;
@@ -11,6 +11,9 @@ const TYPING_DELAY_MS = 300;
 export const link = (viewName, name) => h("a", { href: `#${viewName}/${encodeURIComponent(name)}` }, shortenDigests(name));
 export const ago = (ms) => (ms ? `${formatDuration(computeAgeMs(ms))} ago` : "");
 export const loading = () => h("p", { class: "dim" }, "Loading…");
+
+/** Render the message of an error as a sentence. */
+export const errorMessage = ({ message }) => withInlineCode(capitalizeMessage(shortenDigests(message)).replace(/(?<![.!?])$/, "."));
 
 /** Return the width of a chart in a layout with some columns. The minimum keeps the axes valid in a collapsed window. */
 export const chartWidth = (columns = 1) => Math.max(Math.floor((Math.min(document.documentElement.clientWidth - 40, 1200) - 20 * (columns - 1)) / columns), 200);

@@ -2,7 +2,6 @@
 
 import { h, table } from "./dom.js";
 import { post, read, recordPath } from "./api.js";
-import { hasScope } from "./polling.js";
 import { withWorkDefaults } from "./api_defaults.js";
 import { describeWork, fullName, jobLink, withJobLinks } from "./job_names.js";
 import { jobStatus, workStatus } from "./jobs.js";
@@ -13,6 +12,7 @@ import { ago, definitionList, link, valueList } from "./widgets.js";
 export async function drainDialog(name, actionForm) {
   const { peer } = await read(recordPath("peers", name));
   return {
+    live: true,
     title: peer.draining ? `Undrain ${name}` : `Drain ${name}`,
     body: [
       h("p", null, peer.draining ? `This node is drained and receives no new jobs. Reason: ${peer.drain_reason || "none given"}.` : "A drained node receives no new jobs until you undrain it. Its running jobs continue."),
@@ -23,6 +23,9 @@ export async function drainDialog(name, actionForm) {
   };
 }
 
+/** Quote an argument as a shell would need it, so that the boundaries between arguments are visible. */
+const quoteArgument = (argument) => (/^[\w@%+=:,./-]+$/.test(argument) ? argument : `'${argument.replaceAll("'", "'\\''")}'`);
+
 export async function workDialog(name, actionForm) {
   const { work: record, why, jobs: attempts, members } = await read(recordPath("work", name));
   const item = withWorkDefaults(record);
@@ -32,7 +35,7 @@ export async function workDialog(name, actionForm) {
   const isUnfinished = ["pending", "claimed", "running"].includes(status);
   return {
     title: [fullName(describeWork(name)), " ", workStatus(status)],
-    live: isUnfinished,
+    live: true,
     body: [
       h("p", { class: "lead" }, withJobLinks(capitalizeMessage(why.sentence.split("\n")[0]))),
       definitionList([
@@ -41,15 +44,18 @@ export async function workDialog(name, actionForm) {
         ["Queued", ago(item.created_at_ms)],
         ["Finished", ago(item.finished_at_ms)],
         ["Priority", number(spec.priority)],
-        ["Template", spec.template],
+        ["Command", item.command && h("code", { class: "command" }, item.command.argv.map(quoteArgument).join(" "))],
+        ["Project", item.command?.project],
+        ["Template", !item.command && spec.template],
         ["Parameters", valueList(spec.params)],
         ["Counters", formatCounts(item.counts)],
         ["Last error", item.error_class && h("div", { class: "error", tabindex: 0 }, `${item.error_class}: ${item.reason}`)],
       ]),
       jobs.length > 0 && [h("h3", null, "Jobs and their logs"), table(["Job", "Node", "Outcome"], jobs.map((job) => [jobLink(job.job), link("node", job.peer), [jobStatus(job.actual, job.replaced), h("span", { class: "dim" }, job.error.split("\n")[0])]]))],
-      hasScope("submit") && (isUnfinished
-        ? actionForm("Cancel work item", (reason) => post("work/cancel", { work_id: name, reason }), { danger: true, fields: h("p", { class: "dim" }, status === "pending" ? "Cancelling removes the item from the queue." : "Cancelling stops the job, and the item is not run again.") })
-        : status !== "completed" && actionForm("Retry work item", (reason) => post("work/retry", { work_id: name, reason }))),
+      // Retrying a command or a line of a sweep runs arbitrary code, which only the scope admin permits.
+      isUnfinished
+        ? actionForm("Cancel work item", (reason) => post("work/cancel", { work_id: name, reason }), { scope: "submit", danger: true, fields: h("p", { class: "dim" }, status === "pending" ? "Cancelling removes the item from the queue." : "Cancelling stops the job, and the item is not run again.") })
+        : status !== "completed" && actionForm("Retry work item", (reason) => post("work/retry", { work_id: name, reason }), { scope: spec.work_type === "command" ? "admin" : "submit" }),
     ],
   };
 }
@@ -63,19 +69,20 @@ export async function dismissDialog(name, actionForm) {
   };
   return {
     title: `Dismiss the ${spec.work_type} failures${spec.config ? ` of ${spec.config}` : ""}`,
-    body: [h("p", null, "The work items stay failed, and a new failure raises the alert again."), actionForm("Dismiss alert", dismiss)],
+    body: [h("p", null, "The work items stay failed, and a new failure raises the alert again."), actionForm("Dismiss alert", dismiss, { scope: "submit" })],
   };
 }
 
 export async function stopDialog(name, actionForm) {
-  const { job } = await read(recordPath("jobs", name));
+  const { job, work } = await read(recordPath("jobs", name));
+  const effect = work?.command ? "A command that has started is not run again, so its work item fails." : "Saved results are recorded, and the remaining work is requeued.";
   const stop = async (reason) => {
     await post("work/stop", { job: name, fence: job.fence, reason });
     return `#job/${encodeURIComponent(name)}`;
   };
   return {
     title: `Stop ${fullName(describeWork(name))}`,
-    body: [h("p", null, "The process is given its grace period to exit. Saved results are recorded, and the remaining work is requeued."), actionForm("Stop job", stop, { danger: true })],
+    body: [h("p", null, `The process is given its grace period to exit. ${effect}`), actionForm("Stop job", stop, { scope: "submit", danger: true })],
   };
 }
 

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from typing import Any
 
 from selenium import webdriver
@@ -78,12 +79,12 @@ class Page:
         return self.wait_for_condition(refreshed, f"{text!r} in {selector}")
 
     def click(self, selector: str) -> None:
-        """Click the first matching element as soon as it is visible."""
+        """Click the first matching element as soon as it is visible and accepts input."""
 
         def clicked() -> bool:
             try:
                 for element in self.browser.find_elements(By.CSS_SELECTOR, selector):
-                    if element.is_displayed():
+                    if element.is_displayed() and element.get_dom_attribute("aria-disabled") != "true":
                         element.click()
                         return True
             except StaleElementReferenceException:  # the page was redrawn
@@ -103,12 +104,28 @@ class Page:
     def press(self, key: str) -> None:
         webdriver.ActionChains(self.browser).send_keys(getattr(Keys, key)).perform()
 
+    def sign_in(self, secret: str) -> None:
+        """Enter a token, and wait until the page has been reloaded with it."""
+        self.type("input[name=secret]", secret)
+        self.run_script("window.isOldPage = true")
+        self.press("ENTER")
+        self.wait_for_condition(lambda: not self.run_script("return window.isOldPage"), "the reload")
+
     def submit(self, reason: str, form: str = "form") -> None:
         """Submit a form of the dialog with a reason, and wait until the dialog shows the outcome or closes."""
         self.type(f"{DIALOG} {form} input[name=reason]", reason)
-        before = self.text(DIALOG)
         self.click(f"{DIALOG} {form} button")
-        self.wait_for_condition(lambda: self.text(DIALOG) != before, "the outcome of the form")
+        self.wait_for_condition(lambda: self.count(f"{DIALOG} .feedback") or not self.count(DIALOG), "the outcome")
+
+    @contextmanager
+    def disconnected(self) -> Iterator[None]:
+        """Take the browser offline for the duration of the context."""
+        conditions = {"latency": 0, "downloadThroughput": -1, "uploadThroughput": -1}
+        self.browser.set_network_conditions(offline=True, **conditions)
+        try:
+            yield
+        finally:
+            self.browser.delete_network_conditions()
 
     def console_messages(self) -> list[str]:
         """Return what the browser has logged since the last call."""

@@ -157,8 +157,7 @@ def test_intervals_are_written_as_in_the_command_line(page: Page, url: str) -> N
 def test_a_read_token_can_compare_and_download_only(page: Page, guarded: Services) -> None:
     with serve_app(create_app(guarded)) as url:
         page.open(f"{url}/#token")
-        page.type(f"{DIALOG} input[name=secret]", "read-secret")
-        page.press("ENTER")
+        page.sign_in("read-secret")
         page.wait_until_loaded()
         for address, actions in (
             (f"models/{CONFIG}?selected={G4}", {"compare", "download"}),

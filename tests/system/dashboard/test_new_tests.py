@@ -112,7 +112,7 @@ def test_an_error_keeps_the_input_and_repeated_submissions_start_one_test(
     fill(page, "b_other", "random")
     page.run_script(LOSE_FIRST_RESPONSE)
     page.click(START)
-    page.wait_for_text("connection lost", ".form-error")
+    page.wait_for_text(url.removeprefix("http://"), ".form-error")
     page.run_script("const button = document.querySelector(arguments[0]); button.click(); button.click()", START)
     page.wait_for("#abtest #verdict")
     (plan,) = replica.machine.state.plans.values()

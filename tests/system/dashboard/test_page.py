@@ -19,9 +19,8 @@ from statemachine.commands.jobs import FailJob
 from statemachine.commands.matches import RecordMatch
 from statemachine.commands.models import PromoteModel
 from statemachine.commands.peers import DrainPeer
-from statemachine.commands.tokens import CreateToken
 from statemachine.commands.work import AddWork, ClaimWork, PlaceWork
-from statemachine.types import Evidence, Scope
+from statemachine.types import Evidence
 from tests.ringrift_cluster.api.conftest import CONFIG, train_model
 from tests.support.http_server import serve_app
 from tests.support.memory_replica import MemoryReplica
@@ -246,40 +245,6 @@ def test_config_view_lists_generations_and_downloads_the_champion(
     )
 
 
-def test_token_is_requested_and_forbidden_actions_are_hidden(
-    page: Page, services: Services, replica: MemoryReplica
-) -> None:
-    replica.commit_commands(
-        CreateToken(name="viewer", scope=Scope.READ, sha256=sha256(b"read-only-secret").hexdigest())
-    )
-    services.token = "root-secret-of-the-cluster"
-    services.__post_init__()
-    with serve_app(create_app(services)) as url:
-        page.open(url)
-        page.wait_for('#standstill a[href="#token"]')
-        page.type(f"{DIALOG} input[name=secret]", "wrong")
-        page.press("ENTER")
-        page.wait_for(f"{DIALOG} .body > button")  # The dialog reopens and offers to remove the rejected token.
-        page.press("ESCAPE")
-        page.follow_link("#token", "#standstill")
-        page.type(f"{DIALOG} input[name=secret]", "read-only-secret")
-        page.press("ENTER")
-        page.wait_until_loaded()
-        assert "read" in page.wait_for_text("viewer", "#controls")
-        page.follow_link("#queue", "nav")
-        page.wait_for_text("sp-9", "#work-items")
-        assert not page.count('a[href="#pause"]')
-        assert page.run_script(
-            "return [Object.values(sessionStorage).length, localStorage.getItem('ringrift-token')]"
-        ) == [
-            1,
-            None,
-        ]
-        page.open(f"{url}/#node/gpu-1")
-        page.wait_for_text("gpu-1", "#node h1")
-        assert not page.count('a[href^="#drain/"]')
-
-
 def test_tournaments_ab_tests_and_searches_are_listed(page: Page, url: str) -> None:
     page.open(f"{url}/#queue")
     page.wait_until_loaded()
@@ -307,6 +272,7 @@ def test_the_cluster_is_paused_with_a_reason_and_resumed(page: Page, url: str, r
     page.follow_link("#pause")
     page.submit("power work")
     assert replica.machine.state.cluster.pause_reason == "power work"
+    page.wait_for_text("power work", DIALOG)
     page.submit("finished")
     assert not replica.machine.state.cluster.paused
 

@@ -15,8 +15,10 @@ from ringrift_cluster.api.context import Services
 from statemachine.settings.templates import Template
 from tests.ringrift_cluster.api.conftest import CONFIG, works_here  # noqa: F401 - a fixture
 from tests.support.http_server import serve_app
+from tests.support.memory_replica import MemoryReplica
 from tests.support.waiting import wait_until
 from tests.system.dashboard.page import Page
+from tests.system.dashboard.test_page import promote
 
 #: A two-player game. A move places a piece or moves one to a free cell, and the player who fills the last cell wins.
 PROGRAM = """
@@ -45,12 +47,19 @@ for line in sys.stdin:
 
 
 @pytest.fixture
-def url(tmp_path: Path, services: Services, works_here: None) -> Iterator[str]:  # noqa: F811
+def opponents() -> list[str]:
+    """The digest of the model that was asked for each reply."""
+    return []
+
+
+@pytest.fixture
+def url(tmp_path: Path, services: Services, works_here: None, opponents: list[str]) -> Iterator[str]:  # noqa: F811
     path = tmp_path / "program.py"
     path.write_text(PROGRAM)
     program = EngineProcess(tmp_path / "played", Template(argv=("{python}", str(path))), path, CONFIG, {})
 
     async def play(digest: str, moves: tuple[str, ...], player: int, within_s: float) -> tuple[Turn, ...]:
+        opponents.append(digest)
         return await asyncio.to_thread(program.play_model_moves, moves, player)
 
     services.files.play = play
@@ -107,6 +116,32 @@ def test_two_click_moves_hints_and_undo_work_as_the_second_player(page: Page, ur
     assert wait_for_turn(page, 4)[:2] == [1, 1]
     page.click("button[name=undo]")
     wait_for_turn(page, 3)
+
+
+@pytest.mark.long("test-dashboard")
+def test_a_promotion_does_not_change_the_opponent_of_a_running_game(
+    page: Page, url: str, replica: MemoryReplica, opponents: list[str]
+) -> None:
+    first_champion = replica.live_state().index.champions[CONFIG]
+    page.open(f"{url}/#play/{CONFIG}")
+    wait_for_turn(page, 0)
+    promote(replica, 2, "a2" * 32)
+    page.click(".hit")
+    wait_for_turn(page, 2)
+    assert set(opponents) == {first_champion}
+    page.click("button[name=new][value='2']")
+    wait_for_turn(page, 1)
+    assert opponents[-1] == "a2" * 32
+
+
+@pytest.mark.long("test-dashboard")
+def test_a_move_is_sent_again_when_the_connection_returns(page: Page, url: str) -> None:
+    page.open(f"{url}/#play/{CONFIG}")
+    wait_for_turn(page, 0)
+    with page.disconnected():
+        page.click(".hit")
+        page.wait_for(".turn .bad")
+    wait_for_turn(page, 2)
 
 
 def test_unknown_model_shows_an_error(page: Page, url: str) -> None:

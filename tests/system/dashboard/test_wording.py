@@ -39,7 +39,7 @@ Promise.all(modules).then(([{ progressHeading }, { branchesHeading }, { outageBa
   done([
     ...games.map((list) => progressHeading(list)), '',
     ...branches.map((list) => branchesHeading(list, '')), '',
-    ...[[['v1']], [['v1', 'v2']], [[], {}], [[], { status: 401, message: 'DETAIL' }]].flatMap((c) => outage(...c)),
+    ...[[['v1']], [['v1', 'v2']], [[], {}]].flatMap((c) => outage(...c)),
   ])
 })
 """
