@@ -24,7 +24,10 @@ export async function drainDialog(name, actionForm) {
 }
 
 /** Quote an argument as a shell would need it, so that the boundaries between arguments are visible. */
-const quoteArgument = (argument) => (/^[\w@%+=:,./-]+$/.test(argument) ? argument : `'${argument.replaceAll("'", "'\\''")}'`);
+function quoteArgument(argument) {
+  if (/^[\w@%+=:,./-]+$/.test(argument)) return argument;
+  return /["$`\\!]/.test(argument) ? `'${argument.replaceAll("'", "'\\''")}'` : `"${argument}"`;
+}
 
 export async function workDialog(name, actionForm) {
   const { work: record, why, jobs: attempts, members } = await read(recordPath("work", name));

@@ -121,11 +121,14 @@ class Page:
     def disconnected(self) -> Iterator[None]:
         """Take the browser offline for the duration of the context."""
         conditions = {"latency": 0, "downloadThroughput": -1, "uploadThroughput": -1}
-        self.browser.set_network_conditions(offline=True, **conditions)
+        run_command = self.browser.execute_cdp_cmd
+        run_command("Network.enable", {})
+        run_command("Network.emulateNetworkConditions", {"offline": True, **conditions})
         try:
             yield
         finally:
-            self.browser.delete_network_conditions()
+            run_command("Network.emulateNetworkConditions", {"offline": False, **conditions})
+            run_command("Network.disable", {})
 
     def console_messages(self) -> list[str]:
         """Return what the browser has logged since the last call."""

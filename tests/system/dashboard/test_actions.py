@@ -114,7 +114,7 @@ def test_a_button_that_replaces_another_by_itself_ignores_an_immediate_click(
     """
     page.run_script(click_when_replaced)
     replica.commit_commands(CancelWork("sp-9", "by another user"))
-    page.refresh_until("by another user", DIALOG)
+    page.refresh_until("another user", DIALOG)
     assert list_writes(page) == []
 
 
@@ -147,8 +147,8 @@ def test_a_dialog_that_was_opened_without_a_connection_loads_when_it_returns(pag
 
 @long
 def test_a_work_item_shows_its_command_as_a_shell_would_need_it(page: Page, url: str, replica: MemoryReplica) -> None:
-    argv = ("python", "-c", "print('a b')", "")
-    replica.commit_commands(RunCommand(work="hello", argv=argv))
+    argv = ("python", "-c", "print('a b')", "", "it's $HOME")
+    replica.commit_commands(RunCommand(work="hello", argv=argv, timeout_ms=60_000))
     page.open(f"{url}/#work/hello")
     assert tuple(shlex.split(page.wait_for(f"{DIALOG} .command"))) == argv
 

@@ -66,7 +66,9 @@ def test_an_unusable_token_can_be_replaced_and_a_removed_token_clears_the_page(p
 def test_a_dialog_offers_its_action_only_if_the_node_permits_it(
     page: Page, url: str, replica: MemoryReplica, scope: str
 ) -> None:
-    replica.commit_commands(RunCommand(work="hello", argv=("true",)), CancelWork("hello", "not needed"))
+    replica.commit_commands(
+        RunCommand(work="hello", argv=("true",), timeout_ms=60_000), CancelWork("hello", "not needed")
+    )
     admin_dialogs = ("pause", f"pause-config/{CONFIG}", "drain/gpu-1", f"keep/{DIGEST}", f"promote/{DIGEST}")
     dialogs = ("dismiss/sp-9", "work/sp-9", "stop/sp-0.1", "work/hello", *admin_dialogs)
     page.open(f"{url}/#queue")
