@@ -12,13 +12,12 @@ from ringrift_cluster.api.app import create_app
 from ringrift_cluster.api.context import Services
 from statemachine.commands.tokens import RevokeToken
 from statemachine.commands.work import CancelWork, RunCommand
-from tests.ringrift_cluster.api.conftest import CONFIG
+from tests.ringrift_cluster.api.conftest import CONFIG, DIGEST
 from tests.support.http_server import serve_app
 from tests.support.memory_replica import MemoryReplica
 from tests.support.waiting import wait_until
 from tests.system.cluster.test_transfer_matrix import run_cluster
 from tests.system.dashboard.page import DIALOG, Page
-from tests.system.dashboard.test_wording import DIGEST
 
 long = pytest.mark.long("test-dashboard")
 
