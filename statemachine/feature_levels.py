@@ -408,3 +408,5 @@ DISPLACED_PROCESSES = 9
 SWEEPS = 9
 #: A branch counts its parent's machine time from its start, records the parent's values, and ends with a test.
 BRANCH_VERDICTS = 9
+#: A node reports the used percentage of its disk.
+DISK_USE_REPORTS = 9

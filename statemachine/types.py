@@ -11,6 +11,7 @@ from msgspec import Meta, Struct
 from statemachine.feature_levels import (
     AUTOMATIC_DEPTH,
     BASE_LEVEL,
+    DISK_USE_REPORTS,
     GANGS,
     GPU_SHARING_REPORTS,
     IDLE_GPU_REPORTS,
@@ -440,6 +441,8 @@ class Beat(Value, frozen=True):
     ] = None
     #: The time until the node must stop its jobs, if it has a time limit.
     remaining_ms: Annotated[Natural | None, SinceLevel(NODE_TIME_LIMITS)] = None
+    #: The used percentage of the node's disk, sent only when it has changed.
+    disk_percent: Annotated[Natural | None, SinceLevel(DISK_USE_REPORTS)] = None
 
 
 #: A finite number as a decimal string, so that comparisons are exact and identical on every machine.

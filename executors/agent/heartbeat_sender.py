@@ -66,6 +66,8 @@ class HeartbeatSender:
         self._send = send
         #: CPU and RAM load, or None until measured.
         self.load: MachineLoad | None = None
+        #: None until measured, and while the cluster's feature level cannot record the value.
+        self.disk_percent: int | None = None
         #: Status of templates and code versions on this node.
         self.programs: dict[str, str] = {}
         #: GPUs that running jobs leave idle.
@@ -104,6 +106,7 @@ class HeartbeatSender:
         fields: dict[str, Any] = {
             "facts": self.facts,
             "load": self.load,
+            "disk_percent": self.disk_percent,
             "programs": self.programs,
             "idle_gpus": self.idle_gpus,
             "gpu_sharing": self.gpu_sharing,

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
 from dataclasses import dataclass, field
 
 from msgspec.structs import replace
@@ -24,6 +25,8 @@ from executors.jobs import secrets_file
 from executors.jobs.logs import JobLogReader
 from executors.machine.gpu.idle import GpuIdleTracker
 from executors.tracking import recorder
+from statemachine.feature_levels import DISK_USE_REPORTS
+from statemachine.replica import ReplicaError
 from statemachine.types import NotReadyCode
 
 #: Intervals for reading the loss values of training jobs and for checking one old loss file.
@@ -62,6 +65,9 @@ class NodeMaintenance:
         resources = self.resources
         facts = await self.node.collect_facts(self.runners.job_ids_by_gpu())
         self.heartbeat.load = self.node.load
+        with suppress(ReplicaError):
+            is_supported = await resources.replica.read(lambda state: state.cluster.supports(DISK_USE_REPORTS))
+            self.heartbeat.disk_percent = self.node.disk_percent if is_supported else None
         self._update_gpu_idle_times()
         secrets_error = await resources.run_in_disk_pool(
             secrets_file.describe_secrets_file_error, resources.options.program_env_file

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import math
 from collections.abc import Collection, Mapping, Sequence
 from pathlib import Path
 
@@ -25,7 +26,7 @@ log = logging.getLogger(__name__)
 SWEEP_EVERY_S = 60.0
 LOAD_EVERY_S = 60.0
 #: CPU load is rounded to this step, so that changes are sent less often.
-CPU_STEP_PERCENT = 20
+CPU_STEP_PERCENT = 5
 
 
 class NodeFactsCollector:
@@ -35,7 +36,9 @@ class NodeFactsCollector:
         self._disk_free_bytes = 0
         #: The last reported CPU and RAM load, and the time at which it was measured.
         self.load: MachineLoad | None = None
-        self._load_measured_s = 0.0
+        self._load_measured_s = -math.inf
+        #: The use of the disk that holds the job directories, as `df` prints it.
+        self.disk_percent = 0
         self._resources = resources
         self._gpus = gpus
         self._low_disk = ""
@@ -74,6 +77,8 @@ class NodeFactsCollector:
     async def collect_facts(self, jobs_by_gpu: Mapping[str, Collection[str]]) -> PeerFacts:
         """Return the current node facts. Scan the GPUs if a scan is due or a GPU's memory has yet to be freed."""
         await self._gpus.scan_if_due(jobs_by_gpu)
+        # The initial facts have no load, because CPU utilization needs an interval.
+        await self._resources.run_in_disk_pool(self._measure_load)
         return await self._resources.run_in_disk_pool(self._build_node_facts, self._gpus.list_gpu_reports())
 
     def _build_node_facts(self, gpus: tuple[Gpu, ...]) -> PeerFacts:
@@ -88,7 +93,7 @@ class NodeFactsCollector:
             )
         # Omit the byte counts, because every change in free space would otherwise have to be sent to the cluster.
         not_ready = self._low_disk.partition(":")[0]
-        self._measure_load()
+        self.disk_percent = disks[0].used_percent
         room_bytes = floor.compute_free_bytes_above_threshold(disks[0])
         if not self._resources.identity.store_peer:
             protected_bytes = self._resources.store.blobs.reservations.protected_bytes

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import os
-import shutil
 import sys
 from collections.abc import Collection, Mapping
 from concurrent.futures import Executor
@@ -37,6 +36,7 @@ class LocalDriver:
         self._disk = disk
         self._starts = starts
         self._copies = copies
+        self._load_meter = host.LoadMeter()
 
     def is_reachable(self) -> bool:
         return True
@@ -48,11 +48,10 @@ class LocalDriver:
         return host.read_host_facts(self._data_dir)
 
     def measure_disk_space(self) -> tuple[host.DiskSpace, ...]:
-        usage = shutil.disk_usage(self._data_dir)
-        return (host.DiskSpace(usage.free, usage.total),)
+        return (host.measure_disk_space(self._data_dir),)
 
     def measure_load(self) -> host.HostLoad:
-        return host.measure_machine_load()
+        return self._load_meter.measure_load()
 
     def get_claiming_incarnation(self) -> int:
         return 0

@@ -33,6 +33,7 @@ MAX_TAIL_BYTES = 1024 * 1024
 #: A request for many lines may return this much per line, up to a total.
 TAIL_BYTES_PER_LINE, MAX_LONG_TAIL_BYTES = 1024, 32 * 1024 * 1024
 TAIL_LIMIT_NOTE = "[ringrift: earlier output is omitted because of its long lines; `logs --follow` prints it]\n"
+SEARCH_LIMIT_NOTE = "[ringrift: earlier matches are omitted, because a result is limited to 1 MiB; narrow the search]\n"
 #: Maximum number of bytes to read from a log when extracting the last lines of a failed job.
 MAX_LAST_BYTES = 16 * 1024
 CHUNK_BYTES = 64 * 1024
@@ -63,12 +64,15 @@ class JobLog:
         return tail_file(self.folder, stream, lines, max_bytes, TAIL_LIMIT_NOTE)
 
     def search(self, stream: Stream, text: str, lines: int) -> str:
-        """Return the last lines that contain `text`, ignoring case, up to MAX_TAIL_BYTES."""
+        """Return the last lines that contain `text`, ignoring case. Lines are searched and returned as displayed.
+
+        SEARCH_LIMIT_NOTE precedes a result that was cut to MAX_TAIL_BYTES.
+        """
         needle = text.casefold()
         matches: deque[str] = deque()
-        size = 0
-        for block in _read_line_blocks(self.folder, stream):
-            content = block.decode("utf-8", "replace")
+        size = match_count = 0
+        for block in _join_split_lines(_read_line_blocks(self.folder, stream)):
+            content = terminal.render_final_text(block.decode("utf-8", "replace"))
             is_gap = is_gap_marker(block)  # The discarded output may have contained the text.
             if needle not in content.casefold() and not is_gap:
                 continue
@@ -76,9 +80,11 @@ class JobLog:
                 if needle in line.casefold() or (is_gap and line):
                     matches.append(f"{line}\n")
                     size += len(line) + 1
+                    match_count += 1
             while len(matches) > lines or size > MAX_TAIL_BYTES:
                 size -= len(matches.popleft())
-        return "".join(matches)
+        is_cut = len(matches) < min(match_count, lines)
+        return (SEARCH_LIMIT_NOTE if is_cut else "") + "".join(matches)
 
     async def read_all(self, stream: Stream) -> AsyncIterator[bytes]:
         """Yield the stored log."""
@@ -279,8 +285,23 @@ def read_last_output_lines(folder: Path, lines: int) -> str:
 
 def read_last_visible_lines(folder: Path, stream: Stream, lines: int, max_bytes: int = MAX_LAST_BYTES) -> str:
     """Return the last lines of a log without color codes, keeping only the final state of redrawn lines."""
-    text = terminal.strip_escape_codes(tail_file(folder, stream, lines, max_bytes))
-    return "\n".join(line.rstrip("\r").rpartition("\r")[2] for line in text.split("\n"))
+    return terminal.render_final_text(tail_file(folder, stream, lines, max_bytes))
+
+
+def _join_split_lines(blocks: Iterator[bytes]) -> Iterator[bytes]:
+    """Yield blocks that end with a line, unless that line is too long for a search result. A gap stays a block."""
+    pending = b""
+    for block in blocks:
+        if is_gap_marker(block):
+            yield from (pending, block)
+            pending = b""
+            continue
+        complete, line_feed, pending = (pending + block).rpartition(b"\n")
+        yield complete + line_feed
+        if len(pending) > MAX_TAIL_BYTES // 2:
+            yield pending
+            pending = b""
+    yield pending
 
 
 def _read_line_blocks(folder: Path, stream: Stream) -> Iterator[bytes]:

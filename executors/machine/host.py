@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import ctypes
+import math
 import os
 import platform
 import shutil
@@ -24,6 +25,8 @@ from statemachine.types import Gpu
 GIB = 1024**3
 #: The percentage of RAM that Apple's Metal API lets programs use by default.
 METAL_RAM_PERCENT = 75
+#: Fields of `psutil.cpu_times()` that count as busy time.
+_BUSY_CPU_FIELDS = ("user", "nice", "system", "irq", "softirq", "steal")
 
 
 def detect_apple_gpu(system: str, machine: str, chip: str, ram_bytes: int) -> tuple[Gpu, ...]:
@@ -110,9 +113,30 @@ class HostLoad(NamedTuple):
     ram_free_bytes: int
 
 
-def measure_machine_load() -> HostLoad:
-    """Measure this machine's load. CPU utilization is averaged over the time since the previous call."""
-    return HostLoad(psutil.cpu_percent(), read_free_memory_bytes())
+class CpuTime(NamedTuple):
+    """Times since boot, summed over all CPUs."""
+
+    busy_s: float
+    idle_s: float
+
+
+def read_cpu_time() -> CpuTime:
+    times = psutil.cpu_times()._asdict()
+    return CpuTime(sum(times.get(name, 0.0) for name in _BUSY_CPU_FIELDS), times["idle"] + times.get("iowait", 0.0))
+
+
+class LoadMeter:
+    """Measures this machine's load from any thread. `psutil.cpu_percent` would return 0 at each thread's first call."""
+
+    def __init__(self) -> None:
+        self._cpu_time = read_cpu_time()
+
+    def measure_load(self) -> HostLoad:
+        """CPU utilization is averaged over the time since the previous call, or since the meter was created."""
+        previous, self._cpu_time = self._cpu_time, read_cpu_time()
+        # Linux's count of I/O wait can decrease.
+        busy_s, idle_s = (max(now_s - before_s, 0.0) for now_s, before_s in zip(self._cpu_time, previous, strict=True))
+        return HostLoad(100 * busy_s / (busy_s + idle_s) if busy_s else 0.0, read_free_memory_bytes())
 
 
 @dataclass(frozen=True, slots=True)
@@ -130,6 +154,18 @@ class HostFacts:
 class DiskSpace:
     free_bytes: int
     total_bytes: int
+    #: Blocks that the file system reserves are neither used nor free.
+    used_bytes: int = 0
+
+    @property
+    def used_percent(self) -> int:
+        """The percentage that `df` prints."""
+        return math.ceil(100 * self.used_bytes / max(self.used_bytes + self.free_bytes, 1))
+
+
+def measure_disk_space(directory: Path) -> DiskSpace:
+    usage = shutil.disk_usage(directory)
+    return DiskSpace(usage.free, usage.total, usage.used)
 
 
 def read_host_facts(data_dir: Path) -> HostFacts:

@@ -23,6 +23,14 @@ def strip_escape_codes(text: str) -> str:
     return _apply_backspaces(plain) if "\b" in plain else plain
 
 
+def render_final_text(text: str) -> str:
+    """Remove terminal escape codes, and keep only the final state of each redrawn line."""
+    plain = strip_escape_codes(text)
+    if "\r" not in plain:
+        return plain
+    return "\n".join(line.rstrip("\r").rpartition("\r")[2] for line in plain.split("\n"))
+
+
 def split_visible_lines(text: str) -> list[str]:
     """Split output into visible lines, including every state of a redrawn line such as a progress bar."""
     return _LINE_ENDING.split(strip_escape_codes(text))

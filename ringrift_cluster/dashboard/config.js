@@ -146,7 +146,7 @@ export const config = {
         h("div", null, h("h1", null, name, " ", row && configBadge(row)),
           h("p", { class: "dim" }, join([
             champion ? `g${champion.generation} has been champion for ${formatDuration(computeAgeMs(champion.started_at_ms))}` : isEvaluationOnly ? "Only plays matches" : history.isPending ? "Computing the ratings" : "No rated champion yet",
-            totals && !isEvaluationOnly && join([pluralize(totals.games, "game"), pluralize(totals.training_jobs, "training job"), pluralize(totals.promotions, "promotion")]),
+            totals && !isEvaluationOnly && join([`${pluralize(totals.games, "self-play game")} in total`, pluralize(totals.training_jobs, "training job"), pluralize(totals.promotions, "promotion")]),
             row?.state === "paused" && row.detail && `paused: ${row.detail}`,
           ]), branchRelation(name))),
         h("div", { class: "actions" },

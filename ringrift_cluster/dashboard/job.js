@@ -8,7 +8,7 @@ import { jobCurves } from "./curves.js";
 import { artifactButton } from "./download.js";
 import { logSection, refreshLogs } from "./job_logs.js";
 import { describeWork, fullName, jobLink, workLink } from "./job_names.js";
-import { jobProgress, jobStatus } from "./jobs.js";
+import { jobProgress, jobStatus, markUnreachable } from "./jobs.js";
 import { hasCurves, isBaselineMetric, pairMetrics, readCurvesOfJob } from "./losses.js";
 import { ACTIVE_JOBS, hasScope, readCached, store, toLocalTime } from "./polling.js";
 import { capitalize, formatBytes, formatCounts, formatDuration, formatTime, join, number, pluralize, shortenDigests } from "./text.js";
@@ -18,6 +18,8 @@ const MAX_FILES = 20;
 const LIVE_POLL_INTERVAL_MS = 2_000;
 
 const isActive = (job) => ACTIVE_JOBS.split(",").includes(job.actual);
+/** Return whether a user has typed an item's command, which then has no placeholders. */
+const isTyped = (item) => Boolean(item?.command || item?.line);
 const duration = (job) => (job.started_at_ms ? formatDuration((job.finished_at_ms || store.status.clock_ms) - job.started_at_ms + (job.gap_ms ?? 0)) : "");
 
 /** Render a job's metrics. A validation value is shown beside its training value. */
@@ -40,9 +42,11 @@ const details = (job, item) => h("div", { key: "details", class: "two" },
     ["Exit code", job.exit_code && String(job.exit_code)],
     ["Restarts", job.restarts && `${number(job.restarts.count)}; last error: ${job.restarts.error}`],
     ["Checkpoint", job.resumed?.reason],
-    ["Reason", job.reason],
+    ["Reason", job.reason && withInlineCode(job.reason)],
     ["Progress", jobProgress(job) ?? formatCounts(job.counts)],
-    ["Template", item?.spec.template],
+    ["Template", !isTyped(item) && item?.spec.template],
+    [isTyped(item) ? "Command" : "Command template", job.command && h("code", { class: "command" }, job.command)],
+    ["Project", item?.command?.project],
     ["Parameters", item && valueList(item.spec.params)],
     ["Code version", job.version && shortenDigests(job.version)],
   ])),
@@ -55,7 +59,7 @@ function gangSection(job, latestMembers) {
   const rows = Array.from({ length: job.needs.nodes }, (_, rank) => {
     const name = rank ? `${job.gang.first_job}.r${rank}` : job.gang.first_job;
     const member = [job, ...latestMembers].find((candidate) => candidate.job === name);
-    return [rank, [jobName(name, name === job.job), h("span", { class: "dim" }, member?.error.split("\n")[0])], member && link("node", member.peer), member && jobStatus(member.actual, member.replaced)];
+    return [rank, [jobName(name, name === job.job), h("span", { class: "dim" }, member?.error.split("\n")[0])], member && link("node", member.peer), member && jobStatus(member)];
   });
   return h("section", { key: "gang", id: "gang", class: "card" },
     h("h2", null, `Gang of ${pluralize(rows.length, "node")}`, h("small", null, "each rank has its own logs, and rank 0 reports the outputs")),
@@ -67,7 +71,7 @@ function attemptsSection(job, attempts, item) {
     h("h2", null, "Attempts", item && item.grants > attempts.length && h("small", null, `the last ${number(attempts.length)} of ${number(item.grants)}`)),
     table(["Job", "Node", "Status", "Duration"], attempts.map((attempt) => [
       [jobName(attempt.job, attempt.job === job.job), h("span", { class: "dim" }, attempt.error.split("\n")[0])],
-      link("node", attempt.peer), jobStatus(attempt.actual, attempt.replaced), duration(attempt),
+      link("node", attempt.peer), jobStatus(attempt), duration(attempt),
     ]), [3]));
 }
 
@@ -86,14 +90,15 @@ export const job = {
   sources: () => [],
   pollIntervalMs: (data) => data && isActive(data.job) && LIVE_POLL_INTERVAL_MS,
   async load(name, params) {
-    const { job: record, work, advice } = await readCached(recordPath("jobs", name), 1);
+    const { job: storedRecord, work, advice, unreachable, command } = await readCached(recordPath("jobs", name), 1);
+    const record = { ...storedRecord, unreachable, command };
     refreshLogs(name, isActive(record), params);
     const itemDetails = work && await readCached(recordPath("work", record.work), record.gang ? 4 : 30).catch(() => null);
     // The job itself is more recent than its copy in the cached list, and may be too old to be listed. A gang is one
     // attempt, which its rank 0 represents.
-    const attempts = [...(record.gang?.rank ? [] : [record]), ...(itemDetails?.jobs ?? []).filter((attempt) => attempt.job !== name)].sort((a, b) => b.fence - a.fence);
+    const attempts = [...(record.gang?.rank ? [] : [record]), ...markUnreachable(itemDetails?.jobs ?? [], itemDetails?.unreachable_jobs).filter((attempt) => attempt.job !== name)].sort((a, b) => b.fence - a.fence);
     const run = record.work_type === "training" && !record.gang?.rank && readCurvesOfJob(name, isActive(record));
-    return { run, job: record, advice, item: work && withWorkDefaults(work), attempts, members: itemDetails?.members ?? [], names: itemDetails?.names ?? {} };
+    return { run, job: record, advice, item: work && withWorkDefaults(work), attempts, members: markUnreachable(itemDetails?.members ?? [], itemDetails?.unreachable_jobs), names: itemDetails?.names ?? {} };
   },
   draw(name, { run, job: record, advice, item, attempts, members, names }, params) {
     const inputs = [
@@ -103,7 +108,7 @@ export const job = {
     const outputs = record.outputs.map((output) => ({ name: output.path, digest: output.digest, note: join([output.kind, formatBytes(output.size_bytes), formatCounts(output.counts)]) }));
     return [
       h("header", { class: "view-header" },
-        h("div", null, h("h1", null, fullName(describeWork(name)), " ", jobStatus(record.actual, record.replaced)), h("p", { class: "dim" }, "Job ", h("code", null, name))),
+        h("div", null, h("h1", null, fullName(describeWork(name)), " ", jobStatus(record)), h("p", { class: "dim" }, "Job ", h("code", null, name))),
         isActive(record) && hasScope("submit") && h("a", { class: "button danger", href: `#stop/${encodeURIComponent(name)}` }, "Stop job …")),
       record.error && h("p", { class: "card bad error", tabindex: 0 }, join([record.error_class, record.error])),
       advice && h("p", { class: "lead" }, withInlineCode(capitalize(advice))),

@@ -4,29 +4,27 @@ import { h } from "./dom.js";
 import { withParams } from "./address.js";
 import { readText, recordPath } from "./api.js";
 import { downloadButton } from "./download.js";
-import { number, pluralize } from "./text.js";
+import { pluralize } from "./text.js";
 import { filterBar, inputFilter, selectFilter } from "./widgets.js";
 
 const LINE_LIMITS = ["400", "2000", "10000"];
 const STREAM_CHOICES = [["", "stdout and stderr"], "stdout", "stderr", ["shim", "supervisor (shim)"]];
 // A search reads the whole log, so it is repeated less often. The same delay applies after an error.
 const SLOW_REFRESH_MS = 10_000;
-const ESCAPE_CODES = /\x1b\[[0-?]*[ -/]*[@-~]/g;
+/** The beginning of a line with which the node marks omitted output or omitted matches. */
+const OMISSION_MARK = "[ringrift: ";
 
 /** The logs on display, by API path: {text, error, nextMs, isFinal}. */
 let logs = new Map();
 
 const selectedStreams = (params) => (params.stream ? [params.stream] : ["stdout", "stderr"]);
 const logPath = (job, query) => withParams(`${recordPath("jobs", job)}/log`, query);
-const excerptPath = (job, stream, params) => logPath(job, { stream, tail: params.lines ?? LINE_LIMITS[0], search: params.search });
-
-/** Remove color codes, and keep only the final state of lines that a progress bar has redrawn. */
-const toPlainText = (text) => text.replace(ESCAPE_CODES, "").split("\n").map((line) => line.split("\r").findLast(Boolean) ?? "").join("\n");
+const excerptPath = (job, stream, params) => logPath(job, { stream, tail: params.lines ?? LINE_LIMITS[0], search: params.search, plain: true });
 
 async function refresh(path, log, isActive, isSearch) {
   log.nextMs = Infinity;
   try {
-    Object.assign(log, { text: toPlainText(await readText(path)), error: null, isFinal: !isActive });
+    Object.assign(log, { text: await readText(path), error: null, isFinal: !isActive });
   } catch (error) {
     log.error = error;
   }
@@ -50,9 +48,11 @@ function highlight(text, search) {
 
 function streamPanel(job, stream, params) {
   const { text, error, isFinal } = logs.get(excerptPath(job, stream, params)) ?? {};
-  const lineCount = text ? text.replace(/\n$/, "").split("\n").length : 0;
+  const lines = text ? text.replace(/\n$/, "").split("\n") : [];
+  const lineCount = lines.filter((line) => !line.startsWith(OMISSION_MARK)).length;
+  const isCut = lines.length >= Number(params.lines ?? LINE_LIMITS[0]) || lines[0]?.startsWith(OMISSION_MARK);
   const noun = params.search ? "matching line" : "line";
-  const extent = lineCount >= Number(params.lines ?? LINE_LIMITS[0]) ? `the last ${number(lineCount)} ${noun}s` : pluralize(lineCount, noun);
+  const extent = isCut ? `the last ${pluralize(lineCount, noun)}` : pluralize(lineCount, noun);
   const emptyText = params.search ? `No line of ${stream} contains this text.` : `The job has written nothing to ${stream}${isFinal ? "" : " yet"}.`;
   return h("section", { key: stream, id: `log-${stream}`, class: "log" },
     h("header", null, h("h3", null, stream, text && h("small", null, ` ${extent}${isFinal || error ? "" : ", updating"}`)),

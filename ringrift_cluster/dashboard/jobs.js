@@ -11,8 +11,18 @@ import { ALL, PAGE_SIZE, ago, configNames, filterBar, inputFilter, link, pagedTa
 const JOB_STATUSES = [ALL, [ACTIVE_JOBS, "active"], ["failed,lost", "failed or lost"], ["pending", "assigned"], "starting", "running", "succeeded", "failed", "stopped", "lost"];
 const WORK_STATUSES = [ALL, "pending", ["claimed", "starting"], "running", "completed", "failed", "cancelled", "expired"];
 
+/** Return the status that the command line shows for a job's record or table row. */
+export function getJobStatus({ actual, status = actual, replaced, unreachable, desired }) {
+  if (replaced) return "replaced";
+  if (unreachable) return "unreachable";
+  return desired === "stop" && ACTIVE_JOBS.split(",").includes(status) ? "stopping" : status;
+}
+
 /** Render a job's status. The API calls an assigned job "pending", which users would mistake for a queued item. */
-export const jobStatus = (status, isReplaced) => (isReplaced ? badge("replaced") : badge(status, status === "pending" ? "assigned" : status));
+export const jobStatus = (job) => badge(getJobStatus(job), getJobStatus(job).replace("pending", "assigned"));
+
+/** Return job records with the `unreachable` field that a table row has. */
+export const markUnreachable = (records, unreachableIds = []) => records.map((job) => ({ ...job, unreachable: unreachableIds.includes(job.job) }));
 export const workStatus = (status) => badge(status, status === "claimed" ? "starting" : status);
 
 /** Render a job's progress toward its first target, or return null if the job has no target. */
@@ -32,7 +42,7 @@ const TYPE_AND_CONFIG = [
 ];
 const JOB_COLUMNS = [
   { title: "Job", sort: "job", cell: (row) => [jobLink(row.job), configNote(row), message(row.error)] },
-  { title: "Status", sort: "status", cell: (row) => [jobStatus(row.status, row.replaced), row.status === "running" && !row.replaced && jobProgress(row)] },
+  { title: "Status", sort: "status", cell: (row) => [jobStatus(row), getJobStatus(row) === "running" && jobProgress(row)] },
   ...TYPE_AND_CONFIG,
   { title: "Node", sort: "node", optional: true, cell: (row) => link("node", row.node) },
   { title: "Duration", sort: "duration", numeric: true, optional: true, cell: (row) => (row.duration_ms || row.status === "succeeded" ? formatDuration(row.duration_ms) : "–") },

@@ -10,6 +10,7 @@ import { withPeerDefaults } from "./api_defaults.js";
 import { withParams } from "./address.js";
 import { describeCostPeriod, formatCost, hasPrice, priceCommand } from "./cost.js";
 import { jobLink, withJobLinks } from "./job_names.js";
+import { jobStatus, markUnreachable } from "./jobs.js";
 import { capacityUnit, formatHourlyPrice, nodeBadge } from "./nodes.js";
 import { computeAgeMs, hasScope, readCached, store, toLocalTime } from "./polling.js";
 import { formatBytes, formatDuration, formatTime, join, number, pluralize } from "./text.js";
@@ -23,26 +24,36 @@ const MAX_SLOT_ROWS = 16;
 const BAR_STYLES = { selfplay: [0, 16], training: [1, 20], evaluation: [2, 10] };
 const METRICS = [["cpu_busy", "CPU usage", (value) => `${number(value)} %`], ["memory_free", "Free memory", formatBytes], ["disk_free", "Disk space for jobs", formatBytes], ["gpu_busy", "GPU utilization", (value) => `${number(value)} %`], ["jobs", "Jobs", number]];
 
-let finishedJobsCache = {};
+/** The jobs of the node on display: the ended ones by ID, the active ones, and the cluster's last event at that time. */
+let timelineJobs = {};
 
-/**
- * Return the jobs that finished on a node in the last 24 hours as {jobs, sinceMs}. If there are too many, `sinceMs` is
- * the start of the shorter period that the list covers. The result is cached for two minutes.
- */
-async function readFinishedJobs(name) {
-  if (finishedJobsCache.name !== name || Date.now() - finishedJobsCache.atMs > 120_000) {
-    const jobs = [];
-    let next = "";
-    let isComplete = false;
-    while (!isComplete && jobs.length < MAX_FINISHED_JOBS) {
-      const page = await read(withParams("jobs", { ended: true, limit: 1_000, peer: name, after: next }));
-      jobs.push(...page.ended_jobs);
-      next = page.next;
-      isComplete = !next || computeAgeMs(jobs.at(-1)?.finished_at_ms) > DAY_MS;
-    }
-    finishedJobsCache = { name, atMs: Date.now(), jobs, sinceMs: isComplete ? 0 : jobs.at(-1).granted_at_ms };
+/** Add the ended jobs that `cache` lacks, and replace its active jobs. `sinceMs` is set if there are too many to read. */
+async function updateTimelineJobs(cache) {
+  const eventSeq = store.status.event_seq;
+  const readPage = (after) => read(withParams("jobs", { ended: true, limit: cache.eventSeq === undefined ? 1_000 : 50, peer: cache.name, after }));
+  let page = await readPage("");
+  const { active_jobs: active } = page;
+  const ended = [...page.ended_jobs];
+  const hasOlderJobs = () => page.next && !cache.ended.has(ended.at(-1)?.job) && !(computeAgeMs(ended.at(-1)?.finished_at_ms) > DAY_MS);
+  while (hasOlderJobs() && ended.length < MAX_FINISHED_JOBS) {
+    page = await readPage(page.next);
+    ended.push(...page.ended_jobs);
   }
-  return finishedJobsCache;
+  if (hasOlderJobs()) cache.sinceMs = ended.at(-1).granted_at_ms;
+  // The list is in the order of assignment, so a long job that has just ended can be on a page that was not read.
+  const listedIds = new Set([...active, ...ended].map(({ job }) => job));
+  const longJobs = await Promise.all(cache.active.filter(({ job }) => !listedIds.has(job)).map(({ job }) => read(recordPath("jobs", job)).catch(() => null)));
+  for (const job of [...ended, ...longJobs.filter(Boolean).map((view) => view.job)]) cache.ended.set(job.job, job);
+  for (const job of cache.ended.values()) if (computeAgeMs(job.finished_at_ms) > DAY_MS) cache.ended.delete(job.job);
+  Object.assign(cache, { active, eventSeq });
+}
+
+/** Return a node's active jobs and those of the last 24 hours as {jobs, sinceMs}. */
+async function readTimelineJobs(name) {
+  if (timelineJobs.name !== name) timelineJobs = { name, ended: new Map(), active: [], sinceMs: 0 };
+  const cache = timelineJobs;
+  if (cache.eventSeq !== store.status.event_seq) await updateTimelineJobs(cache);
+  return { jobs: [...cache.ended.values(), ...cache.active.filter(({ job }) => !cache.ended.has(job))], sinceMs: cache.sinceMs };
 }
 
 /**
@@ -153,21 +164,26 @@ export const node = {
   sources: () => [],
   async load(name) {
     const series = METRICS.map(([key]) => `node/${name}/${key}`).join(",");
-    const [{ peer, jobs, why }, { rows: [row] }, finishedJobs, history, costs] = await Promise.all([
-      readCached(recordPath("peers", name), 4, 14), readCached(withParams("search/nodes", { node: name }), 4, 14), readFinishedJobs(name),
+    const [view, { rows: [row] }, { jobs: recentJobs, sinceMs }, history, costs] = await Promise.all([
+      readCached(recordPath("peers", name), 4, 14), readCached(withParams("search/nodes", { node: name }), 4, 14), readTimelineJobs(name),
       readCached(`metrics/history?series=${encodeURIComponent(series)}&step=1800`, 60).catch(() => null),
       readCached("costs?rows=false", 120, 600).catch(() => null),
     ]);
+    const { peer, why } = view;
     if (peer.status === "alive" && peer.facts.gpus?.length) readGpuMemory(name);
-    return { peer: withPeerDefaults(peer), row, jobs, why, ended: finishedJobs.jobs, sinceMs: finishedJobs.sinceMs, history, costs };
+    return { peer: withPeerDefaults(peer), row, jobs: markUnreachable(view.jobs, view.unreachable_jobs), why, recentJobs, sinceMs, history, costs };
   },
-  draw(name, { peer, row, jobs, why, ended: finishedJobs, sinceMs, history, costs }) {
+  draw(name, { peer, row, jobs, why, recentJobs, sinceMs, history, costs }) {
     const now = Date.now();
-    const firstActivityMs = Math.min(peer.joined_at_ms, ...finishedJobs.map((job) => job.granted_at_ms));
+    const isReachable = !["unreachable", "left"].includes(row.state);
+    // Nothing is known about a job after the last heartbeat of its node.
+    const shownJobs = isReachable ? recentJobs : recentJobs.map((job) => ({ ...job, finished_at_ms: job.finished_at_ms || peer.heard_at_ms }));
+    const currentValues = isReachable ? { cpu_busy: row.cpu_percent, memory_free: peer.load?.ram_free_bytes, disk_free: peer.facts.disk_bytes ? peer.facts.disk_free_bytes : null, gpu_busy: row.utilization, jobs: jobs.length } : {};
+    const firstActivityMs = Math.min(peer.joined_at_ms, ...recentJobs.map((job) => job.granted_at_ms));
     const from = now - Math.min(DAY_MS, computeAgeMs(sinceMs), Math.max(computeAgeMs(firstActivityMs), 60_000));
-    const rows = timelineRows(peer, [...finishedJobs, ...jobs], from, now);
+    const rows = timelineRows(peer, shownJobs, from, now);
     const { facts } = peer;
-    const allocatedFraction = facts.gpus.length ? busyFraction(rows.slice(0, facts.gpus.length), from, now) : allocatedSlotFraction(peer, [...finishedJobs, ...jobs], from, now);
+    const allocatedFraction = facts.gpus.length ? busyFraction(rows.slice(0, facts.gpus.length), from, now) : allocatedSlotFraction(peer, shownJobs, from, now);
     const { bill, idle } = costs?.nodes.find((entry) => entry.node === name) ?? {};
     return [
       h("header", { class: "view-header" },
@@ -182,14 +198,14 @@ export const node = {
         card("node-jobs",
           facts.gpus.length > 0 && [h("h2", null, "Measured GPU utilization"), scrollable("GPUs", gpuTable(peer, jobs, gpuMemory.name === name ? gpuMemory.gpus : {}))],
           h("h2", null, jobs.length ? pluralize(jobs.length, "active job") : "No active jobs", h("small", null, h("a", { href: withParams("#jobs", { node: name }) }, "All jobs of this node"))),
-          h("ul", null, jobs.map((job) => h("li", null, jobLink(job.job, { withConfig: true }), h("span", { class: "dim" }, ` for ${formatDuration(store.status.clock_ms - job.granted_at_ms)}`))))),
+          h("ul", null, jobs.map((job) => h("li", null, jobLink(job.job, { withConfig: true }), " ", jobStatus(job), h("span", { class: "dim" }, ` assigned ${formatDuration(store.status.clock_ms - job.granted_at_ms)} ago`))))),
         card("node-details", h("h2", null, bill && hasPrice(bill) ? `${formatCost(bill)} in ${describeCostPeriod(costs)}` : "Node details"),
           h("dl", null, [
             ["Price", formatHourlyPrice(row) || (row.capacity > 0 && withInlineCode(`not set; to set it, run ${priceCommand(name)}`))],
             ["Idle", bill && row.capacity > 0 && join([`${formatDuration(idle.machine_ms)} of ${formatDuration(bill.machine_ms)} of machine time`, hasPrice(idle) && formatCost(idle)])],
             ["Last heartbeat", formatTime(toLocalTime(peer.heard_at_ms))],
             ["Hardware", join([facts.gpus.length > 0 && row.hardware, pluralize(facts.cpu_cores, "core"), pluralize(facts.cpu_slots, "CPU slot"), formatBytes(facts.ram_bytes)])],
-            ["Disk", facts.disk_bytes > 0 && `${formatBytes(facts.disk_free_bytes)} of ${formatBytes(facts.disk_bytes)} available for jobs`],
+            ["Disk", facts.disk_bytes > 0 && join([row.disk_percent !== null && `${row.disk_percent} % used`, `${formatBytes(facts.disk_free_bytes)} of ${formatBytes(facts.disk_bytes)} available for jobs`])],
             ["Node", join([peer.role, row.ephemeral && "ephemeral", facts.release, peer.address])],
             ["Labels", facts.labels.join(", ")],
             ["Failures", peer.failures > 0 && number(peer.failures)],
@@ -197,9 +213,9 @@ export const node = {
           h("div", { class: "node-metrics" }, METRICS.map(([key, title, format]) => {
             const series = `node/${name}/${key}`;
             const values = history?.series[series] ?? [];
-            const last = history?.summaries?.[series]?.last;
-            return last === undefined ? null : h("a", { class: "figure", href: `#history/${encodeURIComponent(series)}` },
-              h("span", { class: "label" }, title), h("span", { class: "value" }, format(last)), sparkline(values, `${title} over the last 24 hours`));
+            const value = currentValues[key] ?? null;
+            return (value !== null || values.length > 0) && h("a", { class: "figure", href: `#history/${encodeURIComponent(series)}` },
+              h("span", { class: "label" }, title), h("span", { class: "value" }, value === null ? "–" : format(value)), sparkline(values, `${title} over the last 24 hours`));
           })))),
     ];
   },

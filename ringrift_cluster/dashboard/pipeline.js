@@ -19,7 +19,7 @@ export function findProblem({ state: configState, stages }) {
   return configState === "failing" ? { state: "failing" } : null;
 }
 
-export const configBadge = (row) => badge(findProblem(row)?.state ?? row.state);
+export const configBadge = (row) => badge(row.state === "paused" ? row.state : findProblem(row)?.state ?? row.state);
 
 /** A stage that waits for another stage is in its normal state, so it is shown more quietly than queued work. */
 const stageTone = ({ state }) => (state === "waiting" ? "neutral" : toneOf(state));
@@ -46,7 +46,7 @@ function detailLine({ state, detail, job }, action) {
 const stageItem = (stage, config, action) => h("li", { key: stage.stage, class: `stage ${stageTone(stage)}`, "data-stage": stage.stage },
   h("span", { class: "step" }, toneIcon(stageTone(stage))),
   h("header", null, h("strong", null, STAGE_TITLES[stage.stage]), stage.jobs > 1 && h("small", null, pluralize(stage.jobs, "job")), stageBadge(stage)),
-  h("p", null, summaryLink(stage)),
+  h("p", null, summaryLink(stage), stage.stage === "selfplay" && stage.state !== "failing" && " for the next training"),
   progressBar(stage, config),
   detailLine(stage, action));
 

@@ -6,7 +6,7 @@ import { sparkline } from "./chart.js";
 import { eventsPanel } from "./events.js";
 import { experimentsPanel } from "./experiments.js";
 import { jobLink, withJobLinks, workLink } from "./job_names.js";
-import { jobProgress, jobStatus } from "./jobs.js";
+import { getJobStatus, jobProgress, jobStatus } from "./jobs.js";
 import { ACTIVE_JOBS, hasScope, store } from "./polling.js";
 import { formatCompact, formatDuration, join, number, pluralize } from "./text.js";
 import { link, loading } from "./widgets.js";
@@ -48,7 +48,7 @@ function jobsPanel() {
     h("h2", { id: "active-jobs-title" }, "Active jobs", h("small", null, h("a", { href: "#jobs?status=failed,lost" }, "Failed jobs"))),
     !rows ? loading() : rows.length === 0 ? h("p", { class: "empty" }, "No jobs are active.") : table(["Job", "Node", "Progress", "Duration"], rows.map((job) => [
       [jobLink(job.job), h("span", { class: "dim" }, job.config || job.work_type)], link("node", job.node),
-      (!job.replaced && jobProgress(job)) || jobStatus(job.status, job.replaced), job.duration_ms ? formatDuration(job.duration_ms) : "–",
+      (getJobStatus(job) === "running" && jobProgress(job)) || jobStatus(job), job.duration_ms ? formatDuration(job.duration_ms) : "–",
     ]), [3]),
     total > rows?.length && h("p", { class: "more" }, h("a", { href: withParams("#jobs", { status: ACTIVE_JOBS }) }, `and ${number(total - rows.length)} more`)),
   ];

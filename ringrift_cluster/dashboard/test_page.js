@@ -71,7 +71,7 @@ function verdictCard(test) {
     h("p", { class: "lead" }, test.result === "cancelled" ? summarize(test) || "Cancelled" : capitalizeMessage(summarize(test) || test.result), test.progress && h("span", { class: "dim" }, withInlineCode(shortenDigests(test.progress)))),
     reviewNotes(review),
     keyFigures([
-      ["Won–drawn–lost", formatScore(test), [scoreBar(test), `${describeLength(test)} games`]],
+      ["Won–drawn–lost", formatScore(test), [scoreBar(test), describeLength(test)]],
       ["Elo difference", countGames(test) ? formatEloEstimate(test) : "–", countGames(test) > 0 && `${intervalLabel(test.confidence)}: ${formatEloInterval(test)}`],
       sprt && ["Log-likelihood ratio", signed(sprt.llr, 2), [llrBar(sprt), `bounds ${signed(sprt.lower, 2)}, ${signed(sprt.upper, 2)}`]],
       faultFigure("Crashes", "crashes"),

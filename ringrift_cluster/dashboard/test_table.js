@@ -4,7 +4,7 @@ import { h } from "./dom.js";
 import { badge } from "./badges.js";
 import { formatBounds, formatScore, llrBar, scoreBar } from "./elo_bars.js";
 import { faultCounts } from "./reviews.js";
-import { formatEloEstimate, formatEloInterval, intervalLabel, join, number, shortenPlayerNames, signed } from "./text.js";
+import { formatEloEstimate, formatEloInterval, intervalLabel, join, number, pluralize, shortenPlayerNames, signed } from "./text.js";
 import { ago, scrollable } from "./widgets.js";
 
 export const KIND_LABELS = { gating: "gating", regression: "regression", ab: "A/B" };
@@ -12,7 +12,11 @@ export const KIND_LABELS = { gating: "gating", regression: "regression", ab: "A/
 export const testAddress = ({ kind, test_id: id }) => `#${kind === "ab" ? "abtest" : "gating"}/${encodeURIComponent(id)}`;
 export const testTitle = (test) => shortenPlayerNames([test.name_a, test.name_b]).join(" against ");
 export const countGames = ({ wins, draws, losses }) => wins + draws + losses;
-export const describeLength = (test) => `${number(countGames(test))} of ${test.sprt ? "at most " : ""}${number(test.max_games)}`;
+
+/** Describe the games of a test. It can exceed its limit, because it plays whole groups and counts jobs that were running. */
+export const describeLength = (test) => (countGames(test) > test.max_games
+  ? `${pluralize(countGames(test), "game")} (${number(test.max_games)} planned)`
+  : `${number(countGames(test))} of ${test.sprt ? "at most " : ""}${pluralize(test.max_games, "game")}`);
 
 export const resultBadge = ({ result, review }) => badge(result, review?.is_status_withdrawn ? `${result} (withdrawn)` : result, result === "abandoned" ? "bad" : undefined);
 

@@ -4,7 +4,7 @@ import { h, table } from "./dom.js";
 import { post, read, recordPath } from "./api.js";
 import { withWorkDefaults } from "./api_defaults.js";
 import { describeWork, fullName, jobLink, withJobLinks } from "./job_names.js";
-import { jobStatus, workStatus } from "./jobs.js";
+import { jobStatus, markUnreachable, workStatus } from "./jobs.js";
 import { capitalizeMessage, formatCounts, join, number } from "./text.js";
 import { ago, definitionList, link, valueList } from "./widgets.js";
 
@@ -30,11 +30,11 @@ function quoteArgument(argument) {
 }
 
 export async function workDialog(name, actionForm) {
-  const { work: record, why, jobs: attempts, members } = await read(recordPath("work", name));
+  const { work: record, why, jobs: attempts, members, unreachable_jobs: unreachableIds } = await read(recordPath("work", name));
   const item = withWorkDefaults(record);
   const { spec, status } = item;
   // The latest attempt of a gang has a job on each of its nodes.
-  const jobs = members.length ? [...members, ...attempts.slice(1)] : attempts;
+  const jobs = markUnreachable(members.length ? [...members, ...attempts.slice(1)] : attempts, unreachableIds);
   const isUnfinished = ["pending", "claimed", "running"].includes(status);
   return {
     title: [fullName(describeWork(name)), " ", workStatus(status)],
@@ -54,7 +54,7 @@ export async function workDialog(name, actionForm) {
         ["Counters", formatCounts(item.counts)],
         ["Last error", item.error_class && h("div", { class: "error", tabindex: 0 }, `${item.error_class}: ${item.reason}`)],
       ]),
-      jobs.length > 0 && [h("h3", null, "Jobs and their logs"), table(["Job", "Node", "Outcome"], jobs.map((job) => [jobLink(job.job), link("node", job.peer), [jobStatus(job.actual, job.replaced), h("span", { class: "dim" }, job.error.split("\n")[0])]]))],
+      jobs.length > 0 && [h("h3", null, "Jobs and their logs"), table(["Job", "Node", "Outcome"], jobs.map((job) => [jobLink(job.job), link("node", job.peer), [jobStatus(job), h("span", { class: "dim" }, job.error.split("\n")[0])]]))],
       // Retrying a command or a line of a sweep runs arbitrary code, which only the scope admin permits.
       isUnfinished
         ? actionForm("Cancel work item", (reason) => post("work/cancel", { work_id: name, reason }), { scope: "submit", danger: true, fields: h("p", { class: "dim" }, status === "pending" ? "Cancelling removes the item from the queue." : "Cancelling stops the job, and the item is not run again.") })

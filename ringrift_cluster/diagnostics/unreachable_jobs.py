@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
 from ringrift_cluster.controllers.config_advice import describe_config_change
 from ringrift_cluster.controllers.health.replacement import (
     is_replaceable_item,
@@ -19,6 +21,11 @@ from statemachine.work.availability import describe_node_retirement
 from statemachine.work.gang_members import list_gang_members
 from statemachine.work.overlaps import is_pipeline_selfplay, is_replacement_enabled
 from statemachine.work.replaced_jobs import list_reinstatable_jobs
+
+
+def list_unreachable_jobs(state: State, jobs: Iterable[Job]) -> list[str]:
+    """Return the IDs of those jobs that are active on a node that does not respond."""
+    return sorted({job.job for job in jobs if is_job_on_unreachable_node(state, job)})
 
 
 def advise_on_enabling_replacement(state: State, item: Work) -> str:

@@ -7,10 +7,8 @@ import logging
 from collections.abc import AsyncIterator, Callable
 from functools import partial
 
-import psutil
 from msgspec.structs import replace
 
-from executors.machine.host import read_free_memory_bytes
 from executors.storage.disk_errors import DiskError
 from ringrift_cluster.controllers.evaluation.rating_sources import RatingSource, read_rating_source
 from ringrift_cluster.controllers.rating_cache import RatingCache
@@ -121,13 +119,8 @@ class HistoryRecorder:
             source.config: (await self._ratings.get_ratings(source)).get_own_champion_ranking() for source in sources
         }
         champions = {config: ranking for config, ranking in champion_rankings.items() if ranking is not None}
-        node_prefix = f"node/{self._replica.status().node_id}"
-        local_metrics = {
-            f"{node_prefix}/cpu_busy": psutil.cpu_percent(),
-            f"{node_prefix}/memory_free": read_free_memory_bytes(),
-        }
         counters = {get_counter_name_for_rate(name): value for name, value in current_totals.items()}
-        return {**metrics, **counters, **build_champion_elo_metrics(champions), **local_metrics}
+        return {**metrics, **counters, **build_champion_elo_metrics(champions)}
 
     def _compute_trend_alerts(self, minute: int, latest: dict[str, float]) -> tuple[Alarm, ...]:
         recent = self._store.read_series(trends.PATTERNS, minute - trends.WINDOW_MIN, minute, trends.STEP_MIN)

@@ -7,6 +7,8 @@ from collections import Counter
 from collections.abc import Sequence
 from itertools import islice
 
+from msgspec import UNSET
+
 from executors.text.natural_order import natural_sort_key
 from ringrift_cluster.diagnostics.idle_nodes import explain_node
 from ringrift_cluster.diagnostics.machine_time import FleetTime, get_fleet_time
@@ -114,7 +116,7 @@ def build_node_row(state: State, peer: Peer, fleet_time: FleetTime) -> NodeRow:
         machine_time=fleet_time.compute_shares([peer]),
         cpu_percent=load.cpu_busy_percent if load else None,
         memory_percent=_compute_used_percent(load.ram_free_bytes, facts.ram_bytes) if load else None,
-        disk_percent=_compute_used_percent(facts.disk_free_bytes, facts.disk_bytes) if is_reachable else None,
+        disk_percent=peer.disk_percent if is_reachable and peer.disk_percent is not UNSET else None,
     )
 
 

@@ -13,7 +13,7 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metri
 from executors.machine.disk_floor import FreeSpaceThreshold
 from executors.machine.gpu.health import GpuTelemetry
 from executors.machine.gpu.nvml import GpuReading
-from executors.machine.host import DiskSpace, read_free_memory_bytes, read_usable_memory_bytes
+from executors.machine.host import DiskSpace, read_cpu_time, read_free_memory_bytes, read_usable_memory_bytes
 from executors.text import numbers
 from ringrift_cluster.diagnostics.machine_time import LOSSES, Account, FleetTime
 from ringrift_cluster.monitoring.alerts.deviations import DEVIATING_NODES, DIFFERING_AUDITS
@@ -30,10 +30,6 @@ from statemachine.schema.work import WorkStatus
 
 #: Maximum number of configs whose ratings are fitted for a scrape.
 MAX_RATED_CONFIGS = 64
-
-
-#: Fields of `psutil.cpu_times()` that count as busy time.
-_BUSY_CPU_FIELDS = ("user", "nice", "system", "irq", "softirq", "steal")
 
 
 _CONFIG = re.compile(r"^(?P<board>.+)_(?P<players>[0-9]+)p$")
@@ -198,10 +194,8 @@ def build_process_metric(name: str, value: float) -> Metric:
 
 def collect_machine_metrics(disk: DiskSpace, floor: FreeSpaceThreshold) -> Iterator[Metric]:
     """Yield resource metrics for this node's whole machine, including usage by other processes."""
-    times = psutil.cpu_times()
     yield gauge("machine_cpus", "Number of logical CPUs", psutil.cpu_count() or 1)
-    busy_s = sum(getattr(times, part, 0.0) for part in _BUSY_CPU_FIELDS)
-    yield counter("machine_cpu_busy_seconds", "Busy time summed over all CPUs", busy_s)
+    yield counter("machine_cpu_busy_seconds", "Busy time summed over all CPUs", read_cpu_time().busy_s)
     yield gauge("machine_memory_bytes", "Memory of the machine, or the node's cgroup limit", read_usable_memory_bytes())
     yield gauge("machine_memory_available_bytes", "Memory available to the node and its jobs", read_free_memory_bytes())
     yield gauge("machine_disk_bytes", "Size of the disk that holds this node's data directory", disk.total_bytes)

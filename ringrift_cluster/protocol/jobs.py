@@ -49,6 +49,8 @@ class JobList(Struct, frozen=True):
     active_total: int
     ended_jobs: list[Job]
     next: str
+    #: The active jobs in this response whose nodes do not respond. Their `actual` is only the last report.
+    unreachable_jobs: list[str] = []
 
 
 class JobView(Struct, frozen=True):
@@ -60,6 +62,10 @@ class JobView(Struct, frozen=True):
     work: Work | None
     #: The remedy if the job has failed on a missing Python module.
     advice: str = ""
+    #: Whether the job is active on a node that does not respond. Its `actual` is then only the last report.
+    unreachable: bool = False
+    #: The command, quoted for a shell. That of a job template is its current one, with placeholders.
+    command: str = ""
 
 
 class LossQuery(Struct, frozen=True, forbid_unknown_fields=True):

@@ -45,6 +45,8 @@ class PeerView(Struct, frozen=True):
     last_copies: LastCopySummary | None = None
     #: Null if the node is unreachable, or offers neither GPUs nor slots.
     machine_time: MachineTimeAccounts | None = None
+    #: The active jobs in this response whose nodes do not respond. Their `actual` is only the last report.
+    unreachable_jobs: list[str] = []
 
 
 class GpuView(Struct, frozen=True):

@@ -94,6 +94,10 @@ class JobRow(Struct, frozen=True):
     error: str
     #: Whether the work item has continued without this job.
     replaced: bool = False
+    #: `run`, or `stop` once the job has been asked to stop.
+    desired: str = "run"
+    #: Whether the job is active on a node that does not respond, so that `status` is only the last report.
+    unreachable: bool = False
 
 
 class JobTable(Struct, frozen=True):
@@ -220,10 +224,10 @@ class NodeRow(Struct, frozen=True):
     ephemeral: bool
     #: Null if the node is unreachable, or offers neither GPUs nor slots.
     machine_time: MachineTimeAccounts | None = None
-    #: The CPU use of the whole machine. Like the next two fields, it is coarse, and null if it is unknown.
+    #: The CPU use of the whole machine over a minute. CPU and memory use are accurate to 5 points. Null if unknown.
     cpu_percent: int | None = None
     memory_percent: int | None = None
-    #: The part of the disk that is used or reserved, and therefore not available to jobs.
+    #: The used percentage of the disk that holds the data directory, as `df` prints it. Null if unknown.
     disk_percent: int | None = None
 
 

@@ -270,6 +270,8 @@ class WorkView(Struct, frozen=True):
     currency: str = "USD"
     #: A readable name, such as `Gating g2, batch 1`. It is the ID if a user has added the item.
     name: str = ""
+    #: The active jobs in this response whose nodes do not respond. Their `actual` is only the last report.
+    unreachable_jobs: list[str] = []
 
 
 class WorkNamesQuery(View, frozen=True, kw_only=True):

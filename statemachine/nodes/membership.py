@@ -39,6 +39,7 @@ from statemachine.errors import Code, Refused
 from statemachine.feature_levels import (
     CLONE_REJECTION,
     DEAD_NODE_RETENTION,
+    DISK_USE_REPORTS,
     DISPLACED_PROCESSES,
     DRAIN_START_TIMES,
     GPU_SHARING_REPORTS,
@@ -203,6 +204,8 @@ def record_heartbeats(txn: Txn, cmd: RecordHeartbeats) -> dict[str, str]:
             prices.update_node_price_history(txn, beat.peer)
         if beat.load is not None:
             txn.peers.change(beat.peer, load=beat.load)
+        if beat.disk_percent is not None and txn.cluster.supports(DISK_USE_REPORTS):
+            txn.peers.change(beat.peer, disk_percent=beat.disk_percent)
         if beat.programs is not None:
             txn.peers.change(beat.peer, programs=beat.programs)
         if beat.idle_gpus is not None and txn.cluster.supports(IDLE_GPU_REPORTS):

@@ -10,6 +10,7 @@ from statemachine.feature_levels import (
     CONFIRMED_FAILURES,
     DEAD_NODE_RETENTION,
     DISCONNECTED_VOTERS,
+    DISK_USE_REPORTS,
     DISPLACED_PROCESSES,
     DRAIN_START_TIMES,
     EPHEMERAL_NODES,
@@ -203,6 +204,8 @@ class Peer(Struct, frozen=True, gc=False):
     time_limit: Annotated[TimeLimit | UnsetType, SinceLevel(NODE_TIME_LIMITS)] = UNSET
     #: The latest process that found this node's ID taken.
     displaced: Annotated[DisplacedProcess | UnsetType, SinceLevel(DISPLACED_PROCESSES)] = UNSET
+    #: The used percentage of the disk that holds the node's data directory, as `df` prints it.
+    disk_percent: Annotated[int | UnsetType, SinceLevel(DISK_USE_REPORTS)] = UNSET
 
     def get_gpu_sharing(self, uuid: str) -> GpuSharing:
         return self.gpu_sharing.get(uuid, DEFAULT_GPU_SHARING) if self.gpu_sharing else DEFAULT_GPU_SHARING

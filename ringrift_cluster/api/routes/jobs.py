@@ -5,15 +5,16 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import aclosing
-from typing import Annotated
+from typing import Annotated, cast
 from urllib.parse import urlencode
 
 from fastapi import Response
 from msgspec import Meta, Struct
-from starlette.responses import StreamingResponse
+from starlette.responses import AsyncContentStream, StreamingResponse
 
 from executors.jobs.logs import JobLog, JobLogsNotFound, Stream
 from executors.text.log_gaps import LogPosition
+from executors.text.terminal import render_final_text
 from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.api.dependencies import NODE, READ, STREAM, SUBMIT
 from ringrift_cluster.api.forward import (
@@ -51,8 +52,10 @@ class JobLogQuery(Struct, frozen=True, forbid_unknown_fields=True):
     offset: Annotated[int, Meta(ge=0, le=2**53, description="With `follow`: output byte at which to resume.")] = 0
     stream: Annotated[Stream, Meta(description="Log to read: the job's output, or its shim's messages.")] = "stdout"
     search: Annotated[
-        str, Meta(max_length=256, description="Return the last `tail` lines that contain this text, ignoring case.")
+        str,
+        Meta(max_length=256, description="Return the last `tail` `plain` lines that contain this text, ignoring case."),
     ] = ""
+    plain: Annotated[bool, Meta(description="Remove escape codes and the earlier states of redrawn lines.")] = False
     whole: Annotated[bool, Meta(description="Return everything that is stored, without waiting for more.")] = False
 
 
@@ -70,8 +73,10 @@ async def get_job_log(call: RequestContext, job_id: str, query: JobLogQuery) -> 
     """
     if query.follow + query.whole + bool(query.search) > 1:
         raise Problem(Code.INVALID, "`follow`, `search` and `whole` cannot be combined; set only one of them")
-    if query.tail != JobLogQuery().tail and (query.follow or query.whole):
-        raise Problem(Code.INVALID, "`tail` cannot be combined with `follow` or `whole`, which return the whole log")
+    if (query.plain or query.tail != JobLogQuery().tail) and (query.follow or query.whole):
+        raise Problem(
+            Code.INVALID, "`tail` and `plain` cannot be combined with `follow` or `whole`, which return the whole log"
+        )
     if query.offset and not query.follow:
         raise Problem(Code.INVALID, "`offset` applies only with `follow`; add `follow`, or remove `offset`")
     state = call.services.replica.live_state()  # A node serves its logs also while it cannot read the cluster state.
@@ -79,8 +84,18 @@ async def get_job_log(call: RequestContext, job_id: str, query: JobLogQuery) -> 
     try:
         log = await asyncio.to_thread(call.services.files.logs.find_log, job_id, job)
     except JobLogsNotFound:
-        return await _fetch_remote_log(call, job_id, query)
-    return StreamingResponse(_read_local_log(log, query), media_type="text/plain; charset=utf-8")
+        response: StreamingResponse = await _fetch_remote_log(call, job_id, query)
+    else:
+        response = StreamingResponse(_read_local_log(log, query), media_type="text/plain; charset=utf-8")
+    if query.plain:
+        # This node renders the text, because the job's node may run a release that does not know `plain`.
+        response.body_iterator = _render_log(response.body_iterator)
+    return response
+
+
+async def _render_log(chunks: AsyncContentStream) -> AsyncIterator[str]:
+    output = b"".join([cast(bytes, chunk) async for chunk in chunks])
+    yield await asyncio.to_thread(render_final_text, output.decode("utf-8", "replace"))
 
 
 async def _read_local_log(log: JobLog, query: JobLogQuery) -> AsyncIterator[bytes]:

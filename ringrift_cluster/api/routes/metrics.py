@@ -3,19 +3,17 @@
 from __future__ import annotations
 
 import asyncio
-import shutil
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
 from itertools import accumulate
-from pathlib import Path
 
 from fastapi import Response
 from prometheus_client.core import CounterMetricFamily, HistogramMetricFamily, Metric
 from prometheus_client.exposition import CONTENT_TYPE_LATEST, generate_latest
 from prometheus_client.registry import Collector
 
-from executors.machine.host import DiskSpace
+from executors.machine.host import measure_disk_space
 from executors.storage.disk_errors import DiskError
 from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.api.compression import CompressibleResponse
@@ -151,7 +149,7 @@ async def get_prometheus_metrics(call: RequestContext) -> Response:
         *await _collect_state_metrics(call),
         *collect_node_metrics(services),
         *collect_machine_metrics(
-            await services.files.blobs.run_in_thread(_measure_disk_space, services.files.blobs.root),
+            await services.files.blobs.run_in_thread(measure_disk_space, services.files.blobs.root),
             services.files.disk_floor,
         ),
         *collect_gpu_metrics(services.gpus()),
@@ -196,11 +194,6 @@ async def _collect_state_metrics(call: RequestContext) -> tuple[Metric, ...]:
         *collect_rating_metrics(ratings),
         *collect_machine_time_metrics(fleet_time),
     )
-
-
-def _measure_disk_space(directory: Path) -> DiskSpace:
-    usage = shutil.disk_usage(directory)
-    return DiskSpace(usage.free, usage.total)
 
 
 @router.get(HISTORY_PATH, dependencies=[READ], responses=declare_error_codes("unreachable"))

@@ -23,7 +23,6 @@ from ringrift_cluster.operations.cluster.tables import (
     build_job_row,
     build_work_table,
     compute_idle_capacity,
-    find_live_nodes,
     list_job_candidates,
     parse_status_filter,
     read_model_candidates,
@@ -64,8 +63,8 @@ async def search_jobs(call: RequestContext, query: JobSearch) -> JobTable:
         call, lambda state: (list_job_candidates(state, statuses), state.now_ms), query
     )
     page, total = await asyncio.to_thread(select_jobs, candidates, query, statuses, now_ms)
-    live_nodes = await read_state(call, lambda state: find_live_nodes(state, page))
-    return JobTable([build_job_row(job, live_nodes, now_ms) for job in page], total, len(candidates))
+    rows = await read_state(call, lambda state: [build_job_row(state, job) for job in page])
+    return JobTable(rows, total, len(candidates))
 
 
 @router.get("/search/work", dependencies=[READ])

@@ -106,12 +106,12 @@ def show_job(
     """Show one job and its complete error message."""
     client = call.client
     found = fetch_if_exists(lambda: client.job(job_id)) or client.job(_resolve_job_id(client, job_id))
-    call.emit(found, lambda view: _format_job(call.client, view.job, view.advice))
+    call.emit(found, lambda view: _format_job(call.client, view.job, view.advice, view.unreachable))
 
 
-def _format_job(client: Client, job: Job, advice: str = "") -> Iterable[Printable]:
+def _format_job(client: Client, job: Job, advice: str = "", is_unreachable: bool = False) -> Iterable[Printable]:
     work_name = fetch_work_names(client, [job.job]).get(job.job)
-    return format_job_details(job, fetch_clock(client), work_name.name if work_name else "", advice)
+    return format_job_details(job, fetch_clock(client), work_name.name if work_name else "", advice, is_unreachable)
 
 
 def _format_job_list(call: CliContext, value: JobList, query: JobFilter) -> Iterable[Printable]:
@@ -120,7 +120,7 @@ def _format_job_list(call: CliContext, value: JobList, query: JobFilter) -> Iter
     if not jobs:
         yield "no jobs found" + ("" if query.ended or query.status else "; add --ended to include finished jobs")
         return
-    yield build_jobs_table(jobs, fetch_clock(call.client), call.label_work)
+    yield build_jobs_table(jobs, fetch_clock(call.client), call.label_work, value.unreachable_jobs)
     # Beside finished jobs, the active jobs are cut off at the limit without a cursor.
     has_more = value.next or (query.ended and query.limit == len(value.active_jobs) < value.active_total)
     yield summary + ("; more results: increase --limit" if has_more else "")

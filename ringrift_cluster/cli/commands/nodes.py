@@ -69,6 +69,7 @@ def _format_node_details(view: PeerView, clock: ClusterClock, label_jobs: JobLab
     yield format_headline(node.peer, describe_node_status(node), f", last heard {format_age(node.heard_at_ms, clock)}")
     activity, *reasons = format_explanation(view.why) if view.why else [""]
     disk_bytes = _get_disk_bytes_for_jobs(node)
+    disk_use = f"{node.disk_percent}% used, " if node.disk_percent else ""
     free_memory = f", {format_byte_size(node.load.ram_free_bytes)} free" if node.load else ""
     gpu_counts = Counter(f"{gpu.name} ({format_byte_size(gpu.memory_bytes)})" for gpu in facts.gpus)
     yield Fields(
@@ -84,7 +85,7 @@ def _format_node_details(view: PeerView, clock: ClusterClock, label_jobs: JobLab
             + (f", {node.load.cpu_busy_percent}% busy" if node.load else ""),
             "GPUs": [f"{count} x {model}" for model, count in gpu_counts.items()] or "none",
             "Memory": format_byte_size(facts.ram_bytes) + free_memory,
-            "Disk": None if disk_bytes is None else f"{format_byte_size(disk_bytes)} available for jobs",
+            "Disk": None if disk_bytes is None else f"{disk_use}{format_byte_size(disk_bytes)} available for jobs",
             "Labels": facts.labels,
             "Joined": format_age(node.joined_at_ms, clock),
             "+Host name": facts.hostname,
@@ -96,7 +97,7 @@ def _format_node_details(view: PeerView, clock: ClusterClock, label_jobs: JobLab
     )
     if view.jobs:
         yield ""
-        yield build_jobs_table(view.jobs, clock, label_jobs)
+        yield build_jobs_table(view.jobs, clock, label_jobs, view.unreachable_jobs)
 
 
 def _get_disk_bytes_for_jobs(node: Peer) -> int | None:

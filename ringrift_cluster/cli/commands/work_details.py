@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Iterator
 
 from executors.text.plurals import format_names
@@ -53,7 +54,7 @@ def format_work_item_details(
             "Added by": _CREATORS.get(item.origin.creator, "") if item.origin else "",
             "Type": spec.work_type,
             "Config": spec.config,
-            "Command": item.line or "",
+            "Command": shlex.join(item.command.argv) if item.command else item.line or "",
             "Template": "" if item.is_of_sweep else spec.template,
             "Priority": spec.priority,
             "Attempts": f"{item.attempts} of {spec.max_attempts}",
@@ -73,7 +74,7 @@ def format_work_item_details(
     # The fields already describe the only job of a failed item.
     if len(jobs) > (1 if has_failed else 0):
         yield ""
-        yield build_jobs_table(jobs, clock, label_jobs)
+        yield build_jobs_table(jobs, clock, label_jobs, value.unreachable_jobs)
     failed_members = [member for member in value.members if member.gang and member.gang.failure]
     errors = {job.error: job.job for job in failed_members or value.jobs[:1] if job.error} or {item.reason: spec.work}
     for error, source in errors.items():

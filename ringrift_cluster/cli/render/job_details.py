@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 
 from ringrift_cluster.cli.render.format import (
     format_age,
@@ -20,22 +20,29 @@ from statemachine.schema.jobs import LIVE_JOB, Actual, Desired, Job
 JobLabeler = Callable[[Iterable[str]], Mapping[str, str]]
 
 
-def build_jobs_table(rows: Sequence[Job], clock: ClusterClock, label_jobs: JobLabeler | None = None) -> Table:
+def build_jobs_table(
+    rows: Sequence[Job],
+    clock: ClusterClock,
+    label_jobs: JobLabeler | None = None,
+    unreachable_jobs: Collection[str] = (),
+) -> Table:
     # Only the work of a config has generated IDs, so a sweep of any size needs no request for names.
     labels = label_jobs(job.job for job in rows if job.config) if label_jobs else {}
     cells: Cells = {
         "job": lambda job: labels.get(job.job, job.job),
-        "status": _get_job_status,
+        "status": lambda job: _get_job_status(job, job.job in unreachable_jobs),
         "time": lambda job: _format_job_duration(job, clock.now_ms),
         "details": lambda job: summarize_error(_describe_job_cause(job)) or _format_job_progress(job),
     }
     return Table.from_objects(rows, "job +type=work_type +config status node=peer time details", cells)
 
 
-def format_job_details(job: Job, clock: ClusterClock, name: str = "", advice: str = "") -> Iterator[Printable]:
+def format_job_details(
+    job: Job, clock: ClusterClock, name: str = "", advice: str = "", is_unreachable: bool = False
+) -> Iterator[Printable]:
     """Yield the job's state, the cause of that state and the next step, followed by the details."""
     ended = f" {format_age(job.finished_at_ms, clock)}" if job.finished_at_ms else ""
-    yield format_headline(job.job, _get_job_status(job), f" on {job.peer}{ended}")
+    yield format_headline(job.job, _get_job_status(job, is_unreachable), f" on {job.peer}{ended}")
     has_failed = job.actual in (Actual.FAILED, Actual.LOST) and not job.replaced
     log_command = f"`ringrift-node logs {job.job}{' --follow' if job.actual in LIVE_JOB else ''}`"
     # A module that a node lacks is usually installed on this machine, where a rerun would succeed.
@@ -78,9 +85,11 @@ def format_error_output(source: str, error: str) -> Iterator[str]:
         yield join_styled("\n", heading, "\n", mark_verbatim(output.expandtabs()))
 
 
-def _get_job_status(job: Job) -> str:
+def _get_job_status(job: Job, is_unreachable: bool) -> str:
     if job.replaced:
         return "replaced"
+    if is_unreachable:
+        return "unreachable"
     return "stopping" if job.actual in LIVE_JOB and job.desired is Desired.STOP else job.actual
 
 

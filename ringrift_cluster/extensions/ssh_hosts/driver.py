@@ -12,7 +12,6 @@ import asyncio
 import contextlib
 import json
 import logging
-import shutil
 from collections.abc import Collection, Coroutine, Mapping
 from dataclasses import dataclass, field, replace
 from pathlib import Path
@@ -211,8 +210,7 @@ class SshDriver:
         )
 
     def measure_disk_space(self) -> tuple[host.DiskSpace, ...]:
-        local_usage = shutil.disk_usage(self._data_dir)
-        return self._connection.disk, host.DiskSpace(local_usage.free, local_usage.total)
+        return self._connection.disk, host.measure_disk_space(self._data_dir)
 
     def measure_load(self) -> None:
         """Return None, because the host reports only its static properties and its disk usage."""

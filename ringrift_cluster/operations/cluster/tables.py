@@ -12,6 +12,7 @@ from typing import Any, NamedTuple, get_args
 from msgspec.structs import replace
 
 from executors.text.natural_order import natural_sort_key
+from ringrift_cluster.diagnostics.node_survey import is_job_on_unreachable_node
 from ringrift_cluster.operations.evaluation.players import MIN_DIGITS
 from ringrift_cluster.operations.lookups import resolve_config_filter, split_commas, validate_status_filter
 from ringrift_cluster.protocol.tables import (
@@ -75,25 +76,24 @@ def select_jobs(
     )
 
 
-def find_live_nodes(state: State, jobs: list[Job]) -> set[str]:
-    return {job.peer for job in jobs if job.peer in state.peers and is_node_reliable(state.peers[job.peer])}
-
-
-def build_job_row(job: Job, live_nodes: set[str], now_ms: int) -> JobRow:
+def build_job_row(state: State, job: Job) -> JobRow:
+    node = state.peers.get(job.peer)
     return JobRow(
         job=job.job,
         work_id=job.work,
         work_type=job.work_type,
         config=job.config,
         node=job.peer,
-        node_alive=job.peer in live_nodes,
+        node_alive=node is not None and is_node_reliable(node),
         status=job.actual,
         granted_at_ms=job.granted_at_ms,
-        duration_ms=job.measure_run_ms(now_ms),
+        duration_ms=job.measure_run_ms(state.now_ms),
         counts=job.counts,
         total=job.total,
         error=_truncate_to_first_line(job.error),
         replaced=bool(job.replaced),
+        desired=job.desired,
+        unreachable=node is not None and is_job_on_unreachable_node(state, job),
     )
 
 

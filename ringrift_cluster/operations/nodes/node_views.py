@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from ringrift_cluster.diagnostics.idle_nodes import explain_node
 from ringrift_cluster.diagnostics.machine_time import get_fleet_time
+from ringrift_cluster.diagnostics.unreachable_jobs import list_unreachable_jobs
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
 from ringrift_cluster.operations.lookups import paginate, validate_status_filter
 from ringrift_cluster.protocol.base import View
@@ -68,4 +69,5 @@ def get_node(state: State, peer_id: str, query: View) -> PeerView:
     jobs = [state.jobs[name] for name in state.index.live_jobs_of(peer_id)]
     copies = last_copies.summarize_last_copies(state, peer_id, last_copies.last_copies_on_node(state, peer_id))
     machine_time = get_fleet_time(state).compute_shares([peer])
-    return PeerView(peer, jobs, explain_node(SchedulingExplainer(state), peer), copies, machine_time)
+    why = explain_node(SchedulingExplainer(state), peer)
+    return PeerView(peer, jobs, why, copies, machine_time, list_unreachable_jobs(state, jobs))

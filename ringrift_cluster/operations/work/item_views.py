@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from itertools import islice
 
+from ringrift_cluster.diagnostics.unreachable_jobs import list_unreachable_jobs
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
 from ringrift_cluster.operations.evaluation.players import build_model_display_names
 from ringrift_cluster.operations.lookups import paginate, split_commas, validate_status_filter
@@ -117,4 +118,7 @@ def get_work_item(state: State, work_id: str, query: View) -> WorkView:
     why = SchedulingExplainer(state).explain_item(item)
     job = state.jobs.get(item.job)
     currency, name = state.billing.currency, name_item(state, item)
-    return WorkView(fill_in_spec_defaults(item), why, job, jobs, derivation, names, members, currency, name)
+    unreachable = list_unreachable_jobs(state, [*jobs, *members])
+    return WorkView(
+        fill_in_spec_defaults(item), why, job, jobs, derivation, names, members, currency, name, unreachable
+    )

@@ -2,17 +2,21 @@
 
 from __future__ import annotations
 
+import shlex
 from itertools import islice
 
 from msgspec.structs import replace
 
 from ringrift_cluster.diagnostics.error_lines import advise_on_job_error
+from ringrift_cluster.diagnostics.node_survey import is_job_on_unreachable_node
+from ringrift_cluster.diagnostics.unreachable_jobs import describe_wait_for_unreachable_node, list_unreachable_jobs
 from ringrift_cluster.operations.lookups import paginate
 from ringrift_cluster.protocol.base import View
 from ringrift_cluster.protocol.jobs import JobFilter, JobList, JobView
 from ringrift_cluster.protocol.problems import Problem
 from statemachine.errors import Code
 from statemachine.schema.jobs import LIVE_JOB, Job
+from statemachine.schema.work import Work
 from statemachine.state import State
 from statemachine.work.project_versions import describe_build_job_waits_for
 
@@ -35,27 +39,46 @@ def list_jobs(state: State, query: JobFilter) -> JobList:
         # Sort by job ID so that pagination is stable while jobs start and finish.
         sorted_jobs = (state.jobs[name] for name in sorted(name for name in names if name > query.after))
         matches = list(islice(filter(matches_query, sorted_jobs), query.limit + 1))
-        active = [_annotate_job_waiting_for_build(state, job) for job in matches[: query.limit]]
-        return JobList(active, total, [], active[-1].job if len(matches) > query.limit else "")
-    active = [] if query.after else list(islice(filter(matches_query, map(state.jobs.__getitem__, names)), query.limit))
-    ended, after = paginate(
-        state.jobs, query, lambda job_record: job_record.actual not in LIVE_JOB and matches_query(job_record)
-    )
-    return JobList([_annotate_job_waiting_for_build(state, job) for job in active], total, ended, after)
+        active, ended = matches[: query.limit], []
+        after = active[-1].job if len(matches) > query.limit else ""
+    else:
+        live_matches = filter(matches_query, map(state.jobs.__getitem__, names))
+        active = [] if query.after else list(islice(live_matches, query.limit))
+        ended, after = paginate(
+            state.jobs, query, lambda job_record: job_record.actual not in LIVE_JOB and matches_query(job_record)
+        )
+    active = [_annotate_waiting_job(state, job) for job in active]
+    return JobList(active, total, ended, after, list_unreachable_jobs(state, active))
 
 
-def _annotate_job_waiting_for_build(state: State, job: Job) -> Job:
-    """Return the job, with the build that it waits for as its `reason` unless it has another."""
-    build = "" if job.reason else describe_build_job_waits_for(state, job)
+def _annotate_waiting_job(state: State, job: Job) -> Job:
+    """Return the job, with the node or the build that it waits for as its `reason` unless it has another."""
+    if job.reason:
+        return job
+    if is_job_on_unreachable_node(state, job) and not job.replaced:
+        return replace(job, reason=describe_wait_for_unreachable_node(state, job))
+    build = describe_build_job_waits_for(state, job)
     return replace(job, reason=build) if build else job
 
 
 def get_job(state: State, job_id: str, query: View) -> JobView:
     """Get a job and its work item."""
     job = _require_job(state, job_id)
+    item = state.work.get(job.work)
     return JobView(
-        _annotate_job_waiting_for_build(state, job), state.work.get(job.work), advise_on_job_error(state, job)
+        _annotate_waiting_job(state, job),
+        item,
+        advise_on_job_error(state, job),
+        is_job_on_unreachable_node(state, job),
+        _format_command(state, item) if item else "",
     )
+
+
+def _format_command(state: State, item: Work) -> str:
+    if item.is_of_sweep:
+        return item.line or ""
+    program = item.command or state.template(item.spec.template)
+    return shlex.join(program.argv) if program else ""
 
 
 def require_node_storing_logs(state: State, job_id: str) -> str:

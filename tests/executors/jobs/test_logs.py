@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from executors.jobs import logs
 from executors.jobs.logs import (
+    CHUNK_BYTES,
     REPEAT_BYTES,
     TAIL_LIMIT_NOTE,
     JobLogReader,
@@ -226,3 +227,15 @@ def test_a_search_shows_the_gaps_that_it_could_not_search(tmp_path: Path) -> Non
     write_log(tmp_path / "jobs/a.1-3", b"needle 1\n" + b"noise\n" * 1_000 + b"needle 2\n", max_bytes=1_000)
     marker, match = JobLogReader(tmp_path).find_log("a.1").search("stdout", "needle", 10).splitlines(keepends=True)
     assert (is_gap_marker(marker.encode()), match) == (True, "needle 2\n")
+
+
+def test_a_search_finds_text_at_the_boundary_of_two_chunks(tmp_path: Path) -> None:
+    line = "x" * (CHUNK_BYTES - 3) + "needle\n"
+    write_log(tmp_path / "jobs/a.1-3", line.encode(), max_bytes=10**7)
+    assert JobLogReader(tmp_path).find_log("a.1").search("stdout", "needle", 10) == line
+
+
+def test_a_search_reads_only_the_final_state_of_a_long_progress_bar(tmp_path: Path) -> None:
+    write_log(tmp_path / "jobs/a.1-3", b"step 1 of 2\r" * 20_000 + b"step \x1b[1m2\x1b[0m of 2\n", max_bytes=10**7)
+    log = JobLogReader(tmp_path).find_log("a.1")
+    assert (log.search("stdout", "step 1", 10), log.search("stdout", "step 2", 10)) == ("", "step 2 of 2\n")

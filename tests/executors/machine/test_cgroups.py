@@ -131,4 +131,4 @@ def test_the_load_and_the_metrics_refer_to_the_limit(groups: Path) -> None:
     families = collect_machine_metrics(host.DiskSpace(1, 2), FreeSpaceThreshold(0, 0))
     metrics = {family.name: family.samples[0].value for family in families}
     assert metrics["ringrift_machine_memory_bytes"] == host.read_host_facts(groups).ram_bytes == 9000
-    assert metrics["ringrift_machine_memory_available_bytes"] == host.measure_machine_load().ram_free_bytes == 4000
+    assert metrics["ringrift_machine_memory_available_bytes"] == host.LoadMeter().measure_load().ram_free_bytes == 4000

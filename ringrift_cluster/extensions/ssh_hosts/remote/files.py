@@ -63,13 +63,13 @@ class RemoteAgentDirectory:
             raise ValueError(f"{digest!r} is not a valid SHA-256 digest")
         return self.files / digest
 
-    def measure_disk_space(self) -> tuple[int, int]:
-        """Return the free and total bytes of the disk."""
+    def measure_disk_space(self) -> tuple[int, int, int]:
+        """Return the free, total and used bytes of the disk."""
         usage = shutil.disk_usage(self.path)
-        return usage.free, usage.total
+        return usage.free, usage.total, usage.used
 
     def _measure_room_for_working_copies(self) -> int:
-        free_bytes, total_bytes = self.measure_disk_space()
+        free_bytes, total_bytes, _ = self.measure_disk_space()
         return free_bytes - min(int(total_bytes * MIN_FREE_FRACTION), MIN_FREE_BYTES)
 
     def _measure_unprotected_bytes(self) -> int:

@@ -8,7 +8,7 @@ import httpx
 import pytest
 
 from executors.jobs.job_dir import JobDir
-from executors.jobs.logs import MAX_TAIL_BYTES
+from executors.jobs.logs import MAX_TAIL_BYTES, SEARCH_LIMIT_NOTE
 from tests.support.memory_replica import MemoryReplica
 
 LOG = "/jobs/sp-0.1/log?stream=stderr"
@@ -32,7 +32,8 @@ async def test_a_search_covers_the_whole_log_and_is_literal(client: httpx.AsyncC
     assert await matches("search=error&tail=1") == ["error: unfinished"]
     assert await matches("search=érror") == ["ÉRROR: accents"]
     assert await matches("search=.*") == ["error: a.*b"]
-    many_matches = await matches("search=filler&tail=100000")
+    note, *many_matches = await matches("search=filler&tail=100000")
+    assert note == SEARCH_LIMIT_NOTE.rstrip()
     assert set(many_matches) == {"filler line"}
     assert len(many_matches) == MAX_TAIL_BYTES // len("filler line\n")
 
@@ -51,6 +52,7 @@ async def test_a_download_has_every_byte(client: httpx.AsyncClient) -> None:
         "follow=true&tail=5",
         "whole=true&tail=5",
         "offset=5",
+        "follow=true&plain=true",
     ],
 )
 async def test_modes_cannot_be_combined(client: httpx.AsyncClient, query: str) -> None:

@@ -73,7 +73,7 @@ async def test_a_newer_beat_keeps_every_field_that_it_omits() -> None:
     collector = HeartbeatCollector(replica, every_s=0.0, monotonic_s=lambda: 0.0)
     progress = (JobProgress("j", 1, {"games": 5}),)
     full_beat = Beat(
-        "a", 1, PeerFacts(), progress, MachineLoad(1, 1), {}, (), {}, NotReadyCode.PREEMPTED, ("torch",), 9
+        "a", 1, PeerFacts(), progress, MachineLoad(1, 1), {}, (), {}, NotReadyCode.PREEMPTED, ("torch",), 9, 34
     )
     assert None not in astuple(full_beat), "give each field of a heartbeat a value"
     acknowledgements = [asyncio.create_task(collector.record(beat)) for beat in (full_beat, Beat("a", 1))]
