@@ -65,13 +65,13 @@ export function configTable(entries) {
   const lines = entries.map(({ history }) => championLine(history));
   const ratings = lines.flatMap((line) => line.points.map((point) => point.y));
   const range = { ...selectTimeRange(lines), low: Math.min(...ratings), high: Math.max(...ratings) };
-  const stageCell = (stage) => stage && [stageBadge(stage), h("span", { class: "dim", title: stage.detail || null }, stage.summary)];
+  const stageCell = (stage, row) => stage && [stageBadge(stage, row), h("span", { class: "dim", title: stage.detail || null }, stage.summary)];
   return h("section", { key: "other configs", id: "other-configs", class: "card" },
     h("h2", null, pluralize(entries.length, "more config"), ratings.length > 0 && h("small", null, `the curves share a scale from ${number(range.low)} to ${number(range.high)} Elo`)),
     scrollable("More configs", table(["Config", "Elo", "24 h", "Curve", ...Object.values(STAGE_TITLES)], entries.map(({ row, history }, index) => [
       [link("config", row.config), h("span", { class: "dim" }, join([row.champion, pluralize(row.games, "game")]))],
       history.champion ? formatRating(history.champion) : "–", history.gain ? signed(history.gain) : "–",
-      eloSparkline(lines[index].points, range, `Elo of ${row.config}`), ...[0, 1, 2].map((position) => stageCell(row.stages[position])),
+      eloSparkline(lines[index].points, range, `Elo of ${row.config}`), ...[0, 1, 2].map((position) => stageCell(row.stages[position], row)),
     ]), [1, 2])),
     entries.filter(({ row }) => row.required_action).map(({ row }) =>
       h("p", { key: row.config, class: "required-action" }, link("config", row.config), ": ", withJobLinks(row.required_action))));

@@ -23,7 +23,8 @@ export const configBadge = (row) => badge(row.state === "paused" ? row.state : f
 
 /** A stage that waits for another stage is in its normal state, so it is shown more quietly than queued work. */
 const stageTone = ({ state }) => (state === "waiting" ? "neutral" : toneOf(state));
-export const stageBadge = (stage) => badge(stage.state, stage.state, stageTone(stage));
+/** A pause lets the running jobs of a config finish. */
+export const stageBadge = (stage, row) => (row.state === "paused" && stage.state === "running" ? badge("finishing", "finishing", "paused") : badge(stage.state, stage.state, stageTone(stage)));
 
 function progressBar({ stage, progress, gating }, config) {
   if (gating) return h("div", { class: "llr" }, h("span", null, "reject"), llrBar(gating), h("span", null, "accept"));
@@ -43,14 +44,14 @@ function detailLine({ state, detail, job }, action) {
   return [h("p", { class: "detail" }, withJobLinks(capitalizeMessage(detail))), job && h("p", null, h("a", { href: jobAddress(job) }, "Show the log"))];
 }
 
-const stageItem = (stage, config, action) => h("li", { key: stage.stage, class: `stage ${stageTone(stage)}`, "data-stage": stage.stage },
+const stageItem = (stage, row) => h("li", { key: stage.stage, class: `stage ${stageTone(stage)}`, "data-stage": stage.stage },
   h("span", { class: "step" }, toneIcon(stageTone(stage))),
-  h("header", null, h("strong", null, STAGE_TITLES[stage.stage]), stage.jobs > 1 && h("small", null, pluralize(stage.jobs, "job")), stageBadge(stage)),
+  h("header", null, h("strong", null, STAGE_TITLES[stage.stage]), stage.jobs > 1 && h("small", null, pluralize(stage.jobs, "job")), stageBadge(stage, row)),
   h("p", null, summaryLink(stage), stage.stage === "selfplay" && stage.state !== "failing" && " for the next training"),
-  progressBar(stage, config),
-  detailLine(stage, action));
+  progressBar(stage, row.config),
+  detailLine(stage, row.required_action));
 
-export const stageList = ({ config, stages, required_action: action }) => h("ol", { class: "stages", "aria-label": `Pipeline of ${config}` }, stages.map((stage) => stageItem(stage, config, action)));
+export const stageList = (row) => h("ol", { class: "stages", "aria-label": `Pipeline of ${row.config}` }, row.stages.map((stage) => stageItem(stage, row)));
 
 const TIME_TITLES = { selfplay: "self-play", training: "training", matches: "matches", startup: "start-up" };
 

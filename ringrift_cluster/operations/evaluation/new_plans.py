@@ -9,6 +9,7 @@ from msgspec.structs import asdict, replace
 
 from executors.engines.player_options import rejoin_players_with_options
 from executors.engines.version_players import extract_build_digest_prefix
+from ringrift_cluster.controllers.evaluation.pairings import games_per_group
 from ringrift_cluster.operations.evaluation.conditions import build_condition_overrides
 from ringrift_cluster.operations.evaluation.players import PlayerNameResolver
 from ringrift_cluster.operations.lookups import split_commas
@@ -28,6 +29,9 @@ from statemachine.types import AB_TEST_FORMATS, Format
 MAX_PLAYERS = 256
 #: The default game limits. A one-sided test with narrow bounds often needs more than 100,000 games.
 DEFAULT_GAMES, DEFAULT_ONE_SIDED_GAMES = 1_000, 1_000_000
+
+#: The largest valid number of games of a match plan.
+MAX_GAMES = 10**6
 
 
 def build_tournament_command(state: State, request: NewTournament, sender: Sender) -> StartPlan:
@@ -54,7 +58,10 @@ def build_abtest_command(state: State, request: NewAbTest, sender: Sender) -> St
         elo=request.elo,
         error_milli=round(1_000 * (1 - request.confidence_threshold)),
     )
-    return _complete_command(state, request, draft, sprt)
+    # A test plays whole groups of games, so it would otherwise end after more games than its stated length.
+    group_size = games_per_group(PlayerNameResolver(state, request.key).require_config())
+    group_count = min(math.ceil(draft.games / group_size), MAX_GAMES // group_size)
+    return _complete_command(state, request, replace(draft, games=group_count * group_size), sprt)
 
 
 def _complete_command(state: State, request: NewPlan, draft: StartPlan, sprt: OneSidedSprt | None = None) -> StartPlan:

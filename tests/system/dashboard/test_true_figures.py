@@ -15,6 +15,7 @@ from urllib.parse import quote
 import httpx
 import pytest
 
+from statemachine import settings as st
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.settings import codec
 from tests.support.node_processes import NodeProcess, TestCluster
@@ -47,9 +48,9 @@ def keep_all_cpus_busy() -> Iterator[None]:
             loop.wait()
 
 
-@pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[TestCluster]:
-    nodes = TestCluster(tmp_path_factory.mktemp("cluster"), voters=1, followers=1)
+@pytest.fixture
+def cluster(tmp_path: Path) -> Iterator[TestCluster]:
+    nodes = TestCluster(tmp_path, voters=1, followers=1)
     try:
         nodes.start()
         yield nodes
@@ -121,22 +122,16 @@ def test_a_job_stays_on_the_timeline_when_it_ends(page: Page, cluster: TestClust
     job = run_command(voter, "brief", ("sh", "-c", script), "running")
     page.open(f"{voter.url}/#node/f1")
     page.wait_for(f'#node-jobs a[href="#job/{job}"]')
-
-    def count_jobs_on_timeline() -> int:
-        tooltips = page.texts("#timeline title")
-        return sum(int(match[1]) if (match := re.search(r"(\d+) jobs$", text)) else 1 for text in tooltips)
-
-    job_count = len(voter.get("/jobs?ended=true")["ended_jobs"]) + 1
-    assert count_jobs_on_timeline() == job_count
+    assert page.count("#timeline title") == 1
     signal_file.touch()
     page.wait_for_condition(lambda: not page.count("#node-jobs li"), "the end of the job")
-    assert count_jobs_on_timeline() == job_count
+    assert page.count("#timeline title") == 1
 
 
 def test_no_view_shows_the_job_of_a_killed_node_as_running(page: Page, cluster: TestCluster) -> None:
     voter = cluster.nodes["v1"]
     # The lease outlasts the test, so the job stays active.
-    timing = Timing(heartbeat_ms=1_000, suspect_after_ms=4_000, lease_ms={"default": 3_600_000})
+    timing = st.Timing(heartbeat_ms=1_000, suspect_after_ms=4_000, lease_ms={"default": 3_600_000})
     voter.propose(ChangeSetting("timing", codec.encode(timing)))
     job = run_command(voter, "orphan", ("sleep", "600"), "running")
     page.open(f"{voter.url}/#job/{job}")
@@ -155,6 +150,6 @@ def test_no_view_shows_the_job_of_a_killed_node_as_running(page: Page, cluster: 
         page.wait_for(f'{selector} [data-state="unreachable"]')
         assert not page.count(f'{selector} [data-state="running"]'), view
     for command in (("jobs", "list"), ("jobs", "show", job), ("work", "show", "orphan"), ("nodes", "show", "f1")):
-        argv = [sys.executable, "-m", "ringrift_cluster", *command, "--url", voter.url]
-        output = subprocess.check_output(argv, text=True)
+        argv = [sys.executable, "-m", "ringrift_cluster", *command]
+        output = subprocess.check_output(argv, text=True, env={**os.environ, "RINGRIFT_API": voter.url})
         assert re.search(rf"^{job}\b.* unreachable", output, re.MULTILINE), output
