@@ -101,6 +101,7 @@ class NewAbTest(NewPlan, Write[AbTest], frozen=True, kw_only=True):
     #: The second player.
     model_b: Text
     #: The maximum number of games, or the exact number if `fixed` is true. Default: 1,000, or 1,000,000 with `sprt`.
+    #: It is rounded up to whole groups of games.
     target_games: Annotated[int, Meta(ge=2, le=10**6)] | UnsetType = UNSET
     #: Play all `target_games` instead of stopping as soon as the result is significant.
     fixed: bool = False

@@ -43,7 +43,8 @@ class SimulatedDisk:
         def measure(path: Path) -> object:
             if not Path(path).is_relative_to(self.folder):
                 return measure_real_disk(path)
-            return SimpleNamespace(free=self.measure_free_bytes(), total=self.total_bytes)
+            free_bytes = self.measure_free_bytes()
+            return SimpleNamespace(free=free_bytes, total=self.total_bytes, used=self.total_bytes - free_bytes)
 
         monkeypatch.setattr(shutil, "disk_usage", measure)
         return self

@@ -39,7 +39,8 @@ def list_jobs(state: State, query: JobFilter) -> JobList:
         # Sort by job ID so that pagination is stable while jobs start and finish.
         sorted_jobs = (state.jobs[name] for name in sorted(name for name in names if name > query.after))
         matches = list(islice(filter(matches_query, sorted_jobs), query.limit + 1))
-        active, ended = matches[: query.limit], []
+        active = matches[: query.limit]
+        ended: list[Job] = []
         after = active[-1].job if len(matches) > query.limit else ""
     else:
         live_matches = filter(matches_query, map(state.jobs.__getitem__, names))

@@ -7,6 +7,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from executors.agent import maintenance
 from executors.agent.options import AgentOptions
 from executors.drivers.local import LocalDriver
 from executors.jobs.logs import JobLogReader
@@ -15,6 +16,7 @@ from executors.machine.host import DiskSpace
 from executors.storage.store import BlobStore
 from statemachine.commands.artifacts import ForgetArtifact, RegisterArtifact
 from statemachine.commands.peers import JoinPeer
+from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from statemachine.types import PeerFacts
 from tests.executors.agent.test_gpu_monitor import LOOKING
 from tests.executors.agents import run_agent_node, run_async_test
@@ -137,3 +139,15 @@ async def test_a_small_disk_reports_its_room_without_the_protected_space(
     monkeypatch.setattr("executors.agent.resources.BlobStore", partial(BlobStore, protected_bytes=protected_mib << 20))
     async with run_agent_node(tmp_path, PATIENT, options=replace(LOOKING, disk_floor=FreeSpaceThreshold())) as node:
         assert node.cluster.state.peers["n1"].facts.disk_free_bytes == room_mib << 20
+
+
+async def test_disk_use_is_reported_only_at_a_level_that_records_it(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(LocalDriver, "measure_disk_space", lambda _: (DiskSpace(30 * GIB, 99 * GIB, 10 * GIB),))
+    monkeypatch.setattr(maintenance, "DISK_USE_REPORTS", SUPPORTED_FEATURE_LEVEL + 1)
+    async with run_agent_node(tmp_path, options=EAGER) as node:
+        await node.cluster.advance_until(lambda: any(beat.load for beat in node.cluster.beats))
+        assert all(beat.disk_percent is None for beat in node.cluster.beats)
+        monkeypatch.setattr(maintenance, "DISK_USE_REPORTS", SUPPORTED_FEATURE_LEVEL)
+        await node.cluster.advance_until(lambda: node.cluster.state.peers["n1"].disk_percent == 25)

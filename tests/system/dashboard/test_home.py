@@ -167,6 +167,7 @@ def test_a_config_is_paused_and_resumed_without_a_reason(page: Page, url: str, f
     page.click(f"{DIALOG} form button")
     page.wait_for(f"{CARD} h2 [data-state=paused]")
     assert fleet.state.paused_configs == {CONFIG}
+    assert not page.count(f"{CARD} [data-state=running]")
     assert CONFIG in page.text("#headline p")
     page.wait_for(f"{DIALOG} form:not(:has(input))")
     page.click(f"{DIALOG} form button")
