@@ -319,3 +319,15 @@ async def test_a_config_without_a_program_to_play_against_has_no_players_by_vers
 async def test_a_version_of_the_code_is_no_opponent_in_a_test_that_promotes(client: httpx.AsyncClient) -> None:
     refused = await post(client, "/gauntlet/run", 400, config=CONFIG, model="g2", opponent="g2@version:1a2b")
     assert_mentions(refused["detail"], "version:1a2b", "tests start")
+
+
+@pytest.mark.parametrize(
+    ("players", "requested", "planned"), [(2, 9, 10), (3, 9, 12), (3, 12, 12), (3, 10**6, 999_996)]
+)
+async def test_a_test_is_planned_in_whole_groups_of_games(
+    client: httpx.AsyncClient, replica: MemoryReplica, players: int, requested: int, planned: int
+) -> None:
+    config = msgspec.structs.replace(replica.machine.state.configs()[CONFIG], players=players)
+    replica.commit_commands(change_setting("config/other", config))
+    request = {"config": "other", "model_a": "random", "model_b": "heuristic", "target_games": requested}
+    assert (await post(client, "/abtest/create", **request))["target_games"] == planned

@@ -18,7 +18,6 @@ import pytest
 from statemachine import settings as st
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.settings import codec
-from statemachine.settings.game_configs import GameConfig
 from tests.support.node_processes import NodeProcess, TestCluster
 from tests.support.waiting import wait_until
 from tests.system.dashboard.page import DIALOG, Page
@@ -127,15 +126,6 @@ def test_a_job_stays_on_the_timeline_when_it_ends(page: Page, cluster: TestClust
     signal_file.touch()
     page.wait_for_condition(lambda: not page.count("#node-jobs li"), "the end of the job")
     assert page.count("#timeline title") == 1
-
-
-def test_a_test_of_three_players_plans_whole_groups_of_games(page: Page, cluster: TestCluster) -> None:
-    voter = cluster.nodes["v1"]
-    voter.propose(ChangeSetting("config/hex8_3p", codec.encode(GameConfig(players=3, enabled=False))))
-    players = {"config": "hex8_3p", "model_a": "random", "model_b": "heuristic"}
-    voter.post("/abtest/create", {"test_id": "nine", "target_games": 9, "fixed": True, **players}).raise_for_status()
-    page.open(f"{voter.url}/#abtest/nine")
-    page.wait_for_text("of 12 games", "#verdict")
 
 
 def test_no_view_shows_the_job_of_a_killed_node_as_running(page: Page, cluster: TestCluster) -> None:

@@ -73,7 +73,7 @@ class RemoteAgentDirectory:
         return free_bytes - min(int(total_bytes * MIN_FREE_FRACTION), MIN_FREE_BYTES)
 
     def _measure_unprotected_bytes(self) -> int:
-        free_bytes, _ = self.measure_disk_space()
+        free_bytes, _, _ = self.measure_disk_space()
         return free_bytes - PROTECTED_BYTES
 
     def claim(self, incarnation: int) -> None:
