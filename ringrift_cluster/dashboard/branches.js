@@ -15,7 +15,7 @@ import { capitalize, formatList, join, margin95, number, pluralize, shortenDiges
 const MAX_BRANCHES = 50;
 const MAX_LINKS = 4;
 
-const formatHours = (value) => Number(value.toPrecision(3)).toLocaleString("en");
+const formatHours = (value) => value.toLocaleString("en", { maximumSignificantDigits: 3 });
 const sum = (runs, field) => runs.reduce((total, run) => total + (run[field] ?? 0), 0);
 /** Return a run's name without the prefix of its parent config. */
 const runName = (branch, run) => run.branch.slice(branch.parent.length + 1);
@@ -27,8 +27,8 @@ export function describeUsage(runs) {
   return join([hours, Number.isFinite(runs[0].cents) && formatMoney(sum(runs, "cents"))]);
 }
 
-const statusBadge = (status) => (status === "taken over" ? badge("promoted") : badge(status));
-const statusBadges = ({ runs }) => [...new Set(runs.map((run) => run.status))].map((status) => [" ", statusBadge(status)]);
+const getRunStatus = ({ status, paused }) => (paused ? "paused" : status.replace("taken over", "promoted"));
+const statusBadges = ({ runs }) => [...new Set(runs.map(getRunStatus))].map((status) => [" ", badge(status)]);
 
 /** Return the distinct settings in which a branch differs from its parent, as {field, value, parent}. */
 export const differences = ({ runs }) => [...new Map(runs.flatMap((run) => run.differences).map((difference) => [`${difference.field}=${difference.value}`, difference])).values()];
@@ -127,7 +127,7 @@ function branchDetails(branch) {
     population && roundsSection(population),
     h("section", { class: "card runs" }, h("h2", null, population ? pluralize(runs.length, "member") : runs.length > 1 ? pluralize(runs.length, "run") : "Progress"),
       table(["Run", "Machine time", "Games", "Champion", ...(hasRunActions ? ["Actions"] : [])], [...runs.map((run) => [
-        [h("a", { href: `#config/${encodeURIComponent(run.branch)}` }, h("strong", null, runName(branch, run))), " ", statusBadge(run.status), h("span", { class: "dim" }, join([run.control && "control run", population && run.differences.map((difference) => `${difference.field.split(".").at(-1)} ${difference.value}`).join(", "), shortenDigests(run.reason)]))],
+        [h("a", { href: `#config/${encodeURIComponent(run.branch)}` }, h("strong", null, runName(branch, run))), " ", badge(getRunStatus(run)), h("span", { class: "dim" }, join([run.control && "control run", population && run.differences.map((difference) => `${difference.field.split(".").at(-1)} ${difference.value}`).join(", "), shortenDigests(run.reason)]))],
         [describeUsage([run]), progressBar([run], run.branch)],
         h("a", { href: `#games/${encodeURIComponent(run.branch)}` }, number(run.games)), modelLink(run), ...(hasRunActions ? [actionButtons(branch, run)] : []),
       ]), ...parentRows(branch)])),

@@ -23,21 +23,15 @@ export async function drainDialog(name, actionForm) {
   };
 }
 
-/** Quote an argument as a shell would need it, so that the boundaries between arguments are visible. */
-function quoteArgument(argument) {
-  if (/^[\w@%+=:,./-]+$/.test(argument)) return argument;
-  return /["$`\\!]/.test(argument) ? `'${argument.replaceAll("'", "'\\''")}'` : `"${argument}"`;
-}
-
 export async function workDialog(name, actionForm) {
-  const { work: record, why, jobs: attempts, members, unreachable_jobs: unreachableIds } = await read(recordPath("work", name));
+  const { work: record, why, jobs: attempts, members, command, unreachable_jobs: unreachableIds } = await read(recordPath("work", name));
   const item = withWorkDefaults(record);
   const { spec, status } = item;
   // The latest attempt of a gang has a job on each of its nodes.
   const jobs = markUnreachable(members.length ? [...members, ...attempts.slice(1)] : attempts, unreachableIds);
   const isUnfinished = ["pending", "claimed", "running"].includes(status);
   return {
-    title: [fullName(describeWork(name)), " ", workStatus(status)],
+    title: [fullName(describeWork(name)), " ", isUnfinished && jobs[0]?.unreachable ? jobStatus(jobs[0]) : workStatus(status)],
     live: true,
     body: [
       h("p", { class: "lead" }, withJobLinks(capitalizeMessage(why.sentence.split("\n")[0]))),
@@ -47,7 +41,7 @@ export async function workDialog(name, actionForm) {
         ["Queued", ago(item.created_at_ms)],
         ["Finished", ago(item.finished_at_ms)],
         ["Priority", number(spec.priority)],
-        ["Command", item.command && h("code", { class: "command" }, item.command.argv.map(quoteArgument).join(" "))],
+        ["Command", command && h("code", { class: "command" }, command)],
         ["Project", item.command?.project],
         ["Template", !item.command && spec.template],
         ["Parameters", valueList(spec.params)],

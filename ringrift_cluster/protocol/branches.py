@@ -233,6 +233,8 @@ class BranchRun(Struct, frozen=True):
     finished_at_ms: int
     #: The cost of `gpu_hours` in hundredths of the cluster's currency. Null unless every machine has a price.
     cents: float | None = None
+    #: True if the status is `running`, but the parent config is paused.
+    paused: bool = False
 
 
 class ParentUsage(Struct, frozen=True):

@@ -272,6 +272,8 @@ class WorkView(Struct, frozen=True):
     name: str = ""
     #: The active jobs in this response whose nodes do not respond. Their `actual` is only the last report.
     unreachable_jobs: list[str] = []
+    #: The command that a user has typed, quoted for a shell. Empty if the item runs a job template.
+    command: str = ""
 
 
 class WorkNamesQuery(View, frozen=True, kw_only=True):

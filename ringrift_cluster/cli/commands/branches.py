@@ -187,7 +187,11 @@ def list_branches(call: CliContext, config: OfConfig = "", limit: Limit = 50) ->
 
 def _format_run_statuses(row: BranchView) -> str:
     """Return the distinct statuses of a branch's runs, separated by commas."""
-    return ", ".join(dict.fromkeys(run.status for run in row.runs))
+    return ", ".join(dict.fromkeys(map(_format_run_status, row.runs)))
+
+
+def _format_run_status(run: BranchRun) -> str:
+    return "paused" if run.paused else run.status
 
 
 def _format_overridden_settings(row: BranchView) -> Iterable[str]:
@@ -244,7 +248,7 @@ def _build_table_of_runs(branch: BranchView) -> Table:
     rows = [
         {
             "run": run.branch,
-            "status": run.status,
+            "status": _format_run_status(run),
             "machine hours": Quantity(_format_gpu_hours([run])),
             "cost": _format_cents(run.cents),
             "games": run.games,

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shlex
 from collections.abc import Iterator
 
 from executors.text.plurals import format_names
@@ -54,7 +53,7 @@ def format_work_item_details(
             "Added by": _CREATORS.get(item.origin.creator, "") if item.origin else "",
             "Type": spec.work_type,
             "Config": spec.config,
-            "Command": shlex.join(item.command.argv) if item.command else item.line or "",
+            "Command": value.command or item.line or "",
             "Template": "" if item.is_of_sweep else spec.template,
             "Priority": spec.priority,
             "Attempts": f"{item.attempts} of {spec.max_attempts}",

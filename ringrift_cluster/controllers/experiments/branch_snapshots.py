@@ -54,6 +54,7 @@ class ConfigWithBranches(Struct, frozen=True):
     stall_reasons: Mapping[str, str] = {}
     #: The final test of each branch that has one.
     tests: Mapping[str, PlanScoreboard] = {}
+    is_paused: bool = False
 
     def get_parent_spending(self, branch: Branch) -> Spent:
         """Return the parent's spending when the branch was finally compared, or else now."""
@@ -113,9 +114,19 @@ def snapshot_config_and_branches(state: State, parent: str) -> ConfigWithBranche
     digests += (participant_model_digest(player) for test in tests.values() for player in test.spec.players)
     champions = {digest: state.models[digest] for digest in digests}
     periods = list_champion_periods(state, [parent, *branches])
-    runs = tuple(branches.values())
     return ConfigWithBranches(
-        parent, config, runs, standings, differences, champions, is_priced, populations, periods, stall_reasons, tests
+        parent,
+        config,
+        tuple(branches.values()),
+        standings,
+        differences,
+        champions,
+        is_priced,
+        populations,
+        periods,
+        stall_reasons,
+        tests,
+        is_paused=parent in state.paused_configs,
     )
 
 

@@ -127,6 +127,7 @@ def _build_run_view(family: ConfigWithBranches, branch: Branch) -> BranchRun:
         differences=family.differences[branch.branch],
         gpu_hours=hours,
         cents=cents,
+        paused=family.is_paused and branch.status is BranchStatus.RUNNING,
         promised_gpu_hours=spec.machine_ms / HOUR_MS,
         start_gpu_hours=branch.start.machine_ms / HOUR_MS,
         games=standing.games,

@@ -9,6 +9,7 @@ from ringrift_cluster.diagnostics.unreachable_jobs import list_unreachable_jobs
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
 from ringrift_cluster.operations.evaluation.players import build_model_display_names
 from ringrift_cluster.operations.lookups import paginate, split_commas, validate_status_filter
+from ringrift_cluster.operations.work.job_views import format_item_command
 from ringrift_cluster.operations.work.work_names import find_work_name, name_item
 from ringrift_cluster.protocol.base import View
 from ringrift_cluster.protocol.problems import Problem
@@ -119,6 +120,7 @@ def get_work_item(state: State, work_id: str, query: View) -> WorkView:
     job = state.jobs.get(item.job)
     currency, name = state.billing.currency, name_item(state, item)
     unreachable = list_unreachable_jobs(state, [*jobs, *members])
+    command = format_item_command(state, item) if item.command or item.line else ""
     return WorkView(
-        fill_in_spec_defaults(item), why, job, jobs, derivation, names, members, currency, name, unreachable
+        fill_in_spec_defaults(item), why, job, jobs, derivation, names, members, currency, name, unreachable, command
     )

@@ -71,11 +71,11 @@ def get_job(state: State, job_id: str, query: View) -> JobView:
         item,
         advise_on_job_error(state, job),
         is_job_on_unreachable_node(state, job),
-        _format_command(state, item) if item else "",
+        format_item_command(state, item) if item else "",
     )
 
 
-def _format_command(state: State, item: Work) -> str:
+def format_item_command(state: State, item: Work) -> str:
     if item.is_of_sweep:
         return item.line or ""
     program = item.command or state.template(item.spec.template)

@@ -96,7 +96,7 @@ def test_a_finished_branch_shows_the_verdict_and_the_costs_of_the_command_line(p
     voter = FakeVoter("a", tmp_path)
     voter.adopt(experiment.machine)
     with serve_app(create_app(build_services(voter, {"a": "http://127.0.0.1:1"}))) as url:
-        command = [sys.executable, "-m", "ringrift_cluster", "--url", url, "branch", "show", PARENT, "other"]
+        command = [sys.executable, "-m", "ringrift_cluster", "branch", "show", PARENT, "other", "--api", url]
         lines = subprocess.run(command, capture_output=True, text=True, check=True).stdout.splitlines()
         page.open(f"{url}/#branches/{PARENT}/other")
         page.wait_for_text("better", ".verdict")

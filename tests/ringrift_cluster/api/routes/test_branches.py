@@ -8,7 +8,8 @@ import httpx
 import msgspec
 import pytest
 
-from statemachine.commands.branches import BranchSpec
+from statemachine.commands.branches import BranchSpec, EndBranch
+from statemachine.commands.configs import PauseConfig
 from statemachine.settings.projects import ProjectVersion, ProjectVersions
 from statemachine.settings.templates import Template
 from tests.ringrift_cluster.api.conftest import CHAMPION, CONFIG
@@ -158,6 +159,16 @@ async def test_a_branch_shows_the_value_that_its_parent_had_when_the_branch_star
     replica.commit_commands(change_setting(f"config/{CONFIG}", msgspec.structs.replace(config, weight=77)))
     (view,) = (await client.get("/branches")).json()["branches"]
     assert view["runs"][0]["differences"] == [{"field": "weight", "value": "5", "parent": str(config.weight)}]
+
+
+async def test_the_running_branch_of_a_paused_config_is_paused(
+    client: httpx.AsyncClient, replica: MemoryReplica
+) -> None:
+    for name in ("ended", "running"):
+        await start(client, name=name, changes={"weight": 5})
+    replica.commit_commands(EndBranch(f"{CONFIG}.ended", "cancelled", "enough"), PauseConfig(CONFIG))
+    views = (await client.get("/branches")).json()["branches"]
+    assert {view["name"]: view["runs"][0]["paused"] for view in views} == {"ended": False, "running": True}
 
 
 async def test_the_reply_counts_the_configs_that_share_the_machines(client: httpx.AsyncClient) -> None:
