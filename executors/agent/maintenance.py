@@ -24,7 +24,7 @@ from executors.engines.learner_libraries import list_missing_libraries
 from executors.jobs import secrets_file
 from executors.jobs.logs import JobLogReader
 from executors.machine.gpu.idle import GpuIdleTracker
-from executors.tracking import recorder
+from executors.tracking import run_directories
 from statemachine.feature_levels import DISK_USE_REPORTS
 from statemachine.replica import ReplicaError
 from statemachine.types import NotReadyCode
@@ -120,7 +120,9 @@ class NodeMaintenance:
         """Record the loss values of running training jobs, and repair old loss files one at a time."""
         clock = self.resources.clock
         last_repair_s = clock.boot_s()
-        repair_steps = recorder.repair_idle_event_files(self.resources.data_dir / recorder.FOLDER, clock.wall_ms)
+        repair_steps = run_directories.repair_idle_event_files(
+            self.resources.data_dir / run_directories.FOLDER, clock.wall_ms
+        )
         while True:
             await clock.sleep(LOSS_POLL_INTERVAL_S)
             for runner in [runner for runner in self.runners.values() if runner.is_alive]:

@@ -11,7 +11,7 @@ from msgspec import Struct
 
 from executors.tracking import tensorboard
 from executors.tracking.curve_names import MAX_CURVES, rank_curve
-from executors.tracking.recorder import FOLDER, get_run_directory
+from executors.tracking.run_directories import FOLDER, get_run_directory
 from executors.tracking.tensorboard import ScalarPoint
 from executors.types import Curve
 

@@ -17,8 +17,10 @@ from executors.tracking.curve_names import (
     normalize_curve_name,
     rank_curve,
 )
+from executors.tracking.recording_state import STATE
 
 PROGRESS = "progress.jsonl"
+OUTPUT_LOGS = ("stdout.log", "stderr.log")
 #: The maximum number of metrics files read per job. PyTorch's `add_scalars` writes one file for each curve.
 MAX_FILES = 80
 #: The maximum number of directory entries examined in each of the searched directories, including subdirectories.
@@ -62,7 +64,7 @@ def find_metrics_files(job_dir: Path) -> list[str]:
         with contextlib.suppress(OSError):
             # Older files came with the code, the checkpoint or the training state, and describe other runs.
             is_new = path.startswith("out/") or entry.stat().st_mtime_ns > started_ns
-            if is_new and path not in (PROGRESS, "losses.json") and entry.is_file(follow_symlinks=False):
+            if is_new and path not in (PROGRESS, STATE) and entry.is_file(follow_symlinks=False):
                 paths.append(path)
     return sorted(paths, key=_rank_metrics_file)
 

@@ -10,7 +10,7 @@ from fastapi import Response
 from executors.tracking import tensorboard
 from executors.tracking.curve_names import is_loss_name
 from executors.tracking.reader import build_loss_curves, find_omitted_description
-from executors.tracking.recorder import derive_training_run_name
+from executors.tracking.run_directories import derive_training_run_name
 from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.api.context import NodeFileServices
 from ringrift_cluster.api.file_arrival import fetch_file_and_wait

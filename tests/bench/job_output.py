@@ -18,7 +18,7 @@ from executors.machine import host
 from executors.process import boot_clock, shim_client
 from executors.process import control as process_control
 from executors.process.shim_client import ShimJobSpec
-from executors.tracking.recorder import LOSS_KEYWORDS
+from executors.tracking.source_reader import LOSS_KEYWORDS
 from tests.support.waiting import wait_until
 
 KEYWORDS = ("games", "played", "epoch", "steps", *LOSS_KEYWORDS)

@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 from hashlib import sha256
 from pathlib import Path
 
-from executors.tracking.recorder import FOLDER, get_run_directory
+from executors.tracking.run_directories import FOLDER, get_run_directory
 from executors.tracking.tensorboard import ScalarPoint, encode_file_header, encode_points
 from statemachine.commands.jobs import CompleteJob, LossFile
 from statemachine.commands.work import AddWork, ClaimWork

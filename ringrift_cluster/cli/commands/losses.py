@@ -13,7 +13,7 @@ from executors.jobs.job_dir import id_to_file_name
 from executors.storage.durable_files import write_atomically
 from executors.text.plurals import format_count
 from executors.tracking import tensorboard as event_files
-from executors.tracking.recorder import derive_training_run_name, get_run_directory
+from executors.tracking.run_directories import derive_training_run_name, get_run_directory
 from executors.tracking.tensorboard import ScalarPoint
 from executors.types import Curve
 from ringrift_cluster.cli.commands.downloads import STDOUT, is_stream, open_download_destination

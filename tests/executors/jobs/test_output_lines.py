@@ -17,7 +17,8 @@ from executors.process import log_files
 from executors.results.collect import collect_result
 from executors.results.progress import ProgressReader
 from executors.results.result_format import NoUsableResult
-from executors.tracking.recorder import LOSS_KEYWORDS, LossRecorder
+from executors.tracking.recorder import LossRecorder
+from executors.tracking.source_reader import LOSS_KEYWORDS
 from executors.tracking.tensorboard import decode_points
 from statemachine.settings.templates import Template
 from tests.support.job_logs import write_log

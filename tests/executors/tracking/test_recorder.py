@@ -8,10 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from executors.tracking import reader
-from executors.tracking import recorder as loss_recorder
+from executors.tracking import curve_selector, reader, run_directories, tensorboard
 from executors.tracking.reader import LossFileReader, build_loss_curves
-from executors.tracking.recorder import LossRecorder, derive_training_run_name, get_run_directory
+from executors.tracking.recorder import LossRecorder
+from executors.tracking.run_directories import derive_training_run_name, get_run_directory
 from executors.tracking.tensorboard import ScalarPoint
 from statemachine.settings.templates import Template
 from tests.executors.tracking.test_tensorboard import records
@@ -126,7 +126,7 @@ def test_a_pattern_names_the_losses_of_leela_zero(folder: Path) -> None:
 
 
 def test_long_training_is_downsampled_and_keeps_its_last_report(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(loss_recorder, "DOWNSAMPLE_AFTER_REPORTS", 8)
+    monkeypatch.setattr(curve_selector, "DOWNSAMPLE_AFTER_REPORTS", 8)
     one = recorder(folder)
     for start in range(0, 1000, 100):
         lines = [json.dumps({"counts": {"steps": n}, "metrics": {"loss": n}}) for n in range(start, start + 100)]
@@ -165,18 +165,18 @@ def test_node_keeps_a_limited_number_of_runs(tmp_path: Path) -> None:
     for number in range(5):
         (tmp_path / "hex8_2p" / f"g{number}").mkdir(parents=True)
         os.utime(tmp_path / "hex8_2p" / f"g{number}", (1_000 + number, 1_000 + number))
-    loss_recorder.delete_oldest_runs(tmp_path, 2)
+    run_directories.delete_oldest_runs(tmp_path, 2)
     assert sorted(path.name for path in tmp_path.glob("*/*")) == ["g3", "g4"]
 
 
 def test_the_first_loss_of_a_training_prunes_the_oldest_runs(folder: Path) -> None:
     runs = folder.parents[1] / "losses" / CONFIG
-    for number in range(loss_recorder.MAX_RUNS):
+    for number in range(run_directories.MAX_RUNS):
         (runs / f"old{number}").mkdir(parents=True)
         os.utime(runs / f"old{number}", (1_000 + number, 1_000 + number))
     add(folder / "stdout.log", "loss 0.5\n")
     recorder(folder).record_new_losses(1000)
-    assert {path.name for path in runs.iterdir()} == {"g12", *(f"old{n}" for n in range(1, loss_recorder.MAX_RUNS))}
+    assert {path.name for path in runs.iterdir()} == {"g12", *(f"old{n}" for n in range(1, run_directories.MAX_RUNS))}
 
 
 def test_old_files_are_repaired_sequentially(folder: Path) -> None:
@@ -187,7 +187,7 @@ def test_old_files_are_repaired_sequentially(folder: Path) -> None:
     data[-1] ^= 1
     file.write_bytes(data)
     now_ms = int(file.stat().st_mtime * 1000)
-    steps = loss_recorder.repair_idle_event_files(folder.parents[1] / "losses", lambda: now_ms)
+    steps = run_directories.repair_idle_event_files(folder.parents[1] / "losses", lambda: now_ms)
     for _ in range(3):
         next(steps)
     assert file.read_bytes() == data
@@ -195,3 +195,43 @@ def test_old_files_are_repaired_sequentially(folder: Path) -> None:
     for _ in range(3):
         next(steps)
     assert file.read_bytes() == whole[: len(file.read_bytes())] != data
+
+
+#: The state that release 0.8.0 saves after it has read the table and the output in the test below.
+STATE_OF_RELEASE_0_8_0 = """{
+    "file": "events.out.tfevents.1000.job", "looked_at_s": 1000.0,
+    "read_to": {"out/metrics.csv": 36, "stdout.log": 40, "stderr.log": 0},
+    "steps": {"out/metrics.csv": {"counter": "step", "last": 2, "before": 0, "epoch": 0, "names": ["loss"]},
+              "stdout.log": {"counter": "step", "last": 2, "before": 0, "epoch": 0, "names": ["aux_loss"]}},
+    "sources": {"train:loss": "out/metrics.csv", "train:aux_loss": "stdout.log"}, "guessed": [],
+    "reports": {"loss": 2, "aux_loss": 2}, "headers": {"out/metrics.csv": "step,loss,acc"},
+    "revision": 0, "inherited": {}
+}"""
+
+
+@pytest.mark.parametrize(
+    ("table", "accuracy_steps"),
+    [
+        ("step,loss,acc\n1,0.5,0.25\n2,0.25,0.5\n3,0.125,0.75\n", [3]),
+        ("step,loss,acc,lr\n1,0.5,0.25,\n2,0.25,0.5,\n3,0.125,0.75,1\n", [1, 2, 3]),
+    ],
+    ids=["appended", "rewritten"],
+)
+def test_a_recording_of_the_previous_release_is_continued(folder: Path, table: str, accuracy_steps: list[int]) -> None:
+    run = get_run_directory(folder.parents[1] / "losses", CONFIG, WORK)
+    run.mkdir(parents=True)
+    points = [
+        ScalarPoint(1, 1000.0, {"loss": 0.5, "aux_loss": 2}),
+        ScalarPoint(2, 1000.0, {"loss": 0.25, "aux_loss": 1.5}),
+    ]
+    event_bytes = tensorboard.encode_file_header(1000.0) + tensorboard.encode_points(points)
+    (run / "events.out.tfevents.1000.job").write_bytes(event_bytes)
+    add(folder / "losses.json", STATE_OF_RELEASE_0_8_0)
+    add(folder / "out/metrics.csv", table)
+    add(folder / "stdout.log", "step 1 aux_loss 2.0\nstep 2 aux_loss 1.5\nstep 3 aux_loss 1.0\n")
+    recorder(folder).record_new_losses(1003)
+    curves = build_loss_curves(LossFileReader(folder.parents[1]).read_points(CONFIG, WORK), 100)
+    assert (curves["loss"].steps, curves["loss"].values) == ([1, 2, 3], [0.5, 0.25, 0.125])
+    assert (curves["aux_loss"].steps, curves["aux_loss"].values) == ([1, 2, 3], [2, 1.5, 1])
+    assert curves["acc"].steps == accuracy_steps
+    assert len(list(run.iterdir())) == 1

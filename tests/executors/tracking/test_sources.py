@@ -11,7 +11,8 @@ import pytest
 from executors.tracking import sources, tensorboard
 from executors.tracking.curve_names import MAX_CURVES
 from executors.tracking.reader import LossFileReader, build_loss_curves, encode_loss_file, find_omitted_description
-from executors.tracking.recorder import LossRecorder, find_loss_curve_names, get_run_directory
+from executors.tracking.recorder import LossRecorder, find_loss_curve_names
+from executors.tracking.run_directories import get_run_directory
 from executors.tracking.tensorboard import ScalarPoint
 
 Curves = dict[str, list[tuple[int, float | None]]]
@@ -252,8 +253,8 @@ def test_files_beyond_the_limit_are_reported(job: Job, monkeypatch: pytest.Monke
 
 
 def test_a_backlog_is_read_to_its_end_after_the_program_exits(job: Job, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("executors.tracking.recorder.MAX_EVENTS_PER_POLL", 2)
-    monkeypatch.setattr("executors.tracking.recorder.READ_BYTES", 21)
+    monkeypatch.setattr("executors.tracking.source_reader.MAX_EVENTS_PER_POLL", 2)
+    monkeypatch.setattr("executors.tracking.source_reader.READ_BYTES", 21)
     job.write("out/tfevents", events("loss", *range(1, 10)))
     job.write("out/log.csv", "step,lr\n" + "".join(f"{step},{step}\n" for step in range(1, 10)))
     assert job.curves(ended=True) == {name: [(step, step) for step in range(1, 10)] for name in ("loss", "lr")}

@@ -13,7 +13,8 @@ from torch.optim.adamw import adamw
 
 from executors.tracking.curve_names import is_loss_name
 from executors.tracking.reader import LossFileReader, build_loss_curves
-from executors.tracking.recorder import LossRecorder, get_run_directory
+from executors.tracking.recorder import LossRecorder
+from executors.tracking.run_directories import get_run_directory
 from executors.workloads import games, selfplay, training
 from executors.workloads.contract import EXIT_OK, EXIT_STOPPED, StopSignal, WorkloadError
 from executors.workloads.nn import net

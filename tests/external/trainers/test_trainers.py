@@ -14,7 +14,8 @@ import pytest
 
 from executors.tracking.curve_names import is_loss_name
 from executors.tracking.reader import LossFileReader, build_loss_curves
-from executors.tracking.recorder import LossRecorder, find_loss_curve_names, get_run_directory
+from executors.tracking.recorder import LossRecorder, find_loss_curve_names
+from executors.tracking.run_directories import get_run_directory
 
 PROGRAMS = Path(__file__).with_name("programs.py")
 

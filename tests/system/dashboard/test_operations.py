@@ -21,7 +21,7 @@ from selenium.webdriver.support.select import Select
 
 from executors.engines.positions import Position
 from executors.jobs.job_dir import JobDir
-from executors.tracking.recorder import FOLDER, get_run_directory
+from executors.tracking.run_directories import FOLDER, get_run_directory
 from executors.tracking.tensorboard import ScalarPoint, encode_file_header, encode_points
 from ringrift_cluster.api.app import create_app
 from statemachine.commands.cluster import ChangeSetting

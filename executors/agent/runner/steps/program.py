@@ -23,7 +23,7 @@ from executors.process.shim_client import ShimJobSpec
 from executors.storage.file_copies import ProgramNotInstalled
 from executors.text.files import InvalidTextError
 from executors.threads import run_in_thread_pool
-from executors.tracking.recorder import LOSS_KEYWORDS
+from executors.tracking.source_reader import LOSS_KEYWORDS
 from statemachine.settings.templates import Template
 
 log = logging.getLogger(__name__)

@@ -24,7 +24,8 @@ from executors.jobs.logs import JobLogReader
 from executors.machine.gpu.health import GpuTelemetry
 from executors.machine.gpu.nvml import GpuReading
 from executors.storage.store import BlobStore
-from executors.tracking.recorder import LossRecorder, get_run_directory
+from executors.tracking.recorder import LossRecorder
+from executors.tracking.run_directories import get_run_directory
 from ringrift_cluster.api import trials
 from ringrift_cluster.api.app import create_app
 from ringrift_cluster.api.authorizer import Authorizer
