@@ -155,7 +155,7 @@ def _qualify_shared_name(name: str, source: str, owner: str) -> str:
     """
     file, other_file = Path(source), Path(owner)
     is_same_format = source.endswith("/") == owner.endswith("/") and (
-        source.endswith("/") or file.suffix == other_file.suffix
+        source.endswith("/") or file.suffix.lower() == other_file.suffix.lower()
     )
     if is_same_format and file.name != other_file.name and not {source, owner} & {PROGRESS, *OUTPUT_LOGS}:
         return curve_names.normalize_curve_name(f"{file.name if source.endswith('/') else file.stem}/{name}")

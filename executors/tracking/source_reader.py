@@ -38,6 +38,9 @@ MAX_POLLS_AT_EXIT = 32
 LOSS_KEYWORDS = (*losses.LOSS_WORDS, "val")
 #: Matches the text that differs between lines of one kind: numbers, padding and progress bars.
 _VARYING_TEXT = re.compile(r"(?:\de|[^A-Za-z,;\t])+")
+#: Beside a number with a decimal comma, such as 0,52, the point in 12.000 separates thousands.
+_DECIMAL_COMMA = re.compile(r"[-+]?[\d.]+,\d+(?:[eE][-+]?\d+)?")
+_THOUSANDS_POINTS = re.compile(r"[-+]?[1-9]\d{0,2}(?:\.\d{3})+(?:,\d+)?")
 
 
 class SourceReader:
@@ -195,6 +198,8 @@ def _parse_table_rows(header: str, lines: Sequence[str]) -> Iterator[dict[str, s
         for line in _sample_each_kind([line for line in lines if line.strip() != header]):
             with contextlib.suppress(csv.Error):
                 row = next(csv.reader([line], delimiter=delimiter, skipinitialspace=True), [])
+                if delimiter == ";" and any(map(_DECIMAL_COMMA.fullmatch, row)):
+                    row = [cell.replace(".", "") if _THOUSANDS_POINTS.fullmatch(cell) else cell for cell in row]
                 yield dict(zip(names, row, strict=False))
 
 

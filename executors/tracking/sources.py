@@ -39,7 +39,7 @@ def is_event_file(path: str) -> bool:
 
 
 def is_csv_or_tsv_file(path: str) -> bool:
-    return path.endswith((".csv", ".tsv"))
+    return path.lower().endswith((".csv", ".tsv"))
 
 
 def find_metrics_files(job_dir: Path) -> list[str]:
@@ -94,10 +94,10 @@ def checksum_bytes_before_offset(path: Path, offset: int) -> int:
 
 
 def _looks_like_metrics_file(entry: os.DirEntry[str]) -> bool:
-    name = entry.name
+    name = entry.name.lower()
     if name.endswith(".json"):  # Most JSON files are configurations or models.
         return _METRICS_NAME.search(name) is not None
-    return name.endswith(".jsonl") or is_csv_or_tsv_file(name) or is_event_file(name)
+    return name.endswith(".jsonl") or is_csv_or_tsv_file(name) or is_event_file(entry.name)
 
 
 def _walk_breadth_first(root: Path) -> Iterator[os.DirEntry[str]]:

@@ -258,3 +258,19 @@ def test_a_backlog_is_read_to_its_end_after_the_program_exits(job: Job, monkeypa
     job.write("out/tfevents", events("loss", *range(1, 10)))
     job.write("out/log.csv", "step,lr\n" + "".join(f"{step},{step}\n" for step in range(1, 10)))
     assert job.curves(ended=True) == {name: [(step, step) for step in range(1, 10)] for name in ("loss", "lr")}
+
+
+@pytest.mark.parametrize(
+    ("name", "text"),
+    [
+        ("METRICS.CSV", "step,loss\n500,1.625\n12000,1234.5\n"),
+        ("metrics.Tsv", "step\tloss\n500\t1.625\n12,000\t1234.5\n"),
+        ("METRICS.JSONL", '{"step": 500, "loss": 1.625}\n{"step": 12000, "loss": 1234.5}\n'),
+        ("METRICS.JSON", '{"step": 500, "loss": 1.625}\n{"step": 12000, "loss": 1234.5}\n'),
+        ("metrics.csv", "step;loss\n500;1,625\n12.000;1.234,5\n"),
+        ("metrics.csv", "step;loss\n500.000;1.625\n12000.000;1234.500\n"),
+    ],
+)
+def test_extension_case_and_number_format_do_not_change_a_curve(job: Job, name: str, text: str) -> None:
+    job.write(f"out/{name}", text)
+    assert job.curves() == {"loss": [(500, 1.625), (12000, 1234.5)]}
