@@ -87,10 +87,10 @@ function eloCard(history, models, axisName) {
 }
 
 /** Chart the final losses that training jobs reported. A validation loss shares the chart of its training loss. */
-function finalLossChart(jobs, width) {
+function finalLossChart({ ended_jobs: jobs, loss_metrics: lossMetrics }, width) {
   const finishedJobs = jobs.filter((job) => job.finished_at_ms).sort((a, b) => a.finished_at_ms - b.finished_at_ms);
   const jobsWithValue = (metric) => finishedJobs.filter((job) => job.metrics[metric] && Number.isFinite(Number(job.metrics[metric])));
-  const metrics = [...new Set(finishedJobs.flatMap((job) => Object.keys(job.metrics)))].filter((name) => name.includes("loss") && !isBaselineMetric(name) && jobsWithValue(name).length);
+  const metrics = [...new Set(lossMetrics)].filter((name) => !isBaselineMetric(name) && jobsWithValue(name).length);
   if (!metrics.length) return null;
   const format = (value) => Number(value.toPrecision(3));
   const points = (metric) => jobsWithValue(metric).map((job) => ({ x: toLocalTime(job.finished_at_ms), y: Number(job.metrics[metric]) }));
@@ -158,7 +158,7 @@ export const config = {
       selfplayCard(spans),
       lossCurves(runs),
       h("div", { key: "trends", class: "two" },
-        finalLossChart(trainingJobs.ended_jobs, halfWidth),
+        finalLossChart(trainingJobs, halfWidth),
         perHour.length > 1 && card("games-per-hour", h("h2", null, "Games per hour"),
           chart([{ name: "", points: perHour }], { label: `Games per hour of ${name}`, from: perHour[0].x, to: Date.now(), width: halfWidth, height: 200, low: 0 })),
         details.length > 0 && card("scheduling", h("h2", null, "Stages and scheduling"), definitionList(details.map(([title, value]) => [title, withJobLinks(value)])))),

@@ -51,6 +51,8 @@ class JobList(Struct, frozen=True):
     next: str
     #: The active jobs in this response whose nodes do not respond. Their `actual` is only the last report.
     unreachable_jobs: list[str] = []
+    #: The names of the metrics of `ended_jobs` that are losses.
+    loss_metrics: list[str] = []
 
 
 class JobView(Struct, frozen=True):

@@ -7,6 +7,7 @@ from itertools import islice
 
 from msgspec.structs import replace
 
+from executors.tracking.curve_names import is_loss_name
 from ringrift_cluster.diagnostics.error_lines import advise_on_job_error
 from ringrift_cluster.diagnostics.node_survey import is_job_on_unreachable_node
 from ringrift_cluster.diagnostics.unreachable_jobs import describe_wait_for_unreachable_node, list_unreachable_jobs
@@ -49,7 +50,8 @@ def list_jobs(state: State, query: JobFilter) -> JobList:
             state.jobs, query, lambda job_record: job_record.actual not in LIVE_JOB and matches_query(job_record)
         )
     active = [_annotate_waiting_job(state, job) for job in active]
-    return JobList(active, total, ended, after, list_unreachable_jobs(state, active))
+    loss_metrics = sorted({name for job in ended for name in job.metrics if is_loss_name(name)})
+    return JobList(active, total, ended, after, list_unreachable_jobs(state, active), loss_metrics)
 
 
 def _annotate_waiting_job(state: State, job: Job) -> Job:
