@@ -77,7 +77,7 @@ PLAIN_LISTS = {
     "/games": "files next total_games other_kind_games",
     "/gauntlet/results": "gauntlets next readings names conditions reviews",
     "/jobs/{job_id}/log": "",
-    "/jobs/{job_id}/losses": "config run began_at_ms losses",
+    "/jobs/{job_id}/losses": "config run began_at_ms losses scalars omitted",
     "/matches": "matches next expired",
     "/outputs": "outputs next total_games",
     "/settings": "settings",
