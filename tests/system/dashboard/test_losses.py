@@ -86,6 +86,7 @@ def test_each_scalar_has_a_chart_of_its_own(page: Page, url: str, services: Serv
 
 def test_the_chart_of_final_losses_omits_settings(page: Page, url: str, replica: MemoryReplica) -> None:
     report = start_training_job(replica.commit_commands, CONFIG, 6, "gone")
+    replica.advance_time(1000)
     replica.commit_commands(replace(report, metrics={"Policy_Loss": "0.5", "loss_scale": "65536", "accuracy": "0.9"}))
     page.open(f"{url}/#config/{CONFIG}")
     chart_text = page.wait_for_text("Policy Loss", "#final-losses")
