@@ -406,7 +406,8 @@ SILENT_EPHEMERAL_NODES = 9
 DISPLACED_PROCESSES = 9
 #: A work item can run a line of a sweep, and short lines can share a job.
 SWEEPS = 9
-#: A branch counts its parent's machine time from its start, records the parent's values, and ends with a test.
+#: A branch counts its parent's machine time from its start, records the parent's values, and ends with a test. A
+#: config's spending omits the time for which a running job's node has been silent.
 BRANCH_VERDICTS = 9
 #: A node reports the used percentage of its disk.
 DISK_USE_REPORTS = 9

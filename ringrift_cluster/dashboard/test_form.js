@@ -12,6 +12,7 @@ import { PARAM_PREFIX, buildRequest, generateTestId } from "./test_requests.js";
 import { configNames, errorMessage } from "./widgets.js";
 
 const MAX_LISTED_MODELS = 40;
+const BRANCH_TOURNAMENT_MODELS = 3;
 const KINDS = [["ab", "A/B test"], ["gating", "Gating test"], ["tournament", "Tournament"]];
 /** The values that are valid only in the config for which they were entered. */
 const CONFIG_FIELDS = ["a", "b", "candidate", "players", "referee"];
@@ -90,21 +91,29 @@ function createForm(form) {
   return element;
 }
 
+/** A finished branch has no settings with which games could be played, so its models play in its parent. */
+const isFinishedBranch = (config) => store.status.branches[config]?.running === false;
+
 async function formDialog(kind, requestedConfig, requested) {
-  // A finished branch has no settings with which games could be played, so its models play in its parent.
-  const { branches } = store.status;
-  const config = branches[requestedConfig]?.running === false ? parentGame(requestedConfig, branches) : requestedConfig;
+  const config = isFinishedBranch(requestedConfig) ? parentGame(requestedConfig, store.status.branches) : requestedConfig;
   if (!hasScope("submit")) throw new Error("Starting a test requires a token with the scope submit.");
   if (!config) throw new Error("There is no config to test yet.");
   const choices = await readChoices(config, requested);
   const deleted = choices.requestedRows.find((row) => !row.stored);
   if (deleted) throw new Error(`${deleted.name} cannot play, because its file was deleted.`);
-  const [a, b] = choices.requestedRows.map((row) => row.name);
-  return { title: "New test", body: [createForm({ ...choices, values: { kind, config, rule: "difference", a, b } })] };
+  const names = choices.requestedRows.map((row) => row.name);
+  const [a, b] = names;
+  const players = kind === "tournament" && names.length ? [...new Set([...names, "champion"])].join(", ") : undefined;
+  return { title: "New test", body: [createForm({ ...choices, values: { kind, config, rule: "difference", a, b, players } })] };
 }
 
 export const newTestDialog = (config) => formDialog("ab", config || configNames()[0]);
-export const startTournamentDialog = (config) => formDialog("tournament", config);
+
+/** The newest models of a finished branch play against the champion of its parent. */
+export async function startTournamentDialog(config) {
+  const { rows } = isFinishedBranch(config) ? await read(withParams("search/models", { config, limit: BRANCH_TOURNAMENT_MODELS })) : { rows: [] };
+  return formDialog("tournament", config, rows.filter((row) => row.stored).map((row) => row.digest));
+}
 
 /** Open the form for one model, or for two, at #test/DIGEST/DIGEST. Models of different branches meet in their game. */
 export async function testDialog(address) {

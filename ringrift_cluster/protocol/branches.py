@@ -321,7 +321,8 @@ class BranchView(Struct, frozen=True):
     next: str
     #: Null unless the runs belong to population-based training.
     population: PopulationView | None = None
-    #: The result of a finished experiment: `better`, `worse` or `no difference above N Elo`. Empty until it is known.
+    #: The result of a finished experiment: `better`, `worse`, `no difference above N Elo` or, if neither side has
+    #: promoted a model, `no difference: same champion`. Empty until the result is known.
     verdict: str = ""
     #: The ID of the A/B test that decides the experiment. Empty if there is none.
     test: str = ""

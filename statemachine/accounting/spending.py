@@ -2,7 +2,8 @@
 
 Experiments are compared at equal spending. An hour on the fastest device type for the game counts as one hour, and an
 hour on a device with half that speed counts as half an hour. Rating games, tournaments and manual tests are not
-counted, because they do not improve the config's models.
+counted, because they do not improve the config's models. A running job on a silent node counts only until the node's
+last heartbeat, so that a dead machine cannot use up a branch's budget.
 """
 
 from __future__ import annotations
@@ -13,7 +14,8 @@ from msgspec.structs import replace
 
 from statemachine.accounting import costs, speeds
 from statemachine.accounting.usage import config_totals
-from statemachine.feature_levels import REAL_TIME_COSTS, SPENDING_ACCOUNTING, SPENDING_REQUIRES_CONFIG
+from statemachine.cluster.reliability import is_node_reliable
+from statemachine.feature_levels import BRANCH_VERDICTS, REAL_TIME_COSTS, SPENDING_ACCOUNTING, SPENDING_REQUIRES_CONFIG
 from statemachine.schema.figures import Spent
 from statemachine.schema.jobs import Job
 from statemachine.state import State
@@ -32,10 +34,19 @@ def compute_job_spending(state: State, job: Job) -> Spent:
     """Return a job's spending until it finished, or until now if it is running."""
     if not is_training_pipeline_job(state, job):
         return Spent()
+    if state.cluster.supports(BRANCH_VERDICTS):
+        job = replace(job, finished_at_ms=max(_find_end_of_charge_ms(state, job), job.granted_at_ms))
     cost = costs.job_cost(state, job)
     device = speeds.job_device_name(state, job.peer, job.gpus, job.claim)
     speed = device_speed_relative_to_fastest(state, state.index.root_config(job.config), device)
     return Spent(cost.machine_ms * speed // FULL_SPEED, cost.cent_ms)
+
+
+def _find_end_of_charge_ms(state: State, job: Job) -> int:
+    node, branch = state.peers.get(job.peer), state.branches.get(job.config)
+    end_ms = job.finished_at_ms or (state.now_ms if node is None or is_node_reliable(node) else node.heard_at_ms)
+    # The cancelled jobs of a finished branch can take long to report.
+    return min(end_ms, branch.finished_at_ms or end_ms) if branch else end_ms
 
 
 def compute_spending_by_config(state: State, configs: Collection[str]) -> dict[str, Spent]:

@@ -42,11 +42,9 @@ def plan_config_deletion(state: State, rows: ConfigRows, *, stop: bool, at_ms: i
 def _refuse_unknown_config(state: State, name: str, contents: DeletedContents) -> None:
     if (branch := state.branches.get(name)) is not None:
         parent = branch.spec.parent
-        raise Refused(
-            Code.INVALID,
-            f"{name} is a branch, which is deleted together with its config {parent}; to end it, run "
-            f"`ringrift-node branch cancel {parent} {branch.spec.group}`",
-        )
+        advice = f"; to end it, run `ringrift-node branch cancel {parent} {branch.spec.group}`"
+        text = f"{name} is a branch, which is deleted together with its config {parent}"
+        raise Refused(Code.INVALID, text + advice * (branch.status is BranchStatus.RUNNING))
     tombstone = find_config_tombstone(state, name)
     has_rows = contents != DeletedContents() or name in state.totals
     if not has_rows or (tombstone is not None and tombstone.is_purging):

@@ -179,9 +179,9 @@ def list_branches(call: CliContext, config: OfConfig = "", limit: Limit = 50) ->
         "machine_hours": lambda row: Quantity(
             _format_gpu_hours(row.runs, row.population.gpu_hours if row.population else 0)
         ),
-        "reading": lambda row: row.verdict or (row.readings[0].sentence if row.readings else row.next),
+        "result": lambda row: row.verdict or (row.readings[0].sentence if row.readings else row.next),
     }
-    columns = "branch=name config=parent status machine_hours +differs reading"
+    columns = "branch=name config=parent status machine_hours +differs result"
     call.emit_list(page, columns, cells, config=config, empty="no branches")
 
 

@@ -116,7 +116,7 @@ def _format_job(client: Client, job: Job, advice: str = "", is_unreachable: bool
 
 def _format_job_list(call: CliContext, value: JobList, query: JobFilter) -> Iterable[Printable]:
     jobs = [*value.active_jobs, *value.ended_jobs]
-    summary = f"{value.active_total} running in the whole cluster"
+    summary = f"{value.active_total} active in the whole cluster"
     if not jobs:
         yield "no jobs found" + ("" if query.ended or query.status else "; add --ended to include finished jobs")
         return

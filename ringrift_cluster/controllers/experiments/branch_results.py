@@ -89,13 +89,13 @@ def _compare_runs_with_controls(
         players = runs.champions
         if not players:
             return None
-        comparison = _compare_single_runs(family, pool, group.name, experiment_runs[0].key, *players)
+        comparison = _compare_single_runs(family, pool, group, *players)
         if comparison is None:
             return None
         latest_champions = {run.champions[-1][1] for run in all_runs}
         if players[0] == players[1] and latest_champions != {players[0]}:
-            name = format_champion_name(family, players[0])
-            sentence = f"At equal usage, both runs still had the champion {name}; later champions are not compared."
+            name = _format_champion_name(family, players[0])
+            sentence = f"Both runs still had the champion {name}; later champions are not compared."
             comparison = replace(comparison, sentence=sentence)
         return ExperimentComparison(basis, usage_text, comparison, players)
 
@@ -111,15 +111,12 @@ def _compare_runs_with_controls(
 
 
 def _compare_single_runs(
-    family: ConfigWithBranches, pool: JointEloRatings, experiment: str, key: str, champion: str, other_champion: str
+    family: ConfigWithBranches, pool: JointEloRatings, group: ExperimentRuns, champion: str, other_champion: str
 ) -> EloComparisonResult | None:
     """Compare two single runs by their champions. Return None if no games connect the two champions."""
-    name = format_champion_name(family, champion)
-    other_name = format_champion_name(family, other_champion)
+    name, other_name = format_champion_names(family, group, champion, other_champion)
     if champion == other_champion:
-        return compare_champions(name, name, 0.0, 0.0)
-    if _find_model_in_branch_that_trained_it(family, champion).config != key:
-        name = f"{name} (the initial champion of {experiment})"
+        return compare_champions(other_name, other_name, 0.0, 0.0)
     player = rated_player_name(champion, family.config)
     opponent = rated_player_name(other_champion, family.config)
     elo_difference = pool.estimate_elo_difference(player, opponent)
@@ -161,7 +158,17 @@ def _collect_elos_of_other_experiments(
     return scores
 
 
-def format_champion_name(family: ConfigWithBranches, digest: str) -> str:
+def format_champion_names(
+    family: ConfigWithBranches, group: ExperimentRuns, champion: str, other_champion: str
+) -> tuple[str, str]:
+    """Return the display names of the champions of an experiment and of its rival."""
+    name = _format_champion_name(family, champion)
+    if _find_model_in_branch_that_trained_it(family, champion).config == family.parent:
+        name = f"{name} (the initial champion of {group.name})"
+    return name, _format_champion_name(family, other_champion)
+
+
+def _format_champion_name(family: ConfigWithBranches, digest: str) -> str:
     """Return the display name of a champion, such as `g12 of slow`."""
     model = _find_model_in_branch_that_trained_it(family, digest)
     return f"g{model.generation} of {model.config.removeprefix(f'{family.parent}.')}"

@@ -14,7 +14,7 @@ from ringrift_cluster.controllers.experiments.branch_results import (
     MACHINE_TIME,
     MEASURES,
     ExperimentComparison,
-    format_champion_name,
+    format_champion_names,
 )
 from ringrift_cluster.controllers.experiments.branch_snapshots import ConfigWithBranches, ExperimentRuns
 from ringrift_cluster.controllers.experiments.branch_tests import DETECTED_ELO
@@ -73,6 +73,8 @@ def decide_experiment(
 def _format_verdict(comparison: EloComparisonResult, min_elo: int = 0) -> str:
     if comparison.verdict != "undecided":
         return comparison.verdict
+    if comparison.low == comparison.high:
+        return "no difference: same champion"
     bound = max(-comparison.low, comparison.high, min_elo)
     return f"no difference above {round_up_to_ten(bound)} Elo" if bound < MAX_ELO_DIFFERENCE else ""
 
@@ -83,7 +85,7 @@ def _read_test(family: ConfigWithBranches, group: ExperimentRuns, test: PlanScor
     estimate = estimate_elo_difference(build_first_player_score_sample(test, TEST), SIGNIFICANCE_LEVEL)
     difference, low, high = round(estimate.elo), math.floor(estimate.low), math.ceil(estimate.high)
     digests = tuple(map(participant_model_digest, test.spec.players))
-    name, other_name = (format_champion_name(family, digest) for digest in digests)
+    name, other_name = format_champion_names(family, group, *digests)
     games = sum(test.count_wins_draws_losses(TEST, first, second))
     figures = f"{difference:+d} Elo ({low} to {high}; {format_count(games, 'game')})"
     side: Side = "undecided"

@@ -87,7 +87,7 @@ def test_any_corrupted_file_is_valid_after_repair(flips: list[tuple[int, int]], 
     data = bytearray(written(points))
     for at, bits in flips:
         data[at % len(data)] ^= bits
-    whole = tensorboard.drop_corrupt_records(data[: cut % len(data)] + written(points[:2]))
+    whole = tensorboard.drop_corrupt_records(bytes(data[: cut % len(data)]) + written(points[:2]))
     assert b"brain.Event:2" in next(records(whole))
     found, end = tensorboard.decode_points(whole)
     assert end == len(whole)

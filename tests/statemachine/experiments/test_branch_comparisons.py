@@ -22,9 +22,11 @@ from tests.support.state_machine import (
     assign_work,
     change_setting,
     complete_job,
+    fail_job,
     given,
     join_node,
     participant,
+    start_job,
 )
 
 END = EndBranch(SLOW, "cancelled", "enough")
@@ -56,6 +58,34 @@ def test_the_parent_is_not_charged_for_the_time_that_its_jobs_ran_before_the_bra
     cluster.apply_steps(StartBranches((spec(),)))
     parent_ms = spending.compute_spending_by_config(cluster.state, [CONFIG])[CONFIG].machine_ms
     assert (parent_ms - cluster.state.branches[SLOW].start.machine_ms >= 20_000) == is_charged
+
+
+def start_job_of_branch():
+    cluster = start_parent()
+    cluster.apply_steps(
+        StartBranches((spec(),)), add_work("own", config=SLOW), assign_work("own", "a"), start_job("own")
+    )
+    return cluster.advance_time(5_000, beating=["a"])
+
+
+def measure_branch_ms(cluster) -> int:
+    return spending.compute_spending_by_config(cluster.state, [SLOW])[SLOW].machine_ms
+
+
+def test_a_branch_does_not_pay_for_a_silent_node():
+    cluster = start_job_of_branch()
+    cluster.advance_time(cluster.state.timing.suspect_after_ms + 5_000)
+    assert cluster.job("own").actual == "running"
+    assert 0 < measure_branch_ms(cluster) <= 5_000
+
+
+def test_the_spending_of_a_finished_branch_stays_the_same_while_its_jobs_stop():
+    cluster = start_job_of_branch()
+    cluster.apply_steps(END)
+    cluster.advance_time(5_000, beating=["a"])
+    assert measure_branch_ms(cluster) == 5_000
+    cluster.apply_steps(fail_job("own", "stopped"))
+    assert measure_branch_ms(cluster) == 5_000
 
 
 def test_a_branch_keeps_the_values_that_its_parent_had():

@@ -113,6 +113,7 @@ def test_a_finished_branch_shows_the_verdict_and_the_costs_of_the_command_line(p
             page.open(f"{url}/?{len(address)}{address}")
             page.wait_for(".test-form")
             assert page.run_script("return document.querySelector('.test-form [name=config]').value") == PARENT
+        assert "other/g" in page.run_script("return document.querySelector('.test-form [name=players]').value")
         page.browser.get("about:blank")
 
 

@@ -75,7 +75,7 @@ class TrialProgressPrinter(stage_trials.TrialObserver):
         self._print_stage_message(result.stage, join_styled(style_state(state), rest))
         if result.curves is not None:
             advice = "none found; print lines such as `step 40 loss 0.5`, or write TensorBoard or CSV files to {out}"
-            self._print_stage_message(result.stage, f"loss curves: {', '.join(result.curves) or advice}")
+            self._print_stage_message(result.stage, f"curves: {', '.join(result.curves) or advice}")
 
     def report_running_trials(self) -> None:
         """Refresh the temporary lines. If nothing was printed recently, also print where the slow trials' logs are."""
