@@ -62,7 +62,9 @@ class History(Fleet):
             return CompleteJob(job.job, job.fence, outputs=(Output("out", digest_of(job.job), 9, "dataset"),))
         result = super().result(job)
         report = Output("report", digest_of(f"of {job.job}"), 9, "report")
-        if self.state.work[job.work].spec.gauntlet in self.state.plans:
+        item = self.state.work[job.work]
+        # A sequential test cancels its last items, whose outputs are then not recorded.
+        if item.spec.gauntlet in self.state.plans and item.status in OPEN_WORK:
             self.of_users.add(report.digest)
         return replace(result, outputs=(*result.outputs, report))
 

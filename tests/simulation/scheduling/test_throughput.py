@@ -269,7 +269,8 @@ def test_a_parent_and_its_branch_train_in_the_same_steps_within_the_budget() -> 
     start_totals = state.totals[KEY]
     simulation.apply(StartBranches((BranchSpec(branch, KEY, "same", machine_ms=budget_ms),)))
     simulation.run_until(lambda: state.branches[branch].finished_at_ms)
-    parent_ms, branch_ms = (state.totals[key].spent.machine_ms - start_totals.spent.machine_ms for key in (KEY, branch))
+    start_ms = state.branches[branch].start.machine_ms
+    parent_ms, branch_ms = (state.totals[key].spent.machine_ms - start_ms for key in (KEY, branch))
     parent_count, branch_count = (state.totals[key].generations - start_totals.generations for key in (KEY, branch))
     assert branch_count >= 8
     assert branch_count / branch_ms == pytest.approx(parent_count / parent_ms, rel=0.4)

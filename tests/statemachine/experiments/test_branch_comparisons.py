@@ -12,6 +12,7 @@ from statemachine.deletion.config_rows import collect_config_rows
 from statemachine.deletion.configs import plan_config_deletion
 from statemachine.errors import Code
 from statemachine.feature_levels import BRANCH_VERDICTS, SUPPORTED_FEATURE_LEVEL
+from statemachine.generated_ids import build_branch_test_id
 from statemachine.settings.templates import Template
 from statemachine.types import Format
 from tests.statemachine.experiments.test_branches import RATE, SLOW, config, promoted, spec
@@ -30,7 +31,9 @@ from tests.support.state_machine import (
 )
 
 END = EndBranch(SLOW, "cancelled", "enough")
-TEST = StartPlan("final", CONFIG, Format.SEQUENTIAL, (participant("own"), participant("first")), 100)
+TEST = StartPlan(
+    build_branch_test_id(SLOW, 1), CONFIG, Format.SEQUENTIAL, (participant("own"), participant("first")), 100
+)
 
 
 def start_parent(level: int = SUPPORTED_FEATURE_LEVEL):

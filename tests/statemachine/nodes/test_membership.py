@@ -50,6 +50,11 @@ def test_the_load_of_a_machine_stays_until_it_tells_another():
     assert cluster.state.peers["a"].load == MachineLoad(40, 2**30)
 
 
+def test_the_disk_use_of_a_machine_stays_until_it_reports_another():
+    cluster = given(join_node("a"), RecordHeartbeats((Beat("a", 1, disk_percent=34),)), send_heartbeats("a"))
+    assert cluster.state.peers["a"].disk_percent == 34
+
+
 def test_program_reports_are_kept_until_replaced_or_the_node_restarts():
     def told(**programs):
         return RecordHeartbeats((Beat("a", 1, programs=programs),))
