@@ -19,6 +19,7 @@ from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping
 from contextlib import asynccontextmanager, contextmanager, suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -436,20 +437,21 @@ def _create_s3_store(bucket: Bucket, timeouts: Mapping[str, timedelta], retry: M
         config=config,  # type: ignore[arg-type]
         client_options=options,
         retry_config=retry,  # type: ignore[arg-type]
-        credential_provider=_create_credential_provider(keys) if keys else None,
+        credential_provider=partial(_read_current_credential, bucket.credentials) if bucket.credentials else None,
     )
 
 
-def _create_credential_provider(keys: Mapping[str, str]) -> Callable[[], S3Credential]:
-    """Return a credential provider that uses only the keys from a credentials file.
+def _read_current_credential(path: Path) -> S3Credential:
+    """Provide the keys of a credentials file, which a user can renew while the node runs.
 
     If the keys were passed as settings, obstore would add AWS_SESSION_TOKEN from the environment, although that token
     belongs to other keys.
     """
-    credential: S3Credential = {
+    keys = read_credentials(path)
+    return {
         "access_key_id": keys["aws_access_key_id"],
         "secret_access_key": keys["aws_secret_access_key"],
         "token": keys.get("aws_session_token") or None,
-        "expires_at": None,
+        # The file states no expiry, and obstore asks again only for a credential that expires.
+        "expires_at": datetime.now(UTC),
     }
-    return lambda: credential

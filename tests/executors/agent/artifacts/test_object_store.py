@@ -188,6 +188,34 @@ def test_missing_permission_is_distinguished_from_wrong_credentials(code: str, a
             asyncio.run(S3ObjectStore(place, "c1").verify_owned_by_this_cluster())
 
 
+def test_renewed_keys_are_used_without_a_restart(tmp_path: Path) -> None:
+    tokens = []
+
+    class Expired(BaseHTTPRequestHandler):
+        def do_GET(self) -> None:
+            tokens.append(self.headers["x-amz-security-token"])
+            self.send_response(403)
+            self.send_header("content-length", "0")
+            self.end_headers()
+
+    path = s3.credentials(tmp_path)
+    keys = path.read_text().rstrip()
+
+    async def use_each_token(store: S3ObjectStore) -> None:
+        # A file that is being rewritten fails only the requests of that moment.
+        for text in (f"{keys}\naws_session_token = old", "", f"{keys}\naws_session_token = new"):
+            path.write_text(text)
+            with pytest.raises(StoreError):
+                await store.verify_owned_by_this_cluster()
+
+    with HTTPServer(("127.0.0.1", 0), Expired) as server:
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        place = Bucket("ours", "", f"http://127.0.0.1:{server.server_port}", credentials=path)
+        asyncio.run(use_each_token(S3ObjectStore(place, "c1")))
+        server.shutdown()
+    assert tokens == ["old", "new"]
+
+
 def test_credentials_come_from_the_environment_or_a_file(
     url: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
