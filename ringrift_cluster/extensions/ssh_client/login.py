@@ -26,7 +26,6 @@ if TYPE_CHECKING:
 
     Tunnel = asyncssh.SSHClientConnection | ProxyCommand
 
-CONNECT_TIMEOUT_S = 20.0
 #: A longer chain of jump hosts is treated as a cycle.
 MAX_JUMPS = 10
 DEFAULT_KEY = "~/.ssh/id_ed25519"
@@ -114,7 +113,10 @@ async def log_in(target: SshTarget, tunnel: Tunnel | None = None, depth: int = 0
 
         tunnel = tunnel or await _open_proxy_or_jump_host_tunnel(target, host_config, depth)
         agent_path = host_config.agent_path if target.key_file is None or _is_interactive_login(target) else ""
-        async with asyncio.timeout(CONNECT_TIMEOUT_S), client_keys.open_ssh_agent_keys(agent_path) as in_agent:
+        async with (
+            asyncio.timeout(host_config.connect_timeout_s),
+            client_keys.open_ssh_agent_keys(agent_path) as in_agent,
+        ):
             connection = await asyncssh.connect(
                 host_config.address,
                 options=host_config.options,
@@ -182,10 +184,7 @@ def _describe_login_error(error: Exception) -> str:
 
     match error:
         case TimeoutError():
-            return (
-                f"no response within {CONNECT_TIMEOUT_S:g} s; "
-                "check that the machine is running and the address is correct"
-            )
+            return "the connection timed out; check that the machine is running and the address is correct"
         case socket.gaierror():
             return f"cannot resolve the host name ({error.strerror})"
         case OSError(errno=int(number)) if endpoint := _ENDPOINT_PATTERN.search(str(error)):
@@ -292,7 +291,7 @@ async def fetch_host_key(target: SshTarget) -> str:
     try:
         configured = await asyncio.to_thread(_resolve_ssh_config_for_target, target)
         tunnel = await _open_proxy_or_jump_host_tunnel(target, configured)
-        async with asyncio.timeout(CONNECT_TIMEOUT_S):
+        async with asyncio.timeout(configured.connect_timeout_s):
             key = await asyncssh.get_server_host_key(
                 configured.address,
                 options=configured.options,

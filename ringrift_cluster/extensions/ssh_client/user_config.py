@@ -27,6 +27,8 @@ if TYPE_CHECKING:
 
 #: `Match exec` runs the user's commands, which may use the network.
 RESOLVE_TIMEOUT_S = 60.0
+#: The time for connecting and logging in, unless `ConnectTimeout` sets another.
+CONNECT_TIMEOUT_S = 20.0
 #: Matches a trailing comment, which `ssh` accepts but asyncssh does not. Command options cannot have comments.
 _COMMENT = re.compile(
     r"""^(?![ \t]*(?:proxy|remote)command)((?:"[^"\n]*"|[^"\n])*?)[ \t]#.*$""", re.MULTILINE | re.IGNORECASE
@@ -65,6 +67,7 @@ class HostConfig:
     #: The socket path of the SSH agent. Empty if there is no agent.
     agent_path: str
     known_hosts_files: tuple[Path, ...]
+    connect_timeout_s: float
 
 
 def resolve_host_config(address: str, port: int, user: str, config: Path | None) -> HostConfig:
@@ -85,7 +88,8 @@ def resolve_host_config(address: str, port: int, user: str, config: Path | None)
 
 def _query_effective_openssh_options(address: str, port: int, user: str, config: Path) -> dict[str, list[str]]:
     """Return the values of each option from `ssh -G`, or an empty dict if `ssh` is missing or fails."""
-    command = ["ssh", "-G"]
+    # `ssh` prints %C unexpanded in most options, and the inputs of that hash depend on the version of OpenSSH.
+    command = ["ssh", "-G", "-o", "ControlPath=%C"]
     if port != PORT:
         command += ["-p", str(port)]
     if user:
@@ -130,9 +134,11 @@ def _build_config_from_openssh_options(alias: str, values: Mapping[str, Sequence
     local_host = socket.gethostname()
     tokens = {
         "%": "%",
+        "C": read_option("controlpath"),
         "d": os.path.expanduser("~"),  # noqa: PTH111 - does not raise for a user without a home directory
         "h": host,
         "i": str(os.getuid()),
+        "j": read_option("proxyjump"),
         "k": read_option("hostkeyalias") or alias,
         "L": local_host.partition(".")[0],
         "l": local_host,
@@ -171,6 +177,7 @@ def _build_config_from_openssh_options(alias: str, values: Mapping[str, Sequence
         identities_only=read_option("identitiesonly") == "yes",
         agent_path=_resolve_ssh_agent_socket_path(values.get("identityagent", [""])[0]),
         known_hosts_files=_filter_readable_files(known_hosts),
+        connect_timeout_s=int(read_option("connecttimeout") or 0) or CONNECT_TIMEOUT_S,
     )
 
 
@@ -189,6 +196,7 @@ def _resolve_host_config_with_asyncssh(
         identities_only=bool(parsed.get("IdentitiesOnly")),
         agent_path=_resolve_ssh_agent_socket_path(parsed.get("IdentityAgent", "SSH_AUTH_SOCK") or "none"),
         known_hosts_files=_filter_readable_files(parsed.get("UserKnownHostsFile") or ()),
+        connect_timeout_s=parsed.get("ConnectTimeout") or CONNECT_TIMEOUT_S,
     )
 
 
@@ -198,7 +206,7 @@ def _build_asyncssh_options(
     """Build asyncssh options from configuration text. Error messages use `source` as the file name."""
     import asyncssh  # Imported lazily, because only nodes with SSH hosts need it.
 
-    # The callers apply their own timeout, so `ConnectTimeout` is ignored.
+    # The callers apply the timeout, because it must also cover the SSH agent.
     arguments["connect_timeout"] = None
     if not text:
         # `config` must be an empty list, because an empty tuple selects the default file.

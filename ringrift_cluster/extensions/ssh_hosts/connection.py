@@ -71,13 +71,13 @@ from executors.storage.limits import PeerBackoff, RateLimiter
 from executors.storage.reservations import DiskReservations
 from executors.storage.waiting_jobs import WaitingJobs
 from ringrift_cluster.extensions.ssh_client.login import (
-    CONNECT_TIMEOUT_S,
     HostUnreachable,
     SshTarget,
     get_connection_exception_types,
     get_message_or_exception_name,
     log_in,
 )
+from ringrift_cluster.extensions.ssh_client.user_config import CONNECT_TIMEOUT_S
 from ringrift_cluster.extensions.ssh_hosts import remote
 from ringrift_cluster.extensions.ssh_hosts.remote import frames
 

@@ -16,6 +16,7 @@ import pytest
 
 from ringrift_cluster.extensions.ssh_client import login
 from ringrift_cluster.extensions.ssh_client.login import HostUnreachable, SshTarget, UntrustedHost, log_in
+from ringrift_cluster.extensions.ssh_client.user_config import resolve_host_config
 from tests.support.sshd import Sshd, missing
 
 RELAY = """
@@ -180,3 +181,21 @@ async def test_names_with_shell_syntax_are_refused(server: Sshd, tmp_path: Path,
     target = configure(server, tmp_path, "ProxyCommand false %h %r\n")
     with pytest.raises(HostUnreachable, match=re.escape(repr(*field.values()))):
         await log_in(replace(target, **field))
+
+
+def test_the_connection_hash_in_a_key_name_is_that_of_openssh(server: Sshd, tmp_path: Path) -> None:
+    text = "Host box\n HostName 127.0.0.1\n Port {port}\n IdentityFile {home}/%C\n ControlPath /absent/socket-%C\n"
+    target = configure(server, tmp_path, text)
+    options = subprocess.run(["ssh", "-G", "-F", str(target.config), "box"], capture_output=True, text=True, check=True)
+    (digest,) = re.findall(r"socket-(\w+)", options.stdout)
+    (tmp_path / digest).symlink_to(server.key_file)
+    asyncio.run(assert_both_log_in(target))
+
+
+@pytest.mark.parametrize("start", ["", "\ufeff"], ids=["read by ssh", "read by asyncssh"])
+@pytest.mark.parametrize(("line", "timeout_s"), [("", 20), ("ConnectTimeout 0", 20), ("ConnectTimeout 90", 90)])
+def test_the_connect_timeout_comes_from_the_configuration(
+    start: str, line: str, timeout_s: int, tmp_path: Path
+) -> None:
+    (tmp_path / "config").write_text(f"{start}Host box\n {line}\n")
+    assert resolve_host_config("box", 22, "", tmp_path / "config").connect_timeout_s == timeout_s
