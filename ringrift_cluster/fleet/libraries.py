@@ -49,6 +49,8 @@ from ringrift_cluster.fleet.node_service import (
 #: Path of the pinned dependency versions inside a wheel. Wheels of 0.3.0 and earlier do not have this file.
 PINS_FILE = "ringrift_cluster/constraints.txt"
 TORCH_EXTRAS = frozenset({"workloads", "demo", "mctx", "openspiel"})
+#: The newest minor version of Python 3 for which onnxruntime and OpenSpiel have builds.
+MAX_MINOR_OF_TORCH_EXTRAS = 14
 #: Free space that an installation needs, including the downloads.
 BASE_BYTES, CPU_TORCH_BYTES, CUDA_TORCH_BYTES = 300 * 10**6, 1_700 * 10**6, 9_000 * 10**6
 #: Matches a requirement in a package's metadata that belongs to an extra. The first group keeps any other marker.
@@ -68,9 +70,21 @@ def read_wheel_requirements(wheel: zipfile.ZipFile) -> dict[str, object]:
 def is_environment_too_old(environment: Path, wheel_data: bytes) -> bool:
     """Return whether a virtual environment exists, and has an older Python than a release requires."""
     with zipfile.ZipFile(io.BytesIO(wheel_data)) as wheel:
-        required = re.search(r"(?m)^Requires-Python: >=3\.(\d+)", _read_metadata(wheel))
-    minor_versions = [int(path.suffix[1:]) for path in environment.glob("lib/python3.[0-9][0-9]")]
-    return required is not None and any(minor < int(required[1]) for minor in minor_versions)
+        required = re.search(r"(?m)^Requires-Python:.*>=3\.(\d+)", _read_metadata(wheel))
+    return required is not None and any(minor < int(required[1]) for minor in _list_minor_versions(environment))
+
+
+def _list_minor_versions(environment: Path) -> list[int]:
+    return [int(path.suffix[1:]) for path in environment.glob("lib/python3.[0-9][0-9]")]
+
+
+def _require_python_of_torch_extras(environment: Path) -> None:
+    """Without this check, the installation would fail after downloading torch, and blame the package index."""
+    if (minor := max(_list_minor_versions(environment), default=0)) > MAX_MINOR_OF_TORCH_EXTRAS:
+        raise ServiceFailed(
+            f"cannot install the built-in learner in {environment}, because its libraries have no build for Python "
+            f"3.{minor}; create the environment with Python 3.{MAX_MINOR_OF_TORCH_EXTRAS}, and install again"
+        )
 
 
 def _read_metadata(wheel: zipfile.ZipFile) -> str:
@@ -128,6 +142,8 @@ class VirtualEnvironment:
             torch_bytes = CPU_TORCH_BYTES if build is CPU_BUILD else CUDA_TORCH_BYTES
             require_free_disk_space(self._path.parent, BASE_BYTES + (torch_bytes if lacks_torch else 0))
             self._create_if_missing()
+            if needs_torch:
+                _require_python_of_torch_extras(self._path)
             self._mark_incomplete(record)
             if lacks_torch and build is not None:
                 self._install_torch_or_accept_pypi_build(build, version)
@@ -139,7 +155,10 @@ class VirtualEnvironment:
     def install_extras(self, extras: Sequence[str], pins_path: Path) -> None:
         """Add extras to the installed release, with the torch build that suits this machine."""
         requirements = self._list_requirements_of_extras(extras)
-        build = self._install_torch_for_extras(pins_path) if TORCH_EXTRAS.intersection(extras) else None
+        build = None
+        if TORCH_EXTRAS.intersection(extras):
+            _require_python_of_torch_extras(self._path)
+            build = self._install_torch_for_extras(pins_path)
         # This step also installs the dependencies of torch, including the CUDA libraries.
         self._install_pinned_versions(pins_path.read_text(encoding="utf-8"), *requirements)
         if build is not None:

@@ -3,8 +3,9 @@
     python -m tests.external.interpreters [PYTHON ...]
 
 For each interpreter, a voter and a follower talk over TLS, a job runs on the follower and another on an SSH host, and
-`doctor` examines all three. Without arguments the interpreters are conda-forge's oldest and newest supported ones,
-and the tests of SSH hosts also run with Python 3.8 on the host. Environments are kept in .venv-pythons.
+`doctor` examines all three. The starter project then trains until a promotion. Without arguments the interpreters are
+conda-forge's oldest and newest supported ones, and the tests of SSH hosts also run with Python 3.8 on the host.
+Environments are kept in .venv-pythons.
 """
 
 from __future__ import annotations
@@ -117,6 +118,13 @@ def exercise(base: Path, python: Path, voter: NodeProcess, sshd: Sshd, folder: P
     wait_until(lambda: voter.get("/status")["ready"], "the voter to be ready", 120)
     voter.propose(ChangeSetting("template/probe", settings_codec.encode(Template(argv=("{python}", "-c", JOB)))))
     run_job("local", "follower")
+    cli("init", str(folder / "connect-four"))
+    cli("projects", "add", str(folder / "connect-four"))
+    # The first model is promoted without a test.
+    wait_until(
+        lambda: voter.get("/status")["totals"].get("connect-four", {}).get("promotions", 0) > 1, "a promotion", 600
+    )
+    cli("configs", "pause", "connect-four")
     host = Host(
         "voter",
         "127.0.0.1",

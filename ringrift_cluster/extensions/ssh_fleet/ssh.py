@@ -97,7 +97,7 @@ _DEFAULT_NODE_PYTHON = _PythonRequirement(
     f"import sys, venv, ensurepip; sys.exit(not sys.version.startswith('{private_python.VERSION}.'))",
 )
 _SPECIFIED_NODE_PYTHON = _PythonRequirement(
-    "Python 3.14 or newer with venv", "import sys, venv, ensurepip; sys.exit(sys.version_info < (3, 14))"
+    "Python 3.14 or 3.15 with venv", "import sys, venv, ensurepip; sys.exit(not (3, 14) <= sys.version_info < (3, 16))"
 )
 
 

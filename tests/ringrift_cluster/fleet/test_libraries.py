@@ -24,6 +24,7 @@ from executors.machine.torch_builds import TORCH_VERSION
 from ringrift_cluster.fleet import libraries, private_python, wheel
 from ringrift_cluster.fleet.libraries import PINS_FILE, VirtualEnvironment
 from ringrift_cluster.fleet.node_service import ServiceFailed
+from tests.support import wheels
 from tests.support.fake_torch import build_fake_torch
 from tests.support.messages import raises_with
 from tests.support.nvidia_smi import simulate_nvidia_smi
@@ -448,3 +449,24 @@ def test_an_installation_reports_its_steps_and_only_a_failure_shows_pips_output(
     with pytest.raises(ServiceFailed, match="unpublished-library"):
         environment.install(publish(tmp_path, "release", "2", "Requires-Dist: unpublished-library\n"), "")
     assert len(steps) == 2
+
+
+def test_the_learner_is_refused_before_any_download_if_its_libraries_lack_the_python(tmp_path: Path) -> None:
+    packages = tmp_path / f"lib/python3.{libraries.MAX_MINOR_OF_TORCH_EXTRAS + 1}/site-packages"
+    (release := packages / "ringrift_cluster-1.0.dist-info").mkdir(parents=True)
+    (release / "METADATA").write_text("Name: ringrift-cluster\nRequires-Dist: onnx; extra == 'openspiel'\n")
+    (pins := tmp_path / "pins.txt").write_text(PINS)
+    reports: list[str] = []
+    with pytest.raises(ServiceFailed, match=f"Python 3.{libraries.MAX_MINOR_OF_TORCH_EXTRAS}"):
+        libraries.VirtualEnvironment(tmp_path, "-1", reports.append).install_extras(["openspiel"], pins)
+    assert reports == []
+
+
+@pytest.mark.parametrize("python", [">=3.14", ">=3.14,<3.16", "<3.16,>=3.14"])
+@pytest.mark.parametrize(("minor", "is_too_old"), [(13, True), (14, False)])
+def test_the_oldest_python_of_a_release_is_read_from_any_range(
+    python: str, minor: int, is_too_old: bool, tmp_path: Path
+) -> None:
+    (tmp_path / f"lib/python3.{minor}").mkdir(parents=True)
+    wheel_data = wheels.write_wheel(tmp_path, "release", "1", python=python).read_bytes()
+    assert libraries.is_environment_too_old(tmp_path, wheel_data) == is_too_old

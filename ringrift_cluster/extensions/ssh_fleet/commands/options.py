@@ -28,7 +28,7 @@ Folder = Annotated[
     str,
     Option("--dir", help="Installation directory on the machines. Default: the current one, or ~/.ringrift-node."),
 ]
-Python = Annotated[str, Option(help="Python interpreter (3.14 or newer) on the machines. Default: Python 3.14.")]
+Python = Annotated[str, Option(help="Python interpreter (3.14 or 3.15) on the machines. Default: Python 3.14.")]
 Extra = Annotated[str, Option(help="Package extras to install, such as workloads (torch) or s3.")]
 Names = Annotated[list[str] | None, Option(help="A machine name. May be repeated.")]
 FirstRelease = Annotated[
