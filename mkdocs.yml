@@ -145,5 +145,4 @@ nav:
       - internals/environments.md
       - internals/simulation.md
       - internals/failures.md
-      - internals/guarantees.md
       - internals/design-decisions.md

@@ -27,7 +27,8 @@ from tests.support.sample_voter import fetch_sample_responses, list_metric_names
 
 ROOT = Path(__file__).resolve().parents[2]
 DOCS = [ROOT / "README.md", ROOT / "CHANGELOG.md", *sorted((ROOT / "docs").rglob("*.md"))]
-GUARANTEES = ROOT / "docs" / "internals" / "guarantees.md"
+GUARANTEES = ROOT / "docs" / "reference" / "guarantees.md"
+TESTING = ROOT / "docs" / "internals" / "testing.md"
 #: The migration guide mentions both former and current names.
 MIGRATING = ROOT / "docs" / "reference" / "migrating.md"
 #: This page also shows guessed commands, such as `models ls`.
@@ -121,8 +122,12 @@ def test_every_test_that_a_document_names_exists(document: Path) -> None:
     assert missing_tests(document.read_text(encoding="utf-8")) == []
 
 
-def test_the_guarantees_cite_tests_by_name() -> None:
-    assert any(name for _, name in TEST.findall(GUARANTEES.read_text(encoding="utf-8")))
+def test_every_section_of_the_guarantees_has_tests() -> None:
+    promises = GUARANTEES.read_text(encoding="utf-8").partition("\n## Not guaranteed")[0]
+    sections = anchors("\n".join(re.findall(r"^#+ .+(?=\n\n- )", promises, flags=re.MULTILINE)))
+    rows = [line for line in TESTING.read_text(encoding="utf-8").splitlines() if TEST.search(line)]
+    assert sections
+    assert sections - {anchor for row in rows for _, anchor in LINK.findall(row)} == set()
 
 
 # --- commands ---------------------------------------------------------------------------------------
@@ -398,7 +403,7 @@ def test_document_checks_detect_errors(tmp_path: Path) -> None:
     page = tmp_path / "page.md"
     page.write_text("# A title\n")
     here = "tests/docs/test_documents.py"
-    assert missing_tests(f"`{here}::test_the_guarantees_cite_tests_by_name` `{here}`") == []
+    assert missing_tests(f"`{here}::test_document_checks_detect_errors` `{here}`") == []
     assert missing_tests(f"`{here}::test_nobody` `tests/none.py`") == [f"{here}::test_nobody", "tests/none.py::"]
     text = "    ringrift-node work add \\\n        --no-such\n\nand `ringrift-node fly`\n    make demo ARGS=--fast\n"
     wrong = [wrong_in(words) for words in command_lines(text)]

@@ -28,7 +28,7 @@ REFUSAL_DELAYS_MS = {3: 10 * MINUTE_MS, 4: 20 * MINUTE_MS, 5: 40 * MINUTE_MS, 6:
 
 
 def needs_operator(alerts: Iterable[Alarm], key: str) -> bool:
-    """Return whether an alert reports one of the cases that `docs/internals/guarantees.md` leaves to an operator."""
+    """Return whether an alert reports one of the cases that `docs/reference/guarantees.md` leaves to an operator."""
     return any(_asks_for_operator(alert, key) for alert in alerts)
 
 
