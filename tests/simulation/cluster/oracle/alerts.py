@@ -1,4 +1,8 @@
-"""Asserts that a failed stage has an alert until its success or a dismissal, and that a long GPU drain has one."""
+"""Asserts that a failed stage has an alert until its success or a dismissal, and that a long GPU drain has one.
+
+No alert is required for an item whose test has ended or whose config has its first model. The stages after the fifth
+share one alert.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Asserts that torn checkpoints neither displace the last complete one nor fail their item."""
+"""Asserts that torn checkpoints neither displace the last complete one nor fail their item.
+
+An item may fail after its free failures to resume, or from a substitute for an unreachable checkpoint.
+"""
 
 from __future__ import annotations
 

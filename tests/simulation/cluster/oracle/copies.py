@@ -1,4 +1,8 @@
-"""Asserts that files reach a safe place, and that the status and the alerts tell the truth about those that do not."""
+"""Asserts that files reach a safe place, and that the status and the alerts tell the truth about those that do not.
+
+The rule accepts a late copy while a node with a slow link serves the file, because nodes do not know which holder is
+fastest. It also accepts a copy that counts although its node is down, until the cluster has declared that node dead.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Asserts that a deleted config stays deleted, takes nothing else with it, and starts over from nothing."""
+"""Asserts that a deleted config stays deleted, takes nothing else with it, and starts over from nothing.
+
+The config's name may remain in reports of orphans and in rows of other configs. A restore may undo a deletion.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Asserts that a node with worthless games leaves self-play and the training window, and that no other node does."""
+"""Asserts that a node with worthless games leaves self-play and the training window, and that no other node does.
+
+The rule accepts a late exclusion if the documented evidence is missing: jobs have too few games or, for plausible
+nonsense, the run times of the other nodes are not proportional to their games.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,13 @@
-"""Asserts that the cluster never deletes a needed file from the last intact disk that keeps it."""
+"""Asserts that the cluster never deletes a needed file from the last intact disk that keeps it.
+
+The rule accepts these documented losses:
+
+- Decisions from after a backup, and the files of a machine that the restored cluster does not know.
+- A deletion that relies on a copy on a lost disk, because the cluster learns of a node's changes with a delay.
+- Games on a rented machine, if the daily budget does not cover another hour.
+- Files other than models and training states on a rented machine that was silent for `dead_peer_ms`.
+- An eviction on an ephemeral node, and the saves of the job with which a replaced item does not continue.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Asserts that no large share of the fleet is idle while self-play limits a config with independent stages."""
+"""Asserts that no large share of the fleet is idle while self-play limits a config with independent stages.
+
+A node may be idle while it is reserved, and while the config has a fixed size or a limit, waits to repeat its training
+or needs an operator. A GPU counts as idle only if its whole node has no job.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Asserts that a job that keeps killing its node uses up attempts, and that the jobs that die with it lose none."""
+"""Asserts that a job that keeps killing its node uses up attempts, and that the jobs that die with it lose none.
+
+A kill need not be counted if the job's lease expired before the node restarted.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Asserts that every config trains again once the faults have ended, and that the registration of an orphan lasts."""
+"""Asserts that every config trains again once the faults have ended, and that the registration of an orphan lasts.
+
+An orphan may need a second registration if its node was disconnected before it noticed the first. The rule does not
+cover the trial config and the growing config, which users delete and pause at will.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,9 @@
-"""Asserts that the pipeline continues within minutes without an unreachable machine and its files."""
+"""Asserts that the pipeline continues within minutes without an unreachable machine and its files.
+
+A config may stop in the cases of `excuses`, during the retry delay after a failure or a restore, while a job waits on a
+node that hangs, and while a test needs other nodes to confirm its games. For branches, the trial config and the growing
+config, the rule checks only the jobs on unreachable machines.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Asserts that a result is safe before anything depends on it, and that the wait for its copy costs no finished job."""
+"""Asserts that a result is safe before anything depends on it, and that the wait for its copy costs no finished job.
+
+The rule accepts one copy of a follower's result if only a follower behind NAT has room, because only the files of a
+voter are fetched. The cluster may also rely on a holder that is down but not yet dead.
+"""
 
 from __future__ import annotations
 

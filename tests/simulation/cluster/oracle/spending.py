@@ -1,4 +1,8 @@
-"""Asserts that the provider's bill stays within the budgets and is counted, and that idle machines are reported."""
+"""Asserts that the provider's bill stays within the budgets and is counted, and that idle machines are reported.
+
+A restored cluster lacks the spending after its backup, so the daily budget is not checked after a restore, and the
+count of useless launches starts again.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,9 @@
-"""Asserts that a config which stands still beside an idle machine raises an alert, and that no other config does."""
+"""Asserts that a config which stands still beside an idle machine raises an alert, and that no other config does.
+
+An alert is also accepted while matches are played and another stage waits for a person, a node or a retry, while a
+stage has failed permanently, and while a job is unusually silent. No alert is required just after a change of the
+config, or while the idle node is reserved for another config's gang.
+"""
 
 from __future__ import annotations
 

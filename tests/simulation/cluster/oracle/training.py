@@ -1,4 +1,12 @@
-"""Asserts that training continues from the line that the operator chose, and that its models can be promoted."""
+"""Asserts that training continues from the line that the operator chose, and that its models can be promoted.
+
+The rule accepts these cases:
+
+- After a restore that has undone a change of the line: the first job, and recovered states. A restore forgets
+  decisions.
+- The first job after an upgrade from a level below 6, because the upgrade infers the line from the retained models.
+- At level 8, the result of a job from before a change of the line, if both lines have the same newest state.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Asserts that self-play stays close to completed training. No alert is an excuse."""
+"""Asserts that self-play stays close to completed training. No alert is an excuse.
+
+Unread games may exceed the bound after a user's own training item, after the removal of an import during training, by
+the fresh generations of a failing stage, and while no reachable node has a games file. Branches have no bound.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,8 @@
 """Asserts that neither a bad node nor voided games decide a gating match or an A/B test.
 
-An SPRT is sometimes wrong on healthy nodes too, so a wrong verdict alone violates no assertion.
+An SPRT is sometimes wrong on healthy nodes too, so a wrong verdict alone violates no assertion. A verdict may
+rest on the bad node's games if no healthy node is available, and a test that has also failed on a healthy node may be
+abandoned. The bad node's bias is large, so the rule does not measure error rates.
 """
 
 from __future__ import annotations
