@@ -1,7 +1,7 @@
 """Switches that disable individual corrections of pysyncobj.
 
 A switch patches product functions for the duration of a run, so the product contains no such switches. `make
-simulate-proof` verifies that the simulation detects each disabled correction.
+simulate-raft` verifies that the simulation detects each disabled correction.
 """
 
 from __future__ import annotations
