@@ -115,7 +115,8 @@ CUDA_BUILDS = (
         version="2.14.1",
     ),
     # For Blackwell with a CUDA 12 driver, in the last release that has this build. That release also lists it for
-    # aarch64, but that wheel is not known to be published.
+    # aarch64, but that wheel is not known to be published. Its cu130 build fails with
+    # CUDNN_STATUS_SUBLIBRARY_VERSION_MISMATCH on a machine that has its own cuDNN for CUDA 12.
     TorchBuild("cu129", 12, {"x86_64": ((7, 5), (8, 0), (8, 6), (9, 0), (10, 0), (12, 0))}, version="2.13.0"),
 )
 

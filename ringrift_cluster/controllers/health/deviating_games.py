@@ -1,7 +1,7 @@
 """Excludes a node from a config's self-play if its games deviate grossly from those of other nodes.
 
 Every other node that has played the same model has one vote, however many games it has played. `game_criteria` has the
-measures. docs/reference/diagnostics.md states the rules.
+measures. docs/reference/diagnostics.md describes the effects of an exclusion.
 """
 
 from __future__ import annotations
