@@ -63,6 +63,8 @@ def test_a_removal_needs_its_whole_name_in_a_code_span(announcements: str, remov
         ("| `NODE_ID` | The node ID. |", []),
         ("| `lease_ms` | integer | `15000` |", ["lease_ms"]),
         ("upload(path: Path, *, kind: dict[str, int] = {}, **fields: Any) -> str", ["path", "kind", "fields"]),
+        ("[Shared `x`](#shared): `NODE_ID`, `-p, --param`, `limit`.", ["-p", "--param", "limit"]),
+        ("Default subcommand: [`list`](#nodes-list).", []),
         ("Text with `code`.", []),
     ],
 )

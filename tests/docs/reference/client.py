@@ -7,23 +7,26 @@ import re
 from collections.abc import Callable, Iterator
 from typing import Any
 
-import msgspec
 from msgspec import Struct
 
 from ringrift_cluster import client
 from ringrift_cluster.client.operations.all_groups import Operations
-from tests.docs.reference.markdown import code, docstring, paragraph, table
+from ringrift_cluster.protocol.writes import Write
+from tests.docs.client_methods import list_request_types
+from tests.docs.reference.markdown import code, docstring, format_anchor, format_linked_names, paragraph, table
 from tests.docs.reference.sample_node import read_openapi_document
-from tests.docs.reference.schemas import field_description, type_name
+from tests.support.endpoints import ENDPOINTS
 
 
 def _signature(name: str, function: Callable[..., Any]) -> str:
     """Format a method's signature as its caller sees it: without `self` and without module names."""
     signature = inspect.signature(function)
     result = re.sub(r"\b(?:[a-z_]+\.)+(?=[A-Z])", "", str(signature.return_annotation))
-    parameters = signature.replace(
-        parameters=list(signature.parameters.values())[1:], return_annotation=signature.empty
-    )
+    public_parameters = list(signature.parameters.values())[1:]
+    if "query" in signature.parameters:
+        # The section of the query type lists the keyword arguments.
+        public_parameters = [signature.parameters["query"], inspect.Parameter("fields", inspect.Parameter.VAR_KEYWORD)]
+    parameters = signature.replace(parameters=public_parameters, return_annotation=signature.empty)
     text = re.sub(r": '([^']*)'|: \"([^\"]*)\"", r": \1\2", str(parameters))
     text = re.sub(r"<(\w+\.\w+): [^>]*>", r"\1", re.sub(r"\b(?:[a-z_]+\.)+(?=[A-Z])", "", text))
     # The text of a default object would change with every field that its type gains.
@@ -32,22 +35,33 @@ def _signature(name: str, function: Callable[..., Any]) -> str:
 
 
 def _summarize_type(kind: type) -> str:
-    """Return the first sentence of a type's docstring."""
+    """Link to the endpoint of a request type. For another type, return the first sentence of its docstring."""
+    if issubclass(kind, Write):
+        return f"Body of {_link_endpoint(f'POST {kind.route.path}')}."
     text = " ".join(docstring(kind.__doc__, kind.__name__).partition("\n\n")[0].split())
     return re.split(r"(?<=\.) ", text, maxsplit=1)[0]
 
 
-def _query_type_blocks(name: str, kind: type[Struct], methods: dict[str, str]) -> Iterator[str]:
-    """Yield the section of a query type. `methods` has the signature of each client method, by name."""
-    users = [code(method) for method, signature in methods.items() if re.search(rf": {name}\b", signature)]
-    _, components = msgspec.json.schema_components([kind])
-    yield f"### {name}"
-    if users:
-        yield paragraph(f"The query parameters of the {'methods' if len(users) > 1 else 'method'} {', '.join(users)}.")
-    rows = []
-    for field, schema in components[kind.__name__]["properties"].items():
-        rows.append((code(field), type_name(schema), field_description(schema)))
-    yield table(("Field", "Type", "Description"), rows)
+def _link_endpoint(endpoint: str) -> str:
+    return f"[{code(endpoint)}](rest-api.md{format_anchor(endpoint)})"
+
+
+def _link_query_fields(kind: type[Struct]) -> str:
+    if kind is client.View:
+        return "[Common parameters](rest-api.md#common-query-parameters)"
+    return _link_endpoint(next(str(endpoint) for endpoint in ENDPOINTS if endpoint.query is kind))
+
+
+def _describe_method(name: str, flow: Callable[..., Any], endpoint: str | None) -> str:
+    """Describe a method. A generated method has the docstring of its `endpoint`, so its details are only linked."""
+    description = docstring(flow.__doc__, f"the client method {name}")
+    summary, _, details = description.partition("\n\n")
+    if endpoint and details:
+        return f"{summary} See {_link_endpoint(endpoint)}."
+    if query := inspect.signature(flow).parameters.get("query"):
+        query_type = type(query.default).__name__
+        return f"{description} Fields: [{query_type}]({format_anchor(query_type)})."
+    return description
 
 
 def page() -> Iterator[str]:
@@ -63,16 +77,15 @@ def page() -> Iterator[str]:
     yield "## Client"
     yield docstring(client.Client.__doc__, "Client")
     yield _signature("Client", client.Client.__init__)
-    methods: dict[str, str] = {}
+    endpoints = {kind.route.client_method: f"POST {kind.route.path}" for kind in list_request_types()}
     for resource in Operations.__mro__:
         flows = {name: method._flow for name, method in vars(resource).items() if hasattr(method, "_flow")}
         if flows:
             yield f"## Methods: {resource.__module__.rpartition('.')[2].replace('_', ' ')}"
         for name, flow in flows.items():
             yield f"### {name}"
-            methods[name] = _signature(name, flow)
-            yield methods[name]
-            yield docstring(flow.__doc__, f"the client method {name}")
+            yield _signature(name, flow)
+            yield _describe_method(name, flow, endpoints.get(name))
     exports = {name: getattr(client, name) for name in sorted(client.__all__)}
     classes = {name: value for name, value in exports.items() if isinstance(value, type)}
     yield "## Exceptions"
@@ -86,9 +99,11 @@ def page() -> Iterator[str]:
     yield table(("Type", "Description"), ((code(name), _summarize_type(kind)) for name, kind in body_types.items()))
     yield "## Query types"
     yield paragraph(
-        "These types hold the query parameters of a read. A method with a `query` parameter also accepts the fields as "
-        "keyword arguments."
+        "These types hold the query parameters of a read. The linked endpoint gives the meaning and the default of "
+        "each field. A method with a `query` parameter also accepts the fields as keyword arguments. The client "
+        "fetches further pages until it has `limit` results, so `limit` may exceed the size of a page."
     )
     for name, kind in structs.items():
         if name not in body_types:
-            yield from _query_type_blocks(name, kind, methods)
+            yield f"### {name}"
+            yield format_linked_names(_link_query_fields(kind), map(code, kind.__struct_fields__))

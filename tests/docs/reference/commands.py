@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections import Counter
+import re
 from collections.abc import Callable, Iterator
 from functools import cache, partial
 
@@ -10,11 +10,25 @@ import click
 
 from ringrift_cluster.cli import app as cli
 from ringrift_cluster.cli import tree
-from tests.docs.reference.markdown import Row, code, docstring, paragraph, table
+from ringrift_cluster.config.node_settings import Settings
+from tests.docs.reference.markdown import (
+    Row,
+    code,
+    docstring,
+    find_shared_rows,
+    format_anchor,
+    format_row_name,
+    paragraph,
+    render_rows,
+    table,
+)
 
 PROGRAM = "ringrift-node"
 #: An option that at least this many commands share is described only once.
 COMMON_OPTION_USES = 20
+#: An argument or option that at least this many commands of a page share is described once on that page.
+SHARED_PARAMETER_USES = 3
+HEADINGS = ("Argument or option", "Description")
 
 
 def _contexts(command: click.Command, name: str, parent: click.Context | None) -> Iterator[click.Context]:
@@ -30,15 +44,35 @@ def _parameter_rows(context: click.Context) -> list[Row]:
     return [(code(record[0]), record[1]) for record in records if record]
 
 
-def _command_blocks(context: click.Context, common: list[Row]) -> Iterator[str]:
+def _iter_command_rows(contexts: list[click.Context]) -> Iterator[Row]:
+    """Yield the rows of all commands except groups, whose options are those of their default subcommands."""
+    for context in contexts:
+        if not isinstance(context.command, click.Group):
+            yield from _parameter_rows(context)
+
+
+def _is_node_setting(row: Row) -> bool:
+    """Return whether an option of `serve` has a row on the page of the node configuration."""
+    flag = re.split(r"[ ,]", format_row_name(row).strip("`"))[0]
+    return flag.removeprefix("--").replace("-", "_") in Settings.model_fields
+
+
+def _command_blocks(context: click.Context, shared_rows: list[Row]) -> Iterator[str]:
     command, path = context.command, context.command_path.removeprefix(f"{PROGRAM} ")
     yield f"{'###' if ' ' in path else '##'} {path}"
     yield docstring(command.help, f"the command {path}")
-    rows = _parameter_rows(context)
-    if not isinstance(command, click.Group) or rows:
+    if any(isinstance(param, click.Argument) for param in command.params):
         yield f"```text\n{' '.join([context.command_path, *command.collect_usage_pieces(context)])}\n```"
-    if own_rows := [row for row in rows if row not in common]:
-        yield table(("Argument or option", "Description"), own_rows)
+    rows = [row for row in _parameter_rows(context) if row not in _find_common_options()]
+    if isinstance(command, click.Group) and command.invoke_without_command:
+        list_anchor = format_anchor(f"{path} list")
+        yield f"The default subcommand is [`list`]({list_anchor})."
+        yield from render_rows(HEADINGS, rows, rows, f"[Options]({list_anchor})")
+    elif path == "serve":
+        setting_rows = [row for row in rows if _is_node_setting(row)]
+        yield from render_rows(HEADINGS, rows, setting_rows, "[Options that are node settings](node-configuration.md)")
+    else:
+        yield from render_rows(HEADINGS, rows, shared_rows, "[Shared parameters](#shared-parameters)")
     if command.epilog:
         yield docstring(command.epilog, path)
 
@@ -56,8 +90,8 @@ def _list_contexts_by_group() -> dict[str, list[click.Context]]:
 @cache
 def _find_common_options() -> list[Row]:
     groups = _list_contexts_by_group().values()
-    uses = Counter(row for contexts in groups for context in contexts for row in _parameter_rows(context))
-    return [row for row, count in uses.items() if count >= COMMON_OPTION_USES]
+    rows = (row for contexts in groups for row in _iter_command_rows(contexts))
+    return find_shared_rows(rows, COMMON_OPTION_USES)
 
 
 def _name_group_page(heading: str) -> str:
@@ -66,9 +100,19 @@ def _name_group_page(heading: str) -> str:
 
 def _render_group_page(heading: str) -> Iterator[str]:
     yield f"# CLI: {heading}"
-    yield "Commands that contact a cluster also accept the [common options](cli.md#common-options)."
-    for context in _list_contexts_by_group()[heading]:
-        yield from _command_blocks(context, _find_common_options())
+    yield paragraph(
+        f"Run a command as `{PROGRAM}` followed by its heading. Commands that contact a cluster also accept the "
+        "[common options](cli.md#common-options)."
+    )
+    contexts = _list_contexts_by_group()[heading]
+    rows = (row for row in _iter_command_rows(contexts) if row not in _find_common_options())
+    shared_rows = find_shared_rows(rows, SHARED_PARAMETER_USES)
+    for context in contexts:
+        yield from _command_blocks(context, shared_rows)
+    if shared_rows:
+        yield "## Shared parameters"
+        yield "A command accepts only the shared parameters that its section names."
+        yield table(HEADINGS, sorted(shared_rows, key=lambda row: row[0].strip("`-[").lower()))
 
 
 def _render_index_page() -> Iterator[str]:

@@ -5,7 +5,8 @@ from __future__ import annotations
 import inspect
 import re
 import textwrap
-from collections.abc import Iterable, Sequence
+from collections import Counter
+from collections.abc import Collection, Iterable, Iterator, Sequence
 
 #: The last column of every table describes the row.
 Row = Sequence[str]
@@ -17,6 +18,10 @@ class MissingDescriptionError(Exception):
 
 def code(text: object) -> str:
     return f"`{text}`"
+
+
+def format_anchor(heading: str) -> str:
+    return "#" + re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-")
 
 
 def escape(text: str) -> str:
@@ -57,3 +62,31 @@ def table(headings: Row, rows: Iterable[Row]) -> str:
         return f"| {' | '.join(texts)} |"
 
     return "\n".join([line(headings), "|" + "---|" * len(columns), *map(line, rows)])
+
+
+def find_shared_rows(rows: Iterable[Row], minimum_uses: int) -> list[Row]:
+    """Return the rows that occur at least `minimum_uses` times. Of rows with one name, only the most frequent counts."""
+    shared_rows: dict[str, Row] = {}
+    for row, uses in Counter(rows).most_common():
+        if uses >= minimum_uses:
+            shared_rows.setdefault(format_row_name(row), row)
+    return list(shared_rows.values())
+
+
+def format_row_name(row: Row) -> str:
+    """Return the first cell of a row without the type of an option's value, as in `-p, --param`."""
+    return re.sub(r"(?<=[a-z]) [A-Z[].*`", "`", row[0])
+
+
+def format_linked_names(link: str, names: Iterable[str]) -> str:
+    """List names after the link to their description, on one line, which `tests/compat/manual/names.py` reads."""
+    return f"{link}: {', '.join(names)}."
+
+
+def render_rows(headings: Row, rows: Iterable[Row], shared_rows: Collection[Row], link: str) -> Iterator[str]:
+    """Yield a table of rows, except for the shared ones, which are only named after the link to their description."""
+    rows = list(rows)
+    if own_rows := [row for row in rows if row not in shared_rows]:
+        yield table(headings, own_rows)
+    if names := [format_row_name(row) for row in rows if row in shared_rows]:
+        yield format_linked_names(link, names)

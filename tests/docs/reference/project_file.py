@@ -31,6 +31,10 @@ def _rows(schema: Schema, prefix: str = "") -> Iterator[Row]:
             yield from _rows(nested, f"{prefix}{name}.")
 
 
+def list_stage_rows() -> list[Row]:
+    return list(_rows(build_project_file_schema()["definitions"]["stage"]))
+
+
 def page() -> Iterator[str]:
     schema = build_project_file_schema()
     stages = {name: key for name, key in schema["properties"].items() if "allOf" in key}
@@ -56,4 +60,4 @@ def page() -> Iterator[str]:
     stage_rows = [(code(f"[{name}]"), key["description"]) for name, key in stages.items()]
     yield table(("Table", "Description"), [*stage_rows, ("Any other", schema["additionalProperties"]["description"])])
     yield "## Keys of a stage"
-    yield table(HEADINGS, _rows(schema["definitions"]["stage"]))
+    yield table(HEADINGS, list_stage_rows())

@@ -3,22 +3,34 @@
 from __future__ import annotations
 
 import json
-from collections import Counter, defaultdict
+import re
+from collections import defaultdict
 from collections.abc import Iterator
 from typing import Any
 
 from ringrift_cluster.protocol.problems import ERROR_KINDS
 from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
-from tests.docs.reference.markdown import Row, code, docstring, escape, paragraph, table
+from tests.docs.reference.markdown import (
+    Row,
+    code,
+    docstring,
+    escape,
+    find_shared_rows,
+    format_anchor,
+    paragraph,
+    render_rows,
+    table,
+)
 from tests.docs.reference.sample_node import read_openapi_document
 from tests.docs.reference.schemas import Schema, field_description, literal, type_name
 
 JSON = "application/json"
 #: A query parameter that at least this many operations share is described only once.
-COMMON_PARAMETER_USES = 12
+COMMON_PARAMETER_USES = 4
 #: The end of an operation's description, which the page shortens.
 SCOPE_SENTENCE = "Requires the `{}` scope if authentication is enabled."
 HEADINGS = ("Query parameter", "Type", "Default", "Description")
+COMMON_LINK = "[Common parameters](#common-query-parameters)"
 
 
 def _query_rows(operation: Schema) -> Iterator[Row]:
@@ -32,6 +44,8 @@ def _query_rows(operation: Schema) -> Iterator[Row]:
 
 
 def _join_alternatives(descriptions: list[str]) -> str:
+    if all(text.startswith("`") for text in descriptions):
+        return " or ".join(text.removesuffix(".") for text in descriptions) + "."
     later_descriptions = [text[0].lower() + text[1:] for text in descriptions[1:]]
     return " Alternatively, ".join([*descriptions[:1], *later_descriptions])
 
@@ -42,6 +56,8 @@ def _describe_json(schema: Schema) -> str:
         return _join_alternatives([_describe_json(alternative) for alternative in schema["anyOf"]])
     if "$ref" in schema:
         return f"{code(type_name(schema))}."
+    if "$ref" in schema.get("items", ()):
+        return f"{code(f'list[{type_name(schema["items"])}]')}."
     return escape(schema.get("description", f"A JSON {type_name(schema)}."))
 
 
@@ -51,15 +67,23 @@ def _describe_content(content: Schema) -> str:
         if media_type == JSON:
             descriptions.append(_describe_json(media["schema"]))
         else:
-            description = escape(media["schema"].get("description", "Binary data."))
-            descriptions.append(f"{description} The media type is {code(media_type)}.")
+            description = escape(media["schema"].get("description", "")).removesuffix(".")
+            contents, separator, notes = description.partition(". ")
+            label = f"{contents} ({code(media_type)})" if contents else code(media_type)
+            descriptions.append(f"{label}{separator}{notes}.")
     return _join_alternatives(descriptions)
 
 
 def _operation_blocks(title: str, operation: Schema, common: list[Row]) -> Iterator[str]:
     yield f"### {title}"
-    # The description omits the summary, unless the endpoint's docstring has only one line.
     summary = operation["summary"]
+    rows = list(_query_rows(operation))
+    if alias := re.fullmatch(r"Alias of `(.+)`", summary):
+        original = f"{title.partition(' ')[0]} {alias[1]}"
+        yield f"Alias of [{code(original)}]({format_anchor(original)})."
+        yield from render_rows(HEADINGS, rows, rows, f"[Parameters]({format_anchor(original)})")
+        return
+    # The description omits the summary, unless the endpoint's docstring has only one line.
     details = operation["description"].removeprefix(f"{summary}.").removeprefix(summary)
     details = details.removesuffix(SCOPE_SENTENCE.format(operation.get("x-scope")))
     yield docstring(f"{summary}.\n\n{details.strip()}".strip(), title)
@@ -71,8 +95,7 @@ def _operation_blocks(title: str, operation: Schema, common: list[Row]) -> Itera
     if content := next(successes, {}).get("content"):
         facts.append(f"Response: {_describe_content(content)}")
     yield paragraph(" ".join(facts))
-    if rows := [row for row in _query_rows(operation) if row not in common]:
-        yield table(HEADINGS, rows)
+    yield from render_rows(HEADINGS, rows, common, COMMON_LINK)
     if example := body.get(JSON, {}).get("example"):
         yield f"```json\n{json.dumps(example)}\n```"
 
@@ -83,8 +106,8 @@ def page() -> Iterator[str]:
     for path, methods in document["paths"].items():
         for method, operation in methods.items():
             by_tag[operation["tags"][0]][f"{method.upper()} {path}"] = operation
-    uses = Counter(row for group in by_tag.values() for operation in group.values() for row in _query_rows(operation))
-    common = [row for row, count in uses.items() if count >= COMMON_PARAMETER_USES]
+    rows = (row for group in by_tag.values() for operation in group.values() for row in _query_rows(operation))
+    common = find_shared_rows(rows, COMMON_PARAMETER_USES)
     yield "# REST API reference"
     yield paragraph(
         "Every node serves this API on its HTTP port, and forwards writes to the leader. If "
@@ -120,7 +143,7 @@ def page() -> Iterator[str]:
         "`needs` omit the fields that have their default values."
     )
     yield "## Common query parameters"
-    yield "Endpoints that read the cluster state, or that return a list, accept these parameters."
+    yield "An endpoint accepts only the common parameters that its section names."
     yield table(HEADINGS, common)
     yield "## Errors"
     yield "An error response is a `ProblemDocument` (RFC 9457) with one of these codes."

@@ -18,7 +18,9 @@ from ringrift_cluster.protocol.source_comments import read_field_comments
 from ringrift_cluster.protocol.unit_fields import find_quantity
 from statemachine.settings import codec
 from statemachine.settings.game_configs import GameConfig
-from tests.docs.reference.markdown import Row, code, docstring, paragraph, table
+from statemachine.settings.templates import OutputRule, Restart, Template
+from tests.docs.reference.markdown import Row, code, docstring, paragraph, render_rows, table
+from tests.docs.reference.project_file import list_stage_rows
 from tests.docs.reference.schemas import Schema, literal, type_name, unit
 from tests.support.extensions import ALL_POLICIES
 
@@ -36,6 +38,8 @@ INTERNAL_GROUPS = {
     "rentals": "The autoscaler's record of rented machines and their cost. Do not change it.",
     "project": "The uploaded code versions of a project. Change it with `projects update` and `projects use`.",
 }
+#: The types whose fields are also keys of a stage in ringrift.toml, and the prefix of those keys.
+STAGE_KEY_PREFIXES: dict[type[Struct], str] = {Template: "", OutputRule: "outputs.", Restart: "restart."}
 
 
 def _node_rows() -> Iterator[Row]:
@@ -112,9 +116,24 @@ def _summarize(values: list[Any]) -> str:
     return text if len(text) <= 60 else "varies"
 
 
-def _struct_table(kind: type[Struct], schema: Schema, presets: PresetValues) -> str:
+def _find_rows_of_stage_keys(kind: type[Struct], rows: list[Row]) -> list[Row]:
+    """Return the rows without presets whose default and description are in the reference of ringrift.toml."""
+    if kind not in STAGE_KEY_PREFIXES:
+        return []
+    stage_keys = {(name, default, description) for name, _, _, default, description in list_stage_rows()}
+    repeated_rows = []
+    for row in rows:
+        name, field_type, _, default, presets, description = row
+        key = code(STAGE_KEY_PREFIXES[kind] + name.strip("`"))
+        links_to_nested_type = "](#" in field_type
+        if (key, default, description) in stage_keys and not presets and not links_to_nested_type:
+            repeated_rows.append(row)
+    return repeated_rows
+
+
+def _struct_blocks(kind: type[Struct], schema: Schema, presets: PresetValues) -> Iterator[str]:
     comments = read_field_comments(kind)
-    rows = []
+    rows: list[Row] = []
     for field in msgspec.structs.fields(kind):
         default = field.default if field.default_factory is msgspec.NODEFAULT else field.default_factory()
         is_set = not field.required and default is not msgspec.UNSET
@@ -134,7 +153,11 @@ def _struct_table(kind: type[Struct], schema: Schema, presets: PresetValues) -> 
                 comments.get(field.name, ""),
             )
         )
-    return table(("Field", "Type", "Unit", "Default", "Presets", "Description"), rows)
+    headings = ("Field", "Type", "Unit", "Default", "Presets", "Description")
+    prefix = STAGE_KEY_PREFIXES.get(kind)
+    keys = f"{code(prefix + '*')} keys" if prefix else "keys"
+    link = f"[Fields that are also {keys} of a stage in ringrift.toml](ringrift-toml.md#keys-of-a-stage)"
+    yield from render_rows(headings, rows, _find_rows_of_stage_keys(kind, rows), link)
 
 
 def cluster_page() -> Iterator[str]:
@@ -166,7 +189,7 @@ def cluster_page() -> Iterator[str]:
             yield INTERNAL_GROUPS[name]
             continue
         yield docstring(kind.__doc__, f"the settings group {name}")
-        yield _struct_table(kind, schemas[kind.__name__], presets)
+        yield from _struct_blocks(kind, schemas[kind.__name__], presets)
         if name == "controller":
             rows = (
                 (code(key), (policy.__doc__ or "").partition("\n\n")[0]) for key, (policy, _) in ALL_POLICIES.items()
@@ -178,4 +201,4 @@ def cluster_page() -> Iterator[str]:
             yield f"### {kind.__name__}"
             if kind.__doc__:
                 yield docstring(kind.__doc__, kind.__name__)
-            yield _struct_table(kind, schemas[kind.__name__], presets)
+            yield from _struct_blocks(kind, schemas[kind.__name__], presets)
