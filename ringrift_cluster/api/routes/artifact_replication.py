@@ -65,8 +65,7 @@ async def get_sync_status(call: RequestContext, query: SyncStatusQuery) -> SyncS
     """Get the artifact replication status.
 
     The state and the totals cover all artifacts. The lists cover up to 1,000 of the artifacts that lack copies: the
-    lost ones, and then the newest. The plan is derived only from the cluster state, and each node performs its own
-    part. `node` describes this node's current activity.
+    lost ones, and then the newest. `node` describes this node's current activity.
     """
     services = call.services
     node_id, storage_status = services.replica.status().node_id, services.files.read_storage_status()

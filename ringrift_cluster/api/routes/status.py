@@ -180,8 +180,8 @@ def build_cluster_status_response(
 async def get_cluster_status(call: RequestContext, query: StatusQuery) -> Status:
     """Get an overview of the whole cluster.
 
-    The response is built from incrementally updated counters, so its cost does not depend on the size of the cluster
-    state. In a cluster with hundreds of machines, alerts may be a few seconds old.
+    The cost of the request does not depend on the size of the cluster state. In a cluster with hundreds of machines,
+    alerts may be a few seconds old.
     """
 
     def read_overview_and_alerts(state: State) -> tuple[ClusterOverview, AlertSummary]:

@@ -88,8 +88,7 @@ async def start_selfplay(
 async def get_queue_status(call: RequestContext, query: View) -> QueueStatus:
     """Get a summary of the work queue.
 
-    The counts come from incrementally updated counters. The response also lists up to 10 pending and 100 active work
-    items.
+    The response also lists up to 10 pending and 100 active work items.
     """
     status = call.services.replica.status()
     return await read_state(call, lambda state: item_views.build_queue_status(state, status), query)

@@ -77,8 +77,7 @@ def _find_artifact_by_prefix(state: State, prefix: str) -> Artifact:
 def get_cluster_manifest(state: State, query: Cursor) -> ManifestList:
     """Summarize the artifacts on each node by kind and config.
 
-    The list includes object stores, whose names start with `store:`. The totals come from counters, so no scan is
-    needed.
+    The list includes object stores, whose names start with `store:`.
     """
     nodes, after = artifact_registry.list_holder_manifests(state, query.after, query.limit)
     return ManifestList(nodes, len(state.artifacts), after)

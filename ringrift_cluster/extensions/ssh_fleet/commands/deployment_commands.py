@@ -13,7 +13,6 @@ from ringrift_cluster.cli.core.shared_options import Json
 from ringrift_cluster.extensions.ssh_fleet.commands.options import (
     Extra,
     FirstRelease,
-    Names,
     Parallel,
     SettingFiles,
     SshOptions,
@@ -112,8 +111,8 @@ def deploy_release(
     ] = False,
     dry_run: DryRun = False,
     max_parallel: Parallel = 10,
-    only: Names = None,
-    skip: Names = None,
+    only: Annotated[list[str] | None, Option(help="Update only this machine. May be repeated.")] = None,
+    skip: Annotated[list[str] | None, Option(help="Do not update this machine. May be repeated.")] = None,
     file: SettingFiles = None,
     ready_s: Annotated[
         float,

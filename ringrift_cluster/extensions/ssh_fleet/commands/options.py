@@ -30,7 +30,6 @@ Folder = Annotated[
 ]
 Python = Annotated[str, Option(help="Python interpreter (3.14 or 3.15) on the machines. Default: Python 3.14.")]
 Extra = Annotated[str, Option(help="Package extras to install, such as workloads (torch) or s3.")]
-Names = Annotated[list[str] | None, Option(help="A machine name. May be repeated.")]
 FirstRelease = Annotated[
     str,
     Option(
