@@ -65,7 +65,7 @@ def table(headings: Row, rows: Iterable[Row]) -> str:
 
 
 def find_shared_rows(rows: Iterable[Row], minimum_uses: int) -> list[Row]:
-    """Return the rows that occur at least `minimum_uses` times. Of rows with one name, only the most frequent counts."""
+    """Return the rows that occur at least `minimum_uses` times. Of rows with one name, keep the most frequent."""
     shared_rows: dict[str, Row] = {}
     for row, uses in Counter(rows).most_common():
         if uses >= minimum_uses:
