@@ -96,6 +96,7 @@ class NodeProcess:
     trust: ssl.SSLContext | None = None
     #: None keeps the default of the product.
     progress_every_s: float | None = 0.5
+    python: str = sys.executable
 
     @property
     def headers(self) -> dict[str, str]:
@@ -126,7 +127,7 @@ class NodeProcess:
         progress_flags = ("--progress-every-s", str(self.progress_every_s)) if self.progress_every_s else ()
         return [
             *self.launcher,
-            *(sys.executable, "-m", "ringrift_cluster", "serve", "--node-id", self.name, "--role", self.role),
+            *(self.python, "-m", "ringrift_cluster", "serve", "--node-id", self.name, "--role", self.role),
             *("--cluster", self.cluster, "--port", str(self.port), "--data-dir", str(self.folder)),
             *("--cpu-slots", str(self.cpu_slots), *progress_flags, *self.flags),
         ]

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import Any, NamedTuple
 
 from tests.system.real_fleet.record import ProgramRun, Record
@@ -26,6 +26,17 @@ class Span(NamedTuple):
         return max(overlap.to_s - overlap.from_s, 0.0)
 
 
+def merge_spans(spans: Iterable[tuple[float, float]]) -> list[Span]:
+    """Return disjoint spans that cover the same time."""
+    merged: list[Span] = []
+    for from_s, to_s in sorted(spans):
+        if merged and from_s <= merged[-1].to_s:
+            merged[-1] = Span(merged[-1].from_s, max(merged[-1].to_s, to_s))
+        else:
+            merged.append(Span(from_s, to_s))
+    return merged
+
+
 class Figures(NamedTuple):
     #: The part of the workers' time, by account and stage.
     shares: dict[tuple[str, str], float]
@@ -38,13 +49,13 @@ class Figures(NamedTuple):
 def compute_figures(record: Record, from_minute: float, to_minute: float, *, only_healthy: bool = False) -> Figures:
     """Return the figures of a period. A program that crosses an end of the period counts in proportion.
 
-    With `only_healthy`, the time in which a worker has a temporary fault does not count.
+    With `only_healthy`, the time in which a worker has a fault does not count, and neither does an outage.
     """
     period = Span(record.started_s + 60 * from_minute, min(record.started_s + 60 * to_minute, record.ended_s))
 
     def measure_counted_s(machine: str, span: Span) -> float:
-        outages = record.rentals[machine].outages if only_healthy else []
-        faulty_s = sum(period.intersect(span).measure_overlap_s(Span(*outage)) for outage in outages)
+        outages = [*record.rentals[machine].outages, record.outage] if only_healthy else []
+        faulty_s = sum(period.intersect(span).measure_overlap_s(outage) for outage in merge_spans(outages))
         return period.measure_overlap_s(span) - faulty_s
 
     paid_s = sum(measure_counted_s(name, _get_rental_span(record, name)) for name in record.rentals)

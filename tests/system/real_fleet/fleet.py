@@ -11,6 +11,7 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
+from typing import NamedTuple
 
 import httpx
 
@@ -38,30 +39,38 @@ SLOW_LINK_BUFFER_MS = 2_000
 MountDisk = Callable[[Path, int], None]
 
 
+class Release(NamedTuple):
+    """An installed release."""
+
+    python: str
+    #: The directory that contains the release's packages.
+    folder: Path
+
+    def build_environment(self) -> dict[str, str]:
+        # The working directory is this checkout, whose packages would otherwise come first.
+        return {"PYTHONPATH": str(self.folder), "PYTHONSAFEPATH": "1"}
+
+
 class RentedWorker(NodeProcess):
     """A node that learns about its cluster from the join value in its environment, or from a provider's flags."""
 
     def command(self) -> list[str]:
         options = ("--data-dir", str(self.folder), "--cpu-slots", str(self.cpu_slots))
-        return [*self.launcher, sys.executable, "-m", "ringrift_cluster", "serve", *options, *self.flags]
+        return [*self.launcher, self.python, "-m", "ringrift_cluster", "serve", *options, *self.flags]
 
 
 @dataclass
 class VoterCluster(RecoveryCluster):
     """Voters whose disks can be slowed down."""
 
-    #: The unpacked release that each new machine runs. None is the code of this checkout.
-    image: Path | None = None
+    #: The release that each new machine runs. None is the code of this checkout.
+    image: Release | None = None
 
     def install_image(self, node: NodeProcess) -> None:
-        """Replace a machine's installation, also under its running node, as pip does."""
-        if self.image is None:
-            return
-        link = self.folder / f"{node.name}.new-release"
-        link.symlink_to(self.image)
-        installation = link.replace(self.folder / f"{node.name}.release")
-        # The working directory is this checkout, whose packages would otherwise come first.
-        node.environment = {**node.environment, "PYTHONPATH": str(installation), "PYTHONSAFEPATH": "1"}
+        """Select the release that a node runs from its next start."""
+        if self.image:
+            node.python = self.image.python
+            node.environment = {**node.environment, **self.image.build_environment()}
 
     def configure_nodes(self) -> None:
         super().configure_nodes()
@@ -188,7 +197,7 @@ def open_fleet(
     *,
     has_bucket: bool = False,
     scale: int = SCALE,
-    image: Path | None = None,
+    image: Release | None = None,
     mount_disk: MountDisk = mounted,
 ) -> Iterator[Fleet]:
     """Start the voters of a fleet. `max_workers` includes replacements. The nodes' logs remain in `folder`."""

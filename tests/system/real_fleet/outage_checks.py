@@ -21,7 +21,7 @@ def _get_item_id(record: Record, job: str) -> str:
     return record.tables["jobs"][job]["work"]
 
 
-def _list_interrupted_runs(record: Record) -> list[ProgramRun]:
+def list_interrupted_runs(record: Record) -> list[ProgramRun]:
     runs = (run for run in record.programs if run.started_s < record.fault_s)
     return [run for run in runs if (run.ended_s or record.ended_s) > record.fault_s]
 
@@ -54,7 +54,7 @@ def _measure_resumptions_s(record: Record) -> dict[str, float | None]:
     return delays_s
 
 
-def _list_items_that_counted_twice(record: Record) -> list[str]:
+def list_items_that_counted_twice(record: Record) -> list[str]:
     """Two jobs of one item have a file in the cluster, or a training program has received an item's games twice."""
     publishers = {row["job"] for row in record.tables["artifacts"].values() if row["kind"] in ("games", "model")}
     job_lists = [publishers - {""}, *(run.window for run in record.programs)]
@@ -65,7 +65,7 @@ def _list_items_that_counted_twice(record: Record) -> list[str]:
 def describe_outage(record: Record) -> Iterator[str]:
     first_minute, last_minute = ((at_s - record.started_s) / 60 for at_s in (record.fault_s, record.repaired_s))
     yield f"away from minute {first_minute:.1f} to {last_minute:.1f}: {', '.join(record.victims)}"
-    for run in _list_interrupted_runs(record):
+    for run in list_interrupted_runs(record):
         ending = "finished" if _has_finished(run) else "was stopped"
         course = f"{ending} after {run.ended_s - record.fault_s:.0f} s" if run.ended_s else "has recorded no end"
         yield f"    {run.job} on {run.machine} {course}: {classify_result(record, run)}"
@@ -77,7 +77,7 @@ def describe_outage(record: Record) -> Iterator[str]:
 
 
 def list_losses(record: Record) -> Iterator[str]:
-    for run in _list_interrupted_runs(record):
+    for run in list_interrupted_runs(record):
         result = classify_result(record, run)
         if result == DISCARDED:
             yield f"the finished result of {run.job} was discarded"
@@ -85,7 +85,7 @@ def list_losses(record: Record) -> Iterator[str]:
         may_stop = run.stage == "item" or (run.stage != "command" and not _are_voters_away(record))
         if result == STOPPED and not may_stop:
             yield f"{run.job} was stopped"
-    yield from (f"{item} counted twice" for item in _list_items_that_counted_twice(record))
+    yield from (f"{item} counted twice" for item in list_items_that_counted_twice(record))
     command_starts = Counter(_get_item_id(record, run.job) for run in record.programs if run.stage == "command")
     yield from (f"{item} ran {count} times" for item, count in command_starts.items() if count > 1)
     yield from (

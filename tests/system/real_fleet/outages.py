@@ -53,12 +53,15 @@ def kill_voters(fleet: Fleet) -> Iterator[list[str]]:
     for voter in majority:
         voter.kill()
     yield [voter.name for voter in majority]
+
+    def count_starts() -> int:
+        return sum(voter.log.count("event=node_started") for voter in majority)
+
+    earlier_starts = count_starts()
     for voter in majority:
         voter.start()
     # The outage lasts until a voter serves again, because a busy host can need a minute to start the interpreter.
-    wait_until(
-        lambda: any(voter.log.count("event=node_started") > 1 for voter in majority), "a voter", SETUP_S, interval_s=0.5
-    )
+    wait_until(lambda: count_starts() > earlier_starts, "a voter", SETUP_S, interval_s=0.5)
 
 
 @contextmanager

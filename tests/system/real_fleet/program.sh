@@ -18,6 +18,7 @@ read_slowdown() {
 sleep_and_record() {
     read_slowdown
     echo "start $RINGRIFT_JOB_ID $$ $EPOCHREALTIME $MACHINE $stage $(($1 * slowdown / speedup)) $2" >> "$PROGRAMS_LOG"
+    echo "version $RINGRIFT_JOB_ID $$ $EPOCHREALTIME $version" >> "$PROGRAMS_LOG"
     for file in "${@:3}"; do
         read -r job _ < "$file"
         echo "read $RINGRIFT_JOB_ID $$ $EPOCHREALTIME $job" >> "$PROGRAMS_LOG"

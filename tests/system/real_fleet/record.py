@@ -13,7 +13,7 @@ class Rental(Struct):
     started_s: float
     destroyed_s: float | None = None
     has_slow_link: bool = False
-    #: The start and the end of each temporary fault.
+    #: The start and the end of each fault. Faults can overlap.
     outages: list[tuple[float, float]] = []
 
 
@@ -31,6 +31,8 @@ class ProgramRun(Struct):
     ended_s: float | None = None
     #: The self-play jobs whose games a training program has received.
     window: list[str] = []
+    #: The `version` in the program's copy of the project. None if the program was killed before it recorded one.
+    version: int | None = None
 
 
 class Record(Struct, kw_only=True):
@@ -63,6 +65,11 @@ class Record(Struct, kw_only=True):
     #: The cluster state at the end.
     tables: dict[str, Any] = {}
 
+    @property
+    def outage(self) -> tuple[float, float]:
+        """The start and the end of the outage. The span is empty if the run had none."""
+        return self.fault_s, self.repaired_s or self.fault_s
+
     def list_events(self, *kinds: str) -> list[dict[str, Any]]:
         return [event for event in self.events if event["kind"] in kinds]
 
@@ -75,6 +82,8 @@ def parse_programs_log(text: str) -> list[ProgramRun]:
             runs[job, process] = ProgramRun(job, machine, stage, float(at_s), int(planned_ms) / 1000, int(games))
         elif kind == "read":
             runs[job, process].window += details
+        elif kind == "version":
+            runs[job, process].version = int(details[0])
         elif kind == "end":
             runs[job, process].ended_s = float(at_s)
         else:  # The machine has lost power. The line has its name in place of a job.

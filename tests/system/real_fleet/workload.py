@@ -60,6 +60,12 @@ class Workload(NamedTuple):
     model_bytes: int = 50_000_000 // SCALE
     state_bytes: int = 125_000_000 // SCALE
     game_bytes: int = 10_000 // SCALE
+    #: Each program records this number, which shows whether an edit of the project has reached its worker.
+    version: int = 1
+
+
+def write_variables(project: Path, workload: Workload) -> None:
+    (project / "workload.sh").write_text("".join(f"{name}={value}\n" for name, value in workload._asdict().items()))
 
 
 def write_project(
@@ -67,7 +73,7 @@ def write_project(
 ) -> None:
     folder.mkdir()
     shutil.copy(Path(__file__).with_name("program.sh"), folder)
-    (folder / "workload.sh").write_text("".join(f"{name}={value}\n" for name, value in workload._asdict().items()))
+    write_variables(folder, workload)
     configs = [f"{game}-{number + 1}" for number in range(config_count)]
     stages = STAGES.replace("\nrun = ", "\nneeds = { gpus = 1 }\nrun = ") if has_gpus else STAGES
     (folder / "ringrift.toml").write_text(f"configs = {configs}{stages}{sizes}")

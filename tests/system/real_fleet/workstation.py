@@ -9,7 +9,6 @@ import sys
 
 from tests.system.real_fleet.fleet import Fleet
 
-PROGRAM = (sys.executable, "-m", "ringrift_cluster")
 TIMEOUT_S = 600
 
 
@@ -17,9 +16,13 @@ class Workstation:
     def __init__(self, fleet: Fleet) -> None:
         self._cluster = fleet.cluster
 
+    def _build_command(self, words: tuple[str, ...]) -> list[str]:
+        python = self._cluster.image.python if self._cluster.image else sys.executable
+        return [python, "-m", "ringrift_cluster", *words]
+
     def _build_environment(self) -> dict[str, str]:
         voters = self._cluster.voter_nodes
-        release = {"PYTHONPATH": str(self._cluster.image), "PYTHONSAFEPATH": "1"} if self._cluster.image else {}
+        release = self._cluster.image.build_environment() if self._cluster.image else {}
         return {
             **os.environ,
             **release,
@@ -32,12 +35,16 @@ class Workstation:
         """Start a command as in another terminal. Its output is kept with the nodes' logs."""
         with (self._cluster.folder / f"{log_name}.log").open("ab") as log:
             return subprocess.Popen(
-                [*PROGRAM, *words], env=self._build_environment(), stdin=subprocess.DEVNULL, stdout=log, stderr=log
+                self._build_command(words),
+                env=self._build_environment(),
+                stdin=subprocess.DEVNULL,
+                stdout=log,
+                stderr=log,
             )
 
     def try_command(self, *words: str) -> subprocess.CompletedProcess[str]:
         return subprocess.run(
-            [*PROGRAM, *words],
+            self._build_command(words),
             env=self._build_environment(),
             stdin=subprocess.DEVNULL,
             capture_output=True,

@@ -9,10 +9,12 @@ from statistics import mean, median
 from typing import NamedTuple
 
 from tests.system.real_fleet.fault_figures import ACCOUNT_MINUTES, compare_accounts, format_accounts
-from tests.system.real_fleet.figures import Figures, compute_figures
+from tests.system.real_fleet.figures import Figures, Span, compute_figures
+from tests.system.real_fleet.outage_checks import MAX_BILL_ERROR
+from tests.system.unattended import event_checks
 from tests.system.unattended.record import ConfigSample, Record, Sample, Usage
 
-MIN_KEPT_SHARE = 0.85
+MIN_KEPT_SHARE = 0.92
 #: A lost machine counts towards the budget for five more minutes, so the fleet is not always complete.
 MIN_RENTED_SHARE = 0.9
 #: The difference in percentage points between an account and the programs' own records.
@@ -47,7 +49,14 @@ def find_longest_generation_s(record: Record) -> dict[str, float]:
         for config in earlier.configs:
             if later.configs[config].generation > earlier.configs[config].generation:
                 times_s[config].append(later.at_s)
-    return {name: max(end - start for start, end in pairwise([*times, record.to_s])) for name, times in times_s.items()}
+
+    def measure_time_with_quorum_s(span: tuple[float, float]) -> float:
+        return span[1] - span[0] - Span(*span).measure_overlap_s(Span(*record.fleet.outage))
+
+    return {
+        config: max(map(measure_time_with_quorum_s, pairwise([*times, record.to_s])))
+        for config, times in times_s.items()
+    }
 
 
 def check_progress(record: Record) -> Iterator[str]:
@@ -57,6 +66,12 @@ def check_progress(record: Record) -> Iterator[str]:
     for config, duration_s in find_longest_generation_s(record).items():
         if duration_s > MAX_TIME_WITHOUT_MODEL_S:
             yield f"{config} trained no model for {duration_s:.0f} s"
+
+
+def list_remaining_alerts(record: Record) -> list[tuple[str, str]]:
+    """The alert about the worker that plays nonsense stays until an operator or the autoscaler removes the worker."""
+    is_worker_rented = record.nonsense and record.fleet.rentals[record.nonsense.machine].destroyed_s is None
+    return [alert for alert in record.samples[-1].alerts if not (is_worker_rented and alert[0] == "deviating_nodes")]
 
 
 def check_results(record: Record) -> Iterator[str]:
@@ -99,10 +114,23 @@ def check_budget(record: Record) -> Iterator[str]:
         yield f"the autoscaler supplied {compute_mean_workers(record):.1f} of {record.budget_workers} workers"
 
 
+def compute_bill_error(record: Record) -> float:
+    """Return the part of the true rent by which the final bill is too high."""
+    sample = record.samples[-1]
+    return sample.bill_cents / sample.rent_cents - 1
+
+
+def check_bill(record: Record) -> Iterator[str]:
+    error = compute_bill_error(record)
+    if abs(error) > MAX_BILL_ERROR:
+        yield f"the bill differs from the provider's ledger by {error:+.1%}; expected at most {MAX_BILL_ERROR:.0%}"
+
+
 def list_account_comparisons(record: Record) -> Iterator[tuple[float, dict[str, tuple[float, float]]]]:
-    """Yield the minute and the comparison of each sample whose accounts cover only the time after the upgrade."""
+    """Yield the minute and the comparison of each sample whose accounts cover neither the upgrade nor the outage."""
     for sample in record.samples:
-        if sample.at_s >= record.upgraded_s + 60 * ACCOUNT_MINUTES:
+        period = Span(sample.at_s - 60 * ACCOUNT_MINUTES, sample.at_s)
+        if period.from_s >= record.upgraded_s and not period.measure_overlap_s(Span(*record.fleet.outage)):
             yield _convert_to_minute(record, sample.at_s), compare_accounts(record.fleet, sample.at_s, sample.accounts)
 
 
@@ -111,11 +139,11 @@ def measure_account_error(comparison: dict[str, tuple[float, float]]) -> float:
 
 
 def check_status(record: Record) -> Iterator[str]:
-    yield from (f"`status` has failed at {error}" for error in record.status_errors)
+    yield from (f"a command has failed at {error}" for error in record.command_errors)
     for minute, comparison in list_account_comparisons(record):
         if measure_account_error(comparison) > MAX_ACCOUNT_ERROR:
             yield f"minute {minute:.1f}: the accounts differ from the programs' records: {format_accounts(comparison)}"
-    for kind, sentence in record.samples[-1].alerts:
+    for kind, sentence in list_remaining_alerts(record):
         yield f"the alert {kind} remains at the end: {sentence}"
 
 
@@ -156,6 +184,8 @@ def check_resources(record: Record) -> Iterator[str]:
             yield f"a resource keeps growing: {growth}"
 
 
+CHECKS = (check_progress, check_results, check_budget, check_bill, check_status, check_resources, *event_checks.CHECKS)
+
+
 def find_violations(record: Record) -> list[str]:
-    checks = (check_progress, check_results, check_budget, check_status, check_resources)
-    return [violation for check in checks for violation in check(record)]
+    return [violation for check in CHECKS for violation in check(record)]

@@ -14,6 +14,7 @@ class Cloud:
         self._fleet = fleet
         self._folder = fleet.cluster.folder / "cloud"
         self._folder.mkdir()
+        (self._folder / "ledger").touch()
         #: The node ID of each machine, including the destroyed ones.
         self.node_ids: dict[str, str] = {}
 
@@ -34,8 +35,11 @@ class Cloud:
             self.node_ids[self._fleet.start_worker(self._prepare_flags(requests[node_id]))] = node_id
 
     def take_away_machine(self, machine: str) -> None:
-        (self._folder / f"{self.node_ids[machine]}.json").unlink(missing_ok=True)
+        provider.destroy_machine(self._folder, self.node_ids[machine])
         self._fleet.destroy_worker(machine)
+
+    def compute_rent_cents(self, until_s: float) -> float:
+        return provider.compute_rent_cents((self._folder / "ledger").read_text(), until_s)
 
     def _prepare_flags(self, path: Path) -> list[str]:
         request = json.loads(path.read_text())

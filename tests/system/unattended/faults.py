@@ -1,4 +1,4 @@
-"""Gives random machines a fault. At most one voter has a fault at any time, so the quorum always remains."""
+"""Gives random machines a fault. At most one voter has a fault at any time, so these faults leave a quorum."""
 
 from __future__ import annotations
 
@@ -79,10 +79,11 @@ class FaultInjector:
         self._kinds: list[str] = []
         self._active_faults: list[tuple[Fault, ExitStack]] = []
 
-    def inject_fault(self, max_duration_s: float) -> Fault:
+    def inject_fault(self, max_duration_s: float, *, spare_voters: bool) -> Fault:
         self._kinds = self._kinds or self._random.sample([LOST, *TEMPORARY_FAULTS], 1 + len(TEMPORARY_FAULTS))
         kind = self._kinds.pop()
-        machine = self._choose_machine(kind)
+        # Only a command replaces a lost voter.
+        machine = self._choose_machine(spare_voters=spare_voters or kind == LOST)
         if kind == LOST:
             self._cloud.take_away_machine(machine)
             return Fault(kind, machine, time.time(), 0)
@@ -94,16 +95,29 @@ class FaultInjector:
         self._active_faults.append((fault, repair))
         return fault
 
-    def _choose_machine(self, kind: str) -> str:
+    def _choose_machine(self, *, spare_voters: bool) -> str:
         """Choose a role first, because voters and trainers are few, but their faults matter most."""
         fleet = self._fleet
         workers = sorted(set(fleet.list_workers()) - fleet.faulty_machines)
         runs = parse_programs_log(fleet.programs_log.read_text())
         trainers = sorted({run.machine for run in runs if run.stage == "training" and not run.ended_s} & set(workers))
-        # Only a command replaces a lost voter.
-        is_voter_eligible = kind != LOST and fleet.faulty_machines.isdisjoint(fleet.cluster.voting)
+        is_voter_eligible = not spare_voters and self.are_voters_healthy()
         roles = [workers, trainers or workers, *([fleet.cluster.voting] if is_voter_eligible else [])]
         return self._random.choice(self._random.choice(roles))
+
+    def are_voters_healthy(self) -> bool:
+        return self._fleet.faulty_machines.isdisjoint(self._fleet.cluster.voting)
+
+    def spoil_games(self) -> Fault:
+        """Make a worker play games of one move, and much too fast, for the rest of its life."""
+        fleet = self._fleet
+        workers = set(fleet.list_workers()) - fleet.faulty_machines
+        players = workers.intersection(faults.list_machines_in_stage(fleet, "selfplay"))
+        machine = self._random.choice(sorted(players or workers))
+        faults.shorten_games(fleet, machine)
+        faults.speed_up_games(fleet, machine)
+        fleet.faulty_machines.add(machine)
+        return Fault("plays nonsense", machine, time.time(), 0)
 
     def repair_machines(self) -> None:
         """End the faults whose time is over."""

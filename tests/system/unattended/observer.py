@@ -15,6 +15,7 @@ import psutil
 from tests.system.real_fleet import run
 from tests.system.real_fleet.fleet import Fleet
 from tests.system.real_fleet.workstation import Workstation
+from tests.system.unattended.clock import ClockReading, convert_to_wall_time_s
 from tests.system.unattended.cloud import Cloud
 from tests.system.unattended.record import ConfigSample, Record, Sample, Usage
 
@@ -28,12 +29,22 @@ class Observer:
         self._cloud = cloud
         self._workstation = workstation
         self._fleet_observer = run.Observer(fleet)
+        self._clock_readings: list[ClockReading] = []
         self.record = Record(fleet=self._fleet_observer.record, budget_workers=budget_workers)
 
-    def take_sample(self) -> None:
-        result = self._workstation.try_command("status")
+    def record_command(self, *words: str) -> None:
+        """Run a command whose failure is a violation, but need not end the run."""
+        result = self._workstation.try_command(*words)
         if result.returncode:
-            self.record.status_errors.append(f"{time.strftime('%X')}: {result.stderr.strip()}")
+            self.record.command_errors.append(f"{time.strftime('%X')}: {' '.join(words)}: {result.stderr.strip()}")
+
+    def read_clock(self) -> None:
+        with suppress(httpx.HTTPError):
+            self._clock_readings.append(ClockReading(self._get("/status")["clock_ms"], time.time()))
+
+    def take_sample(self) -> None:
+        self.record_command("status")
+        self.read_clock()
         # The command tries every voter. This observer asks one, which may be starting or have no leader.
         with suppress(httpx.HTTPError):
             if self.record.upgraded_s:
@@ -43,8 +54,12 @@ class Observer:
     def _read_sample(self) -> Sample:
         tables = {name: self.read_table(name) for name in ("champion_periods", "models")}
         configs = {row["config"] for row in tables["models"].values()}
+        # The report of the default period can be cached.
+        bill_cents, at_s = self._get("/costs?hours=100")["bill"]["cent_ms"] / 3_600_000, time.time()
         return Sample(
-            time.time(),
+            at_s,
+            bill_cents=bill_cents,
+            rent_cents=self._cloud.compute_rent_cents(at_s),
             alerts=tuple((alert["kind"], alert["sentence"]) for alert in self._get("/status")["alarms"]),
             accounts=self._get("/overview").get("machine_time") or {},
             configs={config: self._inspect_config(config, tables) for config in configs},
@@ -92,14 +107,25 @@ class Observer:
                 yield Usage(name, process.pid, process.memory_info().rss, process.num_fds(), process.num_threads())
 
     def record_results(self) -> None:
+        self._fleet_observer.record_alerts_and_events()
         fleet_record = self._fleet_observer.record_results()
+        self.read_clock()
+
+        def correct_time_ms(clock_ms: int) -> float:
+            return 1000 * (convert_to_wall_time_s(self._clock_readings, clock_ms) - fleet_record.clock_origin_s)
+
         machines = {node_id: machine for machine, node_id in self._cloud.node_ids.items()}
         for job in fleet_record.tables["jobs"].values():
             job["peer"] = machines[job["peer"]]
+            job |= {field: correct_time_ms(job[field]) for field in ("granted_at_ms", "finished_at_ms") if job[field]}
+        for event in fleet_record.events:
+            event |= {"key": machines.get(event["key"], event["key"]), "at_ms": correct_time_ms(event["at_ms"])}
+        if nonsense := self.record.nonsense:
+            rental = fleet_record.rentals[nonsense.machine]
+            rental.outages.append((nonsense.started_s, rental.destroyed_s or fleet_record.ended_s))
         for item in fleet_record.tables["work"].values():
             if item["spec"]["work_type"] == "training" and item["status"] == "completed":
                 job = fleet_record.tables["jobs"][item["job"]]
-                # Before the upgrade, a curve exists only on the machine that ran its job.
                 if fleet_record.clock_origin_s + job["granted_at_ms"] / 1000 > self.record.upgraded_s:
                     self.record.has_loss_curve[job["job"]] = self._has_loss_curve(job["job"])
 

@@ -6,6 +6,9 @@ from msgspec import Struct
 
 from tests.system.real_fleet.record import Record as FleetRecord
 
+#: The `version` of the project after its edit.
+EDITED_VERSION = 2
+
 
 class Fault(Struct):
     """One fault of one machine. All times in a record are those of the host's wall clock."""
@@ -49,21 +52,31 @@ class Sample(Struct, frozen=True):
     accounts: dict[str, float] = {}
     configs: dict[str, ConfigSample] = {}
     usages: tuple[Usage, ...] = ()
+    #: The cluster's bill since its start, and the price of the same time according to the provider's ledger.
+    bill_cents: float = 0.0
+    rent_cents: float = 0.0
 
 
 class Record(Struct, kw_only=True):
+    #: The outage of this record is the loss of the quorum. Jobs and events name machines instead of node IDs, and
+    #: their times include the time in which the cluster's clock stood still.
     fleet: FleetRecord
     #: The number of workers that the hourly budget pays for.
     budget_workers: int
-    #: When the feature level was raised.
+    #: When the last node had the new release, and when the feature level was first seen to have risen.
     upgraded_s: float = 0.0
+    raised_s: float = 0.0
     #: The period of the faults.
     from_s: float = 0.0
     to_s: float = 0.0
     faults: list[Fault] = []
+    #: The fault of the worker that plays nonsense.
+    nonsense: Fault | None = None
+    #: When `projects update` had uploaded the edit.
+    edited_s: float = 0.0
     #: The samples begin before the upgrade.
     samples: list[Sample] = []
-    #: The error of each `ringrift-node status` that failed.
-    status_errors: list[str] = []
+    #: The time, the words and the error of each command that failed.
+    command_errors: list[str] = []
     #: For each training job that delivered a model after the upgrade, whether its loss curve was readable at the end.
     has_loss_curve: dict[str, bool] = {}
