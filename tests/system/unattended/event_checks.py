@@ -83,23 +83,23 @@ def check_exclusion(record: Record) -> Iterator[str]:
                 yield f"{config} accepted nonsense for {wait_s:.0f} s; expected at most {MAX_EXCLUSION_DELAY_S} s"
 
 
-def compute_spoiled_shares(record: Record) -> dict[str, float]:
-    """Return the part of the games that is nonsense, for each training job after its config's exclusion."""
-    exclusion_times_s = find_exclusion_times_s(record)
+def list_spoiled_trainings(record: Record) -> list[tuple[ProgramRun, float]]:
+    """Return each training program that has received nonsense, and the part of its games that is nonsense."""
     games = {run.job: run.games for run in record.fleet.programs}
     spoiled_jobs = {run.job for run in list_spoiled_runs(record)}
-    return {
-        run.job: sum(games[job] for job in run.window if job in spoiled_jobs) / sum(games[job] for job in run.window)
+    return [
+        (run, sum(games[job] for job in run.window if job in spoiled_jobs) / sum(games[job] for job in run.window))
         for run in _list_runs(record, "training")
-        if run.window
-        and run.started_s > exclusion_times_s.get(_get_job(record, run)["config"], record.fleet.ended_s) + START_DELAY_S
-    }
+        if spoiled_jobs.intersection(run.window)
+    ]
 
 
 def check_training_games(record: Record) -> Iterator[str]:
-    for job, share in compute_spoiled_shares(record).items():
-        if share >= MAX_SHARE:
-            yield f"{share:.1%} of the games of {job} are nonsense; expected under {MAX_SHARE:.0%}"
+    exclusion_times_s = find_exclusion_times_s(record)
+    for run, share in list_spoiled_trainings(record):
+        excluded_s = exclusion_times_s.get(_get_job(record, run)["config"], record.fleet.ended_s)
+        if share >= MAX_SHARE and run.started_s > excluded_s + START_DELAY_S:
+            yield f"{share:.1%} of the games of {run.job} are nonsense; expected under {MAX_SHARE:.0%}"
 
 
 def list_runs_since_edit(record: Record) -> list[ProgramRun]:
@@ -167,11 +167,12 @@ CHECKS = (check_upgrade, check_exclusion, check_training_games, check_edit, chec
 def describe_events(record: Record) -> Iterator[str]:
     yield f"the feature level rose by itself {record.raised_s - record.upgraded_s:.0f} s after the upgrade"
     if fault := record.nonsense:
-        runs, shares = list_spoiled_runs(record), compute_spoiled_shares(record)
+        runs = list_spoiled_runs(record)
         yield f"{fault.machine} played {sum(run.games for run in runs)} games of nonsense in {len(runs)} jobs"
         for config, at_s in sorted(find_exclusion_times_s(record).items()):
             yield f"    excluded from {config} after {at_s - fault.started_s:.0f} s"
-        yield f"    at most {max(shares.values(), default=0):.1%} of the games of {len(shares)} later training jobs"
+        for run, share in list_spoiled_trainings(record):
+            yield f"    {share:.1%} of the games of {run.job}, started after {run.started_s - fault.started_s:.0f} s"
     runs = list_runs_since_edit(record)
     edited_runs = [run for run in runs if run.version == EDITED_VERSION]
     workers = {run.machine for run in edited_runs}

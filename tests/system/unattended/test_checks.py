@@ -206,6 +206,14 @@ def test_the_outage_delays_no_generation_and_falsifies_no_account() -> None:
     assert checks.find_violations(record) == []
 
 
+def test_nonsense_that_was_trained_before_the_exclusion_is_only_reported() -> None:
+    record = build_record()
+    run = ProgramRun("training", "w2", "training", EXCLUDED_S - 50, 1, 0, window=["w1-0", "w2-1300"])
+    add_job(record.fleet, run)
+    assert event_checks.list_spoiled_trainings(record) == [(run, 0.5)]
+    assert checks.find_violations(record) == []
+
+
 def test_excluded_games_are_not_lost_games() -> None:
     record = build_record()
     record.fleet.tables["totals"]["go"]["games"] -= 3 * GAMES
