@@ -396,7 +396,8 @@ NODE_TIME_LIMITS = 9
 CONFIRMED_FAILURES = 9
 #: A games file records its node. A node whose games deviate from those of other nodes can be excluded from self-play.
 DEVIATING_GAMES = 9
-#: Costs include the gaps of the cluster clock. A job records how long it has run during them.
+#: Costs include the gaps of the cluster clock. A job records how long it has run during them. The bill of a rented
+#: machine ends when the machine was first missing, and not when that was confirmed.
 REAL_TIME_COSTS = 9
 #: The setting `autoscaling` has no `failed_checks`, and its `min_nodes` is 0 by default.
 IDLE_MACHINE_RETURN = 9

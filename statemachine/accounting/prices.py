@@ -166,7 +166,22 @@ def _append_price_period_if_changed(txn: Txn, name: str, machine: Machine | None
         replace(earlier, microcents=period.microcents) if earlier.microcents is None else earlier
         for earlier in periods[first_retained:]
     )
-    txn.prices.put(name, PriceHistory(name, (*retained, period)))
+    periods = (*retained, period)
+    # The record of an untracked machine is dropped when the machine is gone.
+    last_rental = rental or txn.state.rentals.machines.get(name)
+    if not period.billed and last_rental is not None and last_rental.unlisted_ms:
+        peer = txn.peers.get(name)
+        periods = _end_charge_at(periods, max(last_rental.unlisted_ms, peer.heard_at_ms if peer is not None else 0))
+    txn.prices.put(name, PriceHistory(name, periods))
+
+
+def _end_charge_at(periods: tuple[PricePeriod, ...], end_ms: int) -> tuple[PricePeriod, ...]:
+    """Take back the time in which the autoscaler has waited to confirm that a machine is gone."""
+    earlier_count = bisect_right(periods, end_ms, key=_START)
+    earlier, later = periods[:earlier_count], periods[earlier_count:]
+    if earlier and later:
+        later = (replace(earlier[-1], since_ms=end_ms), *later)
+    return *earlier, *(replace(period, billed=False, is_unconfirmed=UNSET) for period in later)
 
 
 def _build_current_price_period(

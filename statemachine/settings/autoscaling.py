@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Annotated, Literal
 
-from msgspec import Meta, Struct
+from msgspec import UNSET, Meta, Struct, UnsetType
 
 from statemachine.feature_levels import (
     BLOCKED_PILOTS,
@@ -12,6 +12,7 @@ from statemachine.feature_levels import (
     MACHINE_TYPE_RECORDS,
     PERIOD_BUDGETS,
     PILOTS,
+    REAL_TIME_COSTS,
     RENTAL_RECORDS,
 )
 from statemachine.quantities import ANY_SIZE, DURATION, LONG_DURATION
@@ -91,6 +92,8 @@ class Rental(Struct, frozen=True, forbid_unknown_fields=True):
     blocked: Annotated[Short, SinceLevel(BLOCKED_PILOTS)] = ""
     #: When the pilot was first listed with that reason.
     blocked_ms: Annotated[Natural, SinceLevel(BLOCKED_PILOTS)] = 0
+    #: Since when every listing of the provider has lacked the machine. Omitted while the machine is listed.
+    unlisted_ms: Annotated[Natural | UnsetType, SinceLevel(REAL_TIME_COSTS)] = UNSET
 
     @property
     def is_queued(self) -> bool:

@@ -19,7 +19,6 @@ import subprocess
 import sys
 import tempfile
 import traceback
-from dataclasses import dataclass
 from pathlib import Path
 
 import httpx
@@ -43,14 +42,6 @@ print("job ran with", sys.version)
 with open("result.json", "w") as file:
     json.dump(dict(counts=dict(runs=1)), file)
 """
-
-
-@dataclass
-class NodeOfInterpreter(NodeProcess):
-    python: str = sys.executable
-
-    def command(self) -> list[str]:
-        return [self.python, *super().command()[1:]]
 
 
 def conda_python(name: str, spec: str) -> Path:
@@ -86,7 +77,7 @@ def start_nodes(python: Path, folder: Path) -> list[NodeProcess]:
     for role, port, slots in (("voter", voter_port, 0), ("follower", follower_port, 1)):
         tls = authority.issue(role, voter=role == "voter")
         flags = ("--tls-ca", tls.ca, "--tls-cert", tls.cert, "--tls-key", tls.key, "--auth-token-file", token_file)
-        node = NodeOfInterpreter(role, members, port, folder / role, role, slots, python=str(python), token=TOKEN)
+        node = NodeProcess(role, members, port, folder / role, role, slots, python=str(python), token=TOKEN)
         node.flags = (*map(str, flags), "--disk-floor-gib", "0")
         node.trust, node.preloaded = ssl.create_default_context(cafile=tls.ca), False
         node.environment = {"RINGRIFT_TLS_CA": str(tls.ca)}

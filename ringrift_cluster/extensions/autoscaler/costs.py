@@ -14,10 +14,11 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping
 
-from msgspec import Struct
+from msgspec import UNSET, Struct
 from msgspec.structs import replace
 
 from statemachine.clock import ClusterClock
+from statemachine.feature_levels import REAL_TIME_COSTS
 from statemachine.nodes.rentals import (
     MAX_TRIAL_MACHINES,
     machine_name_prefix,
@@ -93,6 +94,8 @@ class ProviderMachineListing(Struct, frozen=True):
     blocked: Mapping[str, PilotBlock] = {}
     #: The machines that the provider has declined to create, for example because their type was sold out.
     declined: Collection[str] = ()
+    #: The machines that this poll's listing lacks. Empty if the listing has failed.
+    unlisted: Collection[str] = ()
 
 
 def update_rentals(
@@ -136,6 +139,10 @@ def update_rentals(
                     new = replace(new, billed_ms=now_ms)
         if new is None:
             continue
+        if name in report.copies:
+            new = replace(new, unlisted_ms=UNSET)
+        elif name in report.unlisted and not new.unlisted_ms and state.cluster.supports(REAL_TIME_COSTS):
+            new = replace(new, unlisted_ms=now_ms)
         machines[name] = new
         if old is None or new.node == old.node:
             continue

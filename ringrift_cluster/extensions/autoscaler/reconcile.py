@@ -100,6 +100,7 @@ def build_scaling_plan(
 
     missing, hidden = leader_state.missing, leader_state.hidden
     gone = set()
+    unlisted: set[str] = set()
     if view.listed is not None:
         unlisted = {*rented, *untracked_machines(leader_state.rentals, machines)} - present.keys()
         alive = {name for name in unlisted if rentals.is_node_alive(state, name)}
@@ -152,7 +153,9 @@ def build_scaling_plan(
         if all(instance.blocked for instance in present[name])
     }
     declined = {name for name, call in view.calls.items() if call.created_nothing and name not in present}
-    report = rentals.ProviderMachineListing(copies, removed, view.prices, view.pilot_types, queued, blocked, declined)
+    report = rentals.ProviderMachineListing(
+        copies, removed, view.prices, view.pilot_types, queued, blocked, declined, unlisted
+    )
     new_rentals = rentals.update_rentals(leader_state.rentals, state, policy, view.cluster_id, report)
     demands = [*group_pending_items_into_demands(state), *SelfplayDemand(state, policy, (), ()).demands]
     own_terms = {name: terms for name, terms in rental_terms.items() if not name.startswith(earlier_prefixes)}

@@ -61,6 +61,37 @@ def assert_cost(cluster: StateMachineCluster, cents: int) -> None:
     assert (read_bill(cluster), read_budgets(cluster).month) == pytest.approx((cents, cents), abs=1.1)
 
 
+def poll_without_machine(cluster: StateMachineCluster, gone: Collection[str] = ()) -> None:
+    listing = ProviderMachineListing({}, gone, {}, unlisted=["r"])
+    rentals = update_rentals(cluster.state.rentals, cluster.state, Autoscaling(), "id", listing)
+    cluster.apply_steps(change_setting("rentals", rentals))
+
+
+@pytest.mark.parametrize("outage_minutes", [0, 6])
+@pytest.mark.parametrize(("was_listed_again", "beating", "cents"), [(False, [], 1), (False, ["r"], 3), (True, [], 3)])
+def test_the_bill_of_a_lost_machine_ends_with_the_last_sign_of_the_machine(
+    outage_minutes: int, was_listed_again: bool, beating: list[str], cents: int
+) -> None:
+    cluster = rent_machine(given())
+    poll_without_machine(cluster)
+    cluster.advance_time(2 * MINUTE_MS, beating=beating)
+    if was_listed_again:
+        poll_provider(cluster)
+    poll_without_machine(cluster)
+    cluster.advance_time(MINUTE_MS)
+    if outage_minutes:
+        pass_outage(cluster, outage_minutes * MINUTE_MS)
+    cluster.advance_time(5 * MINUTE_MS)
+    poll_without_machine(cluster, gone=["r"])
+    assert read_bill(cluster) == pytest.approx(cents, abs=0.2)
+
+
+def test_an_earlier_level_does_not_record_that_a_machine_is_unlisted() -> None:
+    cluster = rent_machine(given(level=REAL_TIME_COSTS - 1))
+    poll_without_machine(cluster)
+    assert "unlisted" not in cluster.state.settings["rentals"].value
+
+
 @pytest.mark.parametrize("minutes", [16, 180, 21 * 24 * 60])
 def test_an_outage_is_charged_to_a_machine_that_outlasts_it(minutes: int) -> None:
     cluster = rent_machine(given())
