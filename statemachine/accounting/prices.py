@@ -179,9 +179,8 @@ def _end_charge_at(periods: tuple[PricePeriod, ...], end_ms: int) -> tuple[Price
     """Take back the time in which the autoscaler has waited to confirm that a machine is gone."""
     earlier_count = bisect_right(periods, end_ms, key=_START)
     earlier, later = periods[:earlier_count], periods[earlier_count:]
-    if earlier and later:
-        later = (replace(earlier[-1], since_ms=end_ms), *later)
-    return *earlier, *(replace(period, billed=False, is_unconfirmed=UNSET) for period in later)
+    ended = (*(replace(period, since_ms=end_ms) for period in earlier[-1:]), *later)
+    return *earlier, *(replace(period, billed=False, is_unconfirmed=UNSET) for period in ended)
 
 
 def _build_current_price_period(

@@ -27,7 +27,14 @@ from statemachine.commands.artifacts import (
     ReportCorruptCopy,
     RequestSync,
 )
-from statemachine.commands.branches import BranchSpec, EndBranch, StartBranches, TakeBackBranch, TakeOverBranch
+from statemachine.commands.branches import (
+    BranchSpec,
+    CompareBranch,
+    EndBranch,
+    StartBranches,
+    TakeBackBranch,
+    TakeOverBranch,
+)
 from statemachine.commands.checkpoints import CheckpointContents, ReportResume, SaveCheckpoint2
 from statemachine.commands.cluster import (
     ChangeSetting,
@@ -586,6 +593,8 @@ def _branches(state: State, rng: random.Random) -> Iterator[Command]:
     if name not in state.branches:
         changes = {"weight": str(rng.randint(1, 9))}
         yield StartBranches((BranchSpec(name, parent, "b", changes, anew=rng.random() < 0.3),))
+    elif state.branches[name].is_comparison_due:
+        yield CompareBranch(name)
     elif rng.random() < 0.1:
         yield EndBranch(name, rng.choice(("completed", "failed")), "test")
     elif rng.random() < 0.1:

@@ -166,7 +166,8 @@ def operator(request: pytest.FixtureRequest, connect: Connect) -> Operator:
     operator = connect(build_fleet_with_one_config(KEY, "lockstep" if request.param == "lockstep" else "independent"))
     operator.run_until(lambda: KEY in operator.state.index.champions)
     if request.param == "branch":
-        operator.start_branch()
+        # With automatic steps, the leader could replace a failed training item at once by a smaller one.
+        operator.start_branch("training.stage.params.steps=100")
     return operator
 
 
