@@ -14,10 +14,10 @@ from msgspec.structs import replace
 
 from statemachine.accounting import costs, speeds
 from statemachine.accounting.usage import config_totals
-from statemachine.cluster.reliability import is_node_reliable
 from statemachine.feature_levels import BRANCH_VERDICTS, REAL_TIME_COSTS, SPENDING_ACCOUNTING, SPENDING_REQUIRES_CONFIG
 from statemachine.schema.figures import Spent
 from statemachine.schema.jobs import Job
+from statemachine.schema.peers import PeerStatus
 from statemachine.state import State
 from statemachine.txn import Txn
 
@@ -44,7 +44,8 @@ def compute_job_spending(state: State, job: Job) -> Spent:
 
 def _find_end_of_charge_ms(state: State, job: Job) -> int:
     node, branch = state.peers.get(job.peer), state.branches.get(job.config)
-    end_ms = job.finished_at_ms or (state.now_ms if node is None or is_node_reliable(node) else node.heard_at_ms)
+    known_until_ms = state.now_ms if node is None or node.status is PeerStatus.ALIVE else node.heard_at_ms
+    end_ms = job.finished_at_ms or known_until_ms
     # The cancelled jobs of a finished branch can take long to report.
     return min(end_ms, branch.finished_at_ms or end_ms) if branch else end_ms
 
