@@ -53,7 +53,7 @@ def plan_deletion(cluster):
     return plan_config_deletion(cluster.state, collect_config_rows(cluster.state, CONFIG), stop=True, at_ms=0)
 
 
-@pytest.mark.parametrize(("level", "is_charged"), [(BRANCH_VERDICTS - 1, True), (BRANCH_VERDICTS, False)])
+@pytest.mark.parametrize(("level", "is_charged"), [(BRANCH_VERDICTS - 1, True), (SUPPORTED_FEATURE_LEVEL, False)])
 def test_the_parent_is_not_charged_for_the_time_that_its_jobs_ran_before_the_branch(level, is_charged):
     cluster = start_parent(level)
     cluster.apply_steps(add_work("long"), assign_work("long", "a"))
