@@ -169,6 +169,9 @@ def build_scaling_plan(
         idle_since_ms, view.ended_at_ms, new_rentals, leader_state.unneeded_since_ms, queued, trials, earlier_prefixes
     )
     decision = scaling_policy.decide_scaling(state, policy, view.offers, memory)
+    if state.now_ms and not state.cluster.clock_elapsed_ms:
+        # The clock still shows the start of the time without a leader, which a new machine would be charged for.
+        decision = replace(decision, rent=())
     vanished = set()
     warnings: tuple[str, ...] = ()
     if view.listed is not None:

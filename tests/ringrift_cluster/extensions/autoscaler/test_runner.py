@@ -22,6 +22,7 @@ from ringrift_cluster.extensions.autoscaler.provider import (
 from ringrift_cluster.extensions.autoscaler.runner import Autoscaler
 from ringrift_cluster.fleet import inventory
 from statemachine.commands.work import CancelWork
+from statemachine.entries import encode_entry
 from statemachine.settings import Autoscaling, Machine, Rented
 from tests.ringrift_cluster.extensions.autoscaler.cloud_site import MINUTE_MS, Site, said
 from tests.support.extensions import collect_all_alerts
@@ -37,6 +38,18 @@ async def test_a_machine_is_in_the_log_before_it_is_made_and_with_its_id_afterwa
     assert site.cloud.created == [LaunchRequest(name, "small", ("a=h:1/2",))]
     assert "small" in site.report.does
     assert {5, 20} <= numbers_in(site.report.does)
+
+
+async def test_a_new_leader_rents_only_after_its_clock_has_left_the_outage_behind():
+    site = Site()
+    site.replica.advance_time(2_000)
+    machine = site.replica.machine
+    machine.apply(machine.index + 1, 2, encode_entry(2, 0, []))
+    await site.poll()
+    assert site.machines == {}
+    site.replica.advance_time(2_000)
+    await site.poll()
+    assert len(site.machines) == 1
 
 
 async def test_a_new_leader_goes_on_with_what_the_last_one_began():
