@@ -47,7 +47,7 @@ async def test_a_new_leader_rents_only_after_its_clock_has_left_the_outage_behin
     machine.apply(machine.index + 1, 2, encode_entry(2, 0, []))
     await site.poll()
     assert site.machines == {}
-    site.replica.advance_time(2_000)
+    machine.apply(machine.index + 1, 2, encode_entry(2, 1, []))
     await site.poll()
     assert len(site.machines) == 1
 

@@ -29,7 +29,8 @@ class MemoryKillOracle:
             return
         # The failure of another member can decide about a gang.
         has_ended = not job.gang and item_before.status == "running" and item.status in ("pending", "failed")
-        if has_ended and (item.attempts >= item_before.attempts or item.failed_on != item_before.failed_on):
+        # A new checkpoint clears the earlier failures.
+        if has_ended and (item.attempts >= item_before.attempts or item.failed_on not in (item_before.failed_on, ())):
             self._world.findings.report(Rule.RETRIES, f"{job.job} was blamed for a kill that it did not cause")
 
     def observe_start(self, job: Job) -> None:
