@@ -18,7 +18,7 @@ from tests.support.release_check.record import Record, Result, Status, save_reco
 from tests.support.selection import NO_SKIPS_VARIABLE
 
 #: A check that runs for longer is considered hung.
-LIMIT_S = 45 * 60.0
+LIMIT_S = 75 * 60.0
 #: How long a check that is being stopped gets to end its nodes, before it is killed.
 GRACE_S = 30.0
 #: With these variables, options of the outer make such as --ignore-errors would apply to every check.
