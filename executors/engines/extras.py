@@ -7,6 +7,8 @@ import sys
 import sysconfig
 from pathlib import Path
 
+from executors.storage.file_copies import BASE_LINK
+
 _INSTALLER = "ringrift_cluster.fleet.libraries"
 
 
@@ -19,12 +21,14 @@ def advise_on_extra(extra: str, node: str = "", *, is_remote: bool = False) -> s
     fleet_command = f"`ringrift-node fleet install {node or 'NODE'} --extra {extra}`, adding the node's other extras"
     if is_remote:
         return f"run {fleet_command}, or `python -m {_INSTALLER} extra {extra}` in the node's environment"
-    if _is_installed_by_fleet():
+    # A release of a fleet only refers to its libraries. Packages in its own environment would end with the release.
+    if Path(_move_out_of_layer(sysconfig.get_path("purelib")), "libraries.pth").exists():
         return f"run {fleet_command}"
-    command = shlex.join([sys.executable, "-m", _INSTALLER, "extra", extra])
+    command = shlex.join([_move_out_of_layer(sys.executable), "-m", _INSTALLER, "extra", extra])
     return f"run `{command}` on {node}" if node else f"run `{command}`"
 
 
-def _is_installed_by_fleet() -> bool:
-    """A release of a fleet only refers to its libraries. Packages in its own environment would end with the release."""
-    return Path(sysconfig.get_path("purelib"), "libraries.pth").exists()
+def _move_out_of_layer(path: str) -> str:
+    """Return the counterpart of a path in the base environment, because a job's own layer ends with the job."""
+    base = Path(sys.prefix, BASE_LINK)
+    return path.replace(sys.prefix, str(base.readlink()), 1) if base.is_symlink() else path

@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from executors.engines.extras import advise_on_extra
+from executors.packages.layers import create_layer
 
 
 def read_first_command(advice: str) -> list[str]:
@@ -21,6 +22,13 @@ def test_the_command_names_this_interpreter(monkeypatch: pytest.MonkeyPatch) -> 
     monkeypatch.setattr(sys, "executable", "/my files/bin/python")
     command = read_first_command(advise_on_extra("s3"))
     assert (command[0], command[-1]) == ("/my files/bin/python", "s3")
+
+
+def test_a_job_gives_the_advice_of_its_node(tmp_path: Path) -> None:
+    create_layer(Path(sys.prefix), tmp_path / "layer")
+    script = "from executors.engines.extras import advise_on_extra; print(advise_on_extra('s3'))"
+    python = tmp_path / "layer" / "bin" / Path(sys.executable).name
+    assert subprocess.check_output([python, "-c", script], text=True).strip() == advise_on_extra("s3")
 
 
 def test_remote_nodes_and_releases_of_a_fleet_use_fleet_install(
