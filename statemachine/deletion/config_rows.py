@@ -95,6 +95,9 @@ def delete_config_rows(txn: Txn, rows: ConfigRows) -> None:
     _delete_rows(txn.artifacts, (file.digest for file in rows.files if file.kind in _KINDS_DELETED_FIRST))
     item_ids = {item.work for item in rows.open_items} | {job.work for job in rows.active_jobs}
     item_ids.update(name for name, item in rows.items.items() if not item.spec.config)
+    # A lost job would become live again if its node returned before its item is purged.
+    awaited_jobs = (txn.jobs.rows[name] for jobs in txn.state.index.awaited_jobs.values() for _, name in jobs)
+    item_ids.update(job.work for job in awaited_jobs if job.work in rows.items)
     _delete_items(txn, sorted(item_ids))
     _delete_rows(txn.matches, rows.matches)
     _delete_rows(txn.gauntlets, rows.gauntlets)

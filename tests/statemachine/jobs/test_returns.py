@@ -35,6 +35,7 @@ from statemachine.work.overlaps import may_outlast_lease
 from statemachine.work.project_versions import BUILT_IN
 from statemachine.work.replaced_jobs import list_jobs_that_may_return
 from tests.statemachine.invariants import check_indexes, check_rows
+from tests.support.deletions import delete
 from tests.support.gangs import add_gang_work, assign_gang, join_gang_node, start_gang
 from tests.support.replacements import (
     NODES,
@@ -334,3 +335,14 @@ def test_any_order_of_outages_and_reports_counts_at_most_one_result(item: Step, 
         assert len(counted_jobs) == (cluster.status("w") == "completed")
         check_rows(cluster.state)
     check_indexes(cluster.state)
+
+
+@pytest.mark.parametrize("item", [SELFPLAY, TRAINING, MATCH])
+def test_a_job_does_not_return_while_its_deleted_config_is_purged(item: Step, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("statemachine.deletion.config_rows.PURGE_BATCH_ROWS", 0)
+    cluster = lose_job(item)
+    if item is not SELFPLAY:
+        cluster.apply_steps(CancelWork("w"))
+    apply_and_check(cluster, delete(f"config/{CONFIG}", stop=True), RETURN)
+    assert not cluster.state.jobs
+    assert not cluster.state.work
