@@ -23,6 +23,8 @@ class SweepOracle:
         self._runs: dict[tuple[str, int], list[LineRun]] = {}
         #: The job row that has finished each of these lines.
         self._outcomes: dict[tuple[str, int], str] = {}
+        #: The ID and the fence of the runs that precede a line's manual retry. Such a run may still have other lines.
+        self._retried_runs: set[tuple[str, int]] = set()
         #: The machine time of each sweep, and the failures of each node, before the current command.
         self._usage_ms: dict[str, int] = {}
         self._node_failures: dict[str, int] = {}
@@ -72,7 +74,7 @@ class SweepOracle:
                 self._sweeps.add(command.work_type)
             case RetryWork():
                 key = command.work, state.work[command.work].seq
-                self._runs.pop(key, None)
+                self._retried_runs.update((command.work, run.job.fence) for run in self._runs.pop(key, ()))
                 self._outcomes.pop(key, None)
             case ReportLines() | CompleteJob() | FailJob() | ReleaseJob() if self._sweeps:
                 job = state.jobs[command.job]
@@ -97,7 +99,7 @@ class SweepOracle:
         if run is None or job.replaced:
             return
         for line in run.lines:
-            item = state.work.get(line.work)
+            item = None if (line.work, job.fence) in self._retried_runs else state.work.get(line.work)
             if item is not None and item.status in (WorkStatus.COMPLETED, WorkStatus.FAILED):
                 self._check_outcome(item, state.jobs[f"{item.work}.{item.grants}" if not item.job else item.job])
             elif item is not None and item.status is not WorkStatus.CANCELLED and line in run.ended_lines:
