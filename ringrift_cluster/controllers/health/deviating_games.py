@@ -117,10 +117,15 @@ def _rate_jobs(criterion: Criterion, accused: Player, witness: Player) -> Iterat
 def _find_end_of_normal_games_ms(criterion: Criterion, accused: Player, witness: Player) -> int:
     """Return when the node last played like a witness, or 0. That needs as much evidence as an exclusion."""
     normal_jobs: list[SelfplaySample] = []
-    for job, severity in _rate_jobs(criterion, accused, witness):
+    rated_jobs = list(_rate_jobs(criterion, accused, witness))
+    for job, severity in rated_jobs:
         normal_jobs = [*normal_jobs, job] if severity <= NORMAL_SEVERITY else []
         if _is_enough(normal_jobs):
-            return normal_jobs[0].finished_at_ms
+            last_job = normal_jobs[0]
+            # On a node with several slots, jobs that started after the defect can overtake the last normal job.
+            deviating_ends_ms = (other.finished_at_ms for other, rating in rated_jobs if rating >= 1)
+            limits_ms = [end_ms - 1 for end_ms in deviating_ends_ms if end_ms > last_job.granted_at_ms]
+            return min([last_job.finished_at_ms, *limits_ms])
     return 0
 
 

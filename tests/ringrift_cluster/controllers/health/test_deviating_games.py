@@ -77,6 +77,20 @@ def test_node_that_breaks_later_keeps_its_earlier_games(defect: dict[str, object
     assert [file.is_excluded for file in files if file.created_at_ms > broken_at_ms].count(False) == 1
 
 
+def test_short_jobs_that_overtake_the_last_sound_jobs_are_excluded_too() -> None:
+    cluster = start_cluster()
+    cluster.add_players("bad", facts=build_peer_facts(slots=4), is_playing=False)
+    sound_jobs = [cluster.start_selfplay("bad") for _ in range(3)]
+    cluster.advance_time(1_000)
+    spoiled_files = [cluster.play("bad", 20, moves=20)]
+    cluster.advance_time(1_000)
+    for work in sound_jobs:
+        cluster.finish_selfplay(work, 20, moves=800)
+    spoiled_files += [cluster.play("bad", 20, moves=20) for _ in range(3)]
+    cluster.apply_steps(*exclude_deviating_nodes(cluster.state))
+    assert [cluster.state.artifacts[digest].is_excluded for digest in spoiled_files] == [True] * 4
+
+
 def test_two_nodes_with_short_games_do_not_shield_each_other() -> None:
     cluster = start_cluster()
     cluster.add_players("bad1", "bad2", draw_game=draw_one_move_game)
