@@ -201,7 +201,7 @@ class FileOracle:
         for key, config in state.configs().items():
             if newest := self._training.find_newest_state(key):
                 yield newest, f"the newest training state of {key}"
-                yield self._training.models_by_state.get(newest, ""), f"the model of the newest state of {key}"
+                yield self._find_model_of_state(newest), f"the model of the newest state of {key}"
             yield self._find_newest_state_on_storage(key), f"the newest state of {key} on a storage node"
             yield from (
                 (digest, f"needed for a rollback of {key}") for digest in self._training.list_states_for_rollback(key)
@@ -218,6 +218,12 @@ class FileOracle:
         for name, plan in state.plans.items():
             if plan.status is PlanStatus.RUNNING:
                 yield from ((player.partition("@")[0], f"a player of {name}") for player in plan.spec.players)
+
+    def _find_model_of_state(self, digest: str) -> str:
+        """A later model that was recovered without its own state continues with this state."""
+        models = (model for model in self._world.state.models.values() if model.state == digest and not model.work)
+        recovered = max(models, key=lambda model: model.generation, default=None)
+        return recovered.digest if recovered else self._training.models_by_state.get(digest, "")
 
     def _find_newest_state_on_storage(self, key: str) -> str:
         """Return the state that would remain if every other disk were lost, as far as the cluster knows of it."""

@@ -51,7 +51,9 @@ class PromotionOracle:
             return False
         model = state.models[digest]
         newer_models = [other for seq, other in state.index.models[model.config] if seq > model.seq]
-        return state.index.champions[model.config] not in newer_models and not any(map(self._has_passed, newer_models))
+        # The champion of a branch that was taken back belongs to the parent.
+        champion = state.models[state.index.champions[model.config]]
+        return champion.seq < model.seq and not any(map(self._has_passed, newer_models))
 
     def _has_passed(self, digest: str) -> bool:
         """Return whether a candidate needs no test, or has a win against the current champion that still stands."""
