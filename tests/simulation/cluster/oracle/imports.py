@@ -8,6 +8,7 @@ from statemachine.commands import Command
 from statemachine.commands.artifacts import AddGames, ExpireOldFile, ForgetArtifact, RemoveArtifacts
 from statemachine.commands.deletions import DeleteResource
 from statemachine.commands.jobs import CompleteJob
+from statemachine.commands.selfplay_nodes import ExcludeFromSelfplay
 from statemachine.commands.work import AddWork
 from statemachine.schema.work import Work
 from statemachine.work.availability import lacks_reliable_copy
@@ -47,6 +48,11 @@ class ImportOracle:
                 for played in self._played_since_import.values():
                     for digest in digests:
                         played.pop(digest, None)
+            case ExcludeFromSelfplay(config=key) if key in self._played_since_import:
+                played = self._played_since_import[key]
+                for digest in played.keys() & state.artifacts.keys():
+                    if state.artifacts[digest].is_excluded:
+                        del played[digest]
             case DeleteResource(resource=resource):
                 self._played_since_import.pop(resource.removeprefix("config/"), None)
             case AddWork(work=name, config=key) if key in self._played_since_import:

@@ -44,7 +44,8 @@ class SecondCopyOracle:
         state = self._world.state
         purposes = {project.selected: "the selected code" for project in state.projects().values()}
         for key in state.configs():
-            purposes[self._training.find_newest_state(key)] = f"the newest training state of {key}"
+            if state.keeps_training_state(key):  # A user's item can store a state that the trainer never reads.
+                purposes[self._training.find_newest_state(key)] = f"the newest training state of {key}"
             purposes[state.index.champions.get(key, "")] = f"the champion of {key}"
         return {digest: purpose for digest, purpose in purposes.items() if digest in state.artifacts}
 
