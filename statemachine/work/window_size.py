@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from statemachine.accounting.durations import estimate_duration, get_selfplay_fixed_ms
+from statemachine.accounting.durations import estimate_duration
 from statemachine.accounting.program_limits import (
     STEPS,
     WINDOW_GAMES,
@@ -91,7 +91,8 @@ def _count_steps_within_timeout(state: State, key: str, config: GameConfig) -> f
     row = state.timings.get(key)
     if row is None or row.training is None or row.training.unit != STEPS:
         return math.inf
-    estimate = estimate_duration(row.training, get_selfplay_fixed_ms(row))
+    # An unmeasured start-up counts as steps, because a guess that is too long would allow a multiple of the limit.
+    estimate = estimate_duration(row.training)
     timeout_ms = config.training.stage.timeout_ms or state.timing.job_timeout_ms("training")
     return MAX_TIMEOUT_SHARE * timeout_ms * estimate.size / estimate.work_ms
 

@@ -416,6 +416,14 @@ def test_the_steps_of_a_generation_fit_into_the_time_limit(unit: str, timeout_ms
     assert read_trainer_limits(cluster.state, CONFIG, config).count_games(steps_per_game=1) == games
 
 
+def test_a_slow_start_of_selfplay_allows_no_more_training_steps() -> None:
+    cluster = build_timed_cluster(STEPS)
+    config, row = cluster.state.config(CONFIG), cluster.state.timings[CONFIG]
+    limits = read_trainer_limits(cluster.state, CONFIG, config)
+    cluster.state.timings[CONFIG] = replace(row, selfplay={"cpu": replace(row.training, fixed_ms=HOUR_MS)})
+    assert read_trainer_limits(cluster.state, CONFIG, config) == limits
+
+
 def test_a_limit_on_steps_does_not_limit_a_trainer_without_a_step_schedule() -> None:
     limits = TrainerLimits(games=5_000, steps=100, steps_within_timeout=200)
     assert (limits.count_games(steps_per_game=0), limits.count_games(steps_per_game=1)) == (5_000, 100)
