@@ -138,13 +138,16 @@ def _find_expired_training_states(state: State) -> Iterator[Expiry]:
 def _find_expired_loss_files(state: State, key: str) -> Iterator[Expiry]:
     """Yield the loss files of deleted or old jobs, except for the last attempt at each model whose file is retained."""
     models = (state.models.get(digest) for _, digest in state.index.artifacts.get(("model", key), ()))
-    items_of_models = {model.work for model in models if model and model.work}
+    # The ID of a deleted item can be used again, so a model's curves are the last ones that precede the model.
+    model_seqs: dict[str, list[int]] = {}
+    for model in filter(None, models):
+        model_seqs.setdefault(model.work, []).append(model.seq)
     for newer_count, (_, digest) in enumerate(reversed(state.index.artifacts[LOSS_CURVES, key])):
         file = state.artifacts[digest]
         if not file.holders and not old_files.may_lost_files_return(state):
             yield digest, "no copy of these loss curves remains"  # The row would fail every backup.
-        elif file.name in items_of_models:
-            items_of_models.remove(file.name)
+        elif any(seq > file.seq for seq in model_seqs.get(file.name, ())):
+            model_seqs[file.name] = [seq for seq in model_seqs[file.name] if seq < file.seq]
         elif file.job not in state.jobs:
             yield digest, "the job that reported these loss curves has been deleted"
         elif newer_count >= MAX_LOSS_FILES:

@@ -70,6 +70,19 @@ def test_the_last_attempt_of_a_model_lasts_as_long_as_the_model_file(monkeypatch
     assert list_jobs_of_expired_files(cluster) == ["w.2", "w.1"]
 
 
+@pytest.mark.parametrize("second_outputs", [(), (model_file("second"),)], ids=["without a model", "with a model"])
+def test_an_item_that_reuses_an_id_does_not_displace_the_curves_of_a_model(second_outputs):
+    cluster = create_cluster(SHORT_RETENTION)
+    first, second = LossFile("1" * 64, 100), LossFile("2" * 64, 100)
+    for file, outputs in ((first, (model_file("first"),)), (second, second_outputs)):
+        cluster.apply_steps(add_work("w", "training"), assign_work("w", "a"), start_job("w"))
+        failure = address_job(FailJob, "w.1", "stopped", "stopped", loss_file=file), CancelWork("w", "enough")
+        cluster.apply_steps(*([complete_job("w", outputs=outputs, loss_file=file)] if outputs else failure))
+        silence_nodes(cluster, ms=20_000)
+    expired_digests = [digest for digest, _ in garbage_collection.find_expired_artifacts(cluster.state)]
+    assert expired_digests == ([] if second_outputs else [second.digest])
+
+
 def test_curves_keep_a_machine_beyond_the_budget_for_only_one_copying_period():
     cluster = create_cluster(*interrupt_training("w"))
     assert list_artifacts_blocking_termination(cluster.state, "a", over_budget=True)

@@ -5,7 +5,6 @@ from __future__ import annotations
 from statemachine.commands import Command
 from statemachine.commands.artifacts import ForgetArtifact
 from statemachine.commands.jobs import CompleteJob
-from statemachine.commands.work import AddWork
 from statemachine.schema.artifacts import LOSS_CURVES
 from tests.simulation.cluster.findings import Rule
 from tests.simulation.cluster.world import World
@@ -40,10 +39,6 @@ class LossFileOracle:
                 if file.digest not in state.artifacts:
                     self._world.findings.report(Rule.FILES, f"the loss curves of {name} were not registered")
                 self._models_by_file[file.digest] = outputs[0].digest if outputs else ""
-            case AddWork(work=name, work_type="training"):
-                # A documented limit: an item that reuses the ID of a deleted item replaces its curves.
-                models = {model.digest for model in state.models.values() if model.work == name}
-                self._models_by_file |= {file: "" for file, model in self._models_by_file.items() if model in models}
             case ForgetArtifact(digest=digest) if digest in self._models_by_file:
                 model = state.models.get(self._models_by_file[digest])
                 # A model that was recovered after a restore no longer names its work item.
