@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
+from msgspec import UNSET
 from msgspec.structs import replace
 
 from statemachine.accounting import speed_groups, speeds, usage
@@ -100,7 +101,8 @@ def _exclude_files(txn: Txn, verdict: SelfplayVerdict, files: list[Artifact], un
     if unread_games is None:
         unread_games = _count_unread_games(txn, verdict.config, {file.digest for file in files})
     for file in files:
-        txn.artifacts.change(file.digest, counts=file.counts | {EXCLUDED_GAMES: file.counts.get("games", 0)})
+        counts = file.counts | {EXCLUDED_GAMES: file.counts.get("games", 0)}
+        txn.artifacts.change(file.digest, counts=counts, excluded_seq=txn.seq)
     txn.totals.put(verdict.config, replace(totals, games_at_training=totals.games_at_training + unread_games))
     _add_to_read_games(txn, verdict.config, files, -1)
     key = selfplay_node_key(verdict.config, verdict.node)
@@ -116,7 +118,7 @@ def _restore_files(txn: Txn, verdict: SelfplayVerdict) -> int:
     files = [file for file in iter_files_of_verdict(txn.state, verdict) if file.is_excluded]
     for file in files:
         counts = {name: count for name, count in file.counts.items() if name != EXCLUDED_GAMES}
-        txn.artifacts.change(file.digest, counts=counts)
+        txn.artifacts.put(file.digest, replace(file, counts=counts, excluded_seq=UNSET))
     _add_to_read_games(txn, verdict.config, files, 1)
     return _sum_count(files, "games")
 

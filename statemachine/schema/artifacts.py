@@ -7,7 +7,7 @@ from typing import Annotated
 from msgspec import UNSET, Struct, UnsetType
 
 from statemachine.commands.origins import RowOrigin
-from statemachine.feature_levels import CODE_VERSIONS, ORIGINS
+from statemachine.feature_levels import CODE_VERSIONS, DEVIATING_GAMES, ORIGINS
 from statemachine.versioned_structs import SinceLevel
 
 #: The artifact kind of heuristic weight files, and the name of the heuristic player.
@@ -71,6 +71,8 @@ class Artifact(Struct, frozen=True, gc=False):
     version: Annotated[str | UnsetType, SinceLevel(CODE_VERSIONS)] = UNSET
     #: Who created the file, and why. Omitted before feature level 6.
     origin: Annotated[RowOrigin | UnsetType, SinceLevel(ORIGINS)] = UNSET
+    #: The newest `seq` in the cluster when these games were excluded from training. Omitted for other files.
+    excluded_seq: Annotated[int | UnsetType, SinceLevel(DEVIATING_GAMES)] = UNSET
 
     @property
     def node(self) -> str:

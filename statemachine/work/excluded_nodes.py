@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from statemachine.schema.artifacts import Artifact
+from statemachine.schema.artifacts import EXCLUDED_GAMES, Artifact
 from statemachine.schema.peers import PeerStatus
 from statemachine.schema.selfplay_nodes import NodeStanding, SelfplayVerdict, selfplay_node_key
 from statemachine.schema.work import Work
@@ -41,10 +41,9 @@ def iter_files_of_verdict(state: State, verdict: SelfplayVerdict) -> Iterator[Ar
 
 def count_games_excluded_since_queueing(state: State, training: Work) -> int:
     """Return the games that the `games_seen` of a training item includes, but its config's total no longer does."""
-    return sum(
-        file.counts.get("games", 0)
-        for verdict in list_exclusions(state)
-        if verdict.config == training.spec.config and verdict.at_ms > training.created_at_ms
-        for file in iter_files_of_verdict(state, verdict)
-        if file.seq < training.seq
-    )
+    config = training.spec.config
+    if all(verdict.config != config for verdict in state.selfplay_verdicts.values()):
+        return 0
+    # The verdicts cannot identify the files, because a readmission or a second exclusion replaces a node's verdict.
+    files = (state.artifacts[digest] for _, digest, *_ in state.index.games.get(config, ()))
+    return sum(file.counts[EXCLUDED_GAMES] for file in files if file.seq < training.seq <= (file.excluded_seq or 0))

@@ -102,6 +102,24 @@ def test_games_that_arrive_during_training_stay_new_after_an_exclusion(cluster: 
     assert get_totals(cluster) == (110, 10)
 
 
+@pytest.mark.parametrize("queueing_step", range(5))
+def test_waiting_games_do_not_depend_on_the_verdicts_during_training(
+    cluster: PlayingCluster, queueing_step: int
+) -> None:
+    cluster.play("good", 100)
+    for step, verdict in enumerate([EXCLUDE, ReadmitToSelfplay("bad")] * 2 + [None]):
+        if verdict is EXCLUDE:
+            cluster.play("bad", 4)
+        if step == queueing_step:
+            training = cluster.queue_training(params={"games_seen": str(get_totals(cluster)[0])})
+        if verdict is not None:
+            cluster.apply_steps(verdict)
+        cluster.advance_time(1_000)
+    cluster.play("good", 10)
+    cluster.finish_training(training, "g1")
+    assert get_totals(cluster) == (110, 10)
+
+
 def test_exclusion_outlasts_the_removal_of_its_node(cluster: PlayingCluster) -> None:
     cluster.play("bad")
     cluster.apply_steps(EXCLUDE, LeavePeer("bad", 1), RemovePeer("bad"), add_work("more"))
