@@ -6,6 +6,7 @@ measures. docs/reference/diagnostics.md describes the effects of an exclusion.
 
 from __future__ import annotations
 
+import math
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from itertools import takewhile
@@ -25,6 +26,9 @@ MAX_COMPARED_NODES = 16
 RECENT_MS = 60_000
 #: A node must deviate in this many consecutive jobs, with this many games.
 MIN_JOBS, MIN_GAMES = 3, 32
+#: A broken node is usually fast, so its jobs grow until one of them fills a training window. Fewer jobs prove its speed
+#: if they have this multiple of the games of the largest job of the other nodes.
+OVERSIZE_FACTOR = 5
 #: A job up to this severity shows that its node still worked.
 NORMAL_SEVERITY = 0.5
 
@@ -73,9 +77,10 @@ def _judge_node(
             differing_witnesses.append(witness)
     accusers: list[Player] = []
     deviating_jobs: dict[int, SelfplaySample] = {}
+    oversized_games = math.inf if criterion.varies_by_job else _count_games_of_oversized_job(witnesses)
     for witness in differing_witnesses:
         streak = [job for job, _ in takewhile(lambda pair: pair[1] >= 1, _rate_jobs(criterion, accused, witness))]
-        if _is_enough(streak):
+        if _is_enough(streak) or sum(job.games for job in streak) >= oversized_games:
             accusers.append(witness)
             deviating_jobs |= {id(job): job for job in streak}
     if not accusers or len(accusers) < criterion.accusers_per_defender * defender_count:
@@ -90,6 +95,11 @@ def _judge_node(
         return None
     after_ms = min(_find_end_of_normal_games_ms(criterion, accused, witness) for witness in _prefer_earliest(accusers))
     return ExcludeFromSelfplay(row.config, row.node, reason, after_ms)
+
+
+def _count_games_of_oversized_job(witnesses: Sequence[Player]) -> int:
+    largest_size = max((job.games for witness in witnesses for job in witness.row.samples), default=0)
+    return max(OVERSIZE_FACTOR * largest_size, MIN_GAMES)
 
 
 def _outnumber_excluded_nodes(state: State, config: str, accusers: Sequence[Player]) -> bool:

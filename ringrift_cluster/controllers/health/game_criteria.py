@@ -58,6 +58,8 @@ class Player:
 class Criterion(ABC):
     #: The votes against a node that outweigh one vote for it.
     accusers_per_defender: int
+    #: Whether a job of any size can deviate by chance, because its games may share an opening.
+    varies_by_job: bool
 
     @abstractmethod
     def resembles(self, latest_job: SelfplaySample, witness: Player) -> bool | None:
@@ -80,6 +82,7 @@ class _GameProperty(Criterion):
     """A property of the games themselves, which depends on the model and varies from game to game."""
 
     accusers_per_defender = 3
+    varies_by_job = True
 
     @abstractmethod
     def _rate(self, jobs: Jobs, others: Jobs) -> float | None:
@@ -173,6 +176,7 @@ class _Speed(Criterion):
 
     #: In a small fleet, two fast nodes are more likely to be good machines than to be broken in the same way.
     accusers_per_defender = 9
+    varies_by_job = False
 
     def resembles(self, latest_job: SelfplaySample, witness: Player) -> bool | None:
         others = witness.list_jobs_with_comparable_speed(latest_job)

@@ -91,6 +91,20 @@ def test_short_jobs_that_overtake_the_last_sound_jobs_are_excluded_too() -> None
     assert [cluster.state.artifacts[digest].is_excluded for digest in spoiled_files] == [True] * 4
 
 
+@pytest.mark.parametrize("defect", [{"draw_game": draw_one_move_game}, {"game_s": 0.02}])
+@pytest.mark.parametrize(("games", "excluded_nodes"), [(99, []), (100, ["bad"])])
+def test_one_fast_job_suffices_if_it_is_oversized(
+    defect: dict[str, object], games: int, excluded_nodes: list[str]
+) -> None:
+    cluster = start_cluster()
+    cluster.add_players("bad", job_games=(games,), **defect)
+    cluster.run(1)
+    cluster.players["bad"].is_playing = False
+    cluster.run(200)
+    assert cluster.excluded_nodes == excluded_nodes
+    assert list_window_nodes(cluster) == {*HEALTHY, "bad"} - {*excluded_nodes}
+
+
 def test_two_nodes_with_short_games_do_not_shield_each_other() -> None:
     cluster = start_cluster()
     cluster.add_players("bad1", "bad2", draw_game=draw_one_move_game)
@@ -259,6 +273,13 @@ def draw_rarely_endless_game(rng: random.Random) -> tuple[int, str]:
 def test_chance_excludes_no_node(draw_game: GameDrawer, job_games: tuple[int, ...]) -> None:
     cluster = start_cluster(draw_game=draw_game, job_games=job_games, game_s=0.2)
     cluster.run(100, model_s=30)
+    assert cluster.excluded_nodes == []
+
+
+def test_oversized_jobs_of_a_better_machine_may_differ_by_chance() -> None:
+    cluster = start_cluster("h1", "h2", repeats_games=True, job_games=(50,), game_s=0.04)
+    cluster.add_players("better", repeats_games=True, job_games=(500,), game_s=0.004)
+    cluster.run(200, model_s=20)
     assert cluster.excluded_nodes == []
 
 
