@@ -7,6 +7,7 @@ import re
 import time
 from collections.abc import Iterator
 from contextlib import suppress
+from pathlib import Path
 from typing import Any
 
 import httpx
@@ -21,6 +22,11 @@ from tests.system.unattended.record import ConfigSample, Record, Sample, Usage
 
 #: A slow request must not delay the repair of a machine, or the start of a rented one, for long.
 REQUEST_TIMEOUT_S = 20
+
+
+def _count_established_connections(pid: int) -> int:
+    """Count those of the process's network namespace, which psutil does not read."""
+    return [line.split()[3] for line in Path(f"/proc/{pid}/net/tcp").read_text().splitlines()].count("01")
 
 
 class Observer:
@@ -104,7 +110,11 @@ class Observer:
         for name, node in self._fleet.cluster.nodes.items():
             if node.process is not None and node.alive:
                 process = psutil.Process(node.process.pid)
-                yield Usage(name, process.pid, process.memory_info().rss, process.num_fds(), process.num_threads())
+                open_files = process.num_fds()
+                if name in self._fleet.cluster.voting:
+                    # After each election and fault, the workers move their connections to other voters.
+                    open_files -= _count_established_connections(process.pid)
+                yield Usage(name, process.pid, process.memory_info().rss, open_files, process.num_threads())
 
     def record_results(self) -> None:
         self._fleet_observer.record_alerts_and_events()
