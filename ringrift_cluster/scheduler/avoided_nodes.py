@@ -13,11 +13,12 @@ from typing import NamedTuple
 
 from statemachine.commands.work import AddWork
 from statemachine.jobs import late_nodes, program_failures, start_failures
+from statemachine.schema.jobs import Actual, Job
 from statemachine.schema.peers import ANY_WORK_TYPE, Peer, StartFailures
 from statemachine.schema.work import Work
 from statemachine.state import State
 from statemachine.work.eligibility import find_placement_obstacle
-from statemachine.work.gang_members import GangNodePool, iter_gang_pools_of_node, list_failed_jobs_since_manual_retry
+from statemachine.work.gang_members import GangNodePool, iter_gang_pools_of_node, list_jobs_since_manual_retry
 from statemachine.work.project_versions import identify_program, programs_missing_on_nodes
 
 
@@ -75,7 +76,14 @@ def _find_failing_nodes(
 
 def find_nodes_where_item_failed(state: State, item: Work) -> set[str]:
     """Return the nodes that rank after the others because the item has failed on them, in whichever phase."""
-    return {*item.failed_on, *(job.peer for job in list_failed_jobs_since_manual_retry(state.jobs, item))}
+    jobs = list_jobs_since_manual_retry(state.jobs, item)
+    return {*item.failed_on, *(job.peer for job in jobs if job.actual is Actual.FAILED or _missed_start(state, job))}
+
+
+def _missed_start(state: State, job: Job) -> bool:
+    """A node that lacks an input is not blamed for a missed start, so only the item can learn from it."""
+    waited_ms = job.finished_at_ms - job.granted_at_ms
+    return not job.started_at_ms and not job.input_transfer and waited_ms >= state.timing.start_within_ms
 
 
 def _can_enough_other_nodes_run_item(

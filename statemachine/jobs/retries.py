@@ -15,7 +15,7 @@ from statemachine.schema.jobs import Actual, Desired, Job
 from statemachine.schema.work import LIVE_WORK, Work, WorkStatus
 from statemachine.txn import Txn
 from statemachine.work.eligibility import missing_input_error
-from statemachine.work.gang_members import find_member_that_failed_gang
+from statemachine.work.gang_members import list_jobs_since_manual_retry
 from statemachine.work.queue import cancel_dependents
 from statemachine.work.shared_memory import SHARED_MEMORY, can_remaining_nodes_run_item
 
@@ -144,14 +144,8 @@ def _is_external_kill_within_allowance(txn: Txn, work: Work, last_job: Job) -> b
     """Return whether an item's last job was killed by an operator or the kernel, within the `FREE_KILLS` allowance."""
     if not txn.cluster.supports(FREE_EXTERNAL_KILLS):
         return False
-    jobs = _jobs_since_manual_retry(txn, work)
+    jobs = list_jobs_since_manual_retry(txn.jobs.rows, work)
     return _was_killed_externally(last_job) and sum(map(_was_killed_externally, jobs)) <= FREE_KILLS
-
-
-def _jobs_since_manual_retry(txn: Txn, work: Work) -> list[Job]:
-    """Return one job for each assignment of an item, oldest first. For a gang, it is the member that failed."""
-    jobs = (txn.jobs.require(f"{work.work}.{n}") for n in range(work.grants_before + 1, work.grants + 1))
-    return [find_member_that_failed_gang(txn.jobs.rows, job) for job in jobs]
 
 
 def _was_killed_externally(job: Job) -> bool:
@@ -176,7 +170,7 @@ def _compute_backoff_jitter_ms(job: str, max_ms: int) -> int:
 def _format_errors_by_node(txn: Txn, work: Work, failed_on: Collection[str]) -> str:
     """Format a work item's last error on each of the given nodes."""
     errors: dict[str, str] = {}
-    for job in _jobs_since_manual_retry(txn, work):
+    for job in list_jobs_since_manual_retry(txn.jobs.rows, work):
         if job.actual is Actual.FAILED and job.error_class not in BLAMELESS and job.peer in failed_on:
             errors[job.peer] = f"{job.peer} ({job.error_class}): {job.error[:200]}"
     return "; ".join(errors[peer] for peer in sorted(errors))

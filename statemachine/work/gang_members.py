@@ -70,11 +70,14 @@ def find_member_that_failed_gang(jobs: Mapping[str, Job], job: Job) -> Job:
     return max((job, *list_gang_members(jobs, job)), key=failure_precedence)
 
 
-def list_failed_jobs_since_manual_retry(jobs: Mapping[str, Job], item: Work) -> list[Job]:
-    """Return an item's failed jobs, oldest first. Of a gang, only the member that caused the failure is included."""
+def list_jobs_since_manual_retry(jobs: Mapping[str, Job], item: Work) -> list[Job]:
+    """Return one job for each assignment of an item, oldest first. For a gang, it is the member that failed."""
     first_jobs = (jobs[f"{item.work}.{number}"] for number in range(item.grants_before + 1, item.grants + 1))
-    culprits = (find_member_that_failed_gang(jobs, job) for job in first_jobs)
-    return [job for job in culprits if job.actual is Actual.FAILED]
+    return [find_member_that_failed_gang(jobs, job) for job in first_jobs]
+
+
+def list_failed_jobs_since_manual_retry(jobs: Mapping[str, Job], item: Work) -> list[Job]:
+    return [job for job in list_jobs_since_manual_retry(jobs, item) if job.actual is Actual.FAILED]
 
 
 def failure_precedence(job: Job) -> int:

@@ -15,7 +15,7 @@ from statemachine.jobs import start_failures
 from statemachine.query_results import Alarm
 from statemachine.schema.jobs import Job
 from statemachine.settings import Limits, Timing
-from statemachine.types import Needs
+from statemachine.types import Input, Needs
 from tests.support.extensions import collect_all_alerts
 from tests.support.gangs import add_gang_work, join_gang_node, report_member_ready
 from tests.support.messages import mentions
@@ -29,6 +29,7 @@ from tests.support.state_machine import (
     fail_job,
     given,
     join_node,
+    model_file,
     start_job,
 )
 
@@ -62,6 +63,8 @@ def advance_job(cluster: StateMachineCluster, job: Job, fault: str) -> None:
     if job.desired == "stop":
         stopped = FailJob(job.job, job.fence, "stopped", "asked")
         cluster.apply_steps(stopped if job.started_at_ms else ReleaseJob(job.job, job.fence, "asked"))
+    elif job.peer == BAD and fault == "hangs while starting":
+        cluster.apply_steps(*[ReportJob(job.job, job.fence, "starting")] * (job.actual == "pending"))
     elif job.peer == BAD:
         cluster.apply_steps(*[FailJob(job.job, job.fence, "infrastructure", "no port")] * (fault == "fails"))
     else:
@@ -152,6 +155,20 @@ def test_an_item_that_no_other_node_can_run_uses_a_suspended_node() -> None:
     fail_starts(cluster, BAD)
     cluster.apply_steps(add_work("w", needs=Needs(peers=(BAD,))))
     assert placements(cluster) == {"w": {BAD}}
+
+
+@pytest.mark.parametrize("nodes", [1, 2])
+def test_item_leaves_a_node_that_hangs_although_another_node_may_be_to_blame(nodes: int) -> None:
+    cluster = cluster_of("good1", "good2", "storage")
+    file = model_file("init")
+    cluster.apply_steps(add_work("first", "export"), assign_work("first", "storage"), start_job("first"))
+    cluster.apply_steps(
+        complete_job("first", outputs=(file,)), DrainPeer("storage", True), join_gang_node(BAD, slots=1)
+    )
+    cluster.apply_steps(add_gang_work("w", nodes, inputs=(Input("init", file.digest),)))
+    run_until(cluster, lambda: cluster.status("w") == "running", "hangs while starting", 4 * WINDOW_MS)
+    assert cluster.state.jobs["w.1"].peer == BAD
+    assert not cluster.state.peers[BAD].start_failures
 
 
 def test_a_gang_that_no_other_network_can_run_uses_a_suspended_node() -> None:
