@@ -412,3 +412,5 @@ SWEEPS = 9
 BRANCH_VERDICTS = 9
 #: A node reports the used percentage of its disk.
 DISK_USE_REPORTS = 9
+#: Training does not return to a line whose models and states have all been deleted.
+LINES_WITHOUT_FILES = 9

@@ -33,12 +33,15 @@ def find_model_to_continue_training(state: State, key: str) -> Model | None:
 
 
 def collect_models_of_training_states(state: State, key: str) -> set[str]:
-    """Return the models that training would need if it continued from one of a config's registered states."""
+    """Return the models that training would need if it continued from a registered state, or a line without one."""
     models: set[str] = set()
     for line in get_training_lines(state, key):
         # If a training job produced several models, training continues from the last one.
         models_by_state = {step.state: step.model for step in reversed(line) if step.state in state.artifacts}
         models.update(models_by_state.values())
+        if state.keeps_training_state(key) and not models_by_state:
+            # The champion is no substitute, because it can belong to a line that a rollback has left.
+            models.update(step.model for step in line[:1])
     return models
 
 

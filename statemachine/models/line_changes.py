@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from statemachine.commands.origins import Purpose
 from statemachine.commands.trends import TrendVerdict
 from statemachine.earlier_levels import training_lines as earlier_lines
-from statemachine.feature_levels import STRENGTH_TRENDS, TRAINING_LINES
+from statemachine.feature_levels import LINES_WITHOUT_FILES, STRENGTH_TRENDS, TRAINING_LINES
 from statemachine.models import trends
 from statemachine.models.line_storage import get_stored_lines, store_lines
 from statemachine.models.lineage import get_training_state_digest
@@ -50,7 +50,7 @@ def follow_new_champion(txn: Txn, key: str, champion: str, replaced: str, cause:
     if own_line is None:
         _assign_champion_to_current_line(txn, key, champion)
     elif own_line is not lines[0]:
-        leaves_line = is_chosen and not has_model(own_line, replaced) and not _have_states_expired(state, own_line)
+        leaves_line = is_chosen and not has_model(own_line, replaced) and _can_return_to_line(state, own_line)
         if leaves_line or follows_champion:
             _change_line(txn, key, (own_line, *(line for line in lines if line is not own_line)))
             if trend is not None and has_model(lines[0], trend.best):
@@ -120,9 +120,12 @@ def _trains_with_state(state: State, key: str) -> bool:
     return state.keeps_training_state(key) and any(step.state for step in line)
 
 
-def _have_states_expired(state: State, line: Line) -> bool:
-    """Return whether training would restart from an empty state if it returned to a line."""
-    return bool(line[0].state) and not any(step.state in state.artifacts for step in line)
+def _can_return_to_line(state: State, line: Line) -> bool:
+    """Return False if training would restart from an empty state, or would have no model at all."""
+    if any(step.state in state.artifacts for step in line):
+        return True
+    has_model_file = any(step.model in state.artifacts for step in line)
+    return not line[0].state and (has_model_file or not state.cluster.supports(LINES_WITHOUT_FILES))
 
 
 def _drop_descendants(txn: Txn, key: str, replaced: str, champion: str) -> None:
@@ -198,6 +201,6 @@ def undo_branch_promotion(txn: Txn, key: str, promoted: str) -> None:
         store_lines(txn, key, earlier_lines.remove_promoted_model(state, lines, promoted))
     elif promoted_line is not lines[0]:
         store_lines(txn, key, other_lines)
-    elif other_lines and _trains_with_state(state, key) and not _have_states_expired(state, other_lines[0]):
+    elif other_lines and _trains_with_state(state, key) and _can_return_to_line(state, other_lines[0]):
         # A descendant of the branch's model remains the champion. Training without state would follow that champion.
         _change_line(txn, key, other_lines)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
+from statemachine.artifacts.needs import FileNeeds
 from statemachine.commands.artifacts import AddHolder, DropHolder, RemoveArtifacts
 from statemachine.commands.branches import EndBranch, TakeBackBranch, TakeOverBranch
 from statemachine.commands.gauntlets import ConcludeGauntlet
@@ -19,6 +20,7 @@ from statemachine.models.training_states import find_reason_training_must_wait
 from statemachine.origins import build_pipeline_origin
 from statemachine.schema.artifacts import TRAINING_STATE
 from statemachine.schema.models import ModelStatus
+from statemachine.settings.cluster import Retention
 from statemachine.types import Evidence, ReasonCode
 from statemachine.work.chains import NEXT_ITEM, TRAINING_ITEM
 from tests.support.state_machine import (
@@ -26,6 +28,7 @@ from tests.support.state_machine import (
     add_work,
     assign_work,
     build_pair_result,
+    change_setting,
     digest_of,
     fail_job,
     model_file,
@@ -319,6 +322,23 @@ def test_a_rollback_does_not_return_to_a_line_whose_states_were_removed():
     cluster.train("g1")
     cluster.apply_steps(PROMOTE_BRANCH, RemoveArtifacts("too large", (digest_of_state("g1"),)), ROLL_BACK_BRANCH)
     assert cluster.head() == ("b1", "b1")
+
+
+@pytest.mark.parametrize(("is_removed", "head"), [(False, ("imported", "")), (True, ("b2", "b2"))])
+def test_a_rollback_returns_to_a_line_without_state_only_if_its_model_remains(is_removed, head):
+    cluster = LineCluster()
+    cluster.train_branch_champion("b1")
+    cluster.import_model("imported")
+    cluster.promote("imported")
+    cluster.apply_steps(PROMOTE_BRANCH, change_setting("retention", Retention(former_models=1)))
+    for name in ("older", "b2"):
+        cluster.train(name)
+        cluster.win_gate(name)
+    assert FileNeeds(cluster.state).is_needed(cluster.state.artifacts[digest_of("imported")])
+    if is_removed:
+        cluster.apply_steps(RemoveArtifacts("lost", (digest_of("imported"),)))
+    cluster.apply_steps(ROLL_BACK_BRANCH)
+    assert cluster.head() == head
 
 
 def test_a_branch_falls_back_to_the_state_of_its_parent_if_that_of_the_champion_is_gone():
