@@ -277,7 +277,8 @@ def test_chance_excludes_no_node(draw_game: GameDrawer, job_games: tuple[int, ..
 
 
 def test_oversized_jobs_of_a_better_machine_may_differ_by_chance() -> None:
-    cluster = start_cluster("h1", "h2", repeats_games=True, job_games=(50,), game_s=0.04)
+    cluster = PlayingCluster(seed=0)
+    cluster.add_players("h1", "h2", repeats_games=True, job_games=(50,), game_s=0.04)
     cluster.add_players("better", repeats_games=True, job_games=(500,), game_s=0.004)
     cluster.run(200, model_s=20)
     assert cluster.excluded_nodes == []
