@@ -1,8 +1,8 @@
 """Asserts that the pipeline continues within minutes without an unreachable machine and its files.
 
 A config may stop in the cases of `excuses`, during the retry delay after a failure or a restore, while a job waits on a
-node that hangs, and while a test needs other nodes to confirm its games. For branches, the trial config and the growing
-config, the rule checks only the jobs on unreachable machines.
+node that hangs, while training waits for a faster GPU, and while a test needs other nodes to confirm its games. For
+branches, the trial config and the growing config, the rule checks only the jobs on unreachable machines.
 """
 
 from __future__ import annotations
@@ -151,6 +151,8 @@ class RecoveryOracle:
             return
         nodes = self._list_unreserved_nodes(key)
         idle_nodes = [name for name in nodes if is_node_idle(world, name)]
+        if idle_nodes and any(self._waits_for_other_gpu(item, idle_nodes) for item in ready_items):
+            idle_nodes = []
         for item in interrupted_items:
             may_preempt = item.replacements and item.spec.work_type == "training"
             if can_nodes_run_item(world, nodes if may_preempt else idle_nodes, item):
@@ -159,6 +161,17 @@ class RecoveryOracle:
         idle_nodes = [name for name in idle_nodes if name not in held_nodes]
         if is_stopped and idle_nodes and all(can_nodes_run_item(world, idle_nodes, item) for item in ready_items):
             yield Wait(f"{key} has stood still beside idle nodes", MAX_STOP_MS, key)
+
+    def _waits_for_other_gpu(self, item: Work, idle_nodes: list[str]) -> bool:
+        """Training may wait for the fastest GPU for `yield_after_ms`. The scheduling simulation checks that choice."""
+        state, machines = self._world.state, self._world.machines
+        if item.spec.work_type != "training" or state.now_ms - item.ready_at_ms >= state.timing.yield_after_ms:
+            return False
+        idle_models = {machines[name].facts.gpus[0].name for name in idle_nodes}
+        reserved_nodes = (
+            node for node, (name, _) in SchedulingForecast(state).assignment_by_node.items() if name == item.work
+        )
+        return any(gpu.name not in idle_models for node in reserved_nodes for gpu in state.peers[node].facts.gpus)
 
     def _collect_nodes_awaiting_confirmation(self, items: list[Work]) -> set[str]:
         """Return the nodes that the items' tests avoid, because other nodes must confirm their results."""
