@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from msgspec import UNSET
 from msgspec.structs import replace
 
 from statemachine.accounting import speed_groups, speeds, usage
@@ -19,7 +18,7 @@ from statemachine.errors import Code, Refused
 from statemachine.feature_levels import DEVIATING_GAMES
 from statemachine.jobs import selfplay_samples
 from statemachine.origins import has_purpose
-from statemachine.schema.artifacts import EXCLUDED_GAMES, Artifact
+from statemachine.schema.artifacts import EXCLUDED_GAMES, EXCLUDED_SEQ, Artifact
 from statemachine.schema.jobs import Job
 from statemachine.schema.selfplay_nodes import NodeStanding, SelfplayVerdict, selfplay_node_key
 from statemachine.schema.work import LIVE_WORK, Work
@@ -101,8 +100,8 @@ def _exclude_files(txn: Txn, verdict: SelfplayVerdict, files: list[Artifact], un
     if unread_games is None:
         unread_games = _count_unread_games(txn, verdict.config, {file.digest for file in files})
     for file in files:
-        counts = file.counts | {EXCLUDED_GAMES: file.counts.get("games", 0)}
-        txn.artifacts.change(file.digest, counts=counts, excluded_seq=txn.seq)
+        counts = file.counts | {EXCLUDED_GAMES: file.counts.get("games", 0), EXCLUDED_SEQ: txn.seq}
+        txn.artifacts.change(file.digest, counts=counts)
     txn.totals.put(verdict.config, replace(totals, games_at_training=totals.games_at_training + unread_games))
     _add_to_read_games(txn, verdict.config, files, -1)
     key = selfplay_node_key(verdict.config, verdict.node)
@@ -117,8 +116,8 @@ def _restore_files(txn: Txn, verdict: SelfplayVerdict) -> int:
     """Return the files to the training window. They are old by now, so they do not make a training job due."""
     files = [file for file in iter_files_of_verdict(txn.state, verdict) if file.is_excluded]
     for file in files:
-        counts = {name: count for name, count in file.counts.items() if name != EXCLUDED_GAMES}
-        txn.artifacts.put(file.digest, replace(file, counts=counts, excluded_seq=UNSET))
+        counts = {name: count for name, count in file.counts.items() if name not in (EXCLUDED_GAMES, EXCLUDED_SEQ)}
+        txn.artifacts.change(file.digest, counts=counts)
     _add_to_read_games(txn, verdict.config, files, 1)
     return _sum_count(files, "games")
 

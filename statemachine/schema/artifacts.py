@@ -7,7 +7,7 @@ from typing import Annotated
 from msgspec import UNSET, Struct, UnsetType
 
 from statemachine.commands.origins import RowOrigin
-from statemachine.feature_levels import CODE_VERSIONS, DEVIATING_GAMES, ORIGINS
+from statemachine.feature_levels import CODE_VERSIONS, ORIGINS
 from statemachine.versioned_structs import SinceLevel
 
 #: The artifact kind of heuristic weight files, and the name of the heuristic player.
@@ -42,6 +42,8 @@ DEDUCTED_GAMES = "deducted_games"
 
 #: The count that marks a games file whose node was excluded from self-play. Training does not read such a file.
 EXCLUDED_GAMES = "excluded_games"
+#: The count of such a file that holds the cluster's newest `seq` at the time of the exclusion.
+EXCLUDED_SEQ = "excluded_seq"
 
 
 class Artifact(Struct, frozen=True, gc=False):
@@ -71,8 +73,7 @@ class Artifact(Struct, frozen=True, gc=False):
     version: Annotated[str | UnsetType, SinceLevel(CODE_VERSIONS)] = UNSET
     #: Who created the file, and why. Omitted before feature level 6.
     origin: Annotated[RowOrigin | UnsetType, SinceLevel(ORIGINS)] = UNSET
-    #: The newest `seq` in the cluster when these games were excluded from training. Omitted for other files.
-    excluded_seq: Annotated[int | UnsetType, SinceLevel(DEVIATING_GAMES)] = UNSET
+    # A sixteenth field, even an omitted one, would widen the MessagePack header and change the digests of stored logs.
 
     @property
     def node(self) -> str:

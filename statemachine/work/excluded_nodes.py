@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from statemachine.schema.artifacts import EXCLUDED_GAMES, Artifact
+from statemachine.schema.artifacts import EXCLUDED_SEQ, Artifact
 from statemachine.schema.peers import PeerStatus
 from statemachine.schema.selfplay_nodes import NodeStanding, SelfplayVerdict, selfplay_node_key
 from statemachine.schema.work import Work
@@ -46,4 +46,6 @@ def count_games_excluded_since_queueing(state: State, training: Work) -> int:
         return 0
     # The verdicts cannot identify the files, because a readmission or a second exclusion replaces a node's verdict.
     files = (state.artifacts[digest] for _, digest, *_ in state.index.games.get(config, ()))
-    return sum(file.counts[EXCLUDED_GAMES] for file in files if file.seq < training.seq <= (file.excluded_seq or 0))
+    return sum(
+        file.counts.get("games", 0) for file in files if file.seq < training.seq <= file.counts.get(EXCLUDED_SEQ, 0)
+    )
