@@ -31,7 +31,11 @@ from ringrift_cluster.controllers.evaluation.pairings import (
     list_evaluations_of_match,
     rated_player_name,
 )
-from ringrift_cluster.controllers.evaluation.verdict_checks import VerdictCheck, check_nodes_of_test
+from ringrift_cluster.controllers.evaluation.verdict_checks import (
+    MAX_GAME_LIMIT_FACTOR,
+    VerdictCheck,
+    check_nodes_of_test,
+)
 from ringrift_cluster.controllers.work_items import is_available
 from ringrift_cluster.scheduler.critical_path import MIN_GATING_JOBS
 from statemachine import queries
@@ -208,8 +212,10 @@ def _queue_evaluations(
         return [conclude_without_verdict(test, GauntletStatus.ABANDONED, note)]
     games = spec.cap_games - total_games(test.tally)
     if games <= 0:
-        # The verdict waits for other nodes.
-        games = concurrency.count_games_in_full_size_job(config)
+        # The verdict waits for other nodes. One job usually settles the doubt, but a long series of single jobs would
+        # block training for hours, so the extra games double.
+        remaining_games = MAX_GAME_LIMIT_FACTOR * spec.cap_games - total_games(test.tally)
+        games = max(concurrency.count_games_in_full_size_job(config), min(-games, remaining_games))
     # At a low priority, a second opinion would starve if the only free node is the one that has already played.
     priority = None if urgent or is_held else get_rating_game_priority(config)
     player = rated_player_name(spec.candidate, config)

@@ -27,6 +27,7 @@ from statemachine.evaluation.reviews import get_results_by_node, get_review
 from statemachine.evaluation.sprt import evaluate_sprt
 from statemachine.evaluation.verdicts import compute_ab_test_verdict
 from statemachine.schema.jobs import Job
+from statemachine.schema.work import OPEN_WORK
 from statemachine.settings import Timing
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage, Training
@@ -304,6 +305,15 @@ def test_a_gate_that_is_in_doubt_at_twice_its_game_limit_is_inconclusive_and_wai
     assert fleet.run_until(lambda: get_review(fleet.state.gauntlets[test.spec.gauntlet]).hold, rounds=3)
     assert fleet.state.gauntlets[test.spec.gauntlet].status == "running"
     assert fleet.state.models[CANDIDATE].status == "candidate"
+
+
+def test_a_lasting_doubt_is_not_settled_by_one_job_at_a_time():
+    fleet = build_fleet_whose_verdict_needs_one_node(True, floor_games=64, cap_games=96, elo1=70)
+    fleet.add_models()
+    assert fleet.run_until(lambda: any(total_games(test.tally) >= 144 for test in fleet.state.gauntlets.values()))
+    fleet.apply(*run_gauntlets(fleet.state))
+    open_items = [item for item in fleet.state.work.values() if item.status in OPEN_WORK]
+    assert sum(int(item.spec.params["games"]) for item in open_items) > 16
 
 
 def test_the_only_node_decides_a_test_even_beyond_twice_its_game_limit():
