@@ -7,6 +7,7 @@ from collections import Counter
 
 from msgspec.structs import replace
 
+from executors.results.stopped_matches import is_match
 from statemachine.artifacts.removals import list_training_and_preprocessing_items
 from statemachine.commands.jobs import CompleteJob
 from statemachine.feature_levels import REAL_TIME_COSTS
@@ -150,7 +151,8 @@ class Programs:
     def has_output(self, job: Job, work: Work, share: float) -> bool:
         """Return whether a program has written games or a model after `share` of its work."""
         is_single_writer = job.work_type in ("selfplay", "training") and not job.gang
-        return is_single_writer and share >= 0.3 and not self.lacks_arguments(work)
+        # An agent judges any item with the parameters of a match by the rules for matches.
+        return is_single_writer and not is_match(work.spec) and share >= 0.3 and not self.lacks_arguments(work)
 
     def build_partial_result(self, job: Job, work: Work, share: float) -> CompleteJob:
         """Return the report of a program that was stopped after `share` of its work."""

@@ -49,8 +49,8 @@ def is_delayed_by_refused_models(world: World, key: str) -> bool:
         is_candidate = model.status is ModelStatus.CANDIDATE
         return is_candidate and explain_baseline_check_failure(state, key, config, model.digest) != ""
 
-    # The delay starts with the newest model, whose check may be undecided.
-    decided = dropwhile(is_undecided, models)
+    # The delay starts with the newest model, whose check may be undecided. Only trained models count.
+    decided = dropwhile(is_undecided, (model for model in models if model.work))
     refused_models = list(takewhile(lambda model: model.evidence and model.evidence.kind == "validation", decided))
     delay_ms = REFUSAL_DELAYS_MS.get(min(len(refused_models), max(REFUSAL_DELAYS_MS)))
     if delay_ms is None or not config.training.is_independent:
