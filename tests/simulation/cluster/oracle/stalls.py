@@ -154,5 +154,7 @@ class StallOracle:
 
 
 def _reports_stall(alert: Alarm, key: str) -> bool:
-    """The alert of a work type is enough if it explains one of the config's items."""
-    return alert.kind == "stalled" and (alert.config == key if alert.config else f"{key}-" in alert.sentence)
+    """The alert of a work type, or of a node that starts no jobs, is enough if it names one of the config's items."""
+    if alert.kind not in ("stalled", "jobs_not_starting"):
+        return False
+    return alert.config == key if alert.config else f"{key}-" in alert.sentence
