@@ -38,9 +38,12 @@ def _is_counted(record: Record, run: ProgramRun) -> bool:
 
 
 def check_upgrade(record: Record) -> Iterator[str]:
+    started_jobs = {run.job for run in record.fleet.programs}
     for name, job in record.fleet.tables["jobs"].items():
         has_ended_before_faults = _convert_to_wall_time_s(record, job["finished_at_ms"]) < record.from_s
-        if job["actual"] in ("lost", "failed") and has_ended_before_faults:
+        # A node that restarts just after a grant loses the job before its program starts, which costs no work.
+        has_lost_work = job["actual"] == "failed" or (job["actual"] == "lost" and name in started_jobs)
+        if has_lost_work and has_ended_before_faults:
             yield f"{name} on {job['peer']} ended as {job['actual']} before the first fault"
     delay_s = record.raised_s - record.upgraded_s
     if not MIN_RAISE_DELAY_S <= delay_s <= MAX_RAISE_DELAY_S:

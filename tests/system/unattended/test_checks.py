@@ -189,6 +189,13 @@ def test_each_defect_violates_its_requirement(name: str) -> None:
     assert checks.find_violations(record)
 
 
+def test_a_job_that_the_upgrade_loses_before_its_program_starts_is_no_lost_work() -> None:
+    record = build_record()
+    lose_job_in_upgrade(record)
+    record.fleet.programs.remove(get_run(record, "w1-0"))
+    assert list(event_checks.check_upgrade(record)) == []
+
+
 def test_faults_and_the_outage_are_not_healthy_time_and_their_overlap_counts_once() -> None:
     record = build_record()
     discard_results(record, range(0, END_S, 200))
