@@ -36,6 +36,7 @@ class Observer:
         self._workstation = workstation
         self._fleet_observer = run.Observer(fleet)
         self._clock_readings: list[ClockReading] = []
+        self._newest_index = 0
         self.record = Record(fleet=self._fleet_observer.record, budget_workers=budget_workers)
 
     def record_command(self, *words: str) -> None:
@@ -53,6 +54,11 @@ class Observer:
         self.read_clock()
         # The command tries every voter. This observer asks one, which may be starting or have no leader.
         with suppress(httpx.HTTPError):
+            index = self._get("/state/dump?table=models")["index"]
+            # A voter that replays its log after a restart answers with an old state, which is no loss.
+            if index < self._newest_index:
+                return
+            self._newest_index = index
             if self.record.upgraded_s:
                 self._fleet_observer.record_alerts_and_events()
             self.record.samples.append(self._read_sample())
