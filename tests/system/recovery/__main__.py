@@ -11,6 +11,8 @@ import tempfile
 import traceback
 from collections.abc import Callable
 from functools import partial
+from multiprocessing.connection import wait
+from multiprocessing.process import BaseProcess
 from pathlib import Path
 
 from tests.system.nemesis import network
@@ -50,6 +52,23 @@ def run_case(name: str, keep: bool) -> bool:
     return True
 
 
+def run_cases(names: list[str], clusters: int, keep: bool) -> list[bool]:
+    """Run each case in a new process, which moves into the network of its cluster.
+
+    A pool would keep idle workers, and one of those can miss its termination signal and hang the run.
+    """
+    context = multiprocessing.get_context("fork")
+    processes: list[BaseProcess] = []
+    for name in names:
+        while len(sentinels := [process.sentinel for process in processes if process.is_alive()]) >= clusters:
+            wait(sentinels)
+        processes.append(context.Process(target=lambda name=name: sys.exit(not run_case(name, keep)), daemon=True))
+        processes[-1].start()
+    for process in processes:
+        process.join()
+    return [process.exitcode == 0 for process in processes]
+
+
 def main() -> int:
     cases = build_cases()
     parser = argparse.ArgumentParser(prog="python -m tests.system.recovery", description=__doc__)
@@ -64,11 +83,9 @@ def main() -> int:
         parser.error(f"cannot run the check: {reason}")
     names = args.cases or [name for name in cases if args.all or name not in OPTIONAL_CASES]
     network.sweep()
-    # The workers inherit this handler, so that they stop their nodes when the pool terminates them.
+    # The cases inherit this handler, so that they stop their nodes when this process exits and terminates them.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
-    # Each case needs a new process, which moves into the network of its cluster.
-    with multiprocessing.get_context("fork").Pool(args.clusters, maxtasksperchild=1) as pool:
-        results = pool.map(partial(run_case, keep=args.keep), names, chunksize=1)
+    results = run_cases(names, args.clusters, args.keep)
     print(f"{sum(results)} of {len(results)} cases passed")
     return 0 if all(results) else 1
 
