@@ -1,8 +1,8 @@
 """Asserts that neither a bad node nor voided games decide a gating match or an A/B test.
 
 An SPRT is sometimes wrong on healthy nodes too, so a wrong verdict alone violates no assertion. A verdict may
-rest on the bad node's games if no healthy node is available, and a test that has also failed on a healthy node may be
-abandoned. The bad node's bias is large, so the rule does not measure error rates.
+rest on the bad node's games if no healthy node is available or all stay busy for an hour, and a test that has also
+failed on a healthy node may be abandoned. The bad node's bias is large, so the rule does not measure error rates.
 """
 
 from __future__ import annotations
@@ -40,6 +40,8 @@ from tests.support.extensions import collect_all_alerts
 MIN_AVAILABLE_MS = 5 * MINUTE_MS
 #: The documented time for which a verdict waits for a second opinion.
 MIN_WAIT_MS = 15 * MINUTE_MS
+#: The documented time after which a verdict stops waiting for nodes that are busy with other jobs.
+MAX_WAIT_MS = 60 * MINUTE_MS
 #: The interval of the checks of voided games. An unsupported verdict may survive one check, but not two.
 RECHECK_MINUTES = 5
 #: A healthy node whose score is this many standard errors from the truth looks like a bad node.
@@ -140,7 +142,7 @@ class VerdictOracle:
             return
         elo = self._programs.compute_elo_difference(*_get_players(test))
         is_wrong = elo <= sprt.elo0 if has_first_won else elo >= sprt.elo1
-        if not is_wrong:
+        if not is_wrong or self._has_waited_for_busy_nodes(test):
             return
         description = f"the bad node reversed the verdict of {get_test_name(test)}, whose real difference is {elo} Elo"
         score, games = _compute_score(test, (match for match in matches if match.peer != BAD_NODE))
@@ -150,6 +152,12 @@ class VerdictOracle:
                 self._report(f"{description}; the first player scored {score:.0%} in {games} games on other nodes")
         elif node := self._find_available_node():
             self._report(f"{description}, although {node} was available")
+
+    def _has_waited_for_busy_nodes(self, test: TwoPlayerTest) -> bool:
+        """Return whether the test has reached the limit of its wait, in "When a verdict waits" in the manual."""
+        hold = get_review(test).hold
+        is_unconfirmed = hold is not None and hold.kind is HoldKind.SINGLE_NODE
+        return is_unconfirmed and self._world.state.now_ms >= hold.since_ms + MAX_WAIT_MS
 
     def _has_waited_in_vain(self, test: TwoPlayerTest) -> bool:
         """Return whether the test doubted the bad node's games, but had no healthy node to ask.
