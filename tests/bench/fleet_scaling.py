@@ -21,7 +21,7 @@ from tests.simulation.scheduling.step_costs import OTHELLO_STEP_COSTS
 from tests.simulation.scheduling.throughput import H100, ProgramCosts, ThroughputSimulation
 
 KEY = "othello"
-#: The seconds per game of a job with 8 cores, from `gpu_feed --openspiel othello --depth N`.
+#: The seconds per game of a job with 8 cores, from `gpu_feed --openspiel othello --depth N` on a Xeon at 2.0 GHz.
 GAME_S_BY_DEPTH = {64: 53.4 / 4_165, 256: 74.6 / 1_036}
 #: Estimates for the simulations that keep the depth fixed.
 OTHELLO_COSTS = ProgramCosts(
