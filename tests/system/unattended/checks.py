@@ -170,10 +170,13 @@ def list_growths(record: Record) -> Iterator[Growth]:
         if life[-1][0] - life[0][0] < MIN_NODE_AGE_S:
             continue
         intervals = groupby(life[len(life) // 2 :], key=lambda entry: entry[0] // GROWTH_INTERVAL_S)
-        usages_by_interval = [[usage for _, usage in entries] for _, entries in intervals]
+        usages_by_interval = {number: [usage for _, usage in entries] for number, entries in intervals}
+        # The loss of the quorum leaves intervals without samples.
+        distances = [later - earlier for earlier, later in pairwise(usages_by_interval)]
         for resource in MAX_GROWTH:
-            levels = [median(getattr(usage, resource) for usage in usages) for usages in usages_by_interval]
-            gain = median(later - earlier for earlier, later in pairwise(levels))
+            levels = [median(getattr(usage, resource) for usage in usages) for usages in usages_by_interval.values()]
+            steps = zip(pairwise(levels), distances, strict=True)
+            gain = median((later - earlier) / distance for (earlier, later), distance in steps)
             yield Growth(machine, resource, levels[0], levels[-1], gain * 3600 / GROWTH_INTERVAL_S)
 
 

@@ -213,6 +213,15 @@ def test_the_outage_delays_no_generation_and_falsifies_no_account() -> None:
     assert checks.find_violations(record) == []
 
 
+@pytest.mark.parametrize(("mib_per_hour", "is_leak"), [(30, False), (60, True)])
+def test_missing_samples_do_not_change_the_rate_of_growth(mib_per_hour: int, is_leak: bool) -> None:
+    record = build_record()
+    for minute in range(MINUTES + 1):
+        usage = Usage("v1", 1, (mib_per_hour << 20) * minute // 60, 20, 5)
+        change_samples(record, range(minute, minute + 1), usages=(usage,) if minute % 6 == 0 else ())
+    assert bool(list(checks.check_resources(record))) == is_leak
+
+
 def test_nonsense_that_was_trained_before_the_exclusion_is_only_reported() -> None:
     record = build_record()
     run = ProgramRun("training", "w2", "training", EXCLUDED_S - 50, 1, 0, window=["w1-0", "w2-1300"])
