@@ -1,11 +1,10 @@
-"""Measures the CPU time of the built-in search without its network, beside release 0.7.0 and bare OpenSpiel calls.
+"""Measures the CPU time of the built-in search without its network, beside bare OpenSpiel calls.
 
     python -m tests.bench.search_cost [GAME ...] [--depths 64 256] [--positions 65536] [--rounds 2] [--mctx]
 
-A GAME is an OpenSpiel game or a built-in config. Both searches get the same positions from random games, the same noise
-and a table in place of the network, and take turns in one process. A batch has `--positions` simulations in total, as
-on a GPU. The times are microseconds per requested simulation. "Evaluated" is the ratio of the positions that the two
-searches sent to the network; it falls where a position with few moves gets fewer simulations.
+A GAME is an OpenSpiel game or a built-in config. The search gets positions from random games, and a table in place of
+the network. A batch has `--positions` simulations in total, as on a GPU. The times are microseconds per requested
+simulation.
 
 --mctx also times mctx on the games that pgx has, and requires `pip install '.[mctx]'`.
 """
@@ -13,14 +12,8 @@ searches sent to the network; it falls where a position with few moves gets fewe
 from __future__ import annotations
 
 import argparse
-import importlib
-import sys
-import tempfile
 import time
 from collections.abc import Callable
-from pathlib import Path
-from types import ModuleType
-from unittest import mock
 
 import numpy as np
 
@@ -28,9 +21,7 @@ from executors.workloads import engines, games
 from executors.workloads.games.base import AnyGame, Array, State
 from executors.workloads.games.boards import CONFIGS
 from executors.workloads.games.openspiel import OpenSpielGame
-from tests.compat.upgrade import unpack
 
-RELEASE = "81eda71"
 GAMES = ("othello", "go(board_size=9)", "hex", "chess", "connect4_2p", "square19_2p")
 LAST_PLY = 50
 TABLE_ROWS = 251
@@ -61,14 +52,6 @@ class TableDevice:
         return lambda: outputs
 
 
-def import_released_modules(tree: Path) -> tuple[ModuleType, ModuleType]:
-    """Return the modules `engines` and `games` of another source tree."""
-    with mock.patch.dict(sys.modules), mock.patch.object(sys, "path", [str(tree), *sys.path]):
-        for name in [name for name in sys.modules if name.partition(".")[0] == "executors"]:
-            del sys.modules[name]
-        return importlib.import_module("executors.workloads.engines"), sys.modules["executors.workloads.games"]
-
-
 def deal_positions(game: AnyGame, count: int) -> State:
     """Return unfinished positions after up to LAST_PLY random moves."""
     generator = np.random.default_rng(1)
@@ -94,38 +77,24 @@ def measure_bare_calls(game: OpenSpielGame, state: State) -> float:
     return 1e6 * (time.process_time() - start_s) / len(moves)
 
 
-def compare_searches(
-    name: str, depth: int, positions: int, rounds: int, released_modules: tuple[ModuleType, ModuleType]
-) -> str:
+def measure_search(name: str, depth: int, positions: int, rounds: int) -> str:
     """Return one row of the table."""
     key, rules = (name, "") if name in CONFIGS else ("bench", name)
     game = games.load(key, rules)
     state = deal_positions(game, max(positions // depth, 2))
-    devices = TableDevice(game), TableDevice(game)
-    searchers = [
-        engine_module.GumbelMcts(
-            game_module.load(key, rules), device, np.random.default_rng(2), depth, 16, 1.0, foresight=not rules
-        )
-        for (engine_module, game_module), device in zip((released_modules, (engines, games)), devices, strict=True)
-    ]
-    cpu_s, moves, timed_moves, equal_moves = np.zeros(2), 0, 0, 0
-    for round_ in range(1 + rounds):  # The first round fills the caches and the allocator.
-        actions = []
-        for side, (searcher, device) in enumerate(zip(searchers, devices, strict=True)):
-            start_s = time.process_time() - device.cpu_s
-            actions.append(searcher.decide(state).action)
-            cpu_s[side] += (time.process_time() - device.cpu_s - start_s) * (round_ > 0)
-        moves += len(actions[0])
-        timed_moves += len(actions[0]) * (round_ > 0)
-        equal_moves += np.count_nonzero(actions[0] == actions[1])
-        state = game.step(state, actions[0])
+    device = TableDevice(game)
+    searcher = engines.GumbelMcts(game, device, np.random.default_rng(2), depth, 16, 1.0, foresight=not rules)
+    cpu_s, moves = 0.0, 0
+    for round_ in range(1 + rounds):
+        start_s = time.process_time() - device.cpu_s
+        actions = searcher.decide(state).action
+        if round_:  # The first round fills the caches and the allocator.
+            cpu_s += time.process_time() - device.cpu_s - start_s
+            moves += len(actions)
+        state = game.step(state, actions)
         state = state.take(~game.done(state))
-    released_us, current_us = 1e6 * cpu_s / timed_moves / depth
     bare_calls = f"{measure_bare_calls(game, state):.1f}" if isinstance(game, OpenSpielGame) else ""
-    return (
-        f"| {name} | {depth} | {current_us:.1f} | {bare_calls} | {released_us:.1f} | {released_us / current_us:.2f} "
-        f"| {devices[1].positions / devices[0].positions:.2f} | {equal_moves} of {moves} |"
-    )
+    return f"| {name} | {depth} | {1e6 * cpu_s / moves / depth:.1f} | {bare_calls} |"
 
 
 def main() -> None:
@@ -136,13 +105,11 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=2)
     parser.add_argument("--mctx", action="store_true")
     args = parser.parse_args()
-    print("| Game | Depth | Search | Bare OpenSpiel calls | Release 0.7.0 | Speed-up | Evaluated | Equal moves |")
-    print("|---|--:|--:|--:|--:|--:|--:|--:|")
-    with tempfile.TemporaryDirectory(prefix="search-") as folder:
-        released_modules = import_released_modules(unpack(RELEASE, Path(folder) / "tree"))
-        for name in args.games:
-            for depth in args.depths:
-                print(compare_searches(name, depth, args.positions, args.rounds, released_modules), flush=True)
+    print("| Game | Depth | Search | Bare OpenSpiel calls |")
+    print("|---|--:|--:|--:|")
+    for name in args.games:
+        for depth in args.depths:
+            print(measure_search(name, depth, args.positions, args.rounds), flush=True)
     if args.mctx:
         from tests.bench.search_cost_mctx import PGX_NAMES, measure_mctx
 
