@@ -75,7 +75,9 @@ def run_cluster(folder: Path, base_port: int, cpu_slots: int) -> Iterator[LocalC
             def are_all_nodes_ready() -> bool:
                 for name in layout.node_names:
                     with Client(layout.node_url(name)) as node_client:
-                        if not node_client.status().leader_id:
+                        status = node_client.status()
+                        # The agent of a copied data directory waits before it joins, and has an alert until then.
+                        if not (status.leader_id and status.managers.job_manager.healthy):
                             return False
                 return client.status().alive_peers == len(layout.node_names)
 
