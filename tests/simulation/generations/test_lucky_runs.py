@@ -24,7 +24,8 @@ def test_nearly_every_model_is_promoted(games_between: int, game_s: float, gain_
     assert run.head.training_jobs >= GENERATIONS - 1, "training has never returned to an older model"
     assert report.promotions >= 0.9 * GENERATIONS
     assert report.champion_lag_elo < 2 * gain_elo
-    assert (report.rollbacks, report.alerts) == (0, set())
+    # A regression test can reject an equal model by chance, and a run has dozens of these tests.
+    assert (report.rollbacks, report.alerts) in ((0, set()), (1, {"rolled_back"}))
     assert report.selfplay_lag < 1
     assert report.match_share <= 0.2
     assert not run.state.branches
