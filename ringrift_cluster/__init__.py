@@ -5,4 +5,4 @@ try:
 except ImportError:
     pass  # The command line and the client explain the cause. See `compat.package_conflicts`.
 
-__version__ = "0.9.0"
+__version__ = "0.10.0"

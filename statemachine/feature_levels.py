@@ -8,7 +8,7 @@ To find the commands that a rule adds, search `statemachine/commands/` for `requ
 """
 
 #: The newest feature level that this release can apply.
-SUPPORTED_FEATURE_LEVEL = 9
+SUPPORTED_FEATURE_LEVEL = 10
 #: The lowest level at which a cluster operates. An older state is upgraded before a node serves it.
 MINIMUM_FEATURE_LEVEL = 8
 #: A level higher than any real feature level.

@@ -27,6 +27,8 @@ from statemachine.txn import Txn
 
 #: Maximum number of nodes listed in an error message.
 MAX_NAMED = 10
+#: A cluster at this level or above keeps running during an upgrade, so all its nodes must support a new level first.
+_ROLLING_UPGRADE_FROM = 8
 #: The rules that need the existing rows in another form, in the order in which their conversions run.
 _CONVERSIONS = (
     (PRICE_HISTORY, prices.initialize_price_histories),
@@ -65,7 +67,7 @@ def raise_feature_level(txn: Txn, cmd: RaiseFeatureLevel) -> int:
 def upgrade_old_cluster(txn: Txn, cmd: UpgradeOldCluster) -> int:
     cluster = txn.cluster
     # Stored logs replay this limit, so it must not follow MINIMUM_FEATURE_LEVEL.
-    if cluster.feature_level >= cmd.level - 1:
+    if cluster.feature_level >= min(cmd.level - 1, _ROLLING_UPGRADE_FROM):
         raise Refused(
             Code.ILLEGAL_TRANSITION,
             f"the cluster is at feature level {cluster.feature_level} and needs no upgrade to reach level {cmd.level};"

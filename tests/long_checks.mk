@@ -79,8 +79,8 @@ test-recovery: $(STAMP) ## measure the recovery from lost, frozen and cut-off ma
 test-real-fleet: $(STAMP) ## train on 50 workers behind NAT for 25 minutes, and show where their time goes; needs root (SCENARIO=short ARGS="--minutes 5")
 	$(ISOLATED) tests.system.real_fleet $(SCENARIO) --seed $(SEED) $(ARGS)
 
-test-unattended: $(STAMP) ## upgrade 30 autoscaled workers behind NAT, and train for an hour while machines fail; needs root and Python 3.11 (SEED=1 PYTHON311=/usr/bin/python3.11 ARGS="--minutes 20 --workers 6")
-	$(ISOLATED) tests.system.unattended --seed $(SEED) $(if $(PYTHON311),--previous-python $(PYTHON311)) $(ARGS)
+test-unattended: $(STAMP) ## upgrade 30 autoscaled workers behind NAT, and train for an hour while machines fail; needs root (SEED=1 ARGS="--minutes 20 --workers 6")
+	$(ISOLATED) tests.system.unattended --seed $(SEED) $(ARGS)
 
 test-power-cuts: $(STAMP) ## lose the page cache of a loop device after builds, installations and saves; needs root
 	$(LONG_PYTEST) --long test-power-cuts tests/system/power_cuts $(ARGS)

@@ -19,7 +19,7 @@ from ringrift_cluster import __version__
 from ringrift_cluster.client import Client, NewWork
 from ringrift_cluster.fleet.node_service import NodeService
 from ringrift_cluster.fleet.wheel import build_wheel_from_commit
-from statemachine.feature_levels import MINIMUM_FEATURE_LEVEL, SUPPORTED_FEATURE_LEVEL
+from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from statemachine.settings.templates import Template
 from statemachine.types import Needs
 from tests.compat.upgrade import IN_FLIGHT, LONG_JOB_SCRIPT, ROOT, UpgradeLoad, unpack
@@ -29,11 +29,11 @@ from tests.system.cluster.test_fleet import WITHOUT_SYSTEMD, Operator
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long("test-upgrade"), WITHOUT_SYSTEMD]
 
-#: Release 0.8.0.
-PREVIOUS_COMMIT = "282da93"
+#: Release 0.9.0.
+PREVIOUS_COMMIT = "ce48944"
 #: A release below the minimum level. The default is 0.3.0, which lacks the present names of commands and options.
 OLD_COMMIT = os.environ.get("RINGRIFT_TEST_UPGRADE_FROM") or "8facab5"
-#: The earlier releases were installed with this version, so an upgrade also changes a node's Python.
+#: Releases before 0.9.0 were installed with this version, so an upgrade also changes a node's Python.
 EARLIER_PYTHON = os.environ.get("RINGRIFT_TEST_PYTHON311") or "python3.11"
 UPDATE = ("fleet", "update", "--restart")
 
@@ -45,7 +45,7 @@ def operator(tmp_path: Path) -> Iterator[Operator]:
     operator.stop()
 
 
-def create_cluster_of_commit(operator: Operator, commit: str) -> tuple[str, str]:
+def create_cluster_of_commit(operator: Operator, commit: str, python: str) -> tuple[str, str]:
     """Create three voters and a follower with an earlier command line. Return that release's wheel file and version."""
     tree = unpack(commit, operator.folder / "release")
     wheel = build_wheel_from_commit(commit, ROOT)
@@ -53,10 +53,10 @@ def create_cluster_of_commit(operator: Operator, commit: str) -> tuple[str, str]
     # Without its own metadata, the earlier command line would package itself with the present requirements.
     with zipfile.ZipFile(operator.folder / wheel.filename) as archive:
         archive.extractall(tree, [name for name in archive.namelist() if ".dist-info/" in name])
-    # The libraries of the tests belong to the present Python, so each node installs its own.
+    # The libraries of the tests can belong to another Python, so each node installs its own.
     for environment in list(operator.folder.glob("*/.ringrift-node/*/env")):
         shutil.rmtree(environment)
-    query = [EARLIER_PYTHON, "-c", "import ensurepip, sys; print(sys.executable)"]
+    query = [python, "-c", "import ensurepip, sys; print(sys.executable)"]
     earlier_python = subprocess.run(query, capture_output=True, text=True, check=True).stdout.strip()
     for arguments in ([*operator.create(), "--set", "cpu_slots=1"], operator.build_follower_command()):
         # Python looks for modules in its working directory first.
@@ -89,7 +89,8 @@ def assert_files_travel_between(jobs: FileJobs, voter: str, follower: str) -> No
 
 
 def test_a_loaded_cluster_is_upgraded_downgraded_and_upgraded_again(operator: Operator) -> None:
-    previous_wheel, previous_version = create_cluster_of_commit(operator, PREVIOUS_COMMIT)
+    python = os.path.realpath(sys.executable)
+    previous_wheel, previous_version = create_cluster_of_commit(operator, PREVIOUS_COMMIT, python)
     downgrade = (*UPDATE, "--to", previous_wheel)
     with operator.client(retry_s=120.0) as client:
         load, file_jobs = UpgradeLoad(client, operator.folder), FileJobs(client)
@@ -112,7 +113,7 @@ def test_a_loaded_cluster_is_upgraded_downgraded_and_upgraded_again(operator: Op
 
             assert "controller/upgrade enabled=true" in operator.run(*UPDATE)
             wait_until_all_nodes_run(client, __version__)
-            assert client.feature_level().level == MINIMUM_FEATURE_LEVEL
+            assert client.feature_level().level == SUPPORTED_FEATURE_LEVEL - 1
             operator.run("cluster", "feature-level", str(SUPPORTED_FEATURE_LEVEL))
             assert_files_travel_between(file_jobs, voter, "gpu-1")
             processes = operator.processes()
@@ -140,7 +141,7 @@ def kill_update_at_message(operator: Operator, message: str) -> None:
 def test_an_older_cluster_is_upgraded_offline_and_goes_back_with_the_saved_backup(
     operator: Operator, tmp_path: Path
 ) -> None:
-    old_wheel, old_version = create_cluster_of_commit(operator, OLD_COMMIT)
+    old_wheel, old_version = create_cluster_of_commit(operator, OLD_COMMIT, EARLIER_PYTHON)
     starts, keep_running = tmp_path / "starts", tmp_path / "keep-running"
     token_path = operator.node("a").with_name("gpu-1") / "data/node-token"
     token = token_path.read_bytes()

@@ -60,7 +60,7 @@ def test_a_cluster_that_is_being_created_needs_no_upgrade():
     assert not given(level=BASE_LEVEL).state.needs_upgrade
 
 
-@pytest.mark.parametrize("level", [MINIMUM_FEATURE_LEVEL, SUPPORTED_FEATURE_LEVEL])
+@pytest.mark.parametrize("level", range(MINIMUM_FEATURE_LEVEL, SUPPORTED_FEATURE_LEVEL + 1))
 def test_the_upgrade_does_not_bypass_the_check_of_the_nodes_of_an_operating_cluster(level):
     cluster = build_old_cluster(level)
     cluster.assert_refused(UPGRADE, Code.ILLEGAL_TRANSITION, level)

@@ -9,4 +9,4 @@ images:
   # Replace newName and newTag with the image that you have pushed.
   - name: ringrift-cluster
     newName: registry.example/ringrift-cluster
-    newTag: 0.9.0
+    newTag: 0.10.0

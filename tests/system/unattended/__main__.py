@@ -25,7 +25,7 @@ from tests.system.unattended import checks, event_checks
 from tests.system.unattended.record import Record
 from tests.system.unattended.run import MIN_MINUTES, run_scenario
 
-PREVIOUS_RELEASE = "282da93"
+PREVIOUS_RELEASE = "ce48944"
 
 
 def unpack_wheel(wheel: Wheel, folder: Path) -> Path:
@@ -33,13 +33,13 @@ def unpack_wheel(wheel: Wheel, folder: Path) -> Path:
     return folder
 
 
-def install_previous_release(folder: Path, python: str) -> Release:
-    """Install the release with its own Python and the versions of the libraries that it was tested with."""
+def install_previous_release(folder: Path) -> Release:
+    """Install the release with the versions of the libraries that it was tested with."""
     wheel = build_wheel_from_commit(PREVIOUS_RELEASE, network.ROOT)
     packages = unpack_wheel(wheel, folder / "packages")
     (folder / wheel.filename).write_bytes(wheel.data)
     uv, environment = find_uv_bin(), folder / "env"
-    subprocess.run([uv, "venv", "--quiet", "--python", python, environment], check=True)
+    subprocess.run([uv, "venv", "--quiet", "--python", sys.executable, environment], check=True)
     options = ["--quiet", "--python", str(environment), "--constraints", str(packages / PINS_FILE)]
     subprocess.run([uv, "pip", "install", *options, folder / wheel.filename], check=True)
     return Release(str(environment / "bin/python"), packages)
@@ -68,23 +68,19 @@ def main() -> int:
     parser.add_argument("--minutes", type=int, default=60, help="the duration of the faults")
     parser.add_argument("--workers", type=int, default=30, help="the number of workers that the budget pays for")
     parser.add_argument("--seed", type=int, default=1, help="selects the faults and their machines")
-    parser.add_argument("--previous-python", default="python3.11", help="the Python of the previous release")
     parser.add_argument("--keep", action="store_true", help="also keep the logs and the record of a run that passes")
     args = parser.parse_args()
     if args.minutes < MIN_MINUTES or args.workers < 5:
         parser.error(
             f"{args.minutes} minutes with {args.workers} workers are too few; use at least {MIN_MINUTES} and 5"
         )
-    previous_python = shutil.which(args.previous_python)
-    if previous_python is None:
-        parser.error(f"{args.previous_python} was not found; the previous release needs Python 3.11, so set PYTHON311")
     if reason := network.find_missing_for_wide_area() or loop_disk.find_missing_requirement():
         parser.error(f"cannot run the check: {reason}")
     network.sweep()
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
     folder = Path(tempfile.mkdtemp(prefix="unattended-"))
     print(f"== the logs and record.json will be in {folder}", flush=True)
-    previous_release = install_previous_release(folder / "previous", previous_python)
+    previous_release = install_previous_release(folder / "previous")
     current_release = Release(sys.executable, unpack_wheel(build_wheel_from_running_code(), folder / "current"))
 
     record = run_scenario(folder, (previous_release, current_release), args.workers, args.minutes, args.seed)

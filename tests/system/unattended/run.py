@@ -102,7 +102,7 @@ class Run:
         node_ids = {self._cloud.node_ids.get(machine, machine): machine for machine in machines}
         # A machine that has just been launched cannot be restarted yet.
         self._pass_time(STEP_TIMEOUT_S, lambda: node_ids.keys() <= self.observer.read_table("peers").keys())
-        # The release needs a newer Python, and `nodes restart` cannot change a node's environment.
+        # The release can need newer libraries, and `nodes restart` cannot change a node's environment.
         for node in (self._fleet.cluster.nodes[machine] for machine in machines):
             node.terminate(STOP_TIMEOUT_S)
             self._fleet.cluster.install_image(node)
