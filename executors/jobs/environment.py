@@ -9,6 +9,7 @@ from pathlib import Path
 
 from executors.machine.pip_settings import REDIRECTING_VARIABLES
 from statemachine.schema.jobs import Job
+from statemachine.work.eligibility import needs_whole_gpu
 
 #: Variables that limit the thread count of numerical libraries.
 THREAD_LIMIT_VARIABLES = (
@@ -18,6 +19,8 @@ THREAD_LIMIT_VARIABLES = (
     "NUMEXPR_NUM_THREADS",
     "VECLIB_MAXIMUM_THREADS",
 )
+#: Without these variables, JAX and TensorFlow claim most of a GPU's memory when they start.
+SHARED_GPU_VARIABLES = {"XLA_PYTHON_CLIENT_PREALLOCATE": "false", "TF_FORCE_GPU_ALLOW_GROWTH": "true"}
 #: A template sets this variable to the path of an interpreter to activate that interpreter's environment.
 PYTHON_VARIABLE = "RINGRIFT_PYTHON"
 #: A node sets this variable to the names of the variables that hold its own credentials, separated by spaces.
@@ -75,6 +78,8 @@ def build_job_environment(
     threads = str(max(job.needs.cpu_slots, 1))
     env = select_inherited_variables(inherited)
     env |= dict.fromkeys(THREAD_LIMIT_VARIABLES, threads) | {"PYTHONUNBUFFERED": "1"}
+    if job.gpus and not needs_whole_gpu(job.work_type, job.needs):
+        env = SHARED_GPU_VARIABLES | env
     if not job.gang:
         # PET_LOCAL_ADDR is the default of torchrun's --local-addr, which is otherwise the machine's network name.
         env |= build_interface_env_variables(LOOPBACK_INTERFACE) | {"PET_LOCAL_ADDR": "127.0.0.1"}

@@ -4,6 +4,7 @@ from contextlib import nullcontext
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 
 from executors.jobs import templates
 from executors.jobs.templates import (
@@ -102,6 +103,30 @@ def test_environment_precedence_is_contract_then_template_then_inherited() -> No
 
 def test_a_job_without_gpus_sees_none() -> None:
     assert render_job_command(Template(argv=("p",)), WORK, job(), PATHS, {}).env["CUDA_VISIBLE_DEVICES"] == ""
+
+
+@pytest.mark.parametrize(
+    ("work_type", "gpus", "vram_bytes", "values"),
+    [
+        ("selfplay", ("GPU-1",), 1 << 30, ["false", "true"]),
+        ("selfplay", ("GPU-1",), 0, [None, None]),
+        ("training", ("GPU-1",), 1 << 30, [None, None]),
+        ("selfplay", (), 1 << 30, [None, None]),
+    ],
+)
+def test_only_a_job_that_shares_its_gpu_allocates_memory_on_demand(
+    work_type: str, gpus: tuple[str, ...], vram_bytes: int, values: list[str | None]
+) -> None:
+    gpu_job = replace(job(gpus, Needs(gpus=len(gpus), vram_bytes=vram_bytes)), work_type=work_type)
+    env = render_job_command(Template(argv=("p",)), WORK, gpu_job, PATHS, {}).env
+    assert [env.get("XLA_PYTHON_CLIENT_PREALLOCATE"), env.get("TF_FORCE_GPU_ALLOW_GROWTH")] == values
+
+
+def test_a_template_or_a_node_can_keep_the_preallocation_on_a_shared_gpu() -> None:
+    template = Template(argv=("p",), env={"XLA_PYTHON_CLIENT_PREALLOCATE": "true"})
+    gpu_job = job(("GPU-1",), Needs(gpus=1, vram_bytes=1 << 30))
+    env = render_job_command(template, WORK, gpu_job, PATHS, {"TF_FORCE_GPU_ALLOW_GROWTH": "false"}).env
+    assert (env["XLA_PYTHON_CLIENT_PREALLOCATE"], env["TF_FORCE_GPU_ALLOW_GROWTH"]) == ("true", "false")
 
 
 def test_a_job_with_more_slots_gets_more_threads() -> None:
