@@ -38,11 +38,13 @@ class StepRecord(Struct, frozen=True, tag="step"):
 
     name: str
     seconds: float
-    #: The most memory that torch's tensors took on the GPU.
+    #: The most memory that torch reserved on the GPU.
     peak_bytes: int = 0
     comparisons: tuple[Comparison, ...] = ()
     error: str = ""
     traceback: str = ""
+    #: Why the step ran without CUDA graphs, if it did.
+    graph_failure: str = ""
 
 
 Record = DeviceRecord | StepRecord

@@ -14,6 +14,7 @@ import torch
 from executors.gpu_test.comparisons import Results
 from executors.gpu_test.networks import NetworkChoice
 from executors.workloads import evaluation, games, init, players, selfplay, shards, training
+from executors.workloads._training_step import use_training_precision
 from executors.workloads.contract import StopSignal
 from executors.workloads.evaluator import AsyncNetwork
 from executors.workloads.games.base import AnyGame, Array
@@ -141,7 +142,9 @@ class StepRunner:
         network = net.load(self._model_file, game)[0].to(device).train()
         window = Window.load(game, [self._games_file], 0, device)
         batch = window.batch(self.seed, 0, GRADIENT_BATCH, with_last_turn=self.network.architecture > 1)
-        gradients = torch.autograd.grad(training.losses(network, *batch), list(network.parameters()))
+        with use_training_precision(device):
+            losses = training.losses(network, *batch)
+        gradients = torch.autograd.grad(losses, list(network.parameters()))
         return np.concatenate([gradient.cpu().numpy().ravel() for gradient in gradients])
 
     def _play_match(self) -> dict[str, Any]:

@@ -14,6 +14,7 @@ from executors.gpu_test.comparisons import compare_results
 from executors.gpu_test.networks import NetworkChoice, choose_network
 from executors.gpu_test.records import STEP_NAMES, DeviceRecord, StepRecord, append_record
 from executors.gpu_test.steps import StepRunner
+from executors.workloads import devices
 from executors.workloads.nn import net
 
 MAX_ERROR_CHARS = 500
@@ -38,21 +39,22 @@ def compare_gpu(folder: str, records_file: str) -> None:
 
 
 def _describe_device(network: NetworkChoice) -> DeviceRecord:
-    has_tf32 = torch.backends.cudnn.allow_tf32 and torch.cuda.get_device_capability() >= (8, 0)
+    device = torch.device("cuda")
     return DeviceRecord(
         cudnn=str(torch.backends.cudnn.version() or ""),  # type: ignore[no-untyped-call]
-        inference_precision=str(net.half_precision(torch.device("cuda"))).removeprefix("torch."),
-        training_precision="float32 with TF32 convolutions" if has_tf32 else "float32",
+        inference_precision=str(net.half_precision(device)).removeprefix("torch."),
+        training_precision=str(net.choose_training_precision(device)).removeprefix("torch."),
         network=network.description,
     )
 
 
 def _run_and_compare_step(runner: StepRunner, name: str) -> StepRecord:
     started_at = time.monotonic()
+    devices.graph_failures.clear()
     try:
         torch.cuda.reset_peak_memory_stats()
         results = runner.run_step(name)
-        peak_bytes = torch.cuda.max_memory_allocated()
+        peak_bytes = torch.cuda.max_memory_reserved()
     except Exception as error:  # noqa: BLE001 - the test exists to report unexpected errors
         first_line = str(error).strip().partition("\n")[0]
         return StepRecord(
@@ -63,4 +65,5 @@ def _run_and_compare_step(runner: StepRunner, name: str) -> StepRecord:
         )
     seconds = time.monotonic() - started_at
     with np.load(runner.folder / f"{name}.npz") as reference:
-        return StepRecord(name, seconds, peak_bytes, compare_results(name, reference, results))
+        comparisons = compare_results(name, reference, results)
+    return StepRecord(name, seconds, peak_bytes, comparisons, graph_failure=next(iter(devices.graph_failures), ""))

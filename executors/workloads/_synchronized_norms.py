@@ -40,6 +40,7 @@ class _SumAcrossProcesses(torch.autograd.Function):
 
 def _apply_synchronized_batch_norm(norm: nn.BatchNorm2d, features: Tensor) -> Tensor:
     """Apply batch normalization with the statistics of all processes. torch's SyncBatchNorm does not run on CPUs."""
+    features = features.float()  # In mixed precision, the statistics would be rounded to 8 bits.
     local_variance, local_mean = (value.double() for value in torch.var_mean(features, (0, 2, 3), correction=0))
     moments = torch.stack([torch.ones_like(local_mean), local_mean, local_variance + local_mean**2])
     local_count = features.numel() // features.shape[1]

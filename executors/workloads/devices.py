@@ -17,6 +17,7 @@ from executors.workloads.contract import WorkloadError
 
 #: Values of CUDA_VISIBLE_DEVICES that users and Slurm set to hide all GPUs.
 NO_GPUS = frozenset({"", "-1", "none", "nodevfiles"})
+MAX_FAILURE_CHARS = 200
 _INSTALL_SUITABLE_BUILD = "Install the build of torch that `ringrift-node doctor` names"
 
 
@@ -31,8 +32,23 @@ class Device:
     kind: str
     name: str
 
+    def build_metrics(self) -> dict[str, str]:
+        """Return the metrics that say where and how a job has computed."""
+        if self.kind == "cpu":
+            return {"device": self.name}
+        return {"device": self.name, "cuda_graphs": f"off ({graph_failures[0]})" if graph_failures else "on"}
+
 
 CPU = Device("cpu", "cpu")
+#: Why this process has stopped capturing CUDA graphs. A failed capture can leave torch unable to start another.
+graph_failures: list[str] = []
+
+
+def record_graph_failure(error: BaseException) -> None:
+    # The end of a failed capture raises a second error, which does not name the cause.
+    first_line = str(error.__context__ or error).strip().partition("\n")[0]
+    graph_failures.append(first_line[:MAX_FAILURE_CHARS])
+    print(f"Warning: continuing on the GPU without CUDA graphs, which is slower: {first_line}", file=sys.stderr)
 
 
 def select(requested: str) -> Device:

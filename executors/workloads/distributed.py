@@ -1,4 +1,4 @@
-"""Data-parallel training on several GPUs or nodes, with `torchrun`. `_batch_parts` divides each batch."""
+"""Data-parallel training on several GPUs or nodes, with `torchrun`. `_training_step` divides each batch."""
 
 from __future__ import annotations
 

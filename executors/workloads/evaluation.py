@@ -281,10 +281,8 @@ def main(arguments: Sequence[str], stop: StopSignal) -> int:
         raise WorkloadError("The evaluation was stopped before any group of games finished, so it has no result.")
     outcome = score(np.concatenate(winners), pattern)
     counts = {"games": outcome.games, "groups": outcome.groups}
-    metrics = {
-        "score": f"{outcome.half_points / (2 * outcome.games):.4f}",
-        "device": players.device_name((a.timed.engine if isinstance(a, EqualTimeEngine) else a, b), args.device),
-    }
+    device = players.find_device((a.timed.engine if isinstance(a, EqualTimeEngine) else a, b), args.device)
+    metrics = {"score": f"{outcome.half_points / (2 * outcome.games):.4f}", **device.build_metrics()}
     if not openings.may_repeat:
         metrics["distinct_openings"] = str(len(np.unique(openings.dealt[:finished_groups])))
     if isinstance(a, EqualTimeEngine):

@@ -52,10 +52,10 @@ def on_gpu(device: str) -> bool:
     return devices.select(device) is not devices.CPU
 
 
-def device_name(engines: Iterable[Engine[State]], requested: str) -> str:
-    """Return the `device` metric of a job with these engines. The baselines have no network and use the CPU."""
+def find_device(engines: Iterable[Engine[State]], requested: str) -> devices.Device:
+    """Return the device of a job with these engines. The baselines have no network and use the CPU."""
     has_network = any(isinstance(player, PolicyOnly | GumbelMcts) for player in engines)
-    return devices.select(requested if has_network else "cpu").name
+    return devices.select(requested if has_network else "cpu")
 
 
 def played(text: str) -> tuple[tuple[str, dict[str, float]], ...]:

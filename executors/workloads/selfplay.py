@@ -294,7 +294,7 @@ def main(arguments: Sequence[str], stop: StopSignal) -> int:
     metrics = {
         "games_per_second": f"{counts['games'] / (time.monotonic() - start_time):.2f}",
         "positions_per_game": f"{counts['positions'] / counts['games']:.1f}",
-        "device": device.name,
+        **device.build_metrics(),
         "search_processes": str(processes),
     }
     manifest = {"config": game.key, "engine": name, "seed": args.seed, "counts": counts, "shards": outputs}

@@ -24,10 +24,10 @@ from executors.game_records.conversion import UNREADABLE_FILES_METRIC
 from executors.storage.durable_files import write_atomically
 from executors.text import files as text_files
 from executors.workloads import devices, distributed, games
-from executors.workloads._batch_parts import WholeBatch, divide_batch
 from executors.workloads._options import add_program_options
 from executors.workloads._readable_window import load_readable_window
 from executors.workloads._training_log import TrainingLog, format_metrics
+from executors.workloads._training_step import GroupTrainingStep, TrainingStep
 from executors.workloads.contract import (
     EXIT_OK,
     EXIT_STOPPED,
@@ -54,7 +54,6 @@ MIN_REPORTED_LOAD_S = 5
 CHECKPOINT = "training.pt"
 #: A checkpoint written with a different optimizer, for example by an earlier release, is not resumed.
 OPTIMIZER = "muon"
-GRADIENT_CLIP = 4.0
 MAX_SHARDS = 1_000_000
 MAX_REPORTED_FILES = 20
 VALIDATION_CHUNK = 1024
@@ -85,34 +84,41 @@ class Trainer:
         self._predicts_final_board = isinstance(network, GeneralNet) and network.final_board is not None
         self._recent = torch.zeros(2)
         self._unread_losses: list[Tensor] = []
-        self._loss_weights = torch.tensor([1.0, chosen.value_weight, 1.0]).to(window.device)
+        self._next_batch: tuple[Tensor, ...] = ()
         self.group = distributed.SingleProcess()
 
     @cached_property
-    def _part(self) -> WholeBatch:
-        """Computed in the first step, so that all processes get the weights with which the primary has resumed."""
-        return divide_batch(self.group, self.network, min(self.chosen.batch_size, len(self.window)))
+    def _run_step(self) -> TrainingStep:
+        """Created in the first step, so that all processes get the weights with which the primary has resumed."""
+        self.group.copy_primary_weights(self.network)  # Different processors can round the initial weights differently.
+        step_type = GroupTrainingStep if isinstance(self.group, distributed.ProcessGroup) else TrainingStep
+        loss_weights = torch.tensor([1.0, self.chosen.value_weight, 1.0]).to(self.window.device)
+        batch_rows = min(self.chosen.batch_size, len(self.window))
+        return step_type(self.network, self.optimizer, losses, loss_weights, batch_rows)
+
+    def _prepare_batch(self) -> tuple[Tensor, ...]:
+        batch_rows, own_rows = self._run_step.batch_rows, self._run_step.own_rows
+        return self.window.batch(
+            self.chosen.seed, self.step, batch_rows, with_last_turn=self._predicts_final_board, part=own_rows
+        )
 
     def advance(self) -> None:
         """Run one optimizer step on one batch, minimizing the cross-entropy of the policy and the scores."""
-        batch_rows, own_rows = self._part.batch_rows, self._part.own_rows
-        tensors = self.window.batch(
-            self.chosen.seed, self.step, batch_rows, with_last_turn=self._predicts_final_board, part=own_rows
-        )
+        batch = self._next_batch or self._prepare_batch()
         revival_interval = REVIVE_FINAL_BOARD_EVERY if self._predicts_final_board else REVIVE_EVERY
         if self.step % revival_interval == 0 and self.step <= self.steps * 3 // 4:
             sample = self.window.sample(self.chosen.seed, self.step, REVIVED_BY)
             net.revive(self.network, sample, self.chosen.seed + self.step)
             for layer in (self.network.score_maps, self.network.score_hidden, self.network.score):
                 self.group.copy_primary_weights(layer)
-        step_losses = self._part.compute_gradients(losses, tensors, self._loss_weights)
         progress = self.step / self.steps
         rate = LAST_RATE + (1 - LAST_RATE) * (1 + math.cos(math.pi * progress)) / 2
         rate *= min(1.0, (self.step + 1) / (WARM_UP * self.steps))
-        self.optimizer.step(self.chosen.learning_rate * rate, GRADIENT_CLIP)
-        self._unread_losses.append(step_losses)
+        self._unread_losses.append(self._run_step(self.chosen.learning_rate * rate, batch))
         self.step += 1
-        self.samples += batch_rows
+        self.samples += self._run_step.batch_rows
+        # A GPU is still running this step, and would otherwise wait for its next batch after the losses are read.
+        self._next_batch = self._prepare_batch() if self.step < self.steps else ()
         if self.has_read_losses:
             self._read_losses()
 
@@ -204,7 +210,7 @@ def _compute_log_policy(logits: Tensor, choices: Tensor | None = None) -> Tensor
     """Return the log probabilities of all actions, or of the legal actions ``choices`` if they are known."""
     if choices is not None:
         logits = logits.gather(1, choices.long().clamp(min=0)).masked_fill(choices == NO_ACTION, float(IMPOSSIBLE))
-    return torch.log_softmax(logits, 1)
+    return torch.log_softmax(logits.float(), 1)
 
 
 def validate(network: ResidualNet, window: Window) -> dict[str, str]:
@@ -370,7 +376,7 @@ def main(arguments: Sequence[str], stop: StopSignal) -> int:
         **_run_optional_step("the diagnostics", no_metrics, condition, network, window),
         "positions": str(len(window)),
         "total_step_seconds": str(round(step_s)),
-        "device": selected_device.name,
+        **selected_device.build_metrics(),
         **file_metrics,
     }
     if load_s >= MIN_REPORTED_LOAD_S:

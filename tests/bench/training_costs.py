@@ -18,7 +18,7 @@ from statistics import median
 from unittest import mock
 
 from executors.game_rules.openspiel_rules import measure_game_properties
-from executors.workloads import _batch_parts, distributed, games, selfplay, shards, training
+from executors.workloads import _training_step, distributed, games, selfplay, shards, training
 from executors.workloads.contract import StopSignal
 from executors.workloads.games.base import AnyGame
 from executors.workloads.nn import net
@@ -50,7 +50,7 @@ def build_step(
     trainer.group = group
 
     def run_step() -> None:
-        with mock.patch.object(_batch_parts, "MIN_LOCALLY_NORMALIZED_ROWS", 3 if has_small_parts else 1):
+        with mock.patch.object(_training_step, "MIN_LOCALLY_NORMALIZED_ROWS", 3 if has_small_parts else 1):
             trainer.advance()
 
     return run_step

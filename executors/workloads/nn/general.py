@@ -108,8 +108,8 @@ class GeneralNet(ResidualNet):
             planes = torch.cat([tensor, planes[:, self.tensor_planes :]], 1)
         signs = torch.split(2 * planes[:, 1 - self.players :] - 1, 1, 1)
         planes = self._arrange_cells(torch.cat([planes, *(tensor * sign for sign in signs)], 1))
-        features = self.stem(planes.contiguous(memory_format=torch.channels_last)) + self.cell_bias
-        block_outputs: Tensor = self.blocks(functional.relu(features, inplace=True))
+        features = self.stem(planes.contiguous(memory_format=torch.channels_last), self.cell_bias)
+        block_outputs: Tensor = self.blocks(features)
         return block_outputs
 
     def _arrange_cells(self, planes: Tensor) -> Tensor:

@@ -30,14 +30,19 @@ def _multiply_features(features: Tensor, weight: Tensor, bias: Tensor | None) ->
 
 
 class Convolution(nn.Module):
-    """A convolution that preserves height and width, followed by batch normalization."""
+    """A convolution that preserves height and width, followed by batch normalization, an optional sum, and ReLU."""
 
     def __init__(self, inputs: int, outputs: int, size: int, layer: type[nn.Conv2d] = nn.Conv2d) -> None:
         super().__init__()
         self.convolution = layer(inputs, outputs, size, padding=size // 2, bias=False)
         self.norm = _BatchNorm(outputs)
 
-    def forward(self, features: Tensor) -> Tensor:
+    def forward(self, features: Tensor, addend: Tensor | None = None) -> Tensor:
+        sums = self._convolve_and_normalize(features)
+        # A sum in place keeps the 16 bits of mixed precision, also if the addend is a parameter in float32.
+        return functional.relu(sums if addend is None else sums.add_(addend), inplace=True)
+
+    def _convolve_and_normalize(self, features: Tensor) -> Tensor:
         if isinstance(self.convolution, DenseLayer) and not self.training:
             # The ONNX exporter folds a normalization only into a convolution.
             mean, variance = self.norm.running_mean, self.norm.running_var
@@ -73,11 +78,9 @@ class Block(nn.Module):
         self.overview: nn.Module | None = BoardMeans(channels) if overview else None
 
     def forward(self, features: Tensor) -> Tensor:
-        hidden: Tensor = self.first(features)
-        if self.overview:
-            hidden = hidden + self.overview(features)
-        hidden = self.second(functional.relu(hidden, inplace=True))
-        return functional.relu(hidden + features, inplace=True)
+        hidden = self.first(features, self.overview(features) if self.overview else None)
+        outputs: Tensor = self.second(hidden, features)
+        return outputs
 
 
 class ResidualNet(nn.Module):

@@ -100,10 +100,8 @@ class Net(ResidualNet):
         """
         codes = torch.arange(self.codes, dtype=torch.int8, device=observation.device)
         planes = (observation[..., None] == codes).to(self.score.weight.dtype).permute(0, 3, 1, 2)
-        features = self.stem(self.lines(planes))
-        if self.spec.rows:
-            features = features + self.rows[(observation >= DISCS).sum((1, 2)) % len(self.rows)]
-        features = self.blocks(functional.relu(features, inplace=True))
+        row_bias = self.rows[(observation >= DISCS).sum((1, 2)) % len(self.rows)] if self.spec.rows else None
+        features = self.blocks(self.stem(self.lines(planes), row_bias))
         maps = functional.relu(self.policy_maps(features))
         logits = self.policy(torch.cat([maps.sum(2), maps.amax(2)], 1))[:, 0]
         return logits, self.log_scores(features)
@@ -188,6 +186,11 @@ def half_precision(device: torch.device) -> torch.dtype:
         return torch.bfloat16
     has_tensor_cores = capability >= (7, 0) and not _WITHOUT_TENSOR_CORES.search(torch.cuda.get_device_name(device))
     return torch.float16 if has_tensor_cores else torch.float32
+
+
+def choose_training_precision(device: torch.device) -> torch.dtype:
+    """Return the type of a training step's activations. In float16, small gradients would round to zero."""
+    return torch.bfloat16 if device.type == "cuda" and half_precision(device) is torch.bfloat16 else torch.float32
 
 
 def playing(net: ResidualNet, device: torch.device) -> Network:

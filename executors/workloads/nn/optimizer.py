@@ -6,11 +6,13 @@ module (medians of three alternating runs with compiled bytecode; torch 2.13 on 
 also computes different updates: it orthogonalizes in bfloat16 and does not preserve the norm of a kernel.
 
 A GPU takes longer to launch a small operator than to run it. Each operator here therefore updates all parameters at
-once, and no step waits for a result from the device.
+once, and no step waits for a result from the device. Every number that changes between steps is a tensor, so that a
+CUDA graph can replay the step.
 """
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterable, Sequence
 from typing import Any
 
@@ -32,10 +34,11 @@ class Optimizer:
     def __init__(self, parameters: Iterable[Tensor], kernels: Sequence[Tensor], *, weight_decay: float) -> None:
         kernel_ids = {id(kernel) for kernel in kernels}
         other_parameters = [parameter for parameter in parameters if id(parameter) not in kernel_ids]
-        self.parts: tuple[AdamW | Muon, ...] = (AdamW(other_parameters, weight_decay=weight_decay), Muon(kernels))
+        self._adamw, self._muon = AdamW(other_parameters, weight_decay=weight_decay), Muon(kernels)
+        self.parts: tuple[AdamW | Muon, ...] = self._adamw, self._muon
 
     @torch.no_grad()
-    def step(self, learning_rate: float, clip: float) -> None:
+    def step(self, learning_rate: float | Tensor, clip: float) -> None:
         """Clip the gradients to a total norm of ``clip``, apply them, and then clear them."""
         parameters = [parameter for part in self.parts for parameter in part.parameters]
         for parameter in parameters:
@@ -48,6 +51,11 @@ class Optimizer:
             part.step(learning_rate)
         for parameter in parameters:
             parameter.grad = None
+
+    def group_state_tensors(self) -> dict[str, list[Tensor]]:
+        """Return the tensors that a step changes besides the parameters, in groups of similar magnitude."""
+        adamw, muon = self._adamw, self._muon
+        return {"step count": [adamw.steps], "means": [*adamw.means, *muon.means], "squares": adamw.squares}
 
     def state(self) -> list[dict[str, Any]]:
         return [part.state() for part in self.parts]
@@ -64,33 +72,33 @@ class AdamW:
     def __init__(self, parameters: Sequence[Tensor], *, weight_decay: float) -> None:
         self.parameters = list(parameters)
         self.weight_decay = weight_decay
-        self.steps = 0
+        self.steps = self.parameters[0].new_zeros(()) if self.parameters else torch.zeros(())
         self.means = [torch.zeros_like(parameter) for parameter in self.parameters]
         self.squares = [torch.zeros_like(parameter) for parameter in self.parameters]
 
-    def step(self, learning_rate: float, scale: float = 1.0) -> None:
-        """Update the parameters, using their gradients multiplied by ``scale``."""
-        beta1, beta2 = DECAYS
-        self.steps += 1
+    def step(self, learning_rate: float | Tensor) -> None:
         if not self.parameters:
             return
-        gradients = _list_gradients(self.parameters, scale)
+        beta1, beta2 = DECAYS
+        self.steps += 1
+        gradients = _list_gradients(self.parameters)
         torch._foreach_lerp_(self.means, gradients, 1 - beta1)
         torch._foreach_mul_(self.squares, beta2)
         torch._foreach_addcmul_(self.squares, gradients, gradients, 1 - beta2)
-        # Both averages start at zero. Their corrections for this bias are folded into the rate and into EPSILON.
-        correction = (1 - beta2**self.steps) ** 0.5
-        rate = learning_rate * correction / (1 - beta1**self.steps)
-        deviations = torch._foreach_sqrt(self.squares)
-        torch._foreach_add_(deviations, EPSILON * correction)
+        # Both averages start at zero, and are corrected for this bias. In float32, 1 - beta**steps would be imprecise.
+        mean_correction, square_correction = (-torch.expm1(self.steps * math.log(beta)) for beta in DECAYS)
+        deviations = torch._foreach_div(self.squares, square_correction)
+        torch._foreach_sqrt_(deviations)
+        torch._foreach_add_(deviations, EPSILON)
         torch._foreach_mul_(self.parameters, 1 - learning_rate * self.weight_decay)
-        torch._foreach_addcdiv_(self.parameters, self.means, deviations, -rate)
+        updates = torch._foreach_mul(self.means, learning_rate / mean_correction)
+        torch._foreach_addcdiv_(self.parameters, updates, deviations, -1)
 
     def state(self) -> dict[str, Any]:
-        return {"steps": self.steps, "means": self.means, "squares": self.squares}
+        return {"steps": int(self.steps), "means": self.means, "squares": self.squares}
 
     def restore(self, state: dict[str, Any]) -> None:
-        self.steps = state["steps"]
+        self.steps.fill_(state["steps"])
         _copy_state_tensors(state["means"], self.means)
         _copy_state_tensors(state["squares"], self.squares)
 
@@ -107,12 +115,11 @@ class Muon:
         self.parameters = list(parameters)
         self.means = [torch.zeros_like(parameter) for parameter in self.parameters]
 
-    def step(self, learning_rate: float, scale: float = 1.0) -> None:
-        """Update the parameters, using their gradients multiplied by ``scale``."""
+    def step(self, learning_rate: float | Tensor) -> None:
         if not self.parameters:
             return
         momentum = DECAYS[0]
-        gradients = _list_gradients(self.parameters, scale)
+        gradients = _list_gradients(self.parameters)
         torch._foreach_lerp_(self.means, gradients, 1 - momentum)
         directions = torch._foreach_lerp(gradients, self.means, momentum)
         for shape in dict.fromkeys(parameter.shape for parameter in self.parameters):
@@ -127,15 +134,15 @@ class Muon:
         _copy_state_tensors(state["means"], self.means)
 
 
-def _rotate_kernels(kernels: list[Tensor], directions: list[Tensor], angle: float) -> None:
+def _rotate_kernels(kernels: list[Tensor], directions: list[Tensor], angle: float | Tensor) -> None:
     """Move kernels of one shape against their orthogonalized directions, and restore their norms."""
     # The kernels are stored with their input channels last. Tensors in that order are stacked and copied by a single
     # GPU kernel, and the order of a matrix's columns does not affect its orthogonalization.
     kernel_views = [kernel.movedim(1, -1) for kernel in kernels]
     weights = torch.stack(kernel_views).flatten(2)
     updates = _orthogonalize_matrices(torch.stack([direction.movedim(1, -1) for direction in directions]).flatten(2))
-    norms = _compute_matrix_norms(weights)
-    weights.addcmul_(updates, norms / _compute_matrix_norms(updates), value=-angle)
+    updates, norms = updates.to(weights.dtype), _compute_matrix_norms(weights)
+    weights.addcmul_(updates, angle * norms / _compute_matrix_norms(updates), value=-1)
     weights.mul_(norms / _compute_matrix_norms(weights))
     torch._foreach_copy_(kernel_views, weights.view(-1, *kernel_views[0].shape).unbind())
 
@@ -158,9 +165,8 @@ def _compute_matrix_norms(matrices: Tensor) -> Tensor:
     return norms
 
 
-def _list_gradients(parameters: Sequence[Tensor], scale: float = 1.0) -> list[Tensor]:
-    gradients = [parameter.grad for parameter in parameters if parameter.grad is not None]
-    return gradients if scale == 1 else list(torch._foreach_mul(gradients, scale))
+def _list_gradients(parameters: Sequence[Tensor]) -> list[Tensor]:
+    return [parameter.grad for parameter in parameters if parameter.grad is not None]
 
 
 def _copy_state_tensors(state: Sequence[Tensor], destinations: Sequence[Tensor]) -> None:

@@ -66,7 +66,8 @@ def _format_step(step: StepReport) -> Iterator[str]:
         figures.append(f"peak memory {format_byte_size(step.peak_bytes)}")
     yield f"  {VERDICT_LABELS[step.verdict]:<11} {step.name:<16}{', '.join(figures)}".rstrip()
     details = [_format_comparison(comparison) for comparison in step.comparisons]
-    details += [f"{label}: {text}" for label, text in (("error", step.error), ("fix", step.fix)) if text]
+    notes = {"slow without CUDA graphs": step.graph_failure, "error": step.error, "fix": step.fix}
+    details += [f"{label}: {text}" for label, text in notes.items() if text]
     yield from (DETAIL_INDENT + line for line in [*details, *step.traceback.splitlines()])
 
 

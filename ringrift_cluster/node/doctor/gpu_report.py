@@ -39,6 +39,8 @@ class StepReport(Struct, frozen=True):
     error: str = ""
     traceback: str = ""
     fix: str = ""
+    #: Why the step ran without CUDA graphs, if it did. Its results can still be correct.
+    graph_failure: str = ""
 
 
 class GpuReport(Struct, frozen=True):

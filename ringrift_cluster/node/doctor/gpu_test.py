@@ -139,7 +139,8 @@ def _report_finished_step(record: StepRecord) -> StepReport:
     # Rounding explains neither a result that is not finite nor a difference in an exact comparison.
     may_be_rounding = failures and all(failure.difference is not None and failure.tolerance for failure in failures)
     fix = TOLERANCE_FIX if may_be_rounding else ""
-    return StepReport(record.name, verdict, record.seconds, record.peak_bytes, record.comparisons, fix=fix)
+    figures = record.seconds, record.peak_bytes, record.comparisons
+    return StepReport(record.name, verdict, *figures, fix=fix, graph_failure=record.graph_failure)
 
 
 def _report_error(name: str, error: str, seconds: float | None = None, traceback: str = "") -> StepReport:

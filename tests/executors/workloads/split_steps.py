@@ -11,7 +11,7 @@ import torch
 from torch import Tensor, nn
 
 from executors.workloads import distributed, games, selfplay, training
-from executors.workloads._batch_parts import LossFunction
+from executors.workloads._training_step import LossFunction
 from executors.workloads.contract import EXIT_OK, StopSignal
 from executors.workloads.games.base import AnyGame
 from executors.workloads.nn import net

@@ -273,5 +273,5 @@ def test_a_dense_network_plays_as_its_convolutions_would() -> None:
     features = torch.randn(16, 8, 1, 1, generator=torch.Generator().manual_seed(1))
     layer = network.blocks[0].first
     layer.train()(3 * features + 1)  # The normalization gets statistics of its own.
-    expected = layer.norm.eval()(torch.nn.functional.conv2d(features, layer.convolution.weight))
+    expected = layer.norm.eval()(torch.nn.functional.conv2d(features, layer.convolution.weight)).relu()
     assert torch.allclose(layer.eval()(features), expected, atol=1e-5)

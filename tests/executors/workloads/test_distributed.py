@@ -10,8 +10,9 @@ from pathlib import Path
 import pytest
 import torch
 
-from executors.workloads import _batch_parts, devices, distributed, selfplay, training
+from executors.workloads import _training_step, devices, distributed, selfplay, training
 from executors.workloads.contract import EXIT_OK, EXIT_STOPPED, StopSignal, WorkloadError
+from executors.workloads.nn.optimizer import Optimizer
 from tests.executors.workloads import programs, split_steps
 from tests.support.node_processes import free_ports
 
@@ -73,8 +74,10 @@ def test_a_part_holds_the_same_rows_as_in_the_whole_batch(tmp_path: Path, rules:
 
 def test_a_batch_must_have_a_row_for_each_process(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("torch.distributed.get_world_size", lambda: 4)
+    network = torch.nn.Linear(1, 1)
+    optimizer = Optimizer(network.parameters(), [], weight_decay=0)
     with pytest.raises(WorkloadError):
-        _batch_parts.BatchPart(distributed.SingleProcess(), torch.nn.Identity(), 3)
+        _training_step.GroupTrainingStep(network, optimizer, training.losses, torch.ones(3), 3)
 
 
 @pytest.mark.long("test-slow")
@@ -91,7 +94,7 @@ def test_two_processes_prepare_their_parts_and_compute_the_gradients_of_one(
     for size, alone in split_steps.record_steps(tmp_path, distributed.SingleProcess()).items():
         assert (first[size]["rows"], second[size]["rows"]) == (size - size // 2, size // 2)
         assert torch.equal(first[size]["gradient"], second[size]["gradient"])
-        has_large_parts = size // 2 >= _batch_parts.MIN_LOCALLY_NORMALIZED_ROWS
+        has_large_parts = size // 2 >= _training_step.MIN_LOCALLY_NORMALIZED_ROWS
         assert (first[size]["sums"] == 1) == has_large_parts
         expected = in_halves[size] if has_large_parts else alone
         for name in ("gradient", "losses"):

@@ -43,10 +43,22 @@ def run_program(program: str, arguments: Sequence[str], stop_after_polls: int = 
     return PROGRAMS[program](arguments, StopAfterPolls(stop_after_polls))
 
 
-def run_program_in_float32(program: str, arguments: Sequence[str]) -> int:
+def run_program_in_float32(program: str, arguments: Sequence[str], stop_after_polls: int = NEVER) -> int:
     """Run a program without half precision, whose rounding would change some moves and thus all later positions."""
     with mock.patch.object(net, "half_precision", return_value=torch.float32):
-        return run_program(program, arguments)
+        return run_program(program, arguments, stop_after_polls)
+
+
+def run_program_with_faulty_graphs(program: str, arguments: Sequence[str], fault: str) -> int:
+    """Run a program in float32 on a GPU whose captures fail, or whose replays do nothing or run twice."""
+    replay = torch.cuda.CUDAGraph.replay
+    name, replacement = {
+        "failed-capture": ("record_operator", lambda graph, *_: graph.refuse_wait()),
+        "empty-replay": ("replay", lambda graph: None),
+        "double-replay": ("replay", lambda graph: (replay(graph), replay(graph))),
+    }[fault]
+    with mock.patch.object(torch.cuda.CUDAGraph, name, replacement):
+        return run_program_in_float32(program, arguments)
 
 
 def run_program_beside_other_process(program: str, arguments: Sequence[str]) -> int:

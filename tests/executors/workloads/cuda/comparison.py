@@ -94,22 +94,23 @@ class Comparison:
     def run_on_gpu(
         self, program: str, job_dir: Path, options: Sequence[str], run: Callable[..., int] = calls.run_program
     ) -> dict[str, Any]:
-        """Return the result of a program, after checking that the program computed on the GPU."""
+        """Return the result of a program, after checking that the program computed on the GPU with CUDA graphs."""
         assert self.runner.call([self.card], run, program, self.inputs.build_arguments(job_dir, options)) == EXIT_OK
         assert self.runner.usage is not None
         # The test of the device at startup takes only two operators.
         assert self.runner.usage.operators > 100, "the network did not run on the GPU"
         result = programs.result(job_dir)
         assert result["metrics"]["device"] == f"cuda ({self.card.name})"
+        assert result["metrics"].pop("cuda_graphs") == "on"
+        assert self.runner.usage.replays > 1, "only the check has replayed a graph"
         return result
 
     def compare_training(self) -> None:
         job_dir, options = self.directory / "training", self.inputs.training_options
         arguments = self.inputs.build_arguments(job_dir, options)
-        assert (
-            self.runner.call([self.card], calls.run_program, "training", arguments, STEPS_BEFORE_STOP) == EXIT_STOPPED
-        )
-        gpu_result = self.run_on_gpu("training", job_dir, options)
+        run = calls.run_program_in_float32
+        assert self.runner.call([self.card], run, "training", arguments, STEPS_BEFORE_STOP) == EXIT_STOPPED
+        gpu_result = self.run_on_gpu("training", job_dir, options, run)
         assert programs.progress(job_dir)[0]["counts"]["steps"] == STEPS_BEFORE_STOP, "training did not resume"
         cpu_result = programs.result(self.inputs.training_dir)
         assert gpu_result["counts"] == cpu_result["counts"]

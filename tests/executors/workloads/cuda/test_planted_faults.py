@@ -109,6 +109,22 @@ FAULTS = [
         SAME_DEVICE,
         TRAINING,
     ),
+    Fault(
+        "host-step-count-in-graph",
+        "nn/optimizer.py",
+        "torch.expm1(self.steps * math.log(beta))",
+        "torch.expm1(torch.full_like(self.steps, int(self.steps)) * math.log(beta))",
+        "not permitted when stream is capturing",
+        TRAINING,
+    ),
+    Fault(
+        "check-changes-the-weights",
+        "nn/cuda_graphs.py",
+        "tensor.copy_(saved_tensor)",
+        "pass",
+        "the replay differs",
+        TRAINING,
+    ),
     Fault("gpu-validation-loss", "training.py", "*chunk)).cpu()", "*chunk))", SAME_DEVICE, TRAINING),
     Fault(
         "gpu-loss-after-resume",

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from itertools import product
 from pathlib import Path
+from unittest import mock
 
 import pytest
 import torch
 import torch.distributed as dist
 
 from executors.workloads import distributed, games, selfplay, shards, training
-from executors.workloads._batch_parts import BatchPart
 from executors.workloads.contract import StopSignal
 from executors.workloads.games.base import AnyGame
 from executors.workloads.nn import net
@@ -142,7 +142,7 @@ def test_a_step_on_several_gpus_needs_no_compiler(tmp_path: Path, monkeypatch: p
     game = games.load("game", "tic_tac_toe")
     spec = NetSpec.of(game, 8, 2, architecture=LATEST_ARCHITECTURE)
     trainer = create_trainer(game, load_random_games(tmp_path, game), spec, 2)
-    trainer._part = BatchPart(distributed.SingleProcess(), trainer.network, 2)
+    trainer.group = mock.Mock(distributed.ProcessGroup)
     with kernel_overrides.OverrideRecorder() as recorder:
         trainer.advance()
     assert not recorder.matches

@@ -100,6 +100,19 @@ def _convert_to_list(tensor: Tensor) -> Any:
     return tensor.tolist()
 
 
+def _convolve_and_activate(features: Tensor, weight: Tensor, bias: Tensor, *geometry: Any) -> Tensor:
+    return torch.conv2d(features, weight, bias, *geometry).relu_()
+
+
+def _convolve_add_and_activate(
+    features: Tensor, weight: Tensor, addend: Tensor, factor: float, bias: Tensor, *geometry: Any
+) -> Tensor:
+    sums = torch.conv2d(features, weight, bias, *geometry)
+    if (addend.shape, addend.dtype) != (sums.shape, sums.dtype):
+        raise RuntimeError("simulated CUDA: cuDNN neither broadcasts nor converts the addend of a convolution")
+    return sums.add_(addend, alpha=factor).relu_()
+
+
 def _get_property_reader(name: str) -> Any:
     """Return the function that a mode receives when a property of a tensor is read."""
     return getattr(Tensor, name).__get__
@@ -109,6 +122,8 @@ _REPLACEMENTS: dict[Callable[..., Any], Callable[..., Any]] = {
     _get_property_reader("device"): _get_device,
     _get_property_reader("is_cuda"): lambda tensor: get_ordinal(tensor) is not None,
     _get_property_reader("is_cpu"): lambda tensor: get_ordinal(tensor) is None and tensor.is_cpu,
+    torch.cudnn_convolution_relu: _convolve_and_activate,
+    torch.cudnn_convolution_add_relu: _convolve_add_and_activate,
     Tensor.to: _convert,
     Tensor.cpu: lambda tensor: transfers.move_tensor(tensor, None),
     Tensor.cuda: _move_to_gpu,

@@ -10,6 +10,7 @@ from torch._ops import OpOverload
 from torch.utils._python_dispatch import TorchDispatchMode
 
 from . import devices, transfers
+from .graphs import CUDAGraph
 from .placement import get_ordinal, name_device, place_tensor
 from .wrong_results import distort_result
 
@@ -38,17 +39,28 @@ class OperatorMode(TorchDispatchMode):
                     transfers.require_copy_finished(tensor)
             ordinal = next((ordinal for ordinal in map(get_ordinal, tensors) if ordinal is not None), None)
             if ordinal is None or _may_mix_devices(operator):
-                return operator(*args, **kwargs)
+                return _launch_operator(operator, args, kwargs)
             _check_devices(operator, args, tensors, ordinal)
             _check_support(operator, args, kwargs, ordinal)
-            if operator.overloadpacket in SYNCHRONIZING:
+            if operator.overloadpacket in SYNCHRONIZING or _has_mask_as_index(operator, args):
                 transfers.wait_for_device()
             devices.counters["operators"] += not operator.is_view
-            result = operator(*args, **kwargs)
+            result = _launch_operator(operator, args, kwargs)
             for tensor in _list_tensors([result]):
                 distort_result(operator, tensor, devices.get_gpu(ordinal).uuid)
                 place_tensor(tensor, ordinal)
             return result
+
+
+def _launch_operator(operator: OpOverload, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
+    # A new tensor is still on the host here, so a capture cannot skip the operators of the host.
+    graph = CUDAGraph.capturing
+    return graph.record_operator(operator, args, kwargs) if graph else operator(*args, **kwargs)
+
+
+def _has_mask_as_index(operator: OpOverload, args: Sequence[Any]) -> bool:
+    """The shape of such an operator's result depends on the values of the mask."""
+    return operator.overloadpacket is aten.index and any(index.dtype == torch.bool for index in _list_tensors(args[1]))
 
 
 def _list_tensors(values: Sequence[Any]) -> list[torch.Tensor]:

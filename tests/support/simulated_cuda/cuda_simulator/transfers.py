@@ -9,6 +9,7 @@ import torch
 from torch.utils._python_dispatch import _disable_current_modes
 
 from .devices import counters
+from .graphs import CUDAGraph
 from .placement import get_ordinal, get_storage, place_tensor
 
 #: The destinations of the `non_blocking` copies to the host for which the host has not yet waited.
@@ -17,6 +18,8 @@ unfinished_copies: list[torch.UntypedStorage] = []
 
 def wait_for_device(finished_copies: list[torch.UntypedStorage] | None = None) -> None:
     """Finish the given copies, or all copies."""
+    if CUDAGraph.capturing:
+        CUDAGraph.capturing.refuse_wait()
     counters["host_waits"] += 1
     finished = {id(storage) for storage in (unfinished_copies if finished_copies is None else finished_copies)}
     unfinished_copies[:] = [storage for storage in unfinished_copies if id(storage) not in finished]
