@@ -414,3 +414,8 @@ BRANCH_VERDICTS = 9
 DISK_USE_REPORTS = 9
 #: Training does not return to a line whose models and states have all been deleted.
 LINES_WITHOUT_FILES = 9
+
+# Level 10
+
+#: A command of `run` or a line keeps its results however it ends, and the results name the files that they omit.
+COMMAND_RESULTS = 10

@@ -11,6 +11,7 @@ from msgspec import Meta, Struct
 from statemachine.feature_levels import (
     AUTOMATIC_DEPTH,
     BASE_LEVEL,
+    COMMAND_RESULTS,
     DISK_USE_REPORTS,
     GANGS,
     GPU_SHARING_REPORTS,
@@ -337,6 +338,8 @@ class Output(Value, frozen=True):
     kind: Id
     #: Counts that describe the contents, such as the number of games.
     counts: Counts = {}
+    #: For the results of a command, the first files that they lack, each with the reason.
+    omitted: Annotated[Short, SinceLevel(COMMAND_RESULTS)] = ""
 
 
 class Tally(Value, frozen=True):

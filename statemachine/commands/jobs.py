@@ -10,6 +10,7 @@ from statemachine.commands.base import BaseCommand
 from statemachine.feature_levels import (
     BASE_LEVEL,
     CHECKPOINT_REPLICATION,
+    COMMAND_RESULTS,
     INPUT_WAITS,
     JOB_REPLACEMENT,
     LATE_JOBS,
@@ -164,6 +165,8 @@ class FailJob(BaseCommand, frozen=True, tag="job.fail"):
     loss_file: Annotated[LossFile | None, SinceLevel(LOSS_CURVE_FILES)] = None
     #: How long the program ran, on the sender's monotonic clock, or 0 if that is unknown.
     run_ms: Annotated[Natural, SinceLevel(REAL_TIME_COSTS)] = 0
+    #: For a command of `run` or a line of a sweep, the archive of its output and files.
+    results: Annotated[Output | None, SinceLevel(COMMAND_RESULTS)] = None
 
 
 class RestartJob(BaseCommand, frozen=True, tag="job.restart"):

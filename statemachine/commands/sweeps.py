@@ -7,8 +7,9 @@ from typing import Annotated
 from msgspec import Meta
 
 from statemachine.commands.base import BaseCommand
-from statemachine.feature_levels import SWEEPS
+from statemachine.feature_levels import COMMAND_RESULTS, SWEEPS
 from statemachine.types import NAME, Id, Natural, Needs, Output, Priority, Ref, Scope, Short, Value
+from statemachine.versioned_structs import SinceLevel
 
 #: The highest line number of a sweep. Every node keeps a row for each line and for its job.
 MAX_SWEEP_LINES = 250_000
@@ -75,6 +76,8 @@ class LineOutcome(Value, frozen=True):
     error: Annotated[str, Meta(max_length=MAX_LINE_ERROR_CHARS)] = ""
     #: Whether the report's archive has a directory for this line.
     has_results: bool = False
+    #: The first files that the line's results lack, each with the reason.
+    omitted: Annotated[Short, SinceLevel(COMMAND_RESULTS)] = ""
 
 
 class ReportLines(BaseCommand, frozen=True, tag="sweep.report"):

@@ -87,6 +87,8 @@ class WorkIndexes(DeadlineQueue):
         self.awaited_jobs: dict[str, SortedTuples[tuple[int, str]]] = {}
         #: (finished_at_ms, job ID) of the finished jobs of agents.
         self.finished_jobs: SortedTuples[tuple[int, str]] = SortedTuples()
+        #: The jobs whose results omit files.
+        self.jobs_with_omitted_files: set[str] = set()
         #: The live jobs that have been replaced.
         self.replaced_jobs: set[str] = set()
         self.claims: dict[str, dict[str, None]] = {}
@@ -268,6 +270,10 @@ class WorkIndexes(DeadlineQueue):
             add_or_remove_sorted_entry(self.awaited_jobs, old.peer, (old.fence, key), -1)
         if new is not None and new.desired_on_return and not new.claim:
             add_or_remove_sorted_entry(self.awaited_jobs, new.peer, (new.fence, key), 1)
+        if new is not None and new.outputs and new.outputs[0].omitted:
+            self.jobs_with_omitted_files.add(key)
+        elif old is not None and old.outputs:
+            self.jobs_with_omitted_files.discard(key)
         if old is not None and new is not None and old.actual is new.actual and old.replaced is new.replaced:
             if old.desired is not new.desired:
                 self._update_stopping_job_count(old, new)

@@ -12,6 +12,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from statemachine.schema.artifacts import SWEEP_RESULTS
 from statemachine.schema.checkpoints import CheckpointRecord, CheckpointStatus, Resumption
 from statemachine.schema.jobs import Job
 from statemachine.schema.work import Work
@@ -47,7 +48,7 @@ def judge_program_failure(txn: Txn, culprit: Job) -> Judgement:
     if not resumed or any(text in culprit.error for text in GPU_ERRORS):
         return Judgement()
     if not resumed.initial_contents.files:
-        if not job.outputs:
+        if not _has_saved_checkpoint(job):
             checkpoints.reinstate_suspected_checkpoints(txn, work)  # The program fails without a checkpoint too.
         return Judgement()
     records = checkpoints.list_checkpoint_records(txn.state, work)
@@ -116,8 +117,12 @@ def _is_one_failure_conclusive(txn: Txn, work: Work, culprit: Job) -> bool:
     if culprit.started_at_ms and culprit.finished_at_ms - culprit.started_at_ms > LOADING_MS:
         return False
     jobs = (txn.jobs.require(f"{work.work}.{number}") for number in range(1, work.grants))
-    saving_jobs = (job for job in jobs if job.outputs and not has_left_checkpoint_unchanged(txn, job))
+    saving_jobs = (job for job in jobs if _has_saved_checkpoint(job) and not has_left_checkpoint_unchanged(txn, job))
     return any(member.peer == culprit.peer for job in saving_jobs for member in list_gang_members(txn.jobs.rows, job))
+
+
+def _has_saved_checkpoint(job: Job) -> bool:
+    return any(output.kind != SWEEP_RESULTS for output in job.outputs)
 
 
 def has_left_checkpoint_unchanged(txn: Txn, member: Job) -> bool:

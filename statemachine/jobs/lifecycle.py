@@ -30,6 +30,7 @@ from statemachine.errors import Code, Refused
 from statemachine.feature_levels import JOB_REPLACEMENT, REWORDED_TEXTS, STOP_BEFORE_REQUEUE
 from statemachine.indexes import deadlines
 from statemachine.jobs import (
+    command_results,
     gangs,
     hung_jobs,
     input_waits,
@@ -265,6 +266,9 @@ def complete_job(txn: Txn, cmd: CompleteJob) -> dict[str, object]:
     if work.status not in LIVE_WORK:
         # The work item was cancelled, so finish the job and discard its result.
         txn.jobs.change(job.job, actual=_STOPPED, reason=stored_texts.RESULT_DISCARDED.render(txn))
+        command_results.keep_results_of_unsuccessful_job(txn, job.job, cmd.outputs)
+        if work.shares:
+            shared_jobs.keep_results_of_cancelled_last_line(txn, job.job)
         return {"published": False}
     results.refuse_completion_without_result(txn, work, cmd)
     txn.work.change(
@@ -328,6 +332,8 @@ def fail_job(txn: Txn, cmd: FailJob) -> str:
         error=error,
     )
     loss_reports.register_loss_file(txn, job, cmd.loss_file)
+    if cmd.results is not None:
+        command_results.keep_results_of_unsuccessful_job(txn, job.job, (cmd.results,))
     if new_state is _FAILED:
         # A gang counts a failure against only one node, when its last member has ended.
         if (

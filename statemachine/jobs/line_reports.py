@@ -2,20 +2,19 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
 from msgspec import UNSET
 from msgspec.structs import replace
 
-from statemachine.artifacts import registry as artifact_registry
-from statemachine.artifacts import result_copies
-from statemachine.commands.sweeps import ReportLines
+from statemachine.commands.sweeps import LineOutcome, ReportLines
 from statemachine.errors import Code, Refused
-from statemachine.jobs import shared_jobs
+from statemachine.jobs import command_results, shared_jobs
 from statemachine.jobs.lifecycle import get_job_checking_fencing_token, mark_running
-from statemachine.schema.jobs import LIVE_JOB, Actual, Job
-from statemachine.schema.work import SharedLines, Work, WorkStatus
+from statemachine.schema.jobs import LIVE_JOB, Actual
+from statemachine.schema.work import SharedLines, WorkStatus
 from statemachine.transitions import handles
 from statemachine.txn import Txn
-from statemachine.types import Output
 from statemachine.work.queue import list_unfinished_lines
 
 
@@ -30,9 +29,14 @@ def record_ended_lines(txn: Txn, cmd: ReportLines) -> None:
     if job.actual is not Actual.RUNNING:
         job = mark_running(txn, job)  # The lines ran while their node was restarting.
     lines = {line.work: line for line in list_unfinished_lines(txn.state, item)}
-    outcomes = [outcome for outcome in cmd.outcomes if lines.pop(outcome.work, None) is not None]
+    outcomes = [
+        outcome
+        for outcome in _drop_repeated_outcomes(cmd.outcomes)
+        if lines.pop(outcome.work, None) is not None
+        or (outcome.has_results and shared_jobs.is_line_cancelled_in_job(txn, outcome.work, job))
+    ]
     if cmd.archive is not None and any(outcome.has_results for outcome in outcomes):
-        _register_archive(txn, item, job, cmd.archive)
+        command_results.register_archive(txn, job, cmd.archive)
     if job.output_upload and cmd.last_line:
         # A job with an upload, even a failed one, counts as one whose program has ended.
         txn.jobs.put(job.job, replace(job, output_upload=UNSET))
@@ -51,7 +55,8 @@ def record_ended_lines(txn: Txn, cmd: ReportLines) -> None:
     txn.work.change(item.work, shares=SharedLines(names, ended_ms))
 
 
-def _register_archive(txn: Txn, item: Work, job: Job, archive: Output) -> None:
-    artifact_registry.register_output(txn, archive, item, job)
-    if job.output_upload:
-        result_copies.register_uploaded_copies(txn, replace(job, outputs=(archive,)), job.output_upload)
+def _drop_repeated_outcomes(outcomes: Iterable[LineOutcome]) -> Iterable[LineOutcome]:
+    first_outcomes: dict[str, LineOutcome] = {}
+    for outcome in outcomes:
+        first_outcomes.setdefault(outcome.work, outcome)
+    return first_outcomes.values()

@@ -16,7 +16,8 @@ from msgspec.structs import replace
 from statemachine.commands.sweeps import LineOutcome, PlaceLines
 from statemachine.commands.work import AddWork, PlaceWork
 from statemachine.errors import Code, Refused
-from statemachine.jobs import retries
+from statemachine.feature_levels import COMMAND_RESULTS
+from statemachine.jobs import command_results, retries
 from statemachine.schema.jobs import Actual, Desired, Job, SharedRun
 from statemachine.schema.work import LIVE_WORK, SHARED_ITEM_NAME, SharedLines, Work, WorkStatus
 from statemachine.transitions import handles
@@ -79,6 +80,8 @@ def return_lines_to_queue(txn: Txn, lines: list[Work]) -> None:
 
 def record_outcome_of_line(txn: Txn, job: Job, outcome: LineOutcome, start_ms: int, archive: Output | None) -> None:
     """Finish a line that has ended before its shared job. `start_ms` is the time of its start."""
+    if archive is not None and outcome.omitted:
+        archive = replace(archive, omitted=outcome.omitted)
     run = replace(
         _build_run(job, has_own_logs=True),
         actual=Actual.FAILED if outcome.error_class else Actual.SUCCEEDED,
@@ -92,7 +95,27 @@ def record_outcome_of_line(txn: Txn, job: Job, outcome: LineOutcome, start_ms: i
         reason="",
         output_upload=UNSET,
     )
-    _finish_line(txn, txn.work.require(outcome.work), run, outcome.error_class, outcome.error)
+    line = txn.work.require(outcome.work)
+    if line.status is WorkStatus.CANCELLED:
+        _record_run_of_cancelled_line(txn, line, run)
+    else:
+        _finish_line(txn, line, run, outcome.error_class, outcome.error)
+
+
+def is_line_cancelled_in_job(txn: Txn, name: str, job: Job) -> bool:
+    """Return whether a line was cancelled while it belonged to a shared job, which may still deliver its results."""
+    line = txn.work.get(name)
+    is_cancelled = line is not None and line.status is WorkStatus.CANCELLED and line.job == job.job
+    return is_cancelled and txn.cluster.supports(COMMAND_RESULTS)
+
+
+def keep_results_of_cancelled_last_line(txn: Txn, name: str) -> None:
+    """Give the results of an ended shared job to its last line, if that line was cancelled."""
+    job = txn.jobs.require(name)
+    shares = txn.work.require(job.work).shares
+    assert shares
+    if command_results.find_results(job.outputs) and is_line_cancelled_in_job(txn, shares.names[-1], job):
+        _record_run_of_cancelled_line(txn, txn.work.require(shares.names[-1]), _build_run_of_last_line(job, shares))
 
 
 def finish_lines_of_ended_job(txn: Txn, job: Job, error_class: str, reason: str) -> None:
@@ -106,6 +129,7 @@ def finish_lines_of_ended_job(txn: Txn, job: Job, error_class: str, reason: str)
         # The failure is that of the line, which must be the only item to raise an alert or to be retried.
         txn.work.change(item.work, status=WorkStatus.CANCELLED, finished_at_ms=txn.now_ms, reason=reason[:1024])
     if not lines:
+        keep_results_of_cancelled_last_line(txn, job.job)
         return
     if not error_class and lines[0].status is not WorkStatus.RUNNING:
         raise Refused(Code.INVALID, f"the shared job {job.job!r} has not reported its last line; report it first")
@@ -113,12 +137,7 @@ def finish_lines_of_ended_job(txn: Txn, job: Job, error_class: str, reason: str)
     ended_lines = lines if error_class == "lost" and job.started_at_ms else lines[:1]
     return_lines_to_queue(txn, lines[len(ended_lines) :])
     assert item.shares
-    start_ms = ended_job.started_at_ms and min(ended_job.started_at_ms + item.shares.ended_ms, ended_job.finished_at_ms)
-    run = replace(
-        _build_run(ended_job, has_own_logs=False),
-        granted_at_ms=start_ms or ended_job.granted_at_ms,
-        started_at_ms=start_ms,
-    )
+    run = _build_run_of_last_line(ended_job, item.shares)
     for line in ended_lines:
         _finish_line(txn, line, run, error_class, reason, was_stop_requested=job.desired is Desired.STOP)
 
@@ -127,12 +146,30 @@ def _build_run(job: Job, *, has_own_logs: bool) -> Job:
     return replace(job, desired=Desired.STOP, shared=SharedRun(job.job, job.fence, has_own_logs))
 
 
+def _build_run_of_last_line(ended_job: Job, shares: SharedLines) -> Job:
+    start_ms = ended_job.started_at_ms and min(ended_job.started_at_ms + shares.ended_ms, ended_job.finished_at_ms)
+    return replace(
+        _build_run(ended_job, has_own_logs=False),
+        granted_at_ms=start_ms or ended_job.granted_at_ms,
+        started_at_ms=start_ms,
+    )
+
+
+def _add_job_row_of_line(txn: Txn, line: Work, run: Job) -> Job:
+    name = f"{line.work}.{line.grants + 1}"
+    return txn.jobs.put(name, replace(run, job=name, work=line.work, fence=txn.next_fence()))
+
+
+def _record_run_of_cancelled_line(txn: Txn, line: Work, run: Job) -> None:
+    run = _add_job_row_of_line(txn, line, replace(run, actual=Actual.STOPPED))
+    txn.work.change(line.work, grants=line.grants + 1, job=run.job)
+
+
 def _finish_line(
     txn: Txn, line: Work, run: Job, error_class: str, reason: str, *, was_stop_requested: bool = False
 ) -> None:
-    grants = line.grants + 1
-    name = f"{line.work}.{grants}"
-    run = txn.jobs.put(name, replace(run, job=name, work=line.work, fence=txn.next_fence()))
+    run = _add_job_row_of_line(txn, line, run)
+    grants, name = line.grants + 1, run.job
     if error_class:
         txn.work.change(line.work, grants=grants, job=name)
         retries.apply_retry_policy(txn, run, error_class, reason, was_stop_requested=was_stop_requested)

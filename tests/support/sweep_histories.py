@@ -6,10 +6,10 @@ import random
 from collections.abc import Iterator
 
 from statemachine.commands import Command
-from statemachine.commands.jobs import CompleteJob, StartOutputUpload
+from statemachine.commands.jobs import CompleteJob, FailJob, StartOutputUpload
 from statemachine.commands.sweeps import AddLines, LineOutcome, PlaceLines, ReportLines, SweepLine
 from statemachine.commands.work import CancelWork, RetryWork
-from statemachine.feature_levels import SWEEPS
+from statemachine.feature_levels import COMMAND_RESULTS, SWEEPS
 from statemachine.jobs.shared_jobs import SHARING_WINDOW_MS
 from statemachine.schema.artifacts import SWEEP_RESULTS
 from statemachine.schema.jobs import Job
@@ -29,7 +29,7 @@ def generate_sweep_commands(state: State, rng: random.Random) -> Iterator[Comman
     yield rng.choice((CancelWork, RetryWork))(f"{sweep}-{rng.randint(1, MAX_LINE_NUMBER)}")
     for job in [state.jobs[name] for names in state.index.live_jobs.values() for name in names]:
         if shares := state.work[job.work].shares:
-            yield from _generate_reports(job, shares.names, rng)
+            yield from _generate_reports(job, shares.names, rng, state.cluster.supports(COMMAND_RESULTS))
     pending_lines = [name for name, item in state.work.items() if item.spec.work_type == sweep and not item.job]
     nodes = [node for node in state.peers.values() if node.status == "alive"]
     if len(pending_lines) >= 2 and nodes:
@@ -41,7 +41,9 @@ def generate_sweep_commands(state: State, rng: random.Random) -> Iterator[Comman
     yield AddLines(sweep, lines, timeout_ms, rng.choice((*[""] * 8, "unknown", *state.projects())), priority=10)
 
 
-def _generate_reports(job: Job, names: tuple[str, ...], rng: random.Random) -> Iterator[Command]:
+def _generate_reports(
+    job: Job, names: tuple[str, ...], rng: random.Random, has_failed_results: bool
+) -> Iterator[Command]:
     ended_count = rng.randrange(len(names))
     error_classes = rng.choices(("", "user", "infrastructure"), (4, 1, 1), k=ended_count)
     outcomes = tuple(
@@ -55,3 +57,6 @@ def _generate_reports(job: Job, names: tuple[str, ...], rng: random.Random) -> I
     yield ReportLines(job.job, job.fence, outcomes, rng.choice((None, archive)), last_line)
     if rng.random() < 0.5:
         yield CompleteJob(job.job, job.fence)
+    elif has_failed_results and rng.random() < 0.5:
+        results = Output("results.tar", digest_of(job.job), 90, SWEEP_RESULTS, omitted=rng.choice(("", ".env")))
+        yield FailJob(job.job, job.fence, rng.choice(("user", "stopped")), "it broke", results=results)

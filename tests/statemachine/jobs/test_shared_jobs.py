@@ -291,7 +291,7 @@ def test_cancelling_a_shared_job_cancels_its_unfinished_lines(cluster, shared):
     cluster.apply_steps(report_lines(shared, end_line(2, has_results=True), last=3, archive=ARCHIVE))
     cluster.apply_steps(fail_job(shared, "stopped"))
     assert list_statuses(cluster) == ["completed", "cancelled", "cancelled", "cancelled"]
-    assert (cluster.status("after"), cluster.state.artifacts) == ("cancelled", {})
+    assert (cluster.status("after"), list(cluster.state.artifacts)) == ("cancelled", [ARCHIVE.digest])
 
 
 # --- Accounting and retention -----------------------------------------------------------------------

@@ -1,0 +1,39 @@
+"""Keeps the results of a user's command, which is a command of `run` or a line of a sweep, however its job ends.
+
+The results are one archive of the kind `SWEEP_RESULTS` among the job's outputs. The other outputs of a job that has not
+succeeded are its checkpoints.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from msgspec.structs import replace
+
+from statemachine.artifacts import registry as artifact_registry
+from statemachine.artifacts import result_copies
+from statemachine.feature_levels import COMMAND_RESULTS
+from statemachine.schema.artifacts import SWEEP_RESULTS
+from statemachine.schema.jobs import Job
+from statemachine.txn import Txn
+from statemachine.types import Output
+
+
+def find_results(outputs: Sequence[Output]) -> Output | None:
+    return next((output for output in outputs if output.kind == SWEEP_RESULTS), None)
+
+
+def register_archive(txn: Txn, job: Job, archive: Output) -> None:
+    """Register an archive of results with its node and the target of its upload as holders."""
+    artifact_registry.register_output(txn, archive, txn.work.require(job.work), job)
+    if job.output_upload:
+        result_copies.register_uploaded_copies(txn, replace(job, outputs=(archive,)), job.output_upload)
+
+
+def keep_results_of_unsuccessful_job(txn: Txn, name: str, reported_outputs: Sequence[Output]) -> None:
+    """Keep the results of a job that has failed or was stopped, or whose item was cancelled before its report."""
+    job, archive = txn.jobs.require(name), find_results(reported_outputs)
+    if archive is None or not txn.work.require(job.work).is_ad_hoc or not txn.cluster.supports(COMMAND_RESULTS):
+        return
+    checkpoints = (output for output in job.outputs if output.kind != SWEEP_RESULTS)
+    register_archive(txn, txn.jobs.change(name, outputs=(archive, *checkpoints)), archive)
