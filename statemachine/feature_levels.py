@@ -419,3 +419,5 @@ LINES_WITHOUT_FILES = 9
 
 #: A command of `run` or a line keeps its results however it ends, and the results name the files that they omit.
 COMMAND_RESULTS = 10
+#: A node records the lines that fail there in a row, and such lines can be repeated on other nodes.
+FAILURE_SERIES = 10

@@ -44,6 +44,7 @@ from ringrift_cluster.controllers.training.selfplay import queue_selfplay
 from ringrift_cluster.controllers.training.train import queue_training
 from ringrift_cluster.controllers.training.validation import advance_candidate_baseline_checks
 from ringrift_cluster.controllers.upgrade import UPGRADE_CONTROLLER, raise_level_when_due
+from ringrift_cluster.scheduler.failing_sweeps import REPETITION_CONTROLLER, repeat_items_of_failing_nodes
 from ringrift_cluster.scheduler.placement import place_work
 from ringrift_cluster.scheduler.preemption import preempt_selfplay
 from ringrift_cluster.supervise import CommandRejected, TaskReport, supervise
@@ -75,6 +76,7 @@ POLICIES: Mapping[str, tuple[Policy, float]] = {
     "hung": (stop_hung_jobs, 10.0),
     "deviations": (exclude_deviating_nodes, 10.0),
     "replacement": (replace_jobs_of_unreliable_nodes, 1.0),
+    REPETITION_CONTROLLER: (repeat_items_of_failing_nodes, 5.0),
     "audits": (queue_evaluation_spot_checks, 30.0),
     "branches": (finish_experiments, 5.0),
     #: Population-based training. The unrelated `population` controller above queues self-play.

@@ -5,9 +5,8 @@ from __future__ import annotations
 import re
 
 from ringrift_cluster.projects.missing_modules import advise_on_missing_module
-from statemachine.jobs.retries import BLAMELESS
 from statemachine.schema.jobs import Job
-from statemachine.schema.work import Work, get_last_job_id
+from statemachine.schema.work import BLAMELESS, Work, get_last_job_id
 from statemachine.state import State
 from statemachine.work.gang_members import find_member_that_failed_gang
 

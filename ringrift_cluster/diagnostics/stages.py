@@ -30,12 +30,11 @@ from statemachine.commands.origins import Purpose
 from statemachine.conditions import Condition, Wait
 from statemachine.evaluation import sprt
 from statemachine.evaluation.validations import iter_candidates_with_failed_evaluation
-from statemachine.jobs.retries import NO_PROGRAM_ERROR
 from statemachine.origins import get_item_origin, is_pipeline_item
 from statemachine.schema.branches import BranchStatus
 from statemachine.schema.gauntlets import Gauntlet, GauntletStatus
 from statemachine.schema.jobs import Job
-from statemachine.schema.work import LIVE_WORK, OPEN_WORK, Work, WorkStatus, get_last_job_id
+from statemachine.schema.work import LIVE_WORK, NO_PROGRAM_ERROR, OPEN_WORK, Work, WorkStatus, get_last_job_id
 from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
 from statemachine.tallies import total_games

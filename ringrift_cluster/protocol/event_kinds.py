@@ -11,6 +11,7 @@ KINDS: Mapping[str, str] = {
     "PeerDied": "A node sent no heartbeat for `timing.dead_after_ms`.",
     "PeerDrained": "A node was drained and gets no new jobs.",
     "PeerUndrained": "A drained node accepts jobs again.",
+    "PeerItemsRepeated": "Items that have failed in a row on a node were queued again for other nodes.",
     "PeerAvoided": "The replacement of a late job has finished first, so that job's node is avoided for a while.",
     "PeerHeld": "A node was quarantined after repeated job failures or missed heartbeats.",
     "PeerUnheld": "The quarantine of a node ended.",

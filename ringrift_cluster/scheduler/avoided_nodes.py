@@ -11,6 +11,7 @@ from collections import Counter
 from collections.abc import Collection, Mapping
 from typing import NamedTuple
 
+from ringrift_cluster.scheduler.failing_sweeps import find_nodes_that_fail_sweep
 from statemachine.commands.work import AddWork
 from statemachine.jobs import late_nodes, program_failures, start_failures
 from statemachine.schema.jobs import Actual, Job
@@ -53,7 +54,8 @@ def find_avoided_nodes(state: State, spec: AddWork, schedulable: Mapping[str, Pe
             failure_counts.setdefault(name, 1)
     if suspended and not _can_enough_other_nodes_run_item(state, spec, schedulable, suspended):
         suspended = {}
-    return AvoidedNodes(failure_counts, suspended, _find_failing_nodes(state, spec, schedulable, suspended))
+    failing = _find_failing_nodes(state, spec, schedulable, suspended) | find_nodes_that_fail_sweep(state, spec)
+    return AvoidedNodes(failure_counts, suspended, failing)
 
 
 def _find_failing_nodes(

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from itertools import islice
 
+from ringrift_cluster.scheduler.failing_sweeps import may_lines_share_job
 from statemachine.commands import Command
 from statemachine.commands.sweeps import PlaceLines
 from statemachine.commands.work import PlaceWork
@@ -29,7 +30,8 @@ def share_jobs_among_lines(state: State, commands: Sequence[Command]) -> list[Co
     taken_names = {placement.work for _, placement in placements}
     placements_by_sweep: dict[str, list[tuple[int, PlaceWork]]] = {}
     for number, placement in placements:
-        if may_share_job(item := state.work[placement.work]):
+        item = state.work[placement.work]
+        if may_share_job(item) and may_lines_share_job(state, placement.peer, item.spec):
             placements_by_sweep.setdefault(item.spec.work_type, []).append((number, placement))
     result = list(commands)
     for work_type, sweep_placements in placements_by_sweep.items():

@@ -10,6 +10,7 @@ from itertools import chain, islice
 
 from ringrift_cluster.scheduler.avoided_nodes import AvoidedNodes, find_avoided_nodes, find_nodes_where_item_failed
 from ringrift_cluster.scheduler.evaluation_nodes import find_barred_nodes, find_suitable_nodes
+from ringrift_cluster.scheduler.failing_sweeps import find_suspected_nodes, has_trial_waited_too_long
 from ringrift_cluster.scheduler.node_selection import (
     MIN_PENALIZED_FAILURES,
     Allocation,
@@ -142,8 +143,15 @@ class NodeOfferCache[D: Hashable]:
         barred = find_barred_nodes(state, item, get_suitable_nodes, unusable)
         # A node that fails at once is always idle, so it would get every attempt although it ranks last.
         last_attempt_nodes = item.failed_on if item.attempts + 1 >= spec.max_attempts else ()
-        for nodes in (avoided.failing, dict.fromkeys(last_attempt_nodes, LAST_ATTEMPT_REASON)):
-            if nodes and get_suitable_nodes(False).difference(barred, nodes, avoided.suspended):
+        has_single_attempt = item.has_single_attempt
+        suspected: dict[str, str] = {}
+        if has_single_attempt and item.failed_on:
+            if has_trial_waited_too_long(state, item):
+                return barred
+            suspected = find_suspected_nodes(state, spec)
+        for nodes in (avoided.failing, dict.fromkeys(last_attempt_nodes, LAST_ATTEMPT_REASON), suspected):
+            # An only attempt is worth waiting for a node that has missed some heartbeats.
+            if nodes and get_suitable_nodes(has_single_attempt).difference(barred, nodes, avoided.suspended):
                 barred = {**nodes, **barred}
         return barred
 

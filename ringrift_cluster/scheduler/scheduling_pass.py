@@ -221,6 +221,11 @@ class SchedulingPass:
 
     def _are_only_barred_nodes_free(self, demand: NodeRequirements, item: Work) -> bool:
         """Return whether a work item was refused free nodes that other items with the same demand may use."""
+        if item.line and not item.failed_on and self._offers.has_offer(demand):
+            # The sweep avoids these nodes with all of its lines, so a scan of its long queue would find nothing.
+            failing = self._offers.get_avoided_nodes(self.state, item).failing
+            if all(node.peer in failing for node in self._offers.list_offering_nodes(demand)):
+                return False
         may_have_free_nodes = demand.needs.nodes > 1 or self._offers.has_offer(demand)
         return may_have_free_nodes and bool(self._offers.get_barred_nodes(self.state, item))
 

@@ -27,6 +27,7 @@ from statemachine.commands import (  # noqa: F401
     cluster,
     configs,
     deletions,
+    failure_series,
     gangs,
     gauntlets,
     growth,

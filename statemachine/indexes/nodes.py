@@ -43,6 +43,8 @@ class PeerIndexes:
         self.with_displaced_process: set[str] = set()
         #: Nodes that have a record of an outage, however long ago.
         self.with_outages: set[str] = set()
+        #: Nodes whose latest items of a sweep have failed, however long ago.
+        self.with_failure_series: set[str] = set()
         #: The nodes that cannot run each job template or code version, regardless of their status.
         self.lacking: dict[str, set[str]] = {}
         #: The nodes that have a record of start failures for each work type, even if the record is no longer relevant.
@@ -74,6 +76,7 @@ class PeerIndexes:
             (self.with_lost_races, new is not None and bool(new.lost_races)),
             (self.with_displaced_process, new is not None and bool(new.displaced)),
             (self.with_outages, new is not None and bool(new.outages)),
+            (self.with_failure_series, new is not None and bool(new.failure_series)),
         ):
             if belongs:
                 members.add(key)

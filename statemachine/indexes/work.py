@@ -66,6 +66,8 @@ class WorkIndexes(DeadlineQueue):
         self.failed: dict[tuple[str, str], SortedTuples[tuple[int, str]]] = {}
         #: The entries of `failed` whose failure has not been cleared. `run` reports a failed command itself.
         self.open_failures: dict[tuple[str, str], SortedTuples[tuple[int, str]]] = {}
+        #: The entries of `failed` that have a `suspected_node`, by (work type, config, node).
+        self.suspicious_failures: dict[tuple[str, str, str], SortedTuples[tuple[int, str]]] = {}
         #: (finished_at_ms, work ID) of the pipeline's finished items that have one of the `ROUTINE_PURPOSES`. Failed
         #: items are left out, because alerts and retry delays depend on them.
         self.finished_routine_items: SortedTuples[tuple[int, str]] = SortedTuples()
@@ -209,6 +211,8 @@ class WorkIndexes(DeadlineQueue):
                 add_or_remove_sorted_entry(self.failed, stage, entry, delta)
                 if not item.cleared and not item.command:
                     add_or_remove_sorted_entry(self.open_failures, stage, entry, delta)
+                if node := item.suspected_node:
+                    add_or_remove_sorted_entry(self.suspicious_failures, (*stage, node), entry, delta)
 
     def _update_finished_routine_items(self, key: str, old: Work | None, new: Work | None) -> None:
         if old is not None and old.status not in OPEN_WORK:

@@ -31,6 +31,7 @@ from statemachine.feature_levels import JOB_REPLACEMENT, REWORDED_TEXTS, STOP_BE
 from statemachine.indexes import deadlines
 from statemachine.jobs import (
     command_results,
+    failure_series,
     gangs,
     hung_jobs,
     input_waits,
@@ -299,6 +300,7 @@ def complete_job(txn: Txn, cmd: CompleteJob) -> dict[str, object]:
     pass_outputs_to_dependents(txn, job.work)
     if not cmd.stopped:
         failures.clear_failures_after_success(txn, work)
+        failure_series.record_success(txn, work, job.peer)
         if work.replacements:
             late_nodes.blame_node_of_late_job(txn, work, job)
     games = txn.event_details_if_supported(games=str(cmd.counts.get("games", "")))

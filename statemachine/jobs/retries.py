@@ -9,20 +9,16 @@ from statemachine import stored_texts
 from statemachine.accounting import spending, usage
 from statemachine.evaluation import reviews
 from statemachine.feature_levels import BLAMELESS_BACKOFF, FREE_EXTERNAL_KILLS, KILLED_SHIMS, SHARED_MEMORY_FAILURES
-from statemachine.jobs import checkpoint_fallback, run_progress, size_results, time_limits
+from statemachine.jobs import checkpoint_fallback, failure_series, run_progress, size_results, time_limits
 from statemachine.jobs.run_progress import count_assignments_without_progress
 from statemachine.schema.jobs import Actual, Desired, Job
-from statemachine.schema.work import LIVE_WORK, Work, WorkStatus
+from statemachine.schema.work import BLAMELESS, LIVE_WORK, NO_PROGRAM_ERROR, Work, WorkStatus
 from statemachine.txn import Txn
 from statemachine.work.eligibility import missing_input_error
 from statemachine.work.gang_members import list_jobs_since_manual_retry
 from statemachine.work.queue import cancel_dependents
 from statemachine.work.shared_memory import SHARED_MEMORY, can_remaining_nodes_run_item
 
-#: Error classes that the work item did not cause. These failures do not count against `max_attempts`.
-BLAMELESS = frozenset({"infrastructure", "preempted", "lost", "stopped"})
-#: The error classes that say nothing about the program. A released job has not started it.
-NO_PROGRAM_ERROR = BLAMELESS | {"released"}
 #: Error class of a work item that failed on so many nodes that the item itself must be at fault.
 POISONED = "poisoned"
 #: A work item fails after this many jobs without progress per allowed attempt, even if none counted as an attempt.
@@ -180,3 +176,4 @@ def _fail_permanently(txn: Txn, work: Work, reason: str) -> None:
     failed_item = txn.work.change(work.work, status=WorkStatus.FAILED, finished_at_ms=txn.now_ms, reason=reason[:1024])
     txn.emit("WorkFailed", work.work, reason=reason[:200], **txn.work_event_details(work.spec))
     cancel_dependents(txn, failed_item)
+    failure_series.record_failure(txn, failed_item)

@@ -17,7 +17,7 @@ from statemachine.commands.sweeps import LineOutcome, PlaceLines
 from statemachine.commands.work import AddWork, PlaceWork
 from statemachine.errors import Code, Refused
 from statemachine.feature_levels import COMMAND_RESULTS
-from statemachine.jobs import command_results, retries
+from statemachine.jobs import command_results, failure_series, retries
 from statemachine.schema.jobs import Actual, Desired, Job, SharedRun
 from statemachine.schema.work import LIVE_WORK, SHARED_ITEM_NAME, SharedLines, Work, WorkStatus
 from statemachine.transitions import handles
@@ -184,3 +184,4 @@ def _finish_line(
         reason="",
     )
     pass_outputs_to_dependents(txn, line.work)
+    failure_series.record_success(txn, line, run.peer)

@@ -15,6 +15,7 @@ from statemachine.feature_levels import (
     DRAIN_START_TIMES,
     EPHEMERAL_NODES,
     FAILING_TASKS,
+    FAILURE_SERIES,
     GPU_SHARING_REPORTS,
     IDLE_GPU_REPORTS,
     LATE_JOBS,
@@ -78,6 +79,25 @@ class ProgramFailures(Struct, frozen=True, gc=False):
     #: The time and the work item of the last failure.
     at_ms: int
     work: str
+
+
+class FailureSeries(Struct, frozen=True, gc=False):
+    """The items of one work type and config that have used up their only attempt on a node since its last success."""
+
+    work_type: str
+    config: str
+    #: The time of the first failure.
+    since_ms: int
+    #: The time of the last failure, or of the last success that `successes_elsewhere` counts.
+    at_ms: int
+    #: The item that has failed last.
+    work: str
+    count: int = 0
+    #: The items that were last repeated to find out whether the node is the cause, and `count` at that time.
+    trials: tuple[str, ...] = ()
+    count_at_trials: int = 0
+    #: The number of these items that have then succeeded on another node, up to the number that is conclusive.
+    successes_elsewhere: int = 0
 
 
 class TimeLimit(Struct, frozen=True, gc=False):
@@ -206,6 +226,8 @@ class Peer(Struct, frozen=True, gc=False):
     displaced: Annotated[DisplacedProcess | UnsetType, SinceLevel(DISPLACED_PROCESSES)] = UNSET
     #: The used percentage of the disk that holds the node's data directory, as `df` prints it.
     disk_percent: Annotated[int | UnsetType, SinceLevel(DISK_USE_REPORTS)] = UNSET
+    #: The series that no success on this node has ended.
+    failure_series: Annotated[tuple[FailureSeries, ...] | UnsetType, SinceLevel(FAILURE_SERIES)] = UNSET
 
     def get_gpu_sharing(self, uuid: str) -> GpuSharing:
         return self.gpu_sharing.get(uuid, DEFAULT_GPU_SHARING) if self.gpu_sharing else DEFAULT_GPU_SHARING

@@ -6,7 +6,7 @@ from typing import Annotated
 
 from msgspec import UNSET, Struct, UnsetType
 
-from statemachine.commands.origins import RowOrigin
+from statemachine.commands.origins import Purpose, RowOrigin
 from statemachine.commands.work import AddWork
 from statemachine.feature_levels import (
     CHAINED_WORK,
@@ -14,6 +14,7 @@ from statemachine.feature_levels import (
     CLEARED_FAILURES,
     COMMAND_RUNS,
     EXPIRING_DETAILS,
+    FAILURE_SERIES,
     JOB_REPLACEMENT,
     LARGE_TRAINING_WINDOWS,
     MODEL_REPRODUCTION,
@@ -73,6 +74,10 @@ WORK_TRANSITIONS: frozenset[tuple[WorkStatus, WorkStatus]] = frozenset(
 
 LIVE_WORK = frozenset({WorkStatus.CLAIMED, WorkStatus.RUNNING})
 OPEN_WORK = LIVE_WORK | {WorkStatus.PENDING}
+#: Error classes that the work item did not cause. These failures do not count against `max_attempts`.
+BLAMELESS = frozenset({"infrastructure", "preempted", "lost", "stopped"})
+#: The error classes that say nothing about the program. A released job has not started it.
+NO_PROGRAM_ERROR = BLAMELESS | {"released"}
 
 
 class Clearance(TextEnum):
@@ -215,6 +220,27 @@ class Work(Struct, frozen=True, gc=False):
     line: Annotated[str | UnsetType, SinceLevel(SWEEPS)] = UNSET
     #: Set if the item exists only to own a job that lines share. Lists and counts of work items omit such an item.
     shares: Annotated[SharedLines | UnsetType, SinceLevel(SWEEPS)] = UNSET
+    #: Whether the item's last cancellation followed from the end of a dependency.
+    cancelled_with_dependency: Annotated[bool | UnsetType, SinceLevel(FAILURE_SERIES)] = UNSET
+
+    @property
+    def has_single_attempt(self) -> bool:
+        """Whether the item is a line, or a user's item of a template that has as few attempts as a line."""
+        spec = self.spec
+        if spec.max_attempts > 1 or spec.work_type in (*TYPES_WITH_RESULTS, COMMAND_WORK_TYPE):
+            return False
+        is_from_user = self.origin is not UNSET and self.origin.purpose is Purpose.REQUEST
+        # A unique name may have passed to another item, and a gang fails on several nodes.
+        is_plain = bool(spec.template) and not (spec.unique or spec.gauntlet or spec.asks_for_gang or self.shares)
+        return bool(self.line) or (is_from_user and is_plain)
+
+    @property
+    def suspected_node(self) -> str:
+        """The node that may have caused the open failure of such an item, unless the item has failed there before."""
+        if self.status is not WorkStatus.FAILED or self.cleared or not self.failed_on or not self.has_single_attempt:
+            return ""
+        *earlier_nodes, node = self.failed_on
+        return "" if node in earlier_nodes or self.error_class in NO_PROGRAM_ERROR else node
 
     @property
     def is_of_sweep(self) -> bool:

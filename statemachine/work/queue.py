@@ -22,7 +22,7 @@ from statemachine.cluster import tombstones
 from statemachine.commands.origins import Purpose, RowOrigin
 from statemachine.commands.work import AddWork, AddWork2, AddWork3, AddWork4, CancelWork, CancelWork2
 from statemachine.errors import Code, Refused
-from statemachine.feature_levels import CLEARED_FAILURES, MULTIPLE_OUTPUT_INPUTS, STRICT_DEPENDENCIES
+from statemachine.feature_levels import CLEARED_FAILURES, FAILURE_SERIES, MULTIPLE_OUTPUT_INPUTS, STRICT_DEPENDENCIES
 from statemachine.origins import was_created_by_request
 from statemachine.reasons import build_reason_code_field
 from statemachine.schema.jobs import LIVE_JOB, Desired, Job
@@ -254,7 +254,7 @@ def cancel_dependents(txn: Txn, item: Work) -> None:
     names = [item.work]
     for name in names:
         for dependent in pending_dependents(txn, name):
-            _mark_cancelled(txn, CancelWork(dependent.work, reason[:1024]))
+            _mark_cancelled(txn, CancelWork(dependent.work, reason[:1024]), with_dependency=True)
             names.append(dependent.work)
 
 
@@ -323,7 +323,9 @@ def list_unfinished_lines(state: State, item: Work) -> list[Work]:
     return [line for line in lines if line is not None and line.job == item.job and line.status in LIVE_WORK]
 
 
-def _mark_cancelled(txn: Txn, cmd: CancelWork) -> Work:
+def _mark_cancelled(txn: Txn, cmd: CancelWork, *, with_dependency: bool = False) -> Work:
+    if txn.cluster.supports(FAILURE_SERIES):
+        txn.work.put(cmd.work, replace(txn.work.require(cmd.work), cancelled_with_dependency=with_dependency or UNSET))
     code_field = build_reason_code_field(txn.cluster, cmd)
     item = txn.work.change(
         cmd.work, status=WorkStatus.CANCELLED, finished_at_ms=txn.now_ms, reason=cmd.reason, **code_field

@@ -6,10 +6,11 @@ import random
 from collections.abc import Iterator
 
 from statemachine.commands import Command
+from statemachine.commands.failure_series import RepeatElsewhere
 from statemachine.commands.jobs import CompleteJob, FailJob, StartOutputUpload
 from statemachine.commands.sweeps import AddLines, LineOutcome, PlaceLines, ReportLines, SweepLine
 from statemachine.commands.work import CancelWork, RetryWork
-from statemachine.feature_levels import COMMAND_RESULTS, SWEEPS
+from statemachine.feature_levels import COMMAND_RESULTS, FAILURE_SERIES, SWEEPS
 from statemachine.jobs.shared_jobs import SHARING_WINDOW_MS
 from statemachine.schema.artifacts import SWEEP_RESULTS
 from statemachine.schema.jobs import Job
@@ -30,6 +31,9 @@ def generate_sweep_commands(state: State, rng: random.Random) -> Iterator[Comman
     for job in [state.jobs[name] for names in state.index.live_jobs.values() for name in names]:
         if shares := state.work[job.work].shares:
             yield from _generate_reports(job, shares.names, rng, state.cluster.supports(COMMAND_RESULTS))
+    if state.cluster.supports(FAILURE_SERIES):
+        for (_, _, peer), failures in sorted(state.index.suspicious_failures.items()):
+            yield RepeatElsewhere(peer, tuple(name for _, name in failures)[-rng.randint(1, 3) :])
     pending_lines = [name for name, item in state.work.items() if item.spec.work_type == sweep and not item.job]
     nodes = [node for node in state.peers.values() if node.status == "alive"]
     if len(pending_lines) >= 2 and nodes:

@@ -9,6 +9,7 @@ from ringrift_cluster.monitoring.alerts import (
     displaced_nodes,
     failed_work,
     failing_selfplay,
+    failing_sweeps,
     gpus,
     learning,
     lease_waits,
@@ -25,6 +26,7 @@ from statemachine.state import State
 #: Each function yields its most important condition first.
 FINDERS = (
     failed_work.find_failed_work,
+    failing_sweeps.find_nodes_that_fail_sweeps,
     champions.find_unavailable_champions,
     training_states.find_unavailable_training_states,
     lease_waits.find_lease_waits,

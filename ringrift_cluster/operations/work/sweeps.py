@@ -9,6 +9,7 @@ from ringrift_cluster.operations.planning import Planner, Proposal, Sender
 from ringrift_cluster.protocol.problems import Problem
 from ringrift_cluster.protocol.sweeps import NewLines, QueuedLines, WorkProgress, WorkTypeQuery
 from ringrift_cluster.protocol.work import explain_unused_gpu_memory
+from ringrift_cluster.scheduler.failing_sweeps import count_items_to_repeat
 from statemachine import queries
 from statemachine.commands.sweeps import AddLines
 from statemachine.errors import Code
@@ -46,7 +47,11 @@ def require_work_type(state: State, work_type: str) -> dict[WorkStatus, int]:
     if not by_status:
         hint = known_names_hint(work_type, {known_type for known_type, _ in counts})
         raise Problem(Code.NOT_FOUND, f"no work item of the type {work_type!r} is known{hint}")
-    return by_status
+    # A client that waits for the type must not take these failures for final.
+    if repeated_count := count_items_to_repeat(state, work_type):
+        by_status[WorkStatus.FAILED] -= repeated_count
+        by_status[WorkStatus.PENDING] = by_status.get(WorkStatus.PENDING, 0) + repeated_count
+    return {status: by_status[status] for status in WorkStatus if by_status.get(status)}
 
 
 def get_work_progress(state: State, query: WorkTypeQuery) -> WorkProgress:

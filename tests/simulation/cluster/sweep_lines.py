@@ -24,6 +24,7 @@ from tests.support.state_machine import digest_of
 #: The real window is shorter than a step, so no fault could interrupt a shared job.
 WINDOW_MS = 3 * MINUTE_MS
 LINE_ERROR = "the line failed"
+FAULTY_NODE_EXIT_CODE = 101
 
 
 class Line(NamedTuple):
@@ -37,7 +38,19 @@ def write_line(seconds: int, exit_code: int = 0, *, writes_file: bool = False) -
     return f"sleep {seconds}; {'touch result; ' * writes_file}exit {exit_code}"
 
 
-def parse_line(work: str, text: str) -> Line:
+def break_line_on_node(text: str, node: str) -> str:
+    """Return a line that fails at once on one node, as it would if that node lacked a directory."""
+    return f"{text} # fails on {node}"
+
+
+def find_faulty_node(text: str) -> str:
+    return text.partition(" # fails on ")[2]
+
+
+def parse_line(work: str, text: str, node: str) -> Line:
+    if find_faulty_node(text) == node:
+        return Line(work, 1_000, FAULTY_NODE_EXIT_CODE, False)
+    text = text.partition("#")[0]
     seconds, exit_code = map(int, re.findall(r"\d+", text))
     return Line(work, 1_000 * seconds, exit_code, "touch" in text and not exit_code)
 
@@ -90,7 +103,7 @@ class SweepLines:
         lines: list[Line] = []
         for work, text in texts.items():
             if sum(line.run_ms for line in lines) < WINDOW_MS:
-                lines.append(parse_line(work, text))
+                lines.append(parse_line(work, text, job.peer))
         return lines
 
     def start_lines(self, machine: Machine, job: Job, lines: list[Line]) -> None:

@@ -11,12 +11,13 @@ from statemachine.commands.sweeps import AddLines, SweepLine
 from statemachine.commands.work import CancelWork, RetryWork
 from statemachine.feature_levels import SWEEPS
 from statemachine.schema.work import LIVE_WORK, OPEN_WORK, WorkStatus
-from tests.simulation.cluster.sweep_lines import write_line
+from tests.simulation.cluster.sweep_lines import break_line_on_node, write_line
 from tests.simulation.cluster.units import HOUR_MS, MINUTE_MS, STEP_MS
 from tests.simulation.cluster.users import REASON
 from tests.simulation.cluster.world import World
 
 MEAN_MINUTES_BETWEEN_SWEEPS = 90
+FAULTY_NODE_CHANCE = 0.4
 
 
 class SweepUser:
@@ -33,6 +34,9 @@ class SweepUser:
         world, rng = self._world, self._rng
         name = f"sweep{world.next_serial()}"
         lines = tuple(SweepLine(number + 1, self._draw_line()) for number in range(rng.randint(40, 120)))
+        if world.machines and rng.random() < FAULTY_NODE_CHANCE:
+            node = rng.choice(sorted(world.machines))
+            lines = tuple(replace(line, text=break_line_on_node(line.text, node)) for line in lines)
         command = AddLines(name, lines, HOUR_MS)
         # The first submission is often interrupted.
         self._add_lines(replace(command, lines=lines[: rng.choice((len(lines) // 2, len(lines)))]))

@@ -17,6 +17,7 @@ from tests.simulation.cluster.cloud import OFFER
 from tests.simulation.cluster.directed import nodes, sizes, upgrades
 from tests.simulation.cluster.directed.copies import lose_trainer_during_upload
 from tests.simulation.cluster.directed.runner import DirectedRun, run_scenario
+from tests.simulation.cluster.directed.sweeps import run_sweep_with_faulty_node
 from tests.simulation.cluster.directed.transfers import rent_machine_with_last_copy
 from tests.simulation.cluster.old_clusters import restore_old_backup, upgrade_old_cluster, write_old_history
 from tests.simulation.cluster.run import simulate
@@ -49,7 +50,7 @@ COVERAGE = {
     *("stalled config", "withheld promotion", "manual promotion", "mature gate"),
     *("VoidNodeMatches", "withdrawal", "ExcludeNode", "HoldVerdict", "alert nodes_failing_tests"),
     *("one-move games", "fast nonsense", "ExcludeFromSelfplay", "ReadmitToSelfplay"),
-    *("AddLines", "PlaceLines", "ReportLines", "long line"),
+    *("AddLines", "PlaceLines", "ReportLines", "long line", "RepeatElsewhere"),
     *("UpgradeOldCluster", "node upgrade", "automatic raise", "alert upgrade_held", "alert upgrade_blocked"),
 }
 
@@ -79,6 +80,10 @@ def test_an_old_cluster_trains_after_its_upgrade(level, upgrade):
 @pytest.mark.parametrize("scenario", [upgrades.upgrade_during_training, upgrades.restore_backup_from_before_raise])
 def test_training_continues_across_a_rolling_upgrade(scenario):
     assert run_scenario(scenario) == []
+
+
+def test_a_faulty_node_costs_a_sweep_no_line():
+    assert run_scenario(run_sweep_with_faulty_node) == []
 
 
 def test_training_continues_after_the_loss_of_a_trainer_that_uploads():

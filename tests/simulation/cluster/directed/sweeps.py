@@ -2,18 +2,19 @@
 
 from __future__ import annotations
 
+from ringrift_cluster.monitoring.alerts.current import find_state_alerts
 from statemachine.commands.sweeps import AddLines, SweepLine
 from statemachine.commands.work import CancelWork, RetryWork
 from statemachine.schema.work import OPEN_WORK
 from statemachine.types import Needs
 from tests.simulation.cluster.directed.runner import DirectedRun
-from tests.simulation.cluster.sweep_lines import LineRun, write_line
+from tests.simulation.cluster.sweep_lines import LineRun, break_line_on_node, write_line
 from tests.simulation.cluster.units import HOUR_MS
 
 LINE_COUNT = 60
 
 
-def _start_sweep(run: DirectedRun, long_lines: tuple[int, ...] = ()) -> None:
+def _start_sweep(run: DirectedRun, long_lines: tuple[int, ...] = (), *, has_faulty_node: bool = False) -> None:
     """Queue lines for two GPUs. Every seventh line fails, and every third one has results."""
     run.start_cluster()
     lines = tuple(
@@ -22,6 +23,9 @@ def _start_sweep(run: DirectedRun, long_lines: tuple[int, ...] = ()) -> None:
         )
         for number in range(1, LINE_COUNT + 1)
     )
+    if has_faulty_node:
+        node = min(name for name, peer in run.state.peers.items() if peer.facts.gpus)
+        lines = tuple(SweepLine(line.number, break_line_on_node(line.text, node)) for line in lines)
     run.send(AddLines("grid", lines, HOUR_MS, needs=Needs(gpus=1)))
 
 
@@ -40,6 +44,12 @@ def _require_all_outcomes(run: DirectedRun) -> None:
 
 def run_long_line_among_short_ones(run: DirectedRun) -> None:
     _start_sweep(run, long_lines=(6,))
+    _require_all_outcomes(run)
+
+
+def run_sweep_with_faulty_node(run: DirectedRun) -> None:
+    _start_sweep(run, has_faulty_node=True)
+    run.wait_until(lambda: any(alert.kind == "node_fails_sweep" for alert in find_state_alerts(run.state)))
     _require_all_outcomes(run)
 
 

@@ -7,6 +7,7 @@ from collections.abc import Iterable
 from itertools import dropwhile, takewhile
 
 from ringrift_cluster.controllers.training.validation import explain_baseline_check_failure
+from ringrift_cluster.scheduler.failing_sweeps import find_nodes_that_fail_sweep
 from statemachine.jobs.program_failures import find_nodes_where_program_keeps_failing
 from statemachine.jobs.start_failures import list_active_start_failures, node_backoff_end_ms
 from statemachine.jobs.time_limits import find_nodes_short_of_time
@@ -100,6 +101,7 @@ def can_nodes_run_item(world: World, nodes: Iterable[str], item: Work) -> bool:
     avoided_nodes = find_nodes_short_of_shared_memory(world.state, item)
     avoided_nodes.update(find_nodes_short_of_time(world.state, item))
     avoided_nodes.update(find_nodes_where_program_keeps_failing(world.state, identify_program(world.state, item.spec)))
+    avoided_nodes.update(find_nodes_that_fail_sweep(world.state, item.spec))
     if item.attempts + 1 >= item.spec.max_attempts:
         avoided_nodes.update(item.failed_on)
     machines = [world.machines[name] for name in nodes if name not in avoided_nodes]

@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+from ringrift_cluster.scheduler.failing_sweeps import is_node_blamed, iter_all_series
 from statemachine.commands import Command
+from statemachine.commands.failure_series import RepeatElsewhere
 from statemachine.commands.jobs import CompleteJob, FailJob, ReleaseJob
 from statemachine.commands.sweeps import AddLines, ReportLines
 from statemachine.commands.work import RetryWork
 from statemachine.schema.jobs import LIVE_JOB, Actual, Job
 from statemachine.schema.work import LIVE_WORK, Clearance, Work, WorkStatus
 from tests.simulation.cluster.findings import Rule
-from tests.simulation.cluster.sweep_lines import WINDOW_MS, Line, LineRun, SweepLines, parse_line
+from tests.simulation.cluster.sweep_lines import WINDOW_MS, Line, LineRun, SweepLines, find_faulty_node, parse_line
 from tests.simulation.cluster.world import World
 from tests.support.node_failures import count_recorded_failures
 
@@ -28,6 +30,8 @@ class SweepOracle:
         #: The machine time of each sweep, and the failures of each node, before the current command.
         self._usage_ms: dict[str, int] = {}
         self._node_failures: dict[str, int] = {}
+        #: The lines that the cluster has repeated since their last manual retry, with the nodes where they failed.
+        self._repeated_from: dict[tuple[str, int], set[str]] = {}
         world.cluster.observers.append(self._observe_command)
         agents.start_observers.append(self._observe_start)
 
@@ -37,6 +41,7 @@ class SweepOracle:
     def observe_restore(self) -> None:
         self._runs.clear()
         self._outcomes.clear()
+        self._repeated_from.clear()
         self._remember_totals()
 
     def _remember_totals(self) -> None:
@@ -73,9 +78,9 @@ class SweepOracle:
             case AddLines():
                 self._sweeps.add(command.work_type)
             case RetryWork():
-                key = command.work, state.work[command.work].seq
-                self._retried_runs.update((command.work, run.job.fence) for run in self._runs.pop(key, ()))
-                self._outcomes.pop(key, None)
+                self._repeated_from.pop(self._forget_runs(command.work), None)
+            case RepeatElsewhere():
+                self._observe_repetition(command)
             case ReportLines() | CompleteJob() | FailJob() | ReleaseJob() if self._sweeps:
                 job = state.jobs[command.job]
                 if state.work[job.work].is_of_sweep:
@@ -83,6 +88,30 @@ class SweepOracle:
                     self._check_outcomes(job)
         if self._sweeps:
             self._remember_totals()
+
+    def _forget_runs(self, work: str) -> tuple[str, int]:
+        key = work, self._world.state.work[work].seq
+        self._retried_runs.update((work, run.job.fence) for run in self._runs.pop(key, ()))
+        self._outcomes.pop(key, None)
+        return key
+
+    def _observe_repetition(self, command: RepeatElsewhere) -> None:
+        state = self._world.state
+        for item in map(state.work.__getitem__, command.items):
+            job = state.jobs[f"{item.work}.{item.grants}"]
+            if item.line and (job.peer, job.actual) != (command.peer, Actual.FAILED):
+                self._report(f"{item.work} is repeated, although it has not failed on {command.peer}")
+            nodes = self._repeated_from.setdefault(self._forget_runs(item.work), set())
+            if command.peer in nodes:
+                self._report(f"{item.work} is repeated for its second failure on {command.peer}")
+            nodes.add(command.peer)
+
+    def _check_blamed_nodes(self) -> None:
+        state = self._world.state
+        for node, series in iter_all_series(state):
+            item = state.work.get(series.work)
+            if item is not None and item.line and is_node_blamed(state, series) and find_faulty_node(item.line) != node:
+                self._report(f"the healthy node {node} is blamed for the failures of {series.work_type}")
 
     def _check_totals(self, job: Job) -> None:
         state = self._world.state
@@ -108,7 +137,7 @@ class SweepOracle:
                     self._report(f"{line.work} has ended in {job.job}, but is {item.status}")
 
     def _check_outcome(self, item: Work, row: Job) -> None:
-        state, line = self._world.state, parse_line(item.work, item.line or "")
+        state, line = self._world.state, parse_line(item.work, item.line or "", row.peer)
         if self._outcomes.setdefault((item.work, item.seq), row.job) != row.job:
             self._report(f"{item.work} has a second outcome in {row.job}")
         if row.error_class not in ("", "user"):
@@ -128,6 +157,7 @@ class SweepOracle:
         state = self._world.state
         if not any(state.index.group(sweep, "") for sweep in self._sweeps):
             return
+        self._check_blamed_nodes()
         for item in state.work.values():
             if item.line and item.status in LIVE_WORK and state.jobs[item.job].actual not in LIVE_JOB:
                 self._report(f"{item.work} is {item.status} without a live job")

@@ -1,0 +1,174 @@
+"""Decides whether a node is the reason that the items of a sweep fail there in a row, and keeps the sweep off it.
+
+A few items of the series run again on other nodes, as *trials*. If they fail there too, the items are wrong, and
+nothing else happens. If one succeeds, the whole series is repeated. `statemachine.jobs.failure_series` has the records.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from itertools import islice
+
+from ringrift_cluster.scheduler.evaluation_nodes import find_suitable_nodes
+from statemachine.commands import Command
+from statemachine.commands.failure_series import MAX_REPEATED_ITEMS, RepeatElsewhere
+from statemachine.commands.work import AddWork
+from statemachine.jobs.failure_series import CONCLUSIVE_SUCCESSES, find_series
+from statemachine.jobs.quarantine import get_quarantine_duration_ms
+from statemachine.schema.peers import FailureSeries
+from statemachine.schema.work import OPEN_WORK, Work, WorkStatus
+from statemachine.state import State
+
+REPETITION_CONTROLLER = "failing_sweeps"
+#: A shorter series is not examined, because some lines of most sweeps fail.
+MIN_FAILURES = 3
+#: After failed trials, a series gets new ones when it is this many times as long. Its node may have broken since.
+RETRIAL_FACTOR = 10
+#: The number of a series' latest items among which the trials are chosen.
+MAX_TRIAL_CANDIDATES = 100
+
+
+def repeat_items_of_failing_nodes(state: State) -> list[Command]:
+    """Repeat the lines of a sweep on other nodes if they fail in a row on one node."""
+    commands: list[Command] = []
+    for node, series in iter_all_series(state):
+        items = islice(_iter_items_to_repeat(state, node, series), MAX_REPEATED_ITEMS)
+        if names := tuple(item.work for item in items):
+            commands.append(RepeatElsewhere(node, names))
+    return commands
+
+
+def count_items_to_repeat(state: State, work_type: str) -> int:
+    """Count the failed items of a work type that the controller is about to queue again."""
+    series_of_type = ((node, series) for node, series in iter_all_series(state) if series.work_type == work_type)
+    return sum(1 for node, series in series_of_type for _ in _iter_items_to_repeat(state, node, series))
+
+
+def iter_all_series(state: State) -> Iterator[tuple[str, FailureSeries]]:
+    for name in sorted(state.index.with_failure_series):
+        for series in state.peers[name].failure_series or ():
+            yield name, series
+
+
+def _iter_items_to_repeat(state: State, node: str, series: FailureSeries) -> Iterator[Work]:
+    if series.count < MIN_FAILURES or not _is_series_current(state, series):
+        return
+    if not state.controller(REPETITION_CONTROLLER).enabled:
+        return
+    items = _iter_failed_items(state, node, series)
+    latest_item = next(_iter_failed_items(state, node, series), None)
+    if latest_item is None:
+        return
+    if series.successes_elsewhere:
+        if _find_suitable_nodes(state, latest_item.spec) - {node}:
+            yield from items
+    elif _are_trials_due(state, node, series, latest_item.spec):
+        untried_items = (item for item in islice(items, MAX_TRIAL_CANDIDATES) if len(item.failed_on) == 1)
+        yield from islice(untried_items, CONCLUSIVE_SUCCESSES)
+
+
+def _is_series_current(state: State, series: FailureSeries) -> bool:
+    """A node that joins long after the end of a sweep must not revive that sweep."""
+    has_open_items = state.index.group(series.work_type, series.config) is not None
+    return has_open_items or _is_recent(state, series)
+
+
+def _is_recent(state: State, series: FailureSeries) -> bool:
+    return state.now_ms < series.at_ms + get_quarantine_duration_ms(state.timing)
+
+
+def _iter_failed_items(state: State, node: str, series: FailureSeries) -> Iterator[Work]:
+    """Yield the items of a series that are still failed and can run again, latest first."""
+    entries = state.index.suspicious_failures.get((series.work_type, series.config, node), ())
+    for failed_at_ms, name in reversed(entries):
+        if failed_at_ms < series.since_ms:
+            return
+        item = state.work[name]
+        has_config = not series.config or state.config(series.config) is not None
+        if has_config and state.template(item.spec.template) is not None:
+            yield item
+
+
+def _are_trials_due(state: State, node: str, series: FailureSeries, spec: AddWork) -> bool:
+    if series.count < RETRIAL_FACTOR * series.count_at_trials or _has_open_trial(state, series):
+        return False
+    has_succeeded = (spec.work_type, WorkStatus.COMPLETED) in state.index.work_by_type_and_status
+    # Without any sign of another node, a few failures are most likely a mistake that the user is waiting to see.
+    if not (has_succeeded or _is_long(state, series) or _runs_on_another_node(state, node, series)):
+        return False
+    return bool(_find_suitable_nodes(state, spec).difference(find_suspected_nodes(state, spec)))
+
+
+def _find_suitable_nodes(state: State, spec: AddWork) -> set[str]:
+    return find_suitable_nodes(state, spec, spec.config, spec.work_type, includes_suspect_nodes=True)
+
+
+def _is_long(state: State, series: FailureSeries) -> bool:
+    return series.count >= state.limits.failures_before_hold
+
+
+def _has_open_trial(state: State, series: FailureSeries) -> bool:
+    return any(item is not None and item.status in OPEN_WORK for item in map(state.work.get, series.trials))
+
+
+def _runs_on_another_node(state: State, node: str, series: FailureSeries) -> bool:
+    own_jobs = map(state.jobs.__getitem__, state.index.live_jobs.get(node, ()))
+    own_count = sum((job.work_type, job.config) == (series.work_type, series.config) for job in own_jobs)
+    return state.index.count_live_jobs(series.work_type, series.config) > own_count
+
+
+def _iter_series_of_spec(state: State, spec: AddWork) -> Iterator[tuple[str, FailureSeries]]:
+    for name in state.index.with_failure_series:
+        if series := find_series(state.peers[name], spec):
+            yield name, series
+
+
+def find_suspected_nodes(state: State, spec: AddWork) -> dict[str, str]:
+    """Return the nodes on which a repeated item would prove nothing, each with the reason."""
+    series_by_node = _iter_series_of_spec(state, spec)
+    return {name: _describe_series(series) for name, series in series_by_node if series.count >= MIN_FAILURES}
+
+
+def find_nodes_that_fail_sweep(state: State, spec: AddWork) -> dict[str, str]:
+    """Return the nodes that get no item of a work type and config now, each with the reason."""
+    return {
+        name: _describe_series(series)
+        for name, series in _iter_series_of_spec(state, spec)
+        if is_node_blamed(state, series)
+        or (_is_long(state, series) and _is_recent(state, series) and _awaits_verdict(state, name, series))
+    }
+
+
+def is_node_blamed(state: State, series: FailureSeries) -> bool:
+    """Return whether the node of a series is known to be its cause. The node may be repaired, so the blame expires."""
+    is_proven = series.successes_elsewhere >= (1 if _is_long(state, series) else CONCLUSIVE_SUCCESSES)
+    return is_proven and state.now_ms < series.at_ms + state.timing.failure_half_life_ms
+
+
+def _awaits_verdict(state: State, node: str, series: FailureSeries) -> bool:
+    return _has_open_trial(state, series) or any(_iter_items_to_repeat(state, node, series))
+
+
+def may_lines_share_job(state: State, node: str, spec: AddWork) -> bool:
+    """Lines that fail at once look short, so one shared job on a faulty node could take a whole sweep."""
+    series = find_series(state.peers[node], spec)
+    if series is None:
+        return True
+    return _is_long(state, series) and not series.successes_elsewhere and not _awaits_verdict(state, node, series)
+
+
+def has_trial_waited_too_long(state: State, item: Work) -> bool:
+    """Return whether a trial may return to its node, because other work could occupy the other nodes for days."""
+    node = item.failed_on[-1]
+    series = find_series(state.peers.get(node), item.spec)
+    if not item.has_single_attempt or (series is not None and series.successes_elsewhere):
+        return False
+    if series is None:
+        # The node has succeeded since. The retry policy also repeats an item that lacked memory or has checkpoints.
+        return item.error_class != "oom" and not item.checkpoints
+    has_waited = state.now_ms >= item.ready_at_ms + get_quarantine_duration_ms(state.timing)
+    return has_waited and not _runs_on_another_node(state, node, series)
+
+
+def _describe_series(series: FailureSeries) -> str:
+    return f"the last {series.count} items of {series.work_type} there have failed, most recently {series.work}"
