@@ -421,3 +421,6 @@ LINES_WITHOUT_FILES = 9
 COMMAND_RESULTS = 10
 #: A node records the lines that fail there in a row, and such lines can be repeated on other nodes.
 FAILURE_SERIES = 10
+#: The results of commands have as many copies as models. A sweep stays until it is deleted, and the results of `run`
+#: expire with their item.
+KEPT_RESULTS = 10

@@ -45,7 +45,7 @@ import statemachine.work.config_controls
 import statemachine.work.gang_placement
 import statemachine.work.manual_retries
 import statemachine.work.sweeps  # noqa: F401
-from statemachine.artifacts import orphans
+from statemachine.artifacts import orphans, result_archives
 from statemachine.cluster import control as cluster_control
 from statemachine.cluster import secrets, tokens
 from statemachine.cluster.tombstones import RECOVERY_FENCE_JUMP
@@ -53,7 +53,13 @@ from statemachine.commands import AttributedCommand, Command, IdempotentCommand,
 from statemachine.deletion import details
 from statemachine.entries import ENTRY_FORMAT, Entry, decode_entry
 from statemachine.errors import Code, Done, Halt, Refused, Rejected, Result
-from statemachine.feature_levels import EARLIER_CLUSTER_IDS, EXPIRING_DETAILS, SUPPORTED_FEATURE_LEVEL, VOTER_SECRETS
+from statemachine.feature_levels import (
+    EARLIER_CLUSTER_IDS,
+    EXPIRING_DETAILS,
+    KEPT_RESULTS,
+    SUPPORTED_FEATURE_LEVEL,
+    VOTER_SECRETS,
+)
 from statemachine.jobs import lifecycle as job_lifecycle
 from statemachine.jobs.lifecycle import grant_full_leases_after_restore
 from statemachine.models import line_recovery
@@ -65,7 +71,6 @@ from statemachine.transitions import Handler, check_transitions_match_commands, 
 from statemachine.txn import Txn
 from statemachine.types import VoterInfo
 from statemachine.work import command_runs
-from statemachine.work import queue as work_queue
 from statemachine.work import retention as work_retention
 
 
@@ -107,7 +112,7 @@ check_transitions_match_commands(get_args(Command))
 
 DEADLINE_HANDLERS: dict[str, Handler] = {
     "peers": membership.handle_node_deadline,
-    "work": work_queue.handle_item_deadline,
+    "work": result_archives.handle_item_deadline,
     "jobs": job_lifecycle.handle_job_deadline,
     "requests": cluster_control.delete_expired_request,
     "tokens": tokens.handle_token_deadline,
@@ -248,6 +253,8 @@ class StateMachine:
         is_pass_due = after.clock_ms // details.PASS_INTERVAL_MS > before.clock_ms // details.PASS_INTERVAL_MS
         if is_pass_due and after.supports(EXPIRING_DETAILS):
             self._run_transaction(details.delete_expired_details, after.clock_ms)
+        if is_pass_due and after.supports(KEPT_RESULTS):
+            self._run_transaction(result_archives.forget_replaced_lost_archives, after.clock_ms)
         if after.clock_ms // secrets.DELETION_INTERVAL_MS > before.clock_ms // secrets.DELETION_INTERVAL_MS:
             secrets.delete_unused_secrets(state)
 

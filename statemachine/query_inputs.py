@@ -20,6 +20,7 @@ from statemachine.indexes.matches import MatchIndexes
 from statemachine.indexes.models import ModelIndexes
 from statemachine.indexes.nodes import PeerIndexes
 from statemachine.indexes.rented_jobs import RentedMachineJobIndexes
+from statemachine.indexes.results import ResultIndexes
 from statemachine.indexes.work import WorkIndexes
 from statemachine.schema.tables import TABLES
 from statemachine.state import EVERY_ENTRY, State
@@ -51,6 +52,7 @@ INDEX_SOURCES: Mapping[str, tuple[str, ...]] = {
     **dict.fromkeys(ModelIndexes().__dict__, ("models", "champion_periods", "standings", "gauntlets", "branches")),
     **dict.fromkeys(MatchIndexes().__dict__, ("matches",)),
     **dict.fromkeys(RentedMachineJobIndexes().__dict__, ("jobs",)),
+    **dict.fromkeys(ResultIndexes().__dict__, ("jobs",)),
     "expiring": tuple(END_TIMES),
     "unbilled_machines": ("prices",),
     **{table: (table,) for table in ("usage", "speeds", "tokens", "pinned_templates")},

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from statemachine import settings as st
 from statemachine.clock import ClusterClock
 from statemachine.commands.work import AddWork, ClaimWork
-from statemachine.feature_levels import MINIMUM_FEATURE_LEVEL, REAL_TIME_COSTS, STRICT_DEPENDENCIES
+from statemachine.feature_levels import KEPT_RESULTS, MINIMUM_FEATURE_LEVEL, REAL_TIME_COSTS, STRICT_DEPENDENCIES
 from statemachine.indexes import Indexes, deadlines
 from statemachine.schema.artifacts import Artifact
 from statemachine.schema.branches import Branch, BranchStatus
@@ -316,7 +316,7 @@ class State:
         if row is None or (isinstance(row, Work) and self._has_waiting_dependents(row)):
             return 0
         if isinstance(row, Work) and row.line and row.status not in OPEN_WORK:
-            return self._compute_expiry_of_line_ms(row)
+            return 0 if self.cluster.supports(KEPT_RESULTS) else self._compute_expiry_of_line_ms(row)
         return deadlines.effective_deadline_ms(
             table, row, self.peers, self.timing, self.retention, self.cluster.feature_level
         )
@@ -340,6 +340,11 @@ class State:
         for name, due in deadlines.DUE_TIMES.items():
             dues = ((key, due(row, self.timing, self.retention)) for key, row in self.tables[name].items())
             self.index.queued[name] = {key: at for key, at in dues if at}
+        if self.cluster.supports(KEPT_RESULTS):
+            # Finished lines have no deadline, and the first entry would otherwise have to check every old line.
+            for lines in self.index.line_ends.values():
+                for _, name in lines:
+                    self.index.queued["work"].pop(name, None)
         self.index.rebuild_heap()
 
     def _reschedule_deadlines(self, tables: Iterable[str]) -> None:

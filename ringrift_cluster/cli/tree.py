@@ -79,6 +79,7 @@ SUBCOMMANDS = {
     "models export": FROM_EXTENSION,
     "projects delete": ("deletions", "delete_project"),
     "templates delete": ("deletions", "delete_template"),
+    "work delete": ("deletions", "delete_sweep"),
     "jobs cancel": ("job_actions", "cancel_job"),
     "jobs dismiss": ("dismiss", "dismiss_failures"),
     "jobs rerun": ("rerun.command", "rerun_job"),

@@ -13,9 +13,10 @@ from statemachine.artifacts.loss_files import is_loss_file_kind
 from statemachine.artifacts.needs import FileNeeds
 from statemachine.commands import Command
 from statemachine.commands.artifacts import ForgetArtifact
-from statemachine.commands.deletions import PurgeConfig
+from statemachine.commands.deletions import PurgeConfig, PurgeSweep
 from statemachine.commands.origins import LOOP_PURPOSES, Purpose
 from statemachine.deletion.resources import list_configs_being_purged
+from statemachine.deletion.sweeps import list_sweeps_being_purged
 from statemachine.feature_levels import MANUAL_PROMOTIONS, OUTPUT_EXPIRY
 from statemachine.models import registry as model_registry
 from statemachine.models.rejections import was_skipped
@@ -46,11 +47,12 @@ Expiry = tuple[str, str]
 def expire_artifacts(state: State) -> list[Command]:
     """Remove the next expired artifacts from the registry. The nodes that store them then delete their copies.
 
-    This also completes the deletion of a large config, in case the node that accepted the request has failed.
+    This also completes the deletion of a large config or sweep, in case the node that accepted the request has failed.
     """
     expired = islice(find_expired_artifacts(state), MAX_EXPIRED)
     commands: list[Command] = [ForgetArtifact(digest, reason) for digest, reason in expired]
     commands += [PurgeConfig(config) for config in list_configs_being_purged(state)[:1]]
+    commands += [PurgeSweep(sweep) for sweep in list_sweeps_being_purged(state)[:1]]
     return commands
 
 

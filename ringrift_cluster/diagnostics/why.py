@@ -17,6 +17,7 @@ from ringrift_cluster.controllers import work_defaults
 from ringrift_cluster.controllers.obstacles import describe_cluster_pause, describe_config_pause
 from ringrift_cluster.diagnostics import gangs, requirements
 from ringrift_cluster.diagnostics.error_lines import advise_on_item_error, append_advice
+from ringrift_cluster.diagnostics.full_store import find_full_store_obstacle
 from ringrift_cluster.diagnostics.input_transfers import (
     advise_on_unavailable_input,
     find_input_transfer_obstacle,
@@ -163,6 +164,8 @@ class SchedulingExplainer:
             return obstacle
         if obstacle := find_unavailable_input_obstacle(item, partial(availability.lacks_reliable_copy, state)):
             return replace(obstacle, remedy=advise_on_unavailable_input(state, item))
+        if item.line and (obstacle := find_full_store_obstacle(state)):
+            return obstacle
         return self._find_exclusive_item_conflict(item)
 
     def _find_exclusive_item_conflict(self, item: Work) -> Condition | None:

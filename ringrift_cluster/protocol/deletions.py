@@ -1,4 +1,4 @@
-"""Requests that delete a config, project or template."""
+"""Requests that delete a config, project, template or sweep."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from statemachine.types import Scope
 class Deletion(Struct, frozen=True):
     """What a deletion has removed or, after a dry run, would remove."""
 
-    #: `config/NAME`, `project/NAME` or `template/NAME`.
+    #: `config/NAME`, `project/NAME`, `template/NAME` or `sweep/NAME`.
     resource: str
     #: False after a dry run.
     deleted: bool
@@ -87,4 +87,20 @@ class TemplateDeletionRequest(DeletionRequest, frozen=True):
         "deletion",
         client_method="delete_template",
         example={"name": "othello-selfplay", "dry_run": True},
+    )
+
+
+class SweepDeletionRequest(DeletionRequest, frozen=True):
+    """Delete a sweep with its lines and their results.
+
+    First send `dry_run`, and then the `confirmation` from its response. The deletion is rejected while a line is
+    unfinished or an unfinished work item depends on one, and if a line was added or retried since the dry run.
+    """
+
+    route = Post(
+        "/sweeps/delete",
+        Scope.ADMIN,
+        "deletion",
+        client_method="delete_sweep",
+        example={"name": "rates", "dry_run": True},
     )

@@ -30,6 +30,7 @@ from ringrift_cluster.scheduler.training_placement import (
     reserve_resources_for_training_queues,
 )
 from ringrift_cluster.scheduler.training_room import list_room_for_next_training, may_keep_room
+from statemachine.artifacts.result_space import list_nodes_that_hold_back_lines
 from statemachine.commands import Command
 from statemachine.schema.jobs import Job
 from statemachine.schema.work import COMMAND_WORK_TYPE, Work
@@ -71,6 +72,7 @@ class SchedulingPass:
         period_number = state.now_ms // STARVATION_THRESHOLD_MS
         self.is_large_aging_period = period_number % AGING_PERIOD == AGING_PERIOD - 1
         self.lacks_reliable_copy = cache(partial(availability.lacks_reliable_copy, state))
+        self._is_store_full = bool(list_nodes_that_hold_back_lines(state))
         self._place_urgent_commands(max_placements)
         #: The training items that `place_postponed_training` serves, by config.
         self.postponed_training = find_postponed_training(state, nodes)
@@ -164,6 +166,8 @@ class SchedulingPass:
 
     def is_runnable(self, item: Work) -> bool:
         """Return whether a work item is ready to run, apart from needing a node and its input files."""
+        if item.line and self._is_store_full:
+            return False
         return find_item_obstacle(self.state, item, self.state.now_ms, self._count_live_jobs) is None
 
     def needs_gpu(self, item: Work) -> bool:

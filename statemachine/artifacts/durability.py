@@ -10,9 +10,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Set
 from functools import cached_property
 
-from statemachine.feature_levels import CODE_VERSIONS, LOSS_CURVE_FILES, TRAINING_STATES
+from statemachine.feature_levels import CODE_VERSIONS, KEPT_RESULTS, LOSS_CURVE_FILES, TRAINING_STATES
 from statemachine.reasons import get_not_ready_code
-from statemachine.schema.artifacts import LOSS_CURVES, STORE, TRAINING_STATE, Artifact
+from statemachine.schema.artifacts import LOSS_CURVES, STORE, SWEEP_RESULTS, TRAINING_STATE, Artifact
 from statemachine.schema.peers import SSH, Peer, PeerStatus
 from statemachine.state import State
 from statemachine.types import NotReadyCode
@@ -20,7 +20,12 @@ from statemachine.work.availability import REACHABLE
 from statemachine.work.project_versions import PROJECT
 
 #: The kinds of files that have as many copies as models by default, each with the feature level rule that says so.
-_REPLICATED_LIKE_MODELS = {PROJECT: CODE_VERSIONS, TRAINING_STATE: TRAINING_STATES, LOSS_CURVES: LOSS_CURVE_FILES}
+_REPLICATED_LIKE_MODELS = {
+    PROJECT: CODE_VERSIONS,
+    TRAINING_STATE: TRAINING_STATES,
+    LOSS_CURVES: LOSS_CURVE_FILES,
+    SWEEP_RESULTS: KEPT_RESULTS,
+}
 
 
 def leaving_nodes(state: State) -> set[str]:

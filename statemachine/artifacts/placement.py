@@ -14,6 +14,13 @@ DISK_MARGIN_PERCENT = 5
 MAX_DISK_MARGIN_BYTES = 10 << 30
 
 
+def compute_free_storage_bytes(state: State, peer: Peer) -> int:
+    """Return the number of bytes that a node can store within its quota and free disk space, if it reports them."""
+    facts, unlimited = peer.facts, 2**62
+    within_quota = facts.store_bytes - state.index.held_bytes(peer.peer) if facts.store_bytes else unlimited
+    return min(within_quota, facts.disk_free_bytes if facts.disk_bytes else unlimited)
+
+
 def compute_spare_room_bytes(state: State, peer: Peer) -> int:
     """Return the room for optional copies, which ends well before the node would start to evict files."""
     facts = peer.facts

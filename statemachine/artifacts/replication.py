@@ -10,11 +10,12 @@ from msgspec import Struct
 
 from statemachine.artifacts import last_copies
 from statemachine.artifacts.durability import Durability, configured_copies, count_copies, storage_nodes
-from statemachine.artifacts.placement import compute_rendezvous_hash
+from statemachine.artifacts.placement import compute_free_storage_bytes, compute_rendezvous_hash
+from statemachine.artifacts.result_space import is_full_of_results
 from statemachine.artifacts.second_copies import SecondCopies
 from statemachine.artifacts.spare_games import choose_nodes_for_spare_games
 from statemachine.feature_levels import VOTER_BUCKET_UPLOADS
-from statemachine.schema.artifacts import Artifact
+from statemachine.schema.artifacts import SWEEP_RESULTS, Artifact
 from statemachine.schema.peers import Peer, PeerStatus
 from statemachine.state import State
 from statemachine.work.availability import (
@@ -118,6 +119,7 @@ def _plan_copies_of_rows(state: State, rows: Iterable[Artifact], next_offset: in
     serving_nodes = durability.permanent_storage | state.index.voter_peers
     voters += [peer for peer in durability.drained_nodes if peer.peer in serving_nodes]
     free_bytes = {peer.peer: compute_free_storage_bytes(state, peer) for peer in (*targets.values(), *voters)}
+    full_of_results = {name for name, peer in targets.items() if is_full_of_results(state, peer)}
     stores = sorted(state.index.store_nodes)
     nodes_by_store = {store: nodes_with_object_store_access(state, store) for store in stores}
     evacuation = _EvacuationPlanner(state, durability)
@@ -142,7 +144,8 @@ def _plan_copies_of_rows(state: State, rows: Iterable[Artifact], next_offset: in
         copy = partial(copy, has_durable_copy=missing < copies)
         candidates = [p for p in targets.values() if p.peer not in row.holders and not p.facts.not_ready]
         full = {p.peer for p in candidates if free_bytes[p.peer] < row.size_bytes}
-        candidates.sort(key=lambda p: (p.peer in full, compute_rendezvous_hash(row.digest, p.peer)))
+        spared = full_of_results if row.kind == SWEEP_RESULTS else ()
+        candidates.sort(key=lambda p: (p.peer in full, p.peer in spared, compute_rendezvous_hash(row.digest, p.peer)))
         chosen = candidates[: max(missing, 0)]
         if missing == copies > 0 and len(full) == len(candidates) and not missing_stores:
             stand_ins = _choose_voter_for_stranded_file(row, voters, free_bytes)
@@ -260,13 +263,6 @@ class _EvacuationPlanner:
         if unchosen := [peer for peer in candidates if peer.peer not in chosen]:
             fallback = unchosen[self._round % len(unchosen)]
             self.fallbacks.append(copy_to(fallback.peer, fallback.address))
-
-
-def compute_free_storage_bytes(state: State, peer: Peer) -> int:
-    """Return the number of bytes that a node can store within its quota and free disk space, if it reports them."""
-    facts, unlimited = peer.facts, 2**62
-    within_quota = facts.store_bytes - state.index.held_bytes(peer.peer) if facts.store_bytes else unlimited
-    return min(within_quota, facts.disk_free_bytes if facts.disk_bytes else unlimited)
 
 
 def _choose_node_to_upload_to_store(state: State, row: Artifact, store_nodes: list[Peer]) -> str:

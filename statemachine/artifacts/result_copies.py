@@ -7,8 +7,9 @@ from typing import NamedTuple
 
 from statemachine.artifacts.durability import Durability, configured_copies, is_permanent_node
 from statemachine.artifacts.last_copies import list_permanent_nodes_to_upload_to
+from statemachine.artifacts.placement import compute_free_storage_bytes
 from statemachine.artifacts.registry import add_holder
-from statemachine.artifacts.replication import compute_free_storage_bytes
+from statemachine.artifacts.result_space import is_full_of_results
 from statemachine.cluster.reliability import is_node_reliable
 from statemachine.commands.artifacts import AddHolder
 from statemachine.feature_levels import OUTPUT_UPLOADS
@@ -72,6 +73,7 @@ def list_upload_targets(state: State, job: Job, output: Output) -> list[UploadTa
         if peer is None:
             return False, False, False, True
         may_refuse = bool(peer.facts.not_ready) or compute_free_storage_bytes(state, peer) < output.size_bytes
+        may_refuse |= output.kind == SWEEP_RESULTS and is_full_of_results(state, peer, output.size_bytes)
         return not is_node_reliable(peer), peer.draining, may_refuse, peer.peer not in storage
 
     targets = [UploadTarget(store) for store in buckets]

@@ -1,4 +1,4 @@
-"""Keeps models, training states, loss curves and code on two permanent machines, even with too few storage nodes.
+"""Keeps models, training states, loss curves, code and results on two permanent machines, even with one storage node.
 
 Any permanent node can hold the second copy. It makes room for an *essential* file, from which training continues, and
 cannot release that file. It holds the other files only while it has room, so that old models never fill its disk.
@@ -15,10 +15,10 @@ from itertools import islice
 from statemachine import queries
 from statemachine.artifacts.durability import Durability, configured_copies, is_permanent_node
 from statemachine.artifacts.placement import compute_rendezvous_hash, compute_spare_room_bytes
-from statemachine.feature_levels import LOSS_CURVE_FILES, SECOND_COPIES_ON_FOLLOWERS
+from statemachine.feature_levels import KEPT_RESULTS, LOSS_CURVE_FILES, SECOND_COPIES_ON_FOLLOWERS
 from statemachine.models.lineage import get_training_state_digest
 from statemachine.models.training_line import find_head
-from statemachine.schema.artifacts import LOSS_CURVES, STORE, TRAINING_STATE, Artifact
+from statemachine.schema.artifacts import LOSS_CURVES, STORE, SWEEP_RESULTS, TRAINING_STATE, Artifact
 from statemachine.schema.peers import Peer, PeerStatus
 from statemachine.state import State
 from statemachine.work.availability import REACHABLE
@@ -43,6 +43,8 @@ class SecondCopies:
         kinds = ["model", TRAINING_STATE, PROJECT] if state.cluster.supports(SECOND_COPIES_ON_FOLLOWERS) else []
         if state.cluster.supports(LOSS_CURVE_FILES):
             kinds.append(LOSS_CURVES)
+        if state.cluster.supports(KEPT_RESULTS):
+            kinds.append(SWEEP_RESULTS)
         self._kinds = {kind for kind in kinds if configured_copies(state, kind) >= 2}
 
     @cached_property

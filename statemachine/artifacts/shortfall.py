@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 from statemachine.artifacts.durability import Durability, configured_copies, count_copies, designated_storage_nodes
 from statemachine.artifacts.loss_files import is_loss_file_kind
-from statemachine.artifacts.replication import compute_free_storage_bytes
+from statemachine.artifacts.placement import compute_free_storage_bytes
 from statemachine.artifacts.second_copies import SecondCopies
 from statemachine.artifacts.spare_games import choose_nodes_for_spare_games
 from statemachine.schema.artifacts import Artifact

@@ -1,4 +1,4 @@
-"""Guards that keep late or automatic commands from bringing back a deleted config or template.
+"""Guards that keep late or automatic commands from bringing back a deleted config, template or sweep.
 
 Tombstones exist only from feature level 5 on, so these guards have no effect at lower levels.
 """
@@ -20,6 +20,7 @@ from statemachine.state import State
 SEED_AUTHOR = "bootstrap"
 #: The jump in fencing tokens after a recovery. It exceeds the number that a cluster can issue after a backup.
 RECOVERY_FENCE_JUMP = 1 << 32
+SWEEP_RESOURCE_PREFIX = "sweep/"
 
 
 def find_config_tombstone(state: State, config: str) -> Tombstone | None:
@@ -42,6 +43,12 @@ def refuse_config_being_purged(state: State, config: str) -> None:
     tombstone = find_config_tombstone(state, config)
     if tombstone is not None and tombstone.is_purging:
         raise Refused(Code.CONFLICT, f"config {config} is still being deleted; try again in a minute")
+
+
+def refuse_sweep_being_purged(state: State, work_type: str) -> None:
+    """Refuse to add, retry or depend on an item whose work type is that of a partly deleted sweep."""
+    if SWEEP_RESOURCE_PREFIX + work_type in state.tombstones:
+        raise Refused(Code.CONFLICT, f"the sweep {work_type} is still being deleted; try again in a minute")
 
 
 def build_deleted_config_error(config: str) -> Refused:
@@ -69,6 +76,7 @@ def refuse_item_of_deleted_config(state: State, spec: AddWork, origin: RowOrigin
 def refuse_retry_of_deleted_resource(state: State, spec: AddWork) -> None:
     """Refuse to retry an item that is about to be purged, or whose template or project has been deleted."""
     refuse_config_being_purged(state, spec.config)
+    refuse_sweep_being_purged(state, spec.work_type)
     template = state.template(spec.template)
     setting = f"template/{spec.template}" if template is None else f"project/{template.project}"
     if spec.template.startswith(SWEEP_TEMPLATE_PREFIX):  # This template disappears with its project.

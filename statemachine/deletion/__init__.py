@@ -1,1 +1,1 @@
-"""Deletion of configs, projects and templates."""
+"""Deletion of configs, projects, templates and sweeps."""

@@ -79,14 +79,14 @@ class DeletedContents(Struct, frozen=True):
     files: int = 0
     #: The total size of one copy of each of these artifacts.
     size_bytes: int = 0
-    #: Number of the config's artifacts that are kept, because something else refers to them.
+    #: Number of artifacts that are kept, because something else refers to them.
     kept_files: int = 0
 
 
 class DeletionPlan(Struct, frozen=True):
-    """What the deletion of a config, project or template removes, and what prevents it."""
+    """What the deletion of a config, project, template or sweep removes, and what prevents it."""
 
-    #: `config/NAME`, `project/NAME` or `template/NAME`.
+    #: `config/NAME`, `project/NAME`, `template/NAME` or `sweep/NAME`.
     resource: str
     #: The things that the deletion removes.
     contents: DeletedContents
@@ -126,6 +126,11 @@ def describe_running_search(search: Search) -> Dependency:
 def describe_open_item(item: Work) -> Dependency:
     reason = f"work item {item.work} is {item.status}"
     return Dependency(DependencyKind.ITEM, item.work, reason, f"ringrift-node jobs cancel {item.work}")
+
+
+def describe_unfinished_sweep(sweep: str) -> Dependency:
+    command = f"ringrift-node jobs cancel --type {sweep}"
+    return Dependency(DependencyKind.ITEM, sweep, f"the sweep {sweep} has not finished", command)
 
 
 def describe_pinned_model(model: Model) -> Dependency:

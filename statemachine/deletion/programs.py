@@ -87,8 +87,7 @@ def _find_unfinished_items(state: State, templates: Collection[str], configs: Co
     unfinished = (item for name, item in state.work.items() if item.status in OPEN_WORK or name in active_item_ids)
     items = [item for item in unfinished if item.spec.template in templates]
     for sweep in sorted({item.spec.work_type for item in items if item.is_of_sweep}):
-        command = f"ringrift-node jobs cancel --type {sweep}"
-        yield Dependency(DependencyKind.ITEM, sweep, f"the sweep {sweep} has not finished", command)
+        yield plans.describe_unfinished_sweep(sweep)
     for name in sorted(item.work for item in items if not item.is_of_sweep):
         item = state.work[name]
         if item.spec.config in configs and is_controller_item(item):

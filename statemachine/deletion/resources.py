@@ -1,4 +1,4 @@
-"""The transitions that delete a config, project or template."""
+"""The transitions that delete a config, project, template or sweep."""
 
 from __future__ import annotations
 
@@ -6,12 +6,13 @@ from collections.abc import Collection
 
 import msgspec
 
-from statemachine.cluster.tombstones import list_config_tombstones
+from statemachine.cluster.tombstones import SWEEP_RESOURCE_PREFIX, list_config_tombstones
 from statemachine.commands.deletions import DeleteResource, PurgeConfig
-from statemachine.deletion import config_rows, configs, programs
+from statemachine.deletion import config_rows, configs, programs, sweeps
 from statemachine.deletion.config_rows import ConfigRows
 from statemachine.deletion.plans import CONFIRMATION_TTL_MS, DeletionPlan
 from statemachine.errors import Code, Refused
+from statemachine.feature_levels import KEPT_RESULTS
 from statemachine.nodes.rental_use import map_rented_nodes_to_last_use
 from statemachine.schema.deletions import Tombstone
 from statemachine.state import State
@@ -38,7 +39,16 @@ def _plan_with_rows(state: State, resource: str, *, stop: bool, at_ms: int) -> t
         return programs.plan_project_deletion(state, name, at_ms), None
     if kind == "template":
         return programs.plan_template_deletion(state, name, at_ms), None
-    raise Refused(Code.INVALID, f"cannot delete {resource!r}; expected config/NAME, project/NAME or template/NAME")
+    if kind == "sweep" and state.cluster.supports(KEPT_RESULTS):
+        return sweeps.plan_sweep_deletion(state, name, at_ms), None
+    if kind == "sweep":
+        raise Refused(
+            Code.INVALID,
+            f"cannot delete the sweep {name!r} at feature level {state.cluster.feature_level}; upgrade all nodes first",
+        )
+    raise Refused(
+        Code.INVALID, f"cannot delete {resource!r}; expected config/NAME, project/NAME, template/NAME or sweep/NAME"
+    )
 
 
 def _describe_obstacles(plan: DeletionPlan) -> str:
@@ -50,7 +60,7 @@ def _describe_obstacles(plan: DeletionPlan) -> str:
 
 @handles(DeleteResource)
 def delete_resource(txn: Txn, cmd: DeleteResource) -> dict[str, object]:
-    """Delete a resource. Return what was deleted, and whether `PurgeConfig` must follow."""
+    """Delete a resource. Return what was deleted, and whether `PurgeConfig` or `PurgeSweep` must follow."""
     time_text = cmd.confirmation.partition("-")[0][:_MAX_TIME_DIGITS]
     planned_at_ms = int(time_text) if time_text.isascii() and time_text.isdigit() else 0
     plan, rows = _plan_with_rows(txn.state, cmd.resource, stop=cmd.stop, at_ms=planned_at_ms)
@@ -64,6 +74,8 @@ def delete_resource(txn: Txn, cmd: DeleteResource) -> dict[str, object]:
         txn.tombstones.change(cmd.resource, rented_use_ms=rented_use_ms)
         config_rows.delete_config_rows(txn, rows)
         is_purging = _purge_and_update_tombstones(txn, rows.names)
+    elif cmd.resource.startswith(SWEEP_RESOURCE_PREFIX):
+        is_purging = sweeps.start_sweep_deletion(txn, cmd.resource.removeprefix(SWEEP_RESOURCE_PREFIX))
     for setting in plan.contents.settings:
         txn.settings.delete(setting)
         txn.emit("SettingRemoved", setting)

@@ -21,6 +21,7 @@ from statemachine.indexes.matches import MatchIndexes
 from statemachine.indexes.models import ModelIndexes
 from statemachine.indexes.nodes import PeerIndexes
 from statemachine.indexes.rented_jobs import RentedMachineJobIndexes
+from statemachine.indexes.results import ResultIndexes
 from statemachine.indexes.sorted_tuples import SortedTuples
 from statemachine.indexes.work import WorkIndexes
 from statemachine.schema.conditions import PinnedTemplate
@@ -32,7 +33,14 @@ from statemachine.settings.templates import Template
 
 
 class Indexes(
-    PeerIndexes, WorkIndexes, ArtifactIndexes, ModelIndexes, MatchIndexes, RentedMachineJobIndexes, ExpiryIndexes
+    PeerIndexes,
+    WorkIndexes,
+    ArtifactIndexes,
+    ModelIndexes,
+    MatchIndexes,
+    RentedMachineJobIndexes,
+    ResultIndexes,
+    ExpiryIndexes,
 ):
     """All indexes. The functions in `updaters` update them for every committed row."""
 
@@ -86,6 +94,8 @@ class Indexes(
         # Most writes are progress reports, which leave the job's state as it is.
         if old is None or new is None or old.actual is not new.actual:
             self._index_finished_job(key, old, new)
+        if old is None or new is None or old.outputs is not new.outputs:
+            self._index_results_of_job(key, old, new)
         return self._index_job(key, old, new)
 
     def _index_token(self, key: str, old: Token | None, new: Token | None) -> bool:

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections import Counter
 
-from statemachine.indexes.groups import add_or_remove_sorted_entry
+from statemachine.indexes.groups import add_or_remove_sorted_entry, adjust_count
 from statemachine.indexes.sorted_tuples import SortedTuples
-from statemachine.schema.artifacts import Artifact
+from statemachine.schema.artifacts import SWEEP_RESULTS, Artifact
 
 #: A games file as (seq, digest, config, game count, whether it was imported, its holders as one string). Retention
 #: reads every file of a training window in each pass, and looking up tens of thousands of rows would block the
@@ -44,6 +44,10 @@ class ArtifactIndexes:
         self.doubted: set[str] = set()
         #: The number of artifacts of each kind that have no holder.
         self.counts_without_holder: Counter[str] = Counter()
+        #: The total size of one copy of each artifact that has a holder, by kind.
+        self.stored_bytes_by_kind: dict[str, int] = {}
+        #: The archives with the results of commands that have no holder.
+        self.lost_archives: set[str] = set()
 
     def held_bytes(self, holder: str) -> int:
         """Return the total size of a holder's artifacts."""
@@ -74,8 +78,13 @@ class ArtifactIndexes:
                     self._update_holder_totals(holder, artifact, -1)
         if old is not None and not old_holders:
             self.counts_without_holder -= Counter([old.kind])
+            self.lost_archives.discard(key)
         if new is not None and not new_holders:
             self.counts_without_holder[new.kind] += 1
+            if new.kind == SWEEP_RESULTS:
+                self.lost_archives.add(key)
+        if bool(old_holders) != bool(new_holders) and artifact.size_bytes:
+            adjust_count(self.stored_bytes_by_kind, artifact.kind, artifact.size_bytes * (1 if new_holders else -1))
         if new is not None and new.doubted:
             self.doubted.add(key)
         else:

@@ -56,6 +56,8 @@ class WorkIndexes(DeadlineQueue):
         self.work_by_type_and_status: dict[tuple[str, WorkStatus], int] = {}
         #: (finished_at_ms, work ID) of the lines of each sweep. Unfinished lines are last, at `UNFINISHED_MS`.
         self.line_ends: dict[str, SortedTuples[tuple[int, str]]] = {}
+        #: (seq, work ID) of the items that own the shared jobs of each sweep.
+        self.shared_items: dict[str, SortedTuples[tuple[int, str]]] = {}
         #: Work classes with unfinished items or live jobs, by work type and then by config.
         self.classes: dict[str, dict[str, WorkGroup]] = {}
         #: The ID of the unfinished item that holds each unique name.
@@ -164,6 +166,8 @@ class WorkIndexes(DeadlineQueue):
                 add_or_remove_sorted_entry(self.numbered_evaluations, origin.group, (origin.number, key), delta)
         if item.line and (old_status not in OPEN_WORK or new_status not in OPEN_WORK):
             self._update_line_ends(key, old, new)
+        if item.shares and (old is None or new is None):
+            add_or_remove_sorted_entry(self.shared_items, spec.work_type, (item.seq, key), 1 if old is None else -1)
         if old_status is not None and not item.shares:
             self.work_by_status[old_status] -= 1
             adjust_count(self.work_by_type_and_status, (spec.work_type, old_status), -1)
@@ -199,6 +203,8 @@ class WorkIndexes(DeadlineQueue):
         return True
 
     def _update_line_ends(self, key: str, old: Work | None, new: Work | None) -> None:
+        if new is None:
+            self.unschedule("work", key)
         for line, delta in ((old, -1), (new, 1)):
             if line is not None:
                 end_ms = UNFINISHED_MS if line.status in OPEN_WORK else line.finished_at_ms

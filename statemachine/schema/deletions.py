@@ -1,4 +1,4 @@
-"""The row type that records the deletion of a config, project or template."""
+"""The row type that records the deletion of a config, project, template or sweep."""
 
 from __future__ import annotations
 
@@ -6,9 +6,9 @@ from msgspec import Struct
 
 
 class Tombstone(Struct, frozen=True, gc=False):
-    """The latest deletion of a name. The row remains after the name has been created again."""
+    """The latest deletion of a name. The row remains after the name has been created again, except for a sweep."""
 
-    #: `config/NAME`, `project/NAME` or `template/NAME`.
+    #: `config/NAME`, `project/NAME`, `template/NAME` or `sweep/NAME`.
     resource: str
     #: Number of times that the name has been deleted.
     count: int

@@ -111,7 +111,7 @@ class Retention(Struct, frozen=True, forbid_unknown_fields=True):
     """How long finished work, dead nodes, games and models are retained."""
 
     #: How long finished work items and their jobs are retained. A repeated request for an item is recognized as a
-    #: duplicate during this time.
+    #: duplicate during this time. The results of `run` expire with their item. A sweep stays until it is deleted.
     work_ms: Annotated[Span, LONG_DURATION] = 7 * 86_400_000
     #: How long a dead node remains in the list of nodes. A node with the last copy of a model or a training state,
     #: or a storage node with the last copy of games, remains until it is retired.

@@ -270,6 +270,7 @@ def check_dependencies(txn: Txn, spec: AddWork) -> None:
                 f"work item {spec.work!r} depends on {name!r}, which does not exist; add the dependency first, or omit "
                 "it if it has already completed and been deleted",
             )
+        tombstones.refuse_sweep_being_purged(txn.state, dependency.spec.work_type)
         if dependency.status not in OPEN_WORK and dependency.status is not _COMPLETED:
             raise Refused(
                 Code.INVALID,

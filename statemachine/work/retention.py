@@ -1,7 +1,8 @@
 """Deletes finished work items and their jobs.
 
-Every item is deleted after `retention.work_ms`. The pipeline can finish several items per second, which would fill the
-memory of every node within that time, so `retention.pipeline_items` also limits the number of its routine items.
+Every item except the line of a sweep is deleted after `retention.work_ms`. The pipeline can finish several items per
+second, which would fill the memory of every node within that time, so `retention.pipeline_items` also limits the number
+of its routine items.
 """
 
 from __future__ import annotations
@@ -94,12 +95,15 @@ def delete_surplus_item(txn: Txn, item: Work) -> None:
     delete_finished_item(txn, item)
 
 
-def delete_finished_item(txn: Txn, item: Work) -> None:
+def delete_finished_item(txn: Txn, item: Work) -> list[Job]:
+    """Delete an item with its checkpoints, and return its deleted jobs."""
     if item.status is not WorkStatus.COMPLETED:
         checkpoints.delete_item_checkpoints(txn, item)
-    for job in list(_iter_jobs_of_item(txn.jobs.rows, item)):
+    jobs = list(_iter_jobs_of_item(txn.jobs.rows, item))
+    for job in jobs:
         txn.jobs.delete(job.job)
     txn.work.delete(item.work)
+    return jobs
 
 
 def compute_job_history_ms(state: State) -> int:

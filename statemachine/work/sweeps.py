@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
+from statemachine.cluster.tombstones import refuse_sweep_being_purged
 from statemachine.commands.sweeps import AddLines
 from statemachine.commands.work import AddWork
 from statemachine.errors import Code, Refused
@@ -22,6 +23,7 @@ from statemachine.schema.work import (
 )
 from statemachine.transitions import handles
 from statemachine.txn import Txn
+from statemachine.work.kept_lines import refuse_too_many_lines
 from statemachine.work.queue import check_dependencies
 
 
@@ -59,10 +61,12 @@ def queue_lines(txn: Txn, cmd: AddLines) -> int:
                 f"line {line.number} already exists as the work item {spec.work!r} with {difference}, "
                 "or choose another work type",
             )
+    refuse_too_many_lines(txn.state, added_count)
     return added_count
 
 
 def _refuse_invalid_sweep(txn: Txn, cmd: AddLines) -> None:
+    refuse_sweep_being_purged(txn.state, cmd.work_type)
     if cmd.work_type in (*TYPES_WITH_RESULTS, COMMAND_WORK_TYPE, SHARED_ITEM_NAME):
         raise Refused(Code.INVALID, f"the work type {cmd.work_type!r} is built in; give the sweep a name of its own")
     if cmd.needs.nodes > 1:

@@ -14,7 +14,8 @@ from executors.storage.metadata import ArtifactMetadata
 from executors.storage.ownership import StoreOwnership
 from executors.storage.upload import Uploader
 from statemachine.artifacts.replication import PlannedCopy
-from statemachine.commands.artifacts import ForgetArtifact
+from statemachine.commands.artifacts import ForgetArtifact, RegisterArtifact
+from statemachine.schema.artifacts import SWEEP_RESULTS
 from tests.support.disks import SimulatedDisk
 from tests.support.storage_nodes import EAGER, StaleCluster, StorageNode, connect_storage_nodes
 
@@ -108,3 +109,14 @@ async def test_a_file_stays_if_only_a_stale_replica_lacks_it(node: StorageNode, 
     if not is_disconnected or not node.blobs.quota_bytes:
         assert not await make_room(node)
     assert node.blobs.digests() == {digest}
+
+
+async def test_deleted_results_leave_the_disk_although_no_file_needs_the_space_yet(node: StorageNode) -> None:
+    digest, unlisted_digest = node.blobs.add(b"results"), node.blobs.add(b"not reported yet")
+    node.site.cluster.apply_commands(RegisterArtifact(digest, 7, SWEEP_RESULTS, "", node.name))
+    await node.storage.inventory.write_metadata()
+    await node.storage.evictor.free_space_of_deleted_results()
+    assert node.blobs.digests() == {digest, unlisted_digest}
+    node.site.cluster.apply_commands(ForgetArtifact(digest))
+    await node.storage.evictor.free_space_of_deleted_results()
+    assert node.blobs.digests() == {unlisted_digest}

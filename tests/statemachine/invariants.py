@@ -251,6 +251,7 @@ def plain_indexes(index: Indexes) -> dict[str, Any]:
     A holder's files, an item's dependents, a gauntlet's matches and a config's records are unordered.
     """
     unordered = ("held", "dependents", "gauntlet_work", "standings", "usage", "speeds", "branches", "generations")
+    unordered += ("jobs_by_archive", "archives_by_type")
     plain: dict[str, Any] = {name: getattr(index, name) for name in (*unordered, "model_states")}
     caches = ("rated", "result_versions", "first_ancestors")
     for name, value in vars(index).items():

@@ -10,11 +10,13 @@ import msgspec
 
 from statemachine.commands import Command
 from statemachine.commands.artifacts import RegisterArtifact
-from statemachine.commands.deletions import DeleteResource, PurgeConfig
+from statemachine.commands.deletions import DeleteResource, PurgeConfig, PurgeSweep
 from statemachine.commands.matches import RecordMatch
+from statemachine.commands.sweeps import AddLines, SweepLine
+from statemachine.commands.work import CancelWork
 from statemachine.deletion.resources import plan_deletion
 from statemachine.errors import Refused
-from statemachine.feature_levels import RESOURCE_DELETION
+from statemachine.feature_levels import KEPT_RESULTS, RESOURCE_DELETION
 from statemachine.state import State
 from tests.support.state_machine import (
     StateMachineCluster,
@@ -61,8 +63,17 @@ def generate_deletion_commands(state: State, rng: random.Random) -> Iterator[Com
     except Refused:
         yield DeleteResource(resource, "0-unknown")
     yield PurgeConfig("trial")
+    if state.cluster.supports(KEPT_RESULTS):
+        yield from _generate_sweep_deletion(state, rng)
     number = rng.randrange(1_000)
     yield rng.choice((define_game_config("trial"), define_template("trial")))
     yield add_work(f"selfplay-trial-{number}", config="trial")
     yield RecordMatch(f"trial-{number}", "trial", build_pair_result("heuristic", "random", 1), "judge")
     yield RegisterArtifact(digest_of(f"trial {number}"), 5, "model", "trial", "judge")
+
+
+def _generate_sweep_deletion(state: State, rng: random.Random) -> Iterator[Command]:
+    """A sweep of the other generators rarely finishes, so a sweep of one line is queued and cancelled here too."""
+    yield rng.choice((AddLines("trial", (SweepLine(1, "true"),), 30_000), CancelWork("trial-1"), PurgeSweep("trial")))
+    if state.index.line_ends:
+        yield confirm_deletion(state, f"sweep/{rng.choice(sorted(state.index.line_ends))}")

@@ -33,6 +33,7 @@ from executors.storage.errors import BlobError
 from executors.storage.reservations import NoRoom
 from executors.storage.spare_space import create_spare_file_if_room
 from executors.storage.store import StoredFile
+from statemachine.artifacts.result_space import measure_held_result_bytes
 from statemachine.artifacts.spare_games import find_spare_games_on_node
 from statemachine.commands import Command
 from statemachine.commands.artifacts import AddHolder, ReleaseHolder
@@ -82,6 +83,7 @@ class ArtifactEvictor:
         #: Whether the disk has fallen below its threshold and has not recovered yet.
         self._is_disk_low = False
         self._spare_games_evicted_s = float("-inf")
+        self._held_result_bytes = 0
         self._old_files = OldFileEvictor(store, replica, cluster, self._release_copies, self._delete_forgotten_files)
 
     @property
@@ -104,6 +106,14 @@ class ArtifactEvictor:
             await self._evict_to_quota(wanted_bytes)
             if wanted_bytes:
                 await self._evict_old_files_for_quota(wanted_bytes)
+
+    async def free_space_of_deleted_results(self) -> None:
+        """Delete the files of a deleted sweep before the inventory would, because lines may wait for the space."""
+        previous_bytes = self._held_result_bytes
+        self._held_result_bytes = await self._replica.read(partial(measure_held_result_bytes, node=self._store.peer))
+        if self._held_result_bytes < previous_bytes:
+            async with self._eviction_lock:
+                await self._delete_forgotten_files()
 
     async def release_cached_old_files(self) -> None:
         async with self._eviction_lock:

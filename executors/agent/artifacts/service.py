@@ -368,6 +368,7 @@ class StorageService:
             self.has_reported_initial_files = True
             await self.evictor.release_cached_old_files()
         await self._restore_orphans_and_write_metadata()
+        await self.evictor.free_space_of_deleted_results()
         await self.evictor.evict()
         is_audit_requested = self.audit is not None and self.audit.is_requested
         is_plan_due = now - self._planned_s >= rules.collect_ms / 1000

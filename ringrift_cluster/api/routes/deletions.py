@@ -1,4 +1,4 @@
-"""Routes that delete a config, project or template, after a dry run whose result the caller confirms."""
+"""Routes that delete a config, project, template or sweep, after a dry run whose result the caller confirms."""
 
 from __future__ import annotations
 
@@ -16,17 +16,18 @@ from ringrift_cluster.protocol.deletions import (
     Deletion,
     DeletionRequest,
     ProjectDeletionRequest,
+    SweepDeletionRequest,
     TemplateDeletionRequest,
 )
 from ringrift_cluster.protocol.problems import Problem
-from statemachine.commands.deletions import DeleteResource, PurgeConfig
+from statemachine.commands.deletions import DeleteResource, PurgeConfig, PurgeSweep
 from statemachine.deletion.plans import DeletedContents
 from statemachine.errors import Code
 from statemachine.replica import ReplicaError
 
 router = Router("deletion")
 
-#: Maximum time that a request spends on the remaining rows of a large config. The leader deletes the rest.
+#: Maximum time that a request spends on the remaining rows of a large config or sweep. The leader deletes the rest.
 MAX_PURGE_S = 5.0
 
 
@@ -45,6 +46,11 @@ async def delete_template(call: RequestContext, body: TemplateDeletionRequest) -
     return await _plan_or_delete(call, "template", body)
 
 
+@router.write
+async def delete_sweep(call: RequestContext, body: SweepDeletionRequest) -> Deletion:
+    return await _plan_or_delete(call, "sweep", body)
+
+
 async def _plan_or_delete(call: RequestContext, kind: str, body: DeletionRequest, *, stop: bool = False) -> Deletion:
     if body.dry_run == bool(body.confirmation):
         raise Problem(
@@ -57,14 +63,14 @@ async def _plan_or_delete(call: RequestContext, kind: str, body: DeletionRequest
     resource = f"{kind}/{body.name}"
     outcome = await commit_deduplicated(call, DeleteResource(resource, body.confirmation, stop), body.request_id)
     if outcome.result["is_purging"]:
-        await _purge_remaining_rows(call, body.name)
+        await _purge_remaining_rows(call, PurgeSweep(body.name) if kind == "sweep" else PurgeConfig(body.name))
     return Deletion(resource, deleted=True, contents=msgspec.convert(outcome.result["contents"], DeletedContents))
 
 
-async def _purge_remaining_rows(call: RequestContext, config: str) -> None:
+async def _purge_remaining_rows(call: RequestContext, purge: PurgeConfig | PurgeSweep) -> None:
     deadline_s = call.services.monotonic_s() + MAX_PURGE_S
     is_purging = True
-    # The config is already deleted, so a failover must not be reported as a failure of the request.
+    # The resource is already deleted, so a failover must not be reported as a failure of the request.
     with suppress(ReplicaError):
         while is_purging and call.services.monotonic_s() < deadline_s:
-            is_purging = (await commit_command(call, PurgeConfig(config))).result
+            is_purging = (await commit_command(call, purge)).result

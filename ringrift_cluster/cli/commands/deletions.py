@@ -1,4 +1,4 @@
-"""The commands `configs delete`, `projects delete` and `templates delete`."""
+"""The commands `configs delete`, `projects delete`, `templates delete` and `work delete`."""
 
 from __future__ import annotations
 
@@ -67,6 +67,20 @@ def delete_template(
 ) -> None:
     """Delete a job template that nothing uses."""
     _list_and_delete(call, partial(call.client.delete_template, template), dry_run=dry_run, yes=yes)
+
+
+def delete_sweep(
+    call: CliContext,
+    sweep: Annotated[str, Option("--type", help="The name of the sweep.")],
+    dry_run: DryRun = False,
+    yes: Yes = False,
+) -> None:
+    """Delete a finished sweep with its lines and their results.
+
+    The command lists what it would delete and asks you to type the sweep's name. The deletion cannot be undone.
+    Download the results with `work get` first.
+    """
+    _list_and_delete(call, partial(call.client.delete_sweep, sweep), dry_run=dry_run, yes=yes)
 
 
 def _list_and_delete(call: CliContext, send: Callable[..., Deletion], *, dry_run: bool, yes: bool) -> None:

@@ -119,6 +119,15 @@ class WriteOperations(OperationGroup):
         )
 
     @operation
+    def delete_sweep(self, name: str, *, dry_run: bool = False, confirmation: str = "") -> Flow[deletions.Deletion]:
+        """Delete a sweep with its lines and their results.
+
+        First send `dry_run`, and then the `confirmation` from its response. The deletion is rejected while a line is
+        unfinished or an unfinished work item depends on one, and if a line was added or retried since the dry run.
+        """
+        return self.session.send(deletions.SweepDeletionRequest(name=name, dry_run=dry_run, confirmation=confirmation))
+
+    @operation
     def delete_template(self, name: str, *, dry_run: bool = False, confirmation: str = "") -> Flow[deletions.Deletion]:
         """Delete a job template.
 

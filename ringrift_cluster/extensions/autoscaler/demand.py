@@ -21,6 +21,7 @@ from ringrift_cluster.scheduler.gpu_sharing import build_max_jobs_per_gpu_functi
 from ringrift_cluster.scheduler.line_sharing import choose_lines_per_job
 from ringrift_cluster.scheduler.selfplay_failures import find_selfplay_failures
 from ringrift_cluster.scheduler.surplus import get_usable_job_count
+from statemachine.artifacts.result_space import list_nodes_that_hold_back_lines
 from statemachine.conditions import Condition
 from statemachine.jobs.time_limits import has_outlasted_node
 from statemachine.schema.peers import Peer, PeerStatus
@@ -88,6 +89,7 @@ def group_pending_items_into_demands(state: State) -> list[WaitingDemand]:
     counts: Counter[tuple[JobProgramIdentity, Needs]] = Counter()
     since_ms: dict[tuple[JobProgramIdentity, Needs], int] = {}
     deepened_groups = set()
+    is_store_full = bool(list_nodes_that_hold_back_lines(state))
     program_of = cache(partial(_get_program_for_new_job, state))
     for work_type, config, group in state.index.groups():
         if config in state.index.growth_parents:
@@ -97,7 +99,7 @@ def group_pending_items_into_demands(state: State) -> list[WaitingDemand]:
             item = state.work[name]
             if not item.spec.template:
                 continue
-            if find_item_obstacle(state, item, state.now_ms):
+            if find_item_obstacle(state, item, state.now_ms) or (item.line and is_store_full):
                 continue
             if has_outlasted_node(state, item):
                 continue  # Another machine would reach its time limit too.

@@ -20,6 +20,7 @@ from ringrift_cluster.monitoring.alerts.silent_jobs import find_silent_jobs
 from ringrift_cluster.monitoring.alerts.time_limits import find_items_beyond_time_limits
 from ringrift_cluster.projects.missing_modules import find_missing_module
 from ringrift_cluster.scheduler.aging import STARVATION_THRESHOLD_MS
+from statemachine.artifacts.result_space import list_nodes_that_hold_back_lines
 from statemachine.conditions import Wait
 from statemachine.query_results import Alarm, Reason
 from statemachine.schema.work import LIVE_WORK, Work, WorkStatus
@@ -105,7 +106,8 @@ def _find_first_runnable_item(state: State, queue: Iterable[tuple[int, int, str]
     for _, _, name in islice(queue, MAX_ITEMS):
         item = state.work[name]
         if find_item_obstacle(state, item, state.now_ms) is None:
-            return item
+            # A full store has an alert of its own.
+            return None if item.line and list_nodes_that_hold_back_lines(state) else item
     return None
 
 

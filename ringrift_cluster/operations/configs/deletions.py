@@ -1,4 +1,4 @@
-"""Lists what the deletion of a config, project or template would remove."""
+"""Lists what the deletion of a config, project, template or sweep would remove."""
 
 from __future__ import annotations
 
@@ -25,4 +25,6 @@ def build_dry_run(state: State, kind: str, name: str, *, stop: bool) -> Deletion
 def _list_names(state: State, kind: str) -> Iterable[str]:
     if kind == "config":
         return resolve_config_filter(state, "")
+    if kind == "sweep":
+        return state.index.line_ends
     return state.projects() if kind == "project" else state.templates()

@@ -75,8 +75,8 @@ ROUTES_BY_ROW = {
             /branches/take-back /branches/take-over /cmaes/apply /commands /configs/create /configs/delete
             /configs/pause /configs/resume /configs/set /elo/void /fleet/machines /gauntlet/cancel /matches/void
             /models/keep /models/promote /models/rollback /projects/add /projects/delete /projects/select
-            /settings/remove /sweeps /sync/bucket/claim /sync/orphans/purge /sync/orphans/register /templates/delete
-            /tokens /tokens/revoke /workload/try
+            /settings/remove /sweeps /sweeps/delete /sync/bucket/claim /sync/orphans/purge /sync/orphans/register
+            /templates/delete /tokens /tokens/revoke /workload/try
             """,
         ),
     ],

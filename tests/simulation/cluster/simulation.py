@@ -35,6 +35,7 @@ from tests.simulation.cluster.oracle.finished_work import FinishedWorkOracle
 from tests.simulation.cluster.oracle.growth import GrowthOracle
 from tests.simulation.cluster.oracle.idleness import IdlenessOracle
 from tests.simulation.cluster.oracle.imports import ImportOracle
+from tests.simulation.cluster.oracle.kept_results import KeptResultsOracle
 from tests.simulation.cluster.oracle.learning import LearningOracle
 from tests.simulation.cluster.oracle.leftovers import list_leftovers
 from tests.simulation.cluster.oracle.loss_files import LossFileOracle
@@ -160,6 +161,7 @@ class Simulation:
         self._deviations = DeviationOracle(world)
         self.agents.start_observers.append(self._deviations.observe_start)
         self._sweeps = SweepOracle(world, self.agents.lines)
+        self._kept_results = KeptResultsOracle(world, storage.disks)
         commands = CommandOracle(world)
         self.agents.start_observers.append(commands.observe_start)
         self.agents.finish_observers.append(self._results.observe_finish)
@@ -178,6 +180,7 @@ class Simulation:
             self._conditions.observe_restore,
             self._deletions.observe_restore,
             self._finished_work.observe_restore,
+            self._kept_results.observe_restore,
             self._expiry.observe_restore,
             self._spending.observe_restore,
             self._pauses.observe_restore,
@@ -271,6 +274,7 @@ class Simulation:
             self._old_files.check_stored_files()
             self._champions.check_periods()
             self._finished_work.check_items()
+            self._kept_results.check_results()
             self._expiry.check_details()
             self._requirements.check_pending_items()
             self._handle_alerts(collect_all_alerts(world.state))

@@ -91,6 +91,7 @@ class SweepLines:
         self.runs: dict[int, LineRun] = {}
         #: The lines whose results each archive contains, by digest.
         self.archives: dict[str, list[str]] = {}
+        self.archive_bytes = SMALL_FILE_BYTES
         #: Called with each line that starts.
         self.start_observers: list[Callable[[LineRun, Line], None]] = []
 
@@ -148,7 +149,8 @@ class SweepLines:
     def pack_results(self, names: list[str], job: Job) -> Output:
         digest = digest_of(f"{job.fence} {names}")
         self.archives[digest] = names
-        return Output("lines", digest, SMALL_FILE_BYTES, SWEEP_RESULTS)
+        self._world.file_sizes[digest] = self.archive_bytes
+        return Output("lines", digest, self.archive_bytes, SWEEP_RESULTS)
 
     def _upload_archive(self, machine: Machine, job: Job, archive: Output) -> bool:
         """Return whether the upload has succeeded. One that would take more than a step counts as failed."""

@@ -1,4 +1,4 @@
-"""A user who submits, repeats, cancels and retries sweeps with short, long and failing lines."""
+"""A user who submits, repeats, cancels, retries and deletes sweeps with short, long and failing lines."""
 
 from __future__ import annotations
 
@@ -9,12 +9,13 @@ from msgspec.structs import replace
 
 from statemachine.commands.sweeps import AddLines, SweepLine
 from statemachine.commands.work import CancelWork, RetryWork
-from statemachine.feature_levels import SWEEPS
+from statemachine.feature_levels import KEPT_RESULTS, SWEEPS
 from statemachine.schema.work import LIVE_WORK, OPEN_WORK, WorkStatus
 from tests.simulation.cluster.sweep_lines import break_line_on_node, write_line
 from tests.simulation.cluster.units import HOUR_MS, MINUTE_MS, STEP_MS
 from tests.simulation.cluster.users import REASON
 from tests.simulation.cluster.world import World
+from tests.support.deletions import confirm_deletion
 
 MEAN_MINUTES_BETWEEN_SWEEPS = 90
 FAULTY_NODE_CHANCE = 0.4
@@ -44,6 +45,9 @@ class SweepUser:
         for _ in range(rng.randrange(3)):
             world.schedule(rng.uniform(1, 6), partial(self._cancel_lines, name, cancels_all=rng.random() < 0.2))
         world.schedule(rng.uniform(3, 30), partial(self._retry_lines, name))
+        # Some attempts come while lines run, and some after the retention period of other items.
+        for minutes in rng.sample((12, 40, 240), rng.randrange(3)):
+            world.schedule(minutes, partial(self._delete_sweep, name))
 
     def _draw_line(self) -> str:
         rng = self._rng
@@ -63,6 +67,11 @@ class SweepUser:
         names = self._list_lines(sweep, OPEN_WORK if cancels_all else LIVE_WORK)
         for name in names if cancels_all or not names else [self._rng.choice(names)]:
             self._world.request(CancelWork(name, REASON))
+
+    def _delete_sweep(self, sweep: str) -> None:
+        state = self._world.state
+        if state.cluster.supports(KEPT_RESULTS) and sweep in state.index.line_ends:
+            self._world.request(confirm_deletion(state, f"sweep/{sweep}"))
 
     def _retry_lines(self, sweep: str) -> None:
         for name in self._list_lines(sweep, frozenset({WorkStatus.FAILED, WorkStatus.CANCELLED})):

@@ -319,7 +319,8 @@ def test_the_ended_lines_keep_their_positions_for_as_long_as_the_last_line_runs(
     assert tuple(assignment.lines) == name_lines(1, 2, 3)
     cluster.apply_steps(complete_job(shared, counts={}))
     cluster.advance_time(62_000, "ab")
-    assert (cluster.state.work, cluster.state.jobs) == ({}, {})
+    assert tuple(cluster.state.work) == name_lines(1, 2, 3, 4)
+    assert all(job.shared for job in cluster.state.jobs.values())
 
 
 def test_a_line_that_was_cancelled_in_a_shared_job_can_be_retried_after_that_job_has_expired(cluster, shared):

@@ -1,9 +1,10 @@
-"""The lines of a sweep expire together, one retention period after its end."""
+"""Before `KEPT_RESULTS`, the lines of a sweep expire together, one retention period after its end."""
 
 from __future__ import annotations
 
 from statemachine.commands.sweeps import AddLines, SweepLine
 from statemachine.commands.work import CancelWork, RetryWork
+from statemachine.feature_levels import KEPT_RESULTS
 from statemachine.settings import Retention
 from tests.support.state_machine import StateMachineCluster, change_setting, given, rows_digest
 
@@ -12,7 +13,8 @@ RETENTION_MS = 60_000
 
 def given_sweep() -> StateMachineCluster:
     lines = tuple(SweepLine(number, "true") for number in (1, 2, 3))
-    return given(change_setting("retention", Retention(work_ms=RETENTION_MS)), AddLines("s", lines, 3_600_000))
+    retention = change_setting("retention", Retention(work_ms=RETENTION_MS))
+    return given(retention, AddLines("s", lines, 3_600_000), level=KEPT_RESULTS - 1)
 
 
 def test_a_finished_line_stays_until_the_retention_period_after_the_last_line_has_passed():

@@ -1,4 +1,4 @@
-"""The commands that delete configs, projects and templates."""
+"""The commands that delete configs, projects, templates and sweeps."""
 
 from __future__ import annotations
 
@@ -14,6 +14,7 @@ from tests.support.state_machine import (
     define_template,
     digest_of,
 )
+from tests.support.sweep_steps import add_lines
 
 
 @pytest.fixture
@@ -60,3 +61,14 @@ def test_seeding_creates_a_deleted_config_only_on_request(cli, settings):
     cli("configs", "delete", setting.removeprefix("config/"), "--yes", "--stop")
     assert json.loads(cli("settings", "seed", "demo", "--json"))["deleted"] == [setting]
     assert json.loads(cli("settings", "seed", "demo", "--include-deleted", "--json"))["made"] == [setting]
+
+
+def test_a_sweep_is_deleted_in_one_request_after_it_has_finished(cli, voter, monkeypatch):
+    monkeypatch.setattr("statemachine.deletion.sweeps.PURGE_BATCH_ITEMS", 1)
+    voter.commit_commands(add_lines(1, 2, 3))
+    assert "jobs cancel --type grid" in cli("work", "delete", "--type", "grid", "--yes", code=1)
+    cli("jobs", "cancel", "--type", "grid", "--yes")
+    assert "--yes" in cli("work", "delete", "--type", "grid", code=2)
+    assert "grid" in cli("work", "delete", "--type", "gird", "--yes", code=5)
+    assert json.loads(cli("work", "delete", "--type", "grid", "--yes", "--json"))["contents"]["work_items"] == 3
+    assert not any(item.line for item in voter.machine.state.work.values())

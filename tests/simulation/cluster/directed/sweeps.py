@@ -8,8 +8,10 @@ from statemachine.commands.work import CancelWork, RetryWork
 from statemachine.schema.work import OPEN_WORK
 from statemachine.types import Needs
 from tests.simulation.cluster.directed.runner import DirectedRun
+from tests.simulation.cluster.scenario import RETENTION
 from tests.simulation.cluster.sweep_lines import LineRun, break_line_on_node, write_line
-from tests.simulation.cluster.units import HOUR_MS
+from tests.simulation.cluster.units import GIB, HOUR_MS, MINUTE_MS
+from tests.support.deletions import confirm_deletion
 
 LINE_COUNT = 60
 
@@ -64,3 +66,33 @@ def interrupt_shared_jobs(run: DirectedRun) -> None:
     run.run_for(minutes=1)
     run.send(RetryWork(name))
     _require_all_outcomes(run)
+
+
+def keep_and_delete_sweep(run: DirectedRun) -> None:
+    """The lines run on the voter, which is the only storage node."""
+    run.start_cluster()
+    lines = tuple(SweepLine(number, write_line(20, 0, writes_file=True)) for number in range(1, 9))
+    run.send(AddLines("grid", lines, HOUR_MS, needs=Needs(peers=("voter",))))
+    run.run_for(minutes=RETENTION.work_ms // MINUTE_MS + 20)
+    run.send(confirm_deletion(run.state, "sweep/grid"))
+    run.run_for(minutes=40)
+
+
+def fill_store_with_results(run: DirectedRun) -> None:
+    run.start_cluster()
+    run.world.machines["voter"].quota_bytes = 20 * GIB
+    run.agents.lines.archive_bytes = GIB
+    run.add_config()
+    lines = tuple(SweepLine(number, write_line(200, 0, writes_file=True)) for number in range(1, 12))
+    for sweep in ("first", "second"):
+        run.send(AddLines(sweep, lines, HOUR_MS, needs=Needs(peers=("gpu-1",), gpus=1), priority=900))
+        run.wait_until(
+            lambda sweep=sweep: (
+                not run.state.index.group(sweep, "")
+                or any(alert.kind == "store_full" for alert in find_state_alerts(run.state))
+            )
+        )
+    run.wait_for_models(2)
+    assert run.state.index.group("second", "")
+    run.send(confirm_deletion(run.state, "sweep/first"))
+    run.wait_until(lambda: not run.state.index.group("second", ""))

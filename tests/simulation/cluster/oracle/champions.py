@@ -50,7 +50,7 @@ class ChampionOracle:
     def _observe_command(self, command: Command) -> None:
         if isinstance(command, PromoteModel | RollbackModel):
             self._observe_champion(command.config, command.model, isinstance(command, RollbackModel))
-        elif isinstance(command, DeleteResource):
+        elif isinstance(command, DeleteResource) and command.resource.startswith("config/"):
             self._observe_champion(command.resource.removeprefix("config/"), DELETED, is_rollback=False)
         elif isinstance(command, INDIRECT_COMMANDS):
             champions = self._world.state.index.champions

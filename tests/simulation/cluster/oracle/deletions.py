@@ -48,7 +48,7 @@ class DeletionOracle:
 
     def _observe_command(self, command: Command) -> None:
         match command:
-            case DeleteResource():
+            case DeleteResource(resource=resource) if resource == RESOURCE:
                 self._observe_deletion()
             case ChangeSetting(name=name, by=author) if name == RESOURCE and self._deleted_at_ms is not None:
                 if author == SEED_AUTHOR:

@@ -1,12 +1,13 @@
-"""Asserts that training does not depend on one permanent machine, and that games get spare copies where they fit."""
+"""Asserts that neither training nor results depend on one permanent machine, and that games get spare copies."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
 from statemachine.artifacts import shortfall
-from statemachine.feature_levels import SPARE_GAMES
+from statemachine.feature_levels import KEPT_RESULTS, SPARE_GAMES
 from statemachine.query_results import Alarm
+from statemachine.schema.artifacts import SWEEP_RESULTS
 from tests.simulation.cluster.findings import Rule
 from tests.simulation.cluster.machines import STORAGE, Machine
 from tests.simulation.cluster.oracle.copies import MAX_STRANDED_MS, MAX_UNREPORTED_MS
@@ -32,7 +33,7 @@ class SecondCopyOracle:
 
     def check_alerts(self, alerts: Sequence[Alarm]) -> None:
         now_ms = self._world.now_ms
-        limits_ms = dict(self._find_essential_files_on_one_machine(alerts))
+        limits_ms = dict(self._find_files_on_one_machine(alerts))
         limits_ms.update(self._find_games_without_spare_copy())
         self._lasting_since_ms = {text: self._lasting_since_ms.get(text, now_ms) for text in limits_ms}
         for description, since_ms in self._lasting_since_ms.items():
@@ -49,6 +50,11 @@ class SecondCopyOracle:
             purposes[state.index.champions.get(key, "")] = f"the champion of {key}"
         return {digest: purpose for digest, purpose in purposes.items() if digest in state.artifacts}
 
+    def _collect_results(self) -> dict[str, str]:
+        state = self._world.state
+        archives = state.index.artifacts.get((SWEEP_RESULTS, ""), ()) if state.cluster.supports(KEPT_RESULTS) else ()
+        return {digest: "an archive of results" for _, digest in archives}
+
     def _list_permanent_members(self) -> list[Machine]:
         machines = self._world.machines.values()
         return [machine for machine in machines if machine.is_permanent and machine.name in self._world.state.peers]
@@ -63,17 +69,18 @@ class SecondCopyOracle:
             or (machine.name in state.artifacts[digest].holders and state.peers[machine.name].status != "dead")
         ]
 
-    def _find_essential_files_on_one_machine(self, alerts: Sequence[Alarm]) -> Iterator[tuple[str, int]]:
+    def _find_files_on_one_machine(self, alerts: Sequence[Alarm]) -> Iterator[tuple[str, int]]:
         """Yield the description of each shortcoming, with the time for which it may last."""
         members = self._list_permanent_members()
         has_alert = any(alert.kind == "under_replicated_models" for alert in alerts)
-        for digest, purpose in self._collect_essential_files().items():
+        essential_files = self._collect_essential_files()
+        for digest, purpose in (self._collect_results() | essential_files).items():
             keepers = self._list_keepers(digest)
             if len(keepers) != 1 or len(members) < 2:
                 continue
             (keeper,) = keepers
             problem = f"{purpose}, {digest[:12]}, is only on {keeper.name}"
-            if not has_alert:
+            if not has_alert and digest in essential_files:
                 yield f"{problem} without an alert", MAX_UNREPORTED_MS
             # Nodes do not know the links, so the copy may go to any slow member, or come from any slow holder.
             holders = [machine for machine in self._world.machines.values() if digest in machine.disk.files]
