@@ -424,3 +424,9 @@ FAILURE_SERIES = 10
 #: The results of commands have as many copies as models. A sweep stays until it is deleted, and the results of `run`
 #: expire with their item.
 KEPT_RESULTS = 10
+#: A user's work item keeps the code version that was selected when it was queued, unless a retry asks for the current.
+FIXED_CODE_VERSIONS = 10
+#: A line of a sweep can have input files.
+LINE_INPUTS = 10
+#: A user's completed item can be retried if one of its output files is lost.
+LOST_RESULT_RETRIES = 10

@@ -24,7 +24,7 @@ MAX_RECENT_VALUES = 20_000
 
 #: By table, the paths of the hashable values that many rows have in common.
 _COMMON_VALUES: Mapping[str, tuple[str, ...]] = {
-    "work": ("spec.work", "spec.work_type", "spec.config", "spec.template"),
+    "work": ("spec.work", "spec.work_type", "spec.config", "spec.template", "spec.version"),
     "jobs": ("work", "work_type", "config", "peer", "gpus", "placed"),
     "artifacts": ("kind", "config", "name", "job", "holders"),
     "models": ("digest", "config", "parent", "state", "evidence.kind", "evidence.gauntlet"),

@@ -67,6 +67,17 @@ ONE_SLOT = Needs()
 EVERY_ENTRY = "*"
 
 
+def _build_command_template(project: str, python: str) -> Template:
+    """Return the environment of a user's command. The agent appends a line to `argv`, or replaces it for `run`."""
+    return Template(
+        argv=("bash", "-o", "pipefail", "-c"),
+        env={"RINGRIFT_PYTHON": "{python}", "RINGRIFT_OUT": "{out}"},
+        cwd="{tree}" if project else "{out}",
+        defaults={"python": python} if python else {},
+        project=project,
+    )
+
+
 class State:
     """All rows of one replica, with the indexes and settings that are derived from them."""
 
@@ -208,32 +219,19 @@ class State:
         return stored or self._derive_template_of_command(name)  # type: ignore[return-value]  # `cast` would double the cost
 
     def _derive_template_of_command(self, name: str) -> Template | None:
-        """Return the environment of a command as a template. The agent replaces its `argv` with the command line."""
+        """Return the template of a command of `run` or of a sweep's lines, which differ only in their names."""
         if name.startswith(SWEEP_TEMPLATE_PREFIX):
             return self._derive_template_of_sweep(name.removeprefix(SWEEP_TEMPLATE_PREFIX))
         item = self.work.get(name.removeprefix(COMMAND_TEMPLATE_PREFIX))
         if item is None or not item.command or item.spec.template != name:
             return None
-        command = item.command
-        return Template(
-            argv=("command",),
-            env={"RINGRIFT_PYTHON": "{python}"},
-            cwd="{tree}" if command.project else "",
-            defaults={"python": command.python} if command.python else {},
-            project=command.project,
-        )
+        return _build_command_template(item.command.project, item.command.python)
 
     def _derive_template_of_sweep(self, project: str) -> Template | None:
         cache = self._group_cache
         if SWEEP_TEMPLATE_PREFIX not in cache:
             cache[SWEEP_TEMPLATE_PREFIX] = {
-                name: Template(
-                    argv=("bash", "-o", "pipefail", "-c"),
-                    env={"RINGRIFT_PYTHON": "{python}", "RINGRIFT_OUT": "{out}"},
-                    cwd="{tree}" if name else "{out}",
-                    defaults={"python": python} if (python := self.find_interpreter_of_project(name)) else {},
-                    project=name,
-                )
+                name: _build_command_template(name, self.find_interpreter_of_project(name))
                 for name in ("", *self.projects())
             }
         return cast("Template | None", cache[SWEEP_TEMPLATE_PREFIX].get(project))

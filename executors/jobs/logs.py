@@ -37,7 +37,8 @@ SEARCH_LIMIT_NOTE = "[ringrift: earlier matches are omitted, because a result is
 #: Maximum number of bytes to read from a log when extracting the last lines of a failed job.
 MAX_LAST_BYTES = 16 * 1024
 CHUNK_BYTES = 64 * 1024
-MAX_FOLLOW_PAUSE_S = 0.25
+#: `run` returns only after its log has ended, so this pause delays every command.
+MAX_FOLLOW_PAUSE_S = 0.04
 #: Number of bytes to resend if a log has been truncated between two requests.
 REPEAT_BYTES = 64 * 1024
 #: A job directory that changed within this time is measured again, because its cleanup may still be in progress.

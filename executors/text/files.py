@@ -18,12 +18,14 @@ import unicodedata
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Any, NoReturn
+from typing import Any, BinaryIO, NoReturn
 
 #: ASCII replacements for typographic characters that word processors insert and that NFKC does not normalize.
 ASCII_REPLACEMENTS = str.maketrans(
     dict.fromkeys("“”„‟«»", '"') | dict.fromkeys("‘’‚‛‹›", "'") | dict.fromkeys("‐‑‒–—−", "-")  # noqa: RUF001
 )
+#: Limits the memory for a text, which is read as a whole. The largest valid one is a sweep's list of commands.
+MAX_TEXT_BYTES = 128 << 20
 _NOT_WHITESPACE = re.compile(r"[^ \t\n\r]")
 
 
@@ -33,7 +35,20 @@ class InvalidTextError(ValueError):
 
 def read(path: Path) -> str:
     """Read and decode a text file. Raises OSError and InvalidTextError."""
-    return decode_text(path.read_bytes())
+    with path.open("rb") as file:
+        return read_stream(file)
+
+
+def read_stream(stream: BinaryIO) -> str:
+    """Read and decode a stream, which may be endless. Raises OSError and InvalidTextError."""
+    data = bytearray()
+    while chunk := stream.read(1 << 20):
+        data += chunk
+        if len(data) > MAX_TEXT_BYTES:
+            raise InvalidTextError(
+                f"it is larger than the limit of {MAX_TEXT_BYTES >> 20} MiB; check its name, or split it"
+            )
+    return decode_text(bytes(data))
 
 
 def read_lines(path: Path) -> Iterator[str]:

@@ -44,7 +44,7 @@ EXIT_CODES = {
     11: "The test is inconclusive.",
     12: "The test was cancelled.",
     13: "The test could not be played.",
-    124: "`tests wait` timed out.",
+    124: "`tests wait` or `work wait` timed out.",
     130: "Interrupted.",
     141: "Output pipe closed.",
 }

@@ -74,7 +74,8 @@ class SchedulingExplainer:
 
     def get_survey_of_class(self, work_type: str, config: str, spec: AddWork | Stage) -> NodeSurvey:
         state = self.state
-        demand = build_node_requirements(state, work_type, config, state.resource_needs(spec), spec.template)
+        version = spec.version if isinstance(spec, AddWork) else ""
+        demand = build_node_requirements(state, work_type, config, state.resource_needs(spec), spec.template, version)
         key = work_type, demand
         if key not in self._surveys:
             self._surveys[key] = NodeSurvey(state, self.forecast, work_type, demand)

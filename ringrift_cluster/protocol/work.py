@@ -184,7 +184,10 @@ class Cancel(Write[Outcome], frozen=True):
 
 
 class Retry(DeduplicatedWrite[Outcome], frozen=True):
-    """Requeue a failed, cancelled or expired work item, and reset its attempt count."""
+    """Requeue a failed, cancelled or expired work item, and reset its attempt count.
+
+    A user's completed item can be retried if one of its output files is lost.
+    """
 
     route = Post(
         "/work/retry",
@@ -197,6 +200,9 @@ class Retry(DeduplicatedWrite[Outcome], frozen=True):
 
     work_id: ItemId
     reason: Reason = ""
+    current_code: Annotated[
+        bool, Meta(description="Run the project's selected code, not the version that was queued.")
+    ] = False
 
 
 class Dismiss(DeduplicatedWrite[Outcome], frozen=True):
@@ -241,6 +247,7 @@ class WorkFilter(Cursor, frozen=True, kw_only=True):
     status: Annotated[str, Meta(max_length=128, description="Filter by one or more comma-separated statuses.")] = ""
     work_type: Annotated[str, Meta(max_length=128, description="Filter by work type.")] = ""
     config: Annotated[str, Meta(max_length=64, description="Filter by config.")] = ""
+    lost: Annotated[bool, Meta(description="List only completed items whose result is lost.")] = False
 
 
 class WorkItems(Struct, frozen=True):
@@ -274,6 +281,10 @@ class WorkView(Struct, frozen=True):
     unreachable_jobs: list[str] = []
     #: The command that a user has typed, quoted for a shell. Empty if the item runs a job template.
     command: str = ""
+    #: The name of the code version that the item was queued with. Empty if its version is not fixed.
+    code: str = ""
+    #: Whether the item has completed, but one of its output files no longer exists. Such an item can be retried.
+    is_result_lost: bool = False
 
 
 class WorkNamesQuery(View, frozen=True, kw_only=True):

@@ -150,11 +150,11 @@ def read_backup_stream(source: IO[bytes], receive_artifact: ArtifactReceiver) ->
                 manifest = _decode_manifest(content.read())
             elif member.name.startswith(ARTIFACTS):  # Member names are never used as paths.
                 intact_digests.add(receive_artifact(iter_chunks(content)))
-    for _ in iter_chunks(source):
-        pass  # A decompressor verifies its checksum at the end, and the writer of a pipe expects it to be read.
     if state is None or manifest is None:
         name = STATE if state is None else MANIFEST
         raise SnapshotDamaged(f"{name} is missing from the archive, which is truncated or is not a backup")
+    for _ in iter_chunks(source):
+        pass  # A decompressor verifies its checksum at the end, and the writer of a pipe expects it to be read.
     for file in manifest.files:
         if file.digest not in intact_digests:
             raise SnapshotDamaged(f"the content of {file} is missing or does not match its digest")

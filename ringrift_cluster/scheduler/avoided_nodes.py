@@ -93,7 +93,7 @@ def _can_enough_other_nodes_run_item(
 ) -> bool:
     """Return whether the other nodes could run an item if idle, and are at least half of the nodes that could."""
     needs = state.resource_needs(spec)
-    missing_programs = programs_missing_on_nodes(state, spec.template, spec.config)
+    missing_programs = programs_missing_on_nodes(state, spec.template, spec.config, spec.version)
 
     def list_suitable_pools(peer: Peer) -> list[GangNodePool]:
         pools = iter_gang_pools_of_node(peer, needs) if needs.nodes > 1 else [(GangNodePool("", ""), peer)]

@@ -43,7 +43,8 @@ def find_suitable_nodes(
     A disconnected voter counts until it is suspect, so that its restart does not leave a verdict to a single node.
     """
     needs = state.resource_needs(spec)
-    missing_programs = programs_missing_on_nodes(state, spec.template, config)
+    version = spec.version if isinstance(spec, AddWork) else ""
+    missing_programs = programs_missing_on_nodes(state, spec.template, config, version)
     suitable_nodes = set()
     for name, peer in state.peers.items():
         if peer.disconnected:

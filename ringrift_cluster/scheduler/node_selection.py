@@ -71,8 +71,10 @@ class NodeRequirements(NamedTuple):
     is_packed: bool = False
 
 
-def build_node_requirements(state: State, work_type: str, config: str, needs: Needs, template: str) -> NodeRequirements:
-    """Return the demand of work items with the given type, config, resource needs and template."""
+def build_node_requirements(
+    state: State, work_type: str, config: str, needs: Needs, template: str, version: str = ""
+) -> NodeRequirements:
+    """Return the demand of work items with the given type, config, resource needs, template and fixed version."""
     is_sharing_measured = work_type in GPU_SHARING_TYPES and needs.gpus == 1 and state.config(config) is not None
     has_own_rules = (
         work_type in WHOLE_GPU_TYPES or asks_for_cores(work_type, needs) or work_type in state.index.start_failures
@@ -82,7 +84,7 @@ def build_node_requirements(state: State, work_type: str, config: str, needs: Ne
         needs,
         is_sharing_measured,
         is_large_board(config) if needs.gpus else None,
-        programs_missing_on_nodes(state, template, config),
+        programs_missing_on_nodes(state, template, config, version),
     )
 
 

@@ -76,8 +76,8 @@ class NodeOfferCache[D: Hashable]:
         self._rankings: dict[D, _SortedNodeOffers] = {}
         self._evaluations_left = 0
         self._local_input_counts: dict[tuple[str, ...], Counter[str]] = {}
-        self._avoided: dict[tuple[str, str, str, Needs | None], AvoidedNodes] = {}
-        self._suitable: dict[tuple[str, str, str, Needs | None, bool], set[str]] = {}
+        self._avoided: dict[tuple[str, str, str, str, Needs | None], AvoidedNodes] = {}
+        self._suitable: dict[tuple[str, str, str, str, Needs | None, bool], set[str]] = {}
 
     def begin_pass(self, *, evaluate_all_nodes: bool = False) -> None:
         """Start a scheduling pass, discarding the previous pass's plans, which have been applied or dropped by now."""
@@ -115,7 +115,7 @@ class NodeOfferCache[D: Hashable]:
     def get_avoided_nodes(self, state: State, item: Work) -> AvoidedNodes:
         """Return the nodes that a work item avoids in the current pass."""
         spec = item.spec
-        key = spec.work_type, spec.config, spec.template, spec.needs
+        key = spec.work_type, spec.config, spec.template, spec.version, spec.needs
         if key not in self._avoided:
             self._avoided[key] = find_avoided_nodes(state, spec, self.peers)
         return self._avoided[key]
@@ -125,7 +125,7 @@ class NodeOfferCache[D: Hashable]:
         spec = item.spec
 
         def get_suitable_nodes(includes_suspect_nodes: bool) -> set[str]:
-            key = spec.work_type, spec.config, spec.template, spec.needs, includes_suspect_nodes
+            key = spec.work_type, spec.config, spec.template, spec.version, spec.needs, includes_suspect_nodes
             if key not in self._suitable:
                 self._suitable[key] = find_suitable_nodes(
                     state, spec, spec.config, spec.work_type, includes_suspect_nodes=includes_suspect_nodes
@@ -180,7 +180,7 @@ class NodeOfferCache[D: Hashable]:
         if name not in self.peers:
             return False
         spec, needs = item.spec, state.resource_needs(item.spec)
-        missing_programs = programs_missing_on_nodes(state, spec.template, spec.config)
+        missing_programs = programs_missing_on_nodes(state, spec.template, spec.config, spec.version)
         if find_placement_obstacle(self.peers[name], spec.work_type, needs, jobs, state.limits, missing_programs):
             return False
         return self.is_node_trusted(state, name, item)

@@ -55,7 +55,7 @@ def place_work(state: State) -> list[Command]:
 
 def _has_pending_item_with_template(group: WorkGroup) -> bool:
     """Return whether a queue has an item for the cluster's own nodes. External workers claim the other items."""
-    return any(template for template, _ in group.pending_by_requirements)
+    return any(template for template, _, _ in group.pending_by_requirements)
 
 
 def plan_scheduling_pass(state: State, *, everywhere: bool = False) -> SchedulingPass:

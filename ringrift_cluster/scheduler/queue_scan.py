@@ -36,12 +36,13 @@ class QueueScan:
         self._limit = limit
         self._has_only_waiting_matches = work_type == "evaluation" and not group.live
         state = plan.state
-        #: The demand of each (template, needs) pair in the queue. There are few pairs, regardless of the queue length.
-        self._demands: dict[tuple[str, Needs | None], NodeRequirements] = {}
-        for template, item_needs in islice(group.pending_by_requirements, limit):
+        #: The demand of each (template, needs, version) in the queue. There are few, regardless of the queue length.
+        self._demands: dict[tuple[str, Needs | None, str], NodeRequirements] = {}
+        for template, item_needs, version in islice(group.pending_by_requirements, limit):
             if template:
                 needs = item_needs or state.needs_of_template(template)
-                self._demands[template, item_needs] = build_node_requirements(state, work_type, config, needs, template)
+                demand = build_node_requirements(state, work_type, config, needs, template, version)
+                self._demands[template, item_needs, version] = demand
         self._knows_all_demands = len(group.pending_by_requirements) <= limit
 
     def iter_items_in_placement_order(self) -> Iterator[Work]:
@@ -78,7 +79,7 @@ class QueueScan:
         return chain((item for item in first_items if not self._has_unmet_demand(item)), items)
 
     def _has_unmet_demand(self, item: Work) -> bool:
-        return self._demands.get((item.spec.template, item.spec.needs)) in self._pass.unmet
+        return self._demands.get((item.spec.template, item.spec.needs, item.spec.version)) in self._pass.unmet
 
     def _find_starving_item_larger_than(self, head: Work) -> Work | None:
         for item in self._iter_starving_items():

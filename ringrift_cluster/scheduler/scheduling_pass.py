@@ -204,7 +204,7 @@ class SchedulingPass:
             unmet = self.unmet
         spec = item.spec
         needs = self.state.resource_needs(spec)
-        demand = build_node_requirements(self.state, spec.work_type, spec.config, needs, spec.template)
+        demand = build_node_requirements(self.state, spec.work_type, spec.config, needs, spec.template, spec.version)
         if demand in unmet:
             return None
         offer_demand = demand
@@ -265,7 +265,7 @@ class SchedulingPass:
                     return
         self._reservation_attempts += 1
         self._update_reservation_offers()
-        missing_programs = programs_missing_on_nodes(state, spec.template, spec.config)
+        missing_programs = programs_missing_on_nodes(state, spec.template, spec.config, spec.version)
         demand = ReservationRequirements(
             spec.work_type, state.resource_needs(spec), waits=True, missing_programs=missing_programs, preempts=False
         )

@@ -95,7 +95,7 @@ def reserve_resources_for_training_queues(
         for _, _, name in islice(group.queue, MAX_EXAMINED):
             item = state.work[name]
             needs = state.resource_needs(item.spec)
-            missing_programs = programs_missing_on_nodes(state, item.spec.template, item.spec.config)
+            missing_programs = programs_missing_on_nodes(state, item.spec.template, item.spec.config, item.spec.version)
             if (needs, missing_programs) in unmet or not item.spec.template:
                 continue
             if work_type not in WHOLE_GPU_TYPES and not has_purpose(item, Purpose.TRAINING):
@@ -185,7 +185,7 @@ def _reserve_resources_for_interrupted_items(
         if not _is_ready_to_run(state, item, is_unavailable):
             continue
         needs = state.resource_needs(spec)
-        missing_programs = programs_missing_on_nodes(state, spec.template, spec.config)
+        missing_programs = programs_missing_on_nodes(state, spec.template, spec.config, spec.version)
         demand = ReservationRequirements(
             spec.work_type, needs, waits=False, missing_programs=missing_programs, stops_at_once=stops_at_once
         )
@@ -213,7 +213,7 @@ def _reserve_nodes_for_starving_gangs(
     for item in sorted(_iter_starving_gangs(state), key=lambda item: item.seq):
         spec = item.spec
         needs = state.resource_needs(spec)
-        missing_programs = programs_missing_on_nodes(state, spec.template, spec.config)
+        missing_programs = programs_missing_on_nodes(state, spec.template, spec.config, spec.version)
         demand = ReservationRequirements(
             spec.work_type, needs, waits=False, missing_programs=missing_programs, preempts=False
         )
@@ -253,7 +253,7 @@ def _iter_starving_gangs(state: State) -> Iterator[Work]:
 
 
 def _has_gang_item(state: State, group: WorkGroup) -> bool:
-    for template, item_needs in islice(group.pending_by_requirements, MAX_EXAMINED):
+    for template, item_needs, _ in islice(group.pending_by_requirements, MAX_EXAMINED):
         needs = item_needs or state.needs_of_template(template)
         if needs.nodes > 1:
             return True

@@ -108,7 +108,7 @@ def _iter_disk_demands(state: State) -> Iterator[tuple[str, Needs]]:
     """Yield the work type and the requirements of the pending items that require disk space."""
     for work_type, groups in state.index.classes.items():
         for group in groups.values():
-            for template, item_needs in group.pending_by_requirements:
+            for template, item_needs, _ in group.pending_by_requirements:
                 if (needs := item_needs or state.needs_of_template(template)).disk_bytes:
                     yield work_type, needs
 

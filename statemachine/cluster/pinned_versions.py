@@ -1,4 +1,4 @@
-"""Keeps the code versions of pinned templates listed in their projects while tests or work items need them."""
+"""Keeps code versions listed in their projects while tests or unfinished work items need them."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def _iterate_names_of_templates_in_use(state: State) -> Iterator[str]:
             yield option_search.template
     # An audit can outlast the test whose job it repeats.
     for _, _, group in state.index.groups():
-        for template, _ in group.pending_by_requirements:
+        for template, _, _ in group.pending_by_requirements:
             yield template
 
 
@@ -55,4 +55,11 @@ def refuse_removal_of_pinned_version(state: State, setting_name: str, new_text: 
                 Code.CONFLICT,
                 f"cannot remove version {pinned.version[:12]} from {setting_name}, because a running test uses it; "
                 "keep the version in the list, or cancel the test",
+            )
+    for version in sorted(state.index.open_item_versions):
+        if old_project.find(version) and not new_project.find(version):
+            raise Refused(
+                Code.CONFLICT,
+                f"cannot remove version {version[:12]} from {setting_name}, because an unfinished work item runs it; "
+                "keep the version in the list, or cancel the item",
             )

@@ -7,8 +7,9 @@ from typing import Annotated
 from msgspec import Meta
 
 from statemachine.commands.base import BaseCommand
-from statemachine.feature_levels import COMMAND_RESULTS, SWEEPS
-from statemachine.types import NAME, Id, Natural, Needs, Output, Priority, Ref, Scope, Short, Value
+from statemachine.commands.work import CodeVersion
+from statemachine.feature_levels import COMMAND_RESULTS, FIXED_CODE_VERSIONS, LINE_INPUTS, SWEEPS
+from statemachine.types import NAME, Id, Input, Natural, Needs, Output, Priority, Ref, Scope, Short, Value
 from statemachine.versioned_structs import SinceLevel
 
 #: The highest line number of a sweep. Every node keeps a row for each line and for its job.
@@ -16,6 +17,7 @@ MAX_SWEEP_LINES = 250_000
 MAX_LINES_PER_COMMAND = 1_000
 MAX_LINE_CHARS = 30_000
 MAX_LINE_ERROR_CHARS = 500
+MAX_LINE_INPUTS = 64
 
 #: Shorter than a WorkId, because the line number is appended.
 SweepName = Annotated[str, Meta(min_length=1, max_length=64, pattern=NAME)]
@@ -28,6 +30,8 @@ class SweepLine(Value, frozen=True):
     number: Annotated[int, Meta(ge=1, le=MAX_SWEEP_LINES)]
     #: The shell code, which Bash runs with `pipefail`.
     text: Annotated[str, Meta(min_length=1, max_length=MAX_LINE_CHARS)]
+    #: The models that the text names as `{model:CONFIG/NAME}`. A request omits them, because the cluster finds them.
+    inputs: Annotated[tuple[Input, ...], Meta(max_length=MAX_LINE_INPUTS), SinceLevel(LINE_INPUTS)] = ()
 
 
 SweepLines = Annotated[tuple[SweepLine, ...], Meta(min_length=1, max_length=MAX_LINES_PER_COMMAND)]
@@ -43,13 +47,15 @@ class AddLines(BaseCommand, frozen=True, tag="sweep.add"):
     lines: SweepLines
     #: Maximum run time of each line.
     timeout_ms: Annotated[int, Meta(ge=1, le=2**48)]
-    #: The project in whose selected code version the lines run, if any.
+    #: The project in whose code the lines run, if any.
     project: Short = ""
     needs: Needs = Needs()
     priority: Priority = 50
     depends_on: Annotated[tuple[Id, ...], Meta(max_length=64)] = ()
     #: The wall-clock time at which a node received the request.
     at_ms: Natural = 0
+    #: The code version of the new lines. Default: the selected version.
+    version: Annotated[CodeVersion, SinceLevel(FIXED_CODE_VERSIONS)] = ""
 
 
 class PlaceLines(BaseCommand, frozen=True, tag="sweep.place"):

@@ -13,12 +13,14 @@ from statemachine.feature_levels import (
     CHAINED_WORK,
     CLEARED_FAILURES,
     COMMAND_RUNS,
+    FIXED_CODE_VERSIONS,
     LARGE_TRAINING_WINDOWS,
     ORIGINS,
     REASON_CODES,
 )
 from statemachine.quantities import SHORT_DURATION
 from statemachine.types import (
+    HEX_OR_NOTHING,
     NAME,
     Id,
     Input,
@@ -33,6 +35,9 @@ from statemachine.types import (
     Take,
     WorkId,
 )
+from statemachine.versioned_structs import SinceLevel
+
+CodeVersion = Annotated[str, Meta(pattern=HEX_OR_NOTHING)]
 
 
 class AddWork(BaseCommand, frozen=True, tag="work.add"):
@@ -65,6 +70,8 @@ class AddWork(BaseCommand, frozen=True, tag="work.add"):
     gauntlet: Annotated[str, Meta(max_length=128)] = ""
     #: The wall-clock time at which a node received the request.
     at_ms: Natural = 0
+    #: The code version that every job of the item runs. The cluster sets it when it queues a user's item of a project.
+    version: Annotated[CodeVersion, SinceLevel(FIXED_CODE_VERSIONS)] = ""
 
     @property
     def asks_for_gang(self) -> bool:
@@ -197,10 +204,12 @@ class DismissFailures(BaseCommand, frozen=True, tag="work.dismiss"):
 
 
 class RetryWork(BaseCommand, frozen=True, tag="work.retry"):
-    """Requeue a failed, cancelled or expired item, and reset its attempt count."""
+    """Requeue an item that has failed, was cancelled, has expired or has lost its result, and reset its attempts."""
 
     required_level = BASE_LEVEL
     required_scope = Scope.SUBMIT
 
     work: Ref
     reason: Short = ""
+    #: Whether the item runs the selected code version from now on, instead of the version with which it was queued.
+    current_code: Annotated[bool, SinceLevel(FIXED_CODE_VERSIONS)] = False

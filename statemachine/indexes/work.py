@@ -40,8 +40,8 @@ class WorkGroup:
         self.counts: dict[WorkStatus | None, int] = dict.fromkeys(_OPEN, 0)
         #: Pending items as (-priority, seq, work ID), most urgent first.
         self.queue: SortedTuples[tuple[int, int, str]] = SortedTuples()
-        #: Number of pending items for each combination of job template and resource requirements.
-        self.pending_by_requirements: dict[tuple[str, Needs | None], int] = {}
+        #: Number of pending items for each combination of job template, resource requirements and fixed code version.
+        self.pending_by_requirements: dict[tuple[str, Needs | None, str], int] = {}
         #: Number of live jobs that have not been replaced.
         self.live = 0
 
@@ -81,6 +81,10 @@ class WorkIndexes(DeadlineQueue):
         self.numbered_evaluations: dict[str, SortedTuples[tuple[int, str]]] = {}
         #: The items that depend on each item and have not completed. The most recently queued items are last.
         self.dependents: dict[str, dict[str, None]] = {}
+        #: Number of items of each work type and fixed code version, without the items of shared jobs.
+        self.item_versions: dict[tuple[str, str], int] = {}
+        #: Number of unfinished items that have each fixed code version.
+        self.open_item_versions: dict[str, int] = {}
         #: Number of unfinished items that read each artifact.
         self.readers: dict[str, int] = {}
         #: Reference counts of the artifacts that are retained so that kept models can be reproduced.
@@ -139,6 +143,8 @@ class WorkIndexes(DeadlineQueue):
         spec = item.spec
         if item.kept is not UNSET:
             self._update_refcounts_of_kept_artifacts(old, new)
+        if (spec.version or (old is not None and old.spec.version)) and not item.shares:
+            self._update_item_versions(old, new)
         old_status = old.status if old is not None else None
         new_status = new.status if new is not None else None
         if new_status is _PENDING and item.time_limit_stops is not UNSET:
@@ -154,10 +160,10 @@ class WorkIndexes(DeadlineQueue):
                 # The item received input files from a completed dependency.
                 for new_input in new.spec.inputs[len(old.spec.inputs) :]:
                     adjust_count(self.readers, new_input.digest, 1)
-                if new_status is _PENDING and old.spec.needs != spec.needs:
+                if new_status is _PENDING and (old.spec.needs, old.spec.version) != (spec.needs, spec.version):
                     requirement_counts = self.classes[spec.work_type][spec.config].pending_by_requirements
-                    adjust_count(requirement_counts, (spec.template, old.spec.needs), -1)
-                    adjust_count(requirement_counts, (spec.template, spec.needs), 1)
+                    adjust_count(requirement_counts, (spec.template, old.spec.needs, old.spec.version), -1)
+                    adjust_count(requirement_counts, (spec.template, spec.needs, spec.version), 1)
             return item.kept is not UNSET
         if spec.gauntlet and (old is None or new is None):
             origin = get_item_origin(item)
@@ -186,13 +192,13 @@ class WorkIndexes(DeadlineQueue):
             if old_status is _PENDING:
                 group.queue.discard((-spec.priority, item.seq, key))
                 group.pending_pipeline_items -= spec.work_type == "selfplay" and has_purpose(item, _SELFPLAY)
-                adjust_count(group.pending_by_requirements, (spec.template, spec.needs), -1)
+                adjust_count(group.pending_by_requirements, (spec.template, spec.needs, spec.version), -1)
         if is_open:
             counts[new_status] += 1
             if new_status is _PENDING:
                 group.queue.add((-spec.priority, item.seq, key))
                 group.pending_pipeline_items += spec.work_type == "selfplay" and has_purpose(item, _SELFPLAY)
-                adjust_count(group.pending_by_requirements, (spec.template, spec.needs), 1)
+                adjust_count(group.pending_by_requirements, (spec.template, spec.needs, spec.version), 1)
         if was_open != is_open:
             if item.command and spec.priority == URGENT_COMMAND_PRIORITY:
                 adjust_count(self.urgent_commands, key, 1 if is_open else -1)
@@ -201,6 +207,13 @@ class WorkIndexes(DeadlineQueue):
             if was_open:
                 self._remove_group_if_empty(spec.work_type, spec.config, group)
         return True
+
+    def _update_item_versions(self, old: Work | None, new: Work | None) -> None:
+        for item, delta in ((new, 1), (old, -1)):
+            if item is not None and item.spec.version:
+                adjust_count(self.item_versions, (item.spec.work_type, item.spec.version), delta)
+                if item.status in OPEN_WORK:
+                    adjust_count(self.open_item_versions, item.spec.version, delta)
 
     def _update_line_ends(self, key: str, old: Work | None, new: Work | None) -> None:
         if new is None:

@@ -33,6 +33,8 @@ SHARING_WINDOW_MS = 3_000
 
 def may_share_job(item: Work) -> bool:
     """Return whether an item may run in a shared job. A repeated line may have ended such a job, so it runs alone."""
+    if item.spec.inputs:
+        return False  # Each line needs its own copies, which it may change.
     # Only the last line can be stopped at its time limit.
     return bool(item.line) and item.grants == item.grants_before and item.spec.timeout_ms > SHARING_WINDOW_MS
 

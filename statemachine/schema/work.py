@@ -38,7 +38,7 @@ class WorkStatus(TextEnum):
     CLAIMED = "claimed"
     #: The item's job is running.
     RUNNING = "running"
-    #: The result of the item's job has been recorded. This status is final.
+    #: The result of the item's job has been recorded. This status is final, unless the result is lost.
     COMPLETED = "completed"
     #: The item exhausted its attempts or failed on too many nodes.
     FAILED = "failed"
@@ -116,7 +116,7 @@ class CommandLine(Struct, frozen=True, gc=False):
     argv: tuple[str, ...]
     #: Additional environment variables.
     env: dict[str, str]
-    #: The project in whose selected code version the command runs, or empty.
+    #: The project in whose code the command runs, or empty.
     project: str
     #: The interpreter of the project's stages. Empty if it is that of the node or of the project's build.
     python: str

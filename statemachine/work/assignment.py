@@ -191,7 +191,8 @@ def check_placement(txn: Txn, item: Work, cmd: PlaceWork) -> Needs:
     live_jobs = [txn.jobs.require(j) for j in state.index.live_jobs_of(cmd.peer)]
     obstacle = find_item_obstacle(state, item, txn.now_ms)
     if obstacle is None:
-        missing_programs = project_versions.programs_missing_on_nodes(state, item.spec.template, item.spec.config)
+        spec = item.spec
+        missing_programs = project_versions.programs_missing_on_nodes(state, spec.template, spec.config, spec.version)
         obstacle = find_node_obstacle(peer, item.spec.work_type, needs, live_jobs, state.limits, missing_programs)
     if obstacle is not None:
         raise Refused(Code.INELIGIBLE, f"work item {cmd.work!r} cannot run on {cmd.peer!r}: {obstacle.sentence}")
@@ -224,7 +225,7 @@ def create_fenced_job(
     if item.reproduces and item.reproduces.version:
         version = item.reproduces.version
     elif spec.template:
-        version = project_versions.version_for_template_name(txn.state, spec.template, spec.config)
+        version = project_versions.version_for_template_name(txn.state, spec.template, spec.config, spec.version)
     needs = txn.state.resource_needs(spec)
     if gpus and txn.cluster.supports(GPU_JOB_CORES):
         granted_slots = count_granted_slots(txn.peers.require(peer).facts, spec.work_type, needs)

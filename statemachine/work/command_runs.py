@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from statemachine.commands.work import AddWork, CancelWork, RunCommand
+from statemachine.commands.work import CancelWork, RunCommand
 from statemachine.errors import Code, Refused
 from statemachine.feature_levels import COMMAND_BATCHES
 from statemachine.schema.work import (
@@ -25,6 +25,7 @@ from statemachine.state import State
 from statemachine.transitions import handles
 from statemachine.txn import Txn
 from statemachine.work.queue import add_work_item, cancel_work_item
+from statemachine.work.user_commands import build_command_spec
 
 #: The priority of the later commands of a batch, which is the default of all work items.
 BATCH_PRIORITY = 50
@@ -41,8 +42,8 @@ def queue_command(txn: Txn, cmd: RunCommand) -> dict[str, object]:
     """Queue a command. Repeating the request with the same ID has no effect."""
     if cmd.needs.nodes > 1:
         raise Refused(Code.INVALID, f"a command runs on one node, but {cmd.work!r} needs {cmd.needs.nodes} nodes")
-    if cmd.project and txn.state.project(cmd.project) is None:
-        raise Refused(Code.NOT_FOUND, f"project {cmd.project!r} does not exist; add it, or specify another project")
+    template = COMMAND_TEMPLATE_PREFIX + cmd.work
+    spec = build_command_spec(txn.state, cmd, work=cmd.work, work_type=COMMAND_WORK_TYPE, template=template)
     command = CommandLine(cmd.argv, cmd.env, cmd.project, txn.state.find_interpreter_of_project(cmd.project))
     existing = txn.work.get(cmd.work)
     if existing is not None:
@@ -53,17 +54,7 @@ def queue_command(txn: Txn, cmd: RunCommand) -> dict[str, object]:
                 Code.CONFLICT, f"work item {cmd.work!r} already exists with another command; choose another ID"
             )
     priority = choose_command_priority(txn.state, cmd) if txn.cluster.supports(COMMAND_BATCHES) else cmd.priority
-    spec = AddWork(
-        work=cmd.work,
-        work_type=COMMAND_WORK_TYPE,
-        priority=priority,
-        template=COMMAND_TEMPLATE_PREFIX + cmd.work,
-        needs=cmd.needs,
-        max_attempts=1,
-        timeout_ms=cmd.timeout_ms,
-        at_ms=cmd.at_ms,
-    )
-    return add_work_item(txn, spec, command=command)
+    return add_work_item(txn, replace(spec, priority=priority), command=command)
 
 
 def choose_command_priority(state: State, cmd: RunCommand) -> int:

@@ -1,4 +1,4 @@
-"""Returns a failed, cancelled or expired work item to the queue at an operator's request.
+"""Returns a work item that has ended without a result, or whose result is lost, to the queue at an operator's request.
 
 The retry is refused if the item cannot run again, or must not, because the cluster has moved on since it was added.
 `statemachine.jobs.retries` decides on automatic retries.
@@ -22,17 +22,20 @@ from statemachine.state import State
 from statemachine.transitions import handles
 from statemachine.txn import Txn
 from statemachine.types import ReasonCode
-from statemachine.work import checkpoints
+from statemachine.work import checkpoints, fixed_versions
 from statemachine.work.eligibility import missing_input_error
+from statemachine.work.lost_results import has_lost_result
 from statemachine.work.queue import add_dependency_outputs, check_dependencies, list_live_jobs_of_item
 
 
 @handles(RetryWork)
 def retry_work_item(txn: Txn, cmd: RetryWork) -> str:
     item = txn.work.require(cmd.work)
+    if cmd.current_code:
+        fixed_versions.switch_to_current_version(txn, item)
     if item.status is WorkStatus.PENDING:
         return item.status
-    if item.status in LIVE_WORK or item.status is WorkStatus.COMPLETED:
+    if item.status in LIVE_WORK or (item.status is WorkStatus.COMPLETED and not has_lost_result(txn.state, item)):
         raise Refused(
             Code.ILLEGAL_TRANSITION,
             f"work item {cmd.work!r} is {item.status}; only failed, cancelled or expired items can be retried",
@@ -40,6 +43,7 @@ def retry_work_item(txn: Txn, cmd: RetryWork) -> str:
     if item.shares:
         advice = f"retry its lines with `ringrift-node jobs retry --type {item.spec.work_type}`"
         raise Refused(Code.INVALID, f"{cmd.work!r} is a shared job; {advice}")
+    item = txn.work.require(cmd.work)  # Its code version may have changed.
     spec = item.spec
     tombstones.refuse_retry_of_deleted_resource(txn.state, spec)
     if stopping_jobs := list_live_jobs_of_item(txn, item):
@@ -98,6 +102,10 @@ def explain_why_item_is_obsolete(state: State, item: Work) -> str:
         return f"the pipeline has replaced it ({item.reason}); the pipeline queues the next self-play items itself"
     if error := missing_input_error(state, item):
         return f"{error}; upload the file, or add a new item"
+    if item.expired_inputs:
+        return "some of its input files have been deleted; add a new item"
+    if problem := fixed_versions.explain_unlisted_version(state, spec):
+        return problem
     test = state.gauntlets.get(spec.gauntlet) or state.plans.get(spec.gauntlet)
     if test is not None and test.status != "running":
         return f"its test {spec.gauntlet!r} is {test.status}; start a new test"

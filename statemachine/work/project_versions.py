@@ -2,7 +2,8 @@
 
 The setting project/NAME lists the versions and selects the one that new jobs run. In a template that names the project,
 {tree} is the directory of the selected version. Each job keeps the version that was selected when it was assigned, so
-changing the selection does not affect running jobs. A pinned template always runs the version that it was pinned with.
+changing the selection does not affect running jobs. A pinned template always runs the version that it was pinned with,
+and a user's item the version that it was queued with; see `fixed_versions`.
 
 A template may instead name a directory on the nodes. The job's `COMMIT` metric then holds the full Git commit that was
 checked out there when the job started, followed by `DIRTY` if there were uncommitted changes. The metric is absent if
@@ -20,7 +21,7 @@ from msgspec.structs import replace
 from statemachine.cluster import pinned_versions
 from statemachine.commands.work import AddWork
 from statemachine.schema.jobs import Actual, Job
-from statemachine.settings.projects import COMMIT, MAX_COMMIT, ProjectVersion, ProjectVersions
+from statemachine.settings.projects import COMMIT, MAX_COMMIT, MAX_VERSIONS, ProjectVersion, ProjectVersions
 
 if TYPE_CHECKING:
     from statemachine.settings.templates import Template
@@ -35,30 +36,38 @@ PROJECT = "project"
 MAX_LISTED_VERSIONS = 20
 
 
-def add_and_select_version(project: ProjectVersions, version: ProjectVersion, used: Collection[str]) -> ProjectVersions:
-    """Return the project with `version` added and selected, and without the oldest unused versions if it is full."""
+def add_and_select_version(
+    project: ProjectVersions, version: ProjectVersion, used: Collection[str], retryable: Collection[str] = ()
+) -> ProjectVersions:
+    """Return the project with `version` added and selected, and without the oldest unused versions if it is full.
+
+    The `retryable` versions, which only finished items have, stay until they would keep the new version out.
+    """
     other_versions = [entry for entry in project.versions if entry.digest != version.digest]
     unused = [entry for entry in other_versions if entry.digest not in {project.selected, *used}]
-    dropped = unused[: max(len(other_versions) + 1 - MAX_LISTED_VERSIONS, 0)]
+    count = len(other_versions) + 1
+    dropped = [entry for entry in unused if entry.digest not in retryable][: max(count - MAX_LISTED_VERSIONS, 0)]
+    dropped += [entry for entry in unused if entry.digest in retryable][: max(count - len(dropped) - MAX_VERSIONS, 0)]
     retained = (*(entry for entry in other_versions if entry not in dropped), version)
     return replace(project.with_selected_version(version.digest), versions=retained)
 
 
 def add_version_without_selecting(
-    project: ProjectVersions, version: ProjectVersion, used: Collection[str]
+    project: ProjectVersions, version: ProjectVersion, used: Collection[str], retryable: Collection[str] = ()
 ) -> ProjectVersions:
     """Return the project with `version` added for a test. The selected, previous and newest versions do not change."""
     newest = project.versions[-1]
-    versions = add_and_select_version(project, version, {*used, project.before, newest.digest}).versions
+    versions = add_and_select_version(project, version, {*used, project.before, newest.digest}, retryable).versions
     return replace(project, versions=tuple(sorted(versions, key=lambda entry: entry.digest == newest.digest)))
 
 
 def versions_in_use(state: State) -> set[str]:
-    """Return the versions of live jobs, running tests and recent branches, and the files of kept models."""
+    """Return the versions of live jobs, open items, running tests and recent branches, and the files of kept models."""
     jobs = (state.jobs[name] for names in state.index.live_jobs.values() for name in names)
     # A finished branch can be taken over until its retention period expires and its files are deleted.
     since_ms = state.now_ms - state.retention.work_ms
     versions = {job.version for job in jobs if job.version}
+    versions.update(state.index.open_item_versions)
     versions.update(pinned.version for pinned in pinned_versions.list_pinned_templates_in_use(state) if pinned.version)
     for branch in state.branches.values():
         has_expired = 0 < branch.finished_at_ms < since_ms
@@ -72,18 +81,28 @@ def is_version_in_any_project(state: State, digest: str) -> bool:
     return any(project.find(digest) is not None for project in state.projects().values())
 
 
-def version_for_new_job(state: State, template: Template | None, config: str) -> str | UnsetType:
-    """Return the code version for a new job: the branch's version if it has one, otherwise the selected version."""
-    project = state.project(template.project) if template is not None and template.project else None
+def version_for_project(state: State, name: str, config: str) -> str:
+    """Return the current code version: the branch's version if it has one, otherwise the selected version, if any."""
+    project = state.project(name)
     if project is None:
-        return UNSET
+        return ""
     branch = state.branches.get(config)
     branch_version = project.find(branch.spec.version) if branch is not None else None
     return branch_version.digest if branch_version is not None else project.selected
 
 
-def version_for_template_name(state: State, name: str, config: str) -> str | UnsetType:
-    """Return the code version for a new job of a work item with this template, which may be a pinned template."""
+def version_for_new_job(state: State, template: Template | None, config: str) -> str | UnsetType:
+    """Return the current code version of a template's project."""
+    return (version_for_project(state, template.project, config) if template is not None else "") or UNSET
+
+
+def version_for_template_name(state: State, name: str, config: str, fixed: str = "") -> str | UnsetType:
+    """Return the code version for a new job of a work item with this template, which may be a pinned template.
+
+    `fixed` is the item's own version. It applies unless the template has been moved to another project.
+    """
+    if fixed and find_project_version_of_job(state, state.template(name), fixed):
+        return fixed
     pinned = state.pinned_templates.get(name)
     if pinned is not None:
         return pinned.version or UNSET
@@ -93,16 +112,16 @@ def version_for_template_name(state: State, name: str, config: str) -> str | Uns
 def identify_program(state: State, spec: AddWork) -> str:
     """Return a key for what a new job of an item runs. An edit of the template or a new code version changes it."""
     setting = state.settings.get(f"template/{spec.template}")
-    version = version_for_template_name(state, spec.template, spec.config) or ""
+    version = version_for_template_name(state, spec.template, spec.config, spec.version) or ""
     return f"{spec.work_type} {spec.config} {spec.template} {setting.version if setting else 0} {version[:12]}"
 
 
-def programs_missing_on_nodes(state: State, template: str, config: str = "") -> tuple[str, ...]:
+def programs_missing_on_nodes(state: State, template: str, config: str = "", fixed: str = "") -> tuple[str, ...]:
     """Return the job template and code version that a config's jobs need, limited to those that some node lacks."""
     lacking = state.index.lacking
     if not lacking:
         return ()
-    version = version_for_template_name(state, template, config)
+    version = version_for_template_name(state, template, config, fixed)
     return tuple(name for name in (template, version) if name in lacking)
 
 
@@ -141,3 +160,9 @@ def git_revision(state: State, version: str) -> str:
         if (entry := project.find(version)) is not None:
             return entry.revision()
     return version
+
+
+def name_code_version(state: State, version: str) -> str:
+    """Return the name of a code version in messages, which includes its commit while a project lists the version."""
+    entries = (project.find(version) for project in state.projects().values())
+    return next((entry.title for entry in entries if entry is not None), version[:12])

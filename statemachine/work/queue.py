@@ -8,6 +8,7 @@ claimed, running -> failed               no attempts remain (see `retries`)
 running -> expired                       the node of a self-play job is lost (see `returns`)
 failed, expired -> running | cancelled   the lost job with which the item ended has returned, or must not continue
 failed, cancelled, expired -> pending    an operator retried the item (see `manual_retries`)
+completed -> pending                     an operator retried an item whose result is lost (see `lost_results`)
 """
 
 from __future__ import annotations
@@ -43,6 +44,7 @@ from statemachine.txn import Txn
 from statemachine.types import Input, Take, is_valid_id
 from statemachine.work import chains, gang_members, retention
 from statemachine.work import window as work_window
+from statemachine.work.fixed_versions import choose_version_for_item, is_same_request
 
 #: Aliases for speed: each lookup of an enum member on its class costs a Python call.
 _PENDING, _COMPLETED = WorkStatus.PENDING, WorkStatus.COMPLETED
@@ -70,7 +72,7 @@ def add_work_item(
     origin = origin or txn.origin
     existing = txn.work.get(cmd.work)
     if existing is not None:
-        if replace(existing.spec, at_ms=0) == replace(cmd, at_ms=0):
+        if is_same_request(existing.spec, cmd):
             return {"work": cmd.work, "status": existing.status, "repeat": True}
         raise _build_content_conflict_error(cmd.work)
     if not (is_valid_id(cmd.work) and is_valid_id(cmd.work_type)):
@@ -107,6 +109,8 @@ def add_work_item(
         raise Refused(Code.INVALID, f"work item {cmd.work!r} cannot depend on itself")
     if cmd.depends_on:
         check_dependencies(txn, cmd)
+    if origin and origin.purpose is Purpose.REQUEST and not command:
+        cmd = replace(cmd, version=choose_version_for_item(state, cmd))
     now = txn.now_ms
     txn.work.put(
         cmd.work,
@@ -191,8 +195,8 @@ def add_item_with_dependency_inputs(
     existing = txn.work.get(cmd.work)
     if existing is not None:
         explicit_inputs = tuple(file for file in existing.spec.inputs if not is_from_dependency(file))
-        original_spec = replace(existing.spec, inputs=explicit_inputs, at_ms=0)
-        if existing.takes == cmd.takes and original_spec == replace(spec, at_ms=0):
+        original_spec = replace(existing.spec, inputs=explicit_inputs)
+        if existing.takes == cmd.takes and is_same_request(original_spec, spec):
             return {"work": cmd.work, "status": existing.status, "repeat": True}
         raise _build_content_conflict_error(cmd.work)
     response = add_work_item(txn, spec, cmd.takes, window, origin=origin)

@@ -40,7 +40,7 @@ def can_remaining_nodes_run_item(state: State, item: Work) -> bool:
     """Return whether enough nodes could run an item once they are idle, apart from those short of shared memory."""
     spec = item.spec
     needs = state.resource_needs(spec)
-    missing_programs = programs_missing_on_nodes(state, spec.template, spec.config)
+    missing_programs = programs_missing_on_nodes(state, spec.template, spec.config, spec.version)
     excluded_nodes = find_nodes_short_of_shared_memory(state, item)
     suitable_counts: Counter[GangNodePool | None] = Counter()
     for name, peer in state.peers.items():

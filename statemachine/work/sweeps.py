@@ -11,7 +11,6 @@ from msgspec.structs import replace
 
 from statemachine.cluster.tombstones import refuse_sweep_being_purged
 from statemachine.commands.sweeps import AddLines
-from statemachine.commands.work import AddWork
 from statemachine.errors import Code, Refused
 from statemachine.schema.work import (
     COMMAND_WORK_TYPE,
@@ -23,36 +22,37 @@ from statemachine.schema.work import (
 )
 from statemachine.transitions import handles
 from statemachine.txn import Txn
+from statemachine.work.eligibility import missing_input_error
+from statemachine.work.fixed_versions import is_same_request
 from statemachine.work.kept_lines import refuse_too_many_lines
 from statemachine.work.queue import check_dependencies
+from statemachine.work.user_commands import build_command_spec
 
 
 @handles(AddLines)
-def queue_lines(txn: Txn, cmd: AddLines) -> int:
-    """Queue the lines that do not exist yet, and return their number."""
+def queue_lines(txn: Txn, cmd: AddLines) -> int | dict[str, object]:
+    """Queue the lines that do not exist yet. Return their number, together with their code version if they have one."""
     _refuse_invalid_sweep(txn, cmd)
-    common_spec = AddWork(
-        work=cmd.work_type,
-        work_type=cmd.work_type,
-        priority=cmd.priority,
-        template=SWEEP_TEMPLATE_PREFIX + cmd.project,
-        depends_on=cmd.depends_on,
-        needs=cmd.needs,
-        max_attempts=1,
-        timeout_ms=cmd.timeout_ms,
-        at_ms=cmd.at_ms,
+    template = SWEEP_TEMPLATE_PREFIX + cmd.project
+    common_spec = build_command_spec(
+        txn.state, cmd, work=cmd.work_type, work_type=cmd.work_type, template=template, version=cmd.version
     )
     now, added_count = txn.now_ms, 0
     for line in cmd.lines:
-        spec = replace(common_spec, work=f"{cmd.work_type}-{line.number}")
+        spec = replace(
+            common_spec, work=f"{cmd.work_type}-{line.number}", depends_on=cmd.depends_on, inputs=line.inputs
+        )
         existing = txn.work.get(spec.work)
         if existing is None:
             check_dependencies(txn, spec)
             # An event for each line would displace all other events.
             item = Work(spec, WorkStatus.PENDING, txn.next_seq(), now, now, origin=txn.origin, line=line.text)
+            if line.inputs and (error := missing_input_error(txn.state, item)):
+                raise Refused(Code.INVALID, f"line {line.number} cannot run: {error}; choose another file")
             txn.work.put(spec.work, item)
             added_count += 1
-        elif existing.line != line.text or replace(existing.spec, at_ms=cmd.at_ms) != spec:
+        # A name such as `champion` may mean another model than when the line was queued.
+        elif existing.line != line.text or not is_same_request(replace(existing.spec, inputs=line.inputs), spec):
             difference = "another command; add new commands at the end of the file"
             if existing.line == line.text:
                 difference = "another project, time limit, priority, needs or dependencies; repeat the earlier options"
@@ -62,7 +62,7 @@ def queue_lines(txn: Txn, cmd: AddLines) -> int:
                 "or choose another work type",
             )
     refuse_too_many_lines(txn.state, added_count)
-    return added_count
+    return {"queued": added_count, "version": common_spec.version} if common_spec.version else added_count
 
 
 def _refuse_invalid_sweep(txn: Txn, cmd: AddLines) -> None:
@@ -71,5 +71,3 @@ def _refuse_invalid_sweep(txn: Txn, cmd: AddLines) -> None:
         raise Refused(Code.INVALID, f"the work type {cmd.work_type!r} is built in; give the sweep a name of its own")
     if cmd.needs.nodes > 1:
         raise Refused(Code.INVALID, f"a line runs on one node, but the sweep needs {cmd.needs.nodes}; omit `nodes`")
-    if cmd.project and txn.state.project(cmd.project) is None:
-        raise Refused(Code.NOT_FOUND, f"project {cmd.project!r} does not exist; add it, or specify another project")

@@ -10,7 +10,7 @@ from statemachine.commands.failure_series import RepeatElsewhere
 from statemachine.commands.jobs import CompleteJob, FailJob, StartOutputUpload
 from statemachine.commands.sweeps import AddLines, LineOutcome, PlaceLines, ReportLines, SweepLine
 from statemachine.commands.work import CancelWork, RetryWork
-from statemachine.feature_levels import COMMAND_RESULTS, FAILURE_SERIES, SWEEPS
+from statemachine.feature_levels import COMMAND_RESULTS, FAILURE_SERIES, FIXED_CODE_VERSIONS, SWEEPS
 from statemachine.jobs.shared_jobs import SHARING_WINDOW_MS
 from statemachine.schema.artifacts import SWEEP_RESULTS
 from statemachine.schema.jobs import Job
@@ -28,6 +28,8 @@ def generate_sweep_commands(state: State, rng: random.Random) -> Iterator[Comman
         return
     sweep = rng.choice(SWEEP_NAMES)
     yield rng.choice((CancelWork, RetryWork))(f"{sweep}-{rng.randint(1, MAX_LINE_NUMBER)}")
+    if state.cluster.supports(FIXED_CODE_VERSIONS) and rng.random() < 0.2:
+        yield RetryWork(f"{sweep}-{rng.randint(1, MAX_LINE_NUMBER)}", current_code=True)
     for job in [state.jobs[name] for names in state.index.live_jobs.values() for name in names]:
         if shares := state.work[job.work].shares:
             yield from _generate_reports(job, shares.names, rng, state.cluster.supports(COMMAND_RESULTS))

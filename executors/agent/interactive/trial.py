@@ -33,6 +33,7 @@ from executors.storage import directory_archive
 from executors.storage.file_copies import ProgramNotInstalled, remove_tree
 from executors.storage.working_copies import WORKING_COPIES_DIR, WorkingCopies
 from executors.text.files import InvalidTextError
+from executors.text.shell_lines import insert_input_paths
 from executors.types import Made, Progress, Report
 from statemachine.commands.work import AddWork
 from statemachine.queries import Assignment, ResolvedInput
@@ -131,7 +132,8 @@ class Trial:
             if command := self._work.command:
                 self.rendered = replace(self.rendered, argv=command.argv, env={**self.rendered.env, **command.env})
             if self._work.line:
-                self.rendered = replace(self.rendered, argv=(*self.rendered.argv, self._work.line))
+                line = insert_input_paths(self._work.line, inputs, self.folder.path)
+                self.rendered = replace(self.rendered, argv=(*self.rendered.argv, line))
             if original is None:
                 self.folder.populate(inputs, template)
             else:

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Annotated, BinaryIO, cast
 from msgspec.structs import replace
 
 from executors.text.plurals import format_count
-from ringrift_cluster.cli.commands.sweeps import format_work_counts
+from ringrift_cluster.cli.commands.sweeps import describe_code_versions, format_work_counts
 from ringrift_cluster.cli.core.command import get_extensions
 from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.core.exit_codes import EXIT_NOT_FOUND, EXIT_REFUSED, EXIT_USAGE, fail
@@ -20,6 +20,7 @@ from ringrift_cluster.cli.core.parameters import Argument, Option
 from ringrift_cluster.cli.core.shared_options import Config
 from ringrift_cluster.cli.core.unknown_names import exit_if_config_is_unknown
 from ringrift_cluster.cli.render.format import escape_to_one_line, format_byte_size
+from ringrift_cluster.cli.render.output import print_notice
 from ringrift_cluster.cli.render.progress import show_progress
 from ringrift_cluster.client import destinations
 from ringrift_cluster.client.download_report import (
@@ -180,6 +181,8 @@ def download_work_outputs(
         report.count_delivered_file(output.games)
         result = report.build_result()
     _report_download_result(call, result, out)
+    if code := call.client.work(work_id).code:
+        print_notice(f"code version: {code}")
 
 
 def _download_outputs_of_type(call: CliContext, work_type: str, out: str) -> None:
@@ -199,6 +202,8 @@ def _download_outputs_of_type(call: CliContext, work_type: str, out: str) -> Non
         _report_download_result(call, result, out)
     else:
         call.emit(result, lambda _: [f"no completed item of {work_type} has any output"])
+    if versions := describe_code_versions(progress):
+        print_notice(versions)
     if progress.unfinished or progress.unsuccessful:
         advice = f"see `ringrift-node work wait --type {work_type}`"
         raise fail(f"only completed items have outputs ({format_work_counts(progress)}); {advice}.", EXIT_REFUSED)

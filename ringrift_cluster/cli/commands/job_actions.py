@@ -10,6 +10,7 @@ import click
 import msgspec
 
 from executors.text.plurals import format_count
+from ringrift_cluster.cli.commands.sweeps import list_items_with_lost_results, print_mixed_versions
 from ringrift_cluster.cli.core.confirmation import require_confirmation
 from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.core.exit_codes import EXIT_REFUSED, EXIT_USAGE, fail
@@ -38,7 +39,7 @@ TypeFilter = Annotated[str, Option("--type", help="Select the items of this work
 
 #: For each value of `--status`, the statuses of the work items that it selects.
 CANCELLABLE = {"pending": "pending", "queued": "pending", "running": "claimed,running"}
-RETRYABLE = ("failed", "cancelled", "expired")
+RETRYABLE = ("failed", "cancelled", "expired", "lost")
 MAX_LISTED_ITEMS = 100
 
 
@@ -89,32 +90,58 @@ def retry_job(
     job_ids: JobsOrItems = None,
     status: Annotated[
         str | None,
-        Option(help="Select the items with this status. Default: failed.", parser=click.Choice(RETRYABLE)),
+        Option(
+            help="Select the items with this status. Default: failed, and with --type also lost.",
+            parser=click.Choice(RETRYABLE),
+        ),
     ] = None,
     config: ConfigFilter = "",
     work_type: TypeFilter = "",
     select_all: Annotated[bool, Option("--all", help="Select all failed items.")] = False,
+    current_code: Annotated[
+        bool, Option("--current-code", help="Run the project's selected code, not the version that was queued.")
+    ] = False,
     reason: Reason = "",
 ) -> None:
     """Queue the work items of finished jobs again.
 
     Specify either IDs or filters. An item that the pipeline has replaced is reported and skipped. A command of `run`
-    is retried only by its ID or with `--type command`.
+    is retried only by its ID or with `--type command`. An item is `lost` if it has completed, but its output files
+    no longer exist.
     """
     _require_ids_or_filters(job_ids, has_filter=bool(status or config or work_type or select_all))
     if job_ids:
         work_ids = [_resolve_item(call.client, job_id)[0] for job_id in job_ids]
     else:
-        items = _select_items(call.client, status or "failed", config, work_type)
-        # The list is newest first, but an item can be retried only after the older items that it depends on.
-        items.reverse()
+        items = _select_items_to_retry(call.client, status, config, work_type)
         # A command of `run` may have had effects, so a general filter must not run it again.
         work_ids = [item.work for item in items if work_type or item.spec.work_type != COMMAND_WORK_TYPE]
     if job_ids and len(work_ids) == 1:
-        call.confirm_write(call.client.work_retry(work_ids[0], reason), f"{work_ids[0]} is pending again")
+        call.confirm_write(
+            call.client.work_retry(work_ids[0], reason, current_code=current_code), f"{work_ids[0]} is pending again"
+        )
     else:
-        commands = [RetryWork(work_id, reason) for work_id in dict.fromkeys(work_ids)]
+        commands = [RetryWork(work_id, reason, current_code) for work_id in dict.fromkeys(work_ids)]
         _apply_to_items(call, commands, "is pending again", are_named=bool(job_ids))
+    if work_type and work_ids:
+        print_mixed_versions(call.client, work_type)
+
+
+def _select_items_to_retry(client: Client, status: str | None, config: str, work_type: str) -> list[Work]:
+    """Return the items oldest first, because an item can be retried only after the items that it depends on."""
+    items = []
+    if status == "lost" or (work_type and not status and _has_lost_results(client, work_type)):
+        items = list_items_with_lost_results(client, work_type, config)
+    if status != "lost":
+        items += _select_items(client, status or "failed", config, work_type, explains_absence=not items)
+    return sorted(items, key=lambda item: item.seq)
+
+
+def _has_lost_results(client: Client, work_type: str) -> bool:
+    try:
+        return client.work_progress(work_type).lost > 0
+    except NotFound:
+        return False
 
 
 def _require_ids_or_filters(job_ids: list[str] | None, *, has_filter: bool) -> None:
@@ -155,12 +182,14 @@ def _resolve_item_to_cancel(client: Client, text: str) -> str:
     return work_id
 
 
-def _select_items(client: Client, statuses: str, config: str, work_type: str) -> list[Work]:
+def _select_items(
+    client: Client, statuses: str, config: str, work_type: str, *, explains_absence: bool = True
+) -> list[Work]:
     query_type = partial(WorkFilter, status=statuses, config=config, work_type=work_type)
     items = [item for page in fetch_all_pages(client.work_list, query_type) for item in page.items]
     if not items:
         exit_if_config_is_unknown(client, config)
-    if not items and work_type:
+    if not items and work_type and explains_absence:
         print_notice(_describe_items_of_type(client, work_type))
     return items
 

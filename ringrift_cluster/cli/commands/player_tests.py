@@ -17,7 +17,7 @@ from ringrift_cluster.cli.core.command import Group
 from ringrift_cluster.cli.core.config_inference import infer_config, list_root_configs
 from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.core.durations import parse_duration_seconds
-from ringrift_cluster.cli.core.exit_codes import EXIT_NOT_FOUND, EXIT_USAGE, fail
+from ringrift_cluster.cli.core.exit_codes import EXIT_NOT_FOUND, EXIT_TIMED_OUT, EXIT_USAGE, fail
 from ringrift_cluster.cli.core.parameters import Argument, Option
 from ringrift_cluster.cli.core.shared_options import Limit, OfConfig, Reason
 from ringrift_cluster.cli.render.format import format_key_values, shorten_digest
@@ -54,8 +54,6 @@ EXIT_CODES = {
     PlayerTestResult.CANCELLED: 12,
     PlayerTestResult.ABANDONED: 13,
 }
-#: The test had no verdict within `--timeout`. The program `timeout` uses the same code.
-EXIT_TIMEOUT = 124
 #: The limits of one request of `tests wait`, and of its retries. They bound how late a timeout is noticed.
 WAIT_REQUEST_S, WAIT_RETRY_S = 5.0, 3.0
 
@@ -242,7 +240,7 @@ def _wait_for_verdict(call: CliContext, test: PlayerTest, timeout_s: float) -> N
             LIVE_AREA.set_lines(show_progress, [], sys.stderr)
     call.emit(latest, format_test_result)
     if timeout_message:
-        raise fail(timeout_message, EXIT_TIMEOUT)
+        raise fail(timeout_message, EXIT_TIMED_OUT)
     raise Exit(EXIT_CODES[latest.result])
 
 

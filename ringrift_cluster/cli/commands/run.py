@@ -23,7 +23,7 @@ from ringrift_cluster.cli.core.argument_values import parse_name_value_pairs
 from ringrift_cluster.cli.core.command import Command
 from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.core.durations import parse_duration_seconds
-from ringrift_cluster.cli.core.exit_codes import EXIT_INTERRUPTED, EXIT_USAGE, fail
+from ringrift_cluster.cli.core.exit_codes import EXIT_INTERRUPTED, EXIT_TIMED_OUT, EXIT_USAGE, fail
 from ringrift_cluster.cli.core.interrupts import catch_termination_signals
 from ringrift_cluster.cli.core.parameters import Argument, Option
 from ringrift_cluster.cli.core.project_arguments import resolve_project_name
@@ -36,11 +36,10 @@ from statemachine.quantities import TIME_LIMIT_IN_SECONDS
 from statemachine.schema.work import OPEN_WORK, URGENT_COMMAND_PRIORITY, WorkStatus
 from statemachine.types import Needs
 
-#: The command reached `--timeout`. The program `timeout` uses the same code.
-EXIT_TIMED_OUT = 124
 #: The cluster did not run the command to its end, or its outcome or output is unknown. `docker run` uses the same code.
 EXIT_NOT_RUN = 125
-MAX_POLL_PAUSE_S = 0.2
+#: The longest pause between two status requests, before and after the end of the command's output.
+MAX_POLL_PAUSE_S, MAX_FINAL_PAUSE_S = 0.2, 0.04
 #: How long a command waits before the reason is printed, and the minimum interval between two reasons.
 FIRST_NOTICE_S, NOTICE_INTERVAL_S = 2.0, 10.0
 
@@ -57,7 +56,8 @@ def run_command(
     needs: Annotated[str, Option(help="Other requirements, such as cpu_slots=4,ram_bytes=8GiB,labels=fast.")] = "",
     timeout: Annotated[str, Option(help="Stop the command after it has run this long, such as 90s or 8h.")] = "7d",
     env: Annotated[
-        list[str] | None, Option("--env", "-e", help="An environment variable, as NAME=VALUE. Can be repeated.")
+        list[str] | None,
+        Option("--env", "-e", help="An environment variable: NAME=VALUE, or NAME for its value here. Can be repeated."),
     ] = None,
     detach: Annotated[bool, Option("--detach", "-d", help="Print the ID and return without waiting.")] = False,
     priority: Annotated[
@@ -83,7 +83,7 @@ def run_command(
         argv=tuple(command),
         work_id=work_id or f"run-{os.urandom(5).hex()}",
         project=project,
-        env=parse_name_value_pairs(env, "--env"),
+        env=parse_name_value_pairs(map(_add_value_from_environment, env or ()), "--env"),
         needs=_combine_requirements(needs, node, gpus),
         timeout_seconds=parse_duration_seconds(timeout, "--timeout", TIME_LIMIT_IN_SECONDS),
         priority=_choose_requested_priority(priority),
@@ -108,6 +108,15 @@ def run_command(
 
 # Everything after the program's name belongs to the program, even without `--`.
 app = Command("run", run_command, context_settings={"allow_interspersed_args": False})
+
+
+def _add_value_from_environment(text: str) -> str:
+    """Complete `NAME` to `NAME=VALUE`, so that a key need not appear in the arguments or in the shell's history."""
+    if "=" in text:
+        return text
+    if text not in os.environ:
+        raise fail(f"--env {text!r} is not set in this shell; export it, or write NAME=VALUE.", EXIT_USAGE)
+    return f"{text}={os.environ[text]}"
 
 
 def _choose_requested_priority(option: int | None) -> int:
@@ -183,7 +192,10 @@ def _validate_request(request: NewCommand) -> None:
     try:
         msgspec.json.decode(msgspec.json.encode(request), type=NewCommand)
     except UnicodeEncodeError as error:
-        raise fail(f"{error.object!r} is not valid UTF-8.", EXIT_USAGE) from error
+        # The value of a variable may be a secret.
+        names = [name for name, value in request.env.items() if value == error.object]
+        subject = f"the value of {names[0]!r}" if names else repr(error.object)
+        raise fail(f"{subject} is not valid UTF-8.", EXIT_USAGE) from error
     except msgspec.ValidationError as error:
         from ringrift_cluster.protocol.decoding import describe_error  # A valid command need not load this module.
 
@@ -252,6 +264,7 @@ def _follow_command(
     """Return the status of a command when it has finished, or None as soon as `should_stop` returns True."""
     notice_due_s, last_reason = time.monotonic() + FIRST_NOTICE_S, ""
     timer = PollTimer(MAX_POLL_PAUSE_S)
+    final_timer: PollTimer | None = None
     while not should_stop():
         try:
             status = client.command_status(work_id)
@@ -266,7 +279,11 @@ def _follow_command(
         if reason and reason != last_reason and time.monotonic() >= notice_due_s:
             print_notice(f"{work_id} is waiting: {replace_ids_with_names(client, reason)}")
             notice_due_s, last_reason = time.monotonic() + NOTICE_INTERVAL_S, reason
-        time.sleep(timer.compute_pause_s())  # The API has no request that waits for a status change.
+        # The API has no request that waits for a status change, but the end of the output announces the last one.
+        if final_timer is not None:
+            time.sleep(final_timer.compute_pause_s())
+        elif output.stream_ended.wait(timer.compute_pause_s()):
+            final_timer = PollTimer(MAX_FINAL_PAUSE_S)
     return None
 
 

@@ -29,6 +29,8 @@ class CommandOutput:
         self._completed_streams: set[str] = set()
         self._command_finished = Event()
         self._is_abandoned = False
+        #: Set once a stream has reached its end, which normally means that the program has exited.
+        self.stream_ended = Event()
         #: Whether the reader of this process's output has gone away.
         self.is_pipe_closed = False
         #: Why the output currently cannot be read, or empty.
@@ -88,6 +90,7 @@ class CommandOutput:
                 time.sleep(RETRY_INTERVAL_S)  # The node or the leader may be restarting.
             else:
                 self.error = ""
+                self.stream_ended.set()
                 if is_last_read:
                     self._completed_streams.add(stream)
                     return

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import sys
 import time
 from collections.abc import Callable, Iterable, Sequence
@@ -15,11 +16,11 @@ from executors.text.units import format_readable_duration
 from ringrift_cluster.cli.core.argument_values import read_text_argument
 from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.core.durations import parse_duration_seconds
-from ringrift_cluster.cli.core.exit_codes import EXIT_REFUSED, EXIT_USAGE, fail
+from ringrift_cluster.cli.core.exit_codes import EXIT_REFUSED, EXIT_TIMED_OUT, EXIT_USAGE, fail
 from ringrift_cluster.cli.core.id_prefixes import fetch_all_pages
 from ringrift_cluster.cli.core.parameters import Option
 from ringrift_cluster.cli.core.project_arguments import resolve_project_name
-from ringrift_cluster.cli.render.format import summarize_error
+from ringrift_cluster.cli.render.format import escape_to_one_line, summarize_error
 from ringrift_cluster.cli.render.live_area import can_redraw
 from ringrift_cluster.cli.render.output import print_notice
 from ringrift_cluster.cli.render.progress import format_progress_bar, show_progress
@@ -60,7 +61,8 @@ def add_sweep(
     if not timeout_s:
         raise fail(f"--timeout cannot be {timeout!r}: expected a positive duration, such as 2h.", EXIT_USAGE)
     limits = add_units_to_unusual_numbers(NewLines(work_type, (), needs=needs, timeout_seconds=timeout_s), NewLines)
-    lines = read_text_argument(file if file == "-" or file.startswith("@") else f"@{file}").split("\n")
+    text = read_text_argument(file if file == "-" or file.startswith("@") else f"@{file}")
+    lines = (match[0] for match in re.finditer(".*\n?", text))  # A list of far too many lines would exhaust the memory.
     with show_progress() as show:
         try:
             result = call.client.add_sweep(
@@ -76,27 +78,38 @@ def add_sweep(
         except Invalid as error:
             raise fail(f"cannot queue the sweep: {error}.", EXIT_USAGE) from error
     call.emit(result, _format_queued_lines)
+    if result.version:
+        print_mixed_versions(call.client, work_type)
 
 
 def _format_queued_lines(result: QueuedLines) -> Iterable[str]:
     existing = f", and {result.existing:,} already existed" if result.existing else ""
-    yield f"queued {format_count(result.queued, 'line')}{existing}"
+    code = f" with code version {result.version[:12]}" if result.version and result.queued else ""
+    yield f"queued {format_count(result.queued, 'line')}{code}{existing}"
     yield f"wait for the sweep with `ringrift-node work wait --type {result.work_type}`"
 
 
 def wait_for_work_items(
     call: CliContext,
     work_type: Annotated[str, Option("--type", help="The work type, such as the name of a sweep.")],
+    timeout: Annotated[str, Option(help="Stop waiting after this time, such as 90s or 8h. Default: no limit.")] = "",
 ) -> None:
     """Wait until all work items of a type have finished.
 
-    The exit code is 1 if any item has not completed, and those items are listed. Ctrl-C ends only the wait.
+    The exit code is 1 if any item has not completed or has lost its result, and those items are listed. It is 124 after
+    --timeout. The timeout and Ctrl-C end only the wait.
     """
+    timeout_s = parse_duration_seconds(timeout, "--timeout", TIME_LIMIT_IN_SECONDS) if timeout else None
     with show_progress() as show:
-        progress = call.client.wait_for_work(work_type, on_progress=_create_progress_printer(show))
+        progress = call.client.wait_for_work(work_type, timeout_s=timeout_s, on_progress=_create_progress_printer(show))
+    result = {"work_type": work_type, "by_status": progress.by_status, "versions": progress.versions}
+    if progress.unfinished:
+        call.emit(result, lambda _: _format_outcome(progress, ()))
+        raise fail(f"{work_type} has not finished within {timeout}; its items continue.", EXIT_TIMED_OUT)
     items = _list_unsuccessful_items(call.client, work_type) if progress.unsuccessful else []
-    result = {"work_type": work_type, "by_status": progress.by_status, "unsuccessful": items}
-    call.emit(result, lambda _: _format_outcome(progress, items))
+    if progress.lost:
+        items += list_items_with_lost_results(call.client, work_type)
+    call.emit({**result, "unsuccessful": items}, lambda _: _format_outcome(progress, items))
     if progress.unsuccessful:
         raise Exit(EXIT_REFUSED)
 
@@ -108,7 +121,7 @@ def _create_progress_printer(show: Callable[..., None]) -> Callable[[WorkProgres
     def print_progress(progress: WorkProgress) -> None:
         nonlocal noticed_s, last_text
         now_s, counts = time.monotonic(), format_work_counts(progress)
-        reasons = [f"waiting: {progress.why}"] if progress.why else []
+        reasons = [f"waiting: {escape_to_one_line(progress.why)}"] if progress.why else []
         bar = format_progress_bar(progress.total - progress.unfinished, progress.total)
         show(f"{bar} {counts}, {format_readable_duration(int(now_s - started_s) * 1000)}", *reasons)
         text = "; ".join([counts, *reasons])
@@ -121,7 +134,29 @@ def _create_progress_printer(show: Callable[..., None]) -> Callable[[WorkProgres
 
 def format_work_counts(progress: WorkProgress) -> str:
     counts = {word: sum(progress.by_status.get(status, 0) for status in group) for word, group in _STATUS_WORDS.items()}
+    counts["completed"] -= progress.lost
+    counts["lost"] = progress.lost
     return ", ".join(f"{count:,} {word}" for word, count in counts.items() if count)
+
+
+def describe_code_versions(progress: WorkProgress) -> str:
+    """Name the code that the items of a type run, or return an empty string if they belong to no project."""
+    if len(progress.versions) < 2:
+        return "".join(f"code version: {version.name}" for version in progress.versions)
+    counts = (f"{version.name} ({format_count(version.items, 'item')})" for version in progress.versions)
+    return f"{progress.work_type} mixes code versions: {', '.join(counts)}; `work show` names that of an item"
+
+
+def print_mixed_versions(client: Client, work_type: str) -> None:
+    progress = client.work_progress(work_type)
+    if len(progress.versions) > 1:
+        print_notice(describe_code_versions(progress))
+
+
+def list_items_with_lost_results(client: Client, work_type: str, config: str = "") -> list[Work]:
+    """Return the items in the order in which they were added."""
+    query_type = partial(WorkFilter, lost=True, work_type=work_type, config=config)
+    return [item for page in fetch_all_pages(client.work_list, query_type) for item in page.items][::-1]
 
 
 def _list_unsuccessful_items(client: Client, work_type: str) -> list[Work]:
@@ -132,11 +167,18 @@ def _list_unsuccessful_items(client: Client, work_type: str) -> list[Work]:
 
 def _format_outcome(progress: WorkProgress, items: Sequence[Work]) -> Iterable[str]:
     for item in items[:MAX_LISTED_FAILURES]:
+        if item.status is WorkStatus.COMPLETED:
+            yield f"{item.work} lost: no copy of its result remains"
+            continue
         cause = summarize_error(item.reason).removeprefix(item.status)
         yield f"{item.work} {item.status}" + (f": {summarize_error(item.reason)}" if cause else "")
     if len(items) > MAX_LISTED_FAILURES:
         yield f"... and {len(items) - MAX_LISTED_FAILURES:,} more, which --json lists"
     yield f"{progress.work_type}: {format_work_counts(progress)}"
+    if versions := describe_code_versions(progress):
+        yield versions
+    if progress.lost:
+        yield f"produce the lost results again with `ringrift-node jobs retry --type {progress.work_type}`"
     if failed_item := next((item for item in items if item.status is WorkStatus.FAILED), None):
         yield (
             f"see a log with `ringrift-node logs {failed_item.work}`, and run the failed items again with "

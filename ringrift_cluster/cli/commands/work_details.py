@@ -44,11 +44,12 @@ def format_work_item_details(
     yield Fields(
         {
             "Cause": "" if cause == f"it is {item.status}" else cause,
+            "Result": "lost, because no copy of an output file remains" if value.is_result_lost else "",
             "Other reasons": "; ".join(reason.strip() for reason in other_reasons),
             "Last attempt": "" if last_reason in cause else last_reason,
             "Next" if has_failed else "Log": log_command,
             "Debug locally": f"`ringrift-node jobs rerun {spec.work}`" if has_failed and value.jobs else "",
-            "Retry": f"`ringrift-node jobs retry {spec.work}`" if has_failed else "",
+            "Retry": f"`ringrift-node jobs retry {spec.work}`" if has_failed or value.is_result_lost else "",
             "Name": "" if value.name == spec.work else value.name,
             "Added by": _CREATORS.get(item.origin.creator, "") if item.origin else "",
             "Type": spec.work_type,
@@ -62,6 +63,7 @@ def format_work_item_details(
             "Depends on": spec.depends_on,
             "Inputs": _describe_inputs(value),
             **{label.capitalize(): text for label, text in provenance},
+            **({"Code": value.code} if value.code else {}),
             "Checkpoint": _describe_checkpoint_use(value),
             "Counts": item.counts,
             "Metrics": item.metrics,

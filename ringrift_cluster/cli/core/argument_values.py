@@ -52,7 +52,7 @@ def read_text_argument(value: str) -> str:
     name = "the text" if is_inline else value.removeprefix("@")
     try:
         if value == "-":
-            return text_files.decode_text(sys.stdin.buffer.read())
+            return text_files.read_stream(sys.stdin.buffer)
         return text_files.decode_text(os.fsencode(value)) if is_inline else text_files.read(Path(name).expanduser())
     except (OSError, text_files.InvalidTextError) as error:
         source = "stdin" if value == "-" else name

@@ -22,6 +22,8 @@ EXIT_UNAVAILABLE = 3
 EXIT_UNKNOWN = 4
 #: The work item, node or setting does not exist.
 EXIT_NOT_FOUND = 5
+#: The command reached its `--timeout`. The program `timeout` uses the same code.
+EXIT_TIMED_OUT = 124
 #: The user pressed Ctrl-C.
 EXIT_INTERRUPTED = 130
 

@@ -266,6 +266,9 @@ class WriteOperations(OperationGroup):
         return self.session.send(work.Cancel(work_id=work_id, reason=reason))
 
     @operation
-    def work_retry(self, work_id: str, reason: str = "") -> Flow[base.Outcome]:
-        """Requeue a failed, cancelled or expired work item, and reset its attempt count."""
-        return self.session.send(work.Retry(work_id=work_id, reason=reason))
+    def work_retry(self, work_id: str, reason: str = "", *, current_code: bool = False) -> Flow[base.Outcome]:
+        """Requeue a failed, cancelled or expired work item, and reset its attempt count.
+
+        A user's completed item can be retried if one of its output files is lost.
+        """
+        return self.session.send(work.Retry(work_id=work_id, reason=reason, current_code=current_code))

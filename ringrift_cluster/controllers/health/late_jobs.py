@@ -130,7 +130,7 @@ def has_node_for_replacement(state: State, job: Job) -> bool:
 
     avoided = {job.peer, *find_avoided_nodes(state, spec, state.peers).failure_counts}
     avoided.update(find_barred_nodes(state, item, get_suitable_nodes, {}), find_nodes_where_item_failed(state, item))
-    missing_programs = programs_missing_on_nodes(state, spec.template, spec.config)
+    missing_programs = programs_missing_on_nodes(state, spec.template, spec.config, spec.version)
     for name, node in state.peers.items():
         jobs = map(state.jobs.__getitem__, state.index.live_jobs_of(name))
         staying_jobs = [other for other in jobs if not (is_preemptible(other) and state.timing.yield_after_ms)]

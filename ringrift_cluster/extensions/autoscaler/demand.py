@@ -60,8 +60,10 @@ class JobProgramIdentity(NamedTuple):
         return f"{text} at version {self.version[:12]}" if self.version else text
 
 
-def _get_program_for_new_job(state: State, work_type: str, template: str, config: str) -> JobProgramIdentity:
-    return JobProgramIdentity(work_type, template, version_for_template_name(state, template, config) or "")
+def _get_program_for_new_job(
+    state: State, work_type: str, template: str, config: str, version: str = ""
+) -> JobProgramIdentity:
+    return JobProgramIdentity(work_type, template, version_for_template_name(state, template, config, version) or "")
 
 
 class WaitingDemand(Struct, frozen=True):
@@ -106,7 +108,8 @@ def group_pending_items_into_demands(state: State) -> list[WaitingDemand]:
             # A rented machine is not known to be on a gang's network, so it would stay idle.
             if find_unavailable_input_obstacle(item, is_unavailable) or state.resource_needs(item.spec).nodes > 1:
                 continue
-            last_key = program_of(work_type, item.spec.template, config), state.resource_needs(item.spec)
+            program = program_of(work_type, item.spec.template, config, item.spec.version)
+            last_key = program, state.resource_needs(item.spec)
             since_ms[last_key] = min(since_ms.get(last_key, state.now_ms), item.ready_at_ms)
             if is_deepened_item(state, item):
                 deepened_groups.add(last_key)

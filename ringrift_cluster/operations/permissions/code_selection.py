@@ -87,6 +87,8 @@ def _find_admin_only_values_in_command(state: State, command: Effect) -> Iterato
             players = (command.candidate, command.opponent, *command.baselines)
             yield from _find_admin_only_values_in_players(state, command.config, command.gauntlet, players, {})
         case RetryWork() if (item := state.work.get(command.work)) is not None:
+            if command.current_code:
+                item = replace(item, spec=replace(item.spec, version=""))
             # The state does not record who added an item, and earlier releases accepted any value from any token.
             yield from _find_admin_only_values_in_retried_item(
                 state, item, item.reproduces.version if item.reproduces else ""
@@ -221,6 +223,8 @@ def _find_admin_only_values_in_work_item(state: State, item: AddWork, takes: Seq
         # This replica may lag behind the leader, which would accept the item.
         raise UnknownTemplateError(item.template)
     yield from _find_admin_only_values_in_pinned_template(state, item)
+    if item.version:
+        yield from _report_if_code_version_not_selected(state, item.config, item.version)
     for name, value in item.params.items():
         yield from _find_admin_only_values_in_parameter(state, item, template, name, value)
     for source in item.inputs:

@@ -77,9 +77,9 @@ def add_code_version(request: NewVersion, sender: Sender, state: State) -> Propo
     if not request.select and version.digest not in state.artifacts:
         raise Problem(Code.INVALID, f"version {version.digest[:12]} has not been uploaded; upload it first")
     add_version = add_and_select_version if request.select else add_version_without_selecting
-    return _propose_versions(
-        state, sender, request.project, add_version(old, version, versions.find_versions_to_keep(state))
-    )
+    retryable = {digest for _, digest in state.index.item_versions}
+    new = add_version(old, version, versions.find_versions_to_keep(state), retryable)
+    return _propose_versions(state, sender, request.project, new)
 
 
 @Planner

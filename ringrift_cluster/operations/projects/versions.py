@@ -83,7 +83,8 @@ def explain_invalid_version_list_change(state: State, name: str, new: ProjectVer
     if len(new.versions) > MAX_VERSIONS:
         return (
             f"cannot list {len(new.versions)} versions, because the limit is {MAX_VERSIONS}; a version stays listed "
-            "while a pinned model, a test or a branch uses it, so release one with `ringrift-node models unpin`"
+            "while a pinned model, a test, a branch or an unfinished work item uses it, so release one, for example "
+            "with `ringrift-node models unpin`"
         )
     old = state.project(name)
     removed = (
@@ -92,6 +93,6 @@ def explain_invalid_version_list_change(state: State, name: str, new: ProjectVer
         else set()
     )
     if still_needed := sorted(removed & find_versions_to_keep(state)):
-        reason = "a job is running it, it is playing a match, or it trained a pinned model"
+        reason = "an unfinished work item runs it, it is playing a match, or it trained a pinned model"
         return f"cannot remove version {still_needed[0][:12]} from the list while {reason}"
     return ""

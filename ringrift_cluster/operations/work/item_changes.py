@@ -38,7 +38,7 @@ def cancel_work_item(request: Cancel) -> CancelWork:
 
 @Planner
 def retry_work_item(request: Retry) -> RetryWork:
-    return RetryWork(work=request.work_id, reason=request.reason)
+    return RetryWork(work=request.work_id, reason=request.reason, current_code=request.current_code)
 
 
 @Planner

@@ -31,6 +31,8 @@ from statemachine.replica import ReplicaStatus
 from statemachine.schema.work import LIVE_WORK, Work, WorkStatus, get_last_job_id
 from statemachine.state import State
 from statemachine.work import gang_members
+from statemachine.work.lost_results import has_lost_result
+from statemachine.work.project_versions import name_code_version
 from statemachine.work.queue import list_unfinished_lines
 
 
@@ -80,7 +82,12 @@ def list_work_items(state: State, query: WorkFilter) -> WorkItems:
     def matches_query(item: Work) -> bool:
         spec = item.spec
         is_selected = query.work_type in ("", spec.work_type) and query.config in ("", spec.config)
-        return is_selected and item.status in statuses and not item.shares
+        return (
+            is_selected
+            and item.status in statuses
+            and not item.shares
+            and (not query.lost or has_lost_result(state, item))
+        )
 
     items = state.work
     if statuses <= LIVE_WORK and not query.after:
@@ -121,6 +128,19 @@ def get_work_item(state: State, work_id: str, query: View) -> WorkView:
     currency, name = state.billing.currency, name_item(state, item)
     unreachable = list_unreachable_jobs(state, [*jobs, *members])
     command = format_item_command(state, item) if item.command or item.line else ""
+    code = name_code_version(state, item.spec.version)
     return WorkView(
-        fill_in_spec_defaults(item), why, job, jobs, derivation, names, members, currency, name, unreachable, command
+        fill_in_spec_defaults(item),
+        why,
+        job,
+        jobs,
+        derivation,
+        names,
+        members,
+        currency,
+        name,
+        unreachable,
+        command,
+        code,
+        has_lost_result(state, item),
     )

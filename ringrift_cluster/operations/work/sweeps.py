@@ -2,42 +2,52 @@
 
 from __future__ import annotations
 
+from executors.text.shell_lines import describe_invalid_line
 from executors.text.suggestions import known_names_hint
 from ringrift_cluster.diagnostics.node_survey import is_job_on_unreachable_node
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
 from ringrift_cluster.operations.planning import Planner, Proposal, Sender
+from ringrift_cluster.operations.work.line_models import add_model_inputs
+from ringrift_cluster.protocol.base import Outcome
 from ringrift_cluster.protocol.problems import Problem
-from ringrift_cluster.protocol.sweeps import NewLines, QueuedLines, WorkProgress, WorkTypeQuery
+from ringrift_cluster.protocol.sweeps import NewLines, QueuedLines, VersionCount, WorkProgress, WorkTypeQuery
 from ringrift_cluster.protocol.work import explain_unused_gpu_memory
 from ringrift_cluster.scheduler.failing_sweeps import count_items_to_repeat
 from statemachine import queries
 from statemachine.commands.sweeps import AddLines
 from statemachine.errors import Code
-from statemachine.schema.work import LIVE_WORK, WorkStatus
+from statemachine.schema.work import LIVE_WORK, OPEN_WORK, WorkStatus
 from statemachine.state import State
+from statemachine.work.lost_results import has_lost_result
+from statemachine.work.project_versions import name_code_version
 
 
 @Planner
-def queue_lines(request: NewLines, sender: Sender) -> Proposal[QueuedLines]:
+def queue_lines(request: NewLines, sender: Sender, state: State) -> Proposal[QueuedLines]:
     if problem := explain_unused_gpu_memory(request.needs):
         raise Problem(Code.INVALID, problem)
-    if invalid_line := next((line for line in request.lines if "\0" in line.text), None):
-        raise Problem(
-            Code.INVALID, f"line {invalid_line.number} contains a NUL character, which Bash refuses; remove it"
-        )
+    for line in request.lines:
+        if problem := describe_invalid_line(line.text):
+            raise Problem(Code.INVALID, f"line {line.number} {problem}")
     command = AddLines(
         work_type=request.work_type,
-        lines=request.lines,
+        lines=add_model_inputs(state, request.work_type, request.lines),
         timeout_ms=round(request.timeout_seconds * 1000),
         project=request.project,
         needs=request.needs,
         priority=request.priority,
         depends_on=request.depends_on,
         at_ms=sender.wall_ms,
+        version=request.version,
     )
-    return Proposal(
-        command, lambda outcome: QueuedLines(request.work_type, outcome.result, len(request.lines) - outcome.result)
-    )
+
+    def build_reply(outcome: Outcome) -> QueuedLines:
+        result = outcome.result if isinstance(outcome.result, dict) else {"queued": outcome.result, "version": ""}
+        return QueuedLines(
+            request.work_type, result["queued"], len(request.lines) - result["queued"], result["version"]
+        )
+
+    return Proposal(command, build_reply)
 
 
 def require_work_type(state: State, work_type: str) -> dict[WorkStatus, int]:
@@ -64,4 +74,19 @@ def get_work_progress(state: State, query: WorkTypeQuery) -> WorkProgress:
         jobs = (job for job in live_jobs if job.work_type == query.work_type and is_job_on_unreachable_node(state, job))
         waiting_items = [state.work[job.work] for job in jobs]
     why = SchedulingExplainer(state).explain_item(waiting_items[0]).sentence if waiting_items else ""
-    return WorkProgress(query.work_type, by_status, why)
+    # Counting reads every row, which the polls of a running sweep could not afford.
+    lost_count = _count_lost_results(state, query.work_type) if OPEN_WORK.isdisjoint(by_status) else 0
+    return WorkProgress(query.work_type, by_status, why, _count_items_by_version(state, query.work_type), lost_count)
+
+
+def _count_lost_results(state: State, work_type: str) -> int:
+    return sum(has_lost_result(state, item) for item in state.work.values() if item.spec.work_type == work_type)
+
+
+def _count_items_by_version(state: State, work_type: str) -> list[VersionCount]:
+    counts = [
+        VersionCount(digest, name_code_version(state, digest), count)
+        for (item_type, digest), count in state.index.item_versions.items()
+        if item_type == work_type
+    ]
+    return sorted(counts, key=lambda version: (-version.items, version.digest))

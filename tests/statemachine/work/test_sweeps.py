@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from statemachine import queries
-from statemachine.commands.artifacts import RegisterArtifact
+from statemachine.commands.artifacts import ForgetArtifact, RegisterArtifact
 from statemachine.commands.searches import StartSearch
 from statemachine.commands.sweeps import SweepLine
 from statemachine.commands.work import AddWork, CancelWork, RetryWork
@@ -17,7 +17,7 @@ from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL, SWEEPS
 from statemachine.generated_ids import build_result_directory_name
 from statemachine.schema.work import SHARED_ITEM_NAME, SWEEP_TEMPLATE_PREFIX
 from statemachine.settings.projects import ProjectVersion
-from statemachine.types import Dimension, Needs
+from statemachine.types import Dimension, Input, Needs
 from tests.support.deletions import delete
 from tests.support.node_failures import count_recorded_failures
 from tests.support.state_machine import (
@@ -137,3 +137,16 @@ def test_each_item_gets_one_result_directory_of_its_own():
     names = {build_result_directory_name(work) for work in ("a/b-1", "a-b-1", "a_b-1", "a/../b-1")}
     assert len(names) == 4
     assert not any("/" in name for name in names)
+
+
+def test_a_line_keeps_its_inputs_and_runs_alone():
+    model = Input("model:othello/champion", digest_of("g1"))
+    lines = tuple(SweepLine(number, "true", (model,)) for number in (1, 2))
+    cluster = given(join_node("a"))
+    cluster.assert_refused(add_lines(lines=lines), Code.INVALID)
+    cluster.apply_steps(RegisterArtifact(model.digest, 5, "input", "", "a"), add_lines(lines=lines))
+    assert cluster.apply_steps(add_lines(lines=(SweepLine(1, "true"),))) == 0
+    cluster.assert_refused(ForgetArtifact(model.digest), Code.CONFLICT)
+    cluster.assert_refused(place_lines(1, 2), Code.INELIGIBLE)
+    cluster.apply_steps(assign_work("grid-1", "a"))
+    assert [file.digest for file in queries.node_job_assignments(cluster.state, "a")[0].inputs] == [model.digest]

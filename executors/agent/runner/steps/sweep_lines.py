@@ -23,6 +23,7 @@ from executors.results.outcome import Failure
 from executors.storage.errors import BlobError
 from executors.storage.store import BlobStore
 from executors.storage.tar_extraction import TreeArchiveError
+from executors.text.shell_lines import insert_input_paths
 from statemachine.commands.sweeps import MAX_LINE_ERROR_CHARS, MAX_LINES_PER_COMMAND, LineOutcome, ReportLines
 from statemachine.jobs.shared_jobs import SHARING_WINDOW_MS
 from statemachine.schema.artifacts import SWEEP_RESULTS
@@ -49,7 +50,7 @@ async def set_lines(runner: JobContext, prepared: PreparedJob) -> None:
     if order is None or not work.is_of_sweep:
         return
     if work.line:
-        argv = (*order.argv, work.line)
+        argv = (*order.argv, insert_input_paths(work.line, [file.name for file in work.spec.inputs], folder))
     else:
         lines = runner.assignment.lines.items()
         named_lines = [(sweep_lines.get_result_directory(folder, name).name, text) for name, text in lines]

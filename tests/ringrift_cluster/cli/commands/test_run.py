@@ -26,6 +26,7 @@ from statemachine.commands.work import AddWork, PlaceWork, RetryWork, RunCommand
 from statemachine.types import Needs, Scope
 from tests.ringrift_cluster.cli.calls import runner
 from tests.support.fake_voters import FakeVoter
+from tests.support.state_machine import resolve_secret
 
 STDOUT, STDERR = b"out\r\xff\n" * 20_000, b"\x1b[31merr\n"
 
@@ -203,3 +204,11 @@ def test_run_waits_through_an_outage_of_any_length(voter: FakeVoter, url: str, t
     result = invoke(url, "--", "prog")
     assert (result.exit_code, result.stdout_bytes) == (3, STDOUT)
     assert result.stderr.count("ringrift-node:") == 1
+
+
+def test_a_variable_without_a_value_has_that_of_the_caller(voter: FakeVoter, url: str, monkeypatch):
+    monkeypatch.delenv("COLOR", raising=False)
+    assert invoke(url, "--detach", "-e", "COLOR", "true").exit_code == EXIT_USAGE
+    monkeypatch.setenv("COLOR", "a=b c")
+    assert invoke(url, "--detach", "-e", "COLOR", "true").exit_code == 0
+    assert resolve_secret(voter.machine.state, voter.machine.state.work["r"].command.env["COLOR"]) == "a=b c"

@@ -62,7 +62,11 @@ def test_each_command_keeps_its_text_and_its_line_number(cli: Any, voter: FakeVo
     assert (spec.needs.gpus, spec.needs.ram_bytes, spec.timeout_ms, spec.priority) == (1, 8, 50, 7)
 
 
-@pytest.mark.parametrize("line", ["echo a \\", "a\0b", "x" * (MAX_LINE_CHARS + 1)], ids=["continued", "nul", "long"])
+@pytest.mark.parametrize(
+    "line",
+    ["echo a \\", "a\0b", "x" * (MAX_LINE_CHARS + 1), "export A=1", "play {model:hex8_2p/g9}"],
+    ids=["continued", "nul", "long", "state", "model"],
+)
 def test_an_invalid_line_queues_nothing_even_if_it_belongs_to_a_later_request(cli: Any, voter: FakeVoter, line: str):
     assert "1501" in cli("work", "add", "s", "--each", "-", text="true\n" * 1500 + line, code=2)
     assert not voter.machine.state.work
