@@ -430,3 +430,5 @@ FIXED_CODE_VERSIONS = 10
 LINE_INPUTS = 10
 #: A user's completed item can be retried if one of its output files is lost.
 LOST_RESULT_RETRIES = 10
+#: The ID of a shared job names its sweep.
+SHARED_JOB_NAMES = 10

@@ -26,7 +26,7 @@ from statemachine.schema.cluster import Cluster, Event
 from statemachine.schema.figures import Totals
 from statemachine.schema.jobs import Job
 from statemachine.schema.peers import PeerStatus
-from statemachine.schema.work import TYPES_WITH_RESULTS, Work
+from statemachine.schema.work import TYPES_WITH_RESULTS, Work, WorkStatus
 from statemachine.settings.projects import ProjectVersion
 from statemachine.settings.templates import Template
 from statemachine.state import State
@@ -164,11 +164,10 @@ class ClusterOverview(Struct, frozen=True):
 def cluster_overview(state: State) -> ClusterOverview:
     """Return the status counters. Runs in O(work types + configs)."""
     by_type: dict[str, dict[str, int]] = {}
-    for work_type, _, group in state.index.groups():
-        for status, count in group.counts.items():
-            if count:
-                counts = by_type.setdefault(work_type, {})
-                counts[str(status)] = counts.get(str(status), 0) + count
+    for work_type in state.index.classes:
+        for status in (WorkStatus.PENDING, WorkStatus.CLAIMED, WorkStatus.RUNNING):
+            if count := state.index.work_by_type_and_status.get((work_type, status)):
+                by_type.setdefault(work_type, {})[str(status)] = count
     return ClusterOverview(
         cluster=state.cluster,
         peers_total=len(state.peers),

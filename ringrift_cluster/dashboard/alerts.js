@@ -15,14 +15,16 @@ const ALERT_VIEWS = {
   dead_letters: ["#items?status=failed", "Show the failed work items"], failing_selfplay: ["#jobs?status=failed&work_type=selfplay", "Show the failed jobs"],
   failed_tests: ["#tests", "Show the tests"], starved: ["#items?status=pending", "Show the pending work items"], idle_gpus: ["#nodes?sort=utilization", "Show the nodes"],
   gpu_faults: ["#nodes", "Show the nodes"], node_unreachable: ["#nodes?state=unreachable", "Show the nodes"],
-  lost_time: ["#nodes", "Show the nodes"], voter_silent: ["#cluster", "Show the voters"], cluster_paused: ["#pause", "Resume …"],
+  node_fails_sweep: ["#jobs?status=failed", "Show the failed jobs"], lost_time: ["#nodes", "Show the nodes"], voter_silent: ["#cluster", "Show the voters"], cluster_paused: ["#pause", "Resume …"],
 };
+/** The kinds that have one alert for each work type, such as a sweep. */
+const TYPED_KINDS = ["dead_letters", "node_fails_sweep"];
 
-function findAlertView(kind, config) {
+function findAlertView(kind, config, workType) {
   if (!ALERT_VIEWS[kind] || (kind === "cluster_paused" && !hasScope("admin"))) return undefined;
   const [address, title] = ALERT_VIEWS[kind];
   const { path, params } = parseAddress(address);
-  return [withParams(path, { ...params, config }), title];
+  return [withParams(path, { ...params, config, ...(TYPED_KINDS.includes(kind) && { work_type: workType }) }), title];
 }
 
 // Without a leader, the outage banner shows these conditions.
@@ -34,10 +36,10 @@ export function collectAlerts() {
   if (!status) return [];
   // A follower records no metrics history, so alerts derived from the history arrive with the voter's response.
   const alarms = [...status.alarms, ...(store.trends?.warnings ?? [])].filter(({ kind }) => status.leader_id || !BANNER_KINDS.includes(kind));
-  const alerts = [...new Map(alarms.map((alarm) => [alarm.sentence, alarm]))].map(([message, { headline, kind, work, config, critical, faulty_node: node }]) => {
+  const alerts = [...new Map(alarms.map((alarm) => [alarm.sentence, alarm]))].map(([message, { headline, kind, work, config, work_type: workType, critical, faulty_node: node }]) => {
     const subject = node ? `Node ${node}` : config ? `Config ${config}` : message;
     const title = headline && message.startsWith(headline) ? headline : message;
-    return { title: capitalizeMessage(title), advice: message.slice(title.length).replace(/^[;:,.\s]+/, ""), critical, view: findAlertView(kind, config), work, subject };
+    return { title: capitalizeMessage(title), advice: message.slice(title.length).replace(/^[;:,.\s]+/, ""), critical, view: findAlertView(kind, config, workType), work, subject };
   });
   return alerts.sort((first, second) => second.critical - first.critical);
 }

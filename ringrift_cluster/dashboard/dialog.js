@@ -10,6 +10,7 @@ import { cancelTestDialog } from "./test_page.js";
 import { tournamentDialog } from "./tournament.js";
 import { keepDialog, promoteDialog } from "./model_actions.js";
 import { configPauseDialog, dismissDialog, drainDialog, stopDialog, workDialog } from "./work_dialogs.js";
+import { retrySweepDialog } from "./sweeps.js";
 import { historyDialog } from "./history.js";
 import { tokenDialog } from "./session.js";
 import { decodeName, isRejection, post, read } from "./api.js";
@@ -109,7 +110,7 @@ async function pauseDialog() {
  * dialog is reloaded with every poll.
  */
 const DIALOGS = {
-  branch: branchActionDialog, "start-branch": startBranchDialog, dismiss: dismissDialog, drain: drainDialog, work: workDialog, stop: stopDialog, promote: promoteDialog, keep: keepDialog, test: testDialog,
+  branch: branchActionDialog, "start-branch": startBranchDialog, dismiss: dismissDialog, drain: drainDialog, work: workDialog, "retry-sweep": retrySweepDialog, stop: stopDialog, promote: promoteDialog, keep: keepDialog, test: testDialog,
   "new-test": newTestDialog, "cancel-test": cancelTestDialog, cup: startTournamentDialog, tournament: tournamentDialog, history: historyDialog, pause: pauseDialog, "pause-config": configPauseDialog, transfer: transferDialog, token: tokenDialog,
 };
 

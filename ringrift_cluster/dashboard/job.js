@@ -11,6 +11,7 @@ import { describeWork, fullName, jobLink, workLink } from "./job_names.js";
 import { jobProgress, jobStatus, markUnreachable } from "./jobs.js";
 import { hasCurves, isBaselineMetric, pairMetrics, readCurvesOfJob } from "./losses.js";
 import { ACTIVE_JOBS, hasScope, readCached, store, toLocalTime } from "./polling.js";
+import { linesLink } from "./sweeps.js";
 import { capitalize, formatBytes, formatCounts, formatDuration, formatTime, join, number, pluralize, shortenDigests } from "./text.js";
 import { definitionList, link, valueList } from "./widgets.js";
 
@@ -51,6 +52,17 @@ const details = (job, item) => h("div", { key: "details", class: "two" },
     ["Code version", job.version && shortenDigests(job.version)],
   ])),
   Object.keys(job.metrics).length > 0 && card("metrics", h("h2", null, "Metrics"), metricsTable(job.metrics)));
+
+/** Render a job that the lines of a sweep share. Its own outcome and logs are only those of its last line, so it refers to the lines. */
+const sharedJobView = (record, { names }) => [
+  h("header", { class: "view-header" },
+    h("h1", null, describeWork(record.job).name, " ", isActive(record) && jobStatus(record)),
+    stopButton(record)),
+  h("p", { class: "lead" }, `These lines ${isActive(record) ? "run" : "were assigned to run"} in turn on `, link("node", record.peer), ". Each line has its own status, log and results. ", linesLink(record.work_type, "Show the whole sweep"), "."),
+  card("lines", h("h2", null, pluralize(names.length, "line")), h("p", null, names.map((line, index) => [index > 0 && ", ", h("a", { href: `#work/${encodeURIComponent(line)}` }, line)]))),
+];
+
+const stopButton = (record) => isActive(record) && hasScope("submit") && h("a", { class: "button danger", href: `#stop/${encodeURIComponent(record.job)}` }, "Stop job …");
 
 const jobName = (name, isCurrent) => (isCurrent ? h("strong", { title: name }, describeWork(name).name) : jobLink(name));
 
@@ -101,15 +113,17 @@ export const job = {
     return { run, job: record, advice, item: work && withWorkDefaults(work), attempts, members: markUnreachable(itemDetails?.members ?? [], itemDetails?.unreachable_jobs), names: itemDetails?.names ?? {} };
   },
   draw(name, { run, job: record, advice, item, attempts, members, names }, params) {
+    // The log of a long line is in its shared job until the line has ended.
+    if (item?.shares) return [...sharedJobView(record, item.shares), isActive(record) && logSection(name, params)];
     const inputs = [
       ...(item?.spec.inputs ?? []).map((input) => ({ ...input, note: names[input.digest] })),
       ...(item?.window ?? []).map((digest) => ({ name: digest, digest, note: "training window" })),
     ];
-    const outputs = record.outputs.map((output) => ({ name: output.path, digest: output.digest, note: join([output.kind, formatBytes(output.size_bytes), formatCounts(output.counts)]) }));
+    const outputs = record.outputs.map((output) => ({ name: output.kind === "sweep_results" ? `${record.work}.tar` : output.path, digest: output.digest, note: join([output.kind, formatBytes(output.size_bytes), formatCounts(output.counts)]) }));
     return [
       h("header", { class: "view-header" },
         h("div", null, h("h1", null, fullName(describeWork(name)), " ", jobStatus(record)), h("p", { class: "dim" }, "Job ", h("code", null, name))),
-        isActive(record) && hasScope("submit") && h("a", { class: "button danger", href: `#stop/${encodeURIComponent(name)}` }, "Stop job …")),
+        stopButton(record)),
       record.error && h("p", { class: "card bad error", tabindex: 0 }, join([record.error_class, record.error])),
       advice && h("p", { class: "lead" }, withInlineCode(capitalize(advice))),
       details(record, item),

@@ -4,7 +4,8 @@ import { h } from "./dom.js";
 import { withParams } from "./address.js";
 import { badge } from "./badges.js";
 import { jobLink, workLink } from "./job_names.js";
-import { ACTIVE_JOBS, readCached, store } from "./polling.js";
+import { ACTIVE_JOBS, readCached } from "./polling.js";
+import { findSweep, sweepSummary } from "./sweeps.js";
 import { formatDuration, join, number, pluralize, shortenDigests } from "./text.js";
 import { ALL, PAGE_SIZE, ago, configNames, filterBar, inputFilter, link, pagedTable, selectFilter, tabLinks } from "./widgets.js";
 
@@ -64,10 +65,10 @@ function header(viewName, title, { text, work_type: workType, config }) {
   return h("header", { class: "view-header" }, h("h1", null, title), tabLinks([tab("jobs", "Jobs"), tab("items", "Work items")]));
 }
 
-const commonFilters = (params, statuses) => [
+const commonFilters = (params, statuses, workTypes) => [
   inputFilter("Search", "text", params, { placeholder: "ID or error message" }),
   selectFilter("Status", "status", params, statuses),
-  selectFilter("Type", "work_type", params, [ALL, ...Object.keys(store.status.work_queue.by_type).sort()]),
+  selectFilter("Type", "work_type", params, [ALL, ...workTypes]),
   selectFilter("Config", "config", params, [ALL, ...configNames()]),
 ];
 
@@ -78,19 +79,20 @@ export const jobs = {
   draw: (_, response, params) => [
     header("jobs", pluralize(response.total, "job"), params),
     h("p", { class: "dim" }, "A job is one attempt to run a work item on a node. Select a job to see its logs."),
-    filterBar(commonFilters(params, JOB_STATUSES), inputFilter("Node", "node", params, { placeholder: "Full name" })),
+    filterBar(commonFilters(params, JOB_STATUSES, response.work_types), inputFilter("Node", "node", params, { placeholder: "Full name" })),
     pagedTable("Jobs", JOB_COLUMNS, response, params, { defaultSort: "age", rowKey: "job" }),
   ],
 };
 
 export const items = {
   parentView: "jobs",
-  sources: () => [],
+  sources: () => ["sweeps"],
   load: readTable("search/work"),
   draw: (_, response, params) => [
     header("items", join([pluralize(response.total, "work item"), params.test_id && `test ${params.test_id}`]), params),
     h("p", { class: "dim" }, "Select a work item to see why it is waiting or failed, and to cancel or retry it."),
-    filterBar(commonFilters(params, WORK_STATUSES)),
+    sweepSummary(findSweep(params.work_type)),
+    filterBar(commonFilters(params, WORK_STATUSES, response.work_types)),
     pagedTable("Work items", WORK_COLUMNS, response, params, { defaultSort: "age", rowKey: "work_id" }),
   ],
 };

@@ -28,6 +28,8 @@ const SOURCES = {
   history: { title: "metric history", path: "metrics/history?step=900", minIntervalS: 60, maxIntervalS: 60 },
   jobs: { title: "jobs", path: `search/jobs?status=${ACTIVE_JOBS}&limit=12`, minIntervalS: 9, maxIntervalS: 30 },
   pending: { title: "queue", path: "work/pending?limit=40", minIntervalS: 9, maxIntervalS: 60 },
+  // The lines of a shared job end without an event.
+  sweeps: { title: "sweeps", path: "sweeps", minIntervalS: 4, maxIntervalS: 9 },
   champions: { title: "ratings", path: "elo/champions?limit=200", minIntervalS: 20, maxIntervalS: 300 },
   // The progress of a job changes without an event.
   overview: { title: "pipelines", path: "overview?stages=true", minIntervalS: 4, maxIntervalS: 9 },

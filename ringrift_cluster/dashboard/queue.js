@@ -8,6 +8,7 @@ import { experimentsPanel } from "./experiments.js";
 import { jobLink, withJobLinks, workLink } from "./job_names.js";
 import { getJobStatus, jobProgress, jobStatus } from "./jobs.js";
 import { ACTIVE_JOBS, hasScope, store } from "./polling.js";
+import { sweepsPanel } from "./sweeps.js";
 import { formatCompact, formatDuration, join, number, pluralize } from "./text.js";
 import { link, loading } from "./widgets.js";
 
@@ -75,11 +76,11 @@ const metricTiles = () => KEY_METRICS.map(([name, title, currentValue]) => {
     h("span", { class: "label" }, title), h("span", { class: "value" }, value), sparkline(values, `${title} over up to 24 hours`));
 });
 
-const PANELS = { "work-items": queuePanel, "active-jobs": jobsPanel, experiments: experimentsPanel, events: eventsPanel };
+const PANELS = { "work-items": queuePanel, "active-jobs": jobsPanel, sweeps: sweepsPanel, experiments: experimentsPanel, events: eventsPanel };
 
 export const queue = {
   title: "Queue",
-  sources: () => ["history", "events", "jobs", "pending", "tournaments", "searches"],
+  sources: () => ["history", "events", "jobs", "pending", "sweeps", "tournaments", "searches"],
   draw() {
     const { status } = store;
     const { pending = 0, claimed = 0, running = 0 } = status.work_queue.by_status;

@@ -5,6 +5,7 @@ import { post, read, recordPath } from "./api.js";
 import { withWorkDefaults } from "./api_defaults.js";
 import { describeWork, fullName, jobLink, withJobLinks } from "./job_names.js";
 import { jobStatus, markUnreachable, workStatus } from "./jobs.js";
+import { linesLink } from "./sweeps.js";
 import { capitalizeMessage, formatCounts, join, number } from "./text.js";
 import { ago, definitionList, link, valueList } from "./widgets.js";
 
@@ -27,6 +28,7 @@ export async function workDialog(name, actionForm) {
   const { work: record, why, jobs: attempts, members, command, unreachable_jobs: unreachableIds } = await read(recordPath("work", name));
   const item = withWorkDefaults(record);
   const { spec, status } = item;
+  if (item.shares) return { title: describeWork(name).name, body: h("p", null, "Each line of a sweep is a work item of its own. ", linesLink(spec.work_type, `Show the lines of ${spec.work_type}`), ".") };
   // The latest attempt of a gang has a job on each of its nodes.
   const jobs = markUnreachable(members.length ? [...members, ...attempts.slice(1)] : attempts, unreachableIds);
   const isUnfinished = ["pending", "claimed", "running"].includes(status);
@@ -37,13 +39,13 @@ export async function workDialog(name, actionForm) {
       h("p", { class: "lead" }, withJobLinks(capitalizeMessage(why.sentence.split("\n")[0]))),
       definitionList([
         ["ID", h("code", null, name)],
-        ["Type", join([spec.work_type, spec.config])],
+        item.line ? ["Sweep", linesLink(spec.work_type, spec.work_type)] : ["Type", join([spec.work_type, spec.config])],
         ["Queued", ago(item.created_at_ms)],
         ["Finished", ago(item.finished_at_ms)],
         ["Priority", number(spec.priority)],
         ["Command", command && h("code", { class: "command" }, command)],
         ["Project", item.command?.project],
-        ["Template", !item.command && spec.template],
+        ["Template", !item.command && !item.line && spec.template],
         ["Parameters", valueList(spec.params)],
         ["Counters", formatCounts(item.counts)],
         ["Last error", item.error_class && h("div", { class: "error", tabindex: 0 }, `${item.error_class}: ${item.reason}`)],
@@ -52,7 +54,7 @@ export async function workDialog(name, actionForm) {
       // Retrying a command or a line of a sweep runs arbitrary code, which only the scope admin permits.
       isUnfinished
         ? actionForm("Cancel work item", (reason) => post("work/cancel", { work_id: name, reason }), { scope: "submit", danger: true, fields: h("p", { class: "dim" }, status === "pending" ? "Cancelling removes the item from the queue." : "Cancelling stops the job, and the item is not run again.") })
-        : status !== "completed" && actionForm("Retry work item", (reason) => post("work/retry", { work_id: name, reason }), { scope: spec.work_type === "command" ? "admin" : "submit" }),
+        : status !== "completed" && actionForm("Retry work item", (reason) => post("work/retry", { work_id: name, reason }), { scope: item.command || item.line ? "admin" : "submit" }),
     ],
   };
 }

@@ -108,6 +108,8 @@ class JobTable(Struct, frozen=True):
     total: int
     #: The number of jobs that the query had to examine, which determines its cost.
     scanned: int
+    #: The types of all retained work items, regardless of the filters.
+    work_types: list[str] = []
 
 
 class WorkRow(Struct, frozen=True):
@@ -133,6 +135,8 @@ class WorkTable(Struct, frozen=True):
     total: int
     #: The number of work items that the query had to examine, which determines its cost.
     scanned: int
+    #: The types of all retained work items, regardless of the filters.
+    work_types: list[str] = []
 
 
 class ModelRating(Struct, frozen=True):

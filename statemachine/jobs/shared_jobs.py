@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from statemachine.commands.sweeps import LineOutcome, PlaceLines
 from statemachine.commands.work import AddWork, PlaceWork
 from statemachine.errors import Code, Refused
-from statemachine.feature_levels import COMMAND_RESULTS
+from statemachine.feature_levels import COMMAND_RESULTS, SHARED_JOB_NAMES
 from statemachine.jobs import command_results, failure_series, retries
 from statemachine.schema.jobs import Actual, Desired, Job, SharedRun
 from statemachine.schema.work import LIVE_WORK, SHARED_ITEM_NAME, SharedLines, Work, WorkStatus
@@ -65,8 +65,10 @@ def assign_lines_to_shared_job(txn: Txn, cmd: PlaceLines) -> dict[str, object]:
 
 
 def _add_item_of_shared_job(txn: Txn, first_line: Work, names: tuple[str, ...]) -> Work:
+    # The job's ID appears wherever a node's jobs do, so it must tell a user which sweep runs there.
+    prefix = f"{first_line.spec.work_type}@" if txn.cluster.supports(SHARED_JOB_NAMES) else f"{SHARED_ITEM_NAME}-"
     seq = txn.next_seq()
-    while (name := f"{SHARED_ITEM_NAME}-{seq}") in txn.work.rows:
+    while (name := f"{prefix}{seq}") in txn.work.rows:
         seq = txn.next_seq()
     timeout_ms = first_line.spec.timeout_ms + SHARING_WINDOW_MS
     spec = replace(first_line.spec, work=name, depends_on=(), timeout_ms=timeout_ms)

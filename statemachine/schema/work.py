@@ -124,7 +124,7 @@ class CommandLine(Struct, frozen=True, gc=False):
 
 #: The template of a sweep's items has this name, followed by that of the project. No setting can have such a name.
 SWEEP_TEMPLATE_PREFIX = "sweep "
-#: The ID of a shared job's item is this name and a number, so no sweep can have this name.
+#: Before `SHARED_JOB_NAMES`, the ID of a shared job's item is this name and a number, so no sweep can have this name.
 SHARED_ITEM_NAME = "shared"
 
 

@@ -31,6 +31,7 @@ from ringrift_cluster.operations.cluster.tables import (
     select_nodes,
 )
 from ringrift_cluster.operations.models.model_rows import build_model_rows
+from ringrift_cluster.operations.work.sweep_views import list_work_types
 from ringrift_cluster.protocol.tables import (
     JobSearch,
     JobTable,
@@ -59,12 +60,13 @@ async def search_jobs(call: RequestContext, query: JobSearch) -> JobTable:
     `text` is matched against the job's ID, work type, config, node, error class and error message.
     """
     statuses = parse_status_filter(query.status, Actual)
-    candidates, now_ms = await read_state(
-        call, lambda state: (list_job_candidates(state, statuses), state.now_ms), query
+    candidates, items, now_ms = await read_state(
+        call, lambda state: (list_job_candidates(state, statuses), state.work, state.now_ms), query
     )
-    page, total = await asyncio.to_thread(select_jobs, candidates, query, statuses, now_ms)
+    # The thread only looks up whether an item is shared, which never changes.
+    page, total = await asyncio.to_thread(select_jobs, candidates, items, query, statuses, now_ms)
     rows = await read_state(call, lambda state: [build_job_row(state, job) for job in page])
-    return JobTable(rows, total, len(candidates))
+    return JobTable(rows, total, len(candidates), await read_state(call, list_work_types))
 
 
 @router.get("/search/work", dependencies=[READ])
@@ -75,7 +77,8 @@ async def search_work_items(call: RequestContext, query: WorkSearch) -> WorkTabl
     """
     statuses = parse_status_filter(query.status, WorkStatus)
     candidates = await read_state(call, lambda state: list(reversed(state.work.values())), query)
-    return await asyncio.to_thread(build_work_table, candidates, query, statuses)
+    table = await asyncio.to_thread(build_work_table, candidates, query, statuses)
+    return replace(table, work_types=await read_state(call, list_work_types))
 
 
 @router.get("/search/nodes", dependencies=[READ])

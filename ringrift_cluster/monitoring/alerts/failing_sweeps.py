@@ -25,10 +25,10 @@ def _describe_series(state: State, node: str, series: FailureSeries) -> AlertCon
     item = state.work.get(series.work)
     failed_jobs = list_failed_jobs_since_manual_retry(state.jobs, item) if item is not None else []
     job = next((job for job in reversed(failed_jobs) if job.peer == node), None)
-    remedy = f"its {series.count} failed items run on other nodes; repair {node}"
+    remedy = "the failed items are repeated on other nodes; repair the node"
     return AlertCondition(
         NODE_FAILS_SWEEP.name,
-        f"{series.work_type} fails on {node}, but succeeds on other nodes",
+        f"items of {series.work_type} fail on the node {node}, but succeed on other nodes",
         f"{remedy}; to see an error, run `ringrift-node logs {job.job}`" if job else remedy,
         job.error.partition("\n")[0] if job else "",
         scope=series.work_type,

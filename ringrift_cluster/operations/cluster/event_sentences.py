@@ -23,7 +23,7 @@ SENTENCES: Mapping[str, str] = {
     "PeerDied": "Node {subject} is considered dead",
     "PeerDrained": "Node {subject} was drained[: {reason}]",
     "PeerUndrained": "Node {subject} accepts jobs again[: {reason}]",
-    "PeerItemsRepeated": "Items[ of {type}] that failed on node {subject} run again on other nodes[: {items}]",
+    "PeerItemsRepeated": "Items[ of {type}] that failed on node {subject} run again elsewhere[; items: {items}]",
     "PeerAvoided": "Node {subject} is the last choice[ for {type}][, because {peer} has overtaken its late job]",
     "PeerHeld": "Node {subject} was quarantined[: {reason}]",
     "PeerUnheld": "Node {subject} is no longer quarantined[: {reason}]",

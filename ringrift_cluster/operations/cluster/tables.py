@@ -15,6 +15,7 @@ from executors.text.natural_order import natural_sort_key
 from ringrift_cluster.diagnostics.node_survey import is_job_on_unreachable_node
 from ringrift_cluster.operations.evaluation.players import MIN_DIGITS
 from ringrift_cluster.operations.lookups import resolve_config_filter, split_commas, validate_status_filter
+from ringrift_cluster.operations.work.job_views import is_ended_shared_job
 from ringrift_cluster.protocol.tables import (
     JobRow,
     JobSearch,
@@ -49,7 +50,7 @@ def list_job_candidates(state: State, statuses: frozenset[str]) -> list[Job]:
 
 
 def select_jobs(
-    candidates: list[Job], query: JobSearch, statuses: frozenset[str], now_ms: int
+    candidates: list[Job], items: Mapping[str, Work], query: JobSearch, statuses: frozenset[str], now_ms: int
 ) -> tuple[list[Job], int]:
     def matches_filters(job: Job) -> bool:
         return (
@@ -58,6 +59,7 @@ def select_jobs(
             and (query.members or not job.rank)
             and query.work_type in ("", job.work_type)
             and query.config in ("", job.config)
+            and not is_ended_shared_job(items, job)
         )
 
     def searchable_text(job: Job) -> str:
@@ -102,6 +104,7 @@ def build_work_table(candidates: list[Work], query: WorkSearch, statuses: frozen
         spec = item.spec
         return (
             item.status in statuses
+            and not item.shares
             and query.work_type in ("", spec.work_type)
             and query.config in ("", spec.config)
             and query.test_id in ("", spec.gauntlet)

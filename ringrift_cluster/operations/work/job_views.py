@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import shlex
+from collections.abc import Mapping
 from itertools import islice
 
 from msgspec.structs import replace
@@ -33,6 +34,9 @@ def list_jobs(state: State, query: JobFilter) -> JobList:
             and query.status in (None, job_record.actual)
         )
 
+    def matches_ended_job(job: Job) -> bool:
+        return job.actual not in LIVE_JOB and matches_query(job) and not is_ended_shared_job(state.work, job)
+
     live_jobs = state.index.live_jobs
     names = live_jobs.get(query.peer, {}) if query.peer else (name for jobs in live_jobs.values() for name in jobs)
     total = state.index.total_live_jobs
@@ -46,12 +50,15 @@ def list_jobs(state: State, query: JobFilter) -> JobList:
     else:
         live_matches = filter(matches_query, map(state.jobs.__getitem__, names))
         active = [] if query.after else list(islice(live_matches, query.limit))
-        ended, after = paginate(
-            state.jobs, query, lambda job_record: job_record.actual not in LIVE_JOB and matches_query(job_record)
-        )
+        ended, after = paginate(state.jobs, query, matches_ended_job)
     active = [_annotate_waiting_job(state, job) for job in active]
     loss_metrics = sorted({name for job in ended for name in job.metrics if is_loss_name(name)})
     return JobList(active, total, ended, after, list_unreachable_jobs(state, active), loss_metrics)
+
+
+def is_ended_shared_job(items: Mapping[str, Work], job: Job) -> bool:
+    """Return whether lists omit a job, because each of its lines has a job row of its own by now."""
+    return job.actual not in LIVE_JOB and (item := items.get(job.work)) is not None and bool(item.shares)
 
 
 def _annotate_waiting_job(state: State, job: Job) -> Job:

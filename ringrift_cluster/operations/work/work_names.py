@@ -59,7 +59,9 @@ def _list_jobs_of_attempt(state: State, item: Work, number: int) -> list[Job]:
 
 
 def name_item(state: State, item: Work) -> str:
-    """Return a readable name for an item that a controller has queued, and the ID of any other item."""
+    """Return a readable name for a shared job or an item that a controller has queued, and the ID of any other item."""
+    if item.shares:
+        return f"Lines of {item.spec.work_type}"
     origin = get_item_origin(item)
     match origin.purpose:
         case Purpose.SELFPLAY:

@@ -32,7 +32,7 @@ ROUTES_BY_ROW = {
             /search/jobs /search/models /search/nodes /search/work /settings /settings/{name} /ssh_tournament/status
             /state/dump /status /sync/orphans /sync/status /tests /tests/{test_id} /tournament/bracket /tournament/list
             /tournament/status /work /work/pending /work/status /work/{work_id} /work_names /work_progress
-            /work_queue_status
+            /sweeps /work_queue_status
             """,
         ),
         *_list_routes("POST", "/admin/jobs/reset-stale /relay/forward"),
@@ -76,7 +76,7 @@ ROUTES_BY_ROW = {
             /configs/pause /configs/resume /configs/set /elo/void /fleet/machines /gauntlet/cancel /matches/void
             /models/keep /models/promote /models/rollback /projects/add /projects/delete /projects/select
             /settings/remove /sweeps /sweeps/delete /sync/bucket/claim /sync/orphans/purge /sync/orphans/register
-            /templates/delete /tokens /tokens/revoke /workload/try
+            /sweeps/retry /templates/delete /tokens /tokens/revoke /workload/try
             """,
         ),
     ],

@@ -75,6 +75,7 @@ EXPECTED = {
     "POST /abtest/cancel": 404,
     "GET /commands/{work_id}": 404,
     "GET /work_progress": 400,
+    "POST /sweeps/retry": 404,
     "POST /work/start": 404,
     "POST /work/complete": 404,
     "POST /work/fail": 404,

@@ -15,7 +15,7 @@ from statemachine.commands.work import CancelWork, RetryWork
 from statemachine.errors import Code
 from statemachine.jobs.shared_jobs import SHARING_WINDOW_MS
 from statemachine.schema.artifacts import SWEEP_RESULTS
-from statemachine.schema.work import SHARED_ITEM_NAME, WorkStatus
+from statemachine.schema.work import WorkStatus
 from statemachine.settings import Retention
 from statemachine.settings.machines import RENTED_NAME_PREFIX
 from statemachine.types import Output, VoterInfo
@@ -107,9 +107,9 @@ def test_lines_share_a_job_only_if_their_time_limit_outlasts_the_window(cluster)
 
 def test_the_item_of_a_shared_job_avoids_the_id_of_another_item(cluster):
     seq = cluster.state.work["grid-4"].seq + 2
-    taken_name = f"{SHARED_ITEM_NAME}-{seq}"
+    taken_name = f"grid@{seq}"
     cluster.apply_steps(add_claimable_work(taken_name), place_lines(1, 2))
-    assert cluster.job("grid-1").work == f"{SHARED_ITEM_NAME}-{seq + 1}"
+    assert cluster.job("grid-1").work == f"grid@{seq + 1}"
     assert cluster.status(taken_name) == "pending"
 
 
