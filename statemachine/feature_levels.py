@@ -432,3 +432,13 @@ LINE_INPUTS = 10
 LOST_RESULT_RETRIES = 10
 #: The ID of a shared job names its sweep.
 SHARED_JOB_NAMES = 10
+#: A user's item and a sweep's line outlast their lease, and a lost shared job that returns regains its lines.
+CONTINUING_USER_JOBS = 10
+#: The dependents of a lost command wait for its result for a day. A job that can no longer return says so.
+AWAITED_RESULTS = 10
+#: A node that joins after a reboot keeps the jobs whose results are on its disk.
+RESULTS_AFTER_REBOOT = 10
+#: A run that has saved progress uses no attempt at a default time limit.
+DEFAULT_TIME_LIMITS = 10
+#: A node reports a job that the cluster does not know.
+UNKNOWN_JOB_REPORTS = 10

@@ -265,7 +265,7 @@ class Agent:
         )
 
     async def _join_cluster_and_run_tasks(self) -> None:
-        await self.heartbeat.join_cluster()
+        await self.heartbeat.join_cluster(self.runners.list_ended_fences())
         await self._kill_leftover_processes()
         self._start_limits.record_cluster_view_refresh()
         await run_until_first_done(

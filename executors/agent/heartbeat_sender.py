@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from itertools import islice
 from typing import Any
@@ -24,8 +24,9 @@ from executors.agent.runtime_state import AgentRuntimeState
 from executors.agent.time_limit import compute_remaining_ms
 from executors.backoff import Backoff
 from executors.threads import run_in_thread_pool
-from statemachine.commands.peers import JoinEphemeralPeer, JoinPeer, RecordHeartbeats
+from statemachine.commands.peers import MAX_ENDED_JOBS, JoinEphemeralPeer, JoinPeer, RecordHeartbeats
 from statemachine.errors import Code, Done, Refused
+from statemachine.feature_levels import RESULTS_AFTER_REBOOT
 from statemachine.replica import ReplicaError
 from statemachine.types import Beat, GpuSharing, JobProgress, MachineLoad, NotReadyCode, PeerFacts
 
@@ -126,14 +127,20 @@ class HeartbeatSender:
         async with self._sent:
             await self._sent.wait_for(lambda: self.facts == self._acknowledged.get("facts"))
 
-    async def join_cluster(self) -> None:
-        """Register this process with the cluster. Raises AgentRefused if another process uses its node name."""
+    async def join_cluster(self, ended_fences: Sequence[int] = ()) -> None:
+        """Register this process with the cluster. Raises AgentRefused if another process uses its node name.
+
+        The jobs of `ended_fences` survive a reboot.
+        """
         resources, clock = self._resources, self._resources.clock
         join_command = JoinEphemeralPeer if resources.options.ephemeral else JoinPeer
         for pause_s in Backoff(0.1, 5.0).retry_delays():
             try:
                 if not self.joined:
                     self.incarnation = await choose_incarnation(resources)
+                keeps_results = bool(ended_fences) and await resources.replica.read(
+                    lambda state: state.cluster.supports(RESULTS_AFTER_REBOOT)
+                )
             except ReplicaError as error:
                 log.info("event=join_waits peer=%s retry_s=%.1f error=%s", resources.peer, pause_s, error)
                 await asyncio.sleep(pause_s)
@@ -147,6 +154,7 @@ class HeartbeatSender:
                 resources.identity.address,
                 facts,
                 clock.wall_ms(),
+                tuple(ended_fences[:MAX_ENDED_JOBS]) if keeps_results else (),
             )
             # The heartbeat is in the same log entry, so that the scheduler never sees a GPU without its compute mode.
             beat = Beat(

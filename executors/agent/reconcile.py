@@ -13,7 +13,8 @@
     stop             waiting          report the job's failure
     any              stopping         kill the job if it is well past its grace period
     any              ended, reported  none
-    not assigned     any              kill and discard the job without publishing its files
+    not assigned     any              kill and discard the job without publishing its files; a job that the cluster
+                                      does not know gets its grace period first
     any              just signalled   none
 
 Taking no action is always safe, because the next reconciliation pass handles any remaining work.
@@ -97,6 +98,8 @@ class LocalJob:
     lease_ends_s: float = 0.0
     #: Whether the program has succeeded, and the job waits for the copies of its outputs.
     is_uploading: bool = False
+    #: Whether the runner already knows that the job is no longer assigned to this node.
+    is_disowned: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -205,7 +208,8 @@ def _plan_actions_for_local_job(local: LocalJob, assigned: Job | None, now: floa
 
     may_signal = not local.ordered_at_s or now > local.ordered_at_s + OVERDUE_S
     if assigned is None:
-        if local.phase in (LocalJobPhase.RUNNING, LocalJobPhase.STOPPING) and may_signal:
+        is_in_grace_period = local.is_disowned and not local.ordered_at_s and now <= local.stop_by_s + OVERDUE_S
+        if local.phase in (LocalJobPhase.RUNNING, LocalJobPhase.STOPPING) and may_signal and not is_in_grace_period:
             return plan_action(ActionKind.KILL, "the job is no longer assigned to this node under this fencing token")
         if (
             local.phase in (LocalJobPhase.PREPARING, LocalJobPhase.WAITING, LocalJobPhase.ENDED)

@@ -5,8 +5,8 @@
     meta(name)            schema version, cluster ID, highest log index acted on, and incarnation
 
 The node process may be killed between any two statements. A power loss also kills all jobs, so writes may stay in the
-page cache (synchronous=NORMAL keeps the file consistent). The file must keep the name `ledger.sqlite`, which earlier
-releases use.
+page cache (synchronous=NORMAL keeps the file consistent) until `runner.reboots` syncs a result. The file must keep the
+name `ledger.sqlite`, which earlier releases use.
 """
 
 from __future__ import annotations
@@ -187,6 +187,13 @@ class StateDb:
         self._execute_write(
             "update attempt set pid = ?, ticks = ? where job = ? and fence = ?", process.pid, process.ticks, job, fence
         )
+
+    def move_job_to_boot(self, job: str, fence: int, boot_id: str, started_at_s: float) -> None:
+        """Record that an ended job has survived a reboot. `started_at_s` is on the clock of the new boot."""
+        self._execute_write(
+            "update attempt set boot_id = ?, pid = 0, ticks = 0, started_at_s = ? where job = ? and fence = ?",
+            boot_id, started_at_s, job, fence,
+        )  # fmt: skip
 
     def record_pending_restart(self, job: str, fence: int, restarts: int, due_s: float, failure: bytes) -> None:
         """Record that the job process failed and will restart at `due_s`."""

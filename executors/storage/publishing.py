@@ -76,7 +76,7 @@ def _sync_tree(directory: Path) -> None:
         for path in entries:
             with contextlib.suppress(FileNotFoundError, IsADirectoryError):
                 write_back_in_steps(path)
-        if len(entries) > MAX_SEPARATE_SYNCS and _sync_file_system(directory):
+        if len(entries) > MAX_SEPARATE_SYNCS and sync_file_system(directory):
             return
         for path in entries:
             with contextlib.suppress(FileNotFoundError):
@@ -85,7 +85,7 @@ def _sync_tree(directory: Path) -> None:
             _sync_entry(directory)
     except PermissionError:
         # A build that runs a container can leave files that this user cannot open.
-        if not _sync_file_system(directory.parent):
+        if not sync_file_system(directory.parent):
             os.sync()
 
 
@@ -114,7 +114,7 @@ def _sync_entry(path: Path, *, flush_drive: bool = True) -> None:
         os.close(descriptor)
 
 
-def _sync_file_system(directory: Path) -> bool:
+def sync_file_system(directory: Path) -> bool:
     """Sync the file system of a directory. Return False if the system cannot do that. Raises OSError."""
     try:
         import ctypes

@@ -50,6 +50,8 @@ KINDS: Mapping[str, str] = {
     "JobReleased": "A job was returned before its program started, and its work item was requeued.",
     "JobFailed": "A job failed. The event has the error and its class.",
     "JobReturned": "The node of a lost job has returned. The job's result counts if it is the first.",
+    "JobAbandoned": "The node of a lost job has left, rebooted or been removed, so the job's result cannot arrive.",
+    "UnknownJobEnded": "A node has stopped or discarded a job that the cluster does not know, as after a restore.",
     "JobLost": "A job's lease expired or its node left. The job does not count as a failed attempt.",
     "JobReplaced": "The node of a pipeline job is suspect, so the job's work item continues on another node.",
     "JobLate": "A pipeline job takes much longer than expected, so its work item also starts on another node.",

@@ -24,6 +24,7 @@ ANNOUNCED_KINDS = (
     *("ModelPromoted", "PromotionRolledBack", "TrainingCollapsed", "CandidateNotTested", "NetworkGrown"),
     *("JobFailed", "JobLost", "WorkFailed", "ConfigPaused", "ConfigResumed", "ClusterPaused", "ClusterResumed"),
     *("PeerDied", "PeerRecovered", "PeerHeld", "PeerAvoided", "GpuDrained", "JobReplaced", "JobLate", "JobReinstated"),
+    "UnknownJobEnded",
 )
 
 

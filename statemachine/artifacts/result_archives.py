@@ -48,6 +48,7 @@ def delete_archives_of_jobs(txn: Txn, deleted_jobs: Iterable[Job]) -> list[Artif
 
 def handle_item_deadline(txn: Txn, item: Work) -> None:
     """Extend the deadline of the work queue: a command's results expire with its item, unless all files are kept."""
+    work_queue.cancel_dependents_of_expiring_item(txn, item)
     is_finished_command = item.is_ad_hoc and item.status not in OPEN_WORK
     if not (is_finished_command and txn.cluster.supports(KEPT_RESULTS) and txn.state.controller("retention").enabled):
         work_queue.handle_item_deadline(txn, item)

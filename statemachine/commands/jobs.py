@@ -18,6 +18,7 @@ from statemachine.feature_levels import (
     OUTPUT_DURATIONS,
     OUTPUT_UPLOADS,
     REAL_TIME_COSTS,
+    UNKNOWN_JOB_REPORTS,
 )
 from statemachine.types import (
     Counts,
@@ -276,3 +277,14 @@ class StopJob(BaseCommand, frozen=True, tag="job.stop"):
     reason: Short
     #: If set, the stop counts as a failure with this error class, such as `hung`.
     error_class: Annotated[str, Meta(max_length=32)] = ""
+
+
+class ReportUnknownJob(BaseCommand, frozen=True, tag="job.unknown"):
+    """Record that a node has ended a job that the cluster does not know, such as one that is newer than a backup."""
+
+    required_level = UNKNOWN_JOB_REPORTS
+    required_scope = Scope.NODE
+
+    peer: Id
+    job: Id
+    fence: Natural

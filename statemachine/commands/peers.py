@@ -15,11 +15,13 @@ from statemachine.feature_levels import (
     FAILING_TASKS,
     NODE_PROBLEMS,
     OUTAGE_RECORDS,
+    RESULTS_AFTER_REBOOT,
 )
 from statemachine.types import Beat, Id, Natural, NodeProblem, PeerFacts, Scope, Short, Text
 from statemachine.versioned_structs import SinceLevel
 
 MAX_NODE_PROBLEMS = 16
+MAX_ENDED_JOBS = 4096
 
 
 class JoinPeer(BaseCommand, frozen=True, tag="peer.join"):
@@ -35,6 +37,8 @@ class JoinPeer(BaseCommand, frozen=True, tag="peer.join"):
     address: Short
     facts: PeerFacts
     at_ms: Natural = 0
+    #: The fences of the jobs whose programs have ended, and whose results the node has yet to report.
+    ended_fences: Annotated[tuple[Natural, ...], Meta(max_length=MAX_ENDED_JOBS), SinceLevel(RESULTS_AFTER_REBOOT)] = ()
 
 
 class JoinEphemeralPeer(JoinPeer, frozen=True, tag="peer.join.ephemeral"):

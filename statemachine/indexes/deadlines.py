@@ -63,7 +63,7 @@ def _lease_renewed_at_ms(job: Job, peers: Mapping[str, Peer]) -> int:
 
 def _job_deadline_ms(job: Job, renewed_at_ms: int, timing: Timing, level: int = BASE_LEVEL) -> int:
     if job.actual not in LIVE_JOB:
-        return 0
+        return job.awaited_until_ms or 0
     due = renewed_at_ms + job.lease_ms
     if job.actual is _RUNNING:
         # The agent stops a job that times out. Allow one more lease period, in case the agent fails to do so.

@@ -322,7 +322,7 @@ class WorkIndexes(DeadlineQueue):
             self._remove_group_if_empty(job.work_type, job.config, group)
         if job.claim and (old is None or new is None):
             add_or_remove_group_member(self.claims, job.claim, key, 1 if old is None else -1)
-        return is_live
+        return is_live or (new is not None and bool(new.awaited_until_ms))
 
     def _update_live_jobs(self, job: Job, *, is_member: bool) -> None:
         fences = self.live_jobs.setdefault(job.peer, {})

@@ -22,6 +22,7 @@ from statemachine.commands.jobs import (
     ReleaseJob,
     RenewJobs,
     ReportJob,
+    ReportUnknownJob,
     RestartJob,
     RevokeJob,
     StopJob,
@@ -41,6 +42,7 @@ from statemachine.jobs import (
     replacements,
     results,
     retries,
+    returning_lines,
     returns,
     selfplay_exclusions,
     shared_jobs,
@@ -228,6 +230,8 @@ def complete_job(txn: Txn, cmd: CompleteJob) -> dict[str, object]:
             gangs.complete_nonzero_rank_job(txn, job, cmd)
             return {"published": False}
         gangs.stop_members_after_success(txn, job)
+    if work.shares and job.returned_at_ms:
+        work = returning_lines.regain_completed_line(txn, job)
     # A partial result must not displace the replacement.
     if job.replaced and not cmd.stopped and replacements.reinstate_job(txn, job):
         job, work = txn.jobs.require(job.job), txn.work.require(job.work)
@@ -427,6 +431,14 @@ def revoke_unstarted_job(txn: Txn, cmd: RevokeJob) -> None:
     mark_lost(txn, job, f"{job.peer} became unreachable before the job started")
 
 
+@handles(ReportUnknownJob)
+def record_unknown_job(txn: Txn, cmd: ReportUnknownJob) -> None:
+    job = txn.jobs.get(cmd.job)
+    if job is not None and job.fence == cmd.fence:
+        raise Refused(Code.CONFLICT, f"the cluster knows job {cmd.job!r} with fence {cmd.fence}; report its outcome")
+    txn.emit("UnknownJobEnded", cmd.job, peer=cmd.peer)
+
+
 @handles(StopJob)
 def stop_job(txn: Txn, cmd: StopJob) -> bool:
     job = txn.jobs.require(cmd.job)
@@ -469,6 +481,12 @@ def _handle_expired_lease(txn: Txn, job: Job) -> None:
         return
     if job.outlasts_lease and job.actual is _RUNNING:
         reason += "; the job may still be running, and its result can count if the node returns"
+    if txn.work.require(job.work).shares:
+        # The rows of the lines are copies of the job's row, and must not be awaited themselves.
+        returning_lines.record_last_line(txn, job)
+        mark_lost(txn, job, reason)
+        returns.await_lost_job(txn, job)
+        return
     _record_loss(txn, job, reason)
     returns.await_lost_job(txn, job)
     if not returns.expire_item_if_not_worth_repeating(txn, job, reason):
@@ -477,7 +495,9 @@ def _handle_expired_lease(txn: Txn, job: Job) -> None:
 
 def handle_job_deadline(txn: Txn, job: Job) -> None:
     now = txn.now_ms
-    if now >= deadlines.lease_end_ms(job, txn.state.peers):
+    if job.actual is _LOST:
+        returns.end_wait_for_job(txn, job)
+    elif now >= deadlines.lease_end_ms(job, txn.state.peers):
         _handle_expired_lease(txn, job)
     elif job.actual is _RUNNING:
         mark_lost(

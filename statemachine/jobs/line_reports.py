@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from statemachine.commands.sweeps import LineOutcome, ReportLines
 from statemachine.errors import Code, Refused
-from statemachine.jobs import command_results, shared_jobs
+from statemachine.jobs import command_results, returning_lines, shared_jobs
 from statemachine.jobs.lifecycle import get_job_checking_fencing_token, mark_running
 from statemachine.schema.jobs import LIVE_JOB, Actual
 from statemachine.schema.work import SharedLines, WorkStatus
@@ -28,6 +28,8 @@ def record_ended_lines(txn: Txn, cmd: ReportLines) -> None:
         return
     if job.actual is not Actual.RUNNING:
         job = mark_running(txn, job)  # The lines ran while their node was restarting.
+    if job.returned_at_ms:
+        item, job = returning_lines.regain_reported_lines(txn, job, cmd), txn.jobs.require(job.job)
     lines = {line.work: line for line in list_unfinished_lines(txn.state, item)}
     outcomes = [
         outcome

@@ -47,7 +47,7 @@ def replace_job(txn: Txn, cmd: ReplaceJob) -> None:
     for member in list_live_jobs_of_item(txn, item):
         require_unreliable_node(txn, member)
     reason = f"{job.peer} stopped responding, so {job.job} is replaced"
-    _set_current_jobs_aside(txn, item, stop_reason=reason if job.gang else "")
+    set_current_jobs_aside(txn, item, stop_reason=reason if job.gang else "")
     txn.emit("JobReplaced", job.job, peer=job.peer, **txn.work_event_details(job))
     # The job of a cancelled item is replaced too, because it would keep the next training item from starting.
     if item.status in LIVE_WORK:
@@ -80,7 +80,7 @@ def _requeue_item(txn: Txn, item: Work, reason: str) -> None:
         item.work,
         status=WorkStatus.PENDING,
         job="",
-        attempts=_count_ended_attempts(item),
+        attempts=count_ended_attempts(item),
         ready_at_ms=txn.now_ms,
         expires_at_ms=txn.now_ms + item.spec.ttl_ms if item.spec.ttl_ms else 0,
         reason=reason,
@@ -107,14 +107,14 @@ def reinstate_job(txn: Txn, job: Job) -> bool:
     if job.late:
         reason = f"the late job on {job.peer} is further along"
         txn.jobs.change(job.job, late=False)
-    _set_current_jobs_aside(txn, item, stop_reason=reason)
+    set_current_jobs_aside(txn, item, stop_reason=reason)
     txn.jobs.change(job.job, replaced=False)
     is_running = job.actual is Actual.RUNNING
     txn.work.change(
         item.work,
         status=WorkStatus.RUNNING if is_running else WorkStatus.CLAIMED,
         job=job.job,
-        attempts=_count_ended_attempts(item) + is_running,
+        attempts=count_ended_attempts(item) + is_running,
         reason="",
         error_class="",
         reinstated_job=job.job,
@@ -123,13 +123,14 @@ def reinstate_job(txn: Txn, job: Job) -> bool:
     return True
 
 
-def _set_current_jobs_aside(txn: Txn, item: Work, *, stop_reason: str) -> None:
+def set_current_jobs_aside(txn: Txn, item: Work, *, stop_reason: str) -> None:
     for job in list_live_jobs_of_item(txn, item):
-        txn.jobs.change(job.job, replaced=True)
+        if job.work == item.work:  # A shared job still has to report its other lines.
+            txn.jobs.change(job.job, replaced=True)
         if stop_reason and job.desired is Desired.RUN:
             txn.jobs.change(job.job, desired=Desired.STOP, reason=stop_reason)
 
 
-def _count_ended_attempts(item: Work) -> int:
+def count_ended_attempts(item: Work) -> int:
     """`attempts` includes the running job."""
     return item.attempts - (item.status is WorkStatus.RUNNING)

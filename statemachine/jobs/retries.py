@@ -66,6 +66,7 @@ def apply_retry_policy(txn: Txn, job: Job, error_class: str, reason: str, *, was
         time_limits.clear_stops(txn, work.work)
         attempts_used = 0
         work = txn.work.change(work.work, failed_on=())
+        blameless = blameless or error_class == "timeout"
     elif blameless and not work.command:
         reason = time_limits.record_interruption(txn, ended_job) or reason
     if not blameless and not is_free_kill and not resume.is_free:

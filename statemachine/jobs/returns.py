@@ -2,16 +2,19 @@
 
 A job whose lease expires is lost, and its item continues without it. The job may nevertheless be running or finished,
 so it is *awaited*. If its node returns, it becomes a replaced job (see `replacements`), whose result counts if it is
-the first. A job is no longer awaited when its machine has rebooted or its node has left.
+the first. A job is given up when its node has left, or has rebooted without the job's result on its disk.
+`returning_lines` has the rules for a shared job.
 """
 
 from __future__ import annotations
 
+from collections.abc import Collection
+
 from msgspec import UNSET
 from msgspec.structs import replace
 
-from statemachine.feature_levels import RETURNING_JOBS
-from statemachine.jobs import replacements
+from statemachine.feature_levels import AWAITED_RESULTS, CONTINUING_USER_JOBS, RETURNING_JOBS
+from statemachine.jobs import replacements, returning_lines
 from statemachine.schema.jobs import Actual, Desired, Job
 from statemachine.schema.peers import PeerStatus
 from statemachine.schema.work import LIVE_WORK, OPEN_WORK, Work, WorkStatus, get_last_job_id
@@ -21,15 +24,23 @@ from statemachine.work.eligibility import EXCLUSIVE_TYPES
 from statemachine.work.manual_retries import explain_why_branch_has_moved_on
 from statemachine.work.overlaps import is_pipeline_selfplay
 from statemachine.work.queue import cancel_dependents
-from statemachine.work.replaced_jobs import list_competing_jobs, may_result_count
+from statemachine.work.replaced_jobs import (
+    is_result_awaited,
+    list_competing_jobs,
+    list_items_that_job_could_finish,
+    may_result_count,
+)
+
+#: The longest time for which dependents and the autoscaler wait for a lost job.
+MAX_WAIT_MS = 86_400_000
 
 
 def may_job_return(txn: Txn, job: Job) -> bool:
     """Return whether a job whose lease has just expired may yet deliver a result."""
     if not txn.cluster.supports(RETURNING_JOBS) or job.full_lease_ms or job.rank:
         return False
-    if txn.work.require(job.work).shares:
-        return False  # Its lines have returned to the queue, and keep no record of it.
+    if txn.work.require(job.work).shares and not txn.cluster.supports(CONTINUING_USER_JOBS):
+        return False
     # A node that is alive can get other jobs, which would take this job's resources.
     return bool(job.claim) or txn.peers.require(job.peer).status is not PeerStatus.ALIVE
 
@@ -39,6 +50,17 @@ def await_lost_job(txn: Txn, job: Job) -> None:
     # Any other job has stopped itself, or must not start, because a second job may be running.
     may_continue = job.outlasts_lease and job.actual is Actual.RUNNING
     txn.jobs.change(job.job, desired_on_return=job.desired if may_continue else Desired.STOP)
+    if txn.cluster.supports(AWAITED_RESULTS) and not job.claim:
+        txn.jobs.change(job.job, awaited_until_ms=txn.now_ms + MAX_WAIT_MS)
+
+
+def end_wait_for_job(txn: Txn, job: Job) -> None:
+    """Cancel the dependents that have waited for a lost job."""
+    item = txn.work.require(job.work)
+    was_awaited = is_result_awaited(txn.state, item)
+    txn.jobs.put(job.job, replace(job, awaited_until_ms=UNSET))
+    if was_awaited:
+        cancel_dependents(txn, item)
 
 
 def expire_item_if_not_worth_repeating(txn: Txn, job: Job, reason: str) -> bool:
@@ -78,9 +100,25 @@ def take_up_job_of_external_worker(txn: Txn, name: str) -> None:
         take_up_job(txn, job)
 
 
-def give_up_jobs_of_node(txn: Txn, peer: str) -> None:
+def give_up_jobs_of_node(txn: Txn, peer: str, cause: str, spared_fences: Collection[int] = ()) -> None:
     for job in _list_awaited_jobs(txn, peer):
+        if job.fence in spared_fences:
+            continue
         txn.jobs.put(job.job, replace(job, desired_on_return=UNSET))
+        if txn.cluster.supports(AWAITED_RESULTS):
+            _record_abandonment(txn, job, cause)
+
+
+def _record_abandonment(txn: Txn, job: Job, cause: str) -> None:
+    """Replace the reasons that still promise a result."""
+    reason = f"the job's lease expired on {job.peer}, and its result was given up: {cause}"[:1024]
+    item = txn.work.require(job.work)
+    has_ended_with_job = _has_item_ended_with_job(txn, item, job)
+    if has_ended_with_job or (item.status is WorkStatus.PENDING and job.job == get_last_job_id(item)):
+        txn.work.change(item.work, reason=reason)
+    if has_ended_with_job or list_items_that_job_could_finish(txn.state, job):
+        txn.emit("JobAbandoned", job.job, peer=job.peer, reason=cause[:200], **txn.work_event_details(job))
+    end_wait_for_job(txn, txn.jobs.change(job.job, reason=reason))
 
 
 def stop_jobs_of_node_on_return(txn: Txn, peer: str) -> None:
@@ -106,7 +144,8 @@ def take_up_job(txn: Txn, lost_job: Job) -> Job:
             lost_job,
             actual=Actual.RUNNING if lost_job.started_at_ms else Actual.STARTING,
             desired_on_return=UNSET,
-            replaced=not is_current,
+            awaited_until_ms=UNSET,
+            replaced=UNSET if item.shares else not is_current,
             renewed_at_ms=txn.now_ms,
             returned_at_ms=txn.now_ms,
             progress_at_ms=txn.now_ms,
@@ -117,6 +156,9 @@ def take_up_job(txn: Txn, lost_job: Job) -> Job:
         ),
     )
     txn.emit("JobReturned", lost_job.job, peer=lost_job.peer, **txn.work_event_details(lost_job))
+    if item.shares:
+        returning_lines.take_up_shared_job(txn, lost_job)
+        return txn.jobs.require(lost_job.job)
     if has_ended_with_job:
         item = txn.work.change(item.work, status=WorkStatus.PENDING, finished_at_ms=0)
     if item.status in OPEN_WORK and not item.replacements:

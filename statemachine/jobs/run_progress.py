@@ -2,12 +2,18 @@
 
 from __future__ import annotations
 
-from statemachine.feature_levels import RETRIES_WITHOUT_PROGRESS
+from msgspec.structs import replace
+
+from statemachine.feature_levels import DEFAULT_TIME_LIMITS, RETRIES_WITHOUT_PROGRESS
 from statemachine.jobs.checkpoint_fallback import LOADING_MS, get_saving_job
 from statemachine.schema.checkpoints import CheckpointRecord
 from statemachine.schema.jobs import Job
 from statemachine.schema.work import Progress, Work
 from statemachine.txn import Txn
+
+#: The number of an item's runs that can reach a default time limit without using an attempt. It bounds a program that
+#: saves checkpoints but never ends.
+MAX_FREE_TIMEOUTS = 20
 
 
 def count_assignments_without_progress(work: Work) -> int:
@@ -21,10 +27,11 @@ def record_progress(txn: Txn, member: Job, error_class: str, *, was_interrupted:
 
     `was_interrupted` means that the program has not failed by itself.
     """
-    # A job's own time limit must still bound a program that never ends.
-    if not txn.cluster.supports(RETRIES_WITHOUT_PROGRESS) or error_class == "timeout":
-        return False
     job, work = get_saving_job(txn, member), txn.work.require(member.work)
+    has_timed_out = error_class == "timeout"
+    if not txn.cluster.supports(RETRIES_WITHOUT_PROGRESS) or (has_timed_out and not _may_outlast_time_limit(txn, work)):
+        return False
+    was_interrupted = was_interrupted or has_timed_out
     saved = _find_new_checkpoint(work, job, accepts_text_changes=was_interrupted)
     if saved is None:
         return False
@@ -38,8 +45,17 @@ def record_progress(txn: Txn, member: Job, error_class: str, *, was_interrupted:
     elif saved.run_ms < previous.run_ms + LOADING_MS:
         # A program can rewrite its checkpoint before each crash. If it does so late, the assignment limit ends it.
         return False
-    txn.work.change(work.work, progress=Progress(excused_count, max(saved.run_ms, previous.run_ms)))
+    progress = Progress(excused_count, max(saved.run_ms, previous.run_ms), previous.timeout_count)
+    if has_timed_out:
+        progress = replace(progress, timeout_count=(previous.timeout_count or 0) + 1)
+    txn.work.change(work.work, progress=progress)
     return True
+
+
+def _may_outlast_time_limit(txn: Txn, work: Work) -> bool:
+    """An item stores a time limit only if one was chosen for it. Otherwise its jobs get the cluster's default."""
+    timeout_count = (work.progress and work.progress.timeout_count) or 0
+    return txn.cluster.supports(DEFAULT_TIME_LIMITS) and not work.spec.timeout_ms and timeout_count < MAX_FREE_TIMEOUTS
 
 
 def _find_new_checkpoint(work: Work, job: Job, *, accepts_text_changes: bool) -> CheckpointRecord | None:

@@ -15,6 +15,7 @@ from statemachine.commands.models import KeepModel, ReproduceModel
 from statemachine.commands.origins import Purpose
 from statemachine.commands.work import AddWork, AddWork2
 from statemachine.errors import Code, Refused
+from statemachine.feature_levels import DEFAULT_TIME_LIMITS
 from statemachine.models.lineage import find_jobs_that_produced_model, find_training_job_of_model
 from statemachine.schema.models import Model
 from statemachine.schema.work import Reproduces, Work
@@ -94,7 +95,9 @@ def queue_reproduction(txn: Txn, cmd: ReproduceModel) -> dict[str, object]:
         if number + 1 < len(names):
             params[chains.NEXT_ITEM] = names[number + 1]
         spec = replace(item.spec, work=names[number], work_type=WORK_TYPE, params=params, depends_on=(), unique="")
-        spec = replace(spec, timeout_ms=job.timeout_ms)
+        # A stored limit counts as chosen, and would fail a training that has needed several runs.
+        if not (item.progress and txn.cluster.supports(DEFAULT_TIME_LIMITS)):
+            spec = replace(spec, timeout_ms=job.timeout_ms)
         if number == 0:
             response = work_queue.add_work_item(txn, spec, window=item.window, origin=origin)
         else:

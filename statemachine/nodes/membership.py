@@ -12,6 +12,7 @@ while there is no leader to advance the clock.
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Collection
 from typing import Any
 
 from msgspec import UNSET
@@ -98,13 +99,10 @@ def register_node(txn: Txn, cmd: JoinPeer) -> dict[str, int]:
                     f"another machine has joined as node {cmd.peer!r} with the same incarnation {cmd.incarnation}; "
                     "give this node a different --node-id",
                 )
-            for job in txn.state.index.live_jobs_of(cmd.peer):
-                job_lifecycle.mark_lost(txn, txn.jobs.require(job), stored_texts.MACHINE_REBOOTED.render(txn))
-            returns.give_up_jobs_of_node(txn, cmd.peer)
+            _give_up_jobs(txn, cmd.peer, stored_texts.MACHINE_REBOOTED.render(txn), frozenset(cmd.ended_fences))
             if cmd.peer not in txn.state.rentals.machines:  # A provider also charges for a machine that is down.
                 prices.mark_time_since_last_contact_unconfirmed(txn, cmd.peer)
-        else:
-            returns.take_up_jobs_of_node(txn, cmd.peer)
+        returns.take_up_jobs_of_node(txn, cmd.peer)
     # The state digest depends on the order of these fields, and on their being written twice for a new node.
     fields: dict[str, Any] = {
         "incarnation": cmd.incarnation,
@@ -146,6 +144,14 @@ def register_node(txn: Txn, cmd: JoinPeer) -> dict[str, int]:
             **txn.event_details_if_supported(gpus=gpus[:200]),
         )
     return {"incarnation": cmd.incarnation, "clock_ms": now}
+
+
+def _give_up_jobs(txn: Txn, peer: str, reason: str, spared_fences: Collection[int] = ()) -> None:
+    """End a node's live jobs and the wait for its lost jobs."""
+    for job in map(txn.jobs.require, txn.state.index.live_jobs_of(peer)):
+        if job.fence not in spared_fences:
+            job_lifecycle.mark_lost(txn, job, reason)
+    returns.give_up_jobs_of_node(txn, peer, reason, spared_fences)
 
 
 @handles(JoinEphemeralPeer)
@@ -285,9 +291,7 @@ def record_node_departure(txn: Txn, cmd: LeavePeer) -> bool:
     if node.left:
         return True
     reason = cmd.reason or stored_texts.NODE_EXITED.render(txn)
-    for job in txn.state.index.live_jobs_of(node.peer):
-        job_lifecycle.mark_lost(txn, txn.jobs.require(job), stored_texts.NODE_LEFT.render(txn, reason=reason))
-    returns.give_up_jobs_of_node(txn, node.peer)
+    _give_up_jobs(txn, node.peer, stored_texts.NODE_LEFT.render(txn, reason=reason))
     txn.peers.change(node.peer, status=PeerStatus.DEAD, left=reason)
     prices.update_node_price_history(txn, node.peer)
     txn.emit("PeerLeft", node.peer, reason=reason)
@@ -451,9 +455,7 @@ def _may_hold_valuable_last_copy(txn: Txn, node: Peer) -> bool:
 
 
 def _delete_node(txn: Txn, node: Peer, reason: str) -> None:
-    for job in txn.state.index.live_jobs_of(node.peer):
-        job_lifecycle.mark_lost(txn, txn.jobs.require(job), stored_texts.NODE_REMOVED.render(txn, reason=reason))
-    returns.give_up_jobs_of_node(txn, node.peer)
+    _give_up_jobs(txn, node.peer, stored_texts.NODE_REMOVED.render(txn, reason=reason))
     _remove_node_from_holders(txn, node.peer)
     txn.peers.delete(node.peer)
     prices.update_node_price_history(txn, node.peer)

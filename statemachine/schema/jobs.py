@@ -8,8 +8,10 @@ from typing import Annotated
 from msgspec import UNSET, Struct, UnsetType
 
 from statemachine.feature_levels import (
+    AWAITED_RESULTS,
     CHECKPOINT_FALLBACK,
     CODE_VERSIONS,
+    CONTINUING_USER_JOBS,
     GANG_EXCUSES,
     GANGS,
     INPUT_WAITS,
@@ -232,6 +234,10 @@ class Job(Struct, frozen=True, gc=False):
     gap_ms: Annotated[int | UnsetType, SinceLevel(REAL_TIME_COSTS)] = UNSET
     #: Set if the row records the outcome of a line in a shared job. Such a row is never live.
     shared: Annotated[SharedRun | UnsetType, SinceLevel(SWEEPS)] = UNSET
+    #: Until when dependents and the autoscaler wait for a lost job. Its result can also count after that time.
+    awaited_until_ms: Annotated[int | UnsetType, SinceLevel(AWAITED_RESULTS)] = UNSET
+    #: The work item of the last line of a shared job that has been lost, once the node has reported that line.
+    last_line: Annotated[str | UnsetType, SinceLevel(CONTINUING_USER_JOBS)] = UNSET
 
     @property
     def rank(self) -> int:

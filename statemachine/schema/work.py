@@ -13,6 +13,7 @@ from statemachine.feature_levels import (
     CHECKPOINT_FALLBACK,
     CLEARED_FAILURES,
     COMMAND_RUNS,
+    DEFAULT_TIME_LIMITS,
     EXPIRING_DETAILS,
     FAILURE_SERIES,
     JOB_REPLACEMENT,
@@ -144,6 +145,8 @@ class Progress(Struct, frozen=True, gc=False):
     excused_assignments: int
     #: The most run time that a checkpoint has contained.
     run_ms: int
+    #: The number of runs that have saved progress and reached a default time limit.
+    timeout_count: Annotated[int | UnsetType, SinceLevel(DEFAULT_TIME_LIMITS)] = UNSET
 
 
 class TimeLimitStops(Struct, frozen=True, gc=False):

@@ -238,7 +238,7 @@ class GameConfig(Struct, frozen=True, forbid_unknown_fields=True):
     network: Annotated[Network | None, SinceLevel(NETWORK_GROWTH)] = None
     #: Whether a training, export or match job starts again elsewhere if it is late or its node is suspect. Both jobs
     #: can then run at the same time. Default: only for the built-in programs. New configs of projects set it to true.
-    #: Such jobs also continue through an outage of any length, as self-play does unless this is false.
+    #: Such jobs also continue through an outage of any length, as self-play and users' items do unless this is false.
     replace_jobs: Annotated[bool | None, SinceLevel(JOB_REPLACEMENT)] = None
 
     @property

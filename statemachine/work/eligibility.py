@@ -19,7 +19,12 @@ from statemachine.schema.work import Work, WorkStatus
 from statemachine.settings import Limits
 from statemachine.state import State
 from statemachine.types import Gpu, GpuSharing, Needs, PeerFacts
-from statemachine.work.replaced_jobs import awaits_replacement, list_competing_jobs, list_reinstatable_jobs
+from statemachine.work.replaced_jobs import (
+    awaits_replacement,
+    is_result_awaited,
+    list_competing_jobs,
+    list_reinstatable_jobs,
+)
 from statemachine.work.window import all_item_inputs
 
 #: Work types of which only one item per config may run at a time.
@@ -51,6 +56,8 @@ def find_item_obstacle(
         if dependency is None:
             return Condition("dependency_missing", f"it depends on {name!r}, which does not exist")
         if dependency.status is not WorkStatus.COMPLETED:
+            if is_result_awaited(state, dependency):
+                return Condition("dependency", f"it depends on {name!r}, which may still be running on a silent node")
             return Condition("dependency", f"it depends on {name!r}, which is {dependency.status}")
     for job in list_competing_jobs(state, work):
         # A job that has returned after its loss may be about to deliver its result, even if it must stop.

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from statemachine.commands.origins import Purpose
+from statemachine.feature_levels import CONTINUING_USER_JOBS
 from statemachine.origins import has_purpose, is_controller_item, was_created_by_request
 from statemachine.schema.work import Work
 from statemachine.state import State
 from statemachine.types import Needs
+from statemachine.work.eligibility import EXCLUSIVE_TYPES
 from statemachine.work.project_versions import BUILT_IN
 
 #: A template with this variable runs a built-in program, and its project is only a user's game.
@@ -14,7 +16,7 @@ _GAME_MODULE_VARIABLE = "RINGRIFT_GAME_MODULE"
 
 
 def may_run_twice(item: Work) -> bool:
-    """Return whether two jobs of an item may overlap. A user's item never runs twice at once."""
+    """Return whether an item may get a second job before the lease of its first has expired."""
     return is_controller_item(item) and not was_created_by_request(item)
 
 
@@ -40,5 +42,15 @@ def may_outlast_lease(state: State, item: Work, needs: Needs) -> bool:
     """Return whether a job may keep running after its lease has expired, when a second job may start."""
     if item.command:
         return True  # A command that has started gets no second job.
-    # The other members of a gang are stopped as soon as one is unreachable.
-    return needs.nodes <= 1 and may_run_twice(item) and is_replacement_enabled(state, item)
+    if needs.nodes > 1:
+        return False  # The other members of a gang are stopped as soon as one is unreachable.
+    if may_run_twice(item):
+        return is_replacement_enabled(state, item)
+    return state.cluster.supports(CONTINUING_USER_JOBS) and not _is_declared_exclusive(state, item)
+
+
+def _is_declared_exclusive(state: State, item: Work) -> bool:
+    """Return whether a user's item must never have two programs at once."""
+    config = state.config(item.spec.config)
+    forbids_overlaps = config is not None and config.replace_jobs is False
+    return bool(item.spec.unique) or item.spec.work_type in EXCLUSIVE_TYPES or forbids_overlaps

@@ -45,6 +45,7 @@ from statemachine.types import Input, Take, is_valid_id
 from statemachine.work import chains, gang_members, retention
 from statemachine.work import window as work_window
 from statemachine.work.fixed_versions import choose_version_for_item, is_same_request
+from statemachine.work.replaced_jobs import is_result_awaited
 
 #: Aliases for speed: each lookup of an enum member on its class costs a Python call.
 _PENDING, _COMPLETED = WorkStatus.PENDING, WorkStatus.COMPLETED
@@ -251,7 +252,18 @@ def pending_dependents(txn: Txn, dependency: str) -> Iterator[Work]:
 
 
 def cancel_dependents(txn: Txn, item: Work) -> None:
-    """Cancel all direct and indirect dependents of a work item that finished without a result."""
+    """Cancel all direct and indirect dependents of an item that has ended without a result, unless one is awaited."""
+    if not is_result_awaited(txn.state, item):
+        _cancel_all_dependents(txn, item)
+
+
+def cancel_dependents_of_expiring_item(txn: Txn, item: Work) -> None:
+    """The retention period can be shorter than the wait for a lost command."""
+    if is_result_awaited(txn.state, item):
+        _cancel_all_dependents(txn, item)
+
+
+def _cancel_all_dependents(txn: Txn, item: Work) -> None:
     if not txn.cluster.supports(STRICT_DEPENDENCIES):
         return
     reason = stored_texts.DEPENDENCY_ENDED.render(txn, dependency=item.work, status=item.status, reason=item.reason)
@@ -275,7 +287,8 @@ def check_dependencies(txn: Txn, spec: AddWork) -> None:
                 "it if it has already completed and been deleted",
             )
         tombstones.refuse_sweep_being_purged(txn.state, dependency.spec.work_type)
-        if dependency.status not in OPEN_WORK and dependency.status is not _COMPLETED:
+        may_complete = dependency.status in OPEN_WORK or is_result_awaited(txn.state, dependency)
+        if not may_complete and dependency.status is not _COMPLETED:
             raise Refused(
                 Code.INVALID,
                 f"work item {spec.work!r} depends on {name!r}, which is {dependency.status}; "

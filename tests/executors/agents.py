@@ -132,8 +132,10 @@ async def wait_until_start_reported(cluster: MemoryCluster, job: str) -> None:
 
 
 @asynccontextmanager
-async def run_agent_node(data_dir: Path, timing: Timing = QUICK, **agent: Any) -> Any:
-    cluster = MemoryCluster()
+async def run_agent_node(
+    data_dir: Path, timing: Timing = QUICK, level: int = SUPPORTED_FEATURE_LEVEL, **agent: Any
+) -> Any:
+    cluster = MemoryCluster(level)
     cluster.change_setting("timing", timing)
     one = AgentNode(cluster, data_dir, **agent)
     await one.wait_until_joined()

@@ -42,7 +42,7 @@ def assign_flaky_job(
     cluster = one.cluster if isinstance(one, AgentNode) else one
     env = {"TRIES": str(tmp_path / "tries"), "GOOD": str(good)}
     cluster.change_setting("template/t", build_python_template(FLAKY, env=env, restart=restart, **more))
-    cluster.add_work("w", "t", work_type="selfplay")
+    cluster.add_work("w", "t", work_type="selfplay", unique="w")
     return cluster.place_work("w", "n1")
 
 

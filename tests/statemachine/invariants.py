@@ -35,7 +35,8 @@ def check_step(old: Row | None, new: Row | None) -> None:
         is_reopened = may_be_reopened and new.status is WorkStatus.RUNNING
         is_kept_closed = old.status in (WorkStatus.FAILED, WorkStatus.EXPIRED) and new.status is WorkStatus.CANCELLED
         is_usual = old.status is new.status or (old.status, new.status) in WORK_TRANSITIONS
-        assert is_usual or is_reopened or is_kept_closed
+        has_regained_lines = bool(old.shares) and old.status is WorkStatus.CANCELLED and new.status in LIVE_WORK
+        assert is_usual or is_reopened or has_regained_lines or is_kept_closed
         assert old.status is not WorkStatus.COMPLETED, "a completed item was written again"
         got = new.spec.inputs[: len(old.spec.inputs)]  # Files from dependencies are appended after the original inputs.
         assert (old.spec, old.seq) == (replace(new.spec, inputs=got), new.seq)
@@ -44,6 +45,7 @@ def check_step(old: Row | None, new: Row | None) -> None:
         assert old.actual is new.actual or (old.actual, new.actual) in JOB_TRANSITIONS or old.desired_on_return
         assert old.actual in LIVE_JOB or old.desired_on_return, "a job that is over was written again"
         assert not new.desired_on_return or new.actual is Actual.LOST
+        assert not new.awaited_until_ms or new.desired_on_return
         assert (old.fence, old.peer, old.work) == (new.fence, new.peer, new.work)
         if new.actual in LIVE_JOB and new.times_restarted == old.times_restarted:
             # A restarted program resets its counters.
@@ -129,7 +131,8 @@ def _check_work_and_jobs(state: State) -> None:
         if job.replaced:
             origin = state.work[job.work].origin
             is_of_pipeline = not origin or origin.creator == "pipeline"
-            assert is_of_pipeline or job.desired is Desired.STOP, "the replaced job of a user may run"
+            may_overlap = is_of_pipeline or (job.outlasts_lease and job.returned_at_ms)
+            assert may_overlap or job.desired is Desired.STOP, "a job runs that must not overlap another"
         elif job.actual in LIVE_JOB:
             assert state.work[job.work].job == _first_job(job)
     names: Counter[str] = Counter()

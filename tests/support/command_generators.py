@@ -64,6 +64,7 @@ from statemachine.commands.jobs import (
     ReportInputTransfer,
     ReportJob,
     ReportOutputUpload,
+    ReportUnknownJob,
     RestartJob,
     SaveCheckpoint,
     StartOutputUpload,
@@ -169,6 +170,7 @@ from statemachine.feature_levels import (
     SPEED_MEASUREMENT,
     STRENGTH_TRENDS,
     TEST_CONDITIONS,
+    UNKNOWN_JOB_REPORTS,
 )
 from statemachine.generated_ids import build_search_item_id
 from statemachine.models.training_line import find_head
@@ -690,6 +692,8 @@ def _node_problems(state: State, rng: random.Random) -> Iterator[Command]:
     yield ReportNodeProblems(rng.choice(PEERS), problems, (("training", "a crash"),) if has_failing_task else ())
     if state.cluster.supports(DISPLACED_PROCESSES):
         yield ReportDisplacement(rng.choice(PEERS), rng.randrange(3), "original", "http://original:1")
+    if state.cluster.supports(UNKNOWN_JOB_REPORTS):
+        yield ReportUnknownJob(rng.choice(PEERS), "newer-than-backup.1", rng.randrange(3))
 
 
 def _orphans(state: State, rng: random.Random) -> Iterator[Command]:

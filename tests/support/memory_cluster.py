@@ -92,6 +92,7 @@ class MemoryCluster(MemoryReplica):
         work_type: str = "task",
         timeout_ms: int = 0,
         needs: Needs | None = None,
+        unique: str = "",
     ) -> None:
         self.apply_commands(
             AddWork(
@@ -102,6 +103,7 @@ class MemoryCluster(MemoryReplica):
                 inputs=tuple(inputs),
                 timeout_ms=timeout_ms,
                 needs=needs or Needs(),
+                unique=unique,
             )
         )
 

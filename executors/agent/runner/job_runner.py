@@ -24,6 +24,7 @@ from executors.agent.concurrency import run_in_background
 from executors.agent.events import AgentEvents
 from executors.agent.reconcile import LocalJob, LocalJobPhase
 from executors.agent.resources import NodeResources
+from executors.agent.runner.reboots import sync_result_if_report_is_late
 from executors.agent.runner.step_order import POST_RUN_STEPS, PRE_RUN_STEPS
 from executors.agent.runner.steps.checkpoint_replication import replicate_checkpoints
 from executors.agent.runner.steps.checkpoints import (
@@ -40,6 +41,7 @@ from executors.agent.runner.steps.start_lease import extend_lease_during_downloa
 from executors.agent.runner.steps.step import JobOutcome, JobStartError, LocalRestartState, PreparedJob
 from executors.agent.runner.steps.stop_requests import JobPreparationCancelled, JobStopRequests
 from executors.agent.runner.steps.sweep_lines import report_lines_while_last_line_runs
+from executors.agent.runner.unknown_jobs import is_job_unknown, report_unknown_job
 from executors.agent.runtime_state import AgentRuntimeState
 from executors.agent.state_db import JobRecord, suppress_state_db_errors
 from executors.backoff import Backoff
@@ -191,6 +193,7 @@ class JobRunner:
             due_s=self.restarts.due_s,
             lease_ends_s=self.lease_ends_s,
             is_uploading=self.is_uploading,
+            is_disowned=self.stop_requests.disowned,
         )
 
     # --- Requests from the agent ---
@@ -229,10 +232,18 @@ class JobRunner:
             await driver.kill_leftover_processes(self.folder.path)
 
     def kill_unassigned_job(self) -> None:
-        """Kill a job that is no longer assigned to this node, without reporting or publishing its results."""
-        self.stop_requests.disowned = True
-        self.stop_requests.interrupt_current_step()
-        self.kill()
+        """End a job that is no longer assigned to this node, without reporting or publishing its results.
+
+        A job that the cluster does not know gets its grace period. The successor of any other may already be running.
+        """
+        requests = self.stop_requests
+        may_stop_gracefully = self.is_alive and not requests.disowned and is_job_unknown(self)
+        requests.disowned = True
+        requests.interrupt_current_step()
+        if not may_stop_gracefully:
+            self.kill()
+        elif self.phase is LocalJobPhase.RUNNING:
+            self.stop("asked")
 
     def release_to_cluster(self, reason: str) -> None:
         """Release the job back to the cluster before its process starts. If an earlier start failed, report that
@@ -280,14 +291,15 @@ class JobRunner:
                     self.phase = LocalJobPhase.ENDED
                     await self.report_result_and_clean_up(await prepare_report_of_unstarted_job(self, reason))
                     return
-            if self.is_alive:
-                await self._wait_for_process_exit()
-            outcome = await self._run_post_run_steps()
-            if self.phase is not LocalJobPhase.WAITING:
-                await self.report_result_and_clean_up(
-                    build_failure_command(self, outcome.failure) if outcome.failure else outcome.report
-                )
-                return
+            async with run_in_background(sync_result_if_report_is_late(self)):
+                if self.is_alive:
+                    await self._wait_for_process_exit()
+                outcome = await self._run_post_run_steps()
+                if self.phase is not LocalJobPhase.WAITING:
+                    await self.report_result_and_clean_up(
+                        build_failure_command(self, outcome.failure) if outcome.failure else outcome.report
+                    )
+                    return
 
     def _list_input_and_checkpoint_digests(self) -> list[str]:
         digests = [file.digest for file in self.assignment.inputs]
@@ -382,6 +394,8 @@ class JobRunner:
                 self.events.files_registered.emit(outputs)
         if isinstance(result, Rejected):
             log.warning("event=report_refused job=%s code=%s detail=%s", self.job.job, result.code, result.detail)
+        if self.started_at_s and (self.stop_requests.disowned or isinstance(result, Rejected)):
+            await report_unknown_job(self)
         self.error_class = "" if succeeded else "unknown"
         if isinstance(command, FailJob):
             self.error_class = command.error_class

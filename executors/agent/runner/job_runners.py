@@ -16,6 +16,7 @@ from executors.agent.gpu_monitor import GpuMonitor
 from executors.agent.reconcile import OVERDUE_S, ActionKind, JobAction, JobStartLimiter, LocalJobPhase
 from executors.agent.resources import NodeResources
 from executors.agent.runner.job_runner import JobRunner
+from executors.agent.runner.reboots import recover_results_of_earlier_boots
 from executors.agent.runtime_state import AgentRuntimeState
 from executors.agent.state_db import suppress_state_db_errors
 from executors.backoff import Backoff
@@ -56,6 +57,7 @@ class JobRunnerRegistry(dict[tuple[str, int], JobRunner]):
     async def reattach_to_jobs(self) -> None:
         """Reattach to the jobs of this node's previous process. Kill and discard jobs that cannot be resumed."""
         resources = self.resources
+        await resources.run_in_disk_pool(recover_results_of_earlier_boots, resources)
         for record in resources.state_db.list_job_records():
             runner = None
             if record.process.boot_id == resources.boot_id:  # No process survives a reboot.
@@ -186,6 +188,10 @@ class JobRunnerRegistry(dict[tuple[str, int], JobRunner]):
             for key, runner in self.items()
             if runner.is_alive and not runner.stop_requests.disowned and key in self.assigned
         ]
+
+    def list_ended_fences(self) -> list[int]:
+        """Return the fences of the jobs whose programs have ended, and whose results are yet to be reported."""
+        return [runner.job.fence for runner in self.values() if runner.phase is LocalJobPhase.ENDED]
 
     def list_code_versions_in_use(self) -> set[str]:
         """Return the code versions that unfinished jobs use. The versions of players are digest prefixes."""

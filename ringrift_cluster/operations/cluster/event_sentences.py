@@ -63,6 +63,8 @@ SENTENCES: Mapping[str, str] = {
     "JobFailed": "{subject}[ ({config})] failed[ on {peer}][: {error}]",
     "JobLost": "{subject}[ ({config})] was lost[ on {peer}][: {reason}]",
     "JobReturned": "{subject}[ ({config})] has returned[ on {peer}]",
+    "JobAbandoned": "The result of {subject}[ ({config})][ on {peer}] was given up[: {reason}]",
+    "UnknownJobEnded": "{subject}[ on {peer}] has ended without a result, because the cluster does not know the job",
     "JobReplaced": "{subject}[ ({config})] is replaced[, because {peer} does not respond]",
     "JobLate": "{subject}[ ({config})] gets a replacement[, because {reason}]",
     "JobReinstated": "{subject}[ ({config})] continues[ on {peer}]",

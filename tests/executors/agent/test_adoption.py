@@ -116,7 +116,7 @@ async def test_the_previous_release_can_read_the_stored_job_state(tmp_path: Path
         assert (read.job.job, read.template.argv) == (job.job, template.argv)
 
 
-async def test_after_a_reboot_nothing_is_adopted(tmp_path: Path) -> None:
+async def test_after_a_reboot_an_unsynced_result_is_not_adopted(tmp_path: Path) -> None:
     async with run_agent_node(tmp_path, msgspec.structs.replace(QUICK, suspect_after_ms=5_000), boot_id="first") as one:
         job = await one.start_program(UNTIL_GO)
         await wait_until_async(lambda: one.agent.status().running == 1)

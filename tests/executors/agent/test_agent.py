@@ -50,14 +50,14 @@ async def test_losing_the_cluster_ends_no_job_before_its_lease(tmp_path: Path) -
 
 @pytest.mark.system
 @pytest.mark.parametrize(("work_type", "lease_s", "outage_s"), [("task", 300, 220), ("training", 900, 820)])
-async def test_the_longest_disconnection_that_a_job_survives_by_default(
+async def test_the_longest_disconnection_that_a_unique_item_survives_by_default(
     tmp_path: Path, work_type: str, lease_s: int, outage_s: int
 ) -> None:
     async with run_agent_node(tmp_path, Timing()) as node:
         cluster = node.cluster
         program = UNTIL_GO + 'open("out/model.pt", "w").write("weights")'
         template = build_python_template(program, outputs=(OutputRule("*.pt", "model"),))
-        job = node.assign_job(template, work_type=work_type)
+        job = node.assign_job(template, work_type=work_type, unique="w")
         await node.wait_for_output(job.job, "up")
         job_dir = node.folder(job.job)
         # In the worst case, the disconnection begins just before the next heartbeat.
@@ -82,7 +82,8 @@ async def test_the_longest_disconnection_that_a_job_survives_by_default(
 
 async def test_a_lease_is_counted_from_the_moment_the_acknowledged_beat_was_sent(tmp_path: Path) -> None:
     async with run_agent_node(tmp_path) as one:
-        job = await one.start_program(WAIT)
+        job = one.assign_job(build_python_template(WAIT), unique="w")
+        await one.wait_for_output(job.job, "up")
         folder = str(one.folder(job.job))
         first = shim_files.read_lease(folder, 0.0)
         await one.cluster.advance_until(lambda: shim_files.read_lease(folder, 0.0) > first)
@@ -240,7 +241,8 @@ async def test_a_gpu_is_not_used_again_before_its_memory_has_come_back(tmp_path:
 async def test_leases_are_renewed_though_every_disk_thread_is_busy(tmp_path: Path) -> None:
     enough = threading.Event()
     async with run_agent_node(tmp_path) as one:
-        job = await one.start_program(WAIT)
+        job = one.assign_job(build_python_template(WAIT), unique="w")
+        await one.wait_for_output(job.job, "up")
         busy = [asyncio.create_task(one.agent.resources.run_in_disk_pool(enough.wait)) for _ in range(16)]
         try:
             lease = one.folder(job.job) / "lease"

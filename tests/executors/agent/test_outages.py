@@ -21,7 +21,7 @@ from statemachine.commands.work import CancelWork, RunCommand
 from statemachine.replica import NoLeader
 from statemachine.schema.jobs import Job
 from tests.executors.agents import GAMES, UNTIL_GO, AgentNode, run_agent_node
-from tests.support.memory_cluster import QUICK
+from tests.support.memory_cluster import QUICK, MemoryCluster
 from tests.support.waiting import wait_until_async
 
 TIMING = replace(QUICK, lease_ms={"default": 180_000})
@@ -167,3 +167,27 @@ async def test_transfers_are_retried_as_soon_as_an_outage_ends(tmp_path: Path) -
         await reconnect(node)
         await wait_until_async(lambda: not transfers.backoff.has_failed("voter"))
         assert accepts_batches(transfers, "voter")
+
+
+@pytest.mark.parametrize("ignores_signal", [False, True])
+async def test_a_job_that_a_restored_cluster_does_not_know_gets_its_grace_period(
+    tmp_path: Path, ignores_signal: bool
+) -> None:
+    handler = "open('saved', 'w').close()" + ("" if ignores_signal else " or exit(0)")
+    code = f"import signal\nsignal.signal(15, lambda *_: {handler})\n{UNTIL_GO}"
+    async with run_agent_node(tmp_path, replace(TIMING, grace_ms=60_000)) as node:
+        job = await node.start_program(code)
+        folder = node.folder(job.job)
+        await wait_until_async(lambda: node.cluster.work("w").status == "running")
+        await node.crash()
+        node.cluster = MemoryCluster(clock=node.cluster.clock)
+        await node.restart_agent(cluster_id="restored")
+
+        await wait_until_async((folder / "saved").exists)
+        if ignores_signal:
+            node.cluster.advance_clock(30)
+            await wait_until_async(lambda: node.agent.status().last_pass_at_ms >= node.cluster.clock.wall_ms())
+            (folder / "go").touch()
+
+        await wait_until_async(lambda: any(row.kind == "UnknownJobEnded" for row in node.cluster.state.events.values()))
+        assert json.loads((folder / "exit.json").read_text())["signal"] == 0

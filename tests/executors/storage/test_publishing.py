@@ -31,7 +31,7 @@ def test_without_syncfs_every_entry_is_synced_first(draft: Path, monkeypatch: py
 
     monkeypatch.setattr(publishing, "sync_descriptor", record_sync)
     monkeypatch.setattr(publishing, "MAX_SEPARATE_SYNCS", limit)
-    monkeypatch.setattr(publishing, "_sync_file_system", lambda directory: False)
+    monkeypatch.setattr(publishing, "sync_file_system", lambda directory: False)
     publishing.publish_directory(draft, rename_to=target, marker=marker, content=b"done")
     assert synced_inodes == {(target / name).stat().st_ino for name in (".", "sub", "sub/file")}
     assert marker.read_bytes() == b"done"

@@ -35,6 +35,7 @@ from statemachine.commands.jobs import (
     ReportInputTransfer,
     ReportJob,
     ReportOutputUpload,
+    ReportUnknownJob,
     RestartJob,
     SaveCheckpoint,
     StartOutputUpload,
@@ -82,6 +83,7 @@ OTHERS: list[Command] = [
     SetNodeKey("gpu-1", "ab" * 32),  # The sender has another token than `node:gpu-1`.
     ReportNodeProblems("gpu-2", ()),
     ReportDisplacement("gpu-2", 1, "host", "http://x:1"),
+    ReportUnknownJob("gpu-2", "w.1", 1),
     ReportOrphans("gpu-2", {"gpu-2": 1}),
     ReportOrphanedStates("gpu-2"),
     RecordHeartbeats((Beat("gpu-1", 1), Beat("gpu-2", 1))),

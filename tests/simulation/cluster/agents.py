@@ -21,7 +21,7 @@ from statemachine.commands.jobs import CompleteJob, FailJob, LossFile, ReleaseJo
 from statemachine.commands.peers import JoinEphemeralPeer, JoinPeer, LeavePeer, RecordHeartbeats
 from statemachine.commands.tokens import RedeemToken, SetNodeKey
 from statemachine.errors import Done
-from statemachine.feature_levels import NODE_KEYS, NODE_TIME_LIMITS
+from statemachine.feature_levels import NODE_KEYS, NODE_TIME_LIMITS, RESULTS_AFTER_REBOOT
 from statemachine.schema.artifacts import Artifact
 from statemachine.schema.jobs import LIVE_JOB, Actual, Desired, Job
 from statemachine.schema.work import Work
@@ -71,6 +71,8 @@ class Agents:
         self.offline_stop_observers: list[Callable[[str, int, int], None]] = []
         #: Called with the ID and fence of each finished program whose result a node discards.
         self.discard_observers: list[Callable[[str, int], None]] = []
+        #: Called after a join with the earlier row of each job whose result is on the node's disk.
+        self.recovery_observers: list[Callable[[Job], None]] = []
         #: Called with each reported job that was killed with its node, its item before, and whether it was the cause.
         self.kill_observers: list[Callable[[Job, Work, bool], None]] = []
 
@@ -152,11 +154,26 @@ class Agents:
         peer = self._world.state.peers.get(machine.name)
         if peer is not None and not peer.left and peer.incarnation == machine.incarnation:
             return True
+        return self._join_cluster(machine)
+
+    def _join_cluster(self, machine: Machine) -> bool:
+        state, disk = self._world.state, machine.disk
+        processes = disk.ended_processes if state.cluster.supports(RESULTS_AFTER_REBOOT) else {}
+        fences = {name: run.fence for name, run in (processes | disk.results).items()}
+        ended_jobs = [job for job in map(state.jobs.get, fences) if job and job.fence == fences[job.job]]
         join = JoinEphemeralPeer if machine.is_ephemeral else JoinPeer
-        boot_id, address = machine.boot_id, f"http://{machine.name}"
-        return self._cluster.accepts(
-            join(machine.name, machine.incarnation, boot_id, machine.role, address, machine.facts)
-        )
+        address = f"http://{machine.name}"
+        command = join(machine.name, machine.incarnation, machine.boot_id, machine.role, address, machine.facts)
+        if state.cluster.supports(RESULTS_AFTER_REBOOT):
+            command = replace(command, ended_fences=tuple(fences.values()))
+        if not self._cluster.accepts(command):
+            return False
+        machine.processes |= processes
+        disk.ended_processes = {}
+        for job in ended_jobs:
+            for observe in self.recovery_observers:
+                observe(job)
+        return True
 
     def _has_valid_token(self, machine: Machine) -> bool:
         if not machine.join_token:

@@ -60,6 +60,8 @@ class Disk:
     partial_bytes: dict[str, int] = field(default_factory=dict)
     #: The results of the programs that have ended, by job, until the node has reported them.
     results: dict[str, CompleteJob] = field(default_factory=dict)
+    #: The programs that had ended, but were not reported, when the machine lost power.
+    ended_processes: dict[str, Process] = field(default_factory=dict)
     #: The space that other programs leave to the store, or None if the space is ample.
     capacity_bytes: int | None = None
     #: Whether the node has reported a low disk.
@@ -169,6 +171,7 @@ class Machine:
 
     def power_off(self) -> None:
         self.is_on = False
+        self.disk.ended_processes |= {name: run for name, run in self.processes.items() if run.remaining_ms <= 0}
         self.processes.clear()
         self.preparations.clear()
         self.uploads.clear()

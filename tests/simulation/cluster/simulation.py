@@ -157,6 +157,7 @@ class Simulation:
         self._outages = OutageOracle(world)
         self.agents.start_observers.append(self._outages.observe_start)
         self.agents.offline_stop_observers.append(self._outages.observe_offline_stop)
+        self.agents.recovery_observers.append(self._outages.observe_recovered_result)
         self.agents.discard_observers.append(self._outages.observe_discarded_result)
         self._deviations = DeviationOracle(world)
         self.agents.start_observers.append(self._deviations.observe_start)

@@ -47,6 +47,9 @@ def test_work_continues_within_minutes_of_a_loss(scenario):
         long_outages.train_through_outage,
         long_outages.run_command_through_outage,
         long_outages.finish_item_of_user_during_outage,
+        long_outages.run_item_of_user_through_outage,
+        long_outages.run_sweep_through_outage,
+        long_outages.reboot_with_finished_command,
     ],
 )
 def test_a_disconnection_neither_duplicates_nor_discards_work(scenario):

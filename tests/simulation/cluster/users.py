@@ -137,6 +137,8 @@ class Users:
         name = f"run-{serial}"
         priority = URGENT_COMMAND_PRIORITY if serial % 2 else 50
         self._send(RunCommand(name, ("true",), HOUR_MS, {"KEY": f"{SECRET_MARK}-{serial}"}, priority=priority))
+        if name in self._world.state.work and serial % 2:
+            self._send(AddWork(f"report-after-{name}", "report", template="run", depends_on=(name,)))
         if serial % 3 == 0:
             for number in range(3):
                 self._send(RunCommand(f"{name}-{number}", ("true",), HOUR_MS, priority=URGENT_COMMAND_PRIORITY))

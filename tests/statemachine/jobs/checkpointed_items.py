@@ -29,9 +29,10 @@ def contents_of(name: str) -> CheckpointContents:
 class Item:
     """Reports about the jobs of the item `w`, as an agent does."""
 
-    def __init__(self, max_attempts: int = 3, level: int = SUPPORTED_FEATURE_LEVEL) -> None:
+    def __init__(self, max_attempts: int = 3, level: int = SUPPORTED_FEATURE_LEVEL, timeout_ms: int = 0) -> None:
         nodes = (join_node(name) for name in NODES)
-        self.cluster = given(define_template(), *nodes, add_work("w", max_attempts=max_attempts), level=level)
+        item = add_work("w", max_attempts=max_attempts, timeout_ms=timeout_ms)
+        self.cluster = given(define_template(), *nodes, item, level=level)
         self.names = {"": ""}
         self.directory = ""
 

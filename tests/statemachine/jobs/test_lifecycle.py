@@ -372,7 +372,9 @@ def test_a_job_that_did_not_start_in_time_is_asked_back_before_it_is_given_away(
 def test_a_job_whose_node_died_before_it_started_was_lost_with_its_lease():
     cluster = one_job().advance_time(302_000)
     lapsed = one_job().when(start_job("w1")).advance_time(302_000)
-    assert cluster.state.jobs["w1.1"].reason == lapsed.state.jobs["w1.1"].reason != ""
+    reason = cluster.state.jobs["w1.1"].reason
+    assert reason
+    assert lapsed.state.jobs["w1.1"].reason.startswith(reason)
 
 
 def test_an_overdue_job_that_its_executor_forgot_is_lost_a_lease_after_its_limit():

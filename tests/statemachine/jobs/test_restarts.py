@@ -101,7 +101,7 @@ def test_a_restart_under_a_fence_that_is_over_is_refused() -> None:
     cluster.apply_steps(fail_job("w", "user"))
     cluster.assert_refused(restarted(), Code.ILLEGAL_TRANSITION, "'w.1'", "failed")
     lost = running()
-    lost.advance_time(400_000)
+    lost.advance_time(400_000).apply_steps(CancelWork("w"))
     assert lost.apply_steps(restarted()) == "stop"
 
 

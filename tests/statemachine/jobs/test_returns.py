@@ -26,7 +26,7 @@ from statemachine.commands.origins import Purpose
 from statemachine.commands.peers import DrainPeer, LeavePeer, RemovePeer
 from statemachine.commands.work import CancelWork, RetryWork, RunCommand
 from statemachine.errors import Code, Done
-from statemachine.feature_levels import RETURNING_JOBS
+from statemachine.feature_levels import CONTINUING_USER_JOBS, RETURNING_JOBS
 from statemachine.settings import Timing
 from statemachine.settings.game_configs import GameConfig
 from statemachine.settings.templates import Template
@@ -70,6 +70,7 @@ HOUR_MS = 3_600_000
 SELFPLAY = add_pipeline_origin(add_work("w"), Purpose.SELFPLAY)
 COMMAND = RunCommand("w", ("true",), 9 * HOUR_MS)
 USER_ITEM = add_work("w", "report")
+UNIQUE_ITEM = replace(USER_ITEM, unique="report")
 MATCH = add_pipeline_origin(add_work("w", "report"), Purpose.RATING)
 START_ON_B = assign_work("w", "b"), start_job("w")
 RETURN = send_heartbeats("a")
@@ -105,7 +106,10 @@ def apply_and_check(cluster: StateMachineCluster, *steps: Step) -> Any:
     ("item", "replace_jobs", "outlasts_lease"),
     [
         (COMMAND, False, True),
-        (USER_ITEM, True, False),
+        (USER_ITEM, None, True),
+        (USER_ITEM, False, False),
+        (UNIQUE_ITEM, True, False),
+        (add_work("w", "training"), True, False),
         (SELFPLAY, None, True),
         (SELFPLAY, False, False),
         (TRAINING, True, True),
@@ -115,6 +119,12 @@ def apply_and_check(cluster: StateMachineCluster, *steps: Step) -> Any:
 def test_only_a_job_that_must_not_overlap_stops_with_its_lease(item, replace_jobs, outlasts_lease) -> None:
     cluster = create_cluster(*permit_overlaps(is_permitted=replace_jobs), item, assign_work("w", "a"))
     assert bool(cluster.job("w").outlasts_lease) is outlasts_lease
+
+
+def test_the_item_of_a_user_stops_with_its_lease_at_the_previous_level() -> None:
+    cluster = lose_job(USER_ITEM, level=CONTINUING_USER_JOBS - 1)
+    apply_and_check(cluster, RETURN)
+    assert cluster.state.jobs["w.1"].desired == "stop"
 
 
 def test_the_training_of_a_project_outlasts_its_lease_only_with_consent() -> None:
@@ -140,7 +150,9 @@ def test_the_finished_result_of_a_returning_node_counts_once(item: Step, first_c
     assert not cluster.state.speeds, "the outage counts as the job's run time"
 
 
-@pytest.mark.parametrize(("item", "status"), [(SELFPLAY, "expired"), (COMMAND, "failed"), (MATCH, "pending")])
+@pytest.mark.parametrize(
+    ("item", "status"), [(SELFPLAY, "expired"), (COMMAND, "failed"), (MATCH, "pending"), (USER_ITEM, "pending")]
+)
 def test_a_running_job_gets_its_item_back(item: Step, status: str) -> None:
     cluster = lose_job(item)
     assert cluster.status("w") == status
@@ -153,8 +165,8 @@ def test_selfplay_with_a_checkpoint_is_requeued() -> None:
     assert lose_job(SELFPLAY, address_job(SaveCheckpoint, "w.1", digest_of("saved"), 10)).status("w") == "pending"
 
 
-def test_the_item_of_a_user_waits_until_its_returned_job_has_reported() -> None:
-    cluster = lose_job(USER_ITEM)
+def test_an_item_that_must_not_overlap_waits_until_its_returned_job_has_reported() -> None:
+    cluster = lose_job(UNIQUE_ITEM)
     assert [job.job for job in list_jobs_that_may_return(cluster.state, cluster.state.work["w"])] == ["w.1"]
     apply_and_check(cluster, RETURN)
     assert cluster.state.jobs["w.1"].desired == "stop"
@@ -163,12 +175,12 @@ def test_the_item_of_a_user_waits_until_its_returned_job_has_reported() -> None:
     assert (cluster.state.work["w"].attempts, cluster.state.peers["a"].failures) == (1, 0)
 
 
-@pytest.mark.parametrize("item", [USER_ITEM, MATCH])
+@pytest.mark.parametrize("item", [USER_ITEM, UNIQUE_ITEM, MATCH])
 @pytest.mark.parametrize(("first", "second"), [("w.1", "w.2"), ("w.2", "w.1")])
 def test_only_the_first_result_counts(item: Step, first: str, second: str) -> None:
     cluster = lose_job(item)
     apply_and_check(cluster, *START_ON_B, RETURN)
-    assert cluster.state.jobs["w.1"].desired == ("run" if item is MATCH else "stop")
+    assert cluster.state.jobs["w.1"].desired == ("stop" if item is UNIQUE_ITEM else "run")
     responses = [apply_and_check(cluster, report_result(job))["published"] for job in (first, second, first, second)]
     assert responses == [True, False, True, False]
 

@@ -5,9 +5,10 @@ from __future__ import annotations
 import pytest
 
 from statemachine.commands.work import RetryWork
-from statemachine.feature_levels import RETRIES_WITHOUT_PROGRESS, SUPPORTED_FEATURE_LEVEL
+from statemachine.feature_levels import DEFAULT_TIME_LIMITS, RETRIES_WITHOUT_PROGRESS, SUPPORTED_FEATURE_LEVEL
 from statemachine.jobs.checkpoint_fallback import LOADING_MS
 from statemachine.jobs.retries import GRANTS_PER_ATTEMPT
+from statemachine.jobs.run_progress import MAX_FREE_TIMEOUTS
 from statemachine.settings import Limits, Timing
 from tests.statemachine.jobs.checkpointed_items import Item
 from tests.support.state_machine import change_setting
@@ -68,7 +69,6 @@ def test_earlier_levels_count_every_assignment(level):
         ("user", LOADING_MS, "step{}", "pending"),
         ("user", 1_000, "step{}", "failed"),
         ("cuda", LOADING_MS, "weights+options{}", "failed"),
-        ("timeout", LOADING_MS, "step{}", "failed"),
     ],
 )
 def test_a_crash_after_real_progress_is_the_first_attempt_again(error_class, run_ms, checkpoint, status):
@@ -88,3 +88,27 @@ def test_a_manual_retry_starts_all_counts_again():
         item.fail(f"step{item.row.grants}", error_class)
     item.cluster.apply_steps(RetryWork("w"))
     assert count_runs_until_failure(item, lambda _: "", "preempted") == GRANTS_PER_ATTEMPT
+
+
+@pytest.mark.parametrize(
+    ("options", "checkpoint", "free_runs"),
+    [
+        ({}, "step{}", MAX_FREE_TIMEOUTS),
+        ({}, "same", 1),
+        ({}, "", 0),
+        ({"timeout_ms": 3_600_000}, "step{}", 0),
+        ({"level": DEFAULT_TIME_LIMITS - 1}, "step{}", 0),
+    ],
+)
+def test_only_a_run_that_advances_uses_no_attempt_at_a_default_time_limit(options, checkpoint, free_runs):
+    assert count_runs_until_failure(Item(max_attempts=2, **options), checkpoint.format, "timeout") == free_runs + 2
+
+
+def test_interruptions_do_not_renew_the_free_timeouts():
+    item = Item(max_attempts=1)
+    item.cluster.apply_steps(change_setting("limits", Limits(failures_before_hold=4 * RUNS)))
+    for number in range(2 * MAX_FREE_TIMEOUTS + 1):
+        assert item.row.status == "pending"
+        item.start()
+        item.fail(f"step{number}", "preempted" if number % 2 else "timeout")
+    assert item.row.status == "failed"

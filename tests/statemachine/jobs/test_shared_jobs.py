@@ -236,12 +236,6 @@ def test_after_a_loss_the_unreported_lines_return_and_run_alone(cluster, shared,
     cluster.apply_steps(assign_work("grid-2", "b"))
 
 
-def test_a_job_whose_lease_has_expired_cannot_report_its_lines(cluster, shared):
-    cluster.advance_time(cluster.job(shared).lease_ms + 2_000, "b").advance_time(2_000, "ab")
-    assert list_statuses(cluster) == ["pending"] * 4
-    cluster.assert_refused(report_lines(shared, end_line(1), last=2), Code.STALE_FENCE)
-
-
 @pytest.mark.parametrize("is_revoked", [False, True])
 def test_a_job_that_never_starts_returns_all_lines(cluster, is_revoked: bool):
     cluster.apply_steps(place_lines(1, 2, 3, 4))

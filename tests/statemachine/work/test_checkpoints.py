@@ -278,10 +278,10 @@ def test_a_known_checkpoint_is_not_saved_again_and_never_shared_between_items() 
 def test_a_job_whose_lease_lapsed_does_not_displace_the_checkpoint_of_its_item() -> None:
     cluster = running(saved("w", ONE))
     job = cluster.job("w")
-    cluster.advance_time(job.lease_ms + 2_000, beating=["b"])
+    cluster.advance_time(job.lease_ms + 2_000, beating=["b"]).apply_steps(assign_work("w", "b"))
     assert not cluster.apply_steps(SaveCheckpoint(job.job, job.fence, TWO, 5))
     cluster.apply_steps(ReportCheckpointProblem(job.job, job.fence, True, "gone"))
-    assert (kept(cluster), cluster.status("w")) == ([ONE], "pending")
+    assert (kept(cluster), cluster.job("w").job) == ([ONE], "w.2")
 
 
 def test_results_and_uploads_of_kind_checkpoint_are_ordinary_files() -> None:

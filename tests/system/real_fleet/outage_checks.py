@@ -81,8 +81,8 @@ def list_losses(record: Record) -> Iterator[str]:
         result = classify_result(record, run)
         if result == DISCARDED:
             yield f"the finished result of {run.job} was discarded"
-        # A user's item must stop, because its next job may start. A replacement can make a pipeline job needless.
-        may_stop = run.stage == "item" or (run.stage != "command" and not _are_voters_away(record))
+        # A second job, which only a cluster with voters can start, can make any job but a command needless.
+        may_stop = run.stage != "command" and not _are_voters_away(record)
         if result == STOPPED and not may_stop:
             yield f"{run.job} was stopped"
     yield from (f"{item} counted twice" for item in list_items_that_counted_twice(record))

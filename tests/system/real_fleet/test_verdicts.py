@@ -31,7 +31,8 @@ def build_outage(stage: str = "selfplay", ended_s: float = 150, winner: str = "a
         (build_outage("command", winner="a.2"), 1),
         (build_outage("command", ended_s=120, winner=""), 1),
         (build_outage("training", ended_s=120, winner="", victim="v1"), 1),
-        (build_outage("item", ended_s=120, winner="", victim="v1"), 0),
+        (build_outage("item", ended_s=120, winner="", victim="v1"), 1),
+        (build_outage("item", ended_s=120, winner=""), 0),
     ],
 )
 def test_discarded_results_and_needless_stops_are_losses(record: Record, loss_count: int) -> None:

@@ -25,6 +25,16 @@ def preempt_advancing_job(run: DirectedRun) -> None:
     run.wait_until(lambda: run.state.work["long"].status == "completed")
 
 
+def outlast_default_time_limit(run: DirectedRun) -> None:
+    run.start_cluster(gpu_nodes=1)
+    run.send(AddWork("long", "report", template="run", needs=ONE_GPU, max_attempts=2))
+    for _ in range(4):
+        job = run.wait_for_running_job("report")
+        run.agents.checkpoints.save(job)
+        run.agents.fail_job(run.world.machines[job.peer], job, "timeout", "the job reached its time limit")
+    run.wait_until(lambda: run.state.work["long"].status == "completed")
+
+
 def outlast_pilots(run: DirectedRun) -> None:
     run.start_cluster(gpu_nodes=0)
     run.send(AddWork("long", "report", template="run", needs=ONE_GPU))

@@ -143,10 +143,14 @@ def _require_wait_for_lease(run: DirectedRun, work_type: str) -> None:
     assert wait_for_replacement(run, job).granted_at_ms >= job.started_at_ms + job.lease_ms
 
 
-def disconnect_job_of_user(run: DirectedRun) -> None:
+def disconnect_job_of_user(run: DirectedRun, unique: str = "") -> None:
     start_pipeline(run, gpu_nodes=4)
-    run.send(AddWork("report", "report", config=SOLO_CONFIG, template="run", needs=Needs(gpus=1)))
+    run.send(AddWork("report", "report", config=SOLO_CONFIG, template="run", needs=Needs(gpus=1), unique=unique))
     _require_wait_for_lease(run, "report")
+
+
+def disconnect_unique_job_of_user(run: DirectedRun) -> None:
+    disconnect_job_of_user(run, unique="report")
 
 
 def disconnect_trainer_of_existing_project(run: DirectedRun) -> None:

@@ -45,6 +45,14 @@ def is_replacement_permitted(world: World, item: Work) -> bool:
     return is_enabled and not is_item_of_user(item) and item.spec.work_type != "selfplay"
 
 
+def may_job_of_user_continue(world: World, item: Work) -> bool:
+    """Return whether a user's item may get a second job, after the lease, while its first program still runs."""
+    config = world.state.config(item.spec.config)
+    is_exclusive = item.spec.unique or item.spec.work_type in ("training", "initial")
+    is_forbidden = config is not None and config.replace_jobs is False
+    return (is_item_of_user(item) or item.is_of_sweep) and not is_exclusive and not is_forbidden
+
+
 def may_jobs_overlap(world: World, item: Work) -> bool:
     if item.spec.work_type != "selfplay":
         return is_replacement_permitted(world, item)
@@ -193,6 +201,9 @@ class ReplacementOracle:
         for other in filter(None, map(state.jobs.get, job_ids)):
             # A user can retry a lost command, or disable `replace_jobs` while a job runs.
             is_excused = other.outlasts_lease and (item.grants_before if item.command else not is_item_of_user(item))
+            if other.outlasts_lease and is_item_of_user(item) and not item.command:
+                has_lease_expired = (other.actual == "lost" and not other.full_lease_ms) or other.returned_at_ms
+                is_excused = has_lease_expired and not item.spec.unique and item.spec.work_type != "training"
             if other.work == job.work and _get_first_job_id(other) != _get_first_job_id(job) and not is_excused:
                 self._report(f"{job.job} started while {other.job} was running on {other.peer}")
 

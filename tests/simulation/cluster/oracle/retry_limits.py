@@ -8,7 +8,7 @@ from ringrift_cluster.scheduler.evaluation_nodes import find_suitable_nodes
 from statemachine.commands import Command
 from statemachine.commands.jobs import CompleteJob, FailJob
 from statemachine.commands.work import PlaceWork
-from statemachine.feature_levels import CONFIRMED_FAILURES, RETRIES_WITHOUT_PROGRESS
+from statemachine.feature_levels import CONFIRMED_FAILURES, DEFAULT_TIME_LIMITS, RETRIES_WITHOUT_PROGRESS
 from statemachine.schema.jobs import Job
 from statemachine.schema.work import Work
 from statemachine.work.project_versions import identify_program
@@ -18,6 +18,7 @@ from tests.simulation.cluster.units import STEP_MS
 from tests.simulation.cluster.world import World
 
 INTERRUPTIONS = ("stopped", "preempted")
+FREE_TIMEOUTS = 20
 
 
 class RetryLimitOracle:
@@ -44,12 +45,19 @@ class RetryLimitOracle:
         elif isinstance(command, FailJob):
             job = state.jobs[command.job]
             self._check_quarantine(job)
-            if command.error_class in INTERRUPTIONS and not job.gang and not job.replaced:
+            is_interrupted = command.error_class in INTERRUPTIONS or self._has_reached_default_limit(job)
+            if is_interrupted and not job.gang and not job.replaced:
                 self._check_interruption(job, state.work[job.work])
         elif isinstance(command, PlaceWork):
             self._check_time_left(state.work[command.work], command.peer)
             self._check_last_attempt(state.work[command.work], command.peer)
         self._quarantined_nodes = {name for name, node in state.peers.items() if node.held_until_ms}
+
+    def _has_reached_default_limit(self, job: Job) -> bool:
+        state = self._world.state
+        item = state.work[job.work]
+        is_default = not item.spec.timeout_ms and state.cluster.supports(DEFAULT_TIME_LIMITS)
+        return job.error_class == "timeout" and is_default and item.grants - item.grants_before <= FREE_TIMEOUTS
 
     def _check_quarantine(self, job: Job) -> None:
         state = self._world.state

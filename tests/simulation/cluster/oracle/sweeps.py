@@ -65,9 +65,9 @@ class SweepOracle:
     def _was_interrupted(self, run: LineRun, line: Line) -> bool:
         if line.work in run.unstored_lines:
             return True
-        if run.is_running and line not in run.ended_lines:
-            return False
         job = self._world.state.jobs.get(run.job.job)
+        if run.is_running and line not in run.ended_lines and not (job is None or job.outlasts_lease):
+            return False
         if job is None or job.returned_at_ms:
             return True
         return job.actual in (Actual.LOST, Actual.STOPPED) or job.error_class not in ("", "user")

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from statemachine.jobs.retries import apply_retry_policy
+from statemachine.jobs.returns import give_up_jobs_of_node
 from statemachine.schema.jobs import Job
 from statemachine.schema.work import WorkStatus
 from statemachine.txn import Txn
 from tests.simulation.cluster.directed import late_jobs, long_outages, lost_machines, restores, returns
 from tests.simulation.cluster.findings import Rule
-from tests.simulation.cluster.reverts.revert import CONTROLLERS, Revert
+from tests.simulation.cluster.reverts.revert import CONTROLLERS, NEVER, Revert
 
 _CONTROLLER = f"{CONTROLLERS}.health.replacement"
 _ELIGIBILITY = "statemachine.work.eligibility"
@@ -101,7 +102,7 @@ REVERTS = {
     "replacement-costs-attempt": Revert(
         Rule.REPLACEMENTS,
         returns.let_trainer_flap,
-        {f"{_TRANSITIONS}._count_ended_attempts": lambda item: item.attempts},
+        {f"{_TRANSITIONS}.count_ended_attempts": lambda item: item.attempts},
     ),
     "replaced-job-fails-item": Revert(
         Rule.REPLACEMENTS,
@@ -123,9 +124,31 @@ REVERTS = {
         long_outages.run_command_through_outage,
         {"statemachine.work.assignment.may_outlast_lease": lambda state, item, needs: False},
     ),
-    "job-of-user-outlasts-lease": Revert(
+    "lease-stops-sweep": Revert(
+        Rule.STOPS, long_outages.run_sweep_through_outage, {"statemachine.work.overlaps.CONTINUING_USER_JOBS": NEVER}
+    ),
+    "outage-cancels-dependents": Revert(
         Rule.REPLACEMENTS,
-        returns.disconnect_job_of_user,
+        long_outages.run_command_through_outage,
+        {"statemachine.work.queue.is_result_awaited": lambda state, item: False},
+    ),
+    "machine-with-command-is-idle": Revert(
+        Rule.STOPS,
+        long_outages.run_command_on_silent_rented_machine,
+        {"ringrift_cluster.extensions.autoscaler.policy._has_job_worth_awaiting": lambda state, name: False},
+    ),
+    "reboot-discards-result": Revert(
+        Rule.REPLACEMENTS,
+        long_outages.reboot_with_finished_command,
+        {
+            "statemachine.nodes.membership._give_up_jobs": lambda txn, peer, reason, _=(): give_up_jobs_of_node(
+                txn, peer, reason
+            )
+        },
+    ),
+    "unique-job-outlasts-lease": Revert(
+        Rule.REPLACEMENTS,
+        returns.disconnect_unique_job_of_user,
         {"statemachine.work.assignment.may_outlast_lease": lambda state, item, needs: True},
     ),
     "late-result-is-discarded": Revert(

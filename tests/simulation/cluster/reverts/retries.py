@@ -12,6 +12,9 @@ REVERTS = {
     "retries-ignore-progress": Revert(
         Rule.RETRIES, retries.preempt_advancing_job, {"statemachine.jobs.run_progress.RETRIES_WITHOUT_PROGRESS": NEVER}
     ),
+    "default-time-limit-fails-advancing-job": Revert(
+        Rule.RETRIES, retries.outlast_default_time_limit, {"statemachine.jobs.run_progress.DEFAULT_TIME_LIMITS": NEVER}
+    ),
     "time-limits-are-ignored": Revert(
         Rule.RETRIES, retries.outlast_pilots, {f"{_OFFERS}.find_nodes_short_of_time": lambda *_: {}}
     ),
