@@ -39,7 +39,7 @@ from statemachine.types import Needs
 #: The cluster did not run the command to its end, or its outcome or output is unknown. `docker run` uses the same code.
 EXIT_NOT_RUN = 125
 #: The longest pause between two status requests, before and after the end of the command's output.
-MAX_POLL_PAUSE_S, MAX_FINAL_PAUSE_S = 0.2, 0.04
+MAX_POLL_PAUSE_S, MAX_FINAL_PAUSE_S = 0.2, 0.025
 #: How long a command waits before the reason is printed, and the minimum interval between two reasons.
 FIRST_NOTICE_S, NOTICE_INTERVAL_S = 2.0, 10.0
 
@@ -264,7 +264,6 @@ def _follow_command(
     """Return the status of a command when it has finished, or None as soon as `should_stop` returns True."""
     notice_due_s, last_reason = time.monotonic() + FIRST_NOTICE_S, ""
     timer = PollTimer(MAX_POLL_PAUSE_S)
-    final_timer: PollTimer | None = None
     while not should_stop():
         try:
             status = client.command_status(work_id)
@@ -280,10 +279,9 @@ def _follow_command(
             print_notice(f"{work_id} is waiting: {replace_ids_with_names(client, reason)}")
             notice_due_s, last_reason = time.monotonic() + NOTICE_INTERVAL_S, reason
         # The API has no request that waits for a status change, but the end of the output announces the last one.
-        if final_timer is not None:
-            time.sleep(final_timer.compute_pause_s())
-        elif output.stream_ended.wait(timer.compute_pause_s()):
-            final_timer = PollTimer(MAX_FINAL_PAUSE_S)
+        pause_s = timer.compute_pause_s()
+        time.sleep(min(pause_s, MAX_FINAL_PAUSE_S))
+        output.stream_ended.wait(max(pause_s - MAX_FINAL_PAUSE_S, 0))
     return None
 
 

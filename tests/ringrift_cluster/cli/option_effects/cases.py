@@ -209,7 +209,7 @@ CASES = {
         samples="--depends-on=queued --file=items.jsonl --each=lines.txt --timeout=1h",
     ),
     "work list": Case(samples="--status=failed --after=queued"),
-    "work wait": Case("--type=finished", samples="--type=ended"),
+    "work wait": Case("--type=finished", samples="--type=ended", stubs={f"{_CLIENT}.wait_for_work": STOP}),
     "work show": Case("done"),
     "work cancel": Case("queued"),
     "work retry": Case("failed"),
