@@ -69,7 +69,11 @@ def combine_stderr_and_stdout(stderr: str, stdout: str) -> str:
     if not stdout.strip() or find_error_line(stderr.splitlines()):
         return stderr
     half = MAX_LINES // 2
-    return "\n".join([*stderr.strip().splitlines()[-half:], *stdout.strip().splitlines()[-half:]])
+    stderr_lines, stdout_lines = stderr.strip().splitlines()[-half:], stdout.strip().splitlines()[-half:]
+    # A summary without an error line quotes the last line, and programs explain their failure on stderr.
+    if any(map(_WARNING.search, stderr_lines)):
+        return "\n".join([*stderr_lines, *stdout_lines])
+    return "\n".join([*stdout_lines, *stderr_lines])
 
 
 def find_error_line(lines: list[str]) -> str:

@@ -125,7 +125,10 @@ class LeftoverProcesses:
         if are_quiet:
             self._changed_paths.clear()  # Their writers have finished.
         self._observe_outputs()
-        self._killed_names = {process.name for process in self._processes if process.is_alive}
+        live_processes = [process for process in self._processes if process.is_alive]
+        # A filter only waits for the end of its input.
+        culprits = [process for process in live_processes if not process.is_filter()] or live_processes
+        self._killed_names = {process.name for process in culprits}
 
     def kill_all_but_filters(self) -> None:
         pids = [process.pid for process in self._processes if not process.is_filter()]
@@ -134,12 +137,11 @@ class LeftoverProcesses:
         _signal_processes(pids, signal.SIGSTOP)
         _signal_processes(pids[::-1], signal.SIGKILL)
 
-    def describe_kill(self) -> str:
-        """Return a line for the job's log, or "" if no output can lack anything because of a kill."""
-        if not self._killed_names or self._outputs is None or not self._outputs.are_expected:
+    def name_killed_processes(self) -> str:
+        """Return the field `killed_processes` of exit.json, which is "" if no output can lack anything."""
+        if self._outputs is None or not self._outputs.are_expected:
             return ""
-        names = ", ".join(map(ascii, sorted(self._killed_names)))[:MAX_REPORTED_CHARS]
-        return f"ringrift: killed the processes that the program left running: {names}; stop them or wait for them"
+        return ", ".join(map(ascii, sorted(self._killed_names)))[:MAX_REPORTED_CHARS]
 
     def list_unfinished_outputs(self) -> list[dict[str, Any]]:
         """Return the field `killed_writers` of exit.json. Call this after all processes have been killed."""

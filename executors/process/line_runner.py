@@ -3,17 +3,19 @@
     python -I -S line_runner.py JOB_DIR
 
 It reads `lines.json`, and appends "EXIT_CODE RUN_MS" to `lines.log` for each line that ends. The files and the output
-of such a line move to `lines/NAME/`, and a line that has neither leaves nothing.
+of such a line move to `lines/NAME/`, and its new files in the job's copy of a project move to `trees/NAME/`. Each line
+gets its own `spec.json` and job ID.
 
 Each job has a last line, which is announced in `lines.log`. That line takes over the job's logs, `out/` and exit code,
 so the shim treats it like the program of any other job. A line becomes the last one if it is the end of the list, still
-runs when the window closes, prints much, leaves a process behind or meets a signal.
+runs when the window closes, prints much, leaves a process behind or meets a signal. So does a line that changes what a
+later line would find: the files of the project, or the checkpoint directory.
 
 Like the shim, this program can outlive an upgrade, and imports only the standard library and its own directory.
 """
 
 # pathlib would double the start-up time.
-# ruff: noqa: PTH102, PTH104, PTH120, PTH123, PTH208
+# ruff: noqa: PTH102, PTH103, PTH104, PTH120, PTH123, PTH208
 
 from __future__ import annotations
 
@@ -30,12 +32,13 @@ if TYPE_CHECKING:
     from typing import NoReturn
 
 if TYPE_CHECKING or __package__:
-    from executors.process import job_processes
+    from executors.process import directory_scans, job_processes
 else:
     sys.path.append(os.path.dirname(__file__))
+    import directory_scans
     import job_processes
 
-ORDER_FILE, JOURNAL_FILE, RESULTS_DIR = "lines.json", "lines.log", "lines"
+ORDER_FILE, JOURNAL_FILE, RESULTS_DIR, TREES_DIR = "lines.json", "lines.log", "lines", "trees"
 LAST_LINE_MARK = "last"
 STREAMS = ("stdout", "stderr")
 #: The output that is kept in memory. Beyond it, the shim must limit the size of the logs.
@@ -61,6 +64,8 @@ class LineRunner:
     def __init__(self, job_dir: str, shell: list[str], window_s: float) -> None:
         self._job_dir, self._out, self._cwd = job_dir, f"{job_dir}/out", os.getcwd()  # noqa: PTH109
         self._shell = shell
+        self._tree = f"{job_dir}/tree"
+        self._tree_versions = directory_scans.list_versions(self._tree)
         self._deadline_s = time.monotonic() + window_s
         self._environment = _read_original_environment() | {b"PWD": os.fsencode(self._cwd)}
         self._journal = os.open(f"{job_dir}/{JOURNAL_FILE}", os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o644)
@@ -79,6 +84,15 @@ class LineRunner:
     def _record_signal(self, number: int, frame: object) -> None:
         self._received_signal = number
 
+    def describe_next_line(self, job: str, spec: str) -> None:
+        self._environment[b"RINGRIFT_JOB_ID"] = job.encode()
+        # Truncating the file to zero would make ext4 write it to the disk.
+        descriptor = os.open(f"{self._job_dir}/spec.json", os.O_WRONLY | os.O_CREAT, 0o644)
+        size_bytes = os.write(descriptor, spec.encode())
+        if os.fstat(descriptor).st_size > size_bytes:
+            os.ftruncate(descriptor, size_bytes)
+        os.close(descriptor)
+
     def run_short_line(self, name: str, text: str) -> None:
         """Run a line and record its outcome. Does not return if the line becomes the last one."""
         self._exit_if_signaled()
@@ -88,6 +102,8 @@ class LineRunner:
             self._read_output(max(self._deadline_s - time.monotonic(), 0))
             exit_code = _reap_line(pid, os.WNOHANG)
         if exit_code is None or exit_code >= _FIRST_SIGNAL_EXIT_CODE or _has_children() or not self._may_continue():
+            self._hand_job_to_line(pid, exit_code)
+        if _has_entries(f"{self._job_dir}/checkpoint") or not self._move_new_files_of_tree(name):
             self._hand_job_to_line(pid, exit_code)
         while self._read_output(0):
             pass
@@ -131,12 +147,28 @@ class LineRunner:
                 self._buffers[self._readers.index(descriptor)] += data
         return bool(events)
 
+    def _move_new_files_of_tree(self, name: str) -> bool:
+        """Restore the job's copy of a project. Return False, and move nothing, if one of its own files has changed."""
+        if not self._tree_versions:
+            return True
+        versions = directory_scans.list_versions(self._tree)
+        if not self._tree_versions.items() <= versions.items():
+            return False
+        new_paths = versions.keys() - self._tree_versions.keys()
+        for path in new_paths:
+            if os.path.dirname(path) not in new_paths:
+                target = f"{self._job_dir}/{TREES_DIR}/{name}/{path}"
+                os.makedirs(os.path.dirname(target), exist_ok=True)
+                os.rename(f"{self._tree}/{path}", target)
+        return True
+
     def _move_results(self, directory: str) -> None:
-        if not os.path.isdir(self._out):  # noqa: PTH112
-            os.mkdir(self._out)  # The line has deleted its directory.
-        if any(self._buffers) or os.listdir(self._out):
+        if _has_entries(self._out):
             os.rename(self._out, directory)
-            os.mkdir(self._out)
+        elif any(self._buffers):
+            os.mkdir(directory)
+        if not os.path.isdir(self._out):  # noqa: PTH112
+            os.mkdir(self._out)  # The line itself may have deleted its directory.
         os.chdir(self._cwd)
         for stream, buffer in zip(STREAMS, self._buffers, strict=True):
             if buffer:
@@ -172,6 +204,13 @@ def _reap_line(pid: int, options: int) -> int | None:
     return (exit_code if exit_code >= 0 else 128 - exit_code) if reaped_pid else None
 
 
+def _has_entries(directory: str) -> bool:
+    try:
+        return bool(os.listdir(directory))
+    except FileNotFoundError:
+        return False
+
+
 def _has_children() -> bool:
     try:
         while os.waitpid(-1, os.WNOHANG)[0]:
@@ -187,9 +226,11 @@ def main(job_dir: str) -> NoReturn:
     job_processes.become_subreaper()
     os.mkdir(f"{job_dir}/{RESULTS_DIR}")
     runner = LineRunner(job_dir, order["shell"], order["window_s"])
-    *short_lines, (_, last_text) = order["lines"]
-    for name, text in short_lines:
+    *short_lines, (_, last_text, last_job, last_spec) = order["lines"]
+    for name, text, job, spec in short_lines:
+        runner.describe_next_line(job, spec)
         runner.run_short_line(name, text)
+    runner.describe_next_line(last_job, last_spec)
     runner.run_last_line(last_text)
 
 

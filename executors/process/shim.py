@@ -275,8 +275,11 @@ def main(job_dir: str) -> int:
         if not job_processes.kill_process_group(pid, job_dir, older_processes):
             record["error"] = "some of the job's processes were still running after SIGKILL"
         record["killed_writers"] = cleanup.leftovers.list_unfinished_outputs()
-        if note := cleanup.leftovers.describe_kill():
-            output.append_note(note)
+        if names := cleanup.leftovers.name_killed_processes():
+            record["killed_processes"] = names
+            output.append_note(
+                f"ringrift: killed the processes that the program left running: {names}; stop them or wait for them"
+            )
         output.close()
         record["had_pipes"] = output.has_pipes
         record["after_stop"] = output.measure_output_after_stop()

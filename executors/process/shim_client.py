@@ -112,6 +112,8 @@ class ExitRecord(Struct, frozen=True):
     #: Whether stdout or stderr was a pipe to the shim.
     had_pipes: bool = False
     killed_writers: tuple[KilledWriter, ...] = ()
+    #: The quoted names of the processes that outlived a program with outputs, and were killed.
+    killed_processes: str = ""
 
 
 def start_shim(

@@ -115,7 +115,7 @@ def determine_command_outcome(
     if ended is not None and ended.cause == "exited":
         stop_cause = ""  # The command finished before the stop request reached it.
         if exit_status.has_exited_successfully(ended, template):
-            problem = describe_killed_writer(ended)
+            problem = _describe_killed_processes(ended) or describe_killed_writer(ended)
             return Failure("no_output", problem) if problem else outcome.build_success_without_result()
     last_output = logs.read_last_output_lines(folder, LAST_LINES)
     failure = classification.classify_job_outcome(ended, None, work, template, stop_cause, last_output, notice=notice)
@@ -128,6 +128,16 @@ def determine_command_outcome(
     if ended is not None and ended.had_pipes and work.command:
         failure = add_pipe_hint_to_command(failure, folder, work.command.argv)
     return replace(failure, recurring_class="")
+
+
+def _describe_killed_processes(ended: ExitRecord) -> str:
+    """Any process of a user's command may be the one that does its work, because it declares no outputs."""
+    if not ended.killed_processes:
+        return ""
+    return (
+        f"the command ended while {ended.killed_processes} still ran, which was killed; add `wait` at the end of the "
+        "command, or stop the helper process"
+    )
 
 
 def _diagnose_failure_behind_launcher(

@@ -1,23 +1,29 @@
-"""Reads the outcomes and the results of a sweep's lines from their job's directory. All functions block.
+"""Passes the lines of a shared job to the line runner, and reads their outcomes and results. All functions block.
 
-`executors.process.line_runner` describes the files. A line that has its own job is that job's last line.
+`executors.process.line_runner` describes the files.
 """
 
 from __future__ import annotations
 
+import json
+import os
 from collections.abc import Sequence
-from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
+import msgspec
+
 from executors.jobs import logs
+from executors.jobs.templates import derive_seed_from_id
 from executors.process import line_runner
-from executors.process.log_files import StoredLog
 from executors.process.shim_client import ExitRecord
 from executors.results import classification
-from executors.storage.tar_extraction import link_escapes_root
+from executors.results.command_results import CommandResults, select_results_of_ended_line
+from executors.results.outcome import Failure
+from executors.text.shell_lines import insert_input_paths
 from statemachine.commands.sweeps import MAX_LINE_ERROR_CHARS, LineOutcome
 from statemachine.generated_ids import build_result_directory_name
+from statemachine.schema.work import Work
 from statemachine.settings.templates import Template
 
 
@@ -38,59 +44,54 @@ def read_journal(folder: Path) -> Journal:
     return Journal(entries, len(entries) < len(rows))
 
 
-def get_result_directory(folder: Path, work: str) -> Path:
-    return folder / line_runner.RESULTS_DIR / build_result_directory_name(work)
+def render_line(line: Work, folder: Path) -> str:
+    """Return a line's shell code with the paths of its inputs in the job's directory."""
+    return insert_input_paths(line.line or "", [file.name for file in line.spec.inputs], folder)
+
+
+def write_order(folder: Path, shell: Sequence[str], window_s: float, lines: Sequence[Work]) -> None:
+    """Give each line the job ID and the spec.json that it would have in a job of its own. Raises OSError."""
+    job_spec = json.loads((folder / "spec.json").read_bytes())
+    entries = []
+    for line in lines:
+        job = f"{line.work}.{line.grants + 1}"
+        spec = job_spec | {"job": job, "work": line.spec, "seed": derive_seed_from_id(line.work)}
+        spec_text = msgspec.json.format(msgspec.json.encode(spec), indent=1).decode()
+        entries.append((build_result_directory_name(line.work), render_line(line, folder), job, spec_text))
+    order = {"shell": shell, "window_s": window_s, "lines": entries}
+    (folder / line_runner.ORDER_FILE).write_bytes(msgspec.json.encode(order))
 
 
 def list_outcomes(folder: Path, names: Sequence[str], journal: Journal, template: Template) -> list[LineOutcome]:
     """Return the outcomes of the lines that have ended before the last one. `names` are the job's work items."""
-    existing_names = {path.name for path in (folder / line_runner.RESULTS_DIR).glob("*")}
+    existing_names = _list_names(folder / line_runner.RESULTS_DIR) | _list_names(folder / line_runner.TREES_DIR)
     outcomes = []
     for work, (exit_code, run_ms) in zip(names, journal.entries, strict=False):
+        name, error_class, error = build_result_directory_name(work), "", ""
         if exit_code:
-            outcomes.append(
-                _classify_failed_line(get_result_directory(folder, work), work, exit_code, run_ms, template)
-            )
-        else:
-            outcomes.append(LineOutcome(work, run_ms, has_results=build_result_directory_name(work) in existing_names))
+            failure = _classify_failed_line(folder / line_runner.RESULTS_DIR / name, exit_code, template)
+            error_class, error = failure.error_class, failure.error[:MAX_LINE_ERROR_CHARS]
+        outcomes.append(LineOutcome(work, run_ms, exit_code, error_class, error, has_results=name in existing_names))
     return outcomes
 
 
-def _classify_failed_line(directory: Path, work: str, exit_code: int, run_ms: int, template: Template) -> LineOutcome:
+def _classify_failed_line(directory: Path, exit_code: int, template: Template) -> Failure:
     last_output = logs.read_last_output_lines(directory, classification.LAST_LINES)
     ended = ExitRecord(exit_code, 0, "exited")
-    failure = classification.classify_failed_exit(ended, template, last_output, "", notice=False)
-    return LineOutcome(work, run_ms, exit_code, failure.error_class, failure.error[:MAX_LINE_ERROR_CHARS])
+    return classification.classify_failed_exit(ended, template, last_output, "", notice=False)
 
 
-def gather_results_of_last_line(folder: Path, work: str) -> bool:
-    """Give the last line a result directory like that of the others, and return whether it has any results.
-
-    A node that restarts repeats this call.
-    """
-    directory = get_result_directory(folder, work)
-    if not directory.exists():
-        out = folder / "out"
-        out.mkdir(exist_ok=True)
-        for stream in line_runner.STREAMS:
-            _copy_log(folder, stream, out)
-        if not any(out.iterdir()):
-            return False
-        directory.parent.mkdir(exist_ok=True)
-        out.rename(directory)
-    return True
+def select_results(folder: Path, names: Sequence[str]) -> list[CommandResults]:
+    """Return the results of lines that have ended before the last one. Raises OSError."""
+    tree_names = _list_names(folder / line_runner.TREES_DIR)
+    return [
+        select_results_of_ended_line(folder, name, has_tree_files=build_result_directory_name(name) in tree_names)
+        for name in names
+    ]
 
 
-def _copy_log(folder: Path, stream: str, directory: Path) -> None:
-    with StoredLog(str(folder), stream) as log:
-        if data := b"".join(logs.read_chunks(log, log.start)):
-            Path(line_runner.choose_log_path(str(directory), stream)).write_bytes(data)
-
-
-def discard_unstorable_entries(directory: Path) -> None:
-    """Delete special files and the links that lead out of a line's results, which must not cost it the other files."""
-    for parent, _, names in directory.walk():
-        for path in (parent / name for name in names):
-            if link_escapes_root(directory, path) if path.is_symlink() else not path.is_file():
-                with suppress(FileNotFoundError):
-                    path.unlink()
+def _list_names(directory: Path) -> set[str]:
+    try:
+        return set(os.listdir(directory))  # noqa: PTH208 - a Path for each line would be slower
+    except FileNotFoundError:
+        return set()

@@ -10,9 +10,9 @@ import os
 import shutil
 import tarfile
 import time
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
-from typing import IO
+from typing import IO, NamedTuple
 
 from executors.storage import packed_tree
 from executors.storage.paced_writes import copy_scratch_file_with_metadata
@@ -27,6 +27,23 @@ _MARKER = "ringrift-directory-1"
 _TYPE_OFFSET = 156
 #: The difference between the modification times of consecutive entries of an archive that keeps their order.
 _TIME_STEP_S = 0.01
+_BUFFER_BYTES = 256 * 1024
+#: The limits of a header without extensions.
+_MAX_PLAIN_NAME_BYTES, _MAX_PLAIN_SIZE_BYTES = 100, 8**11 - 1
+
+
+class ArchiveEntry(NamedTuple):
+    """A file with a `source` or a `content`, a link with a `link_target`, or else a directory."""
+
+    source: str = ""
+    size_bytes: int = 0
+    is_executable: bool = False
+    content: bytes = b""
+    link_target: str = ""
+
+    @property
+    def is_directory(self) -> bool:
+        return not (self.source or self.content or self.link_target)
 
 
 def is_directory_archive(path: Path) -> bool:
@@ -80,6 +97,61 @@ def pack(directory: Path, file: IO[bytes], *, keep_order: bool = False, only: It
                 tar.addfile(member)
             else:
                 packed_tree.add_archive_entry(tar, directory, name, times_s.get(name, packed_tree.FIXED_MTIME_S))
+
+
+def pack_entries(entries: Mapping[str, ArchiveEntry], file: IO[bytes]) -> None:
+    """Write the archive that `pack` would write for a directory with these entries. Raises OSError.
+
+    This avoids `tarfile` for ordinary entries, because it takes longer for a small file than many commands run.
+    """
+    buffer = bytearray(tarfile.TarInfo.create_pax_global_header({"comment": _MARKER}))
+    written_bytes = 0
+    for name in sorted(entries):
+        entry = entries[name]
+        buffer += _build_header(name, entry)
+        for chunk in _read_chunks(entry):
+            buffer += chunk
+            if len(buffer) >= _BUFFER_BYTES:
+                file.write(buffer)
+                written_bytes += len(buffer)
+                buffer.clear()
+        buffer += bytes(-entry.size_bytes % tarfile.BLOCKSIZE)
+    buffer += bytes(2 * tarfile.BLOCKSIZE)
+    file.write(buffer + bytes(-(written_bytes + len(buffer)) % tarfile.RECORDSIZE))
+
+
+def _build_header(name: str, entry: ArchiveEntry) -> bytes:
+    if entry.is_directory:
+        name, kind, mode, time_s = f"{name}/", tarfile.DIRTYPE, 0o755, 0
+    else:
+        kind = tarfile.SYMTYPE if entry.link_target else tarfile.REGTYPE
+        mode, time_s = 0o755 if entry.is_executable else 0o644, packed_tree.FIXED_MTIME_S
+    has_plain_name = name.isascii() and len(name) <= _MAX_PLAIN_NAME_BYTES
+    if entry.link_target or not has_plain_name or entry.size_bytes > _MAX_PLAIN_SIZE_BYTES:
+        member = tarfile.TarInfo(name)
+        member.type, member.mode, member.mtime = kind, mode, time_s
+        member.size, member.linkname = entry.size_bytes, entry.link_target
+        return member.tobuf(tarfile.PAX_FORMAT)
+    name_field = name.encode()
+    numbers = b"%07o\0%07o\0%07o\0%011o\0%011o\0" % (mode, 0, 0, entry.size_bytes, time_s)
+    # The checksum counts its own field as spaces.
+    checksum = sum(name_field + numbers + b" " * 8 + kind + tarfile.POSIX_MAGIC)
+    fields = (name_field.ljust(100, b"\0"), numbers, b"%06o\0 " % checksum, kind, bytes(100), tarfile.POSIX_MAGIC)
+    return b"".join(fields).ljust(tarfile.BLOCKSIZE, b"\0")
+
+
+def _read_chunks(entry: ArchiveEntry) -> Iterator[bytes]:
+    if not entry.source:
+        yield entry.content
+        return
+    with open(entry.source, "rb", buffering=0) as source:  # noqa: PTH123 - pathlib would double the time
+        remaining_bytes = entry.size_bytes
+        while remaining_bytes:
+            chunk = source.read(min(remaining_bytes, _BUFFER_BYTES))
+            if not chunk:
+                raise OSError(f"{entry.source} has shrunk while it was being packed")
+            remaining_bytes -= len(chunk)
+            yield chunk
 
 
 def _number_modification_times(directory: Path, names: list[str]) -> dict[str, int]:

@@ -167,9 +167,14 @@ class BlobStore:
         def measure_directory_bytes() -> int:
             return sum(measure_total_bytes(path) for path in paths if path.is_dir() and not path.is_symlink())
 
+        with contextlib.suppress(OSError):
+            await self.make_room_for_result(await self.run_in_thread(measure_directory_bytes))
+
+    async def make_room_for_result(self, size_bytes: int) -> None:
+        """Free the space for writing a job's result. The writing itself reports any error."""
         reservation = self.reservations.open(self.partial / f"write-{uuid.uuid4().hex}", is_result=True)
         with contextlib.suppress(OSError), contextlib.closing(reservation):
-            if size_bytes := await self.run_in_thread(measure_directory_bytes):
+            if size_bytes:
                 await self.make_room(reservation, size_bytes)
 
     async def free_quota_for_file(self, size_bytes: int, partial: Path | None = None) -> None:

@@ -33,6 +33,8 @@ class DownloadReport:
         self._missing_names: list[str] = []
         self._omitted_names: dict[OmissionReason, list[str]] = {}
         self._omitted_games: Counter[OmissionReason] = Counter()
+        #: The files that the nodes have omitted from the results of commands, by work item.
+        self.omitted_results: dict[str, str] = {}
         self._size_bytes = self._games = self._unchanged_files = 0
         #: The number of stored files that were delivered, separately or as part of a joined file.
         self.delivered_files = 0
@@ -80,6 +82,7 @@ class DownloadReport:
             total_files=self.delivered_files + sum(len(omission.files) for omission in omitted),
             unchanged_files=self._unchanged_files,
             omitted=omitted,
+            omitted_results=self.omitted_results,
         )
 
 

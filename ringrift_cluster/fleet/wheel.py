@@ -22,10 +22,10 @@ from pathlib import Path
 import executors
 import ringrift_cluster
 import statemachine
+from executors.storage.secret_files import detect_secret
 from executors.storage.tar_extraction import ExtractionRules, extract_members, is_safe_relative_path
 from ringrift_cluster.errors import InvalidInputError
 from ringrift_cluster.fleet.libraries import PINS_FILE
-from ringrift_cluster.projects.secret_files import detect_secret
 from statemachine.feature_levels import BASE_LEVEL
 
 PROJECT = "ringrift-cluster"

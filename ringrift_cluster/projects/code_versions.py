@@ -18,6 +18,7 @@ from executors.jobs.project_build import BuildFailed, point_template_at_built_co
 from executors.jobs.templates import list_input_placeholder_prefixes
 from executors.packages import lock_file
 from executors.packages.lock_file import PackageLock
+from executors.process.directory_scans import ENVIRONMENT_MARKS
 from executors.storage import packed_tree
 from executors.storage.durable_files import sha256_of
 from executors.storage.tar_extraction import TreeArchiveError
@@ -228,7 +229,7 @@ def build_excluded_file_hint(error_text: str, checkout: Path, copy: Path) -> str
     if not (path := first_unpacked(mentioned) or first_unpacked(directories)):
         return ""
     top = checkout / Path(path).parts[0]
-    if any((top / mark).exists() for mark in packing_rules.ENVIRONMENT_MARKS):
+    if any((top / mark).exists() for mark in ENVIRONMENT_MARKS):
         return f"the virtual environment {top.name} is not packed; a [build] section in {FILE} can create it\n"
     if (checkout / path).is_dir() and not any((checkout / path).iterdir()):
         return f"the empty directory {path} is not packed; add a file such as {path}/.gitkeep to it\n"

@@ -13,15 +13,14 @@ from pathlib import Path, PurePosixPath
 
 from msgspec import Struct
 
+from executors.process.directory_scans import ENVIRONMENT_MARKS
+from executors.storage import secret_files
 from executors.storage.disk_errors import exists_or_raise
 from executors.text import files as text_files
 from executors.text.plurals import format_names
-from ringrift_cluster.projects import secret_files
 from ringrift_cluster.projects.manifest import BadProject
 
 FILE = ".ringriftignore"
-#: A directory that contains one of these entries is a virtual environment.
-ENVIRONMENT_MARKS = ("pyvenv.cfg", "conda-meta")
 #: Maximum number of paths listed in one notice.
 MAX_LISTED_PATHS = 20
 

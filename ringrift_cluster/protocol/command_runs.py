@@ -72,3 +72,9 @@ class CommandStatus(Struct, frozen=True):
     error_class: str
     #: The error message of a failed command, or the reason for a cancellation.
     error: str
+    #: The number of files in the stored results of a finished command, apart from its output.
+    file_count: int = 0
+    #: The first files that the results lack, each with the reason.
+    omitted: str = ""
+    #: The time until a finished command and its results are deleted, or 0 if no such time is set.
+    expires_in_ms: int = 0

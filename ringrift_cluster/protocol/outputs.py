@@ -15,7 +15,7 @@ class OutputFilter(Cursor, frozen=True, kw_only=True):
         str, Meta(max_length=160, description="List the outputs of this A/B test, tournament or gating test.")
     ] = ""
     work_type: Annotated[
-        str, Meta(max_length=160, description="List the outputs of the completed work items of this type.")
+        str, Meta(max_length=160, description="List the outputs of the finished work items of this type.")
     ] = ""
     config: Annotated[
         str, Meta(max_length=160, description="Refuse the request if the item or test belongs to another config.")
@@ -25,7 +25,7 @@ class OutputFilter(Cursor, frozen=True, kw_only=True):
 class OutputFile(Struct, frozen=True):
     """A file or directory that a work item produced."""
 
-    #: The path relative to the job's output directory. For `sweep_results`, the line's directory in the archive.
+    #: The path relative to the job's output directory. For `sweep_results`, the command's directory in the archive.
     path: str
     digest: str
     #: The artifact kind, such as `games` or `model`.
@@ -36,6 +36,10 @@ class OutputFile(Struct, frozen=True):
     games: int = 0
     #: False if the file has expired or was removed.
     stored: bool = True
+    #: For the results of a command that has failed or was cancelled, the ID of its job.
+    failed_job: str = ""
+    #: For the results of a command, the first files that they lack, each with the reason.
+    omitted: str = ""
 
 
 class OutputList(Struct, frozen=True):
@@ -79,3 +83,5 @@ class Downloaded(Struct, frozen=True):
     #: The number of `files` that were already identical.
     unchanged_files: int
     omitted: list[Omission]
+    #: The files that the nodes have omitted from the results of commands, by work item.
+    omitted_results: dict[str, str] = {}

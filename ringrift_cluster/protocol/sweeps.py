@@ -82,6 +82,8 @@ class WorkProgress(Struct, frozen=True):
     versions: list[VersionCount] = []
     #: The number of completed items whose result is lost. They are counted once all items have finished.
     lost: int = 0
+    #: Once all items have finished, the files that the nodes have omitted from the results of commands, by work item.
+    omitted_results: dict[str, str] = {}
 
     @property
     def total(self) -> int:

@@ -13,6 +13,7 @@ from statemachine.commands import Command
 from statemachine.commands.sweeps import PlaceLines
 from statemachine.commands.work import PlaceWork
 from statemachine.jobs.shared_jobs import SHARING_WINDOW_MS, have_same_options, may_share_job
+from statemachine.schema.jobs import Job
 from statemachine.schema.work import Work
 from statemachine.state import State
 from statemachine.work.eligibility import find_item_obstacle
@@ -53,11 +54,19 @@ def choose_lines_per_job(state: State, work_type: str) -> int:
     for _, name in islice(reversed(state.index.finished_jobs), MAX_EXAMINED_JOBS):
         job = state.jobs[name]
         if job.work_type == work_type and job.started_at_ms:
-            shares = state.work[job.work].shares
-            line_count = len(shares.names) if shares else 1
-            run_ms = max(job.measure_run_ms(state.now_ms), 1)
-            return max(min(line_count * SHARED_JOB_MS // run_ms, MAX_SHARED_LINES), 1)
+            line_count, run_ms = _measure_lines(state, job)
+            return max(min(line_count * SHARED_JOB_MS // max(run_ms, 1), MAX_SHARED_LINES), 1)
     return 1
+
+
+def _measure_lines(state: State, job: Job) -> tuple[int, int]:
+    """Return a number of lines of an ended job, and their own run time, without the job's start and uploads."""
+    shares = state.work[job.work].shares
+    line_count, ended_ms = (len(shares.names), shares.ended_ms) if shares else (1, 0)
+    if job.output_ms or not job.output_upload:
+        return line_count, max(job.measure_run_ms(state.now_ms) - (job.output_ms or 0), ended_ms)
+    # A job that has failed does not report how long its results took.
+    return (line_count - 1, ended_ms) if ended_ms else (line_count, job.output_upload.started_at_ms - job.started_at_ms)
 
 
 def _list_spare_lines(state: State, work_type: str, taken_names: set[str], count: int) -> list[Work]:

@@ -15,10 +15,11 @@ import zlib
 
 import msgspec
 
+from executors.text.secret_prefixes import JOIN_PREFIX, VOTER_JOIN_PREFIX
 from statemachine.errors import UNDECODABLE
 
-PREFIX = "rr1_"
-VOTER_PREFIX = "rrv1_"
+PREFIX = JOIN_PREFIX
+VOTER_PREFIX = VOTER_JOIN_PREFIX
 VARIABLE = "RINGRIFT_JOIN"
 LABELS_VARIABLE = "RINGRIFT_LABELS"
 MAX_DECODED_BYTES = 1 << 20

@@ -8,6 +8,8 @@ from __future__ import annotations
 
 import unicodedata
 
+from executors.text.secret_prefixes import TOKEN_PREFIX
+
 #: Unicode categories of characters that editors and shells leave around a value: newlines, byte order marks, spaces.
 INVISIBLE = ("Cc", "Cf", "Zs", "Zl", "Zp")
 
@@ -36,7 +38,7 @@ def clean_token(text: str) -> str:
 
 
 #: This prefix makes a secret recognizable if it is pasted somewhere by mistake.
-PREFIX = "rrt_"
+PREFIX = TOKEN_PREFIX
 
 
 def generate_secret() -> str:

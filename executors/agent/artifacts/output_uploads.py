@@ -24,6 +24,7 @@ from statemachine.artifacts.last_copies import list_permanent_nodes_to_upload_to
 from statemachine.artifacts.result_copies import UploadTarget, list_upload_targets, select_irreplaceable_outputs
 from statemachine.cluster.reliability import is_node_reliable
 from statemachine.commands.jobs import ReportOutputUpload, StartOutputUpload
+from statemachine.feature_levels import COMMAND_RESULTS
 from statemachine.queries import Assignment
 from statemachine.replica import ReplicaError
 from statemachine.schema.artifacts import STORE
@@ -133,6 +134,8 @@ class OutputUploader:
         return not self._is_cancelled(state) and not (upload and output.digest in upload.copies)
 
     def _is_cancelled(self, state: State) -> bool:
+        if self._work.is_ad_hoc and state.cluster.supports(COMMAND_RESULTS):
+            return False  # A cancelled command keeps its results.
         work, job = state.work.get(self._job.work), state.jobs.get(self._job.job)
         if job is not None and job.desired_on_return:
             return False  # The state is from the time of an outage, and the job is about to return.

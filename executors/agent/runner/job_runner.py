@@ -37,10 +37,10 @@ from executors.agent.runner.steps.program import start_program
 from executors.agent.runner.steps.progress import JobProgressTracker
 from executors.agent.runner.steps.restarts import wait_for_restart
 from executors.agent.runner.steps.run_time import attach_run_time
+from executors.agent.runner.steps.shared_lines import report_lines_while_last_line_runs
 from executors.agent.runner.steps.start_lease import extend_lease_during_downloads
 from executors.agent.runner.steps.step import JobOutcome, JobStartError, LocalRestartState, PreparedJob
 from executors.agent.runner.steps.stop_requests import JobPreparationCancelled, JobStopRequests
-from executors.agent.runner.steps.sweep_lines import report_lines_while_last_line_runs
 from executors.agent.runner.unknown_jobs import is_job_unknown, report_unknown_job
 from executors.agent.runtime_state import AgentRuntimeState
 from executors.agent.state_db import JobRecord, suppress_state_db_errors
@@ -297,7 +297,9 @@ class JobRunner:
                 outcome = await self._run_post_run_steps()
                 if self.phase is not LocalJobPhase.WAITING:
                     await self.report_result_and_clean_up(
-                        build_failure_command(self, outcome.failure) if outcome.failure else outcome.report
+                        build_failure_command(self, outcome.failure, outcome.results)
+                        if outcome.failure
+                        else outcome.report
                     )
                     return
 
@@ -368,6 +370,8 @@ class JobRunner:
         if self._starting_report is not None:
             self._starting_report.cancel()
         outputs = [output.digest for output in command.outputs] if isinstance(command, CompleteJob) else []
+        if isinstance(command, FailJob) and command.results:
+            outputs = [command.results.digest]
         loss_files: list[str] = []
         if isinstance(command, CompleteJob | FailJob) and self.started_at_s and not self.stop_requests.disowned:
             command = await attach_loss_file(self, await attach_run_time(self, command))
@@ -391,6 +395,7 @@ class JobRunner:
             succeeded = published or (self.job.rank > 0 and isinstance(command, CompleteJob))
             if published:
                 self.runtime.completed_jobs += 1
+            if published or (outputs and isinstance(result, Done) and self.assignment.work.is_ad_hoc):
                 self.events.files_registered.emit(outputs)
         if isinstance(result, Rejected):
             log.warning("event=report_refused job=%s code=%s detail=%s", self.job.job, result.code, result.detail)

@@ -10,10 +10,7 @@ from executors.agent.runner.steps.checkpoints import (
     restore_checkpoint,
     save_checkpoint_after_failure,
 )
-from executors.agent.runner.steps.command_runs import (
-    announce_command_start,
-    set_command_line,
-)
+from executors.agent.runner.steps.commands import announce_command_start, set_command, store_command_results
 from executors.agent.runner.steps.gang import (
     adjust_gang_member_outcome,
     delay_report_of_peer_error,
@@ -36,10 +33,14 @@ from executors.agent.runner.steps.results import (
     upload_outputs_before_reporting,
 )
 from executors.agent.runner.steps.secrets import resolve_job_secrets
+from executors.agent.runner.steps.shared_lines import (
+    release_lines_on_ssh_host,
+    report_lines_of_ended_job,
+    set_line_runner,
+)
 from executors.agent.runner.steps.speed import measure_machine_speed
 from executors.agent.runner.steps.start_lease import acquire_full_job_lease
 from executors.agent.runner.steps.step import JobContext, JobOutcome, PreparedJob
-from executors.agent.runner.steps.sweep_lines import release_lines_on_ssh_host, report_lines_of_ended_job, set_lines
 
 #: Steps that run in order before the job process starts. Each may raise JobPreparationCancelled, JobStartError or
 #: OSError.
@@ -60,8 +61,8 @@ PRE_RUN_STEPS: tuple[Callable[[JobContext, PreparedJob], Awaitable[None]], ...] 
     create_job_dir,
     report_resumption,
     exclude_inherited_training_losses,
-    set_command_line,
-    set_lines,
+    set_command,
+    set_line_runner,
     announce_command_start,
 )
 #: Steps that run in order after the job process has exited.
@@ -78,6 +79,7 @@ POST_RUN_STEPS: tuple[Callable[[JobContext, JobOutcome], Awaitable[None]], ...] 
     publish_job_result,
     report_lines_of_ended_job,
     save_checkpoint_after_failure,
+    store_command_results,
     upload_outputs_before_reporting,
     delay_report_of_peer_error,
 )

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator
-from contextlib import aclosing
+from contextlib import aclosing, suppress
+from pathlib import Path
 from typing import Annotated, cast
 from urllib.parse import urlencode
 
@@ -15,6 +16,7 @@ from starlette.responses import AsyncContentStream, StreamingResponse
 from executors.jobs.logs import JobLog, JobLogsNotFound, Stream
 from executors.text.log_gaps import LogPosition
 from executors.text.terminal import render_final_text
+from ringrift_cluster.api.archived_logs import extract_archived_log, find_archive_with_log
 from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.api.dependencies import NODE, READ, STREAM, SUBMIT
 from ringrift_cluster.api.forward import (
@@ -38,6 +40,7 @@ from ringrift_cluster.protocol.jobs import JobLosses, LossQuery, Start
 from ringrift_cluster.protocol.problems import Problem, StreamInterrupted
 from ringrift_cluster.protocol.reruns import RerunSpec
 from ringrift_cluster.relay.asgi_request import RELAYED_CALLER
+from statemachine.cluster.reliability import is_node_reliable
 from statemachine.commands.jobs import CompleteJob, FailJob, ReleaseJob, RenewJobs, ReportJob, StopJob
 from statemachine.errors import Code
 from statemachine.state import State
@@ -69,7 +72,7 @@ async def get_job_log(call: RequestContext, job_id: str, query: JobLogQuery) -> 
 
     Any node can serve this request. It fetches the log from the node that ran the job, even if that node accepts no
     inbound connections. A line that starts with `[ringrift:` marks discarded output, and names the byte of the output
-    at which the log continues.
+    at which the log continues. The output of a command of `run` or of a sweep's line is also read from its results.
     """
     if query.follow + query.whole + bool(query.search) > 1:
         raise Problem(Code.INVALID, "`follow`, `search` and `whole` cannot be combined; set only one of them")
@@ -84,7 +87,7 @@ async def get_job_log(call: RequestContext, job_id: str, query: JobLogQuery) -> 
     try:
         log = await asyncio.to_thread(call.services.files.logs.find_log, job_id, job)
     except JobLogsNotFound:
-        response: StreamingResponse = await _fetch_remote_log(call, job_id, query)
+        response: StreamingResponse = await _fetch_remote_or_archived_log(call, job_id, query)
     else:
         response = StreamingResponse(_read_local_log(log, query), media_type="text/plain; charset=utf-8")
     if query.plain:
@@ -109,6 +112,24 @@ async def _read_local_log(log: JobLog, query: JobLogQuery) -> AsyncIterator[byte
         yield (await asyncio.to_thread(log.search, query.stream, query.search, query.tail)).encode()
     else:
         yield (await asyncio.to_thread(log.tail, query.stream, query.tail)).encode()
+
+
+async def _fetch_remote_or_archived_log(call: RequestContext, job_id: str, query: JobLogQuery) -> StreamingResponse:
+    state = call.services.replica.live_state()
+    job = state.jobs.get(job_id) if state else None
+    if state is None or job is None or not (digest := find_archive_with_log(state, job, query.stream)):
+        return await _fetch_remote_log(call, job_id, query)
+    if (node := state.peers.get(job.peer)) is not None and is_node_reliable(node):
+        with suppress(Problem):
+            return await _fetch_remote_log(call, job_id, query)
+    directory = await extract_archived_log(call, digest, job, query.stream)
+
+    async def read_and_delete_log() -> AsyncIterator[bytes]:
+        with directory:
+            async for chunk in _read_local_log(JobLog(Path(directory.name), has_ended=True), query):
+                yield chunk
+
+    return StreamingResponse(read_and_delete_log(), media_type="text/plain; charset=utf-8")
 
 
 async def _fetch_remote_log(call: RequestContext, job_id: str, query: JobLogQuery) -> ForwardedResponse:

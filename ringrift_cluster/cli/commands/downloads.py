@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Annotated, BinaryIO, cast
 from msgspec.structs import replace
 
 from executors.text.plurals import format_count
-from ringrift_cluster.cli.commands.sweeps import describe_code_versions, format_work_counts
+from ringrift_cluster.cli.commands.sweeps import describe_code_versions, format_omitted_results, format_work_counts
 from ringrift_cluster.cli.core.command import get_extensions
 from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.core.exit_codes import EXIT_NOT_FOUND, EXIT_REFUSED, EXIT_USAGE, fail
@@ -35,7 +35,7 @@ from ringrift_cluster.protocol.outputs import Downloaded
 from ringrift_cluster.protocol.work import WorkView
 from statemachine.replica import Consistency
 from statemachine.schema.artifacts import SWEEP_RESULTS
-from statemachine.schema.work import WorkStatus
+from statemachine.schema.work import OPEN_WORK, WorkStatus
 
 if TYPE_CHECKING:  # `transfers` loads tarfile and OpenSSL, which the other `work` commands do not need.
     from ringrift_cluster.client.operations.transfers import Destination
@@ -126,8 +126,10 @@ def emit_download_result[T](call: CliContext, out: str, result: T, render: Calla
 
 
 def format_work_item_outputs(view: WorkView) -> str:
-    """List a completed item's outputs for `work show`, followed by the command that downloads them."""
-    outputs = view.job.outputs if view.job is not None and view.work.status is WorkStatus.COMPLETED else ()
+    """List a finished item's outputs for `work show`, followed by the command that downloads them."""
+    outputs = view.job.outputs if view.job is not None and view.work.status not in OPEN_WORK else ()
+    if view.work.status is not WorkStatus.COMPLETED:
+        outputs = tuple(output for output in outputs if output.kind == SWEEP_RESULTS)
     names = [f"{escape_to_one_line(file.path)} ({file.kind}, {format_byte_size(file.size_bytes)})" for file in outputs]
     return f"{format_name_list(names)}; download with `ringrift-node work get {view.work.work}`" if names else ""
 
@@ -139,7 +141,7 @@ def download_work_outputs(
     ] = "",
     name: Annotated[str, Argument(help="One output, as listed by `work show`. Default: all outputs.")] = "",
     work_type: Annotated[
-        str, Option("--type", help="Download all completed items of this type, each into its own subdirectory.")
+        str, Option("--type", help="Download all items of this type, each into its own subdirectory.")
     ] = "",
     out: Annotated[
         str,
@@ -149,10 +151,10 @@ def download_work_outputs(
         ),
     ] = "",
 ) -> None:
-    """Download the output files of a completed work item, or of a sweep.
+    """Download the output files of a work item, of a command of `run`, or of a sweep.
 
-    Identical files are skipped. A different file is replaced only if --out names that file. With --type, the exit code
-    is 1 if any item has not completed.
+    Identical files are skipped. A different file is replaced only if --out names that file. With --type, the results of
+    failed and cancelled lines go to failed/JOB_ID, and the exit code is 1 if any item has not completed.
     """
     if work_type:
         _download_outputs_of_type(call, work_type, out)
@@ -171,7 +173,9 @@ def download_work_outputs(
             problem = "is no longer stored" if output else f"does not exist (outputs: {format_name_list([*outputs])})"
             raise fail(f"the output {name!r} of {work_id} {problem}.", EXIT_NOT_FOUND)
         if output.kind == SWEEP_RESULTS:
-            raise fail(f"the results of a line are one download; run `ringrift-node work get {work_id}`.", EXIT_USAGE)
+            raise fail(
+                f"the results of a command are one download; run `ringrift-node work get {work_id}`.", EXIT_USAGE
+            )
         from ringrift_cluster.client.operations.transfers import deliver_artifact
 
         with open_download_destination(call, out, PurePosixPath(name).name) as destination:
@@ -201,12 +205,12 @@ def _download_outputs_of_type(call: CliContext, work_type: str, out: str) -> Non
     if result.total_files:
         _report_download_result(call, result, out)
     else:
-        call.emit(result, lambda _: [f"no completed item of {work_type} has any output"])
+        call.emit(result, lambda _: [f"no finished item of {work_type} has any output"])
     if versions := describe_code_versions(progress):
         print_notice(versions)
     if progress.unfinished or progress.unsuccessful:
         advice = f"see `ringrift-node work wait --type {work_type}`"
-        raise fail(f"only completed items have outputs ({format_work_counts(progress)}); {advice}.", EXIT_REFUSED)
+        raise fail(f"not all items have completed ({format_work_counts(progress)}); {advice}.", EXIT_REFUSED)
 
 
 def download_config_games(
@@ -278,3 +282,4 @@ def _format_download_summary(result: Downloaded) -> Iterable[str]:
     unchanged = f"; {format_count(result.unchanged_files, 'file')} already up to date" if result.unchanged_files else ""
     yield f"downloaded {', '.join(amounts)}, {format_byte_size(result.size_bytes)}{unchanged}"
     yield from (escape_to_one_line(describe_omission(omission)) for omission in result.omitted)
+    yield from format_omitted_results(result.omitted_results)

@@ -17,6 +17,7 @@ from click.exceptions import Exit
 from msgspec.structs import replace
 
 from executors.pacing import PollTimer
+from executors.text.plurals import format_count
 from executors.text.units import format_readable_duration
 from ringrift_cluster.cli.commands.run_output import CommandOutput
 from ringrift_cluster.cli.core.argument_values import parse_name_value_pairs
@@ -238,6 +239,8 @@ def _run_attached(call: CliContext, client: Client, request: NewCommand) -> int:
         output.wait_for_end(has_exited=False)
         if call.as_json:
             emit_json(status)
+        if status is not None:
+            _print_results(status)
         return EXIT_INTERRUPTED
     is_output_complete = output.wait_for_end(has_exited=_has_program_exited(status))
     if output.is_pipe_closed:
@@ -246,7 +249,20 @@ def _run_attached(call: CliContext, client: Client, request: NewCommand) -> int:
         emit_json(status)
     if request.project and status.error:
         _print_advice_on_missing_module(status, request.project)
+    _print_results(status)
     return _report_outcome(status, is_output_complete)
+
+
+def _print_results(status: CommandStatus) -> None:
+    if status.omitted:
+        print_notice(f"the results of {status.work_id} omit {status.omitted}")
+    if status.file_count:
+        rounded_ms = round(status.expires_in_ms / 60_000) * 60_000 or status.expires_in_ms
+        expiry = f" for {format_readable_duration(rounded_ms)}" if rounded_ms else ""
+        print_notice(
+            f"the cluster keeps {format_count(status.file_count, 'file')} of this command{expiry}; "
+            f"download with `ringrift-node work get {status.work_id}`"
+        )
 
 
 def _print_advice_on_missing_module(status: CommandStatus, project: str) -> None:

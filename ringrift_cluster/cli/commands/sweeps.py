@@ -5,8 +5,9 @@ from __future__ import annotations
 import re
 import sys
 import time
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
+from itertools import islice
 from typing import Annotated
 
 from click.exceptions import Exit
@@ -109,7 +110,10 @@ def wait_for_work_items(
     items = _list_unsuccessful_items(call.client, work_type) if progress.unsuccessful else []
     if progress.lost:
         items += list_items_with_lost_results(call.client, work_type)
-    call.emit({**result, "unsuccessful": items}, lambda _: _format_outcome(progress, items))
+    call.emit(
+        {**result, "unsuccessful": items, "omitted_results": progress.omitted_results},
+        lambda _: _format_outcome(progress, items),
+    )
     if progress.unsuccessful:
         raise Exit(EXIT_REFUSED)
 
@@ -159,6 +163,13 @@ def list_items_with_lost_results(client: Client, work_type: str, config: str = "
     return [item for page in fetch_all_pages(client.work_list, query_type) for item in page.items][::-1]
 
 
+def format_omitted_results(omitted_results: Mapping[str, str]) -> Iterable[str]:
+    for name, files in islice(omitted_results.items(), MAX_LISTED_FAILURES):
+        yield escape_to_one_line(f"the results of {name} omit {files}")
+    if len(omitted_results) > MAX_LISTED_FAILURES:
+        yield f"... and those of {len(omitted_results) - MAX_LISTED_FAILURES:,} more omit files, which --json lists"
+
+
 def _list_unsuccessful_items(client: Client, work_type: str) -> list[Work]:
     """Return the items in the order in which they were added."""
     query_type = partial(WorkFilter, status="failed,cancelled,expired", work_type=work_type)
@@ -174,6 +185,7 @@ def _format_outcome(progress: WorkProgress, items: Sequence[Work]) -> Iterable[s
         yield f"{item.work} {item.status}" + (f": {summarize_error(item.reason)}" if cause else "")
     if len(items) > MAX_LISTED_FAILURES:
         yield f"... and {len(items) - MAX_LISTED_FAILURES:,} more, which --json lists"
+    yield from format_omitted_results(progress.omitted_results)
     yield f"{progress.work_type}: {format_work_counts(progress)}"
     if versions := describe_code_versions(progress):
         yield versions

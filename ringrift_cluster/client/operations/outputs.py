@@ -56,7 +56,8 @@ class OutputOperations(OperationGroup):
         """Download all outputs of a completed work item into a directory, under the names that the job gave them.
 
         Identical files are skipped. If a different file has such a name, this raises FileExistsError and writes
-        nothing. The download is complete if the result's `missing` is empty.
+        nothing. A command of `run` or a line of a sweep also has outputs if it has failed or was cancelled. The
+        download is complete if the result's `missing` is empty.
         """
         from ringrift_cluster.client.operations import sweep_results, transfers
 
@@ -80,7 +81,7 @@ class OutputOperations(OperationGroup):
 
         Identical files are skipped, and a different one raises FileExistsError. An item without outputs gets no
         subdirectory. `on_progress` receives the number of files that have been delivered. A line of a sweep counts as
-        one file.
+        one file. The results of a line that has failed or was cancelled are written to `failed/JOB_ID`.
         """
         from ringrift_cluster.client.operations import sweep_results, transfers
 
@@ -174,8 +175,6 @@ def _build_not_found_error(detail: str) -> NotFound:
 
 def _explain_absence_of_outputs(item: Work) -> str:
     name = item.work
-    if item.command:
-        return f"{name} is a command of `run`, which keeps no files; see its output with `ringrift-node logs {name}`"
     if item.status in OPEN_WORK:
         return f"{name} has no outputs yet, because it is {item.status}; see `ringrift-node why {name}`"
     if item.status is WorkStatus.COMPLETED:

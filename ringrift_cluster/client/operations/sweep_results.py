@@ -1,4 +1,4 @@
-"""Writes the results of a sweep's lines to the user's disk. One archive has a directory for each of several lines."""
+"""Writes the results of commands to the user's disk. One archive can have the directories of several lines."""
 
 from __future__ import annotations
 
@@ -17,6 +17,11 @@ from ringrift_cluster.client.operations.transfers import report_absent_file
 from ringrift_cluster.client.session import Flow, Session
 from ringrift_cluster.protocol.outputs import OutputFile
 from ringrift_cluster.protocol.problems import ProblemDocument
+from statemachine.generated_ids import build_result_directory_name
+
+#: The results of an unsuccessful job are kept apart, under the job's ID. They would otherwise match a pattern such as
+#: `*/result.txt`, and be in the way of the results of a retry.
+FAILED_DIR = "failed"
 
 
 def deliver_result_directories(
@@ -24,11 +29,12 @@ def deliver_result_directories(
 ) -> Flow[None]:
     """Give each line its subdirectory of `directory`, and replace nothing. Raises OSError."""
     lines_by_archive: dict[WantedFile, list[OutputFile]] = {}
+    report.omitted_results |= {file.work_id: file.omitted for file in files if file.omitted}
     for file in files:
         lines_by_archive.setdefault(WantedFile(file.digest, file.size_bytes), []).append(file)
     for archive, lines in list(lines_by_archive.items()):
         names = [line.path for line in lines]
-        if _compute_digest(directory, names) == archive.digest:
+        if not any(line.failed_job for line in lines) and _compute_digest(directory, names) == archive.digest:
             for name in names:
                 _record_entry(report, directory / name, is_unchanged=True)
             del lines_by_archive[archive]
@@ -42,11 +48,23 @@ def deliver_result_directories(
                 for line in lines:
                     yield from report_absent_file(session, line, report, may_expire=False)
             else:
-                _move_entries(unpacked, [line.path for line in lines], directory, report)
+                _move_entries(unpacked, [line.path for line in lines if not line.failed_job], directory, report)
+                for line in lines:
+                    if line.failed_job:
+                        _move_results_of_failed_job(unpacked, line, directory / FAILED_DIR, report)
+
+
+def _move_results_of_failed_job(unpacked: Path, line: OutputFile, directory: Path, report: DownloadReport) -> None:
+    name = build_result_directory_name(line.failed_job)
+    (unpacked / line.path).rename(unpacked / name)
+    directory.mkdir(exist_ok=True)
+    _move_entries(unpacked, [name], directory, report)
 
 
 def deliver_results_of_line(session: Session, file: OutputFile, directory: Path, report: DownloadReport) -> Flow[None]:
-    """Write the files of one line into `directory`, and replace nothing. Raises OSError."""
+    """Write the files of one command into `directory`, and replace nothing. Raises OSError."""
+    if file.omitted:
+        report.omitted_results[file.work_id] = file.omitted
     directory.mkdir(parents=True, exist_ok=True)
     with TemporaryDirectory(suffix=".part", dir=directory) as scratch:
         try:

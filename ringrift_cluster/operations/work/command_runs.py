@@ -8,6 +8,7 @@ from ringrift_cluster.diagnostics.waits import is_item_blocked
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
 from ringrift_cluster.operations.planning import Planner, Proposal, Sender
 from ringrift_cluster.operations.settings.secret_references import refuse_references
+from ringrift_cluster.operations.work.command_results import find_results_of_item
 from ringrift_cluster.protocol.base import View
 from ringrift_cluster.protocol.command_runs import CommandStatus, NewCommand, QueuedCommand
 from ringrift_cluster.protocol.problems import Problem
@@ -70,6 +71,7 @@ def get_command_status(state: State, work_id: str, query: View) -> CommandStatus
     if job is not None and (build := describe_build_job_waits_for(state, job)):
         why = replace(why, sentence=build)
     has_ended = item.status not in OPEN_WORK
+    results, expiry_ms = find_results_of_item(state, item), state.row_deadline_ms("work", work_id)
     return CommandStatus(
         work_id=work_id,
         argv=item.command.argv,
@@ -81,6 +83,9 @@ def get_command_status(state: State, work_id: str, query: View) -> CommandStatus
         exit_code=_find_exit_code(item, job),
         error_class=item.error_class if item.status is WorkStatus.FAILED else "",
         error=item.reason if has_ended else "",
+        file_count=results.counts.get("files", 0) if results else 0,
+        omitted=results.omitted if results else "",
+        expires_in_ms=max(expiry_ms - state.now_ms, 0) if has_ended else 0,
     )
 
 

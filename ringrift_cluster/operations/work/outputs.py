@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from ringrift_cluster.operations.lookups import paginate
+from ringrift_cluster.operations.work.command_results import find_results_of_item, get_job_with_results
 from ringrift_cluster.operations.work.item_views import require_work_item
 from ringrift_cluster.operations.work.sweeps import require_work_type
 from ringrift_cluster.protocol.outputs import OutputFile, OutputFilter, OutputList
@@ -65,17 +66,33 @@ def _check_config_matches_query(query: OutputFilter, config: str) -> None:
 
 
 def _get_outputs(state: State, item: Work) -> tuple[Output, ...]:
-    # The outputs of an unfinished job are its checkpoints, and those of a shared job belong to its last line.
-    job = state.jobs.get(item.job) if item.status is WorkStatus.COMPLETED and not item.shares else None
+    if item.is_ad_hoc:
+        archive = find_results_of_item(state, item)
+        return (archive,) if archive is not None else ()
+    # The outputs of an unfinished job are its checkpoints.
+    job = state.jobs.get(item.job) if item.status is WorkStatus.COMPLETED else None
     return job.outputs if job is not None else ()
 
 
 def _list_item_outputs(state: State, item: Work) -> list[OutputFile]:
     files = []
+    failed_job = "" if item.status is WorkStatus.COMPLETED else get_job_with_results(item)
     for output in _get_outputs(state, item):
-        path = build_result_directory_name(item.work) if item.line else output.path
+        path = build_result_directory_name(item.work) if item.is_ad_hoc else output.path
         artifact = state.artifacts.get(output.digest)
         kind = artifact.kind if artifact else output.kind
         games = output.counts.get("games", 0)
-        files.append(OutputFile(path, output.digest, kind, output.size_bytes, item.work, games, bool(artifact)))
+        files.append(
+            OutputFile(
+                path,
+                output.digest,
+                kind,
+                output.size_bytes,
+                item.work,
+                games,
+                bool(artifact),
+                failed_job,
+                output.omitted,
+            )
+        )
     return files

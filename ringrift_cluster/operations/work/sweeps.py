@@ -7,6 +7,7 @@ from executors.text.suggestions import known_names_hint
 from ringrift_cluster.diagnostics.node_survey import is_job_on_unreachable_node
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
 from ringrift_cluster.operations.planning import Planner, Proposal, Sender
+from ringrift_cluster.operations.work.command_results import list_omitted_files
 from ringrift_cluster.operations.work.line_models import add_model_inputs
 from ringrift_cluster.protocol.base import Outcome
 from ringrift_cluster.protocol.problems import Problem
@@ -76,7 +77,9 @@ def get_work_progress(state: State, query: WorkTypeQuery) -> WorkProgress:
     why = SchedulingExplainer(state).explain_item(waiting_items[0]).sentence if waiting_items else ""
     # Counting reads every row, which the polls of a running sweep could not afford.
     lost_count = _count_lost_results(state, query.work_type) if OPEN_WORK.isdisjoint(by_status) else 0
-    return WorkProgress(query.work_type, by_status, why, _count_items_by_version(state, query.work_type), lost_count)
+    omitted_results = list_omitted_files(state, query.work_type) if OPEN_WORK.isdisjoint(by_status) else {}
+    versions = _count_items_by_version(state, query.work_type)
+    return WorkProgress(query.work_type, by_status, why, versions, lost_count, omitted_results)
 
 
 def _count_lost_results(state: State, work_type: str) -> int:

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from executors.agent.runner.steps import sweep_lines
+from executors.agent.runner.steps import shared_lines
 from executors.jobs import synced_results
 from statemachine.commands.sweeps import AddLines, PlaceLines, SweepLine
 from statemachine.commands.work import RunCommand
@@ -29,7 +29,7 @@ LAST_LINE = 'until test -e "$RINGRIFT_JOB_DIR/go"; do sleep 0.02; done; echo las
 
 @pytest.fixture(autouse=True)
 def avoid_slow_and_racing_steps(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(sweep_lines, "SHARING_WINDOW_MS", HOUR_MS)
+    monkeypatch.setattr(shared_lines, "SHARING_WINDOW_MS", HOUR_MS)
     monkeypatch.setattr(synced_results, "sync_file_system", lambda _: True)
 
 

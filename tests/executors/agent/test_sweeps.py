@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
+import json
 import tarfile
 from collections.abc import Sequence
 from pathlib import Path
 
+import msgspec
 import pytest
 
 from executors.agent.reconcile import LocalJobPhase
-from executors.agent.runner.steps import sweep_lines
+from executors.agent.runner.steps import shared_lines
 from executors.jobs.scratch_files import delete_scratch_files, measure_disk_usage
+from executors.jobs.templates import derive_seed_from_id
 from executors.process.line_runner import MAX_BUFFERED_BYTES
 from executors.storage import directory_archive
 from statemachine.commands.sweeps import AddLines, PlaceLines, SweepLine
@@ -25,7 +28,7 @@ HOUR_MS = 3_600_000
 @pytest.fixture(autouse=True)
 def wide_window(monkeypatch: pytest.MonkeyPatch) -> None:
     """On a busy machine, the real window could close during any line."""
-    monkeypatch.setattr(sweep_lines, "SHARING_WINDOW_MS", HOUR_MS)
+    monkeypatch.setattr(shared_lines, "SHARING_WINDOW_MS", HOUR_MS)
 
 
 def start_lines(node: AgentNode, texts: Sequence[str], sweep: str = "s") -> Job:
@@ -77,14 +80,14 @@ CASES = {
     "silent": ("true", 0, b"", b"", {}),
     "streams": ("echo '{out}'; echo two > /dev/stdout; echo err >&2", 0, b"{out}\ntwo\n", b"err\n", {}),
     "files": ('ls; mkdir d; echo a > d/a; echo b > "$RINGRIFT_OUT/b"', 0, b"", b"", {"d/a": b"a\n", "b": b"b\n"}),
-    "failure": ("echo kept; echo lost > file; (exit 3) | cat", 3, b"kept\n", b"", {}),
+    "failure": ("echo kept; echo a > a; (exit 3) | cat", 3, b"kept\n", b"", {"a": b"a\n"}),
     "plain command": ("expr 1 +  2", 0, b"3\n", b"", {}),
     "plain failure": ("false", 1, b"", b"", {}),
     "builtin": ("exit 4", 4, b"", b"", {}),
     "builtin that is also a program": ("echo --version", 0, b"--version\n", b"", {}),
     "assignment": ("NAME=value printenv NAME", 0, b"value\n", b"", {}),
     "deleted directory": ('rmdir "$RINGRIFT_OUT"', 0, b"", b"", {}),
-    "links": ("echo a > a; ln -s a b; ln -s /etc c; mkfifo d", 0, b"", b"", {"a": b"a\n", "b": b"a\n"}),
+    "links": ("echo a > a; ln -s a b; ln -s $PWD/a c; mkfifo d", 0, b"", b"", dict.fromkeys("abc", b"a\n")),
     "signals": ("trap -p PIPE XFSZ TERM INT; echo ${LC_CTYPE-} | grep -c C.UTF-8 || true", 0, b"0\n", b"", {}),
 }
 #: These lines end a shared job.
@@ -102,7 +105,7 @@ async def assert_outcome(node: AgentNode, work: str, case: tuple) -> None:
     assert node.cluster.work(work).status == ("failed" if exit_code else "completed"), case
     assert [job.exit_code for job in node.cluster.jobs_of(work)] == [exit_code], case
     assert (await read_log(node, work, "stdout"), await read_log(node, work, "stderr")) == (stdout, stderr)
-    assert read_results(node, work) == ({} if exit_code else files | logs)
+    assert read_results(node, work) == files | logs
 
 
 async def test_each_line_of_a_shared_job_has_its_own_outcome(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
@@ -140,6 +143,26 @@ async def test_a_line_that_ends_a_shared_job_returns_the_later_lines(tmp_path: P
         assert not (tmp_path / "ran").exists()
 
 
+async def test_a_line_has_its_own_job_id_and_specification_wherever_it_runs(tmp_path: Path):
+    text = 'cat "$RINGRIFT_SPEC" > spec; echo "$RINGRIFT_JOB_ID"'
+    async with run_agent_node(tmp_path) as node:
+        await run_lines(node, [text], "alone")
+        await run_lines(node, [text] * 11, "s")
+        keys = json.loads(read_results(node, "alone-1")["spec"]).keys()
+        for work in ("alone-1", "s-1", "s-10", "s-11"):
+            results, job = read_results(node, work), node.cluster.jobs_of(work)[-1].job
+            spec = json.loads(results["spec"])
+            assert (results["stdout.log"], spec["job"], spec.keys()) == (f"{job}\n".encode(), job, keys)
+            assert spec["seed"] == derive_seed_from_id(work)
+            assert spec["work"] == json.loads(msgspec.json.encode(node.cluster.work(work).spec))
+
+
+async def test_a_line_that_saves_a_checkpoint_hides_it_from_later_lines(tmp_path: Path):
+    async with run_agent_node(tmp_path) as node:
+        await run_lines(node, ['touch "$RINGRIFT_JOB_DIR/checkpoint/saved"', "true"])
+        assert list_statuses(node) == ["completed", "pending"]
+
+
 def build_waiting_line(gate: Path) -> str:
     return f"echo up; until [ -e {gate} ]; do sleep 0.01; done; echo done"
 
@@ -159,7 +182,7 @@ async def test_a_process_that_a_line_leaves_behind_finishes_that_lines_files(tmp
 @pytest.mark.system
 @pytest.mark.parametrize("restarts", [False, True])
 async def test_a_long_line_holds_up_no_other_line(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, restarts: bool):
-    monkeypatch.setattr(sweep_lines, "SHARING_WINDOW_MS", 0)
+    monkeypatch.setattr(shared_lines, "SHARING_WINDOW_MS", 0)
     gate = tmp_path / "gate"
     async with run_agent_node(tmp_path) as node:
         job = start_lines(node, [build_waiting_line(gate), "true", "true"])
@@ -191,7 +214,7 @@ async def test_lines_whose_results_cannot_be_stored_run_again(tmp_path: Path, mo
     def fail_to_pack(*arguments: object, **options: object) -> None:
         raise OSError("the disk is full")
 
-    monkeypatch.setattr(directory_archive, "pack", fail_to_pack)
+    monkeypatch.setattr(directory_archive, "pack_entries", fail_to_pack)
     async with run_agent_node(tmp_path) as node:
         await run_lines(node, ["echo a", "true", "echo b"])
         assert list_statuses(node) == ["pending", "completed", "pending"]

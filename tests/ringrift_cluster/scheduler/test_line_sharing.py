@@ -8,7 +8,7 @@ from ringrift_cluster.extensions.autoscaler.demand import group_pending_items_in
 from ringrift_cluster.scheduler import line_sharing
 from ringrift_cluster.scheduler.line_sharing import MAX_SHARED_LINES, SHARED_JOB_MS, choose_lines_per_job
 from ringrift_cluster.scheduler.placement import place_work
-from statemachine.commands.jobs import ReleaseJob
+from statemachine.commands.jobs import CompleteJob, FailJob, ReleaseJob, StartOutputUpload
 from statemachine.commands.sweeps import PlaceLines
 from statemachine.commands.work import PlaceWork
 from statemachine.jobs.shared_jobs import SHARING_WINDOW_MS
@@ -19,6 +19,7 @@ from tests.support.state_machine import (
     add_work,
     assign_work,
     complete_job,
+    digest_of,
     fail_job,
     given,
     join_node,
@@ -73,6 +74,23 @@ def test_the_pace_of_a_shared_job_counts_only_the_lines_that_ran():
     cluster.advance_time(SHARED_JOB_MS // 4, "a").apply_steps(report_lines("grid-2", end_line(1), last=2))
     cluster.apply_steps(complete_job("grid-2", counts={}))
     assert choose_lines_per_job(cluster.state, SWEEP) == 8
+
+
+@pytest.mark.parametrize("is_shared", [False, True])
+@pytest.mark.parametrize("has_failed", [False, True])
+def test_a_slow_upload_does_not_shrink_the_next_job(is_shared: bool, has_failed: bool):
+    line_ms, upload_ms = SHARED_JOB_MS // 20, 2 * SHARED_JOB_MS
+    cluster = given(join_node("a"), add_lines(1, 2), place_lines(1, 2) if is_shared else assign_work("grid-1", "a"))
+    job = cluster.job("grid-1")
+    cluster.apply_steps(start_job(job.work))
+    cluster.advance_time(line_ms, "a")
+    if is_shared:
+        cluster.advance_time(line_ms, "a").apply_steps(report_lines("grid-2", end_line(1, line_ms), last=2))
+    cluster.apply_steps(StartOutputUpload(job.job, job.fence, digest_of("results"), 9, ""))
+    cluster.advance_time(upload_ms, "a")
+    key = job.job, job.fence
+    cluster.apply_steps(FailJob(*key, "user", "it broke") if has_failed else CompleteJob(*key, output_ms=upload_ms))
+    assert choose_lines_per_job(cluster.state, SWEEP) == 20
 
 
 def test_a_job_that_never_started_says_nothing_about_the_pace():

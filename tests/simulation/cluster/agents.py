@@ -471,7 +471,10 @@ class Agents:
         if machine.processes.pop(job.job, None):
             self.checkpoints.pack(machine, job, final=True)
             loss_file = self._store_loss_file(machine, job)
-        self._cluster.apply(FailJob(job.job, job.fence, error_class, error, exit_code, loss_file=loss_file))
+        results = self.lines.store_results_of_failed_job(job)
+        self._cluster.apply(
+            FailJob(job.job, job.fence, error_class, error, exit_code, loss_file=loss_file, results=results)
+        )
 
     def _store_loss_file(self, machine: Machine, job: Job) -> LossFile | None:
         if job.work_type != "training" or job.rank:

@@ -11,6 +11,7 @@ from typing import NamedTuple
 from executors.storage.upload import UploadFailed
 from statemachine import queries
 from statemachine.commands.sweeps import LineOutcome, ReportLines
+from statemachine.feature_levels import COMMAND_RESULTS
 from statemachine.schema.artifacts import SWEEP_RESULTS
 from statemachine.schema.jobs import LIVE_JOB, Job
 from statemachine.types import Output
@@ -52,7 +53,7 @@ def parse_line(work: str, text: str, node: str) -> Line:
         return Line(work, 1_000, FAULTY_NODE_EXIT_CODE, False)
     text = text.partition("#")[0]
     seconds, exit_code = map(int, re.findall(r"\d+", text))
-    return Line(work, 1_000 * seconds, exit_code, "touch" in text and not exit_code)
+    return Line(work, 1_000 * seconds, exit_code, "touch" in text)
 
 
 @dataclass
@@ -146,6 +147,19 @@ class SweepLines:
         run.is_reported = True
         self._world.cluster.apply(ReportLines(job.job, job.fence, outcomes, archive, last_line.work))
 
+    def store_results_of_failed_job(self, job: Job) -> Output | None:
+        """Return the archive of the last line of a job that has failed or was stopped, if the cluster keeps it."""
+        run = self.runs.get(job.fence)
+        if run is None or not self._world.state.cluster.supports(COMMAND_RESULTS):
+            return None
+        last_line = run.lines[run.started_count - 1]
+        if not last_line.has_results:
+            return None
+        archive = self.pack_results([last_line.work], job)
+        self._storage.store(run.machine, [archive.digest])
+        self._upload_archive(run.machine, job, archive)
+        return archive
+
     def pack_results(self, names: list[str], job: Job) -> Output:
         digest = digest_of(f"{job.fence} {names}")
         self.archives[digest] = names
@@ -168,5 +182,5 @@ def _build_outcome(line: Line, *, is_stored: bool) -> LineOutcome:
     if not is_stored:
         return LineOutcome(line.work, line.run_ms, 0, "infrastructure", "cannot store the results")
     if line.exit_code:
-        return LineOutcome(line.work, line.run_ms, line.exit_code, "user", LINE_ERROR)
+        return LineOutcome(line.work, line.run_ms, line.exit_code, "user", LINE_ERROR, line.has_results)
     return LineOutcome(line.work, line.run_ms, has_results=line.has_results)

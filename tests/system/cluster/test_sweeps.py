@@ -45,17 +45,28 @@ def test_the_examples_of_the_guide_collect_their_results(cluster: TestCluster, t
 
 
 def test_lines_run_in_the_code_of_a_project(cluster: TestCluster, tmp_path: Path):
-    (tmp_path / "lines").write_text('python helper.py > "$RINGRIFT_OUT/path"\n' * 6)
+    lines = ['python helper.py > "$RINGRIFT_OUT/path"'] * 6
+    lines += [f"mkdir logs; echo {number} > logs/model; echo A=1 > .env" for number in range(7, 30)]
+    lines += ["echo '# changed' >> helper.py", "! grep changed helper.py"] * 3
+    (tmp_path / "lines").write_text("\n".join(lines))
     script = """
         ringrift-node init project
         echo 'import sys; print(sys.prefix != sys.base_prefix)' > project/helper.py
         ringrift-node pause --reason test; ringrift-node projects add project --no-try
         ringrift-node pause project; ringrift-node resume
         ringrift-node work add code --each lines --project ./project
-        ringrift-node work wait --type code
-        ringrift-node work get --type code
+        ringrift-node work wait --type code > waited
+        ringrift-node work get --type code > downloaded
+        ringrift-node run --id one --project ./project -- bash -c 'echo a > a; touch .env; exit 3' 2> ran || true
+        ringrift-node work get one
     """
     run_script(cluster, tmp_path, "bash", "-ec", script)
+    for number in range(7, 30):
+        assert (tmp_path / f"code/code-{number}/logs/model").read_text() == f"{number}\n"
+    assert [path.read_text().count("changed") for path in tmp_path.glob("code/*/helper.py")] == [1] * 3
+    assert all(".env" in (tmp_path / name).read_text() for name in ("waited", "downloaded", "ran"))
+    assert "work get one" in (tmp_path / "ran").read_text()
+    assert sorted(path.name for path in (tmp_path / "one").iterdir()) == ["a", "omitted-files.txt"]
     assert [path.read_text() for path in tmp_path.glob("code/*/path")] == ["True\n"] * 6
 
 
@@ -94,3 +105,22 @@ def test_the_files_of_a_completed_line_outlast_its_worker(cluster: TestCluster, 
         finally:
             follower.start()
     assert sorted(int(path.read_text()) for path in tmp_path.glob("last-*/stdout.log")) == list(range(50))
+
+
+def test_a_failed_line_keeps_its_log_and_its_files_apart_from_those_of_its_retry(cluster: TestCluster, tmp_path: Path):
+    follower, gate = cluster.nodes["f1"], tmp_path / "gate"
+    with Client(cluster.leader().url) as client:
+        client.add_sweep("flaky", [f"echo $RINGRIFT_JOB_ID | tee model; test -e {gate}"])
+        assert client.wait_for_work("flaky").unsuccessful == 1
+        follower.kill()
+        try:
+            assert b"".join(client.job_log("flaky-1.1", follow=True)) == b"flaky-1.1\n"
+            client.download_outputs_of_type("flaky", tmp_path / "got")
+        finally:
+            follower.start()
+        gate.touch()
+        client.work_retry("flaky-1")
+        client.wait_for_work("flaky")
+        client.download_outputs_of_type("flaky", tmp_path / "got")
+    assert (tmp_path / "got/failed/flaky-1.1/model").read_text() == "flaky-1.1\n"
+    assert (tmp_path / "got/flaky-1/model").read_text().startswith("flaky-1.")

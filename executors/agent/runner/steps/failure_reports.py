@@ -5,15 +5,18 @@ from __future__ import annotations
 import logging
 from dataclasses import replace
 
+from msgspec import structs
+
 from executors.agent.runner.restart_policy import add_restart_count_to_error
 from executors.agent.runner.steps.checkpoints import save_checkpoint
-from executors.agent.runner.steps.command_runs import end_logs_of_unstarted_command
+from executors.agent.runner.steps.commands import end_logs_of_unstarted_command
 from executors.agent.runner.steps.step import JobContext, JobStartError
 from executors.agent.runner.steps.stop_requests import JobPreparationCancelled
 from executors.results.outcome import Failure
 from executors.storage.file_copies import remove_tree
 from statemachine.commands.jobs import FailJob, ReleaseJob
 from statemachine.schema.jobs import Actual
+from statemachine.types import Output
 
 log = logging.getLogger(__name__)
 
@@ -21,10 +24,12 @@ log = logging.getLogger(__name__)
 MAX_REASON = 256
 
 
-def build_failure_command(runner: JobContext, failure: Failure) -> FailJob:
+def build_failure_command(runner: JobContext, failure: Failure, results: Output | None = None) -> FailJob:
     """Build the command that reports a failure, including the number of preceding restarts."""
     failure = replace(failure, error=add_restart_count_to_error(runner.restarts.count, failure.error))
-    return failure.build_fail_job_command(runner.job, runner.resources.clock.wall_ms())
+    return structs.replace(
+        failure.build_fail_job_command(runner.job, runner.resources.clock.wall_ms()), results=results
+    )
 
 
 async def prepare_report_of_unstarted_job(

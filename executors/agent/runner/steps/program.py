@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from executors.agent.reconcile import LocalJobPhase
 from executors.agent.runner.steps.caches import choose_cache_directory_name
-from executors.agent.runner.steps.command_runs import build_command_not_found_error
+from executors.agent.runner.steps.commands import build_command_not_found_error
 from executors.agent.runner.steps.step import JobContext, JobStartError, PreparedJob, release_unrunnable_job
 from executors.agent.runner.steps.stop_requests import JobPreparationCancelled
 from executors.agent.state_db import StateDbError

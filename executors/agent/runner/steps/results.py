@@ -33,9 +33,10 @@ from executors.storage.upload import UploadFailed
 from statemachine.commands import encode_command, explain_invalid_command
 from statemachine.commands.jobs import CompleteJob
 from statemachine.replica import ReplicaError
-from statemachine.schema.artifacts import RECORDS, TRAINING_STATE
+from statemachine.schema.artifacts import RECORDS, SWEEP_RESULTS, TRAINING_STATE
 from statemachine.schema.jobs import Job
 from statemachine.settings.projects import COMMIT
+from statemachine.settings.templates import OutputRule
 from statemachine.types import Output
 
 log = logging.getLogger(__name__)
@@ -45,6 +46,8 @@ async def collect_job_outputs(runner: JobContext, outcome: JobOutcome) -> None:
     """Copy the job's outputs into the local job directory, unless the job is no longer assigned to this node."""
     template, driver, path = runner.assignment.template, runner.resources.driver, runner.folder.path
     if not runner.stop_requests.disowned and template is not None:
+        if runner.assignment.work.is_ad_hoc:
+            template = structs.replace(template, outputs=(OutputRule("**/*", SWEEP_RESULTS, optional=True),))
         try:
             await runner.stop_requests.await_interruptible_step(driver.collect_outputs(path, template))
         except JobPreparationCancelled:
@@ -146,7 +149,9 @@ async def publish_job_result(runner: JobContext, outcome: JobOutcome) -> None:
 
 
 async def upload_outputs_before_reporting(runner: JobContext, outcome: JobOutcome) -> None:
-    if (
+    if outcome.failure and outcome.results:
+        await upload_job_outputs(runner, (outcome.results,))  # The command's own failure is the one to report.
+    elif (
         outcome.report
         and outcome.report.outputs
         and (failure := await upload_job_outputs(runner, outcome.report.outputs))
@@ -217,13 +222,11 @@ def _store_outputs(
     return command
 
 
-def pack_directory_into_store(
-    directory: Path, blobs: BlobStore, *, keep_order: bool = False, only: Sequence[str] | None = None
-) -> tuple[str, int]:
+def pack_directory_into_store(directory: Path, blobs: BlobStore, *, keep_order: bool = False) -> tuple[str, int]:
     """Pack a directory into the artifact store, and return the digest and size of the archive."""
     writer = blobs.writer()
     try:
-        directory_archive.pack(directory, cast("IO[bytes]", writer), keep_order=keep_order, only=only)
+        directory_archive.pack(directory, cast("IO[bytes]", writer), keep_order=keep_order)
         return writer.commit(), writer.size_bytes
     finally:
         writer.abandon()  # This has no effect after a successful commit.

@@ -24,6 +24,7 @@ from statemachine.errors import Result
 from statemachine.queries import Assignment
 from statemachine.schema.jobs import Job
 from statemachine.settings.templates import Template
+from statemachine.types import Output
 
 
 @dataclass
@@ -128,6 +129,10 @@ class JobOutcome:
     collected: bool = True
     #: The command that reports a successful result.
     report: CompleteJob | None = None
+    #: The archive of a user's command, which the report of a failure names too.
+    results: Output | None = None
+    #: The line of a sweep whose outcome this is, if several lines have shared the job.
+    last_line: str = ""
     #: Whether to skip the remaining steps.
     skip_remaining_steps: bool = False
 

@@ -216,7 +216,7 @@ def test_items_of_a_template_are_downloaded_by_type(cli: Any, worker: Worker, he
 def test_an_item_without_outputs_names_the_command_that_explains_it(cli: Any, worker: Worker, url: str):
     run_four_lines(worker, does_last_fail=True)
     worker.voter.commit_commands(AddWork("queued", "other"), RunCommand("command", ("true",), 1000))
-    for work, command in {"s-3": "logs", "s-4": "logs", "queued": "why", "command": "logs"}.items():
+    for work, command in {"s-3": "logs", "s-4": "logs", "queued": "why", "command": "why"}.items():
         assert f"{command} {work}" in cli("work", "get", work, code=5)
     with Client(url) as client:
         assert client.work_progress("other").why

@@ -8,6 +8,7 @@ from statemachine.commands.failure_series import RepeatElsewhere
 from statemachine.commands.jobs import CompleteJob, FailJob, ReleaseJob
 from statemachine.commands.sweeps import AddLines, ReportLines
 from statemachine.commands.work import RetryWork
+from statemachine.feature_levels import COMMAND_RESULTS
 from statemachine.schema.jobs import LIVE_JOB, Actual, Job
 from statemachine.schema.work import LIVE_WORK, Clearance, Work, WorkStatus
 from tests.simulation.cluster.findings import Rule
@@ -149,7 +150,8 @@ class SweepOracle:
         if run is not None and line not in run.ended_lines:
             self._report(f"{item.work} is {item.status}, but has not ended in {run.job.job}")
         digests = [output.digest for output in row.outputs if output.digest in state.artifacts]
-        if line.has_results and not any(item.work in self._agents.archives[digest] for digest in digests):
+        is_kept = line.has_results and (not line.exit_code or state.cluster.supports(COMMAND_RESULTS))
+        if is_kept and not any(item.work in self._agents.archives[digest] for digest in digests):
             self._report(f"the results of {item.work} are not registered")
 
     def check_step(self) -> None:

@@ -13,7 +13,7 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path, PurePosixPath
 from typing import IO
 
-from ringrift_cluster.security import join_value, secret_text
+from executors.text.secret_prefixes import JOIN_PREFIX, TOKEN_PREFIX, VOTER_JOIN_PREFIX
 
 #: The project's own credentials and private keys, which are found in binary files too. A private key pattern requires
 #: key data, so code that only mentions the PEM header does not match. The key's lines may be inside a string literal,
@@ -27,10 +27,10 @@ _KEY_PATTERNS = (
         ),
     ),
     ("a private key", re.compile(rb"Private-Lines: [0-9]+\s+[A-Za-z0-9+/]{40}")),
-    ("a cluster token", re.compile(secret_text.PREFIX.encode() + rb"(?=[\w-]{0,42}[A-Z])[\w-]{43}(?![\w-])")),
+    ("a cluster token", re.compile(TOKEN_PREFIX.encode() + rb"(?=[\w-]{0,42}[A-Z])[\w-]{43}(?![\w-])")),
     *(
         ("a join value", re.compile(prefix.encode() + rb"(?=[\w-]{0,39}[A-Z])[\w-]{40}"))
-        for prefix in (join_value.PREFIX, join_value.VOTER_PREFIX)
+        for prefix in (JOIN_PREFIX, VOTER_JOIN_PREFIX)
     ),
 )
 #: The access tokens of services that training projects commonly use.
@@ -88,6 +88,8 @@ _ENVIRONMENT_FILE, _CREDENTIAL_FILE = (
 #: File name components that indicate a template without real values, as in `.env.example`.
 _TEMPLATE_MARKS = frozenset({"example", "sample", "template", "dist"})
 _CHUNK_BYTES, _OVERLAP_BYTES = 1024 * 1024, 4096
+#: No pattern matches a shorter text, such as the single number that is the result of many lines of a sweep.
+_SHORTEST_SECRET_BYTES = len("://:12345678@")
 _READ_BY_OTHERS = 0o044
 
 
@@ -99,13 +101,13 @@ def detect_secret_in_file(root: Path, path: str) -> str:
         return detect_secret(path, content)
 
 
-def detect_secret(path: str, content: IO[bytes]) -> str:
+def detect_secret(path: str, content: IO[bytes], *, is_single_word_secret: bool = True) -> str:
     """Return why a file looks like a credential, or "" if it does not. The reason never quotes the content."""
-    return _detect_secret_by_name(path) or _detect_secret_by_content(path, content)
+    return _detect_secret_by_name(path) or _detect_secret_by_content(path, content, is_single_word_secret)
 
 
 def _detect_secret_by_name(path: str) -> str:
-    *folders, name = PurePosixPath(path.lower()).parts
+    *folders, name = path.lower().split("/")
     if _TEMPLATE_MARKS.intersection(re.split(r"[._-]", name)):
         return ""
     if ".env" in folders or _ENVIRONMENT_FILE.match(name):
@@ -115,7 +117,7 @@ def _detect_secret_by_name(path: str) -> str:
     return ""
 
 
-def _detect_secret_by_content(path: str, content: IO[bytes]) -> str:
+def _detect_secret_by_content(path: str, content: IO[bytes], is_single_word_secret: bool) -> str:
     chunk = content.read(_CHUNK_BYTES)
     is_utf16 = chunk.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
     is_text = is_utf16 or b"\0" not in chunk
@@ -128,7 +130,7 @@ def _detect_secret_by_content(path: str, content: IO[bytes]) -> str:
             line_number += text.count(b"\n", 0, offset)
             return f"contains {kind} in line {line_number}" if is_text else f"contains {kind}"
         chunk = content.read(_CHUNK_BYTES)
-    word = _SINGLE_WORD.fullmatch(text)
+    word = is_single_word_secret and _SINGLE_WORD.fullmatch(text)
     if word and _looks_random(word["value"]) and not _DIGEST_FILE_NAME.search(PurePosixPath(path.lower()).name):
         return "contains only one random word, like a key"
     return ""
@@ -136,6 +138,8 @@ def _detect_secret_by_content(path: str, content: IO[bytes]) -> str:
 
 def _find_secrets(text: bytes, *, is_text: bool) -> Iterator[tuple[str, int]]:
     """Yield the kind and the offset of each secret."""
+    if len(text) < _SHORTEST_SECRET_BYTES:
+        return
     for kind, pattern in _KEY_PATTERNS:
         yield from ((kind, match.start()) for match in pattern.finditer(text))
     if not is_text:

@@ -1,4 +1,7 @@
-"""Steps for a job that runs lines of a sweep. `statemachine.jobs.shared_jobs` describes the rules of a shared job."""
+"""Steps for a job that several lines of a sweep share. `statemachine.jobs.shared_jobs` describes its rules.
+
+The job's last line is handled like any other command, by the steps in `commands`.
+"""
 
 from __future__ import annotations
 
@@ -8,34 +11,28 @@ import sys
 from collections.abc import Sequence
 from functools import partial
 from itertools import batched
-from pathlib import Path
 
-import msgspec
 from msgspec.structs import replace
 
-from executors.agent.runner.steps.results import pack_directory_into_store, upload_job_outputs
+from executors.agent.runner.steps import commands
+from executors.agent.runner.steps.results import upload_job_outputs
 from executors.agent.runner.steps.step import JobContext, JobOutcome, PreparedJob, release_unrunnable_job
+from executors.agent.runner.steps.stop_requests import JobPreparationCancelled
 from executors.pacing import PollTimer
 from executors.process import line_runner
-from executors.process.shim_client import OutputPattern
 from executors.results import sweep_lines
 from executors.results.outcome import Failure
-from executors.storage.errors import BlobError
-from executors.storage.store import BlobStore
-from executors.storage.tar_extraction import TreeArchiveError
-from executors.text.shell_lines import insert_input_paths
 from statemachine.commands.sweeps import MAX_LINE_ERROR_CHARS, MAX_LINES_PER_COMMAND, LineOutcome, ReportLines
 from statemachine.jobs.shared_jobs import SHARING_WINDOW_MS
-from statemachine.schema.artifacts import SWEEP_RESULTS
+from statemachine.replica import ReplicaError
 from statemachine.types import Output
 
 log = logging.getLogger(__name__)
 
-#: This many outcomes fit into one command even if each has the longest error.
-MAX_OUTCOMES_WITH_ERRORS = 100
+#: This many outcomes fit into one command even if each has the longest texts.
+MAX_OUTCOMES_WITH_TEXTS = 64
 #: Marks a job whose lines have been reported, so that their results are not packed again.
 REPORTED_FILE = "lines.reported"
-_STORAGE_ERRORS = (OSError, BlobError, TreeArchiveError)
 
 
 async def release_lines_on_ssh_host(runner: JobContext, prepared: PreparedJob) -> None:
@@ -44,21 +41,18 @@ async def release_lines_on_ssh_host(runner: JobContext, prepared: PreparedJob) -
         release_unrunnable_job(runner, runner.assignment.work.spec.template, text, lasting=True)
 
 
-async def set_lines(runner: JobContext, prepared: PreparedJob) -> None:
-    """Complete the template's shell command with the job's line, or let the line runner start that shell."""
-    work, order, folder = runner.assignment.work, prepared.order, runner.folder.path
-    if order is None or not work.is_of_sweep:
+async def set_line_runner(runner: JobContext, prepared: PreparedJob) -> None:
+    """Let the line runner start the template's shell for each line."""
+    order, folder, resources = prepared.order, runner.folder.path, runner.resources
+    if order is None or not runner.assignment.work.shares:
         return
-    if work.line:
-        argv = (*order.argv, insert_input_paths(work.line, [file.name for file in work.spec.inputs], folder))
-    else:
-        lines = runner.assignment.lines.items()
-        named_lines = [(sweep_lines.get_result_directory(folder, name).name, text) for name, text in lines]
-        data = msgspec.json.encode({"shell": order.argv, "window_s": SHARING_WINDOW_MS / 1000, "lines": named_lines})
-        await runner.resources.run_in_disk_pool((folder / line_runner.ORDER_FILE).write_bytes, data)
-        argv = (sys.executable, "-X", "utf8", "-I", "-S", line_runner.__file__, str(folder))
-    outputs = (OutputPattern("out", SWEEP_RESULTS, is_required=False, is_directory=True, is_rule=False),)
-    prepared.order = replace(order, argv=argv, outputs=outputs)
+    try:
+        lines = await resources.replica.read(lambda state: [state.work[name] for name in runner.assignment.lines])
+    except (ReplicaError, KeyError) as error:
+        runner.release_to_cluster(f"cannot read the job's lines: {error}")
+        raise JobPreparationCancelled(runner.stop_requests.cancel_reason) from error
+    await resources.run_in_disk_pool(sweep_lines.write_order, folder, order.argv, SHARING_WINDOW_MS / 1000, lines)
+    prepared.order = replace(order, argv=(sys.executable, "-X", "utf8", "-I", "-S", line_runner.__file__, str(folder)))
 
 
 async def report_lines_while_last_line_runs(runner: JobContext) -> None:
@@ -75,20 +69,8 @@ async def report_lines_while_last_line_runs(runner: JobContext) -> None:
 
 
 async def report_lines_of_ended_job(runner: JobContext, outcome: JobOutcome) -> None:
-    """Report the other lines of a shared job, and add the results of the last line to the job's own report."""
-    work, folder = runner.assignment.work, runner.folder.path
-    if not work.is_of_sweep:
-        return
-    last_line = await _report_ended_lines(runner) if work.shares else work.work
-    if outcome.report is None:
-        return
-    try:
-        if await runner.resources.run_in_disk_pool(sweep_lines.gather_results_of_last_line, folder, last_line):
-            outcome.report = replace(outcome.report, outputs=(await _store_results(runner, [last_line]),))
-    except _STORAGE_ERRORS as error:
-        error_class = "infrastructure" if isinstance(error, OSError) else "no_output"
-        outcome.record_failure(Failure(error_class, f"cannot store the results: {error}"))
-        outcome.report = None
+    if runner.assignment.work.shares:
+        outcome.last_line = await _report_ended_lines(runner)
 
 
 async def _report_ended_lines(runner: JobContext) -> str:
@@ -103,7 +85,8 @@ async def _report_ended_lines(runner: JobContext) -> str:
     outcomes = await resources.run_in_disk_pool(sweep_lines.list_outcomes, folder, names, journal, template)
     archive, outcomes = await _store_and_upload_results(runner, outcomes)
     digests = [archive.digest] if archive else []
-    batch_size = MAX_OUTCOMES_WITH_ERRORS if any(outcome.error for outcome in outcomes) else MAX_LINES_PER_COMMAND
+    has_texts = any(outcome.error or outcome.omitted for outcome in outcomes)
+    batch_size = MAX_OUTCOMES_WITH_TEXTS if has_texts else MAX_LINES_PER_COMMAND
     *batches, last_batch = list(batched(outcomes, batch_size, strict=False)) or [()]
     with resources.store.blobs.pin_files(digests):
         for batch in batches:
@@ -125,31 +108,24 @@ async def _store_and_upload_results(
     if not names:
         return None, outcomes
     try:
-        archive = await _store_results(runner, names)
+        results = await runner.resources.run_in_disk_pool(sweep_lines.select_results, runner.folder.path, names)
+        archive = await commands.store_archive(runner, results)
         failure = await upload_job_outputs(runner, (archive,))
-    except _STORAGE_ERRORS as error:
+    except commands.STORAGE_ERRORS as error:
         failure = Failure("infrastructure", f"cannot store the results: {error}")
-    if failure is None:
-        return archive, outcomes
+    if failure is not None:
+        return None, _fail_lines_with_results(outcomes, failure)
+    summaries = {result.work: result.summarize_omissions() for result in results if result.omissions}
+    if summaries and await commands.does_cluster_keep_all_results(runner):
+        outcomes = [replace(outcome, omitted=summaries.get(outcome.work, "")) for outcome in outcomes]
+    return archive, outcomes
+
+
+def _fail_lines_with_results(outcomes: Sequence[LineOutcome], failure: Failure) -> list[LineOutcome]:
     error_text = failure.error[:MAX_LINE_ERROR_CHARS]
-    return None, [
+    return [
         LineOutcome(outcome.work, outcome.run_ms, 0, failure.error_class, error_text)
         if outcome.has_results
         else outcome
         for outcome in outcomes
     ]
-
-
-async def _store_results(runner: JobContext, names: Sequence[str]) -> Output:
-    """Store the result directories of several lines as one archive, because a file for each would be far slower."""
-    blobs = runner.resources.store.blobs
-    directories = [sweep_lines.get_result_directory(runner.folder.path, name) for name in names]
-    await blobs.make_room_for_archives(directories)
-    digest, size_bytes = await runner.resources.run_in_disk_pool(_pack_results, directories, blobs)
-    return Output(line_runner.RESULTS_DIR, digest, size_bytes, SWEEP_RESULTS)
-
-
-def _pack_results(directories: Sequence[Path], blobs: BlobStore) -> tuple[str, int]:
-    for directory in directories:
-        sweep_lines.discard_unstorable_entries(directory)
-    return pack_directory_into_store(directories[0].parent, blobs, only=[path.name for path in directories])

@@ -12,7 +12,7 @@ import pytest
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ed25519, rsa
 
-from ringrift_cluster.projects.secret_files import detect_secret, detect_secret_in_file
+from executors.storage.secret_files import detect_secret, detect_secret_in_file
 from ringrift_cluster.security.join_value import JoinValue, VoterJoinValue
 from ringrift_cluster.security.secret_text import PREFIX
 

@@ -1,0 +1,97 @@
+"""Selects a command's files, and packs them as `directory_archive.pack` would."""
+
+from __future__ import annotations
+
+import io
+import os
+from pathlib import Path
+
+import pytest
+
+from executors.results import command_results
+from executors.results.command_results import OMISSIONS_FILE, CommandResults
+from executors.storage import directory_archive
+
+
+def write_files(root: Path, files: dict[str, str]) -> None:
+    for name, text in files.items():
+        (root / name).parent.mkdir(parents=True, exist_ok=True)
+        (root / name).write_text(text)
+
+
+@pytest.fixture
+def job(tmp_path: Path) -> Path:
+    write_files(tmp_path / "job", {"tree/main.py": "code", "tree/data/table": "old", "tree/same": "abc"})
+    for path in (tmp_path / "job").rglob("*"):
+        os.utime(path, (1, 1))
+    command_results.record_tree_versions(tmp_path / "job")
+    return tmp_path / "job"
+
+
+def unpack_results(job: Path) -> tuple[CommandResults, dict[str, str]]:
+    results, archive, target = command_results.select_results_of_last_command(job, "s-1"), io.BytesIO(), job / "got"
+    directory_archive.pack_entries(results.list_archive_entries(), archive)
+    (job / "archive").write_bytes(archive.getvalue())
+    directory_archive.unpack(job / "archive", target)
+    directory_archive.pack(target, repacked := io.BytesIO())
+    assert repacked.getvalue() == archive.getvalue()
+    files = (path for path in target.rglob("*") if path.is_file())
+    return results, {str(path.relative_to(target / "s-1")): path.read_text() for path in files}
+
+
+def list_omitted_paths(results: CommandResults) -> list[str]:
+    return [omission.partition(" (")[0] for omission in results.omissions]
+
+
+def test_new_and_changed_files_of_the_project_join_the_output_directory(job: Path):
+    write_files(job, {"tree/logs/model": "m", "tree/data/table": "newer", "tree/same": "xyz", "out/logs/a": "a"})
+    (job / "tree/main.py").unlink()
+    assert unpack_results(job)[1] == {"logs/model": "m", "data/table": "newer", "same": "xyz", "logs/a": "a"}
+
+
+def test_no_file_replaces_another(job: Path):
+    write_files(job, {"out/a": "1", "tree/a": "2", "out/b": "3", "tree/b/c": "4", "out/d/e": "5", "tree/d": "6"})
+    write_files(job, {"tree/stdout.log": "7", "stdout.log": "8"})
+    assert sorted(unpack_results(job)[1].values()) == list("12345678")
+
+
+@pytest.mark.parametrize("root", ["out", "tree"])
+def test_caches_environments_and_credentials_are_no_results(job: Path, root: str):
+    silent = ("__pycache__/a.pyc", "a/.cache/b", "target/CACHEDIR.TAG", "target/b", "env/pyvenv.cfg", "env/bin/python")
+    digest = "9f86d081884c7d659a2feaa0c55ad015"
+    write_files(job / root, dict.fromkeys((*silent, ".ssh/config"), "x") | {"run": f"api_key={digest}", "id": digest})
+    (job / root / "link").symlink_to(job / "tree-versions.json")
+    write_files(job, {"stdout.log": f"api_key={digest}", "spec.json": "{}"})
+    results, files = unpack_results(job)
+    assert files.keys() == {"id", "stdout.log", OMISSIONS_FILE}
+    assert (list_omitted_paths(results), results.file_count) == ([".ssh/config", "link", "run"], 1)
+
+
+def test_the_limit_omits_only_the_largest_files_of_the_project(job: Path, monkeypatch: pytest.MonkeyPatch):
+    monkeypatch.setattr(command_results, "MAX_TREE_BYTES", 5)
+    write_files(job, {"tree/a": "1234", "tree/b": "12", "tree/c": "123", "out/d": "1234567"})
+    results, files = unpack_results(job)
+    assert (files.keys(), list_omitted_paths(results)) == ({"b", "c", "d", OMISSIONS_FILE}, ["a"])
+
+
+def test_a_gap_in_the_output_is_named(job: Path):
+    write_files(job, {"stdout.0.log": "a\n", "stdout.10.log": "b\n"})
+    results, files = unpack_results(job)
+    assert {"a", "b"} < set(files["stdout.log"].splitlines())
+    assert "stdout.log" in results.summarize_omissions()
+
+
+def test_every_omitted_file_is_named_and_the_summary_fits_into_the_state(job: Path):
+    write_files(job, {f"out/{number}{'x' * 200}\udcff\n.token": "" for number in range(30)})
+    results, files = unpack_results(job)
+    assert len(files[OMISSIONS_FILE].splitlines()) == 30
+    assert len(results.summarize_omissions().encode()) <= 256
+
+
+def test_unusual_entries_survive(job: Path):
+    files = {"é": "1", "d/" + "n" * 94: "2", "n" * 96 + "/" + "n" * 200: "3", "empty": "", "big": "x" * 600_000}
+    write_files(job / "out", files)
+    (job / "out/empty").chmod(0o755)
+    (job / "out/d/link").symlink_to(job / "out/é")
+    assert unpack_results(job)[1] == files | {"d/link": "1"}
+    assert os.access(job / "got/s-1/empty", os.X_OK)
