@@ -76,6 +76,7 @@ EXPECTED = {
     "GET /commands/{work_id}": 404,
     "GET /work_progress": 400,
     "POST /sweeps/retry": 404,
+    "POST /sweeps/delete": 404,
     "POST /work/start": 404,
     "POST /work/complete": 404,
     "POST /work/fail": 404,
