@@ -124,3 +124,13 @@ def test_a_failed_line_keeps_its_log_and_its_files_apart_from_those_of_its_retry
         client.download_outputs_of_type("flaky", tmp_path / "got")
     assert (tmp_path / "got/failed/flaky-1.1/model").read_text() == "flaky-1.1\n"
     assert (tmp_path / "got/flaky-1/model").read_text().startswith("flaky-1.")
+
+
+def test_a_line_reads_the_model_that_it_names(cluster: TestCluster, tmp_path: Path):
+    (tmp_path / "model").write_text("weights")
+    with Client(cluster.leader().url) as client:
+        digest = client.upload(tmp_path / "model", kind="model", config="hex8_2p")
+        client.add_sweep("read", [f'cat "{{model:hex8_2p/{digest[:12]}:.pt}}" > copy'])
+        client.wait_for_work("read", timeout_s=120)
+        client.download_outputs_of_type("read", tmp_path / "results")
+    assert (tmp_path / "results/read-1/copy").read_text() == "weights"
