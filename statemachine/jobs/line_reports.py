@@ -29,7 +29,7 @@ def record_ended_lines(txn: Txn, cmd: ReportLines) -> None:
     if job.actual is not Actual.RUNNING:
         job = mark_running(txn, job)  # The lines ran while their node was restarting.
     if job.returned_at_ms:
-        item, job = returning_lines.regain_reported_lines(txn, job, cmd), txn.jobs.require(job.job)
+        job = returning_lines.regain_reported_lines(txn, job, cmd)
     lines = {line.work: line for line in list_unfinished_lines(txn.state, item)}
     outcomes = [
         outcome

@@ -39,8 +39,8 @@ def take_up_shared_job(txn: Txn, lost_job: Job) -> None:
             _regain_line(txn, job, line)
 
 
-def regain_reported_lines(txn: Txn, job: Job, report: ReportLines) -> Work:
-    """Prepare a returned job for the report of its lines, and return the job's item."""
+def regain_reported_lines(txn: Txn, job: Job, report: ReportLines) -> Job:
+    """Prepare a returned job for the report of its lines, and return its new row."""
     names = {outcome.work for outcome in report.outcomes if not outcome.error_class}
     if report.last_line:
         job = txn.jobs.change(job.job, last_line=report.last_line)
@@ -50,7 +50,7 @@ def regain_reported_lines(txn: Txn, job: Job, report: ReportLines) -> Work:
     item = txn.work.require(job.work)
     if report.last_line and all(line.work != report.last_line for line in list_unfinished_lines(txn.state, item)):
         txn.jobs.change(job.job, desired=Desired.STOP, reason="the job's last line no longer needs it")
-    return item
+    return txn.jobs.require(job.job)
 
 
 def regain_completed_line(txn: Txn, job: Job) -> Work:

@@ -36,7 +36,7 @@ OPTIONS = AgentOptions(
 UNTIL_GO = """
 import os, time
 print("up", flush=True)
-while not os.path.exists("go"): time.sleep(0.02)
+while not os.path.exists(os.environ.get("RINGRIFT_JOB_DIR", ".") + "/go"): time.sleep(0.02)
 """
 GAMES = """
 import json, os

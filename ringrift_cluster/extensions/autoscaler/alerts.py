@@ -6,6 +6,7 @@ from bisect import bisect_right
 from collections.abc import Iterator, Sequence
 
 from executors.text.plurals import format_count
+from ringrift_cluster.extensions.autoscaler.awaited_jobs import describe_awaited_jobs
 from ringrift_cluster.monitoring.alerts.kinds import AlertCondition, AlertKind
 from statemachine.artifacts import last_copies
 from statemachine.conditions import join_clauses
@@ -212,7 +213,7 @@ def _find_idle_machines(state: State) -> Iterator[AlertCondition]:
         f"{format_count(len(idle), 'rented machine has', 'rented machines have')} run no job for up to "
         f"{waited_ms // 60_000} min, which has cost {spent_cents} cents and costs {hourly_cents} cents per hour",
         "run `ringrift-node fleet scaling` to see the autoscaler's decision, or terminate the machine that has been "
-        f"unused the longest with `ringrift-node fleet terminate {name}`",
+        f"unused the longest with `ringrift-node fleet terminate {name}`{describe_awaited_jobs(state, name)}",
         count=len(idle),
         waited_ms=waited_ms,
     )

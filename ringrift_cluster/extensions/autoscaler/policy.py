@@ -15,9 +15,9 @@ from itertools import islice
 
 from msgspec import Struct
 
-from executors.text.plurals import format_count
 from ringrift_cluster.diagnostics.lost_time import is_fleet_waiting_for_files
 from ringrift_cluster.diagnostics.machine_time import get_fleet_time
+from ringrift_cluster.extensions.autoscaler.awaited_jobs import describe_awaited_jobs, has_job_worth_awaiting
 from ringrift_cluster.extensions.autoscaler.budget import BudgetChecker
 from ringrift_cluster.extensions.autoscaler.costs import RentalCosts, find_machines_yet_to_join, is_node_alive
 from ringrift_cluster.extensions.autoscaler.demand import group_pending_items_into_demands
@@ -31,14 +31,10 @@ from ringrift_cluster.extensions.autoscaler.offers import MachineOffer
 from ringrift_cluster.extensions.autoscaler.trials import RentedMachineAssessment
 from statemachine.artifacts import last_copies
 from statemachine.schema.artifacts import LOSS_CURVES, Artifact
-from statemachine.schema.jobs import Job
 from statemachine.schema.peers import SSH, Peer, PeerStatus
-from statemachine.schema.work import WorkStatus
 from statemachine.settings import Autoscaling, Rentals, Rented
 from statemachine.state import State
 from statemachine.work.excluded_nodes import list_exclusions
-from statemachine.work.overlaps import may_run_twice
-from statemachine.work.replaced_jobs import list_items_that_job_could_finish
 
 #: After a gap of the cluster clock, nodes get this time to reconnect and to receive the work that has waited for them.
 RECOVERY_MS = 60_000
@@ -115,21 +111,11 @@ def decide_scaling(
             to_launch, reason = (), "most nodes wait for the transfer of files, and more machines would wait too"
     if not to_launch and not to_terminate:
         to_terminate = _choose_idle_machine_to_terminate(state, policy, rented, expected, nodes, memory)
-    to_terminate = {name: text + _describe_awaited_jobs(state, name) for name, text in to_terminate.items()}
+    to_terminate = {name: text + describe_awaited_jobs(state, name) for name, text in to_terminate.items()}
     reason = next(iter(to_terminate.values()), reason)
     return ScalingDecision(
         to_launch, to_terminate, len(nodes), len(starting), capacity.items, reason, unneeded_since_ms=unneeded_since_ms
     )
-
-
-def _describe_awaited_jobs(state: State, name: str) -> str:
-    """Return a clause about the results that a machine's termination gives up, or ""."""
-    count = sum(bool(list_items_that_job_could_finish(state, job)) for job in _list_awaited_jobs(state, name))
-    return f"; this gives up {format_count(count, 'awaited job')}" if count else ""
-
-
-def _list_awaited_jobs(state: State, name: str) -> list[Job]:
-    return [state.jobs[job] for _, job in state.index.awaited_jobs.get(name, ())]
 
 
 def _does_node_count_as_capacity(peer: Peer) -> bool:
@@ -233,21 +219,11 @@ def compute_idle_start_times(
                 last_active_ms[job.peer] = max(last_active_ms[job.peer], job.finished_at_ms)
     idle_since_ms = {}
     for name in names:
-        if state.index.live_jobs_of(name) or _has_job_worth_awaiting(state, name):
+        if state.index.live_jobs_of(name) or has_job_worth_awaiting(state, name):
             idle_since_ms[name] = state.now_ms
         else:
             idle_since_ms[name] = max(previous.get(name, last_active_ms[name]), _find_last_job_end_ms(state, name))
     return idle_since_ms
-
-
-def _has_job_worth_awaiting(state: State, name: str) -> bool:
-    """Return whether a silent machine may still deliver a user's result.
-
-    A pending item does not count, because the silent machine may hold the place of the machine that the item needs.
-    """
-    jobs = (job for job in _list_awaited_jobs(state, name) if job.awaited_until_ms)
-    items = (item for job in jobs for item in list_items_that_job_could_finish(state, job))
-    return any(item.status is not WorkStatus.PENDING and not may_run_twice(item) for item in items)
 
 
 def _find_last_job_end_ms(state: State, name: str) -> int:

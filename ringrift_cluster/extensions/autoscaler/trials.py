@@ -12,6 +12,7 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from msgspec import Struct
 from msgspec.structs import replace
 
+from ringrift_cluster.extensions.autoscaler.awaited_jobs import has_job_worth_awaiting
 from ringrift_cluster.extensions.autoscaler.costs import get_node_join_timeout_ms
 from ringrift_cluster.extensions.autoscaler.demand import JobProgramIdentity, WaitingDemand, can_idle_node_run_work
 from ringrift_cluster.extensions.autoscaler.offers import (
@@ -95,8 +96,8 @@ def assess_machines(
             continue
         peer = state.peers.get(name)
         is_draining = peer is not None and peer.draining
-        # A drained node and the nodes of a paused cluster are not expected to run anything.
-        is_excused = state.cluster.paused or is_draining
+        # A drained node and the nodes of a paused cluster are not expected to run anything. A silent one may be busy.
+        is_excused = state.cluster.paused or is_draining or has_job_worth_awaiting(state, name)
         machine = _RentedMachineAssessor(state, name, terms, rental, offered_demands.get(terms.type, []))
         verdict = None if is_excused else machine.find_unfit_verdict(get_node_join_timeout_ms(policy))
         if machine.has_worked or verdict or not (machine.is_ending or is_draining):

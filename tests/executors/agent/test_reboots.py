@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from executors.agent.runner.steps import shared_lines
 from executors.jobs import synced_results
+from executors.storage.publishing import sync_file_system
 from statemachine.commands.sweeps import AddLines, PlaceLines, SweepLine
 from statemachine.commands.work import RunCommand
 from statemachine.feature_levels import RESULTS_AFTER_REBOOT
@@ -86,7 +87,10 @@ async def test_a_synced_result_counts_after_a_reboot(tmp_path: Path, assign_job:
         assert not node.agent.status().started
 
 
-async def test_a_failed_command_keeps_its_exit_code_through_a_reboot(tmp_path: Path) -> None:
+async def test_a_failed_command_keeps_its_exit_code_through_a_reboot(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(synced_results, "sync_file_system", sync_file_system)  # One real sync is enough.
     async with run_agent_node(tmp_path, TIMING, boot_id="first") as node:
         job = assign_command(node, exit_code=7)
         await finish_job_during_outage(node, job)
@@ -94,7 +98,9 @@ async def test_a_failed_command_keeps_its_exit_code_through_a_reboot(tmp_path: P
         assert node.cluster.state.jobs[job.job].exit_code == 7
 
 
-@pytest.mark.parametrize("path", ["out/deep/games.bin", "result.json", synced_results.MARKER_FILE])
+@pytest.mark.parametrize(
+    "path", ["out/deep/games.bin", "result.json", "exit.json", "stdout.0.log", synced_results.MARKER_FILE]
+)
 async def test_a_damaged_result_does_not_count(tmp_path: Path, path: str) -> None:
     async with run_agent_node(tmp_path, TIMING, boot_id="first") as node:
         job = assign_item(node)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 from statemachine import queries
 from statemachine.commands.checkpoints import CheckpointContents, ReportResume, SaveCheckpoint2
 from statemachine.commands.jobs import FailJob
@@ -29,9 +31,9 @@ def contents_of(name: str) -> CheckpointContents:
 class Item:
     """Reports about the jobs of the item `w`, as an agent does."""
 
-    def __init__(self, max_attempts: int = 3, level: int = SUPPORTED_FEATURE_LEVEL, timeout_ms: int = 0) -> None:
+    def __init__(self, max_attempts: int = 3, level: int = SUPPORTED_FEATURE_LEVEL, **fields: Any) -> None:
         nodes = (join_node(name) for name in NODES)
-        item = add_work("w", max_attempts=max_attempts, timeout_ms=timeout_ms)
+        item = add_work("w", max_attempts=max_attempts, **fields)
         self.cluster = given(define_template(), *nodes, item, level=level)
         self.names = {"": ""}
         self.directory = ""

@@ -74,6 +74,13 @@ def test_no_line_starts_elsewhere_while_a_returned_job_has_yet_to_report_it() ->
     assert list_statuses(cluster) == ["failed", "claimed", "claimed", "claimed"]
 
 
+def test_the_failure_of_an_ended_line_does_not_displace_its_second_job() -> None:
+    cluster, job = lose_shared_job()
+    cluster.apply_steps(*start_elsewhere("grid-1"), RETURN, report_ended_lines(job, (fail_line(1), end_line(2))))
+    assert is_published(cluster, job.job)
+    assert list_statuses(cluster) == ["running", "completed", "completed", "pending"]
+
+
 def test_only_the_second_jobs_that_are_behind_are_stopped() -> None:
     cluster, job = lose_shared_job()
     cluster.apply_steps(*(step for name in LINES[1:] for step in start_elsewhere(name)), RETURN)

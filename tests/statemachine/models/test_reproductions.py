@@ -15,6 +15,7 @@ from statemachine.settings.projects import ProjectVersion
 from statemachine.settings.templates import Template
 from statemachine.work.project_versions import versions_in_use
 from tests.statemachine.invariants import check_indexes
+from tests.statemachine.jobs.checkpointed_items import Item
 from tests.support.state_machine import (
     CONFIG,
     TEMPLATE,
@@ -147,3 +148,13 @@ def test_a_model_whose_file_is_deleted_cannot_be_kept():
     cluster = given(*train_candidate("first"), *train_candidate("m"))
     cluster.state.artifacts.pop(MODEL)
     cluster.assert_refused(KeepModel(MODEL, keep=True), Code.CONFLICT, MODEL[:12])
+
+
+def test_a_training_that_outlasted_the_default_time_limit_can_do_so_again():
+    item = Item(work_type="training")
+    item.start()
+    item.fail("step1", "timeout")
+    item.start()
+    item.cluster.apply_steps(complete_job("w", counts={}, outputs=(model_file("m"),)))
+    item.cluster.apply_steps(ReproduceModel(MODEL, "again", seed=7))
+    assert not item.cluster.state.work["again"].spec.timeout_ms

@@ -4,16 +4,19 @@ from __future__ import annotations
 
 import pytest
 
+from ringrift_cluster.extensions.autoscaler.demand import group_pending_items_into_demands
+from ringrift_cluster.extensions.autoscaler.offers import MachineOffer, build_peer_facts
 from ringrift_cluster.extensions.autoscaler.policy import (
     RECOVERY_MS,
     InMemoryScalingState,
     compute_idle_start_times,
     decide_scaling,
 )
+from ringrift_cluster.extensions.autoscaler.trials import assess_machines
 from statemachine.commands.cluster import PauseCluster
 from statemachine.commands.work import CancelWork, RunCommand
 from statemachine.jobs.returns import MAX_WAIT_MS
-from statemachine.settings import Autoscaling, Machine, Rentals, Rented, Retention
+from statemachine.settings import Autoscaling, Machine, Rental, Rentals, Rented, Retention
 from tests.support.messages import mentions
 from tests.support.outages import pass_outage
 from tests.support.replacements import add_pipeline_origin
@@ -23,6 +26,7 @@ from tests.support.state_machine import (
     assign_work,
     change_setting,
     complete_job,
+    define_template,
     given,
     join_node,
     start_job,
@@ -86,6 +90,24 @@ def test_a_silent_machine_whose_command_was_cancelled_is_idle() -> None:
     cluster = lose_command()
     cluster.apply_steps(CancelWork("w"))
     assert is_returned(cluster)
+
+
+def test_a_machine_that_falls_silent_during_its_first_command_is_not_unfit() -> None:
+    cluster = lose_command()
+    cluster.apply_steps(define_template(), add_work("waiting", template="run"))
+    offers, rentals = (
+        [MachineOffer("cpu", 5, build_peer_facts(4, 16))],
+        Rentals({NAME: Rental("cpu", 5, 0, node="joined")}),
+    )
+
+    def is_unfit() -> bool:
+        demands = group_pending_items_into_demands(cluster.state)
+        trials = assess_machines(cluster.state, POLICY, offers, demands, {NAME: TERMS}, rentals, rentals)
+        return trials[NAME].verdict is not None
+
+    assert not is_unfit()
+    cluster.apply_steps(CancelWork("w"))
+    assert is_unfit()
 
 
 def test_the_budget_ends_the_wait_for_a_command_and_the_reason_says_so() -> None:

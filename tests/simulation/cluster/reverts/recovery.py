@@ -135,7 +135,7 @@ REVERTS = {
     "machine-with-command-is-idle": Revert(
         Rule.STOPS,
         long_outages.run_command_on_silent_rented_machine,
-        {"ringrift_cluster.extensions.autoscaler.policy._has_job_worth_awaiting": lambda state, name: False},
+        {"ringrift_cluster.extensions.autoscaler.policy.has_job_worth_awaiting": lambda state, name: False},
     ),
     "reboot-discards-result": Revert(
         Rule.REPLACEMENTS,
