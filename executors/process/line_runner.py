@@ -64,6 +64,7 @@ class LineRunner:
     def __init__(self, job_dir: str, shell: list[str], window_s: float) -> None:
         self._job_dir, self._out, self._cwd = job_dir, f"{job_dir}/out", os.getcwd()  # noqa: PTH109
         self._shell = shell
+        self._program_paths: dict[str, str] = {}
         self._tree = f"{job_dir}/tree"
         self._tree_versions = directory_scans.list_versions(self._tree)
         self._deadline_s = time.monotonic() + window_s
@@ -121,7 +122,15 @@ class LineRunner:
 
     def _spawn(self, argv: list[str]) -> int:
         actions = [(os.POSIX_SPAWN_DUP2, writer, target) for target, writer in enumerate(self._writers, 1)]
-        return os.posix_spawnp(argv[0], argv, self._environment, file_actions=actions, setsigdef=_IGNORED_SIGNALS)
+        program = self._find_program(argv[0])
+        return os.posix_spawnp(program, argv, self._environment, file_actions=actions, setsigdef=_IGNORED_SIGNALS)
+
+    def _find_program(self, name: str) -> str:
+        """Search PATH once for each program, as Bash does. Return the name itself if it has a slash or is not found."""
+        if "/" not in name and name not in self._program_paths:
+            paths = (f"{directory or '.'}/{name}" for directory in os.get_exec_path())
+            self._program_paths[name] = next((path for path in paths if _is_program(path)), name)
+        return self._program_paths.get(name, name)
 
     def run_last_line(self, text: str) -> NoReturn:
         os.write(self._journal, f"{LAST_LINE_MARK}\n".encode())
@@ -202,6 +211,10 @@ def _reap_line(pid: int, options: int) -> int | None:
     reaped_pid, status = os.waitpid(pid, options)
     exit_code = os.waitstatus_to_exitcode(status)
     return (exit_code if exit_code >= 0 else 128 - exit_code) if reaped_pid else None
+
+
+def _is_program(path: str) -> bool:
+    return os.access(path, os.X_OK) and os.path.isfile(path)  # noqa: PTH113
 
 
 def _has_entries(directory: str) -> bool:
