@@ -8,6 +8,7 @@ import pytest
 
 from executors.storage import directory_archive
 from executors.storage.store import BlobStore
+from statemachine.commands.work import RunCommand
 from statemachine.schema.artifacts import TRAINING_STATE
 from statemachine.schema.work import WorkStatus
 from statemachine.settings.templates import OutputRule, Template
@@ -63,3 +64,16 @@ async def test_on_an_ssh_host(server: Sshd, tmp_path: Path) -> None:
         second = remote.assign_job("w2", TEMPLATE, inputs=as_inputs(remote.cluster.state.jobs[first.job].outputs))
         await remote.wait_for_work_status("w2")
         check_second_job(remote.cluster.state.jobs[second.job].outputs, remote.blobs, tmp_path / "unpacked")
+
+
+@pytest.mark.system
+async def test_a_failed_command_on_an_ssh_host_keeps_its_results(server: Sshd, tmp_path: Path) -> None:
+    script = 'mkdir d; echo a > d/a; echo b > "$RINGRIFT_OUT/b"; echo printed; exit 3'
+    async with run_ssh_gateway(server, tmp_path) as remote:
+        remote.cluster.apply_commands(RunCommand("w", ("sh", "-c", script), 3_600_000))
+        job = remote.cluster.place_work("w", "h1")
+        await remote.wait_for_work_status("w", WorkStatus.FAILED)
+        (archive,) = remote.cluster.state.jobs[job.job].outputs
+        directory_archive.unpack(remote.blobs.path_for_digest(archive.digest), tmp_path / "unpacked")
+    contents = [(tmp_path / "unpacked/w" / name).read_text() for name in ("d/a", "b", "stdout.log")]
+    assert contents == ["a\n", "b\n", "printed\n"]
