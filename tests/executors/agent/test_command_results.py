@@ -9,6 +9,7 @@ import pytest
 from executors.agent.runner.steps import shared_lines
 from executors.results.command_results import OMISSIONS_FILE
 from statemachine.commands.work import CancelWork, RunCommand
+from statemachine.feature_levels import COMMAND_RESULTS
 from statemachine.schema.jobs import Job
 from tests.executors.agent.test_sweeps import HOUR_MS, read_results, start_lines, wait_for_cleanup
 from tests.executors.agents import AgentNode, run_agent_node
@@ -68,3 +69,13 @@ async def test_a_command_whose_process_had_to_be_killed_has_failed(tmp_path: Pat
         assert "'sleep'" in job.error
         assert "`wait`" in job.error
         assert read_results(node, "s-1")["a"] == b"a\n"
+
+
+@pytest.mark.parametrize("exit_code", [0, 2])
+async def test_a_command_ends_at_the_previous_level_too(tmp_path: Path, kind: str, exit_code: int):
+    async with run_agent_node(tmp_path, level=COMMAND_RESULTS - 1) as node:
+        await wait_for_cleanup(node, start_command(node, kind, f"echo a > a; touch .env; exit {exit_code}"))
+        assert [job.exit_code for job in node.cluster.jobs_of("s-1")] == [exit_code]
+        assert node.cluster.work("s-1").status == ("failed" if exit_code else "completed")
+        if kind != "run" and not exit_code:
+            assert read_results(node, "s-1").keys() == {"a", OMISSIONS_FILE}
