@@ -86,6 +86,9 @@ def record_tree_versions(folder: Path) -> None:
 
 def select_results_of_last_command(folder: Path, work: str) -> CommandResults:
     """Return the results of the command that has the job's own directories and logs. Raises OSError."""
+    if (folder / line_runner.RESULTS_DIR / build_result_directory_name(work)).is_dir():
+        # The line runner was killed before it recorded the line's end, or release 0.9.0 has moved the results.
+        return select_results_of_ended_line(folder, work, has_tree_files=True)
     results = CommandResults(work)
     _add_out_directory(results, f"{folder}/out", folder)
     try:

@@ -95,3 +95,8 @@ def test_unusual_entries_survive(job: Path):
     (job / "out/d/link").symlink_to(job / "out/é")
     assert unpack_results(job)[1] == files | {"d/link": "1"}
     assert os.access(job / "got/s-1/empty", os.X_OK)
+
+
+def test_results_that_were_moved_before_a_restart_are_found(job: Path):
+    write_files(job, {"lines/s-1/a": "1", "lines/s-1/stdout.log": "2", "trees/s-1/b": "3"})
+    assert unpack_results(job)[1] == {"a": "1", "stdout.log": "2", "b": "3"}
