@@ -10,7 +10,7 @@ copy of a user's results.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from itertools import islice
 
 from statemachine.artifacts.needs import FileNeeds
@@ -28,7 +28,7 @@ from statemachine.work import retention
 MAX_LOST_ARCHIVES_PER_PASS = 2_000
 
 
-def list_archives_to_delete(state: State, job_counts: Counter[str]) -> list[Artifact]:
+def list_archives_to_delete(state: State, job_counts: Mapping[str, int]) -> list[Artifact]:
     """Return the archives that nothing else refers to. `job_counts` has the number of deleted jobs that list each."""
     needs, index = FileNeeds(state), state.index
     digests = sorted(digest for digest, count in job_counts.items() if count == len(index.jobs_by_archive[digest]))

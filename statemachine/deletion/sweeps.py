@@ -6,7 +6,6 @@ tombstone only until the last batch, which keeps its remaining lines from being 
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Iterator
 from itertools import chain, islice
 
@@ -25,7 +24,7 @@ from statemachine.txn import Txn
 from statemachine.work import retention
 
 #: Maximum number of work items that one command deletes, apart from those whose lost jobs are awaited.
-PURGE_BATCH_ITEMS = 2_000
+PURGE_BATCH_ITEMS = 1_000
 
 
 def plan_sweep_deletion(state: State, sweep: str, at_ms: int) -> DeletionPlan:
@@ -33,7 +32,8 @@ def plan_sweep_deletion(state: State, sweep: str, at_ms: int) -> DeletionPlan:
     resource, lines = SWEEP_RESOURCE_PREFIX + sweep, state.index.line_ends.get(sweep)
     if lines is None:
         raise Refused(Code.NOT_FOUND, f"no sweep {sweep!r} is known")
-    job_counts = _count_jobs_by_archive(state, sweep)
+    # Reading every job would block the Raft log. The batches decide by the jobs which archives they delete.
+    job_counts = {digest: count for (digest, _), count in state.index.archives_by_type.get(sweep, {}).items()}
     archives = result_archives.list_archives_to_delete(state, job_counts)
     contents = DeletedContents(
         work_items=len(lines),
@@ -46,13 +46,6 @@ def plan_sweep_deletion(state: State, sweep: str, at_ms: int) -> DeletionPlan:
     # A line that was added or retried since the listing has ended later than all others.
     identity = len(lines), next(reversed(lines)), len(job_counts)
     return DeletionPlan(resource, contents, (), confirmation=plans.build_confirmation(state, resource, identity, at_ms))
-
-
-def _count_jobs_by_archive(state: State, sweep: str) -> Counter[str]:
-    """Return the number of the sweep's jobs that list each of its archives."""
-    digests = {digest for digest, _ in state.index.archives_by_type.get(sweep, ())}
-    jobs = ((digest, state.jobs[name]) for digest in sorted(digests) for name in state.index.jobs_by_archive[digest])
-    return Counter(digest for digest, job in jobs if _belongs_to_sweep(state.work[job.work], sweep))
 
 
 def _belongs_to_sweep(item: Work, sweep: str) -> bool:

@@ -70,12 +70,12 @@ def test_the_lines_their_jobs_and_their_archives_are_deleted_and_the_name_is_fre
 
 
 def test_other_sweeps_and_other_items_of_the_same_type_remain(cluster):
-    own, other = build_archive("own"), build_archive("other")
-    cluster.apply_steps(add_work("mine", SWEEP, ""), *complete_with_archive("mine", own))
+    other = build_archive("other")
+    cluster.apply_steps(add_work("mine", SWEEP, ""), *complete_with_archive("mine", SHARED))
     cluster.apply_steps(add_lines(1, 2, work_type="grid-1"), *complete_with_archive("grid-1-1", other))
     cluster.apply_steps(assign_work("grid-1-2", "a"), delete(RESOURCE))
     assert set(cluster.state.work) == {"mine", "grid-1-1", "grid-1-2"}
-    assert set(cluster.state.artifacts) == {own.digest, other.digest}
+    assert set(cluster.state.artifacts) == {SHARED.digest, other.digest}
 
 
 @pytest.mark.parametrize(
@@ -114,7 +114,6 @@ def test_unfinished_dependents_prevent_the_deletion(cluster):
         pytest.param((add_work("report", "report", "", inputs=(Input("all", SHARED.digest),)),), id="input"),
         pytest.param((RunCommand("run-1", ("true",), 1_000), *complete_with_archive("run-1", SHARED)), id="command"),
         pytest.param((add_lines(1, work_type="b"), *fail_with_archive("b-1", SHARED)), id="sweep"),
-        pytest.param((add_work("mine", SWEEP, ""), *complete_with_archive("mine", SHARED)), id="same type"),
         pytest.param(
             (RemoveArtifacts("test", (SHARED.digest,)), RegisterArtifact(SHARED.digest, 100, SWEEP_RESULTS, "", "a")),
             id="upload",
