@@ -12,7 +12,7 @@ from statemachine.commands.artifacts import DropHolder
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.work import CancelWork, RetryWork, RunCommand
 from statemachine.deletion.details import PASS_INTERVAL_MS
-from statemachine.feature_levels import KEPT_RESULTS
+from statemachine.feature_levels import KEPT_RESULTS, SUPPORTED_FEATURE_LEVEL
 from statemachine.schema.artifacts import SWEEP_RESULTS
 from statemachine.settings import Artifacts, Controller, Retention
 from statemachine.types import Input
@@ -27,7 +27,7 @@ RUN = RunCommand("run-1", ("true",), 60_000)
 READER = add_work("report", "report", "", inputs=(Input("all", ARCHIVE.digest),))
 
 
-def given_nodes(level: int = KEPT_RESULTS) -> StateMachineCluster:
+def given_nodes(level: int = SUPPORTED_FEATURE_LEVEL) -> StateMachineCluster:
     retention = change_setting("retention", Retention(work_ms=RETENTION_MS))
     return given(join_node("a", labels=("storage",)), join_node("b"), retention, level=level)
 
@@ -54,7 +54,11 @@ def test_results_on_the_only_storage_node_get_a_second_copy(cluster, item, name,
 
 @pytest.mark.parametrize(
     ("level", "copies", "is_awaited"),
-    [(KEPT_RESULTS, {}, True), (KEPT_RESULTS, {SWEEP_RESULTS: 1}, False), (KEPT_RESULTS - 1, {}, False)],
+    [
+        (SUPPORTED_FEATURE_LEVEL, {}, True),
+        (SUPPORTED_FEATURE_LEVEL, {SWEEP_RESULTS: 1}, False),
+        (KEPT_RESULTS - 1, {}, False),
+    ],
 )
 def test_a_line_on_a_storage_node_waits_for_its_second_copy_like_a_model(level, copies, is_awaited):
     cluster = given_nodes(level)
@@ -106,7 +110,7 @@ def test_an_upgrade_keeps_the_remaining_lines_and_the_archives_without_a_name():
     cluster.apply_steps(add_lines(1), *complete_with_archive("grid-1", ARCHIVE))
     cluster.advance_time(RETENTION_MS + 2_000, "ab")
     cluster.apply_steps(add_lines(1, work_type="b"), *complete_with_archive("b-1", OTHER))
-    cluster.apply_steps(RaiseFeatureLevel(KEPT_RESULTS), DropHolder(ARCHIVE.digest, "a"))
+    cluster.apply_steps(RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL), DropHolder(ARCHIVE.digest, "a"))
     assert list_archives_after(cluster, RETENTION_MS + 2_000) == {ARCHIVE.digest, OTHER.digest}
     assert set(cluster.state.work) == {"b-1"}
 
