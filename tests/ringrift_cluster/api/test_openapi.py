@@ -39,7 +39,6 @@ EXPECTED = {
     # The schedulable node is not running. See tests/ringrift_cluster/api/test_play.py.
     "POST /artifacts/remove": 404,
     "POST /projects/delete": 404,
-    "POST /sweeps/delete": 404,
     "POST /templates/delete": 404,
     "POST /games/play": 502,
     "GET /jobs/{job_id}/log": 404,

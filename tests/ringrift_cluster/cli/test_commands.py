@@ -317,7 +317,7 @@ def test_all_commands_are_called_by_some_test() -> None:
     others |= {("nodes", "show"), ("jobs", "show")}  # test_conventions.py
     others |= {path for path in ALL if path[0] == "tests"}  # test_player_tests.py
     others |= {("run",), ("dashboard",), ("templates", "delete")}  # test_run.py, test_dashboard.py, test_deletions.py
-    others |= {("work", "wait")}  # test_sweeps.py
+    others |= {("work", "wait"), ("work", "delete")}  # test_sweeps.py, test_deletions.py
     others |= {("jobs", "dismiss"), ("jobs", "rerun")}  # test_rerun.py
     others |= {("tournament", "ssh", "list"), ("settings", "list")}  # test_conventions.py
     # A group alone runs its `list` command.

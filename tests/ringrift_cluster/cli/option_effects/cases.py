@@ -212,6 +212,7 @@ CASES = {
     "work wait": Case("--type=finished", samples="--type=ended", stubs={f"{_CLIENT}.wait_for_work": STOP}),
     "work show": Case("done"),
     "work cancel": Case("queued"),
+    "work delete": Case("--type=first --yes", "--type=first --dry-run", samples="--type=second"),
     "work retry": Case("failed"),
     "templates list": Case(),
     "templates show": Case("echo"),

@@ -21,11 +21,12 @@ from ringrift_cluster.protocol.relay import RelayStatus
 from ringrift_cluster.protocol.voters import Transferred, VotersChanged
 from statemachine.commands.jobs import CompleteJob, FailJob
 from statemachine.commands.peers import JoinPeer
-from statemachine.commands.work import ClaimWork
+from statemachine.commands.work import CancelWork, ClaimWork
 from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from statemachine.types import Gpu, Output, PeerFacts
 from tests.ringrift_cluster.cli.option_effects.sandbox import URL, Sandbox, open_sandbox
 from tests.support.fleet import Fleet
+from tests.support.sweep_steps import add_lines
 
 WAIT_FOR_FIRST_JOB = "ringrift_cluster.cli.commands.projects.add:wait_for_first_job"
 FILES = {
@@ -98,6 +99,8 @@ def _build_fixed_responses() -> dict[str, object]:
 
 def _claim_and_finish_items(sandbox: Sandbox) -> None:
     sandbox.voter.commit_commands(ClaimWork("claim", "worker", ("probe",), limit=3))
+    for sweep in ("first", "second"):
+        sandbox.voter.commit_commands(add_lines(1, work_type=sweep), CancelWork(f"{sweep}-1"))
     sandbox.voter.commit_commands(ClaimWork("types", "worker", ("finished", "ended"), limit=2))
     jobs = sandbox.voter.machine.state.jobs
     output = Output("games.jsonl", GAMES_DIGEST, len(FILES["games.jsonl"]), "file")
