@@ -15,7 +15,7 @@ from executors.process import shim_client
 log = logging.getLogger(__name__)
 
 #: Most results are reported within this time, and never need a sync.
-SYNC_DELAY_S = 2.0
+SYNC_DELAY_S = 1.5
 
 
 async def sync_result_if_report_is_late(runner: JobContext) -> None:

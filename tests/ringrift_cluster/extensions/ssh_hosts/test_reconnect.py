@@ -111,7 +111,7 @@ async def test_a_lease_that_lapses_ends_the_job_though_gateway_and_connection_ar
     server: Sshd, tmp_path: Path
 ) -> None:
     async with run_ssh_gateway(server, tmp_path) as one:
-        job = one.assign_job("w1", build_python_template(STUBBORN))
+        job = one.assign_job("w1", build_python_template(STUBBORN), unique="w1")
         await one.wait_for_output(job.job, "up")
         assert one.list_remote_job_pids()
         await one.crash()
