@@ -118,6 +118,7 @@ class Chaos:
                 work_type="selfplay",
                 config="hex8_2p",
                 template="chaos",
+                unique=work,  # Only the jobs of such an item never overlap.
                 max_attempts=50,  # Each killed program uses one attempt.
                 params={"seconds": f"{rng.uniform(0.2, 1.5):.2f}", "habit": rng.choice(HABITS)},
             )
