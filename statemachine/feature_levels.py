@@ -428,6 +428,8 @@ KEPT_RESULTS = 10
 FIXED_CODE_VERSIONS = 10
 #: A line of a sweep can have input files.
 LINE_INPUTS = 10
+#: A line takes over the checkpoints that it has saved in a shared job.
+LINE_CHECKPOINTS = 10
 #: A user's completed item can be retried if one of its output files is lost.
 LOST_RESULT_RETRIES = 10
 #: The ID of a shared job names its sweep.

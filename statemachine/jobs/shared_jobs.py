@@ -16,14 +16,14 @@ from msgspec.structs import replace
 from statemachine.commands.sweeps import LineOutcome, PlaceLines
 from statemachine.commands.work import AddWork, PlaceWork
 from statemachine.errors import Code, Refused
-from statemachine.feature_levels import COMMAND_RESULTS, SHARED_JOB_NAMES
+from statemachine.feature_levels import COMMAND_RESULTS, LINE_CHECKPOINTS, SHARED_JOB_NAMES
 from statemachine.jobs import command_results, failure_series, retries
 from statemachine.schema.jobs import Actual, Desired, Job, SharedRun
 from statemachine.schema.work import LIVE_WORK, SHARED_ITEM_NAME, SharedLines, Work, WorkStatus
 from statemachine.transitions import handles
 from statemachine.txn import Txn
 from statemachine.types import Output
-from statemachine.work import assignment
+from statemachine.work import assignment, checkpoints
 from statemachine.work.eligibility import find_item_obstacle
 from statemachine.work.queue import list_unfinished_lines, pass_outputs_to_dependents
 
@@ -161,7 +161,21 @@ def _build_run_of_last_line(ended_job: Job, shares: SharedLines) -> Job:
 
 def _add_job_row_of_line(txn: Txn, line: Work, run: Job) -> Job:
     name = f"{line.work}.{line.grants + 1}"
-    return txn.jobs.put(name, replace(run, job=name, work=line.work, fence=txn.next_fence()))
+    row = txn.jobs.put(name, replace(run, job=name, work=line.work, fence=txn.next_fence()))
+    if run.shared and not run.shared.has_own_logs and txn.cluster.supports(LINE_CHECKPOINTS):
+        _pass_checkpoints_to_line(txn, txn.work.require(run.work), row)
+    return row
+
+
+def _pass_checkpoints_to_line(txn: Txn, item: Work, run: Job) -> None:
+    """Only the last line can have saved checkpoints. The rules for progress and fallbacks need them in its own rows."""
+    records = [replace(record, job=run.job) for record in checkpoints.list_checkpoint_records(txn.state, item)]
+    if not records:
+        return
+    for record in records:
+        txn.artifacts.change(record.digest, job=run.job, fence=run.fence)
+    txn.work.change(item.work, checkpoints=())
+    txn.work.change(run.work, checkpoints=(*records, *(txn.work.require(run.work).checkpoints or ())))
 
 
 def _record_run_of_cancelled_line(txn: Txn, line: Work, run: Job) -> None:
@@ -187,5 +201,7 @@ def _finish_line(
         finished_at_ms=txn.now_ms,
         reason="",
     )
+    if line.checkpoints:
+        checkpoints.delete_item_checkpoints(txn, txn.work.require(line.work))
     pass_outputs_to_dependents(txn, line.work)
     failure_series.record_success(txn, line, run.peer)
