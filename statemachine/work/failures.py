@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from statemachine.commands.work import DismissFailures
 from statemachine.errors import Code, Refused
-from statemachine.feature_levels import CLEARED_FAILURES
+from statemachine.feature_levels import CLEARED_FAILURES, FAILURE_SERIES
 from statemachine.schema.work import Clearance, Work, WorkStatus
 from statemachine.state import State
 from statemachine.transitions import handles
@@ -25,6 +25,8 @@ def clear_failures_after_success(txn: Txn, completed: Work) -> None:
         return
     if completed.is_of_sweep:
         return  # Each line is another command, so its success says nothing about the failed ones.
+    if completed.failed_on and completed.has_single_attempt and txn.cluster.supports(FAILURE_SERIES):
+        return  # Its success blames another node, whose other failed items must be repeated too.
     template = get_source_template_name(txn.state, spec.template)
     is_stage = _is_template_of_stage(txn.state, completed, template)
     for failed_at_ms, name in open_failures:

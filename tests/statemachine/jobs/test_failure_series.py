@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import pytest
 
+from statemachine.commands import AttributedCommand
 from statemachine.commands.failure_series import RepeatElsewhere
+from statemachine.commands.origins import Creator, Purpose, RowOrigin
 from statemachine.commands.work import CancelWork, DismissFailures
 from statemachine.errors import Code
 from statemachine.feature_levels import FAILURE_SERIES
@@ -111,3 +113,12 @@ def test_dependents_return_with_their_last_failed_dependency_unless_a_user_has_c
     assert list(map(cluster.status, dependencies)) == ["cancelled"] * 3
     cluster.apply_steps(RepeatElsewhere("a", name_lines(2)))
     assert list(map(cluster.status, dependencies)) == ["pending", "pending", "cancelled"]
+
+
+def test_the_success_of_a_repeated_item_does_not_clear_the_earlier_failures_of_its_node():
+    cluster = build_cluster()
+    for name in ("early", "late"):
+        request = AttributedCommand(RowOrigin(Creator.ADMIN, Purpose.REQUEST), add_work(name, "mine", max_attempts=1))
+        cluster.apply_steps(request, assign_work(name, "a"), start_job(name), fail_job(name))
+    cluster.apply_steps(RepeatElsewhere("a", ("late",)), assign_work("late", "b"), complete_job("late"))
+    assert cluster.state.work["early"].suspected_node == "a"
