@@ -1,0 +1,1 @@
+"""Tests each guarantee about jobs and files against each kind of work."""
