@@ -15,10 +15,8 @@ from statemachine.schema.work import OPEN_WORK
 from tests.simulation.cluster.disks import Disks
 from tests.simulation.cluster.findings import Rule
 from tests.simulation.cluster.oracle.deletions import MAX_PURGE_MS
+from tests.simulation.cluster.oracle.old_files import QUOTA_SHARE
 from tests.simulation.cluster.world import World
-
-#: From this share of its quota, a node gives up old games.
-OLD_FILES_QUOTA_SHARE = 0.8
 
 
 class KeptResultsOracle:
@@ -54,7 +52,7 @@ class KeptResultsOracle:
         if other_stores or not store.quota_bytes or not state.cluster.supports(KEPT_RESULTS):
             return
         archives = (row for row in state.artifacts.values() if row.kind == SWEEP_RESULTS and store.name in row.holders)
-        if sum(row.size_bytes for row in archives) > store.quota_bytes * OLD_FILES_QUOTA_SHARE:
+        if sum(row.size_bytes for row in archives) > store.quota_bytes * QUOTA_SHARE:
             self._report(f"{name} started, although results leave no room for games on {store.name}")
 
     def check_results(self) -> None:

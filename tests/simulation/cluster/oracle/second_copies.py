@@ -11,6 +11,7 @@ from statemachine.schema.artifacts import SWEEP_RESULTS
 from tests.simulation.cluster.findings import Rule
 from tests.simulation.cluster.machines import STORAGE, Machine
 from tests.simulation.cluster.oracle.copies import MAX_STRANDED_MS, MAX_UNREPORTED_MS
+from tests.simulation.cluster.oracle.old_files import QUOTA_SHARE
 from tests.simulation.cluster.oracle.training import TrainingOracle
 from tests.simulation.cluster.world import World
 
@@ -88,8 +89,14 @@ class SecondCopyOracle:
             if any(machine.link_bytes_per_s for machine in (*members, *servers)) or not keeper.is_reachable:
                 continue
             for machine in members:
-                if machine is not keeper and _has_ample_room(machine):
+                # A node makes room within its quota only for the files from which training continues.
+                is_within_quota = digest in essential_files or self._has_spare_quota(machine, digest)
+                if machine is not keeper and _has_ample_room(machine) and is_within_quota:
                     yield f"{problem}, although {machine.name} has room", MAX_STRANDED_MS
+
+    def _has_spare_quota(self, machine: Machine, digest: str) -> bool:
+        used_bytes = sum(map(self._world.get_file_size, (*machine.disk.files, digest)))
+        return not machine.quota_bytes or used_bytes <= machine.quota_bytes * QUOTA_SHARE
 
     def _find_games_without_spare_copy(self) -> Iterator[tuple[str, int]]:
         state = self._world.state
