@@ -33,7 +33,10 @@ from tests.bench.gpu_feed_job import Event
 from tests.bench.gpu_feed_replay import SimulatedGpu, replay_shared_job
 from tests.bench.interfaces_link import open_link
 from tests.bench.results import Results
+from tests.support.gpu_cards import L4
 from tests.support.http_server import serve_app
+from tests.support.node_processes import free_ports
+from tests.support.simulated_cuda import simulate_cuda_machine
 from tests.support.wheels import configure_air_gapped_machine, write_wheel
 
 
@@ -86,6 +89,17 @@ def test_the_replay_of_search_processes_is_limited_by_the_slowest_resource() -> 
     assert replay_shared_job(fast_gpu, events, 7, 1e-6).duration_s == pytest.approx(200 * 0.032, rel=0.07)
     assert replay_shared_job(slow_gpu, events, 7, 1e-6).duration_s == pytest.approx(7 * 200 * 0.032, rel=0.03)
     assert replay_shared_job(fast_gpu, events, 7, 1e-4).duration_s == pytest.approx(7 * 200 * 0.032, rel=0.07)
+
+
+@pytest.mark.cluster
+@pytest.mark.long("test-benchmarks")
+def test_the_gpu_benchmark_runs_on_a_simulated_gpu(tmp_path: Path) -> None:
+    parts = ["run", "training", "inference", "match", "selfplay"]
+    sizes = ["--game=tic_tac_toe", "--minutes=0.5", "--steps=40", "--games=8", f"--port={free_ports(2)[0]}"]
+    environment = os.environ | simulate_cuda_machine(tmp_path, L4)
+    command = [sys.executable, "-m", "tests.bench.gpu", *parts, *sizes]
+    output = subprocess.check_output(command, env=environment, text=True, timeout=900)
+    assert [line.removeprefix("== ") for line in output.splitlines() if line.startswith("== ")] == parts
 
 
 @pytest.mark.long("test-benchmarks")

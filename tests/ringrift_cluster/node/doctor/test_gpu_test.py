@@ -26,6 +26,7 @@ from executors.machine.gpu.nvml import GpuReading, GpuScanResult, NvmlScanner
 from ringrift_cluster.cli.app import app
 from ringrift_cluster.cli.commands.doctor import EXIT_CHECK_FAILED, EXIT_NOT_TESTED
 from ringrift_cluster.cli.core.exit_codes import EXIT_INTERRUPTED, EXIT_USAGE
+from ringrift_cluster.cli.render.gpu_test import _format_step
 from ringrift_cluster.node.doctor import gpus
 from ringrift_cluster.node.doctor.gpu_report import Verdict
 from ringrift_cluster.node.doctor.gpu_test import _WORKER_IMPORTS, report_steps
@@ -75,6 +76,12 @@ def test_only_a_failure_that_rounding_could_cause_has_a_caveat(
 ) -> None:
     step = report_steps([StepRecord("inference", 1, 0, comparisons)], "")[0]
     assert bool(step.fix) == has_caveat
+
+
+def test_a_correct_step_without_cuda_graphs_passes_and_reports_the_reason() -> None:
+    step = report_steps([StepRecord("inference", 1, 0, (CLOSE,), graph_failure="the capture was aborted")], "")[0]
+    assert step.verdict is PASSED
+    assert "the capture was aborted" in "".join(_format_step(step))
 
 
 def test_a_torn_record_is_ignored(tmp_path: Path) -> None:
