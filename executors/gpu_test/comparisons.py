@@ -36,17 +36,18 @@ class Tolerance:
 
 
 #: By step and result. Each limit is at least three times the largest difference that rounding caused with CPU kernels:
-#: policy 0.019, value 0.0084, gradient 0.029, losses 0.0004, weight_change 0.10, adamw_change 0 and score 0.030.
-#: Measured with torch 2.13, for 12 seeds of the OpenSpiel network on an Intel Xeon, and 24 seeds of the Connect Four
-#: network on an AMD EPYC.
+#: policy 0.019, value 0.0084, gradient 0.029, mixed_gradient 0.088, losses 0.001, weight_change 0.19, adamw_change 0
+#: and score 0.030. Training was measured in bfloat16 with torch 2.16, for 6 seeds of the OpenSpiel network and 11 of
+#: the Connect Four network. The float32 gradient, with TF32 operands, and the other steps had 12 and 24 seeds.
 TOLERANCES = {
     "inference": {"policy": Tolerance(0.06), "value": Tolerance(0.03)},
     "selfplay": {"games": Tolerance(0), "legal_games": Tolerance(0)},
     "training": {
         "gradient": Tolerance(0.1, measure_relative_distance),
+        "mixed_gradient": Tolerance(0.3, measure_relative_distance),
         "policy_loss": Tolerance(0.005),
         "value_loss": Tolerance(0.005),
-        "weight_change": Tolerance(0.35, measure_relative_distance),
+        "weight_change": Tolerance(0.6, measure_relative_distance),
         "adamw_change": Tolerance(0.01, measure_relative_distance),
     },
     "evaluation": {"games": Tolerance(0), "score": Tolerance(0.1)},

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Sequence
+from contextlib import nullcontext
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -117,7 +118,8 @@ class StepRunner:
         game = self._load_game()
         trained_weights = _read_compared_weights(self.folder / name / "out/model.pt", game)
         return {
-            "gradient": self._compute_gradient(),
+            "gradient": self._compute_gradient(is_mixed=False),
+            "mixed_gradient": self._compute_gradient(is_mixed=True),
             "policy_loss": float(metrics["validation_policy_loss"]),
             "value_loss": float(metrics["validation_value_loss"]),
             "weight_change": trained_weights - _read_compared_weights(self._model_file, game),
@@ -135,14 +137,14 @@ class StepRunner:
             optimizer.step(learning_rate=0.01)
         return weights.cpu().numpy()
 
-    def _compute_gradient(self) -> Array:
+    def _compute_gradient(self, *, is_mixed: bool) -> Array:
         """Return the gradient of one batch. The optimizer normalizes it, so the weights would hide a wrong scale."""
         game = self._load_game()
         device = net.prepare(1, self.device)
         network = net.load(self._model_file, game)[0].to(device).train()
         window = Window.load(game, [self._games_file], 0, device)
         batch = window.batch(self.seed, 0, GRADIENT_BATCH, with_last_turn=self.network.architecture > 1)
-        with use_training_precision(device):
+        with use_training_precision(device) if is_mixed else nullcontext():
             losses = training.losses(network, *batch)
         gradients = torch.autograd.grad(losses, list(network.parameters()))
         return np.concatenate([gradient.cpu().numpy().ravel() for gradient in gradients])

@@ -87,8 +87,7 @@ class AdamW:
         torch._foreach_addcmul_(self.squares, gradients, gradients, 1 - beta2)
         # Both averages start at zero, and are corrected for this bias. In float32, 1 - beta**steps would be imprecise.
         mean_correction, square_correction = (-torch.expm1(self.steps * math.log(beta)) for beta in DECAYS)
-        deviations = torch._foreach_div(self.squares, square_correction)
-        torch._foreach_sqrt_(deviations)
+        deviations = torch._foreach_sqrt(torch._foreach_div(self.squares, square_correction))
         torch._foreach_add_(deviations, EPSILON)
         torch._foreach_mul_(self.parameters, 1 - learning_rate * self.weight_decay)
         updates = torch._foreach_mul(self.means, learning_rate / mean_correction)

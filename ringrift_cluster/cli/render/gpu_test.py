@@ -73,7 +73,7 @@ def _format_step(step: StepReport) -> Iterator[str]:
 
 def _format_comparison(comparison: Comparison) -> str:
     difference = "not finite" if comparison.difference is None else f"{comparison.difference:.3g}"
-    text = f"  {comparison.name:<14}difference {difference}, tolerance {comparison.tolerance:g}"
+    text = f"  {comparison.name:<16}difference {difference}, tolerance {comparison.tolerance:g}"
     if comparison.cpu_value is not None and comparison.gpu_value is not None:
         text += f" (CPU {comparison.cpu_value:g}, GPU {comparison.gpu_value:g})"
     return text if comparison.passed else f"{text}: FAILED"
