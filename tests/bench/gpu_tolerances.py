@@ -13,7 +13,7 @@ import tempfile
 from collections import defaultdict
 from collections.abc import Iterator
 from concurrent.futures import ProcessPoolExecutor
-from contextlib import AbstractContextManager, nullcontext, redirect_stdout
+from contextlib import contextmanager, nullcontext, redirect_stdout
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -30,15 +30,19 @@ from executors.workloads import players
 from executors.workloads.games.base import AnyGame
 from executors.workloads.nn import net
 from executors.workloads.nn.device_network import DeviceNetwork
+from tests.support.mixed_precision import train_in_bfloat16
+from tests.support.simulated_cuda.cuda_simulator.tensor_cores import TensorCoreMode
 
 NETWORKS = {"openspiel": OPENSPIEL_NETWORK, "built-in": BUILT_IN_NETWORK}
 
 
-def use_inference_precision(precision: torch.dtype) -> AbstractContextManager[object]:
+@contextmanager
+def use_inference_precision(precision: torch.dtype) -> Iterator[None]:
     def load_network(model: Path, game: AnyGame, _: object) -> DeviceNetwork:
         return DeviceNetwork(net.load(model, game)[0], torch.device("cpu"), precision)
 
-    return mock.patch.object(players, "network", load_network)
+    with mock.patch.object(players, "network", load_network), TensorCoreMode():
+        yield
 
 
 def compare_precisions(
@@ -51,7 +55,7 @@ def compare_precisions(
         reference = runner.run_step(step)
         modes: dict[str, Any] = {str(kind): use_inference_precision(kind) for kind in (torch.bfloat16, torch.float16)}
         if step == "training":
-            modes = {"torch.bfloat16": mock.patch.object(net, "choose_training_precision", return_value=torch.bfloat16)}
+            modes = {"torch.bfloat16": train_in_bfloat16()}
         if device == "cuda":
             modes = {"the GPU's precision": nullcontext()}
         for precision, mode in modes.items():

@@ -15,13 +15,10 @@ from collections.abc import Sequence
 from pathlib import Path
 from types import ModuleType
 from typing import Any
-from unittest import mock
-
-import torch
 
 from executors.workloads import evaluation, init, selfplay, training
 from executors.workloads.contract import StopSignal
-from executors.workloads.nn import net
+from tests.support.mixed_precision import train_in_bfloat16
 
 GENERATIONS = 4
 #: The settings of a config on GPUs.
@@ -71,9 +68,9 @@ def main(arguments: Sequence[str] | None = None) -> None:
         for seed in range(options.seeds):
             run_program(init, folder / "new", *sizes, f"--seed={seed}")
             models = []
-            for precision in (torch.bfloat16, torch.float32):
+            for precision, use_precision in (("bfloat16", train_in_bfloat16), ("float32", contextlib.nullcontext)):
                 job_dir = folder / f"{seed}-{precision}"
-                with mock.patch.object(net, "choose_training_precision", return_value=precision):
+                with use_precision():
                     metrics = run_program(training, job_dir, *data, *schedule, *RECIPE, f"--seed={seed}")["metrics"]
                 losses = {name: value for name, value in metrics.items() if name.startswith(("validation", "constant"))}
                 print(f"seed {seed}, {precision}: {losses}", flush=True)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import nullcontext
 from pathlib import Path
 from unittest import mock
 
@@ -18,6 +19,7 @@ from tests.executors.workloads import programs
 from tests.executors.workloads.cuda import calls
 from tests.executors.workloads.cuda.comparison import Comparison, Inputs, create_inputs, read_weights
 from tests.support.gpu_cards import L4, T4, Card
+from tests.support.mixed_precision import train_in_bfloat16
 from tests.support.simulated_cuda.runner import CudaCallError, CudaRunner
 
 pytestmark = pytest.mark.system
@@ -47,7 +49,7 @@ def test_training_uses_bfloat16_from_compute_capability_8(
     runner: CudaRunner, inputs: Inputs, tmp_path: Path, card: Card, precision: torch.dtype
 ) -> None:
     Comparison(runner, inputs, tmp_path, card).run_on_gpu("training", tmp_path / "gpu", inputs.training_options)
-    with mock.patch.object(net, "choose_training_precision", return_value=precision):
+    with train_in_bfloat16() if precision is torch.bfloat16 else nullcontext():
         inputs.run_on_cpu("training", tmp_path / "cpu", inputs.training_options)
     torch.set_flush_denormal(False)
     weights, float32_weights = read_weights(tmp_path / "gpu"), read_weights(inputs.training_dir)

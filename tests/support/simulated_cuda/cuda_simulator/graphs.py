@@ -17,6 +17,7 @@ from torch.utils._pytree import tree_leaves, tree_map_only
 
 from . import devices
 from .placement import get_storage
+from .tensor_cores import call_operator
 
 
 def list_tensors(value: object) -> list[torch.Tensor]:
@@ -60,7 +61,7 @@ class CUDAGraph:
         self._contents |= {key: (data, data.clone()) for key, data in operands.items() if key not in self._contents}
         # An alias keeps its shape, even if a later operator changes that of the original.
         aliases = tree_map_only(torch.Tensor, torch.Tensor.detach, (args, kwargs))
-        result = operator(*args, **kwargs)
+        result = call_operator(operator, args, kwargs)
         results = [tensor.detach() for tensor in list_tensors(result)]
         created = {id(storage): storage for storage in map(get_storage, results) if id(storage) not in operands}
         self._contents |= {key: (storage, None) for key, storage in created.items()}

@@ -12,6 +12,7 @@ from torch.utils._python_dispatch import TorchDispatchMode
 from . import devices, transfers
 from .graphs import CUDAGraph
 from .placement import get_ordinal, name_device, place_tensor
+from .tensor_cores import call_operator
 from .wrong_results import distort_result
 
 aten = torch.ops.aten
@@ -55,7 +56,7 @@ class OperatorMode(TorchDispatchMode):
 def _launch_operator(operator: OpOverload, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
     # A new tensor is still on the host here, so a capture cannot skip the operators of the host.
     graph = CUDAGraph.capturing
-    return graph.record_operator(operator, args, kwargs) if graph else operator(*args, **kwargs)
+    return graph.record_operator(operator, args, kwargs) if graph else call_operator(operator, args, kwargs)
 
 
 def _has_mask_as_index(operator: OpOverload, args: Sequence[Any]) -> bool:
