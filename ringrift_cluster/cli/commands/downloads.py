@@ -151,7 +151,7 @@ def download_work_outputs(
         ),
     ] = "",
 ) -> None:
-    """Download the output files of a work item, of a command of `run`, or of a sweep.
+    """Download the output files of a work item, a command or a sweep.
 
     Identical files are skipped. A different file is replaced only if --out names that file. With --type, the results of
     failed and cancelled lines go to failed/JOB_ID, and the exit code is 1 if any item has not completed.
