@@ -28,8 +28,6 @@ _TYPE_OFFSET = 156
 #: The difference between the modification times of consecutive entries of an archive that keeps their order.
 _TIME_STEP_S = 0.01
 _BUFFER_BYTES = 256 * 1024
-#: The limits of a header without extensions.
-_MAX_PLAIN_NAME_BYTES, _MAX_PLAIN_SIZE_BYTES = 100, 8**11 - 1
 
 
 class ArchiveEntry(NamedTuple):
@@ -102,7 +100,7 @@ def pack(directory: Path, file: IO[bytes], *, keep_order: bool = False, only: It
 def pack_entries(entries: Mapping[str, ArchiveEntry], file: IO[bytes]) -> None:
     """Write the archive that `pack` would write for a directory with these entries. Raises OSError.
 
-    This avoids `tarfile` for ordinary entries, because it takes longer for a small file than many commands run.
+    `TarFile.add` takes longer for a small file than many commands run, so only the headers come from `tarfile`.
     """
     buffer = bytearray(tarfile.TarInfo.create_pax_global_header({"comment": _MARKER}))
     written_bytes = 0
@@ -121,23 +119,14 @@ def pack_entries(entries: Mapping[str, ArchiveEntry], file: IO[bytes]) -> None:
 
 
 def _build_header(name: str, entry: ArchiveEntry) -> bytes:
+    member = tarfile.TarInfo(name)
+    member.size, member.linkname = entry.size_bytes, entry.link_target
     if entry.is_directory:
-        name, kind, mode, time_s = f"{name}/", tarfile.DIRTYPE, 0o755, 0
+        member.type, member.mode = tarfile.DIRTYPE, 0o755
     else:
-        kind = tarfile.SYMTYPE if entry.link_target else tarfile.REGTYPE
-        mode, time_s = 0o755 if entry.is_executable else 0o644, packed_tree.FIXED_MTIME_S
-    has_plain_name = name.isascii() and len(name) <= _MAX_PLAIN_NAME_BYTES
-    if entry.link_target or not has_plain_name or entry.size_bytes > _MAX_PLAIN_SIZE_BYTES:
-        member = tarfile.TarInfo(name)
-        member.type, member.mode, member.mtime = kind, mode, time_s
-        member.size, member.linkname = entry.size_bytes, entry.link_target
-        return member.tobuf(tarfile.PAX_FORMAT)
-    name_field = name.encode()
-    numbers = b"%07o\0%07o\0%07o\0%011o\0%011o\0" % (mode, 0, 0, entry.size_bytes, time_s)
-    # The checksum counts its own field as spaces.
-    checksum = sum(name_field + numbers + b" " * 8 + kind + tarfile.POSIX_MAGIC)
-    fields = (name_field.ljust(100, b"\0"), numbers, b"%06o\0 " % checksum, kind, bytes(100), tarfile.POSIX_MAGIC)
-    return b"".join(fields).ljust(tarfile.BLOCKSIZE, b"\0")
+        member.type = tarfile.SYMTYPE if entry.link_target else tarfile.REGTYPE
+        member.mode, member.mtime = 0o755 if entry.is_executable else 0o644, packed_tree.FIXED_MTIME_S
+    return member.tobuf(tarfile.PAX_FORMAT)
 
 
 def _read_chunks(entry: ArchiveEntry) -> Iterator[bytes]:
