@@ -140,9 +140,9 @@ UNTIMED_COMMANDS = {
     "needs a finished search, or a test that has kept its games": "search report, search apply, tests games",
     "changes the state on which other rows depend": (
         "projects use, configs copy, models reproduce, models add, models promote, models rollback, games add, "
-        "games remove, templates delete, matches void, branch population, branch promote, branch rollback, "
-        "nodes readmit, nodes restart, nodes shutdown, nodes retire, settings set, settings remove, settings seed, "
-        "artifacts remove, branch start, branch cancel, configs resume"
+        "games remove, templates delete, work delete, matches void, branch population, branch promote, "
+        "branch rollback, nodes readmit, nodes restart, nodes shutdown, nodes retire, settings set, settings remove, "
+        "settings seed, artifacts remove, branch start, branch cancel, configs resume"
     ),
 }
 

@@ -17,19 +17,20 @@ from tests.support.messages import mentions
 from tests.support.state_machine import StateMachineCluster, build_peer_facts, change_setting, given, join_node
 
 RAISE = [RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL)]
+PREVIOUS_LEVEL = SUPPORTED_FEATURE_LEVEL - 1
 NAMES = ("voter", "worker")
 
 
 @pytest.fixture
 def cluster() -> StateMachineCluster:
     """A cluster of the previous release."""
-    joins = (join_node(name, release="0.8.0", feature_level=MINIMUM_FEATURE_LEVEL) for name in NAMES)
-    return given(ConfigureVoters((VoterInfo("voter", "voter:8771"),)), *joins, level=MINIMUM_FEATURE_LEVEL)
+    joins = (join_node(name, release="0.9.0", feature_level=PREVIOUS_LEVEL) for name in NAMES)
+    return given(ConfigureVoters((VoterInfo("voter", "voter:8771"),)), *joins, level=PREVIOUS_LEVEL)
 
 
 def restart_with_new_release(cluster: StateMachineCluster, *names: str) -> None:
     for name in names:
-        cluster.apply_steps(join_node(name, incarnation=cluster.state.peers[name].incarnation + 1, release="0.9.0"))
+        cluster.apply_steps(join_node(name, incarnation=cluster.state.peers[name].incarnation + 1, release="0.10.0"))
 
 
 def list_alerts(cluster: StateMachineCluster) -> list[tuple[str, list[str]]]:
@@ -49,6 +50,14 @@ def test_the_level_rises_some_minutes_after_the_last_node_is_upgraded(cluster):
     assert raise_level_when_due(cluster.state) == RAISE
     cluster.apply_steps(*RAISE)
     assert (raise_level_when_due(cluster.state), list_alerts(cluster)) == ([], [])
+
+
+def test_a_cluster_that_has_skipped_a_release_rises_through_every_level():
+    cluster = given(*map(join_node, NAMES), level=MINIMUM_FEATURE_LEVEL).advance_time(RAISE_DELAY_MS, beating=NAMES)
+    for level in range(MINIMUM_FEATURE_LEVEL + 1, SUPPORTED_FEATURE_LEVEL + 1):
+        assert raise_level_when_due(cluster.state) == [RaiseFeatureLevel(level)]
+        cluster.apply_steps(RaiseFeatureLevel(level))
+    assert raise_level_when_due(cluster.state) == []
 
 
 def test_a_dead_voter_blocks_the_raise(cluster):

@@ -87,18 +87,18 @@ def test_one_of_several_words_is_taken_in_any_letter_case(cli: Any, voter: FakeV
     assert set(voter.machine.state.configs()) == {"connect4_2p", "square8_2p", "hex8_3p"}
 
 
-@pytest.mark.parametrize("level", [MINIMUM_FEATURE_LEVEL])
-def test_the_feature_level_is_shown_with_what_it_waits_for_and_raised(cli: Any, voter: FakeVoter) -> None:
-    next_level = str(SUPPORTED_FEATURE_LEVEL)
-    voter.commit_commands(join_node("gpu-7", feature_level=MINIMUM_FEATURE_LEVEL))
+@pytest.mark.parametrize("level", range(MINIMUM_FEATURE_LEVEL, SUPPORTED_FEATURE_LEVEL))
+def test_the_feature_level_is_shown_with_what_it_waits_for_and_raised(cli: Any, voter: FakeVoter, level: int) -> None:
+    next_level = str(level + 1)
+    voter.commit_commands(join_node("gpu-7", feature_level=level))
     shown = cli("cluster", "feature-level")
-    assert mentions(shown, MINIMUM_FEATURE_LEVEL, next_level, "gpu-7")
+    assert mentions(shown, level, next_level, "gpu-7")
     assert f"ringrift-node cluster feature-level {next_level}" not in shown
     assert mentions(cli("cluster", "feature-level", next_level, code=1), "gpu-7")
     voter.commit_commands(join_node("gpu-7", incarnation=2))
     assert mentions(cli("cluster", "feature-level"), "gpu-7", f"ringrift-node cluster feature-level {next_level}")
     cli("cluster", "feature-level", next_level)
-    assert json.loads(cli("cluster", "feature-level", "--json"))["level"] == SUPPORTED_FEATURE_LEVEL
+    assert json.loads(cli("cluster", "feature-level", "--json"))["level"] == level + 1
 
 
 def test_only_the_setting_of_a_controller_can_be_removed(cli: Any, voter: FakeVoter) -> None:
