@@ -16,7 +16,9 @@ if TYPE_CHECKING:
 ENVIRONMENT_MARKS = ("pyvenv.cfg", "conda-meta")
 #: pytest, mypy, Ruff, uv and Cargo mark their caches with this file.
 CACHE_MARK = "CACHEDIR.TAG"
-CACHE_NAMES = frozenset({"__pycache__", ".cache", ".git", "node_modules"})
+CACHE_NAMES = frozenset({"__pycache__", ".cache", "node_modules"})
+#: This directory is listed without its contents, whose compressed objects cannot be searched for credentials.
+GIT_DIR = ".git"
 #: The version of every directory, because only the files in it can change.
 DIRECTORY_VERSION = (-1, 0)
 
@@ -42,7 +44,7 @@ def scan_directory(root: str) -> Iterator[tuple[str, os.stat_result | None]]:
                 continue
             yield prefix[:-1], os.lstat(f"{root}/{prefix}")
         for name, status in entries:
-            if not stat.S_ISDIR(status.st_mode):
+            if not stat.S_ISDIR(status.st_mode) or name == GIT_DIR:
                 yield prefix + name, status
             elif name not in CACHE_NAMES:
                 pending_prefixes.append(f"{prefix}{name}/")

@@ -144,7 +144,9 @@ def _select_entry(
     if status is None:
         results.omit_file(path, "unreadable")
     elif stat.S_ISDIR(status.st_mode):
-        return ArchiveEntry()
+        if posixpath.basename(path) != directory_scans.GIT_DIR:
+            return ArchiveEntry()
+        results.omit_file(path, "a Git repository; save its history with `git bundle`")
     elif stat.S_ISLNK(status.st_mode):
         if target := _resolve_link(source, posixpath.dirname(path), (root, original_root)):
             return ArchiveEntry(link_target=target)

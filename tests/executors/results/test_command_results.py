@@ -67,6 +67,13 @@ def test_caches_environments_and_credentials_are_no_results(job: Path, root: str
     assert (list_omitted_paths(results), results.file_count) == ([".ssh/config", "link", "run"], 1)
 
 
+@pytest.mark.parametrize("root", ["out", "tree"])
+def test_a_repository_is_named_because_it_is_no_cache(job: Path, root: str):
+    write_files(job / root, {"repo/.git/HEAD": "x", "repo/.git/objects/ab/cd": "x", "repo/a": "1"})
+    results, files = unpack_results(job)
+    assert (files.keys(), list_omitted_paths(results)) == ({"repo/a", OMISSIONS_FILE}, ["repo/.git"])
+
+
 def test_the_limit_omits_only_the_largest_files_of_the_project(job: Path, monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setattr(command_results, "MAX_TREE_BYTES", 5)
     write_files(job, {"tree/a": "1234", "tree/b": "12", "tree/c": "123", "out/d": "1234567"})
