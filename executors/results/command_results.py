@@ -6,7 +6,6 @@ a project. Nothing is moved or deleted here, so a node that restarts selects the
 
 from __future__ import annotations
 
-import io
 import json
 import os
 import posixpath
@@ -165,8 +164,7 @@ def _select_file(results: CommandResults, source: str, path: str, status: os.sta
     except PermissionError:
         results.omit_file(path, "unreadable")
         return None
-    # A hash or a random ID is a common result.
-    if reason := secret_files.detect_secret(path, io.BytesIO(content), is_single_word_secret=False):
+    if reason := secret_files.detect_secret_in_result(path, content):
         results.omit_file(path, reason)
         return None
     results.file_count += 1

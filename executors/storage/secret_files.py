@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import codecs
 import fnmatch
+import io
 import os
 import re
 from collections.abc import Iterator, Sequence
@@ -82,6 +83,9 @@ _SECRET_DATA_FILE = re.compile(
     r"(?:(?:.*[._-])?(?:secrets?|credentials?|passwords?|token|api[_-]?keys?)(?:\.(?:txt|json|toml|ya?ml|ini|cfg|conf))?"
     r"|.*[_-]key(?:\.txt)?)"
 )
+#: Results have such names too, as in `loss_per_token.json` and `answer_key.txt`.
+_AMBIGUOUS_NAME = re.compile(r"(?!.*(?:secret|credential|password|api[_-]?key)).*(?:token|key)(?:\.\w+)?")
+_LONG_WORD = re.compile(rb"[\w+/-]{16,}")
 _ENVIRONMENT_FILE, _CREDENTIAL_FILE = (
     re.compile("|".join(map(fnmatch.translate, patterns))) for patterns in (_ENVIRONMENT_FILES, _CREDENTIAL_FILES)
 )
@@ -101,23 +105,35 @@ def detect_secret_in_file(root: Path, path: str) -> str:
         return detect_secret(path, content)
 
 
-def detect_secret(path: str, content: IO[bytes], *, is_single_word_secret: bool = True) -> str:
+def detect_secret(path: str, content: IO[bytes]) -> str:
     """Return why a file looks like a credential, or "" if it does not. The reason never quotes the content."""
-    return _detect_secret_by_name(path) or _detect_secret_by_content(path, content, is_single_word_secret)
+    return _detect_secret_by_name(path) or _detect_secret_by_content(path, content, is_single_word_secret=True)
 
 
-def _detect_secret_by_name(path: str) -> str:
+def detect_secret_in_result(path: str, content: bytes) -> str:
+    """Like `detect_secret`, but a random word or an ambiguous name alone is no evidence.
+
+    Both are common among a command's results, and an omitted result is lost, whereas a refused upload can be repeated.
+    """
+    is_ambiguous = _AMBIGUOUS_NAME.fullmatch(path.rpartition("/")[2].lower())
+    is_name_evidence = not is_ambiguous or any(_looks_random(word[0]) for word in _LONG_WORD.finditer(content))
+    reason = _detect_secret_by_name(path, is_data_file_secret=is_name_evidence)
+    return reason or _detect_secret_by_content(path, io.BytesIO(content), is_single_word_secret=False)
+
+
+def _detect_secret_by_name(path: str, *, is_data_file_secret: bool = True) -> str:
     *folders, name = path.lower().split("/")
     if _TEMPLATE_MARKS.intersection(re.split(r"[._-]", name)):
         return ""
     if ".env" in folders or _ENVIRONMENT_FILE.match(name):
         return "is an environment file"
-    if _CREDENTIAL_FOLDERS.intersection(folders) or _CREDENTIAL_FILE.match(name) or _SECRET_DATA_FILE.fullmatch(name):
+    is_secret_data_file = is_data_file_secret and _SECRET_DATA_FILE.fullmatch(name)
+    if _CREDENTIAL_FOLDERS.intersection(folders) or _CREDENTIAL_FILE.match(name) or is_secret_data_file:
         return "has the name of a credentials file"
     return ""
 
 
-def _detect_secret_by_content(path: str, content: IO[bytes], is_single_word_secret: bool) -> str:
+def _detect_secret_by_content(path: str, content: IO[bytes], *, is_single_word_secret: bool) -> str:
     chunk = content.read(_CHUNK_BYTES)
     is_utf16 = chunk.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
     is_text = is_utf16 or b"\0" not in chunk

@@ -74,6 +74,15 @@ def test_a_repository_is_named_because_it_is_no_cache(job: Path, root: str):
     assert (files.keys(), list_omitted_paths(results)) == ({"repo/a", OMISSIONS_FILE}, ["repo/.git"])
 
 
+@pytest.mark.parametrize("name", ["loss_per_token.json", "lr0.1_ms_per_token.txt", "answer_key.txt", "a/sort_key"])
+def test_a_name_that_ends_in_token_or_key_needs_a_random_word_to_be_a_credential(job: Path, name: str):
+    kept = {f"kept/{name}": '{"validation_loss_top5": [0.12345678901234567, 1.2345678901234567e-05]}'}
+    omitted = {f"omitted/{name}": "9f86d081884c7d659a2feaa0c55ad015", "password.txt": "chosen", "a.token": "chosen"}
+    write_files(job / "out", kept | omitted)
+    results, files = unpack_results(job)
+    assert (files.keys(), set(list_omitted_paths(results))) == ({*kept, OMISSIONS_FILE}, omitted.keys())
+
+
 def test_the_limit_omits_only_the_largest_files_of_the_project(job: Path, monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setattr(command_results, "MAX_TREE_BYTES", 5)
     write_files(job, {"tree/a": "1234", "tree/b": "12", "tree/c": "123", "out/d": "1234567"})
