@@ -59,3 +59,28 @@ def get_version(status: os.stat_result | None) -> tuple[int, int]:
 
 def list_versions(root: str) -> dict[str, tuple[int, int]]:
     return {path: get_version(status) for path, status in scan_directory(root)}
+
+
+def list_states(root: str) -> dict[str, tuple[int, ...]]:
+    """Return a value for each entry that differs after any change to it. Unlike `list_versions`, this covers caches.
+
+    An environment is listed without its contents, because it belongs to the whole job.
+    """
+    states: dict[str, tuple[int, ...]] = {}
+    pending_prefixes = [""]
+    while pending_prefixes:
+        prefix = pending_prefixes.pop()
+        try:
+            with os.scandir(f"{root}/{prefix}") as scan:
+                entries = {entry.name: entry.stat(follow_symlinks=False) for entry in scan}
+        except OSError:
+            continue
+        if prefix and not entries.keys().isdisjoint(ENVIRONMENT_MARKS):
+            continue
+        for name, status in entries.items():
+            if stat.S_ISDIR(status.st_mode):
+                states[prefix + name] = (status.st_mode,)
+                pending_prefixes.append(f"{prefix}{name}/")
+            else:
+                states[prefix + name] = (status.st_mode, status.st_ctime_ns, *get_version(status))
+    return states

@@ -39,6 +39,8 @@ else:
     import job_processes
 
 ORDER_FILE, JOURNAL_FILE, RESULTS_DIR, TREES_DIR = "lines.json", "lines.log", "lines", "trees"
+#: Receives the caches and environments that lines have created in the project.
+CACHES_DIR = "line-caches"
 LAST_LINE_MARK = "last"
 STREAMS = ("stdout", "stderr")
 #: The output that is kept in memory. Beyond it, the shim must limit the size of the logs.
@@ -66,7 +68,7 @@ class LineRunner:
         self._shell = shell
         self._program_paths: dict[str, str] = {}
         self._tree = f"{job_dir}/tree"
-        self._tree_versions = directory_scans.list_versions(self._tree)
+        self._tree_states = directory_scans.list_states(self._tree)
         self._deadline_s = time.monotonic() + window_s
         self._environment = _read_original_environment() | {b"PWD": os.fsencode(self._cwd)}
         self._journal = os.open(f"{job_dir}/{JOURNAL_FILE}", os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o644)
@@ -158,15 +160,17 @@ class LineRunner:
 
     def _move_new_files_of_tree(self, name: str) -> bool:
         """Restore the job's copy of a project. Return False, and move nothing, if one of its own files has changed."""
-        if not self._tree_versions:
+        if not self._tree_states:
             return True
-        versions = directory_scans.list_versions(self._tree)
-        if not self._tree_versions.items() <= versions.items():
+        states = directory_scans.list_states(self._tree)
+        if not self._tree_states.items() <= states.items():
             return False
-        new_paths = versions.keys() - self._tree_versions.keys()
+        new_paths = states.keys() - self._tree_states.keys()
+        result_paths = directory_scans.list_versions(self._tree) if new_paths else {}
         for path in new_paths:
             if os.path.dirname(path) not in new_paths:
-                target = f"{self._job_dir}/{TREES_DIR}/{name}/{path}"
+                # A cache must leave too: Python would reuse the bytecode of a module that each line generates.
+                target = f"{self._job_dir}/{TREES_DIR if path in result_paths else CACHES_DIR}/{name}/{path}"
                 os.makedirs(os.path.dirname(target), exist_ok=True)
                 os.rename(f"{self._tree}/{path}", target)
         return True
