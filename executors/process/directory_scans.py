@@ -62,7 +62,7 @@ def list_versions(root: str) -> dict[str, tuple[int, int]]:
 
 
 def list_states(root: str) -> dict[str, tuple[int, ...]]:
-    """Return a value for each entry that differs after any change to it. Unlike `list_versions`, this covers caches.
+    """Return each entry's mode, followed by values that reveal any change to it. Caches are included.
 
     An environment is listed without its contents, because it belongs to the whole job.
     """

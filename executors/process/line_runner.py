@@ -24,6 +24,7 @@ import os
 import re
 import select
 import signal
+import stat
 import sys
 import time
 
@@ -159,13 +160,16 @@ class LineRunner:
         return bool(events)
 
     def _move_new_files_of_tree(self, name: str) -> bool:
-        """Restore the job's copy of a project. Return False, and move nothing, if one of its own files has changed."""
+        """Restore the job's copy of a project. Return False, and move nothing, if moving new files cannot do that."""
         if not self._tree_states:
             return True
         states = directory_scans.list_states(self._tree)
         if not self._tree_states.items() <= states.items():
             return False
         new_paths = states.keys() - self._tree_states.keys()
+        modes = (states[path][0] for path in new_paths if os.path.dirname(path) not in new_paths)
+        if any(stat.S_ISDIR(mode) and not mode & stat.S_IWUSR for mode in modes):
+            return False  # Only root can move a read-only directory.
         result_paths = directory_scans.list_versions(self._tree) if new_paths else {}
         for path in new_paths:
             if os.path.dirname(path) not in new_paths:

@@ -58,8 +58,16 @@ def test_new_files_and_repositories_go_to_their_own_line(tmp_path: Path):
 
 
 @pytest.mark.parametrize(
-    "text", ["chmod +x a.cfg", "chmod 500 lib", "cp -p b.cfg a.cfg", "mv b.cfg a.cfg", "echo 1 > target/program"]
+    "text",
+    [
+        "chmod +x a.cfg",
+        "chmod 500 lib",
+        "cp -p b.cfg a.cfg",
+        "mv b.cfg a.cfg",
+        "echo 1 > target/program",
+        "mkdir -m 555 data",
+    ],
 )
-def test_a_line_that_changes_the_project_is_the_last_of_its_job(tmp_path: Path, text: str):
+def test_a_line_whose_changes_cannot_be_undone_is_the_last_of_its_job(tmp_path: Path, text: str):
     journal = run_lines_in_project(tmp_path, ["true", text, "true"])
     assert (len(journal.entries), journal.is_closed) == (1, True)
