@@ -39,6 +39,7 @@ LIGHT = {
     "executors.text.log_gaps",
     "executors.text.numbers",
     "executors.text.plurals",
+    "executors.text.secret_prefixes",
     "executors.text.units",
     "executors.engines.appearance",
     "executors.engines.positions",
