@@ -22,9 +22,11 @@ class CudaUsage:
     #: The UUIDs of the GPUs on which the process had a context.
     gpus: list[str]
     peak_bytes: int
-    #: The number of operators that the host launched or captured, and of the CUDA graphs that it launched.
+    #: The number of operators that ran on a GPU or were captured.
     operators: int = 0
+    #: The number of CUDA graphs that the host launched, and of the operators that ran in them.
     replays: int = 0
+    replayed_operators: int = 0
     #: The number of times that the host waited for a GPU.
     host_waits: int = 0
     #: The number of NCCL operations.

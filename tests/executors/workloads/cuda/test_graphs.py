@@ -40,7 +40,7 @@ def test_further_steps_launch_one_graph_and_hardly_any_operator(
         usages.append(runner.usage)
     short, long = usages
     assert long.replays - short.replays == 10
-    assert long.operators - short.operators < 10 * 5
+    assert (long.operators - long.replayed_operators) - (short.operators - short.replayed_operators) < 10 * 5
     assert long.host_waits == short.host_waits
 
 

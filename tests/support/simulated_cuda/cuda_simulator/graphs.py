@@ -90,4 +90,4 @@ class CUDAGraph:
                 results = list_tensors(launch.operator(*launch.args, **launch.kwargs))
                 for target, result in zip(launch.results, results, strict=False):
                     target.copy_(result)
-        devices.counters["operators"] = earlier_operators
+        devices.counters["replayed_operators"] += devices.counters["operators"] - earlier_operators
