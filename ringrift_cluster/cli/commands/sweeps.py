@@ -106,7 +106,7 @@ def wait_for_work_items(
     result = {"work_type": work_type, "by_status": progress.by_status, "versions": progress.versions}
     if progress.unfinished:
         call.emit(result, lambda _: _format_outcome(progress, ()))
-        raise fail(f"{work_type} has not finished within {timeout}; its items continue.", EXIT_TIMED_OUT)
+        raise fail(f"{work_type} has not finished within --timeout {timeout}; its items continue.", EXIT_TIMED_OUT)
     items = _list_unsuccessful_items(call.client, work_type) if progress.unsuccessful else []
     if progress.lost:
         items += list_items_with_lost_results(call.client, work_type)
