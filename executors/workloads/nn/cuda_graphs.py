@@ -64,6 +64,7 @@ class GraphedFunction:
             except (RuntimeError, ReplayMismatchError) as error:
                 # If the function itself is at fault, the direct call below raises the error again.
                 devices.record_graph_failure(error)
+                self._graphs.clear()  # The capture may have lacked memory, which the direct call needs too.
         graph = self._graphs.get(shapes)
         return graph.replay(inputs) if graph else self._function(*inputs)
 
