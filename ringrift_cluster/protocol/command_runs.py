@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Annotated
 
-from msgspec import Meta, Struct
+from msgspec import UNSET, Meta, Struct, UnsetType
 
 from ringrift_cluster.protocol.writes import Post, Write
 from statemachine.commands.work import Argv, CommandId
@@ -13,7 +13,7 @@ from statemachine.query_results import Why
 from statemachine.schema.work import WorkStatus
 from statemachine.types import Needs, Params, Priority, Scope, Short
 
-DEFAULT_TIMEOUT_S = 7 * 86_400
+TimeoutSeconds = Annotated[float, Meta(ge=0.001, le=10**9), TIME_LIMIT_IN_SECONDS]
 
 
 class QueuedCommand(Struct, frozen=True):
@@ -22,6 +22,8 @@ class QueuedCommand(Struct, frozen=True):
     work_id: str
     #: True if an identical command with this ID already existed, so that nothing new was queued.
     repeat: bool
+    #: False if the cluster's feature level is too low to store the command's output and files.
+    keeps_results: bool = False
 
 
 class NewCommand(Write[QueuedCommand], frozen=True):
@@ -45,8 +47,9 @@ class NewCommand(Write[QueuedCommand], frozen=True):
     env: Params = {}
     #: Resource requirements. `peers` selects the node. Default: one CPU slot on any node.
     needs: Needs = Needs()
-    #: Maximum run time, not counting the time in the queue. Default: 7 days.
-    timeout_seconds: Annotated[float, Meta(ge=0.001, le=10**9), TIME_LIMIT_IN_SECONDS] = DEFAULT_TIMEOUT_S
+    #: Maximum run time, not counting the time in the queue. Default: 7 days, after which a command that has saved a
+    #: checkpoint continues in a new job.
+    timeout_seconds: TimeoutSeconds | UnsetType = UNSET
     #: 1000 asks for the next free slot, and becomes 50 for the later commands of a batch. Other values are kept.
     priority: Priority = 50
 

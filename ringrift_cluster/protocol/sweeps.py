@@ -4,14 +4,13 @@ from __future__ import annotations
 
 from typing import Annotated
 
-from msgspec import Meta, Struct
+from msgspec import UNSET, Meta, Struct, UnsetType
 
 from ringrift_cluster.protocol.base import View
-from ringrift_cluster.protocol.command_runs import DEFAULT_TIMEOUT_S
+from ringrift_cluster.protocol.command_runs import TimeoutSeconds
 from ringrift_cluster.protocol.writes import Post, Write
 from statemachine.commands.sweeps import SweepLines, SweepName
 from statemachine.commands.work import CodeVersion
-from statemachine.quantities import TIME_LIMIT_IN_SECONDS
 from statemachine.schema.work import OPEN_WORK, WorkStatus
 from statemachine.types import Id, Needs, Priority, Scope, Short
 
@@ -48,8 +47,8 @@ class NewLines(Write[QueuedLines], frozen=True):
     project: Short = ""
     #: Resource requirements of each line. Default: one CPU slot on any node.
     needs: Needs = Needs()
-    #: Maximum run time of each line. Default: 7 days.
-    timeout_seconds: Annotated[float, Meta(ge=0.001, le=10**9), TIME_LIMIT_IN_SECONDS] = DEFAULT_TIMEOUT_S
+    #: Maximum run time of each line. Default: 7 days, after which a line that has saved a checkpoint continues.
+    timeout_seconds: TimeoutSeconds | UnsetType = UNSET
     priority: Priority = 50
     #: The work items that must complete first.
     depends_on: Annotated[tuple[Id, ...], Meta(max_length=64)] = ()

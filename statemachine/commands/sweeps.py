@@ -7,7 +7,7 @@ from typing import Annotated
 from msgspec import Meta
 
 from statemachine.commands.base import BaseCommand
-from statemachine.commands.work import CodeVersion
+from statemachine.commands.work import CodeVersion, CommandTimeout
 from statemachine.feature_levels import COMMAND_RESULTS, FIXED_CODE_VERSIONS, LINE_INPUTS, SWEEPS
 from statemachine.types import NAME, Id, Input, Natural, Needs, Output, Priority, Ref, Scope, Short, Value
 from statemachine.versioned_structs import SinceLevel
@@ -45,8 +45,8 @@ class AddLines(BaseCommand, frozen=True, tag="sweep.add"):
 
     work_type: SweepName
     lines: SweepLines
-    #: Maximum run time of each line.
-    timeout_ms: Annotated[int, Meta(ge=1, le=2**48)]
+    #: Maximum run time of each line. If 0, the default of commands applies.
+    timeout_ms: CommandTimeout
     #: The project in whose code the lines run, if any.
     project: Short = ""
     needs: Needs = Needs()

@@ -13,6 +13,7 @@ from statemachine.feature_levels import (
     CHAINED_WORK,
     CLEARED_FAILURES,
     COMMAND_RUNS,
+    DEFAULT_TIME_LIMITS,
     FIXED_CODE_VERSIONS,
     LARGE_TRAINING_WINDOWS,
     ORIGINS,
@@ -35,7 +36,7 @@ from statemachine.types import (
     Take,
     WorkId,
 )
-from statemachine.versioned_structs import SinceLevel
+from statemachine.versioned_structs import NarrowerBelowLevel, SinceLevel
 
 CodeVersion = Annotated[str, Meta(pattern=HEX_OR_NOTHING)]
 
@@ -121,6 +122,11 @@ class AddWork4(AddWork2, frozen=True, tag="work.add.4"):
 #: Shorter than a WorkId, because the name of the item's template is derived from it.
 CommandId = Annotated[str, Meta(min_length=1, max_length=56, pattern=NAME)]
 Argv = Annotated[tuple[Annotated[str, Meta(max_length=65_536)], ...], Meta(min_length=1, max_length=4096)]
+#: The time limit of a user's command that has none of its own.
+DEFAULT_COMMAND_TIMEOUT_MS = 7 * 86_400_000
+CommandTimeout = Annotated[
+    int, Meta(ge=0, le=2**48), NarrowerBelowLevel(DEFAULT_TIME_LIMITS, Annotated[int, Meta(ge=1, le=2**48)])
+]
 
 
 class RunCommand(BaseCommand, frozen=True, tag="work.run"):
@@ -132,8 +138,8 @@ class RunCommand(BaseCommand, frozen=True, tag="work.run"):
     work: CommandId
     #: The program and its arguments. They contain no placeholders and are not interpreted by a shell.
     argv: Argv
-    #: Maximum run time of the command.
-    timeout_ms: Annotated[int, Meta(ge=1, le=2**48)]
+    #: Maximum run time of the command. If 0, the default of commands applies.
+    timeout_ms: CommandTimeout
     #: Additional environment variables.
     env: Params = {}
     #: The project in whose selected code version the command runs, if any.

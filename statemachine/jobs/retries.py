@@ -62,11 +62,13 @@ def apply_retry_policy(txn: Txn, job: Job, error_class: str, reason: str, *, was
         resume = checkpoint_fallback.judge_program_failure(txn, ended_job)
     # A running job has already been counted as an attempt, but a job may also fail before it is reported as running.
     attempts_used = work.attempts - 1 if work.status is WorkStatus.RUNNING else work.attempts
+    is_free_timeout = False
     if run_progress.record_progress(txn, ended_job, error_class, was_interrupted=blameless):
         time_limits.clear_stops(txn, work.work)
         attempts_used = 0
         work = txn.work.change(work.work, failed_on=())
-        blameless = blameless or error_class == "timeout"
+        is_free_timeout = error_class == "timeout"
+        blameless = blameless or is_free_timeout
     elif blameless and not work.command:
         reason = time_limits.record_interruption(txn, ended_job) or reason
     if not blameless and not is_free_kill and not resume.is_free:
@@ -87,7 +89,7 @@ def apply_retry_policy(txn: Txn, job: Job, error_class: str, reason: str, *, was
     if error_class == "infrastructure" and not job.claim:
         input_error = missing_input_error(txn.state, work)
     failure_reason = ""
-    if _has_command_ended(work, job, blameless):
+    if _has_command_ended(work, job, blameless) and not is_free_timeout:
         failure_reason = reason or "the command ended without an exit code"
     elif input_error:
         # No node can fetch the file, and these failures consume no attempts, so the item would be requeued for hours.

@@ -53,7 +53,7 @@ def record_progress(txn: Txn, member: Job, error_class: str, *, was_interrupted:
 
 
 def _may_outlast_time_limit(txn: Txn, work: Work) -> bool:
-    """An item stores a time limit only if one was chosen for it. Otherwise its jobs get the cluster's default."""
+    """An item stores a time limit only if one was chosen for it. Otherwise its jobs get a default."""
     timeout_count = (work.progress and work.progress.timeout_count) or 0
     return txn.cluster.supports(DEFAULT_TIME_LIMITS) and not work.spec.timeout_ms and timeout_count < MAX_FREE_TIMEOUTS
 

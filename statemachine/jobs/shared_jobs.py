@@ -36,7 +36,7 @@ def may_share_job(item: Work) -> bool:
     if item.spec.inputs:
         return False  # Each line needs its own copies, which it may change.
     # Only the last line can be stopped at its time limit.
-    return bool(item.line) and item.grants == item.grants_before and item.spec.timeout_ms > SHARING_WINDOW_MS
+    return bool(item.line) and item.grants == item.grants_before and item.timeout_ms > SHARING_WINDOW_MS
 
 
 def have_same_options(spec: AddWork, other: AddWork) -> bool:
@@ -70,7 +70,7 @@ def _add_item_of_shared_job(txn: Txn, first_line: Work, names: tuple[str, ...]) 
     seq = txn.next_seq()
     while (name := f"{prefix}{seq}") in txn.work.rows:
         seq = txn.next_seq()
-    timeout_ms = first_line.spec.timeout_ms + SHARING_WINDOW_MS
+    timeout_ms = first_line.timeout_ms + SHARING_WINDOW_MS
     spec = replace(first_line.spec, work=name, depends_on=(), timeout_ms=timeout_ms)
     now = txn.now_ms
     item = Work(spec, WorkStatus.PENDING, seq, now, now, origin=first_line.origin, shares=SharedLines(names))

@@ -7,7 +7,7 @@ from typing import Annotated
 from msgspec import UNSET, Struct, UnsetType
 
 from statemachine.commands.origins import Purpose, RowOrigin
-from statemachine.commands.work import AddWork
+from statemachine.commands.work import DEFAULT_COMMAND_TIMEOUT_MS, AddWork
 from statemachine.feature_levels import (
     CHAINED_WORK,
     CHECKPOINT_FALLBACK,
@@ -254,6 +254,11 @@ class Work(Struct, frozen=True, gc=False):
     def is_ad_hoc(self) -> bool:
         """Whether the item runs any command that a user has typed. Its outcome says nothing about its node."""
         return bool(self.command or self.line or self.shares)
+
+    @property
+    def timeout_ms(self) -> int:
+        """The time limit of the item's jobs, or 0 if `timing.timeout_ms` applies."""
+        return self.spec.timeout_ms or (DEFAULT_COMMAND_TIMEOUT_MS if self.is_ad_hoc else 0)
 
     @property
     def reads(self) -> tuple[str, ...]:

@@ -256,7 +256,7 @@ def create_fenced_job(
         lease_ms=lease_ms,
         renewed_at_ms=now,
         needs=needs,
-        timeout_ms=spec.timeout_ms or timing.job_timeout_ms(spec.work_type),
+        timeout_ms=item.timeout_ms or timing.job_timeout_ms(spec.work_type),
         claim=claim,
         gpus=gpus,
         placed=placed,

@@ -4,7 +4,8 @@ Such an item has no setting template/NAME. `State.template` derives a template f
 the autoscaler and the agents need no special case, and nothing remains after the row has expired.
 
 A command can have any side effect, so it runs at most once. The agent reports the job as running before it starts the
-process, and the item is never requeued after that report. Its failures say nothing about its node or other commands.
+process, and after that report the item is requeued only to continue from a new checkpoint at the default time limit.
+Its failures say nothing about its node or other commands.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ from statemachine.state import State
 from statemachine.transitions import handles
 from statemachine.txn import Txn
 from statemachine.work.queue import add_work_item, cancel_work_item
-from statemachine.work.user_commands import build_command_spec
+from statemachine.work.user_commands import build_command_spec, match_default_timeout
 
 #: The priority of the later commands of a batch, which is the default of all work items.
 BATCH_PRIORITY = 50
@@ -53,6 +54,7 @@ def queue_command(txn: Txn, cmd: RunCommand) -> dict[str, object]:
             raise Refused(
                 Code.CONFLICT, f"work item {cmd.work!r} already exists with another command; choose another ID"
             )
+        spec = match_default_timeout(existing, spec)
     priority = choose_command_priority(txn.state, cmd) if txn.cluster.supports(COMMAND_BATCHES) else cmd.priority
     return add_work_item(txn, replace(spec, priority=priority), command=command)
 

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from statemachine.cluster.tombstones import refuse_sweep_being_purged
 from statemachine.commands.sweeps import AddLines
+from statemachine.commands.work import AddWork
 from statemachine.errors import Code, Refused
 from statemachine.schema.work import (
     COMMAND_WORK_TYPE,
@@ -26,7 +27,7 @@ from statemachine.work.eligibility import missing_input_error
 from statemachine.work.fixed_versions import is_same_request
 from statemachine.work.kept_lines import refuse_too_many_lines
 from statemachine.work.queue import check_dependencies
-from statemachine.work.user_commands import build_command_spec
+from statemachine.work.user_commands import build_command_spec, match_default_timeout
 
 
 @handles(AddLines)
@@ -51,8 +52,7 @@ def queue_lines(txn: Txn, cmd: AddLines) -> int | dict[str, object]:
                 raise Refused(Code.INVALID, f"line {line.number} cannot run: {error}; choose another file")
             txn.work.put(spec.work, item)
             added_count += 1
-        # A name such as `champion` may mean another model than when the line was queued.
-        elif existing.line != line.text or not is_same_request(replace(existing.spec, inputs=line.inputs), spec):
+        elif existing.line != line.text or not _has_same_options(existing, spec):
             difference = "another command; add new commands at the end of the file"
             if existing.line == line.text:
                 difference = "another project, time limit, priority, needs or dependencies; repeat the earlier options"
@@ -63,6 +63,11 @@ def queue_lines(txn: Txn, cmd: AddLines) -> int | dict[str, object]:
             )
     refuse_too_many_lines(txn.state, added_count)
     return {"queued": added_count, "version": common_spec.version} if common_spec.version else added_count
+
+
+def _has_same_options(line: Work, spec: AddWork) -> bool:
+    # A name such as `champion` may mean another model than when the line was queued.
+    return is_same_request(replace(line.spec, inputs=spec.inputs), match_default_timeout(line, spec))
 
 
 def _refuse_invalid_sweep(txn: Txn, cmd: AddLines) -> None:

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+from msgspec.structs import replace
+
 from statemachine.commands.sweeps import AddLines
-from statemachine.commands.work import AddWork, RunCommand
+from statemachine.commands.work import DEFAULT_COMMAND_TIMEOUT_MS, AddWork, RunCommand
 from statemachine.errors import Code, Refused
+from statemachine.schema.work import Work
 from statemachine.state import State
 from statemachine.work.fixed_versions import choose_version
 
@@ -26,3 +29,10 @@ def build_command_spec(
         at_ms=cmd.at_ms,
         version=choose_version(state, cmd.project, requested=version),
     )
+
+
+def match_default_timeout(existing: Work, spec: AddWork) -> AddWork:
+    """Return a repeated request as it was stored. Earlier feature levels and clients state the default time limit."""
+    if {existing.spec.timeout_ms, spec.timeout_ms} == {0, DEFAULT_COMMAND_TIMEOUT_MS}:
+        return replace(spec, timeout_ms=existing.spec.timeout_ms)
+    return spec

@@ -60,7 +60,7 @@ from tests.support.state_machine import (
 )
 
 LEASE_MS = Timing().lease_duration_ms(SWEEP)
-RUN_NEVER_REPEATS = (Kind.RUN, "A command of `run` that has started runs again only if the user retries it.")
+RUN_NEVER_REPEATS = (Kind.RUN, "A command of `run` that has started is not repeated unless the user retries it.")
 
 
 @pytest.fixture
@@ -229,10 +229,20 @@ def test_an_item_that_saves_progress_survives_its_interruptions(cluster: StateMa
     assert item.row.status == "pending"
 
 
-@checks("Interruptions never fail", (COMMANDS, "A command has a time limit of its own instead of `timing.timeout_ms`."))
+@checks("An item that keeps saving new checkpoints can reach")
 def test_an_item_that_saves_progress_survives_the_default_time_limit(cluster: StateMachineCluster, kind: Kind) -> None:
     item = ReportedItem(cluster, kind, timeout_ms=0)
     assert count_runs_with_progress(item, "timeout", 2 * MAX_FREE_TIMEOUTS) == MAX_FREE_TIMEOUTS + 1
+
+
+@checks("An item that keeps saving new checkpoints can reach")
+def test_a_time_limit_fails_an_item_that_has_chosen_it_or_saves_nothing(
+    cluster: StateMachineCluster, kind: Kind
+) -> None:
+    assert count_runs_with_progress(ReportedItem(cluster, kind), "timeout", 2) == 1
+    item = ReportedItem(cluster, kind, number=2, timeout_ms=0)
+    item.run(error_class="timeout")
+    assert item.row.status == "failed"
 
 
 @checks("Interruptions never fail", RUN_NEVER_REPEATS)

@@ -14,6 +14,7 @@ from typing import Annotated
 
 import msgspec
 from click.exceptions import Exit
+from msgspec import UNSET
 from msgspec.structs import replace
 
 from executors.pacing import PollTimer
@@ -33,6 +34,7 @@ from ringrift_cluster.cli.render.output import emit_json, print_notice
 from ringrift_cluster.client import Client, ClientError, OutcomeUnknown, Unavailable, Unreachable
 from ringrift_cluster.protocol.command_runs import CommandStatus, NewCommand, QueuedCommand
 from ringrift_cluster.protocol.unit_fields import add_units_to_unusual_numbers, list_unit_fields
+from statemachine.feature_levels import COMMAND_RESULTS
 from statemachine.quantities import TIME_LIMIT_IN_SECONDS
 from statemachine.schema.work import OPEN_WORK, URGENT_COMMAND_PRIORITY, WorkStatus
 from statemachine.types import Needs
@@ -55,7 +57,10 @@ def run_command(
     node: Annotated[str, Option(help="Run on this node. Default: any node that fits.", names="node")] = "",
     gpus: Annotated[int | None, Option(help="Number of GPUs. Default: none.", min=0, max=16)] = None,
     needs: Annotated[str, Option(help="Other requirements, such as cpu_slots=4,ram_bytes=8GiB,labels=fast.")] = "",
-    timeout: Annotated[str, Option(help="Stop the command after it has run this long, such as 90s or 8h.")] = "7d",
+    timeout: Annotated[
+        str | None,
+        Option(help="Stop the command after it has run this long, such as 90s or 8h. Default: 7 days per job."),
+    ] = None,
     env: Annotated[
         list[str] | None,
         Option("--env", "-e", help="An environment variable: NAME=VALUE, or NAME for its value here. Can be repeated."),
@@ -75,7 +80,7 @@ def run_command(
 ) -> None:
     """Run a command on the cluster and stream its output.
 
-    The arguments are passed exactly, without a shell. The command runs at most once, and Ctrl-C cancels it.
+    The arguments are passed exactly, without a shell. The command is never repeated, and Ctrl-C cancels it.
 
     The exit code is that of the command, except for 2 (invalid options), 124 (timeout), 125 (the cluster did not run
     the command to its end), 126 or 127 (the program cannot be started), and 130 (cancelled with Ctrl-C).
@@ -86,17 +91,19 @@ def run_command(
         project=project,
         env=parse_name_value_pairs(map(_add_value_from_environment, env or ()), "--env"),
         needs=_combine_requirements(needs, node, gpus),
-        timeout_seconds=parse_duration_seconds(timeout, "--timeout", TIME_LIMIT_IN_SECONDS),
+        timeout_seconds=UNSET
+        if timeout is None
+        else parse_duration_seconds(timeout, "--timeout", TIME_LIMIT_IN_SECONDS),
         priority=_choose_requested_priority(priority),
     )
     _validate_request(request)
-    _print_limits(request, has_timeout=timeout != "7d")
+    _print_limits(request)
     _check_standard_input()
     request = add_units_to_unusual_numbers(request, NewCommand)
     client = call.client
     if detach:
         call.emit(
-            client.run_command(replace(request, project=resolve_project_name(client, project))),
+            _queue_command(client, replace(request, project=resolve_project_name(client, project))),
             _format_detached_command,
         )
         return
@@ -140,8 +147,9 @@ def _combine_requirements(text: str, node: str, gpus: int | None) -> Needs:
     return replace(needs, gpus=gpus or needs.gpus, peers=(node,) if node else needs.peers)
 
 
-def _print_limits(request: NewCommand, *, has_timeout: bool) -> None:
-    limits = [f"timeout: {format_readable_duration(request.timeout_seconds * 1000)}"] if has_timeout else []
+def _print_limits(request: NewCommand) -> None:
+    timeout_s = request.timeout_seconds
+    limits = [] if timeout_s is UNSET else [f"timeout: {format_readable_duration(timeout_s * 1000)}"]
     limits += (entry.describe() for entry in list_unit_fields(request.needs, Needs))
     if limits:
         print_notice(", ".join(limits))
@@ -203,6 +211,16 @@ def _validate_request(request: NewCommand) -> None:
         raise fail(f"invalid command: {describe_error(error, NewCommand, root='')}.", EXIT_USAGE) from error
 
 
+def _queue_command(client: Client, request: NewCommand) -> QueuedCommand:
+    queued = client.run_command(request)
+    if not queued.keeps_results:
+        print_notice(
+            f"the cluster keeps no files of {queued.work_id}, because its feature level is below {COMMAND_RESULTS}; "
+            "finish the upgrade, or use `ringrift-node work add --each`"
+        )
+    return queued
+
+
 def _format_detached_command(queued: QueuedCommand) -> Iterable[str]:
     """Yield only the ID, so that a script can capture it."""
     state = "already exists" if queued.repeat else "is queued"
@@ -217,7 +235,7 @@ def _run_attached(call: CliContext, client: Client, request: NewCommand) -> int:
     # A signal during the first request must not leave a queued command behind, so it is handled afterwards.
     with catch_termination_signals() as is_interrupted:
         try:
-            queued = client.run_command(request)
+            queued = _queue_command(client, request)
         except OutcomeUnknown:
             print_notice(f"the command may be queued; repeat it with `--id {work_id}`, which cannot run it twice")
             raise

@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from codecs import iterdecode
 from collections.abc import Iterator
-from threading import Event, Lock, Thread
+from threading import Event, Lock, Thread, current_thread
 
 from executors.text.log_gaps import LogPosition
 from ringrift_cluster.cli.core.context import CliContext
@@ -24,11 +24,12 @@ class CommandOutput:
         self._call = call
         self._threads: list[Thread] = []
         self._json_lock = Lock()
-        #: When each unfinished stream began to wait for data. A stream that is printing has no entry.
+        #: When each unfinished stream began to wait for data, by its thread. A stream that is printing has no entry.
         self._waiting_since_s: dict[str, float] = {}
         self._completed_streams: set[str] = set()
-        self._command_finished = Event()
-        self._is_abandoned = False
+        self._job_finished = Event()
+        #: The job whose streams are read. The threads of any other job end.
+        self._job = ""
         #: Set once a stream has reached its end, which normally means that the program has exited.
         self.stream_ended = Event()
         #: Whether the reader of this process's output has gone away.
@@ -37,16 +38,21 @@ class CommandOutput:
         self.error = ""
 
     def start(self, job: str) -> None:
-        """Start to copy a job's output. Later calls have no effect."""
-        if self._threads:
+        """Start to copy a job's output. A command that continues at its time limit has several jobs in turn."""
+        if job == self._job:
             return
+        if self._job:
+            self.wait_for_end(has_exited=True)
+            self._job_finished.clear()
+            self.stream_ended.clear()
+        self._job = job
         for stream in ("stdout", "stderr"):
-            self._threads.append(Thread(target=self._copy_stream, args=(job, stream), name=stream, daemon=True))
+            self._threads.append(Thread(target=self._copy_stream, args=(job, stream), daemon=True))
             self._threads[-1].start()
 
     def wait_for_end(self, *, has_exited: bool) -> bool:
-        """Wait for the rest of the output of a finished command, and return whether all of it was printed."""
-        self._command_finished.set()
+        """Wait for the rest of the output of a finished job, and return whether all of it was printed."""
+        self._job_finished.set()
         started_s = time.monotonic()
         silence_s = EXITED_SILENCE_S if has_exited else INTERRUPTED_SILENCE_S
         for thread in self._threads:
@@ -55,7 +61,7 @@ class CommandOutput:
                 now_s = time.monotonic()
                 if now_s - max(started_s, self._waiting_since_s.get(thread.name, now_s)) > silence_s:
                     break
-        self._is_abandoned = True
+        self._job = ""
         return len(self._completed_streams) == len(self._threads)
 
     def _copy_stream(self, job: str, stream: str) -> None:
@@ -73,18 +79,18 @@ class CommandOutput:
 
     def _read_stream(self, client: Client, job: str, stream: str) -> Iterator[bytes]:
         """Yield every byte of a stream exactly once, however often the connection fails."""
-        position = LogPosition()
-        self._waiting_since_s[stream] = time.monotonic()
-        while not self._is_abandoned:
+        position, name = LogPosition(), current_thread().name
+        self._waiting_since_s[name] = time.monotonic()
+        while self._job == job:
             # A node that shuts down may end a stream early, so only a read of a finished log is known to be complete.
-            is_last_read = self._command_finished.is_set()
+            is_last_read = self._job_finished.is_set()
             try:
                 for chunk in client.job_log(job, follow=True, stream=stream, offset=position.offset):
                     position.advance(chunk)
                     self.error = ""
-                    del self._waiting_since_s[stream]
+                    del self._waiting_since_s[name]
                     yield chunk
-                    self._waiting_since_s[stream] = time.monotonic()
+                    self._waiting_since_s[name] = time.monotonic()
             except ClientError as error:
                 self.error = str(error)
                 time.sleep(RETRY_INTERVAL_S)  # The node or the leader may be restarting.
@@ -92,6 +98,6 @@ class CommandOutput:
                 self.error = ""
                 self.stream_ended.set()
                 if is_last_read:
-                    self._completed_streams.add(stream)
+                    self._completed_streams.add(name)
                     return
-                self._command_finished.wait(RETRY_INTERVAL_S)
+                self._job_finished.wait(RETRY_INTERVAL_S)

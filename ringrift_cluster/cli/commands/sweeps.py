@@ -11,6 +11,7 @@ from itertools import islice
 from typing import Annotated
 
 from click.exceptions import Exit
+from msgspec import UNSET
 
 from executors.text.plurals import format_count
 from executors.text.units import format_readable_duration
@@ -54,12 +55,12 @@ def add_sweep(
     *,
     project: str,
     needs: Needs,
-    timeout: str,
+    timeout: str | None,
     priority: int,
     depends_on: Sequence[str],
 ) -> None:
-    timeout_s = parse_duration_seconds(timeout, "--timeout", TIME_LIMIT_IN_SECONDS)
-    if not timeout_s:
+    timeout_s = parse_duration_seconds(timeout, "--timeout", TIME_LIMIT_IN_SECONDS) if timeout is not None else UNSET
+    if timeout_s == 0:
         raise fail(f"--timeout cannot be {timeout!r}: expected a positive duration, such as 2h.", EXIT_USAGE)
     limits = add_units_to_unusual_numbers(NewLines(work_type, (), needs=needs, timeout_seconds=timeout_s), NewLines)
     text = read_text_argument(file if file == "-" or file.startswith("@") else f"@{file}")
@@ -71,7 +72,7 @@ def add_sweep(
                 lines,
                 project=resolve_project_name(call.client, project),
                 needs=limits.needs,
-                timeout_s=limits.timeout_seconds,
+                timeout_s=limits.timeout_seconds or None,
                 priority=priority,
                 depends_on=depends_on,
                 on_progress=lambda sent, total: show(f"{format_progress_bar(sent, total)} queueing {total:,} lines"),

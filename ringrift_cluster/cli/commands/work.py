@@ -104,8 +104,12 @@ def add_work_items(
         ),
     ] = "",
     timeout: Annotated[
-        str, Option(help="Stop a line after it has run this long, such as 90s or 8h.", requires="--each")
-    ] = "7d",
+        str | None,
+        Option(
+            help="Fail a line after it has run this long, such as 90s or 8h. Default: 7 days per job.",
+            requires="--each",
+        ),
+    ] = None,
     force: ForceConfig = False,
 ) -> None:
     """Queue work items, or a sweep of commands.

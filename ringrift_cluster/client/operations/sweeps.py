@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 
+from msgspec import UNSET
 from msgspec.structs import replace
 
 from executors.pacing import PollTimer
@@ -13,7 +14,6 @@ from ringrift_cluster.client.operations.operation import OperationGroup, operati
 from ringrift_cluster.client.paths import build_resource_path
 from ringrift_cluster.client.session import Flow, Wait
 from ringrift_cluster.protocol.base import View
-from ringrift_cluster.protocol.command_runs import DEFAULT_TIMEOUT_S
 from ringrift_cluster.protocol.models import ModelQuery, ModelView
 from ringrift_cluster.protocol.problems import ProblemDocument
 from ringrift_cluster.protocol.sweeps import NewLines, QueuedLines, WorkProgress, WorkTypeQuery
@@ -37,7 +37,7 @@ class SweepOperations(OperationGroup):
         *,
         project: str = "",
         needs: Needs = Needs(),
-        timeout_s: float = DEFAULT_TIMEOUT_S,
+        timeout_s: float | None = None,
         priority: int = 50,
         depends_on: Sequence[str] = (),
         on_progress: Callable[[int, int], None] | None = None,
@@ -46,7 +46,7 @@ class SweepOperations(OperationGroup):
 
         Lines are numbered from 1. Repeating the call, also after an error, queues no line twice. `on_progress` receives
         the number of lines that have been sent, and their total number. All new lines run the code version
-        that is selected when the first ones are queued.
+        that is selected when the first ones are queued. Without `timeout_s`, the default time limit applies.
         """
         commands = _select_commands(lines)
         queued_count = existing_count = 0
@@ -54,8 +54,9 @@ class SweepOperations(OperationGroup):
         batches = list(_split_into_requests(commands))
         # A model that only a later request names must not refuse the sweep after its first lines have been queued.
         yield from self._check_models(line for batch in batches[1:] for line in batch)
+        timeout = UNSET if timeout_s is None else timeout_s
         for batch in batches:
-            request = NewLines(work_type, batch, project, needs, timeout_s, priority, tuple(depends_on), version)
+            request = NewLines(work_type, batch, project, needs, timeout, priority, tuple(depends_on), version)
             reply = yield from self.session.send(request)
             version = reply.version
             queued_count += reply.queued

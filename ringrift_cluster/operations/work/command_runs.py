@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from msgspec import UNSET, UnsetType
 from msgspec.structs import replace
 
 from ringrift_cluster.diagnostics.waits import is_item_blocked
@@ -13,8 +14,9 @@ from ringrift_cluster.protocol.base import View
 from ringrift_cluster.protocol.command_runs import CommandStatus, NewCommand, QueuedCommand
 from ringrift_cluster.protocol.problems import Problem
 from ringrift_cluster.protocol.work import explain_unused_gpu_memory
-from statemachine.commands.work import RunCommand
+from statemachine.commands.work import DEFAULT_COMMAND_TIMEOUT_MS, RunCommand
 from statemachine.errors import Code
+from statemachine.feature_levels import COMMAND_RESULTS, DEFAULT_TIME_LIMITS
 from statemachine.schema.jobs import LIVE_JOB, Job
 from statemachine.schema.work import OPEN_WORK, Work, WorkStatus
 from statemachine.state import State
@@ -26,21 +28,31 @@ MAX_NAMED_JOBS = 2
 
 
 @Planner
-def run_command(request: NewCommand, sender: Sender) -> Proposal[QueuedCommand]:
+def run_command(request: NewCommand, sender: Sender, state: State) -> Proposal[QueuedCommand]:
     if problem := _describe_invalid_command(request):
         raise Problem(Code.INVALID, problem)
     refuse_references("env", request.env.values())
     command = RunCommand(
         work=sender.choose_resource_id(request.work_id, "run"),
         argv=request.argv,
-        timeout_ms=round(request.timeout_seconds * 1000),
+        timeout_ms=choose_timeout_ms(state, request.timeout_seconds),
         env=request.env,
         project=request.project,
         needs=request.needs,
         priority=request.priority,
         at_ms=sender.wall_ms,
     )
-    return Proposal(command, lambda outcome: QueuedCommand(command.work, bool(outcome.result.get("repeat"))))
+    keeps_results = state.cluster.supports(COMMAND_RESULTS)
+    return Proposal(
+        command, lambda outcome: QueuedCommand(command.work, bool(outcome.result.get("repeat")), keeps_results)
+    )
+
+
+def choose_timeout_ms(state: State, timeout_seconds: float | UnsetType) -> int:
+    """Return the time limit with which a command or a line is queued. 0 records that the user has chosen none."""
+    if timeout_seconds is not UNSET:
+        return round(timeout_seconds * 1000)
+    return 0 if state.cluster.supports(DEFAULT_TIME_LIMITS) else DEFAULT_COMMAND_TIMEOUT_MS
 
 
 def _describe_invalid_command(command: NewCommand) -> str:

@@ -8,6 +8,7 @@ from ringrift_cluster.diagnostics.node_survey import is_job_on_unreachable_node
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
 from ringrift_cluster.operations.planning import Planner, Proposal, Sender
 from ringrift_cluster.operations.work.command_results import list_omitted_files
+from ringrift_cluster.operations.work.command_runs import choose_timeout_ms
 from ringrift_cluster.operations.work.line_models import add_model_inputs
 from ringrift_cluster.protocol.base import Outcome
 from ringrift_cluster.protocol.problems import Problem
@@ -33,7 +34,7 @@ def queue_lines(request: NewLines, sender: Sender, state: State) -> Proposal[Que
     command = AddLines(
         work_type=request.work_type,
         lines=add_model_inputs(state, request.work_type, request.lines),
-        timeout_ms=round(request.timeout_seconds * 1000),
+        timeout_ms=choose_timeout_ms(state, request.timeout_seconds),
         project=request.project,
         needs=request.needs,
         priority=request.priority,

@@ -13,6 +13,7 @@ from typing import Any
 
 import httpx
 import pytest
+from msgspec.structs import replace
 
 from executors.results.pipe_errors import COMMAND_HINT
 from ringrift_cluster.cli.app import app
@@ -21,12 +22,15 @@ from ringrift_cluster.cli.core.exit_codes import EXIT_USAGE
 from ringrift_cluster.client import Client, Invalid, NewCommand, NotFound, Problem, Unreachable
 from ringrift_cluster.operations.permissions.code_selection import UnknownWorkItemError, explain_why_command_needs_admin
 from statemachine.commands import Command
+from statemachine.commands.checkpoints import CheckpointContents, SaveCheckpoint2
+from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.jobs import CompleteJob, FailJob, ReportJob
-from statemachine.commands.work import AddWork, PlaceWork, RetryWork, RunCommand
+from statemachine.commands.work import DEFAULT_COMMAND_TIMEOUT_MS, AddWork, PlaceWork, RetryWork, RunCommand
+from statemachine.feature_levels import COMMAND_RESULTS, DEFAULT_TIME_LIMITS
 from statemachine.types import Needs, Scope
 from tests.ringrift_cluster.cli.calls import runner
 from tests.support.fake_voters import FakeVoter
-from tests.support.state_machine import resolve_secret
+from tests.support.state_machine import digest_of, resolve_secret
 
 STDOUT, STDERR = b"out\r\xff\n" * 20_000, b"\x1b[31merr\n"
 
@@ -42,18 +46,21 @@ def act_after_submission(monkeypatch: pytest.MonkeyPatch, act: Callable[[], obje
     monkeypatch.setattr(run, "_follow_command", act_and_follow)
 
 
-def execute(voter: FakeVoter, data_dir: Path, error_class: str, exit_code: int, error: str = "it failed") -> None:
+def execute(
+    voter: FakeVoter, data_dir: Path, error_class: str, exit_code: int, error: str = "it failed", *, saves: bool = False
+) -> None:
     """Do what an agent does for the command `r`."""
     voter.commit_commands(PlaceWork("r", "gpu-1", 1))
-    job = voter.machine.state.jobs["r.1"]
-    folder = data_dir / "jobs" / f"r.1-{job.fence}"
+    job = voter.machine.state.jobs[voter.machine.state.work["r"].job]
+    folder = data_dir / "jobs" / f"{job.job}-{job.fence}"
     folder.mkdir(parents=True)
     for name, content in (("stdout.log", STDOUT), ("stderr.log", STDERR), ("exit.json", b"{}")):
         (folder / name).write_bytes(content)
     report: Command = CompleteJob(job.job, job.fence)
     if error_class:
         report = FailJob(job.job, job.fence, error_class, error, exit_code)
-    voter.commit_commands(ReportJob(job.job, job.fence, "running"), report)
+    checkpoint = SaveCheckpoint2(job.job, job.fence, digest_of(job.job), 5, CheckpointContents("a", "a"), final=True)
+    voter.commit_commands(ReportJob(job.job, job.fence, "running"), *[checkpoint] * saves, report)
 
 
 def invoke(url: str, *words: str) -> Any:
@@ -85,6 +92,52 @@ def test_a_command_whose_outcome_is_unknown_is_checked_before_a_retry(
     earlier_advice, retry_command, _ = invoke(url, "prog").stderr.partition("jobs retry r")
     assert retry_command
     assert ("jobs show r" in earlier_advice) is is_outcome_unknown
+
+
+def test_a_command_continues_at_the_default_time_limit_and_all_of_its_output_arrives(
+    voter: FakeVoter, url: str, tmp_path: Path, monkeypatch: Any
+):
+    read_status = Client.command_status
+
+    def read_status_while_jobs_run(client: Client, work_id: str) -> Any:
+        item = voter.machine.state.work[work_id]
+        if not item.grants:
+            execute(voter, tmp_path, "timeout", 143, saves=True)
+            return replace(read_status(client, work_id), job="r.1")  # As while the first job was running.
+        if item.status == "pending":
+            voter.pass_time((item.ready_at_ms - voter.machine.state.now_ms) // 1000 + 1)
+            execute(voter, tmp_path, "user", 3)
+        return read_status(client, work_id)
+
+    monkeypatch.setattr(Client, "command_status", read_status_while_jobs_run)
+    result = invoke(url, "prog")
+    assert (result.exit_code, result.stdout_bytes, result.stderr_bytes) == (3, 2 * STDOUT, 2 * STDERR)
+    assert voter.machine.state.jobs["r.2"].timeout_ms == DEFAULT_COMMAND_TIMEOUT_MS
+
+
+def test_a_chosen_time_limit_ends_a_command_even_if_it_equals_the_default(
+    voter: FakeVoter, url: str, tmp_path: Path, monkeypatch: Any
+):
+    act_after_submission(monkeypatch, lambda: execute(voter, tmp_path, "timeout", 143, saves=True))
+    assert invoke(url, "--timeout", "7d", "prog").exit_code == 124
+
+
+@pytest.mark.parametrize("level", [COMMAND_RESULTS - 1, COMMAND_RESULTS])
+def test_run_says_if_the_feature_level_keeps_no_files(url: str, voter: FakeVoter, level: int):
+    result = invoke(url, "--detach", "prog")
+    assert (result.stdout, "keeps no files" in result.stderr) == ("r\n", level < COMMAND_RESULTS)
+
+
+@pytest.mark.parametrize("level", [DEFAULT_TIME_LIMITS - 1])
+def test_a_request_with_the_default_time_limit_can_be_repeated_after_an_upgrade(url: str, voter: FakeVoter):
+    with Client(url) as client:
+        assert not client.run_command(NewCommand(("prog",), "r")).repeat
+        assert client.add_sweep("s", ["true"]).queued == 1
+        voter.commit_commands(RaiseFeatureLevel(DEFAULT_TIME_LIMITS))
+        assert client.run_command(NewCommand(("prog",), "r")).repeat
+        assert client.add_sweep("s", ["true", "false"]).queued == 1
+    timeouts_ms = [item.spec.timeout_ms for item in voter.machine.state.work.values()]
+    assert timeouts_ms == [DEFAULT_COMMAND_TIMEOUT_MS, DEFAULT_COMMAND_TIMEOUT_MS, 0]
 
 
 def test_the_hint_about_pipes_is_printed(voter: FakeVoter, url: str, tmp_path: Path, monkeypatch: Any):
