@@ -2,6 +2,7 @@
 
 import { h } from "./dom.js";
 import { read, readFile } from "./api.js";
+import { selectDirectory } from "./tar.js";
 import { shortenDigests } from "./text.js";
 
 const RETRY_DELAY_MS = 1_500;
@@ -21,14 +22,14 @@ async function fetchFile(path) {
   }
 }
 
-/** Render a button that saves a file. `readSuffix` returns the extension that the file name must end with. */
-export function downloadButton(path, fileName, label, readSuffix = () => "") {
+/** Render a button that saves a file. `readSuffix` returns the extension that the file name must end with, and `selectPart` the part to save. */
+export function downloadButton(path, fileName, label, readSuffix = () => "", selectPart = (file) => file) {
   async function start({ detail: clickCount }) {
     if (clickCount > 1 || runningPaths.has(path)) return;
     runningPaths.add(path);
     dispatchEvent(new Event("draw"));
     try {
-      const [file, suffix] = await Promise.all([fetchFile(path), readSuffix()]);
+      const [file, suffix] = await Promise.all([fetchFile(path).then(selectPart), readSuffix()]);
       const url = URL.createObjectURL(file);
       h("a", { href: url, download: fileName.endsWith(suffix) ? fileName : fileName + suffix }).click();
       setTimeout(() => URL.revokeObjectURL(url), 60_000);
@@ -47,3 +48,7 @@ export const formatSuffix = (name) => /(\.[a-z][^./]*)?\.(gz|bz2|xz|zst|tar)$|\.
 /** Render a button that saves an artifact. A name such as "model" gets the extension of the file that the job wrote. */
 export const artifactButton = (digest, fileName, label) =>
   downloadButton(`artifacts/${digest}?bring=true`, shortenDigests(fileName), label, async () => formatSuffix((await read(`artifacts/${digest}/info`)).artifact.name));
+
+/** Render a button that saves the results of a command. The stored archive can have the directories of other lines too. */
+export const resultsButton = (digest, work, label) =>
+  downloadButton(`artifacts/${digest}?bring=true`, work.split("/").at(-1), label, () => ".tar", (archive) => selectDirectory(archive, work.replaceAll("/", "%2F")));

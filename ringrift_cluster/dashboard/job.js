@@ -5,7 +5,7 @@ import { recordPath } from "./api.js";
 import { withWorkDefaults } from "./api_defaults.js";
 import { card } from "./cards.js";
 import { jobCurves } from "./curves.js";
-import { artifactButton } from "./download.js";
+import { artifactButton, resultsButton } from "./download.js";
 import { logSection, refreshLogs } from "./job_logs.js";
 import { describeWork, fullName, jobLink, workLink } from "./job_names.js";
 import { jobProgress, jobStatus, markUnreachable } from "./jobs.js";
@@ -87,14 +87,20 @@ function attemptsSection(job, attempts, item) {
     ]), [3]));
 }
 
-/** Render files of the form {name, digest, note}. Files beyond the first MAX_FILES are behind a disclosure. */
+/** Render files of the form {name, digest, note, button}. Files beyond the first MAX_FILES are behind a disclosure. */
 function filesSection(id, title, files, emptyText) {
-  const fileTable = (rows) => table(["File", "Download"], rows.map(({ name, digest, note }) => [
-    [shortenDigests(name), h("span", { class: "dim" }, join([digest.slice(0, 12), note]))], artifactButton(digest, name.split("/").at(-1), "Download"),
+  const fileTable = (rows) => table(["File", "Download"], rows.map(({ name, digest, note, button }) => [
+    [shortenDigests(name), h("span", { class: "dim" }, join([digest.slice(0, 12), note]))], button ?? artifactButton(digest, name.split("/").at(-1), "Download"),
   ]), [1]);
   return card(id, h("h2", null, title),
     files.length ? fileTable(files.slice(0, MAX_FILES)) : h("p", { class: "empty" }, emptyText),
     files.length > MAX_FILES && h("details", { unmanaged: true }, h("summary", null, pluralize(files.length - MAX_FILES, "more file")), fileTable(files.slice(MAX_FILES))));
+}
+
+function describeOutput(job, { path, digest, kind, size_bytes: sizeBytes, counts }) {
+  // The archive of such a line has other lines too, so its size is not that of the line's results.
+  const note = join([kind, !job.shared?.has_own_logs && formatBytes(sizeBytes), formatCounts(counts)]);
+  return kind === "sweep_results" ? { name: `${job.work}.tar`, digest, note, button: resultsButton(digest, job.work, "Download") } : { name: path, digest, note };
 }
 
 export const job = {
@@ -119,7 +125,7 @@ export const job = {
       ...(item?.spec.inputs ?? []).map((input) => ({ ...input, note: names[input.digest] })),
       ...(item?.window ?? []).map((digest) => ({ name: digest, digest, note: "training window" })),
     ];
-    const outputs = record.outputs.map((output) => ({ name: output.kind === "sweep_results" ? `${record.work}.tar` : output.path, digest: output.digest, note: join([output.kind, formatBytes(output.size_bytes), formatCounts(output.counts)]) }));
+    const outputs = record.outputs.map((output) => describeOutput(record, output));
     return [
       h("header", { class: "view-header" },
         h("div", null, h("h1", null, fullName(describeWork(name)), " ", jobStatus(record)), h("p", { class: "dim" }, "Job ", h("code", null, name))),

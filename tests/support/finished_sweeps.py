@@ -23,14 +23,14 @@ def start_shared_job(replica: MemoryReplica, sweep: str, line_count: int) -> Job
     return state.jobs[state.work[names[0]].job]
 
 
-def run_sweep(replica: MemoryReplica, sweep: str, exit_codes: tuple[int, ...]) -> Job:
+def run_sweep(replica: MemoryReplica, sweep: str, exit_codes: tuple[int, ...], archive_digest: str = "") -> Job:
     """Run a sweep to its end in one shared job, and return that job. The lines before the last one have results."""
     job = start_shared_job(replica, sweep, len(exit_codes))
     outcomes = tuple(
         LineOutcome(f"{sweep}-{number}", 1, code, "user" if code else "", "it broke" if code else "", has_results=True)
         for number, code in enumerate(exit_codes[:-1], 1)
     )
-    archive = Output("lines", digest_of(sweep), 10_240, SWEEP_RESULTS)
+    archive = Output("lines", archive_digest or digest_of(sweep), 10_240, SWEEP_RESULTS)
     failure = FailJob(job.job, job.fence, "user", "it broke", exit_codes[-1])
     replica.commit_commands(
         ReportLines(job.job, job.fence, outcomes, archive, f"{sweep}-{len(exit_codes)}"),
