@@ -9,7 +9,7 @@ gets its own `spec.json` and job ID.
 Each job has a last line, which is announced in `lines.log`. That line takes over the job's logs, `out/` and exit code,
 so the shim treats it like the program of any other job. A line becomes the last one if it is the end of the list, still
 runs when the window closes, prints much, leaves a process behind or meets a signal. So does a line that changes what a
-later line would find: the files of the project, or the checkpoint directory.
+later line would find: the files of the project, the checkpoint directory, or the entries of the job's directory.
 
 Like the shim, this program can outlive an upgrade, and imports only the standard library and its own directory.
 """
@@ -51,6 +51,8 @@ _IGNORED_SIGNALS = (signal.SIGPIPE, signal.SIGXFSZ)
 #: The signals that a whole process group can receive. They are meant for the line.
 _GROUP_SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGQUIT, signal.SIGUSR1, signal.SIGUSR2)
 _FIRST_SIGNAL_EXIT_CODE = 129
+#: The files that the node can add to the job's directory while lines run. An unlisted one would only end the sharing.
+_NODE_FILE = re.compile(r"(?:pids|memory)\.json(?:\..*)?|lease(?:\..*)?|output\.spare|std(?:out|err)\.(?:\d+\.)?log")
 #: Words that Bash would pass on unchanged. The excluded names are also programs, which differ from Bash's own.
 _PLAIN_COMMAND = re.compile(r"(?!(?:echo|kill|printf|pwd|test|time)\b)[\w./-]+(?: +[\w./,:@%+=-]+)*", re.ASCII)
 
@@ -73,6 +75,7 @@ class LineRunner:
         self._deadline_s = time.monotonic() + window_s
         self._environment = _read_original_environment() | {b"PWD": os.fsencode(self._cwd)}
         self._journal = os.open(f"{job_dir}/{JOURNAL_FILE}", os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o644)
+        self._job_entries = {*os.listdir(job_dir), TREES_DIR, CACHES_DIR}
         self._readers, self._writers = zip(*(os.pipe() for _ in STREAMS), strict=True)
         self._buffers = [bytearray() for _ in STREAMS]
         self._received_signal = 0
@@ -107,7 +110,7 @@ class LineRunner:
             exit_code = _reap_line(pid, os.WNOHANG)
         if exit_code is None or exit_code >= _FIRST_SIGNAL_EXIT_CODE or _has_children() or not self._may_continue():
             self._hand_job_to_line(pid, exit_code)
-        if _has_entries(f"{self._job_dir}/checkpoint") or not self._move_new_files_of_tree(name):
+        if self._has_line_written_to_job_dir() or not self._move_new_files_of_tree(name):
             self._hand_job_to_line(pid, exit_code)
         while self._read_output(0):
             pass
@@ -158,6 +161,11 @@ class LineRunner:
             if descriptor != self._wakeup_reader:
                 self._buffers[self._readers.index(descriptor)] += data
         return bool(events)
+
+    def _has_line_written_to_job_dir(self) -> bool:
+        """Return whether the line has saved a checkpoint, reported progress or left files of its own there."""
+        new_entries = set(os.listdir(self._job_dir)) - self._job_entries
+        return _has_entries(f"{self._job_dir}/checkpoint") or not all(map(_NODE_FILE.fullmatch, new_entries))
 
     def _move_new_files_of_tree(self, name: str) -> bool:
         """Restore the job's copy of a project. Return False, and move nothing, if moving new files cannot do that."""

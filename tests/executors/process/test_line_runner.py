@@ -24,6 +24,7 @@ def run_lines_in_project(job: Path, texts: list[str]) -> sweep_lines.Journal:
         path.write_text(name)
         os.utime(path, (1, 1))
     (job / "out").mkdir()
+    (job / "spec.json").touch()
     lines = [(f"s-{number}", text, f"s-{number}.1", "{}") for number, text in enumerate([*texts, "true"], 1)]
     (job / line_runner.ORDER_FILE).write_text(json.dumps({"shell": ["bash", "-c"], "window_s": 3600, "lines": lines}))
     subprocess.run([sys.executable, "-I", "-S", line_runner.__file__, job], cwd=job / "tree", check=True)
@@ -49,6 +50,11 @@ def test_a_new_cache_is_no_result_and_reaches_no_later_line(tmp_path: Path, text
     assert sweep_lines.select_results(tmp_path, ["s-2"])[0].entries == {}
 
 
+def test_the_files_that_the_node_writes_meanwhile_do_not_end_the_sharing(tmp_path: Path):
+    text = "cd ..; touch pids.json pids.json.7.partial memory.json lease output.spare stdout.log"
+    assert len(run_lines_in_project(tmp_path, [text, "true"]).entries) == 2
+
+
 def test_new_files_and_repositories_go_to_their_own_line(tmp_path: Path):
     run_lines_in_project(tmp_path, ["mkdir .git logs; touch .git/HEAD logs/a lib/b", "test ! -e .git && touch c"])
     first, second = sweep_lines.select_results(tmp_path, ["s-1", "s-2"])
@@ -66,6 +72,9 @@ def test_new_files_and_repositories_go_to_their_own_line(tmp_path: Path):
         "mv b.cfg a.cfg",
         "echo 1 > target/program",
         "mkdir -m 555 data",
+        "mkdir ../scratch",
+        "echo {} >> ../progress.jsonl",
+        "echo {} > ../result.json",
     ],
 )
 def test_a_line_whose_changes_cannot_be_undone_is_the_last_of_its_job(tmp_path: Path, text: str):
