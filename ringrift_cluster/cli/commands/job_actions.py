@@ -70,7 +70,7 @@ def cancel_job(
     """
     _require_ids_or_filters(job_ids, has_filter=bool(status or config or work_type or select_all))
     if job_ids:
-        work_ids = [_resolve_item_to_cancel(call.client, job_id) for job_id in job_ids]
+        work_ids = [name for job_id in job_ids for name in _resolve_items_to_cancel(call.client, job_id)]
     else:
         statuses = CANCELLABLE[status] if status else "pending,claimed,running"
         work_ids = [item.work for item in _select_items(call.client, statuses, config, work_type)]
@@ -164,8 +164,11 @@ def _resolve_item(client: Client, text: str) -> tuple[str, Job | None]:
     return job.work, job
 
 
-def _resolve_item_to_cancel(client: Client, text: str) -> str:
+def _resolve_items_to_cancel(client: Client, text: str) -> list[str]:
     work_id, job = _resolve_item(client, text)
+    item = client.job(job.job).work if job is not None else client.work(work_id).work
+    if item is not None and item.shares:
+        return _list_lines_to_cancel(client, item)
     if job is not None and job.replaced:
         raise fail(
             f"the job {job.job} has been replaced. To cancel its work item, including the replacement, run "
@@ -179,7 +182,19 @@ def _resolve_item_to_cancel(client: Client, text: str) -> str:
             f"`ringrift-node jobs cancel {job.work}`.",
             EXIT_REFUSED,
         )
-    return work_id
+    return [work_id]
+
+
+def _list_lines_to_cancel(client: Client, item: Work) -> list[str]:
+    """Return the unfinished lines of a shared job, so that the user sees which lines are cancelled."""
+    sweep = item.spec.work_type
+    lines = _select_items(client, CANCELLABLE["running"], "", sweep, explains_absence=False)
+    names = [line.work for line in sorted(lines, key=lambda line: line.seq) if line.job == item.job]
+    advice = f"`ringrift-node jobs cancel --type {sweep}` cancels the whole sweep"
+    if not names:
+        raise fail(f"{item.work} ran some lines of a sweep, and has no unfinished line; {advice}.", EXIT_REFUSED)
+    print_notice(f"{item.work} runs only some lines of its sweep; {advice}")
+    return names
 
 
 def _select_items(

@@ -107,6 +107,12 @@ def show_job(
     client = call.client
     found = fetch_if_exists(lambda: client.job(job_id)) or client.job(_resolve_job_id(client, job_id))
     call.emit(found, lambda view: _format_job(call.client, view.job, view.advice, view.unreachable))
+    if found.work is not None and found.work.shares and not call.as_json:
+        names = found.work.shares.names
+        print_text(
+            f"The lines from {names[0]} to {names[-1]} share this job, and each has its own outcome and log; "
+            f"see `ringrift-node work list --type {found.job.work_type}`."
+        )
 
 
 def _format_job(client: Client, job: Job, advice: str = "", is_unreachable: bool = False) -> Iterable[Printable]:

@@ -12,11 +12,15 @@ import pytest
 
 from executors.text import files as text_files
 from ringrift_cluster.cli.commands import sweeps as sweep_commands
+from ringrift_cluster.cli.core.exit_codes import EXIT_REFUSED
 from ringrift_cluster.client.operations import sweeps
 from ringrift_cluster.protocol.sweeps import WorkProgress
 from ringrift_cluster.raft.backup_archive import hash_artifact, read_backup_stream
 from statemachine.commands.artifacts import ForgetArtifact
+from statemachine.commands.jobs import CompleteJob
+from statemachine.commands.sweeps import PlaceLines, ReportLines
 from statemachine.commands.work import CancelWork
+from statemachine.schema.jobs import Job
 from statemachine.schema.work import WorkStatus
 from statemachine.settings.projects import ProjectVersion
 from statemachine.snapshot_format import SnapshotDamaged
@@ -25,7 +29,8 @@ from tests.ringrift_cluster.cli.commands.stored_outputs import here as here
 from tests.ringrift_cluster.cli.commands.stored_outputs import worker as worker
 from tests.ringrift_cluster.cli.commands.test_sweeps import list_statuses, run_four_lines
 from tests.support.fake_voters import FakeVoter
-from tests.support.state_machine import define_project
+from tests.support.state_machine import define_project, join_node
+from tests.support.sweep_steps import add_lines, end_line, name_lines
 
 OLD, NEW = (ProjectVersion(digit * 64, commit=digit * 40) for digit in "ab")
 
@@ -112,3 +117,28 @@ def test_a_stream_that_is_no_backup_is_not_read_to_its_end():
     with pytest.raises(SnapshotDamaged):
         read_backup_stream(stream, hash_artifact)
     assert stream.tell() < 1 << 20
+
+
+def start_shared_job(voter: FakeVoter) -> Job:
+    """Give the first three of four lines to one job, in which the first line has ended."""
+    voter.commit_commands(join_node("sweeper"), add_lines(1, 2, 3, 4), PlaceLines(name_lines(1, 2, 3), "sweeper", 1))
+    job = voter.machine.state.jobs[voter.machine.state.work["grid-1"].job]
+    voter.commit_commands(ReportLines(job.job, job.fence, (end_line(1),)))
+    return job
+
+
+@pytest.mark.parametrize("field", ["job", "work"])
+def test_cancelling_a_shared_job_names_the_lines_that_it_cancels(cli: Any, worker: Worker, field: str):
+    job = start_shared_job(worker.voter)
+    outcomes = json.loads(cli("jobs", "cancel", getattr(job, field), "--json"))["items"]
+    assert [outcome["work"] for outcome in outcomes] == ["grid-2", "grid-3"]
+    statuses = [worker.voter.machine.state.work[name].status for name in name_lines(1, 2, 3, 4)]
+    assert statuses == ["completed", "cancelled", "cancelled", "pending"]
+    assert worker.voter.machine.state.jobs[job.job].desired == "stop"
+
+
+def test_an_ended_shared_job_refers_to_its_sweep(cli: Any, worker: Worker):
+    job = start_shared_job(worker.voter)
+    worker.voter.commit_commands(ReportLines(job.job, job.fence, (), None, "grid-2"), CompleteJob(job.job, job.fence))
+    assert "--type grid" in cli("jobs", "cancel", job.job, code=EXIT_REFUSED)
+    assert "--type grid" in cli("jobs", "show", job.job)
