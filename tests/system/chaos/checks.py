@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, replace
 from typing import Any
 
@@ -37,7 +37,17 @@ def lives(lines: Iterable[str]) -> list[Life]:
     return list(found.values())
 
 
-def overlaps(found: Iterable[Life]) -> list[str]:
+def list_outlasting_fences(tables: Mapping[str, Mapping[str, Any]]) -> set[int]:
+    """Return the fences of the jobs that may overlap a later job: those that were lost, unless their item is unique."""
+    return {
+        job["fence"]
+        for job in tables["jobs"].values()
+        if (job["actual"] == "lost" or job.get("returned_at_ms"))
+        and not tables["work"][job["work"]]["spec"].get("unique")
+    }
+
+
+def overlaps(found: Iterable[Life], outlasting_fences: Collection[int] = ()) -> list[str]:
     """Report starts of an item that were still running when a later start of the same item began."""
     by_work: dict[str, list[Life]] = {}
     for life in found:
@@ -51,6 +61,7 @@ def overlaps(found: Iterable[Life]) -> list[str]:
                 f"{earlier.fence}.{earlier.restarts} until {earlier.last_s:.3f} s"
                 for later in starts[at + 1 :]
                 if later.first_s <= earlier.last_s
+                and (later.fence == earlier.fence or earlier.fence not in outlasting_fences)
             ]
     return problems
 

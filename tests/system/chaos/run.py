@@ -4,8 +4,8 @@ Faults: an agent's node process is killed or frozen; a shim, a program or a vote
 ends with or without notice and returns with an empty disk.
 
 Checks: every item is counted once, its output survives the loss of all ephemeral nodes, no two processes of an item
-overlap, no process is left running, the agents' state databases match the cluster state, and all nodes report the same
-digest.
+overlap unless the earlier job was lost and the item is not unique, no process is left running, the agents' state
+databases match the cluster state, and all nodes report the same digest.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ from statemachine.settings import codec as settings_codec
 from statemachine.settings.templates import Restart, Template
 from tests.support.node_processes import NodeProcess, TestCluster
 from tests.support.waiting import wait_until
-from tests.system.chaos.checks import lives, miscounted, overlaps
+from tests.system.chaos.checks import list_outlasting_fences, lives, miscounted, overlaps
 from tests.system.chaos.ephemeral import EphemeralNodes
 
 PROGRAM = Path(__file__).with_name("program.py")
@@ -118,11 +118,11 @@ class Chaos:
                 work_type="selfplay",
                 config="hex8_2p",
                 template="chaos",
-                unique=work,  # Only the jobs of such an item never overlap.
+                unique=work if number % 2 else "",  # Only the jobs of such an item stop with their lease.
                 max_attempts=50,  # Each killed program uses one attempt.
                 params={"seconds": f"{rng.uniform(0.2, 1.5):.2f}", "habit": rng.choice(HABITS)},
             )
-            for work in self._works
+            for number, work in enumerate(self._works)
         ]
         for at in range(0, len(items), 50):
             leader.propose(*items[at : at + 50])
@@ -275,7 +275,7 @@ class Chaos:
             problems += lost_results()
         tables: dict[str, dict[str, Any]] = leader.get("/state/dump")["tables"]
         found = lives(self.marks.read_text().splitlines())
-        problems += overlaps(found)
+        problems += overlaps(found, list_outlasting_fences(tables))
         problems += miscounted(self._works, tables, found)
         jobs = tables["jobs"].values()
         again = sum("restarts" in job for job in jobs)

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from tests.system.chaos.checks import lives, miscounted, overlaps
+from tests.system.chaos.checks import list_outlasting_fences, lives, miscounted, overlaps
 
 GOOD = ["w 1 10 1.0 start", "w 1 10 2.0 runs", "w 5 11 2.5 start", "w 5 11 3.0 end"]
 
@@ -34,6 +34,12 @@ def test_valid_history_has_no_violations() -> None:
 def test_process_that_overlaps_its_successor_is_reported() -> None:
     (problem,) = overlaps(lives([*GOOD, "w 1 12 2.6 child"]))
     assert "fence 5" in problem
+
+
+@pytest.mark.parametrize(("actual", "unique", "problem_count"), [("lost", "", 0), ("lost", "w", 1), ("failed", "", 1)])
+def test_only_a_lost_job_of_an_ordinary_item_may_overlap_its_successor(actual, unique, problem_count) -> None:
+    rows = {"jobs": {"w.1": {"work": "w", "fence": 1, "actual": actual}}, "work": {"w": {"spec": {"unique": unique}}}}
+    assert len(overlaps(lives([*GOOD, "w 1 12 2.6 child"]), list_outlasting_fences(rows))) == problem_count
 
 
 def test_process_that_overlaps_its_restart_is_reported() -> None:
