@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from executors.process.kill_evidence import EVIDENCE_FILE
-from executors.process.line_runner import JOURNAL_FILE, RESULTS_DIR
+from executors.process.line_runner import JOURNAL_FILE, LOG_NAMES, RESULTS_DIR
 from executors.process.memory_samples import SAMPLE_FILE
 from executors.process.shim_files import SHIM_KILLED_FILE
 from executors.storage.file_copies import remove_tree
@@ -20,7 +20,6 @@ _RECORD_NAMES = frozenset(
     {"spec.json", "order.json", "commit", "pids.json", "lease", "progress.jsonl", "losses.json", "result.json"}
     | {"exit.json", SAMPLE_FILE, SHIM_KILLED_FILE, EVIDENCE_FILE, JOURNAL_FILE}
 )
-_LINE_LOG_NAMES = frozenset({"stdout.log", "stderr.log"})
 #: The unit of `st_blocks`, regardless of the file system's block size.
 _STAT_BLOCK_BYTES = 512
 
@@ -55,7 +54,7 @@ def _delete_all_but_logs(directory: Path) -> None:
     for path in _list_entries(directory):
         if path.is_dir(follow_symlinks=False):
             remove_tree(path)
-        elif path.name not in _LINE_LOG_NAMES:
+        elif path.name not in LOG_NAMES:
             with suppress(OSError):
                 path.unlink()
 
@@ -69,7 +68,7 @@ def measure_disk_usage(job_dir: Path) -> DiskUsage:
             with suppress(OSError):
                 size_bytes = path.lstat().st_blocks * _STAT_BLOCK_BYTES
                 is_of_line = lines_dir in (directory, directory.parent)
-                is_kept_name = _has_kept_name(path) if directory == job_dir else path.name in _LINE_LOG_NAMES
+                is_kept_name = _has_kept_name(path) if directory == job_dir else path.name in LOG_NAMES
                 if (directory == job_dir or is_of_line) and (path == directory or is_kept_name):
                     log_bytes += size_bytes
                 else:

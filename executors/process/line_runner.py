@@ -40,10 +40,13 @@ else:
     import job_processes
 
 ORDER_FILE, JOURNAL_FILE, RESULTS_DIR, TREES_DIR = "lines.json", "lines.log", "lines", "trees"
+#: Receives the `out/` of a line instead of RESULTS_DIR if it has a file with the name of a log.
+OUTS_DIR = "line-outs"
 #: Receives the caches and environments that lines have created in the project.
 CACHES_DIR = "line-caches"
 LAST_LINE_MARK = "last"
 STREAMS = ("stdout", "stderr")
+LOG_NAMES = tuple(f"{stream}.log" for stream in STREAMS)
 #: The output that is kept in memory. Beyond it, the shim must limit the size of the logs.
 MAX_BUFFERED_BYTES = 1 << 20
 #: Python ignores these signals, and its children would inherit that.
@@ -57,14 +60,6 @@ _NODE_FILE = re.compile(r"(?:pids|memory)\.json(?:\..*)?|lease(?:\..*)?|output\.
 _PLAIN_COMMAND = re.compile(r"(?!(?:echo|kill|printf|pwd|test|time)\b)[\w./-]+(?: +[\w./,:@%+=-]+)*", re.ASCII)
 
 
-def choose_log_path(directory: str, stream: str) -> str:
-    """Return the file for a stream among a line's results. It replaces no file that the line has written."""
-    name = f"{stream}.log"
-    while os.path.lexists(f"{directory}/{name}"):
-        name = f"_{name}"
-    return f"{directory}/{name}"
-
-
 class LineRunner:
     def __init__(self, job_dir: str, shell: list[str], window_s: float) -> None:
         self._job_dir, self._out, self._cwd = job_dir, f"{job_dir}/out", os.getcwd()  # noqa: PTH109
@@ -75,7 +70,7 @@ class LineRunner:
         self._deadline_s = time.monotonic() + window_s
         self._environment = _read_original_environment() | {b"PWD": os.fsencode(self._cwd)}
         self._journal = os.open(f"{job_dir}/{JOURNAL_FILE}", os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o644)
-        self._job_entries = {*os.listdir(job_dir), TREES_DIR, CACHES_DIR}
+        self._job_entries = {*os.listdir(job_dir), TREES_DIR, OUTS_DIR, CACHES_DIR}
         self._readers, self._writers = zip(*(os.pipe() for _ in STREAMS), strict=True)
         self._buffers = [bytearray() for _ in STREAMS]
         self._received_signal = 0
@@ -114,7 +109,7 @@ class LineRunner:
             self._hand_job_to_line(pid, exit_code)
         while self._read_output(0):
             pass
-        self._move_results(f"{self._job_dir}/{RESULTS_DIR}/{name}")
+        self._move_results(name)
         os.write(self._journal, f"{exit_code} {round(1000 * (time.monotonic() - start_s))}\n".encode())
 
     def _start_line(self, text: str) -> int:
@@ -165,7 +160,7 @@ class LineRunner:
     def _has_line_written_to_job_dir(self) -> bool:
         """Return whether the line has saved a checkpoint, reported progress or left files of its own there."""
         new_entries = set(os.listdir(self._job_dir)) - self._job_entries
-        return _has_entries(f"{self._job_dir}/checkpoint") or not all(map(_NODE_FILE.fullmatch, new_entries))
+        return bool(_list_names(f"{self._job_dir}/checkpoint")) or not all(map(_NODE_FILE.fullmatch, new_entries))
 
     def _move_new_files_of_tree(self, name: str) -> bool:
         """Restore the job's copy of a project. Return False, and move nothing, if moving new files cannot do that."""
@@ -187,17 +182,22 @@ class LineRunner:
                 os.rename(f"{self._tree}/{path}", target)
         return True
 
-    def _move_results(self, directory: str) -> None:
-        if _has_entries(self._out):
+    def _move_results(self, name: str) -> None:
+        directory, own_names = f"{self._job_dir}/{RESULTS_DIR}/{name}", _list_names(self._out)
+        if any(log_name in own_names for log_name in LOG_NAMES):
+            os.makedirs(f"{self._job_dir}/{OUTS_DIR}", exist_ok=True)
+            os.rename(self._out, f"{self._job_dir}/{OUTS_DIR}/{name}")
+            os.mkdir(directory)
+        elif own_names:
             os.rename(self._out, directory)
         elif any(self._buffers):
             os.mkdir(directory)
         if not os.path.isdir(self._out):  # noqa: PTH112
             os.mkdir(self._out)  # The line itself may have deleted its directory.
         os.chdir(self._cwd)
-        for stream, buffer in zip(STREAMS, self._buffers, strict=True):
+        for log_name, buffer in zip(LOG_NAMES, self._buffers, strict=True):
             if buffer:
-                with open(choose_log_path(directory, stream), "wb") as log:
+                with open(f"{directory}/{log_name}", "wb") as log:
                     log.write(buffer)
                 buffer.clear()
 
@@ -233,11 +233,11 @@ def _is_program(path: str) -> bool:
     return os.access(path, os.X_OK) and os.path.isfile(path)  # noqa: PTH113
 
 
-def _has_entries(directory: str) -> bool:
+def _list_names(directory: str) -> list[str]:
     try:
-        return bool(os.listdir(directory))
+        return os.listdir(directory)
     except FileNotFoundError:
-        return False
+        return []
 
 
 def _has_children() -> bool:

@@ -107,8 +107,12 @@ def select_results_of_ended_line(folder: Path, work: str, *, has_tree_files: boo
     """Return the results of a line that has ended before its shared job. Raises OSError."""
     results, name = CommandResults(work), build_result_directory_name(work)
     _add_out_directory(results, f"{folder}/{line_runner.RESULTS_DIR}/{name}", folder)
+    streams = {path: results.entries.pop(path) for path in line_runner.LOG_NAMES if path in results.entries}
+    _add_out_directory(results, f"{folder}/{line_runner.OUTS_DIR}/{name}", folder)
     if has_tree_files:
         _add_changes_of_tree(results, f"{folder}/{line_runner.TREES_DIR}/{name}", folder, {})
+    for path, entry in streams.items():
+        results.add_entry(path, entry)
     return _add_list_of_omissions(results)
 
 

@@ -225,6 +225,7 @@ async def test_a_stream_replaces_no_file_of_its_line(tmp_path: Path):
         await run_lines(node, ["echo file > stdout.log; echo stream"] * 2)
         for work in ("s-1", "s-2"):
             assert read_results(node, work) == {"stdout.log": b"file\n", "_stdout.log": b"stream\n"}
+            assert await read_log(node, work, "stdout") == b"stream\n"
 
 
 @pytest.mark.parametrize("is_shared", [True, False])

@@ -49,6 +49,13 @@ def test_new_and_changed_files_of_the_project_join_the_output_directory(job: Pat
     assert unpack_results(job)[1] == {"logs/model": "m", "data/table": "newer", "same": "xyz", "logs/a": "a"}
 
 
+def test_the_output_of_a_line_in_a_shared_job_displaces_no_file_of_the_project(tmp_path: Path):
+    write_files(tmp_path, {"lines/s-1/stdout.log": "stream", "trees/s-1/stdout.log": "file"})
+    entries = command_results.select_results_of_ended_line(tmp_path, "s-1", has_tree_files=True).entries
+    contents = {path: Path(entry.source).read_text() for path, entry in entries.items()}
+    assert contents == {"stdout.log": "file", "_stdout.log": "stream"}
+
+
 def test_no_file_replaces_another(job: Path):
     write_files(job, {"out/a": "1", "tree/a": "2", "out/b": "3", "tree/b/c": "4", "out/d/e": "5", "tree/d": "6"})
     write_files(job, {"tree/stdout.log": "7", "stdout.log": "8"})
