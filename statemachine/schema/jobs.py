@@ -11,6 +11,7 @@ from statemachine.feature_levels import (
     AWAITED_RESULTS,
     CHECKPOINT_FALLBACK,
     CODE_VERSIONS,
+    COMMAND_RESULTS,
     CONTINUING_USER_JOBS,
     GANG_EXCUSES,
     GANGS,
@@ -238,6 +239,8 @@ class Job(Struct, frozen=True, gc=False):
     awaited_until_ms: Annotated[int | UnsetType, SinceLevel(AWAITED_RESULTS)] = UNSET
     #: The work item of the last line of a shared job that has been lost, once the node has reported that line.
     last_line: Annotated[str | UnsetType, SinceLevel(CONTINUING_USER_JOBS)] = UNSET
+    #: Whether the job runs a user's command, whose output and files become results however it ends.
+    keeps_results: Annotated[bool | UnsetType, SinceLevel(COMMAND_RESULTS)] = UNSET
 
     @property
     def rank(self) -> int:

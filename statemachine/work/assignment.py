@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from statemachine.accounting import speeds
 from statemachine.commands.work import ClaimWork, PlaceWork
 from statemachine.errors import Code, Refused
-from statemachine.feature_levels import GPU_JOB_CORES, JOB_REPLACEMENT, RETURNING_JOBS, START_LEASES
+from statemachine.feature_levels import COMMAND_RESULTS, GPU_JOB_CORES, JOB_REPLACEMENT, RETURNING_JOBS, START_LEASES
 from statemachine.schema.jobs import Actual, Desired, Job
 from statemachine.schema.work import Work, WorkStatus
 from statemachine.state import State
@@ -265,6 +265,7 @@ def create_fenced_job(
         version=version,
         full_lease_ms=full_lease_ms,
         outlasts_lease=outlasts_lease or UNSET,
+        keeps_results=(item.is_ad_hoc and txn.cluster.supports(COMMAND_RESULTS)) or UNSET,
     )
     txn.jobs.put(name, job)
     txn.work.change(spec.work, status=_CLAIMED, job=name, grants=item.grants + 1)

@@ -43,6 +43,7 @@ from ringrift_cluster.relay.asgi_request import RELAYED_CALLER
 from statemachine.cluster.reliability import is_node_reliable
 from statemachine.commands.jobs import CompleteJob, FailJob, ReleaseJob, RenewJobs, ReportJob, StopJob
 from statemachine.errors import Code
+from statemachine.jobs.command_results import has_produced_nothing
 from statemachine.state import State
 
 router = Router("jobs")
@@ -114,9 +115,15 @@ async def _read_local_log(log: JobLog, query: JobLogQuery) -> AsyncIterator[byte
         yield (await asyncio.to_thread(log.tail, query.stream, query.tail)).encode()
 
 
+async def _read_empty_log() -> AsyncIterator[bytes]:
+    yield b""
+
+
 async def _fetch_remote_or_archived_log(call: RequestContext, job_id: str, query: JobLogQuery) -> StreamingResponse:
     state = call.services.replica.live_state()
     job = state.jobs.get(job_id) if state else None
+    if job is not None and query.stream != "shim" and has_produced_nothing(job):
+        return StreamingResponse(_read_empty_log(), media_type="text/plain; charset=utf-8")
     if state is None or job is None or not (digest := find_archive_with_log(state, job, query.stream)):
         return await _fetch_remote_log(call, job_id, query)
     if (node := state.peers.get(job.peer)) is not None and is_node_reliable(node):

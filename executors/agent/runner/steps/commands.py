@@ -28,6 +28,7 @@ from executors.storage.store import BlobStore
 from statemachine.commands.jobs import ReportJob
 from statemachine.errors import Done
 from statemachine.feature_levels import COMMAND_RESULTS
+from statemachine.jobs.command_results import STORAGE_ERROR
 from statemachine.replica import ReplicaError
 from statemachine.schema.artifacts import SWEEP_RESULTS
 from statemachine.schema.jobs import Actual, Desired
@@ -109,7 +110,7 @@ async def store_command_results(runner: JobContext, outcome: JobOutcome) -> None
 
 
 def _record_storage_error(outcome: JobOutcome, error: Exception) -> None:
-    text = f"cannot store the results: {error}"
+    text = f"{STORAGE_ERROR}: {error}"
     if failure := outcome.failure:
         outcome.record_failure(Failure(failure.error_class, f"{text}; {failure.error}", failure.exit_code))
     else:

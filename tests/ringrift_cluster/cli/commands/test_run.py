@@ -25,8 +25,10 @@ from statemachine.commands import Command
 from statemachine.commands.checkpoints import CheckpointContents, SaveCheckpoint2
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.jobs import CompleteJob, FailJob, ReportJob
+from statemachine.commands.peers import LeavePeer, RemovePeer
 from statemachine.commands.work import DEFAULT_COMMAND_TIMEOUT_MS, AddWork, PlaceWork, RetryWork, RunCommand
 from statemachine.feature_levels import COMMAND_RESULTS, DEFAULT_TIME_LIMITS
+from statemachine.jobs.command_results import STORAGE_ERROR
 from statemachine.types import Needs, Scope
 from tests.ringrift_cluster.cli.calls import runner
 from tests.support.fake_voters import FakeVoter
@@ -138,6 +140,27 @@ def test_a_request_with_the_default_time_limit_can_be_repeated_after_an_upgrade(
         assert client.add_sweep("s", ["true", "false"]).queued == 1
     timeouts_ms = [item.spec.timeout_ms for item in voter.machine.state.work.values()]
     assert timeouts_ms == [DEFAULT_COMMAND_TIMEOUT_MS, DEFAULT_COMMAND_TIMEOUT_MS, 0]
+
+
+@pytest.mark.parametrize(
+    ("level", "error_class", "error", "is_known"),
+    [
+        (COMMAND_RESULTS, "", "", True),
+        (COMMAND_RESULTS, "user", "it failed", True),
+        (COMMAND_RESULTS, "user", f"{STORAGE_ERROR}: the disk is full; it failed", False),
+        (COMMAND_RESULTS, "lost", "the node has rebooted", False),
+        (COMMAND_RESULTS - 1, "", "", False),
+    ],
+)
+def test_the_log_of_a_departed_node_is_empty_only_if_the_command_printed_nothing(
+    voter: FakeVoter, url: str, tmp_path: Path, error_class: str, error: str, is_known: bool
+):
+    voter.commit_commands(RunCommand("r", ("prog",), 1_000))
+    execute(voter, tmp_path / "other machine", error_class, 1, error)
+    voter.commit_commands(LeavePeer("gpu-1", 1), RemovePeer("gpu-1"))
+    for options in ([], ["-f"]):
+        result = runner.invoke(app, ["logs", "r", *options], env={"RINGRIFT_API": url})
+        assert (result.exit_code == 0, result.stdout) == (is_known, "")
 
 
 def test_the_hint_about_pipes_is_printed(voter: FakeVoter, url: str, tmp_path: Path, monkeypatch: Any):
