@@ -50,6 +50,23 @@ def scan_directory(root: str) -> Iterator[tuple[str, os.stat_result | None]]:
                 pending_prefixes.append(f"{prefix}{name}/")
 
 
+def is_scanned(root: str, path: str) -> bool:
+    """Return whether `scan_directory` yields an existing entry."""
+    names = path.split("/")
+    if GIT_DIR in names[:-1]:
+        return False
+    for name in names:
+        root = f"{root}/{name}"
+        is_directory = name != GIT_DIR and stat.S_ISDIR(os.lstat(root).st_mode)
+        if is_directory and (name in CACHE_NAMES or has_any_entry(root, (CACHE_MARK, *ENVIRONMENT_MARKS))):
+            return False
+    return True
+
+
+def has_any_entry(directory: str, names: tuple[str, ...]) -> bool:
+    return any(os.path.lexists(f"{directory}/{name}") for name in names)
+
+
 def get_version(status: os.stat_result | None) -> tuple[int, int]:
     """Return the size and the modification time of a file. A job's copy of a file has the time of the original."""
     if status is None or stat.S_ISDIR(status.st_mode):
@@ -61,8 +78,15 @@ def list_versions(root: str) -> dict[str, tuple[int, int]]:
     return {path: get_version(status) for path, status in scan_directory(root)}
 
 
+def get_state(status: os.stat_result) -> tuple[int, ...]:
+    """Return an entry's mode, followed by values that reveal any change to it."""
+    if stat.S_ISDIR(status.st_mode):
+        return (status.st_mode,)
+    return status.st_mode, status.st_ctime_ns, status.st_size, status.st_mtime_ns
+
+
 def list_states(root: str) -> dict[str, tuple[int, ...]]:
-    """Return each entry's mode, followed by values that reveal any change to it. Caches are included.
+    """Return the state of each entry. Caches are included.
 
     An environment is listed without its contents, because it belongs to the whole job.
     """
@@ -78,9 +102,7 @@ def list_states(root: str) -> dict[str, tuple[int, ...]]:
         if prefix and not entries.keys().isdisjoint(ENVIRONMENT_MARKS):
             continue
         for name, status in entries.items():
+            states[prefix + name] = get_state(status)
             if stat.S_ISDIR(status.st_mode):
-                states[prefix + name] = (status.st_mode,)
                 pending_prefixes.append(f"{prefix}{name}/")
-            else:
-                states[prefix + name] = (status.st_mode, status.st_ctime_ns, *get_version(status))
     return states

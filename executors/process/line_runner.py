@@ -33,11 +33,12 @@ if TYPE_CHECKING:
     from typing import NoReturn
 
 if TYPE_CHECKING or __package__:
-    from executors.process import directory_scans, job_processes
+    from executors.process import directory_scans, job_processes, tree_changes
 else:
     sys.path.append(os.path.dirname(__file__))
     import directory_scans
     import job_processes
+    import tree_changes
 
 ORDER_FILE, JOURNAL_FILE, RESULTS_DIR, TREES_DIR = "lines.json", "lines.log", "lines", "trees"
 #: Receives the `out/` of a line instead of RESULTS_DIR if it has a file with the name of a log.
@@ -66,7 +67,7 @@ class LineRunner:
         self._shell = shell
         self._program_paths: dict[str, str] = {}
         self._tree = f"{job_dir}/tree"
-        self._tree_states = directory_scans.list_states(self._tree)
+        self._tree_changes = tree_changes.TreeChanges(self._tree)
         self._deadline_s = time.monotonic() + window_s
         self._environment = _read_original_environment() | {b"PWD": os.fsencode(self._cwd)}
         self._journal = os.open(f"{job_dir}/{JOURNAL_FILE}", os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o644)
@@ -164,22 +165,18 @@ class LineRunner:
 
     def _move_new_files_of_tree(self, name: str) -> bool:
         """Restore the job's copy of a project. Return False, and move nothing, if moving new files cannot do that."""
-        if not self._tree_states:
-            return True
-        states = directory_scans.list_states(self._tree)
-        if not self._tree_states.items() <= states.items():
+        new_paths = self._tree_changes.find_new_paths()
+        if new_paths is None:
             return False
-        new_paths = states.keys() - self._tree_states.keys()
-        modes = (states[path][0] for path in new_paths if os.path.dirname(path) not in new_paths)
+        modes = (os.lstat(f"{self._tree}/{path}").st_mode for path in new_paths)
         if any(stat.S_ISDIR(mode) and not mode & stat.S_IWUSR for mode in modes):
             return False  # Only root can move a read-only directory.
-        result_paths = directory_scans.list_versions(self._tree) if new_paths else {}
+        result_paths = {path for path in new_paths if directory_scans.is_scanned(self._tree, path)}
         for path in new_paths:
-            if os.path.dirname(path) not in new_paths:
-                # A cache must leave too: Python would reuse the bytecode of a module that each line generates.
-                target = f"{self._job_dir}/{TREES_DIR if path in result_paths else CACHES_DIR}/{name}/{path}"
-                os.makedirs(os.path.dirname(target), exist_ok=True)
-                os.rename(f"{self._tree}/{path}", target)
+            # A cache must leave too: Python would reuse the bytecode of a module that each line generates.
+            target = f"{self._job_dir}/{TREES_DIR if path in result_paths else CACHES_DIR}/{name}/{path}"
+            os.makedirs(os.path.dirname(target), exist_ok=True)
+            os.rename(f"{self._tree}/{path}", target)
         return True
 
     def _move_results(self, name: str) -> None:

@@ -4,6 +4,8 @@ Each system gets one slot per core. Our time runs from the start of `work add` t
 that syncs its Raft log. HyperQueue's time runs from the submission to the end of the wait in its Python API, without
 a journal. By default, it writes a stdout and a stderr file per task; a second row discards the output instead. Install
 it with the extra `bench`.
+
+With `--project-files N`, the comparison is a sweep in a project with N additional files, whose build is not timed.
 """
 
 from __future__ import annotations
@@ -24,6 +26,7 @@ from tests.bench.results import machine
 from tests.bench.short_jobs import run_single_node
 
 SLOTS = len(os.sched_getaffinity(0))
+FILES_PER_DIRECTORY = 20
 #: Each line's command, with its number. HyperQueue gets a shell only for the line that needs one.
 WORKLOADS = {"true": "true", "program that prints": "expr {} + 1", "pipe into a file": "echo {} | cat > result-{}"}
 
@@ -44,16 +47,39 @@ with LocalCluster(str(Path("server").absolute()), WorkerConfig(cores=int(sys.arg
 """
 
 
-def time_sweep(directory: Path) -> dict[str, float]:
+def add_project(url: str, project: Path, file_count: int) -> None:
+    """Register a paused project, and wait until the node has built it."""
+
+    def run_command(*words: str) -> None:
+        environment = os.environ | {"RINGRIFT_API": url}
+        subprocess.run(CURRENT.build_command(*words), check=True, env=environment, capture_output=True)
+
+    run_command("init", str(project))
+    for number in range(file_count):
+        path = project / f"package_{number // FILES_PER_DIRECTORY}/module_{number}.py"
+        path.parent.mkdir(exist_ok=True)
+        path.write_text(f"NUMBER = {number}\n")
+    run_command("pause", "--reason", "benchmark")
+    run_command("projects", "add", str(project), "--no-try")
+    run_command("pause", project.name)
+    run_command("resume")
+    run_command("run", "--project", project.name, "--", "true")
+
+
+def time_sweep(directory: Path, project_files: int = 0) -> dict[str, float]:
     with run_single_node(CURRENT, SLOTS) as node:
+        options, suffix = (("--project", "code"), ", project") if project_files else ((), "")
+        if project_files:
+            add_project(node.url, directory / "code", project_files)
 
         def time_command(*words: str) -> float:
             start_s, command = time.perf_counter(), CURRENT.build_command("work", *words, "--api", node.url)
             subprocess.run(command, check=True, stdout=subprocess.DEVNULL)
             return time.perf_counter() - start_s
 
-        run_s = time_command("add", "s", "--each", f"{directory}/lines") + time_command("wait", "--type", "s")
-        return {"ringrift": run_s, "work get": time_command("get", "--type", "s", "--out", f"{directory}/results")}
+        run_s = time_command("add", "s", "--each", f"{directory}/lines", *options) + time_command("wait", "--type", "s")
+        get_s = time_command("get", "--type", "s", "--out", f"{directory}/results")
+        return {f"ringrift{suffix}": run_s, f"work get{suffix}": get_s}
 
 
 def time_hyperqueue(logs: str, directory: Path) -> dict[str, float]:
@@ -74,10 +100,13 @@ def main() -> None:
     parser.add_argument("--lines", type=int, default=10_000)
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--workload", choices=WORKLOADS, action="append")
+    parser.add_argument("--project-files", type=int, default=0)
     options = parser.parse_args()
     CURRENT.compile_modules()
     print(machine(), "\nLines per second: the median, and each round", flush=True)
     systems = time_sweep, partial(time_hyperqueue, "files"), partial(time_hyperqueue, "no logs"), time_xargs
+    if options.project_files:
+        systems = time_sweep, partial(time_sweep, project_files=options.project_files)
     for name in options.workload or WORKLOADS:
         text = "".join(f"{WORKLOADS[name].replace('{}', str(number))}\n" for number in range(options.lines))
         rates = defaultdict(list)
