@@ -30,6 +30,7 @@ import statemachine.experiments.growth
 import statemachine.experiments.populations
 import statemachine.experiments.searches
 import statemachine.jobs.checkpoint_reports
+import statemachine.jobs.completion
 import statemachine.jobs.exclusions
 import statemachine.jobs.input_waits
 import statemachine.jobs.line_reports

@@ -7,17 +7,15 @@
 A work item has at most one live job, or one gang of jobs (see `gangs`), apart from the jobs that the pipeline has
 replaced (see `replacements`). While that job is live, the item is claimed, running or cancelled. Every report includes
 the job ID and fence, and repeating a report returns the same response. A report with a stale fence is refused.
+The report of a success is in `completion`.
 """
 
 from __future__ import annotations
 
 from statemachine import stored_texts
-from statemachine.accounting import depth_scaling, game_statistics, gap_time, speeds, spending, usage
-from statemachine.artifacts import registry as artifact_registry
-from statemachine.artifacts import result_copies
+from statemachine.accounting import gap_time
 from statemachine.commands.gangs import ReportMemberReady
 from statemachine.commands.jobs import (
-    CompleteJob,
     FailJob,
     ReleaseJob,
     RenewJobs,
@@ -32,39 +30,29 @@ from statemachine.feature_levels import JOB_REPLACEMENT, REWORDED_TEXTS, STOP_BE
 from statemachine.indexes import deadlines
 from statemachine.jobs import (
     command_results,
-    failure_series,
     gangs,
-    hung_jobs,
     input_waits,
-    late_nodes,
     loss_reports,
     program_failures,
     replacements,
-    results,
     retries,
     returning_lines,
     returns,
-    selfplay_exclusions,
     shared_jobs,
-    size_results,
     start_failures,
-    timings,
 )
-from statemachine.models import line_results
 from statemachine.schema.jobs import JOB_TRANSITIONS, LIVE_JOB, Actual, Desired, Job, Restarts
 from statemachine.schema.work import LIVE_WORK, WorkStatus
 from statemachine.transitions import handles
 from statemachine.txn import Txn
 from statemachine.types import JobProgress
-from statemachine.work import checkpoints, failures
 from statemachine.work.eligibility import missing_input_error
 from statemachine.work.project_versions import describe_build_job_waits_for
-from statemachine.work.queue import pass_outputs_to_dependents
 
 #: Aliases for speed: each lookup of an enum member on its class costs a Python call.
-_STARTING, _RUNNING, _SUCCEEDED = Actual.STARTING, Actual.RUNNING, Actual.SUCCEEDED
+_STARTING, _RUNNING = Actual.STARTING, Actual.RUNNING
 _STOPPED, _FAILED, _LOST = Actual.STOPPED, Actual.FAILED, Actual.LOST
-_CLAIMED, _WORK_RUNS, _COMPLETED = WorkStatus.CLAIMED, WorkStatus.RUNNING, WorkStatus.COMPLETED
+_CLAIMED, _WORK_RUNS = WorkStatus.CLAIMED, WorkStatus.RUNNING
 _STOP = Desired.STOP
 
 
@@ -212,106 +200,6 @@ def record_program_restart(txn: Txn, cmd: RestartJob) -> str:
     return job.desired
 
 
-@handles(CompleteJob)
-def complete_job(txn: Txn, cmd: CompleteJob) -> dict[str, object]:
-    """Complete a job, recording its totals, artifacts, models and matches atomically and exactly once."""
-    if not cmd.stopped:
-        returns.take_up_job_of_external_worker(txn, cmd.job)
-    job = get_job_checking_fencing_token(txn, cmd.job, cmd.fence)
-    new_state = _STOPPED if cmd.stopped else _SUCCEEDED
-    work = txn.work.require(job.work)
-    if job.actual in (_SUCCEEDED, _STOPPED):
-        published = work.job == job.job and work.status is _COMPLETED
-        return {"published": published, "repeat": True}
-    refuse_illegal_status_change(job, new_state)
-    if job.gang:
-        gangs.validate_member_success_report(job, cmd)
-        if job.rank:
-            gangs.complete_nonzero_rank_job(txn, job, cmd)
-            return {"published": False}
-        gangs.stop_members_after_success(txn, job)
-    if work.shares and job.returned_at_ms:
-        work = returning_lines.regain_completed_line(txn, job)
-    # A partial result must not displace the replacement.
-    if job.replaced and not cmd.stopped and replacements.reinstate_job(txn, job):
-        job, work = txn.jobs.require(job.job), txn.work.require(job.work)
-    if not job.replaced:
-        checkpoints.delete_item_checkpoints(txn, work)
-    job = gap_time.record_run_time_in_gaps(txn, job, cmd.run_ms)
-    now, end_ms = txn.now_ms, gap_time.find_end_ms(txn, job, cmd.run_ms)
-    finished_job = txn.jobs.change(
-        job.job,
-        actual=new_state,
-        desired=_STOP,
-        finished_at_ms=end_ms,
-        counts=cmd.counts,
-        metrics=cmd.metrics,
-        outputs=job.outputs if job.replaced else cmd.outputs,  # The item may still need a replaced job's checkpoints.
-        exit_code=cmd.exit_code,
-    )
-    if cmd.output_ms and end_ms == now:  # The other jobs have waited for the cluster, not for their outputs.
-        txn.jobs.change(job.job, output_ms=cmd.output_ms)
-    loss_reports.register_loss_file(txn, job, cmd.loss_file)
-    game_count = cmd.counts.get("games", 0)
-    depth_scaling.update_timing_unit(txn, job)
-    # Nothing records which jobs shared the machine with a job while it was lost.
-    if not job.returned_at_ms:
-        speeds.record_job_speed(txn, job, game_count)
-    usage.record_job_usage(txn, finished_job, game_count, has_result=True)
-    spending.record_job_spending(txn, finished_job)
-    if job.stop_class and not work.is_ad_hoc:
-        program_failures.record_hang_with_result(txn, job)
-    elif not cmd.stopped and not work.is_ad_hoc:
-        hung_jobs.record_longest_time_without_progress(txn, job)
-        program_failures.record_success(txn, job)
-    # A returned job counts as replaced even if its item was cancelled instead.
-    if job.replaced and not (job.returned_at_ms and work.status is WorkStatus.CANCELLED):
-        txn.jobs.change(job.job, actual=_STOPPED, reason="the result was discarded, because the job had been replaced")
-        return {"published": False}
-    if work.status not in LIVE_WORK:
-        # The work item was cancelled, so finish the job and discard its result.
-        txn.jobs.change(job.job, actual=_STOPPED, reason=stored_texts.RESULT_DISCARDED.render(txn))
-        command_results.keep_results_of_unsuccessful_job(txn, job.job, cmd.outputs)
-        if work.shares:
-            shared_jobs.keep_results_of_cancelled_last_line(txn, job.job)
-        return {"published": False}
-    results.refuse_completion_without_result(txn, work, cmd)
-    txn.work.change(
-        job.work,
-        status=_COMPLETED,
-        finished_at_ms=now,
-        counts=cmd.counts,
-        metrics=cmd.metrics,
-        attempts=work.attempts + (work.status is _CLAIMED),
-        reason=_describe_partial_result(txn, job) if cmd.stopped else "",
-        error_class="",
-    )
-    for output in cmd.outputs:
-        artifact_registry.register_output(txn, output, work, finished_job)
-    if job.output_upload:
-        result_copies.register_uploaded_copies(txn, finished_job, job.output_upload)
-    if work.shares:
-        shared_jobs.finish_lines_of_ended_job(txn, job, "", "")
-    if cmd.outputs:
-        line_results.record_training_result(txn, work, finished_job)
-    size_results.record_success(txn, work, finished_job)
-    results.add_job_result_to_totals(txn, work, cmd)
-    artifact_registry.mark_imports_as_trained(txn, work)
-    if not job.returned_at_ms:
-        timings.record_job_timing(txn, work, finished_job)
-    game_statistics.record_game_statistics(txn, work, finished_job)
-    selfplay_exclusions.review_selfplay_result(txn, work, finished_job, cmd.run_ms)
-    pass_outputs_to_dependents(txn, job.work)
-    if not cmd.stopped:
-        failures.clear_failures_after_success(txn, work)
-        failure_series.record_success(txn, work, job.peer)
-        if work.replacements:
-            late_nodes.blame_node_of_late_job(txn, work, job)
-    games = txn.event_details_if_supported(games=str(cmd.counts.get("games", "")))
-    txn.emit("WorkCompleted", job.work, job=job.job, peer=job.peer, type=job.work_type, config=job.config, **games)
-    return {"published": True}
-
-
 @handles(FailJob)
 def fail_job(txn: Txn, cmd: FailJob) -> str:
     """Record a job's failure and return the new status of its work item."""
@@ -377,12 +265,6 @@ def _classify_failure(job: Job, cmd: FailJob) -> tuple[str, str]:
     if cmd.error_class == "stopped" and job.stop_class:
         return job.stop_class, f"{job.reason}; {cmd.error}"[:4096]
     return cmd.error_class, cmd.error
-
-
-def _describe_partial_result(txn: Txn, job: Job) -> str:
-    if job.reason:
-        return stored_texts.PARTIAL_RESULT_WITH_REASON.render(txn, reason=job.reason)
-    return stored_texts.PARTIAL_RESULT.render(txn)
 
 
 @handles(ReleaseJob)

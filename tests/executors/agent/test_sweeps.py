@@ -222,8 +222,8 @@ async def test_lines_whose_results_cannot_be_stored_run_again(tmp_path: Path, mo
 
 async def test_a_stream_replaces_no_file_of_its_line(tmp_path: Path):
     async with run_agent_node(tmp_path) as node:
-        await run_lines(node, ["echo file > stdout.log; echo stream"] * 2)
-        for work in ("s-1", "s-2"):
+        await run_lines(node, ["echo file > stdout.log; echo stream"] * 3)
+        for work in ("s-1", "s-2", "s-3"):
             assert read_results(node, work) == {"stdout.log": b"file\n", "_stdout.log": b"stream\n"}
             assert await read_log(node, work, "stdout") == b"stream\n"
 
