@@ -27,7 +27,7 @@ from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.jobs import CompleteJob, FailJob, ReportJob
 from statemachine.commands.peers import LeavePeer, RemovePeer
 from statemachine.commands.work import DEFAULT_COMMAND_TIMEOUT_MS, AddWork, PlaceWork, RetryWork, RunCommand
-from statemachine.feature_levels import COMMAND_RESULTS, DEFAULT_TIME_LIMITS
+from statemachine.feature_levels import COMMAND_RESULTS, DEFAULT_TIME_LIMITS, SUPPORTED_FEATURE_LEVEL
 from statemachine.jobs.command_results import STORAGE_ERROR
 from statemachine.types import Needs, Scope
 from tests.ringrift_cluster.cli.calls import runner
@@ -124,10 +124,10 @@ def test_a_chosen_time_limit_ends_a_command_even_if_it_equals_the_default(
     assert invoke(url, "--timeout", "7d", "prog").exit_code == 124
 
 
-@pytest.mark.parametrize("level", [COMMAND_RESULTS - 1, COMMAND_RESULTS])
+@pytest.mark.parametrize("level", [COMMAND_RESULTS - 1, SUPPORTED_FEATURE_LEVEL])
 def test_run_says_if_the_feature_level_keeps_no_files(url: str, voter: FakeVoter, level: int):
     result = invoke(url, "--detach", "prog")
-    assert (result.stdout, "keeps no files" in result.stderr) == ("r\n", level < COMMAND_RESULTS)
+    assert (result.stdout, "keeps no files" in result.stderr) == ("r\n", level < SUPPORTED_FEATURE_LEVEL)
 
 
 @pytest.mark.parametrize("level", [DEFAULT_TIME_LIMITS - 1])
@@ -135,7 +135,7 @@ def test_a_request_with_the_default_time_limit_can_be_repeated_after_an_upgrade(
     with Client(url) as client:
         assert not client.run_command(NewCommand(("prog",), "r")).repeat
         assert client.add_sweep("s", ["true"]).queued == 1
-        voter.commit_commands(RaiseFeatureLevel(DEFAULT_TIME_LIMITS))
+        voter.commit_commands(RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL))
         assert client.run_command(NewCommand(("prog",), "r")).repeat
         assert client.add_sweep("s", ["true", "false"]).queued == 1
     timeouts_ms = [item.spec.timeout_ms for item in voter.machine.state.work.values()]
@@ -145,10 +145,10 @@ def test_a_request_with_the_default_time_limit_can_be_repeated_after_an_upgrade(
 @pytest.mark.parametrize(
     ("level", "error_class", "error", "is_known"),
     [
-        (COMMAND_RESULTS, "", "", True),
-        (COMMAND_RESULTS, "user", "it failed", True),
-        (COMMAND_RESULTS, "user", f"{STORAGE_ERROR}: the disk is full; it failed", False),
-        (COMMAND_RESULTS, "lost", "the node has rebooted", False),
+        (SUPPORTED_FEATURE_LEVEL, "", "", True),
+        (SUPPORTED_FEATURE_LEVEL, "user", "it failed", True),
+        (SUPPORTED_FEATURE_LEVEL, "user", f"{STORAGE_ERROR}: the disk is full; it failed", False),
+        (SUPPORTED_FEATURE_LEVEL, "lost", "the node has rebooted", False),
         (COMMAND_RESULTS - 1, "", "", False),
     ],
 )
