@@ -20,8 +20,10 @@ from statemachine.schema.work import OPEN_WORK, Work, WorkStatus
 from statemachine.state import State
 
 REPETITION_CONTROLLER = "failing_sweeps"
-#: A shorter series is not examined, because some lines of most sweeps fail.
+#: A shorter series is examined only at the end of its sweep, because some lines of most sweeps fail.
 MIN_FAILURES = 3
+#: The success of a single repeated line blames no node, because that line may fail at random.
+MIN_SUCCESSES = 2
 #: After failed trials, a series gets new ones when it is this many times as long. Its node may have broken since.
 RETRIAL_FACTOR = 10
 #: The number of a series' latest items among which the trials are chosen.
@@ -51,9 +53,9 @@ def iter_all_series(state: State) -> Iterator[tuple[str, FailureSeries]]:
 
 
 def _iter_items_to_repeat(state: State, node: str, series: FailureSeries) -> Iterator[Work]:
-    if series.count < MIN_FAILURES or not _is_series_current(state, series):
+    if series.count < MIN_FAILURES and not _is_series_final(state, node, series):
         return
-    if not state.controller(REPETITION_CONTROLLER).enabled:
+    if not (_is_series_current(state, series) and state.controller(REPETITION_CONTROLLER).enabled):
         return
     items = _iter_failed_items(state, node, series)
     latest_item = next(_iter_failed_items(state, node, series), None)
@@ -67,10 +69,30 @@ def _iter_items_to_repeat(state: State, node: str, series: FailureSeries) -> Ite
         yield from islice(untried_items, CONCLUSIVE_SUCCESSES)
 
 
+def _is_series_final(state: State, node: str, series: FailureSeries) -> bool:
+    """Return whether a sweep has no line left that could extend or end a series, unless the user has cancelled any."""
+    index = state.index
+    return (
+        _is_series_of_lines(state, series)
+        and not index.count_open_items(series.work_type, series.config, WorkStatus.PENDING)
+        and not _count_jobs_on_node(state, node, series)
+        and (series.work_type, WorkStatus.CANCELLED) not in index.work_by_type_and_status
+    )
+
+
+def _is_series_of_lines(state: State, series: FailureSeries) -> bool:
+    """Return False for the items of a template, and for a deleted sweep, whose name a new sweep may have taken."""
+    item = state.work.get(series.work)
+    return item is not None and bool(item.line) and item.created_at_ms <= series.at_ms
+
+
 def _is_series_current(state: State, series: FailureSeries) -> bool:
     """A node that joins long after the end of a sweep must not revive that sweep."""
-    has_open_items = state.index.group(series.work_type, series.config) is not None
-    return has_open_items or _is_recent(state, series)
+    return _has_open_items(state, series) or _is_recent(state, series)
+
+
+def _has_open_items(state: State, series: FailureSeries) -> bool:
+    return state.index.group(series.work_type, series.config) is not None
 
 
 def _is_recent(state: State, series: FailureSeries) -> bool:
@@ -93,10 +115,13 @@ def _are_trials_due(state: State, node: str, series: FailureSeries, spec: AddWor
     if series.count < RETRIAL_FACTOR * series.count_at_trials or _has_open_trial(state, series):
         return False
     has_succeeded = (spec.work_type, WorkStatus.COMPLETED) in state.index.work_by_type_and_status
+    is_large_enough = _is_long(state, series) or (
+        series.count >= MIN_FAILURES and _is_series_final(state, node, series)
+    )
     # Without any sign of another node, a few failures are most likely a mistake that the user is waiting to see.
-    if not (has_succeeded or _is_long(state, series) or _runs_on_another_node(state, node, series)):
+    if not (has_succeeded or is_large_enough or _runs_on_another_node(state, node, series)):
         return False
-    return bool(_find_suitable_nodes(state, spec).difference(find_suspected_nodes(state, spec)))
+    return bool(_find_suitable_nodes(state, spec).difference(find_suspected_nodes(state, spec), (node,)))
 
 
 def _find_suitable_nodes(state: State, spec: AddWork) -> set[str]:
@@ -112,9 +137,12 @@ def _has_open_trial(state: State, series: FailureSeries) -> bool:
 
 
 def _runs_on_another_node(state: State, node: str, series: FailureSeries) -> bool:
-    own_jobs = map(state.jobs.__getitem__, state.index.live_jobs.get(node, ()))
-    own_count = sum((job.work_type, job.config) == (series.work_type, series.config) for job in own_jobs)
-    return state.index.count_live_jobs(series.work_type, series.config) > own_count
+    return state.index.count_live_jobs(series.work_type, series.config) > _count_jobs_on_node(state, node, series)
+
+
+def _count_jobs_on_node(state: State, node: str, series: FailureSeries) -> int:
+    jobs = map(state.jobs.__getitem__, state.index.live_jobs.get(node, ()))
+    return sum((job.work_type, job.config) == (series.work_type, series.config) for job in jobs)
 
 
 def _iter_series_of_spec(state: State, spec: AddWork) -> Iterator[tuple[str, FailureSeries]]:
@@ -123,10 +151,10 @@ def _iter_series_of_spec(state: State, spec: AddWork) -> Iterator[tuple[str, Fai
             yield name, series
 
 
-def find_suspected_nodes(state: State, spec: AddWork) -> dict[str, str]:
+def find_suspected_nodes(state: State, spec: AddWork, min_failures: int = MIN_FAILURES) -> dict[str, str]:
     """Return the nodes on which a repeated item would prove nothing, each with the reason."""
     series_by_node = _iter_series_of_spec(state, spec)
-    return {name: _describe_series(series) for name, series in series_by_node if series.count >= MIN_FAILURES}
+    return {name: _describe_series(series) for name, series in series_by_node if series.count >= min_failures}
 
 
 def find_nodes_that_fail_sweep(state: State, spec: AddWork) -> dict[str, str]:
@@ -134,15 +162,23 @@ def find_nodes_that_fail_sweep(state: State, spec: AddWork) -> dict[str, str]:
     return {
         name: _describe_series(series)
         for name, series in _iter_series_of_spec(state, spec)
-        if is_node_blamed(state, series)
+        if is_node_blamed(state, name, series)
         or (_is_long(state, series) and _is_recent(state, series) and _awaits_verdict(state, name, series))
     }
 
 
-def is_node_blamed(state: State, series: FailureSeries) -> bool:
-    """Return whether the node of a series is known to be its cause. The node may be repaired, so the blame expires."""
-    is_proven = series.successes_elsewhere >= (1 if _is_long(state, series) else CONCLUSIVE_SUCCESSES)
-    return is_proven and state.now_ms < series.at_ms + state.timing.failure_half_life_ms
+def is_node_blamed(state: State, node: str, series: FailureSeries) -> bool:
+    """Return whether a node is known to be the cause of its series.
+
+    The node may be repaired, so the blame expires. During a sweep, it expires only after a restart of the node.
+    """
+    required_count = 1 if _is_long(state, series) else min(max(series.count, MIN_SUCCESSES), CONCLUSIVE_SUCCESSES)
+    if series.successes_elsewhere < required_count:
+        return False
+    if state.now_ms < series.at_ms + state.timing.failure_half_life_ms:
+        return True
+    has_restarted = state.peers[node].joined_at_ms > series.at_ms
+    return _is_series_of_lines(state, series) and _has_open_items(state, series) and not has_restarted
 
 
 def _awaits_verdict(state: State, node: str, series: FailureSeries) -> bool:
@@ -167,7 +203,10 @@ def has_trial_waited_too_long(state: State, item: Work) -> bool:
         # The node has succeeded since. The retry policy also repeats an item that lacked memory or has checkpoints.
         return item.error_class != "oom" and not item.checkpoints
     has_waited = state.now_ms >= item.ready_at_ms + get_quarantine_duration_ms(state.timing)
-    return has_waited and not _runs_on_another_node(state, node, series)
+    # Another node may only be between two lines. It then takes the first trial, and the others keep waiting.
+    trials = filter(None, map(state.work.get, series.trials))
+    is_first = not any(trial.status is WorkStatus.PENDING and trial.seq < item.seq for trial in trials)
+    return has_waited and is_first and not _runs_on_another_node(state, node, series)
 
 
 def _describe_series(series: FailureSeries) -> str:

@@ -144,12 +144,12 @@ class NodeOfferCache[D: Hashable]:
         # A node that fails at once is always idle, so it would get every attempt although it ranks last.
         last_attempt_nodes = item.failed_on if item.attempts + 1 >= spec.max_attempts else ()
         has_single_attempt = item.has_single_attempt
-        suspected: dict[str, str] = {}
+        suspected: list[dict[str, str]] = []
         if has_single_attempt and item.failed_on:
             if has_trial_waited_too_long(state, item):
                 return barred
-            suspected = find_suspected_nodes(state, spec)
-        for nodes in (avoided.failing, dict.fromkeys(last_attempt_nodes, LAST_ATTEMPT_REASON), suspected):
+            suspected = [find_suspected_nodes(state, spec), find_suspected_nodes(state, spec, min_failures=1)]
+        for nodes in (avoided.failing, dict.fromkeys(last_attempt_nodes, LAST_ATTEMPT_REASON), *suspected):
             # An only attempt is worth waiting for a node that has missed some heartbeats.
             if nodes and get_suitable_nodes(has_single_attempt).difference(barred, nodes, avoided.suspended):
                 barred = {**nodes, **barred}

@@ -17,7 +17,7 @@ NODE_FAILS_SWEEP = AlertKind(
 
 def find_nodes_that_fail_sweeps(state: State) -> Iterator[AlertCondition]:
     for node, series in iter_all_series(state):
-        if is_node_blamed(state, series):
+        if is_node_blamed(state, node, series):
             yield _describe_series(state, node, series)
 
 
@@ -25,7 +25,7 @@ def _describe_series(state: State, node: str, series: FailureSeries) -> AlertCon
     item = state.work.get(series.work)
     failed_jobs = list_failed_jobs_since_manual_retry(state.jobs, item) if item is not None else []
     job = next((job for job in reversed(failed_jobs) if job.peer == node), None)
-    remedy = "the failed items are repeated on other nodes; repair the node"
+    remedy = "the failed items are repeated on other nodes; repair and restart the node"
     return AlertCondition(
         NODE_FAILS_SWEEP.name,
         f"items of {series.work_type} fail on the node {node}, but succeed on other nodes",

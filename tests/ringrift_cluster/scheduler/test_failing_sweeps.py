@@ -16,7 +16,7 @@ from ringrift_cluster.scheduler.scheduling_pass import SchedulingPass
 from statemachine.commands.jobs import CompleteJob, FailJob, ReportJob
 from statemachine.commands.origins import Creator, Purpose, RowOrigin
 from statemachine.commands.sweeps import LineOutcome, ReportLines
-from statemachine.commands.work import AddWork4
+from statemachine.commands.work import AddWork4, CancelWork
 from statemachine.jobs.quarantine import get_quarantine_duration_ms
 from statemachine.schema.jobs import Job
 from statemachine.settings import Controller
@@ -157,7 +157,57 @@ def test_a_block_of_wrong_lines_leaves_its_node_in_service(slots):
     assert len(run.runs) <= 45 + MIN_FAILURES
 
 
-def test_a_short_series_is_not_repeated():
+@pytest.mark.parametrize("bad_nodes", [{"bad": 1}, {"bad": 2}, {"bad1": 1, "bad2": 1}], ids=["1", "2", "1 and 1"])
+@pytest.mark.parametrize("line_ms", [1, 600_000])
+def test_the_few_lines_that_a_faulty_node_has_failed_by_the_end_of_a_sweep_are_repeated(bad_nodes, line_ms):
+    run = SweepRun({"good": 2, **bad_nodes}, fails_on_bad_nodes, line_ms)
+    nodes = ["good", *(node for node, count in bad_nodes.items() for _ in range(count))]
+    numbers = range(1, len(nodes) + 1)
+    run.cluster.apply_steps(add_lines(*numbers), *map(assign_work, name_lines(*numbers), nodes, strict=True))
+    assert run.wait(step_ms=10_000) == {"completed": len(nodes)}
+    assert {node: run.count_runs_on(node) for node in bad_nodes} == bad_nodes
+    assert run.list_blamed_nodes() == [node for node, count in bad_nodes.items() if count > 1]
+
+
+@pytest.mark.parametrize(("is_wrong", "status"), [(False, "completed"), (True, "failed")])
+def test_a_small_sweep_that_has_failed_on_one_node_runs_once_more(is_wrong, status):
+    run = SweepRun({"a": 1, "b": 1, "bad": 3}, lambda number, node: is_wrong or node == "bad")
+    run.cluster.apply_steps(add_lines(1, 2, 3), *(assign_work(name, "bad") for name in name_lines(1, 2, 3)))
+    assert run.wait() == {status: 3}
+    assert Counter(number for number, _ in run.runs) == {1: 2, 2: 2, 3: 2}
+    assert run.list_blamed_nodes() == ([] if is_wrong else ["bad"])
+
+
+@pytest.mark.parametrize("wrong_count", [1, 2, 5])
+def test_the_wrong_lines_at_the_end_of_a_sweep_are_repeated_at_most_once(wrong_count):
+    run = SweepRun({"a": 1, "b": 1, "c": 1, "d": 1}, lambda number, node: number > 12 - wrong_count)
+    assert run.run_lines(12) == {"completed": 12 - wrong_count, "failed": wrong_count}
+    assert max(Counter(number for number, _ in run.runs).values()) == 2
+    assert run.list_blamed_nodes() == []
+
+
+def test_cancelling_a_sweep_repeats_none_of_its_few_failed_lines():
+    run = SweepRun({"a": 1, "bad": 1}, fails_on_bad_nodes)
+    first, second, third = name_lines(1, 2, 3)
+    run.cluster.apply_steps(add_lines(1, 2, 3), assign_work(first, "a"), assign_work(second, "bad"), fail_job(second))
+    run.cluster.apply_steps(CancelWork(third))
+    assert repeat_items_of_failing_nodes(run.cluster.state) == []
+
+
+def test_a_faulty_node_gets_no_more_lines_however_long_the_sweep_lasts():
+    run = SweepRun({"a": 1, "bad": 1}, fails_on_bad_nodes, line_ms=600_000)
+    run.cluster.apply_steps(add_lines(*range(1, 21)))
+    while not run.list_blamed_nodes():
+        run.step(10_000)
+    run_count, blamed_at_ms = run.count_runs_on("bad"), run.cluster.now_ms
+    while run.count_runs_on("a") < 19:
+        run.step(10_000)
+    assert run.cluster.now_ms - blamed_at_ms > 2 * run.cluster.state.timing.failure_half_life_ms
+    assert (run.count_runs_on("bad"), run.list_blamed_nodes()) == (run_count, ["bad"])
+    assert run.wait(step_ms=10_000) == {"completed": 20}
+
+
+def test_a_short_series_that_a_success_ends_is_not_repeated():
     run = SweepRun({"a": 4, "b": 1}, lambda number, node: number < MIN_FAILURES)
     assert run.run_lines(10) == {"completed": 11 - MIN_FAILURES, "failed": MIN_FAILURES - 1}
     assert len(run.runs) == 10
@@ -197,6 +247,7 @@ def test_a_repaired_node_returns_to_the_sweep():
     run.run_lines(12)
     run.fails = lambda number, node: False
     run.cluster.advance_time(run.cluster.state.timing.failure_half_life_ms, ("a", "bad"))
+    run.cluster.apply_steps(join_node("bad", 1, incarnation=2))
     assert run.run_lines(15) == {"completed": 15}
     assert (run.list_blamed_nodes(), run.cluster.state.index.with_failure_series) == ([], set())
 

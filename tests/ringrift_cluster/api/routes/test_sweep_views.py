@@ -39,7 +39,7 @@ async def test_unfinished_sweeps_precede_the_latest_one(client: httpx.AsyncClien
     replica.advance_time(1_000)
     run_sweep(replica, "early", (0, 0))
     replica.advance_time(1_000)
-    run_sweep(replica, "late", (0, 1))
+    run_sweep(replica, "late", (1, 0))
     start_shared_job(replica, "live", 2)
     rows = (await client.get("/sweeps")).json()["sweeps"]
     assert [(row["work_type"], row["by_status"], bool(row["finished_at_ms"])) for row in rows] == [
@@ -53,7 +53,7 @@ async def test_a_retry_queues_only_the_failed_lines_of_its_sweep(
     client: httpx.AsyncClient, replica: MemoryReplica, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(sweeps, "LINES_PER_PROPOSAL", 2)
-    run_sweep(replica, "other", (0, 1))
+    run_sweep(replica, "other", (1, 0))
     run_sweep(replica, "rates", (1, 0, 1, 0, 1))
     reply = (await client.post("/sweeps/retry", json={"work_type": "rates"})).json()
     assert (reply["retried"], reply["skipped"]) == (3, 0)

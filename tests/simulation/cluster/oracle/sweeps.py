@@ -111,7 +111,8 @@ class SweepOracle:
         state = self._world.state
         for node, series in iter_all_series(state):
             item = state.work.get(series.work)
-            if item is not None and item.line and is_node_blamed(state, series) and find_faulty_node(item.line) != node:
+            line = item.line if item is not None else ""
+            if line and is_node_blamed(state, node, series) and find_faulty_node(line) != node:
                 self._report(f"the healthy node {node} is blamed for the failures of {series.work_type}")
 
     def _check_totals(self, job: Job) -> None:
