@@ -75,7 +75,7 @@ def _is_series_final(state: State, node: str, series: FailureSeries) -> bool:
     return (
         _is_series_of_lines(state, series)
         and not index.count_open_items(series.work_type, series.config, WorkStatus.PENDING)
-        and not _count_jobs_on_node(state, node, series)
+        and not _count_jobs_on_node(state, node, series.work_type, series.config)
         and (series.work_type, WorkStatus.CANCELLED) not in index.work_by_type_and_status
     )
 
@@ -119,7 +119,7 @@ def _are_trials_due(state: State, node: str, series: FailureSeries, spec: AddWor
         series.count >= MIN_FAILURES and _is_series_final(state, node, series)
     )
     # Without any sign of another node, a few failures are most likely a mistake that the user is waiting to see.
-    if not (has_succeeded or is_large_enough or _runs_on_another_node(state, node, series)):
+    if not (has_succeeded or is_large_enough or _runs_on_another_node(state, node, spec)):
         return False
     return bool(_find_suitable_nodes(state, spec).difference(find_suspected_nodes(state, spec), (node,)))
 
@@ -136,13 +136,14 @@ def _has_open_trial(state: State, series: FailureSeries) -> bool:
     return any(item is not None and item.status in OPEN_WORK for item in map(state.work.get, series.trials))
 
 
-def _runs_on_another_node(state: State, node: str, series: FailureSeries) -> bool:
-    return state.index.count_live_jobs(series.work_type, series.config) > _count_jobs_on_node(state, node, series)
+def _runs_on_another_node(state: State, node: str, spec: AddWork) -> bool:
+    own_count = _count_jobs_on_node(state, node, spec.work_type, spec.config)
+    return state.index.count_live_jobs(spec.work_type, spec.config) > own_count
 
 
-def _count_jobs_on_node(state: State, node: str, series: FailureSeries) -> int:
+def _count_jobs_on_node(state: State, node: str, work_type: str, config: str) -> int:
     jobs = map(state.jobs.__getitem__, state.index.live_jobs.get(node, ()))
-    return sum((job.work_type, job.config) == (series.work_type, series.config) for job in jobs)
+    return sum((job.work_type, job.config) == (work_type, config) for job in jobs)
 
 
 def _iter_series_of_spec(state: State, spec: AddWork) -> Iterator[tuple[str, FailureSeries]]:
@@ -199,14 +200,13 @@ def has_trial_waited_too_long(state: State, item: Work) -> bool:
     series = find_series(state.peers.get(node), item.spec)
     if not item.has_single_attempt or (series is not None and series.successes_elsewhere):
         return False
-    if series is None:
-        # The node has succeeded since. The retry policy also repeats an item that lacked memory or has checkpoints.
-        return item.error_class != "oom" and not item.checkpoints
+    if series is None and (item.error_class == "oom" or item.checkpoints):
+        return False  # The item is no trial: the retry policy has repeated it.
     has_waited = state.now_ms >= item.ready_at_ms + get_quarantine_duration_ms(state.timing)
     # Another node may only be between two lines. It then takes the first trial, and the others keep waiting.
-    trials = filter(None, map(state.work.get, series.trials))
+    trials = filter(None, map(state.work.get, series.trials if series else ()))
     is_first = not any(trial.status is WorkStatus.PENDING and trial.seq < item.seq for trial in trials)
-    return has_waited and is_first and not _runs_on_another_node(state, node, series)
+    return has_waited and is_first and not _runs_on_another_node(state, node, item.spec)
 
 
 def _describe_series(series: FailureSeries) -> str:

@@ -25,6 +25,7 @@ from tests.support.state_machine import (
     add_work,
     assign_work,
     change_setting,
+    complete_job,
     define_template,
     fail_job,
     given,
@@ -222,6 +223,16 @@ def test_trials_do_not_wait_for_ever_for_a_node_with_other_work():
     assert run.run_lines(30, step_ms=5_000) == {"failed": 30}
     assert run.cluster.status("long") == "running"
     assert run.cluster.now_ms - start_ms < 2 * get_quarantine_duration_ms(run.cluster.state.timing)
+
+
+def test_a_trial_waits_for_a_busy_node_although_its_own_node_has_succeeded_since():
+    run = SweepRun({"a": 1, "b": 1}, lambda number, node: number == 2, line_ms=60_000)
+    run.cluster.apply_steps(add_lines(1, 2), *map(assign_work, name_lines(1, 2), "ab", strict=True))
+    run.step()
+    run.cluster.apply_steps(*repeat_items_of_failing_nodes(run.cluster.state), add_lines(3))
+    run.cluster.apply_steps(assign_work("grid-3", "b"), complete_job("grid-3"))
+    assert run.wait() == {"completed": 2, "failed": 1}
+    assert [node for number, node in run.runs if number == 2] == ["b", "a"]
 
 
 def test_the_wait_for_a_sweep_does_not_depend_on_a_disabled_controller():
