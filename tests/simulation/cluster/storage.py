@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 
 from executors.agent.artifacts.cluster_files import build_artifact_metadata_by_digest
 from executors.agent.artifacts.optional_copies import QUOTA_FRACTION
 from executors.agent.artifacts.orphans import build_orphaned_states_report
 from executors.agent.artifacts.output_fetches import _find_outputs_sent_to
 from executors.agent.artifacts.prefetch import list_games_to_prefetch, list_models_to_prefetch
+from executors.storage.batches import is_small_file
 from executors.storage.metadata import ArtifactMetadata
 from statemachine.artifacts import last_copies, replication
 from statemachine.commands import Command
@@ -62,7 +63,7 @@ class Storage:
     def run_services(self, machines: Sequence[Machine]) -> None:
         """Run the storage tasks that are due on the nodes that are connected to the cluster."""
         if self._world.is_due_every(minutes=2):
-            self._replicate()
+            self._replicate({machine.name: machine for machine in machines})
         self.transfers.step({machine.name: machine for machine in machines})
         if self._world.is_due_every(PREFETCH_MINUTES):
             self._fetch_spare_games()
@@ -79,17 +80,27 @@ class Storage:
             self.disks.evict_if_due(machine)
             self._report_orphans(machine)
 
-    def _replicate(self) -> None:
+    def _replicate(self, connected: Mapping[str, Machine]) -> None:
         offset = 0
         while True:
             plan = replication.plan_copies(self._world.state, offset, PLAN_ROWS)
-            started_digests = {copy.digest for copy in plan.copies if self.transfers.start_copy(copy)}
+            started_digests = {copy.digest for copy in plan.copies if self._start_copy(copy, connected)}
             for copy in plan.fallbacks:
                 if copy.digest not in started_digests:
-                    self.transfers.start_copy(copy)
+                    self._start_copy(copy, connected)
             offset = plan.next
             if not offset:
                 return
+
+    def _start_copy(self, copy: replication.PlannedCopy, connected: Mapping[str, Machine]) -> bool:
+        """Like a real node, plan a large copy again, because the earlier copies may have used the room of a quota."""
+        target = connected.get(copy.target)
+        if target is not None and target.quota_bytes and not is_small_file(copy.size_bytes):
+            self._report_new_files(target)
+            plan = replication.plan_copies_of_files(self._world.state, [copy.digest])
+            if all(planned.target != copy.target for planned in (*plan.copies, *plan.fallbacks)):
+                return False
+        return self.transfers.start_copy(copy)
 
     def _fetch_spare_games(self) -> None:
         state = self._world.state
