@@ -36,7 +36,8 @@ class TreeChanges:
         if self._states:
             try:
                 self._watch_directories()
-            except (ImportError, OSError):  # Python lacks ctypes, or the user has reached a limit of inotify.
+            except (ImportError, AttributeError, OSError):
+                # Python lacks ctypes, macOS lacks inotify, or the user has reached a limit of inotify.
                 self._stop_watching()
 
     def find_new_paths(self) -> set[str] | None:

@@ -22,7 +22,7 @@ def root(tmp_path: Path) -> Path:
     return tmp_path / "tree"
 
 
-@pytest.mark.parametrize("has_inotify", [True, False])
+@pytest.mark.parametrize("missing", ["nothing", "ctypes", "inotify"])
 @pytest.mark.parametrize(
     ("script", "expected"),
     [
@@ -37,16 +37,19 @@ def root(tmp_path: Path) -> Path:
         ("mv a/b/file a/b/other", None),
     ],
 )
-def test_each_change_is_found(root: Path, monkeypatch: pytest.MonkeyPatch, has_inotify: bool, script: str, expected):
+def test_each_change_is_found(root: Path, monkeypatch: pytest.MonkeyPatch, missing: str, script: str, expected):
     with monkeypatch.context() as patch:
-        if not has_inotify:
+        if missing == "ctypes":
             patch.setitem(sys.modules, "ctypes", None)
+        elif missing == "inotify":
+            patch.setattr("ctypes.CDLL", lambda _: object())
         changes = TreeChanges(str(root))
     assert changes.find_new_paths() == set()
     run_script(root, script)
     assert changes.find_new_paths() == expected
 
 
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux has inotify")
 def test_a_new_file_needs_no_scan(root: Path, monkeypatch: pytest.MonkeyPatch):
     changes = TreeChanges(str(root))
     monkeypatch.delattr(directory_scans, "list_states")
