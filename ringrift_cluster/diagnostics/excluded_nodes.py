@@ -1,4 +1,4 @@
-"""Explains why a node is excluded from self-play, and how it returns."""
+"""Explains why a node is excluded from a config, and how it returns."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ def describe_exclusion(node: str, config: str, reason: str) -> Condition:
         f"repair the node and run `ringrift-node nodes readmit {node}`; if its games are sound, run "
         f"`ringrift-node nodes readmit {node} --trust`"
     )
-    return Condition("barred", f"{node} is excluded from the self-play of {config}, because {reason}", remedy)
+    return Condition("barred", f"{node} is excluded from the jobs of {config}, because {reason}", remedy)
 
 
 def explain_exclusions_from_selfplay(state: State, node: str) -> list[Condition]:

@@ -20,6 +20,7 @@ from statemachine.settings.game_configs import Stage
 from statemachine.state import State
 from statemachine.types import HoldKind
 from statemachine.work.eligibility import find_placement_obstacle
+from statemachine.work.excluded_nodes import find_excluded_nodes
 from statemachine.work.project_versions import programs_missing_on_nodes
 
 EVALUATION = "evaluation"
@@ -36,8 +37,9 @@ def find_suitable_nodes(
     work_type: str = EVALUATION,
     *,
     includes_suspect_nodes: bool = False,
+    includes_excluded_nodes: bool = False,
 ) -> set[str]:
-    """Return the nodes that could run an item now if they were idle.
+    """Return the nodes that could run an item now if they were idle, apart from those excluded from its config.
 
     A suspect or disconnected node may return, so it is worth waiting for before a player is blamed for a failure.
     A disconnected voter counts until it is suspect, so that its restart does not leave a verdict to a single node.
@@ -53,7 +55,7 @@ def find_suitable_nodes(
             peer = replace(peer, status=PeerStatus.ALIVE)
         if find_placement_obstacle(peer, work_type, needs, (), state.limits, missing_programs) is None:
             suitable_nodes.add(name)
-    return suitable_nodes
+    return suitable_nodes if includes_excluded_nodes else suitable_nodes.difference(find_excluded_nodes(state, config))
 
 
 def find_barred_nodes(

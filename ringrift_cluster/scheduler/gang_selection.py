@@ -29,6 +29,7 @@ from statemachine.schema.jobs import Job
 from statemachine.schema.peers import Peer
 from statemachine.schema.work import Work
 from statemachine.state import State
+from statemachine.work.excluded_nodes import find_excluded_nodes
 from statemachine.work.gang_members import GangNodePool, iter_gang_pools_of_node
 from statemachine.work.shared_memory import find_nodes_short_of_shared_memory
 
@@ -47,6 +48,7 @@ def find_best_gang_allocation[D](state: State, offers: NodeOfferCache[D], demand
     avoided = offers.get_avoided_nodes(state, item)
     excluded = {entry.node for entry in get_review(find_two_player_test(state, item.spec.gauntlet)).excluded}
     excluded.update(find_nodes_short_of_shared_memory(state, item), find_nodes_short_of_time(state, item))
+    excluded.update(find_excluded_nodes(state, item.spec.config))
     failed_nodes = find_nodes_where_item_failed(state, item)
     for name, peer in offers.peers.items():
         if name in avoided.suspended or name in excluded:

@@ -30,7 +30,7 @@ from statemachine.types import Needs
 from statemachine.work.eligibility import (
     find_placement_obstacle,
 )
-from statemachine.work.excluded_nodes import list_exclusions
+from statemachine.work.excluded_nodes import find_excluded_nodes
 from statemachine.work.project_versions import programs_missing_on_nodes
 from statemachine.work.replaced_jobs import list_reinstatable_jobs
 from statemachine.work.shared_memory import find_nodes_short_of_shared_memory
@@ -136,9 +136,8 @@ class NodeOfferCache[D: Hashable]:
         late_jobs = (job for job in list_reinstatable_jobs(state, item) if job.late)
         unusable.update((job.peer, f"it runs the late job {job.job}") for job in late_jobs)
         unusable.update(find_nodes_short_of_time(state, item))
-        if spec.work_type == "selfplay":
-            exclusions = (row for row in list_exclusions(state) if row.config == spec.config)
-            unusable.update((row.node, "its games of this config have deviated") for row in exclusions)
+        excluded_nodes = find_excluded_nodes(state, spec.config)
+        unusable.update((node, f"its games of {row.config} have deviated") for node, row in excluded_nodes.items())
         avoided = self.get_avoided_nodes(state, item)
         barred = find_barred_nodes(state, item, get_suitable_nodes, unusable)
         # A node that fails at once is always idle, so it would get every attempt although it ranks last.

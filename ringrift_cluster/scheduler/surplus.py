@@ -31,7 +31,7 @@ from statemachine.settings.game_configs import GameConfig, Stage
 from statemachine.state import State
 from statemachine.types import Needs
 from statemachine.work.eligibility import find_placement_obstacle
-from statemachine.work.excluded_nodes import find_exclusion
+from statemachine.work.excluded_nodes import find_excluded_nodes
 from statemachine.work.project_versions import programs_missing_on_nodes
 from statemachine.work.training_nodes import find_previous_node
 
@@ -238,7 +238,7 @@ class _Packing:
             self.kept_nodes.add(name)
             peer = state.peers[name]
             free_jobs = round((1 - self._get_used_part(name, of_gpus=uses_gpus)) * capacities[name], 6)
-            if free_jobs <= 0 or _is_failing(state, peer) or find_exclusion(state, demand.work_type, demand.key, name):
+            if free_jobs <= 0 or _is_failing(state, peer) or name in find_excluded_nodes(state, demand.key):
                 continue
             if missing_programs and find_placement_obstacle(
                 peer, demand.work_type, needs, (), state.limits, missing_programs

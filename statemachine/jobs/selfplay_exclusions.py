@@ -1,4 +1,4 @@
-"""Excludes a node with deviating games from a config's self-play, and readmits it.
+"""Excludes a node with deviating games from a config, and readmits it.
 
 The leader decides which nodes deviate, because that needs floating-point arithmetic. The files of an excluded node stay
 stored, but they are marked, and the config's totals no longer include their games.
@@ -15,8 +15,8 @@ from statemachine.commands.origins import Purpose
 from statemachine.commands.selfplay_nodes import ExcludeFromSelfplay, ReadmitToSelfplay
 from statemachine.commands.work import CancelWork2
 from statemachine.errors import Code, Refused
-from statemachine.feature_levels import DEVIATING_GAMES
-from statemachine.jobs import selfplay_samples
+from statemachine.feature_levels import DEVIATING_GAMES, EXCLUSIONS_FROM_ALL_JOBS
+from statemachine.jobs import lifecycle, selfplay_samples
 from statemachine.origins import has_purpose
 from statemachine.schema.artifacts import EXCLUDED_GAMES, EXCLUDED_SEQ, Artifact
 from statemachine.schema.jobs import Job
@@ -48,14 +48,23 @@ def exclude_node_from_selfplay(txn: Txn, cmd: ExcludeFromSelfplay) -> bool:
     games = _exclude_files(txn, verdict, list(iter_files_of_verdict(txn.state, verdict)))
     txn.selfplay_samples.delete(key)
     _forget_device_speeds(txn, verdict)
-    for name in sorted(txn.state.index.live_jobs_of(cmd.peer)):
-        item = txn.work.require(txn.jobs.require(name).work)
-        is_playing = item.job == name and item.status in LIVE_WORK and has_purpose(item, Purpose.SELFPLAY)
-        if is_playing and item.spec.config == cmd.config:
-            reason = "its node was excluded from self-play"
-            cancel_work_item(txn, CancelWork2(item.work, reason, code=ReasonCode.OTHER))
+    _end_games_on_node(txn, cmd)
     txn.emit("SelfplayNodeExcluded", cmd.peer, config=cmd.config, games=str(games), reason=cmd.reason)
     return True
+
+
+def _end_games_on_node(txn: Txn, cmd: ExcludeFromSelfplay) -> None:
+    """Cancel the node's self-play, and give its matches to other nodes. A stopped match would deliver its games."""
+    root_config, ends_all_games = txn.state.index.root_config, txn.cluster.supports(EXCLUSIONS_FROM_ALL_JOBS)
+    for name in sorted(txn.state.index.live_jobs_of(cmd.peer)):
+        job = txn.jobs.require(name)
+        if job.config != cmd.config and not (ends_all_games and root_config(job.config) == root_config(cmd.config)):
+            continue
+        item, reason = txn.work.require(job.work), "its node was excluded from self-play"
+        if item.job == name and item.status in LIVE_WORK and has_purpose(item, Purpose.SELFPLAY):
+            cancel_work_item(txn, CancelWork2(item.work, reason, code=ReasonCode.OTHER))
+        elif ends_all_games and job.work_type == "evaluation":
+            lifecycle.mark_lost(txn, job, reason)
 
 
 def review_selfplay_result(txn: Txn, work: Work, job: Job, run_ms: int) -> None:

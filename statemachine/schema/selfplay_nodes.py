@@ -43,7 +43,7 @@ class SelfplaySamples(Struct, frozen=True, gc=False):
 
 
 class NodeStanding(TextEnum):
-    #: The node gets no self-play of the config.
+    #: The node gets no job of the config.
     EXCLUDED = "excluded"
     #: The node plays again, and is compared with the others.
     READMITTED = "readmitted"

@@ -28,7 +28,7 @@ from statemachine.work.eligibility import (
     free_gpus,
     is_worker_eligible,
 )
-from statemachine.work.excluded_nodes import find_exclusion
+from statemachine.work.excluded_nodes import is_job_refused
 from statemachine.work.overlaps import may_outlast_lease
 from statemachine.work.queue import refuse_illegal_status_change
 from statemachine.work.window import all_item_inputs
@@ -82,7 +82,7 @@ def claim_work_items(txn: Txn, cmd: ClaimWork) -> list[dict[str, object]]:
         spec = item.spec
         if spec.gauntlet and _is_node_excluded_from_test(txn.state, cmd.peer, spec.gauntlet):
             continue
-        if find_exclusion(txn.state, spec.work_type, spec.config, cmd.peer):
+        if is_job_refused(txn.state, spec.work_type, spec.config, cmd.peer):
             continue
         has_requirements = spec.needs is not None or spec.template
         if has_requirements and not is_worker_eligible(txn.state.resource_needs(spec), cmd.peer, peer):
@@ -185,7 +185,7 @@ def check_placement(txn: Txn, item: Work, cmd: PlaceWork) -> Needs:
             "or add it again with a template",
         )
     state = txn.state
-    if find_exclusion(state, item.spec.work_type, item.spec.config, cmd.peer):
+    if is_job_refused(state, item.spec.work_type, item.spec.config, cmd.peer):
         raise Refused(Code.INELIGIBLE, f"node {cmd.peer!r} is excluded from the self-play of {item.spec.config!r}")
     needs = state.resource_needs(item.spec)
     live_jobs = [txn.jobs.require(j) for j in state.index.live_jobs_of(cmd.peer)]

@@ -1,9 +1,10 @@
-"""Reads which nodes are excluded from a config's self-play. `statemachine.jobs.selfplay_exclusions` excludes them."""
+"""Reads which nodes are excluded from a config. `statemachine.jobs.selfplay_exclusions` excludes them."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 
+from statemachine.feature_levels import EXCLUSIONS_FROM_ALL_JOBS
 from statemachine.schema.artifacts import EXCLUDED_SEQ, Artifact
 from statemachine.schema.peers import PeerStatus
 from statemachine.schema.selfplay_nodes import NodeStanding, SelfplayVerdict, selfplay_node_key
@@ -15,8 +16,21 @@ def list_exclusions(state: State) -> list[SelfplayVerdict]:
     return [row for row in state.selfplay_verdicts.values() if row.standing is NodeStanding.EXCLUDED]
 
 
+def find_excluded_nodes(state: State, config: str) -> dict[str, SelfplayVerdict]:
+    """Return the nodes that get no job of a config. A config and its branches play the same game, and share them."""
+    root_config = state.index.root_config
+    return {row.node: row for row in list_exclusions(state) if root_config(row.config) == root_config(config)}
+
+
+def is_job_refused(state: State, work_type: str, config: str, node: str) -> bool:
+    """Return whether the state machine refuses to give this work to a node, because the node is excluded."""
+    if state.selfplay_verdicts and state.cluster.supports(EXCLUSIONS_FROM_ALL_JOBS):
+        return node in find_excluded_nodes(state, config)
+    return find_exclusion(state, work_type, config, node) is not None
+
+
 def find_exclusion(state: State, work_type: str, config: str, node: str) -> SelfplayVerdict | None:
-    """Return the verdict that keeps this work off a node, if any."""
+    """Return the verdict that keeps the games of such a job out of training, if any."""
     row = state.selfplay_verdicts.get(selfplay_node_key(config, node)) if work_type == "selfplay" else None
     return row if row is not None and row.standing is NodeStanding.EXCLUDED else None
 

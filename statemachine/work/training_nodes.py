@@ -8,6 +8,7 @@ from statemachine.schema.peers import Peer
 from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
 from statemachine.work.eligibility import find_placement_obstacle
+from statemachine.work.excluded_nodes import find_excluded_nodes
 from statemachine.work.project_versions import programs_missing_on_nodes
 
 #: The number of a config's newest models whose training nodes probably still have most of the files.
@@ -20,6 +21,8 @@ def get_work_type_that_reads_games(config: GameConfig) -> str:
 
 
 def could_run_stage_when_idle(state: State, key: str, config: GameConfig, work_type: str, peer: Peer) -> bool:
+    if peer.peer in find_excluded_nodes(state, key):
+        return False
     stage = config.stages[work_type]
     missing_programs = programs_missing_on_nodes(state, stage.template, key)
     needs = state.resource_needs(stage)

@@ -189,7 +189,7 @@ def readmit_node(call: CliContext, request: Readmission) -> None:
     Repair the node first. Its excluded games stay out of training, and its new games are compared like any others.
     """
     outcome = call.client.send(request)
-    message = f"{request.node_id} plays the self-play games of {', '.join(outcome.result['configs'])} again"
+    message = f"{request.node_id} runs the jobs of {', '.join(outcome.result['configs'])} again"
     if request.trust:
         message += f"; {format_count(outcome.result['restored_games'], 'game')} returned to training"
     call.confirm_write(outcome, message)

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import NamedTuple
 
+from ringrift_cluster.controllers.health.deviating_games import void_games_of_excluded_nodes
 from ringrift_cluster.scheduler.evaluation_nodes import (
     MAX_CONSECUTIVE_FAILURES,
     find_suitable_nodes,
@@ -76,6 +77,8 @@ def check_nodes_of_test(
     """Exclude a deviating node from a running test, or decide whether its verdict must wait for other nodes."""
     name = reviews.get_test_name(test)
     results_by_node = reviews.get_results_by_node(state, test)
+    if voids := void_games_of_excluded_nodes(state, test):
+        return VerdictCheck(voids, may_conclude=False, may_queue=False)
     comparison = NodeComparison(results_by_node)
     exclusion = comparison.find_node_to_exclude()
     if exclusion is not None:

@@ -1,4 +1,4 @@
-"""Excludes a node from a config's self-play if its games deviate grossly from those of other nodes.
+"""Excludes a node from a config if its self-play games deviate grossly from those of other nodes.
 
 Every other node that has played the same model has one vote, however many games it has played. `game_criteria` has the
 measures. docs/reference/diagnostics.md describes the effects of an exclusion.
@@ -14,11 +14,13 @@ from operator import attrgetter
 
 from ringrift_cluster.controllers.health.game_criteria import CRITERIA, Criterion, Jobs, Player
 from statemachine.commands import Command
+from statemachine.commands.matches import VoidMatch
 from statemachine.commands.selfplay_nodes import ExcludeFromSelfplay
+from statemachine.evaluation.reviews import TwoPlayerTest, get_test_name
 from statemachine.feature_levels import DEVIATING_GAMES
 from statemachine.schema.selfplay_nodes import NodeStanding, SelfplaySample, SelfplaySamples, selfplay_node_key
 from statemachine.state import State
-from statemachine.work.excluded_nodes import is_node_in_service, list_exclusions
+from statemachine.work.excluded_nodes import find_excluded_nodes, is_node_in_service
 
 #: Only the nodes that have finished a job of a config most recently are compared, so the cost of a run is bounded.
 MAX_COMPARED_NODES = 16
@@ -34,7 +36,7 @@ NORMAL_SEVERITY = 0.5
 
 
 def exclude_deviating_nodes(state: State) -> list[Command]:
-    """Exclude a node from a config's self-play if its games deviate grossly from those of other nodes."""
+    """Exclude a node from a config if its self-play games deviate grossly from those of other nodes."""
     if not state.cluster.supports(DEVIATING_GAMES):
         return []
     rows_by_config: dict[str, list[SelfplaySamples]] = defaultdict(list)
@@ -49,14 +51,28 @@ def exclude_deviating_nodes(state: State) -> list[Command]:
     return commands
 
 
+def void_games_of_excluded_nodes(state: State, test: TwoPlayerTest) -> list[Command]:
+    """Void a running test's games on the nodes that are excluded from its config. Call this before any verdict."""
+    excluded_nodes = find_excluded_nodes(state, test.spec.config)
+    matches = state.index.test_matches.get(get_test_name(test), {}).values() if excluded_nodes else ()
+    return [
+        VoidMatch(match.match, f"the node is excluded from {excluded_nodes[match.peer].config}")
+        for match in matches
+        if match.peer in excluded_nodes and not match.voided
+    ]
+
+
 def _iter_exclusions(state: State, panel: Sequence[SelfplaySamples]) -> Iterator[ExcludeFromSelfplay]:
     players = [Player.from_row(row) for row in panel]
+    # A node that is excluded for its games of a related branch has no vote, but its games can still leave training.
+    excluded_nodes = find_excluded_nodes(state, panel[0].config)
+    voters = [player for player in players if player.row.node not in excluded_nodes]
     for criterion in CRITERIA:
         for accused in players:
             verdict = state.selfplay_verdicts.get(selfplay_node_key(accused.row.config, accused.row.node))
             if verdict is not None and verdict.standing is NodeStanding.TRUSTED:
                 continue
-            if command := _judge_node(state, criterion, accused, [other for other in players if other is not accused]):
+            if command := _judge_node(state, criterion, accused, [other for other in voters if other is not accused]):
                 yield command
 
 
@@ -85,7 +101,7 @@ def _judge_node(
             deviating_jobs |= {id(job): job for job in streak}
     if not accusers or len(accusers) < criterion.accusers_per_defender * defender_count:
         return None
-    if not _outnumber_excluded_nodes(state, row.config, accusers):
+    if not _outnumber_excluded_nodes(state, row, accusers):
         return None
     jobs = list(deviating_jobs.values())
     if len(accusers) == 1 and not criterion.suffices_alone(jobs, accused, accusers[0]):
@@ -102,12 +118,12 @@ def _count_games_of_oversized_job(witnesses: Sequence[Player]) -> int:
     return max(OVERSIZE_FACTOR * largest_size, MIN_GAMES)
 
 
-def _outnumber_excluded_nodes(state: State, config: str, accusers: Sequence[Player]) -> bool:
+def _outnumber_excluded_nodes(state: State, accused: SelfplaySamples, accusers: Sequence[Player]) -> bool:
     """Return whether the accusers that still play outnumber the excluded nodes, so that half of the fleet remains.
 
     A change that reaches the nodes one by one, such as a faster library, would otherwise exclude each of them in turn.
     """
-    excluded_nodes = (verdict.node for verdict in list_exclusions(state) if verdict.config == config)
+    excluded_nodes = find_excluded_nodes(state, accused.config).keys() - {accused.node}
     playing_count = sum(is_node_in_service(state, witness.row.node) for witness in accusers)
     return playing_count > sum(is_node_in_service(state, node) for node in excluded_nodes)
 

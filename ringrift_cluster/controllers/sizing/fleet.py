@@ -21,7 +21,7 @@ from statemachine.accounting.speed_groups import find_group
 from statemachine.accounting.speeds import CPU_DEVICE
 from statemachine.state import State
 from statemachine.types import Needs
-from statemachine.work.excluded_nodes import find_exclusion
+from statemachine.work.excluded_nodes import find_excluded_nodes
 
 
 @dataclass(frozen=True, slots=True)
@@ -166,12 +166,12 @@ def _count_capacity(state: State, nodes: NodeCache, needs: Needs) -> _Capacity:
 
 
 def _measure_fleet(state: State, key: str, capacity: _Capacity) -> SelfplayFleet | None:
-    row = state.timings[key]
+    row, excluded_nodes = state.timings[key], find_excluded_nodes(state, key)
     slots_by_group: dict[str, int] = defaultdict(int)
     node_groups = [
         (node, slots, find_group(row, device, node))
         for (device, node), slots in capacity.slots.items()
-        if not find_exclusion(state, "selfplay", key, node)
+        if node not in excluded_nodes
     ]
     for _, slots, group in node_groups:
         slots_by_group[group] += slots

@@ -17,11 +17,13 @@ from operator import attrgetter, itemgetter
 from executors.text.plurals import format_count
 from ringrift_cluster.diagnostics.excluded_nodes import describe_exclusion
 from ringrift_cluster.monitoring.alerts.kinds import AlertCondition, AlertKind
+from ringrift_cluster.scheduler.evaluation_nodes import find_suitable_nodes
 from statemachine.evaluation.equal_time import is_equal_time_pairing
 from statemachine.query_results import Deviation, Repeated
+from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
 from statemachine.tallies import score_histogram, sum_histograms
-from statemachine.work.excluded_nodes import is_node_in_service, list_exclusions
+from statemachine.work.excluded_nodes import find_excluded_nodes, is_node_in_service, list_exclusions
 
 #: Number of most recent player pairs that are compared.
 LATEST_PAIRS = 64
@@ -189,7 +191,7 @@ DIFFERING_AUDITS = AlertKind(
 
 
 def find_selfplay_deviations(state: State) -> Iterator[AlertCondition]:
-    """Report the nodes that are excluded from self-play, unless they are drained or gone."""
+    """Report the nodes that are excluded from a config, unless they are drained or gone, and what that stops."""
     exclusions = sorted(list_exclusions(state), key=attrgetter("at_ms", "config", "node"))
     latest_by_node = {row.node: row for row in exclusions if is_node_in_service(state, row.node)}
     for row in sorted(latest_by_node.values(), key=attrgetter("at_ms", "config", "node"), reverse=True):
@@ -198,6 +200,29 @@ def find_selfplay_deviations(state: State) -> Iterator[AlertCondition]:
         yield AlertCondition(
             DEVIATING_NODES.name, exclusion.cause, remedy, scope="selfplay", node=row.node, work_type="selfplay"
         )
+    for key, config in state.configs().items() if exclusions else ():
+        if config.enabled:
+            yield from islice(_iter_stages_without_nodes(state, key, config), 1)
+
+
+def _iter_stages_without_nodes(state: State, key: str, config: GameConfig) -> Iterator[AlertCondition]:
+    """Yield the stages of a config that cannot run without an excluded node."""
+    excluded_nodes = find_excluded_nodes(state, key)
+    for work_type, stage in {"training": config.training.stage, **config.stages}.items() if excluded_nodes else ():
+        nodes = find_suitable_nodes(
+            state, stage, key, work_type, includes_suspect_nodes=True, includes_excluded_nodes=True
+        )
+        if len(nodes.difference(excluded_nodes)) < state.resource_needs(stage).nodes <= len(nodes):
+            row = excluded_nodes[min(nodes.intersection(excluded_nodes))]
+            yield AlertCondition(
+                DEVIATING_NODES.name,
+                f"{key} has stopped, because {row.node} is excluded from it and no other node can run its {work_type}",
+                f"add a suitable node, or {describe_exclusion(row.node, row.config, row.reason).remedy}",
+                scope=f"{key}/{work_type}",
+                node=row.node,
+                config=key,
+                work_type=work_type,
+            )
 
 
 def find_match_deviations(state: State) -> Iterator[AlertCondition]:

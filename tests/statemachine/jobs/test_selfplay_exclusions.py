@@ -11,7 +11,7 @@ from statemachine.commands.origins import Purpose
 from statemachine.commands.peers import LeavePeer, RemovePeer
 from statemachine.commands.selfplay_nodes import ExcludeFromSelfplay, ReadmitToSelfplay
 from statemachine.errors import Code
-from statemachine.feature_levels import DEVIATING_GAMES, SUPPORTED_FEATURE_LEVEL
+from statemachine.feature_levels import DEVIATING_GAMES, EXCLUSIONS_FROM_ALL_JOBS, SUPPORTED_FEATURE_LEVEL
 from statemachine.jobs.selfplay_samples import (
     DEPARTED_NODE_MS,
     JOBS_PER_TASK,
@@ -23,6 +23,7 @@ from statemachine.schema.selfplay_nodes import SelfplaySample
 from statemachine.schema.timings import PipelineTimings
 from statemachine.work.excluded_nodes import is_node_in_service
 from statemachine.work.window import select_training_window
+from tests.statemachine.two_player_tests import TWO_WON_PAIRS
 from tests.support.playing_nodes import PlayingCluster
 from tests.support.state_machine import (
     CONFIG,
@@ -152,14 +153,40 @@ def test_excluded_games_displace_no_needed_games(cluster: PlayingCluster) -> Non
     assert {good_file, bad_file} <= set().union(*collect_needed_games_by_role(cluster.state, CONFIG).values())
 
 
-def test_excluded_node_loses_only_the_self_play_of_that_config(cluster: PlayingCluster) -> None:
+def test_below_level_10_an_excluded_node_loses_only_the_self_play_of_that_config() -> None:
+    cluster = PlayingCluster(level=EXCLUSIONS_FROM_ALL_JOBS - 1)
     cluster.play("a")
-    cluster.apply_steps(define_game_config("other"))
-    own_item, other_item = cluster.start_selfplay("a"), cluster.start_selfplay("a", "other")
-    cluster.apply_steps(replace(EXCLUDE, peer="a"), add_work("more"), add_work("match", "evaluation"))
-    assert [cluster.state.work[name].status for name in (own_item, other_item)] == ["cancelled", "running"]
+    item = cluster.start_selfplay("a")
+    cluster.apply_steps(add_work("match", "evaluation"), assign_work("match", "a"), start_job("match"))
+    cluster.apply_steps(replace(EXCLUDE, peer="a"), add_work("more"), add_work("next", "evaluation"))
+    assert [cluster.state.work[name].status for name in (item, "match")] == ["cancelled", "running"]
     cluster.assert_refused(assign_work("more", "a"), Code.INELIGIBLE, "a", CONFIG)
-    cluster.apply_steps(assign_work("match", "a"), assign_work("more", "good"))
+    cluster.apply_steps(assign_work("next", "a"))
+
+
+@pytest.mark.parametrize("config", [CONFIG, BRANCH])
+@pytest.mark.parametrize("deviating_config", [CONFIG, BRANCH])
+def test_excluded_node_loses_the_jobs_of_a_config_and_its_branches(
+    cluster: PlayingCluster, deviating_config: str, config: str
+) -> None:
+    cluster.start_branch()
+    cluster.play("a", config=deviating_config)
+    cluster.apply_steps(define_game_config("other"))
+    own_item, other_item = cluster.start_selfplay("a", config), cluster.start_selfplay("a", "other")
+    cluster.apply_steps(add_work("match", "evaluation", config=config), assign_work("match", "a"), start_job("match"))
+    late_result = complete_job("match", match=TWO_WON_PAIRS)(cluster)
+
+    cluster.apply_steps(replace(EXCLUDE, peer="a", config=deviating_config))
+
+    statuses = [cluster.state.work[name].status for name in (own_item, "match", other_item)]
+    assert statuses == ["cancelled", "pending", "running"]
+    cluster.assert_refused(late_result, Code.STALE_FENCE)
+    assert (cluster.state.work["match"].attempts, cluster.state.matches) == (0, {})
+    for work_type in ("selfplay", "evaluation", "training"):
+        cluster.apply_steps(add_work(work_type, work_type, config=config))
+        cluster.assert_refused(assign_work(work_type, "a"), Code.INELIGIBLE, "a", config)
+    cluster.apply_steps(add_work("unrelated", "evaluation", config="other"), assign_work("unrelated", "a"))
+    cluster.apply_steps(ReadmitToSelfplay("a"), assign_work("training", "a"))
 
 
 def test_external_worker_is_excluded_too(cluster: PlayingCluster) -> None:

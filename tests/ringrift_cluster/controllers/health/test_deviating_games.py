@@ -260,6 +260,26 @@ def test_first_node_to_play_a_changed_model_or_program_is_not_excluded(change: s
     assert cluster.excluded_nodes == []
 
 
+def draw_drawish_game(rng: random.Random) -> tuple[int, str]:
+    """55 % of the games end differently than normal games."""
+    return rng.randint(20, 60), rng.choices(OUTCOMES, (20, 15, 65))[0]
+
+
+@pytest.mark.parametrize(
+    ("gpu", "draw_game", "is_excluded"),
+    [
+        ("T4", draw_drawish_game, True),
+        ("H100", draw_drawish_game, False),
+        ("H100", draw_drawn_game, True),
+    ],
+)
+def test_outcomes_may_differ_more_on_another_kind_of_device(gpu: str, draw_game: GameDrawer, is_excluded: bool) -> None:
+    cluster = start_cluster(facts=build_gpu_facts("T4"), job_games=(400,), game_s=0.02)
+    cluster.add_players("other", facts=build_gpu_facts(gpu), job_games=(400,), game_s=0.02, draw_game=draw_game)
+    cluster.run(60)
+    assert cluster.excluded_nodes == ["other"] * is_excluded
+
+
 def draw_bimodal_game(rng: random.Random) -> tuple[int, str]:
     return rng.choice((2, 200)), rng.choice(OUTCOMES)
 

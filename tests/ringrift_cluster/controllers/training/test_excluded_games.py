@@ -5,10 +5,9 @@ from __future__ import annotations
 import pytest
 
 from ringrift_cluster.controllers.training.train import find_unfinished_training_item, queue_training
-from ringrift_cluster.scheduler.placement import place_work
 from statemachine.commands.selfplay_nodes import ExcludeFromSelfplay
 from tests.support.playing_nodes import PlayingCluster
-from tests.support.state_machine import CONFIG, add_work, assign_work, define_game_config, start_job
+from tests.support.state_machine import CONFIG, assign_work, define_game_config, start_job
 
 EXCLUDE = ExcludeFromSelfplay(CONFIG, "bad", "its games are short")
 
@@ -43,13 +42,3 @@ def test_training_item_is_replaced_at_once(good_games: int, bad_games: int, has_
         cluster.apply_steps(assign_work(work, "a"), start_job(work))
     cluster.apply_steps(EXCLUDE)
     assert list_nodes_of_queued_games(cluster) == nodes
-
-
-def test_scheduler_gives_an_excluded_node_only_other_work() -> None:
-    cluster = build_cluster(1, 1)
-    cluster.apply_steps(EXCLUDE, *(add_work(f"selfplay{number}") for number in range(8)))
-    cluster.apply_steps(*place_work(cluster.state))
-    assert not cluster.state.index.live_jobs_of("bad")
-    cluster.apply_steps(add_work("match", "evaluation"))
-    cluster.apply_steps(*place_work(cluster.state))
-    assert cluster.job("match").peer == "bad"
