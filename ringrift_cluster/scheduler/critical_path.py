@@ -5,13 +5,13 @@ from __future__ import annotations
 from enum import IntEnum
 from itertools import islice
 
-from ringrift_cluster.scheduler.evaluation_nodes import has_job_on_other_node
 from ringrift_cluster.scheduler.match_budget import has_match_time_left, has_rating_time_left, may_start_gating_match
+from ringrift_cluster.scheduler.second_opinions import lacks_second_opinion
 from statemachine import generated_ids
 from statemachine.cluster.reliability import is_node_reliable
 from statemachine.commands.origins import Purpose
 from statemachine.evaluation.mature_gates import adapt_gate_to_age
-from statemachine.evaluation.reviews import get_review
+from statemachine.evaluation.reviews import find_two_player_test
 from statemachine.models.baseline_checks import list_validation_items_and_next_name
 from statemachine.origins import get_test_origin, has_purpose
 from statemachine.schema.gauntlets import Gauntlet, GauntletStatus
@@ -35,7 +35,7 @@ MAX_ROUTINE_WAIT_GENERATIONS = 2
 class CriticalPathRank(IntEnum):
     """The result that a work item blocks, in order of decreasing urgency."""
 
-    #: A gating decision, or the selection in a round of population-based training.
+    #: A gating decision, a postponed verdict of any test, or the selection in a round of population-based training.
     VERDICT = 0
     #: The next model.
     MODEL = 1
@@ -55,6 +55,9 @@ def compute_critical_path_rank(state: State, item: Work) -> CriticalPathRank:
     config = state.config(spec.config)
     if config is None:
         return CriticalPathRank.NOTHING
+    test = find_two_player_test(state, spec.gauntlet)
+    if test is not None and lacks_second_opinion(state, test):
+        return CriticalPathRank.VERDICT
     if spec.config in state.index.growth_parents:
         return CriticalPathRank.TRAINING  # A growth attempt competes like the self-play whose place it takes.
     plan = state.plans.get(spec.gauntlet)
@@ -105,8 +108,6 @@ def _blocks_gating_decision(state: State, item: Work, configured_cap_games: int)
         return False  # A candidate can play for the strength trend, which decides nothing about that candidate.
     gauntlet = state.gauntlets.get(item.spec.gauntlet)
     if gauntlet is not None:
-        if _waits_for_first_job_on_other_node(state, gauntlet):
-            return True
         was_resumed = gauntlet.spec.cap_games > configured_cap_games
         if was_resumed or _does_gating_match_have_minimum_jobs(state, gauntlet, item):
             return False
@@ -115,12 +116,6 @@ def _blocks_gating_decision(state: State, item: Work, configured_cap_games: int)
         if model is not None and model.status is ModelStatus.CANDIDATE:
             return True
     return has_purpose(item, Purpose.CALIBRATION)
-
-
-def _waits_for_first_job_on_other_node(state: State, gauntlet: Gauntlet) -> bool:
-    """Return whether a verdict needs games from another node, and no such node is playing yet."""
-    hold = get_review(gauntlet).hold
-    return hold is not None and not has_job_on_other_node(state, gauntlet, hold.nodes)
 
 
 def _does_gating_match_have_minimum_jobs(state: State, gauntlet: Gauntlet, item: Work) -> bool:

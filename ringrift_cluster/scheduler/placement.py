@@ -1,8 +1,8 @@
 """Assigns pending work items to nodes, most urgent item first.
 
 There is one queue for each (work type, config) pair, ordered by priority and then by age. A scheduling pass first
-places the commands of `run` that outrank the pipeline, and reserves resources for interrupted work and for training.
-It then repeatedly takes the most urgent of the items at the heads of the queues.
+serves the tests that wait for a second opinion and the commands of `run` that outrank the pipeline, and reserves
+resources for interrupted work and for training. It then repeatedly takes the most urgent of the queues' first items.
 Items on the critical path come first (see `critical_path`), then items within their fair share (see `fair_share`). Ties
 are broken by priority, and then by the lowest usage relative to the share. Postponed training is served between these
 two groups (see `long_training`).

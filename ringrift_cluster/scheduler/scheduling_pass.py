@@ -22,10 +22,12 @@ from ringrift_cluster.scheduler.node_selection import (
     build_placeholder_job,
 )
 from ringrift_cluster.scheduler.reservation_offers import ReservationRequirements
+from ringrift_cluster.scheduler.second_opinions import find_nodes_of_test
 from ringrift_cluster.scheduler.surplus import is_packed_item
 from ringrift_cluster.scheduler.training_placement import (
     find_best_reservation,
     needs_more_resources,
+    reserve_resources_for_second_opinions,
     reserve_resources_for_training,
     reserve_resources_for_training_queues,
 )
@@ -73,6 +75,10 @@ class SchedulingPass:
         self.is_large_aging_period = period_number % AGING_PERIOD == AGING_PERIOD - 1
         self.lacks_reliable_copy = cache(partial(availability.lacks_reliable_copy, state))
         self._is_store_full = bool(list_nodes_that_hold_back_lines(state))
+        #: The nodes of each two-player test, including those that this pass has chosen.
+        self._get_test_nodes = cache(partial(find_nodes_of_test, state))
+        for item, allocation in reserve_resources_for_second_opinions(state, nodes.for_reservations, self.balance):
+            self.place_or_reserve(item, allocation)
         self._place_urgent_commands(max_placements)
         #: The training items that `place_postponed_training` serves, by config.
         self.postponed_training = find_postponed_training(state, nodes)
@@ -212,6 +218,8 @@ class SchedulingPass:
             if self.surplus.positions and is_packed_item(item):
                 offer_demand = demand._replace(is_packed=True)
             allocation = self._offers.find_best_allocation(self.state, offer_demand, item)
+            if allocation is not None and spec.gauntlet:
+                allocation = self._prefer_second_node(item, offer_demand, allocation)
             if allocation is not None and self._must_leave_node_idle(item, allocation.peer.peer):
                 return None
         else:
@@ -219,6 +227,15 @@ class SchedulingPass:
         if allocation is None and not self._are_only_barred_nodes_free(offer_demand, item):
             unmet.add(demand)
         return allocation
+
+    def _prefer_second_node(self, item: Work, demand: NodeRequirements, best: Allocation) -> Allocation:
+        """Give a test a second node as soon as one is free, so that its verdict need not wait for one later."""
+        if self._get_test_nodes(item.spec.gauntlet) != {best.peer.peer}:
+            return best
+        other = self._offers.find_best_allocation(self.state, demand, item, excluded=(best.peer.peer,))
+        if other is None or self._must_leave_node_idle(item, other.peer.peer):
+            return best
+        return other if self._offers.is_node_trusted(self.state, other.peer.peer, item) else best
 
     def _must_leave_node_idle(self, item: Work, node: str) -> bool:
         return node in self.surplus.paid_nodes and node in self._nodes.list_barred_surplus_nodes(self.state, item)
@@ -291,5 +308,7 @@ class SchedulingPass:
         self.allocations[item.work] = allocation
         if not allocation.jobs:
             self._live_job_counts[item.spec.work_type, item.spec.config] += 1
+            if item.spec.gauntlet:
+                self._get_test_nodes(item.spec.gauntlet).add(allocation.peer.peer)
             self.commands.append(gang_selection.build_placement_command(item, allocation))
         return jobs

@@ -6,7 +6,8 @@ starts when the running jobs finish. An overdue training job also accepts a weak
 stopping jobs count as finished, so every pass chooses the same resources until training starts.
 
 The pipeline's training, and a preprocessing step that reads its games, prefer their previous node (see
-`training_affinity`). The pipeline's interrupted work of any type is overdue at once (see `interrupted_work`).
+`training_affinity`). The pipeline's interrupted work of any type is overdue at once (see `interrupted_work`),
+and so is an evaluation that must confirm a verdict on another node (see `second_opinions`).
 A long training job can be postponed for the share of another config (see `long_training`).
 
 Any other work item gets a reservation only when a smaller item is about to overtake it. The item waits for the fewest
@@ -29,7 +30,9 @@ from ringrift_cluster.scheduler.interrupted_work import is_interrupted, list_int
 from ringrift_cluster.scheduler.node_selection import Allocation, build_placeholder_job
 from ringrift_cluster.scheduler.offer_cache import NodeOfferCache
 from ringrift_cluster.scheduler.reservation_offers import ReservationRequirements
+from ringrift_cluster.scheduler.second_opinions import get_doubted_node, list_second_opinion_items
 from statemachine.commands.origins import Purpose
+from statemachine.evaluation.reviews import find_two_player_test
 from statemachine.indexes.work import WorkGroup
 from statemachine.origins import has_purpose
 from statemachine.schema.work import Work
@@ -173,27 +176,50 @@ def _add_reservation_to_planned_jobs(
         balance.charge_job(planned)
 
 
+def reserve_resources_for_second_opinions(
+    state: State, offers: NodeOfferCache[ReservationRequirements], balance: FairShareBalance
+) -> list[tuple[Work, Allocation]]:
+    """Reserve free resources, or else those of self-play, or else those that other jobs will free first."""
+    reservations = []
+    for item in list_second_opinion_items(state):
+        doubted_node = get_doubted_node(find_two_player_test(state, item.spec.gauntlet))
+        for preempts in (True, False):
+            allocation = _find_immediate_reservation(state, offers, item, preempts=preempts)
+            if allocation is not None and allocation.peer.peer not in doubted_node:
+                reservations.append((item, allocation))
+                _add_reservation_to_planned_jobs(state, offers, balance, item, allocation)
+                break
+    return reservations
+
+
 def _reserve_resources_for_interrupted_items(
     state: State, offers: NodeOfferCache[ReservationRequirements], balance: FairShareBalance
 ) -> list[tuple[Work, Allocation]]:
     """Reserve free resources, or else those of self-play. Shares do not apply, since each item has had its turn."""
     reservations = []
-    is_unavailable = partial(availability.lacks_reliable_copy, state)
-    stops_at_once = state.timing.yield_after_ms > 0
+    second_opinions = list_second_opinion_items(state)
     for item in list_interrupted_items(state):
-        spec = item.spec
-        if not _is_ready_to_run(state, item, is_unavailable):
-            continue
-        needs = state.resource_needs(spec)
-        missing_programs = programs_missing_on_nodes(state, spec.template, spec.config, spec.version)
-        demand = ReservationRequirements(
-            spec.work_type, needs, waits=False, missing_programs=missing_programs, stops_at_once=stops_at_once
-        )
-        allocation = find_best_reservation(state, offers, demand, item)
-        if allocation is not None:
+        if item not in second_opinions and (allocation := _find_immediate_reservation(state, offers, item)):
             reservations.append((item, allocation))
             _add_reservation_to_planned_jobs(state, offers, balance, item, allocation)
     return reservations
+
+
+def _find_immediate_reservation(
+    state: State, offers: NodeOfferCache[ReservationRequirements], item: Work, *, preempts: bool = True
+) -> Allocation | None:
+    spec = item.spec
+    if not spec.template or not _is_ready_to_run(state, item, partial(availability.lacks_reliable_copy, state)):
+        return None
+    demand = ReservationRequirements(
+        spec.work_type,
+        state.resource_needs(spec),
+        waits=False,
+        missing_programs=programs_missing_on_nodes(state, spec.template, spec.config, spec.version),
+        preempts=preempts,
+        stops_at_once=preempts and state.timing.yield_after_ms > 0,
+    )
+    return find_best_reservation(state, offers, demand, item)
 
 
 def _reserve_nodes_for_starving_gangs(

@@ -120,7 +120,7 @@ def _conclude_or_continue(
         return [_add_findings(ConcludeGauntlet(name, sprt_result.verdict, evidence), code, loss)]
     if check.unresolved_doubt:
         conclusion = ConcludeGauntlet(name, GauntletStatus.INCONCLUSIVE, replace(evidence, note=check.unresolved_doubt))
-        return [_add_findings(conclusion, ReasonCode.OTHER, loss)]
+        return [_add_findings(conclusion, ReasonCode.OTHER, LossSize.UNCERTAIN)]
     if is_book_exhausted:
         note = openings.describe_exhausted_book(state, name, sprt_result.games)
         conclusion = ConcludeGauntlet(name, GauntletStatus.INCONCLUSIVE, replace(evidence, note=note))

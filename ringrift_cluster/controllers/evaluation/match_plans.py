@@ -59,7 +59,7 @@ from statemachine.settings import codec as settings_codec
 from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
 from statemachine.tallies import total_games
-from statemachine.types import AB_TEST_FORMATS, ReasonCode
+from statemachine.types import AB_TEST_FORMATS, Format, ReasonCode
 from statemachine.work.pinned_templates import find_unlisted_pinned_version
 
 #: The jobs of matches with a fixed length are sized so that each slot runs about this many. Few slots are then idle
@@ -127,13 +127,17 @@ def _advance_ab_test(state: State, config: GameConfig, plan: Plan) -> list[Comma
     if plan.forfeits:
         # The leader of an earlier release has recorded a forfeit.
         return [AbandonPlan(name, plan.forfeits[-1].reason)]
-    check = check_nodes_of_test(state, config, plan, partial(compute_ab_test_verdict, plan), plan.spec.games)
+    results = get_plan_results(state, name)
+    (meeting,) = compute_plan_state(plan, results).meetings
+    rule = plan
+    if plan.spec.format is Format.FIXED and meeting.over:
+        # The games of the other nodes must show the same winner, although they are fewer than the test's length.
+        rule = replace(plan, spec=replace(plan.spec, games=1))
+    check = check_nodes_of_test(state, config, plan, partial(compute_ab_test_verdict, rule), plan.spec.games)
     if check.failure:
         return [AbandonPlan(name, check.failure)]
     if check.commands:
         return [*check.commands]
-    results = get_plan_results(state, name)
-    (meeting,) = compute_plan_state(plan, results).meetings
     if meeting.over and check.may_conclude:
         return _complete_plan(plan, results)
     if check.unresolved_doubt:

@@ -1,7 +1,7 @@
 """Checks the nodes of a gating match or A/B test before its verdict is accepted.
 
 `statemachine.evaluation.node_comparison` judges the games. This module adds what the cluster can do about a doubt: a
-test waits for a second opinion only if another node could give one.
+test waits for a second opinion for as long as another node could give one, however busy that node is.
 """
 
 from __future__ import annotations
@@ -15,27 +15,24 @@ from ringrift_cluster.scheduler.evaluation_nodes import (
     find_suitable_nodes,
     has_job_on_other_node,
 )
+from ringrift_cluster.scheduler.second_opinions import find_returning_nodes
 from statemachine.commands import Command
 from statemachine.commands.reviews import MAX_HELD_NODES, ExcludeNode, HoldVerdict
 from statemachine.evaluation import reviews
-from statemachine.evaluation.node_comparison import Decider, Doubt, NodeComparison, count_faults
+from statemachine.evaluation.node_comparison import Decider, Doubt, NodeComparison
 from statemachine.evaluation.reviews import TwoPlayerTest, format_node_names
 from statemachine.schema.gauntlets import GauntletStatus
 from statemachine.schema.plans import Plan
 from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
 from statemachine.tallies import NodeResults, sum_node_results, total_games
-from statemachine.types import Format, HoldKind
+from statemachine.types import HoldKind
 
-#: A test stops waiting for a second opinion after this long without a job on another node, unless a player crashed.
-CONFIRMATION_TIMEOUT_MS = 900_000
-#: The wait if another node only has to finish its games. One self-play job can outlast the shorter wait.
-BUSY_NODE_TIMEOUT_MS = 3_600_000
 #: Until a test has a verdict, this many games are needed to conclude that a player fails in most of them.
 MIN_GAMES_OF_FAILING_PLAYER = 16
 #: A player that has failed on this many nodes, and worked on none, is not tried on the remaining nodes.
 MAX_TRIED_NODES = 5
-#: An SPRT whose verdict depends on a single or suspect node may play this multiple of its game limit. If the doubt
+#: A test whose verdict depends on a single or suspect node may play this multiple of its game limit. If the doubt
 #: remains, the test is inconclusive.
 MAX_GAME_LIMIT_FACTOR = 2
 MAX_REASON_CHARS = 256
@@ -49,26 +46,24 @@ class VerdictCheck(NamedTuple):
     may_queue: bool = True
     #: Why the test must be abandoned, or "".
     failure: str = ""
-    #: Why the test must end as inconclusive although its SPRT has chosen a player, or "".
+    #: Why the test must end as inconclusive although its games have chosen a player, or "".
     unresolved_doubt: str = ""
 
 
 def find_usable_nodes(
-    state: State,
-    config: GameConfig,
-    test: TwoPlayerTest,
-    *,
-    includes_suspect_nodes: bool = False,
-    min_failures: int = 1,
+    state: State, config: GameConfig, test: TwoPlayerTest, *, includes_suspect_nodes: bool = False
 ) -> set[str]:
-    """Return the nodes that could play for a test, unless they are excluded or have `min_failures` failed jobs."""
-    review = reviews.get_review(test)
-    unusable = [entry.node for entry in review.excluded]
-    unusable += [entry.node for entry in review.failing if entry.count >= min_failures]
+    """Return the nodes that could play for a test, unless they are excluded or their latest job for it has failed."""
     suitable_nodes = find_suitable_nodes(
         state, config.gate.stage, test.spec.config, includes_suspect_nodes=includes_suspect_nodes
     )
-    return suitable_nodes.difference(unusable)
+    return suitable_nodes.difference(_list_unusable_nodes(test, min_failures=1))
+
+
+def _list_unusable_nodes(test: TwoPlayerTest, min_failures: int) -> list[str]:
+    review = reviews.get_review(test)
+    failing_nodes = [entry.node for entry in review.failing if entry.count >= min_failures]
+    return [entry.node for entry in review.excluded] + failing_nodes
 
 
 def check_nodes_of_test(
@@ -85,28 +80,28 @@ def check_nodes_of_test(
         return VerdictCheck([ExcludeNode(name, exclusion.node, exclusion.reason)], may_conclude=False, may_queue=False)
 
     total = sum_node_results(results_by_node.values())
-    may_queue = True
-    doubt = _find_failing_player(results_by_node, total, decide)
-    if doubt is not None:
+    if doubt := _find_failing_player(results_by_node, total, decide):
         if not _may_player_work_elsewhere(state, config, test, doubt, comparison.nodes):
             return VerdictCheck(may_conclude=False, may_queue=False, failure=doubt.reason)
-    else:
-        doubt = _find_doubt_about_results(config, test, comparison, total, decide, game_limit)
-        if doubt is not None and doubt.kind is HoldKind.CONFLICTING_NODES:
-            may_queue = _can_more_games_settle_conflict(state, config, test, doubt, comparison, decide)
-            if not may_queue and _has_gating_match_waited_too_long(state, test):
-                failure = f"{' and '.join(doubt.nodes)} cannot be told apart: {doubt.reason}"
-                return VerdictCheck(may_conclude=False, may_queue=False, failure=failure)
-        elif doubt is not None and not _is_second_opinion_expected(state, config, test, doubt, total):
-            if decide(total):
-                return VerdictCheck()
-            doubt = None
-        elif doubt is not None and (games := total_games(total.tally)) >= MAX_GAME_LIMIT_FACTOR * game_limit:
-            reason = f"no verdict after {games} games, because {doubt.reason}"[:MAX_REASON_CHARS]
-            # A gating match that resumes with its old hold would seem to have waited for other nodes in vain.
-            release = _build_hold_commands(test, None)
-            return VerdictCheck(release, may_conclude=False, may_queue=False, unresolved_doubt=reason)
-    return VerdictCheck(_build_hold_commands(test, doubt), may_conclude=doubt is None, may_queue=may_queue)
+        return _hold_verdict(test, doubt)
+    doubt = _find_doubt_about_results(config, test, comparison, total, decide, game_limit)
+    if doubt is None:
+        return VerdictCheck(_release_verdict(test))
+    if doubt.kind is HoldKind.CONFLICTING_NODES:
+        may_queue = _can_more_games_settle_conflict(state, config, test, doubt, comparison, decide)
+        return _hold_verdict(test, doubt, may_queue=may_queue)
+
+    stage, key = config.gate.stage, test.spec.config
+    present_nodes = _find_confirming_nodes(test, doubt, find_suitable_nodes(state, stage, key))
+    returning_nodes = _find_confirming_nodes(test, doubt, find_returning_nodes(state, stage, key))
+    if not (present_nodes or returning_nodes or has_job_on_other_node(state, test, doubt.nodes)):
+        # No other node could run the test.
+        return VerdictCheck([] if decide(total) else _release_verdict(test))
+    if (games := total_games(total.tally)) >= MAX_GAME_LIMIT_FACTOR * game_limit:
+        reason = f"no verdict after {games} games, because {doubt.reason}"[:MAX_REASON_CHARS]
+        return VerdictCheck(_release_verdict(test), may_conclude=False, may_queue=False, unresolved_doubt=reason)
+    # While the other nodes are away, new jobs would only add to the games that are in doubt.
+    return _hold_verdict(test, doubt, may_queue=bool(present_nodes))
 
 
 def _describe_failing_player(results: NodeResults) -> str:
@@ -155,16 +150,16 @@ def _find_doubt_about_results(
         if doubt is None or doubt.kind is HoldKind.CONFLICTING_NODES:
             return doubt
         # The games that are played during a hold must not bring about the doubtful verdict by reaching the limit.
-        return doubt if _has_sprt_chosen_player(test, decide(total)) else None
+        return doubt if _has_chosen_player(test, decide(total)) else None
     if doubt is None and 2 * games >= game_limit:
         # A test that ends at its limit must get its second opinion before then.
         return comparison.find_single_node_doubt()
     return doubt
 
 
-def _has_sprt_chosen_player(test: TwoPlayerTest, verdict: str) -> bool:
+def _has_chosen_player(test: TwoPlayerTest, verdict: str) -> bool:
     if isinstance(test, Plan):
-        return test.spec.format is Format.SEQUENTIAL and verdict in test.spec.players
+        return verdict in test.spec.players
     return verdict in (GauntletStatus.ACCEPTED, GauntletStatus.REJECTED)
 
 
@@ -181,45 +176,20 @@ def _can_more_games_settle_conflict(
     return False
 
 
-def _has_gating_match_waited_too_long(state: State, test: TwoPlayerTest) -> bool:
-    """Return whether a gating match should stop blocking training. An A/B test blocks nothing, so it keeps waiting."""
-    hold = reviews.get_review(test).hold
-    if isinstance(test, Plan) or hold is None or hold.kind is not HoldKind.CONFLICTING_NODES:
-        return False
-    return state.now_ms >= hold.since_ms + CONFIRMATION_TIMEOUT_MS
-
-
-def _is_second_opinion_expected(
-    state: State, config: GameConfig, test: TwoPlayerTest, doubt: Doubt, total: NodeResults
-) -> bool:
-    """Return whether it is worth waiting for other nodes to confirm the games of a single or suspect node."""
+def _find_confirming_nodes(test: TwoPlayerTest, doubt: Doubt, nodes: set[str]) -> set[str]:
+    """Return those of `nodes` whose games could confirm the games of a single or suspect node."""
     # One failure can be chance, and the scheduler keeps giving such a node the test's jobs.
-    usable_nodes = find_usable_nodes(state, config, test, min_failures=MAX_CONSECUTIVE_FAILURES)
-    if not any(usable_nodes - {node} for node in doubt.nodes):
-        return False
+    working_nodes = nodes.difference(_list_unusable_nodes(test, MAX_CONSECUTIVE_FAILURES))
+    return {node for node in working_nodes if (node,) != doubt.nodes}
+
+
+def _hold_verdict(test: TwoPlayerTest, doubt: Doubt, *, may_queue: bool = True) -> VerdictCheck:
     hold = reviews.get_review(test).hold
-    if hold is None or hold.kind is not doubt.kind or config.gate.leave_one_out or count_faults(total.faults):
-        return True
-    latest_match = next(reversed(state.index.test_matches[reviews.get_test_name(test)].values()))
-    waiting_since_ms = hold.since_ms
-    if latest_match.peer not in doubt.nodes or len(doubt.nodes) > 1:
-        waiting_since_ms = max(waiting_since_ms, latest_match.at_ms)
-    is_node_about_to_be_free = any(_runs_only_games(state, node) for node in usable_nodes.difference(doubt.nodes))
-    timeout_ms = BUSY_NODE_TIMEOUT_MS if is_node_about_to_be_free else CONFIRMATION_TIMEOUT_MS
-    return state.now_ms < waiting_since_ms + timeout_ms or has_job_on_other_node(state, test, doubt.nodes)
-
-
-def _runs_only_games(state: State, node: str) -> bool:
-    """Return whether a node runs no other job than self-play and matches, which the test's next job would follow."""
-    return all(state.jobs[job].work_type in ("selfplay", "evaluation") for job in state.index.live_jobs_of(node))
-
-
-def _build_hold_commands(test: TwoPlayerTest, doubt: Doubt | None) -> list[Command]:
-    """Return the command that makes a test's hold match the doubt."""
-    name, hold = reviews.get_test_name(test), reviews.get_review(test).hold
-    if doubt is None:
-        return [] if hold is None else [HoldVerdict(name)]
     nodes, reason = doubt.nodes[:MAX_HELD_NODES], doubt.reason[:MAX_REASON_CHARS]
-    if hold is not None and (hold.kind, hold.nodes, hold.reason) == (doubt.kind, nodes, reason):
-        return []
-    return [HoldVerdict(name, doubt.kind, nodes, reason)]
+    is_recorded = hold is not None and (hold.kind, hold.nodes, hold.reason) == (doubt.kind, nodes, reason)
+    commands = [] if is_recorded else [HoldVerdict(reviews.get_test_name(test), doubt.kind, nodes, reason)]
+    return VerdictCheck(commands, may_conclude=False, may_queue=may_queue)
+
+
+def _release_verdict(test: TwoPlayerTest) -> list[Command]:
+    return [] if reviews.get_review(test).hold is None else [HoldVerdict(reviews.get_test_name(test))]

@@ -30,8 +30,10 @@ def list_overtaken_candidates(state: State, key: str, config: GameConfig, valida
     champion = state.models.get(queries.champion_digest(state, key))
     passed = [digest for digest in list_passed_candidates(state, key) if is_trained_by_pipeline(state, digest)]
     withheld = [digest for digest in passed if is_available(state, digest)]
-    if champion is None or not (config.training.is_independent or withheld):
+    if champion is None:
         return []
+    if not (config.training.is_independent or withheld):
+        return _list_excess_candidates(state, config, validated)
     digests = queries.candidate_digests(state, key)
     candidates = [state.models[digest] for digest in digests if is_trained_by_pipeline(state, digest)]
     playable = (model for model in candidates if model.digest in validated and is_promotable_file(state, model.digest))
@@ -54,6 +56,13 @@ def list_overtaken_candidates(state: State, key: str, config: GameConfig, valida
         return model.seq < newest_playable_seq or has_waiting_check
 
     return [model.digest for model in candidates if is_overtaken(model)]
+
+
+def _list_excess_candidates(state: State, config: GameConfig, validated: Sequence[str]) -> list[str]:
+    """In lockstep, training continues beside a stalled gate, and must not wait afterwards for a match of each model."""
+    trained = [digest for digest in validated if is_trained_by_pipeline(state, digest)]
+    playable = [digest for digest in trained if not state.index.tests.get(digest) and is_promotable_file(state, digest)]
+    return playable[: -config.training.max_candidates] if config.gate.promote == "test" else []
 
 
 def _list_tests(state: State, model: Model) -> list[Gauntlet]:

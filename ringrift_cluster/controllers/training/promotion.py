@@ -41,6 +41,7 @@ from ringrift_cluster.controllers.training.overtaken import (
 from ringrift_cluster.controllers.training.validation import explain_baseline_check_failure
 from ringrift_cluster.controllers.work_items import is_promotable_file
 from ringrift_cluster.scheduler.match_budget import may_start_gating_match, may_start_routine_match
+from ringrift_cluster.scheduler.second_opinions import is_gate_stalled
 from statemachine import generated_ids, queries
 from statemachine.accounting.pause_limits import has_trained_last_generation
 from statemachine.commands import AttributedCommand, Command
@@ -118,7 +119,7 @@ def plan_gating(state: State, key: str, config: GameConfig) -> Decision:
         if key not in state.paused_configs or not is_pipeline_test(test):
             commands += _advance_gating_match(state, config, test)
     contenders = []
-    if config.enabled and (not tests or config.training.is_independent):
+    if config.enabled and (not tests or config.training.is_independent or is_gate_stalled(state, key)):
         validated = _list_validated_candidates(state, key, config)
         overtaken = list_overtaken_candidates(state, key, config, validated)
         commands += skip_candidates(state, key, overtaken)

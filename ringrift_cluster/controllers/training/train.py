@@ -50,6 +50,7 @@ from ringrift_cluster.controllers.work_items import (
     list_transitive_dependencies,
     was_chain_cancelled_for_lost_input,
 )
+from ringrift_cluster.scheduler.second_opinions import is_gate_stalled
 from statemachine import generated_ids
 from statemachine.accounting.omitted_games import find_trial_omission
 from statemachine.accounting.program_limits import STEPS, WINDOW_GAMES, find_size_limit, get_program_limits
@@ -82,7 +83,7 @@ OUTDATED_MODEL_REASON = "training now continues from another model"
 
 
 def queue_training(state: State) -> list[Command]:
-    """Queue one training job at a time per config. In lockstep, training waits for the gating tests of candidates."""
+    """Queue one training job at a time per config. In lockstep, training waits for the gate, unless that is stalled."""
     commands: list[Command] = []
     for key, config in state.configs().items():
         if not config.enabled:
@@ -141,7 +142,7 @@ def _find_wait_for_gate(state: State, key: str, config: GameConfig) -> Condition
     if config.training.is_independent:
         return None
     candidate_count = len(list_untested_candidates(state, key))
-    if candidate_count < config.training.max_candidates:
+    if candidate_count < config.training.max_candidates or is_gate_stalled(state, key):
         return None
     cause = f"waiting for the gating decision on {format_count(candidate_count, 'candidate model')}"
     return Condition(Wait.STAGE, cause, subject="evaluation")

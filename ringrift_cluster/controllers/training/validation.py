@@ -30,6 +30,7 @@ from ringrift_cluster.controllers.evaluation.pairings import (
 )
 from ringrift_cluster.controllers.work_items import cancel_item_with_lost_input, has_lost_input, is_available
 from ringrift_cluster.scheduler.evaluation_nodes import find_suitable_nodes
+from ringrift_cluster.scheduler.second_opinions import find_returning_nodes
 from ringrift_cluster.scheduler.selfplay_failures import next_retry_ms
 from statemachine import queries
 from statemachine.commands import Command
@@ -56,7 +57,8 @@ MAX_ATTEMPTS = 2
 #: retries the candidate elsewhere.
 MODEL_ERROR_CLASSES = frozenset({"user", "no_output"})
 MAX_REASON = 500
-#: How long a match that repeats the games of one node waits for another node.
+#: A match that repeats the games of one node expires after this wait. The gating match then decides, or, if there is
+#: none, the match is queued again for the nodes that exist by then.
 REPEAT_TTL_MS = 900_000
 #: Maximum number of nodes that a work item can list in `needs.peers`.
 MAX_REPEAT_NODES = 64
@@ -211,7 +213,8 @@ def _judge_baseline_games(
     if not problem:
         return BaselineCheckResult("")
     nodes_with_games = {match.peer for match in matches}
-    other_nodes = find_suitable_nodes(state, config.gate.stage, key) - nodes_with_games
+    stage = config.gate.stage
+    other_nodes = (find_suitable_nodes(state, stage, key) | find_returning_nodes(state, stage, key)) - nodes_with_games
     if len(nodes_with_games) > 1 and is_gated and any(_has_scored_half(match, player) for match in matches):
         return BaselineCheckResult("")
     if len(nodes_with_games) != 1 or not other_nodes:
@@ -227,6 +230,8 @@ def _judge_baseline_games(
 
 
 def _has_repeat_lost_its_nodes(state: State, item: Work, suitable_nodes: set[str]) -> bool:
+    if item.status is WorkStatus.EXPIRED:
+        return True
     if item.status is WorkStatus.PENDING:
         allowed_nodes = state.resource_needs(item.spec).peers
         return bool(allowed_nodes) and suitable_nodes.isdisjoint(allowed_nodes)

@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from itertools import islice, pairwise
 
 from ringrift_cluster.monitoring.alerts.kinds import AlertCondition, AlertKind
+from ringrift_cluster.scheduler.second_opinions import is_test_stalled
 from statemachine.champions.periods import iter_stored_periods_newest_first
 from statemachine.evaluation import reviews
 from statemachine.evaluation.node_comparison import count_faults
@@ -27,7 +28,7 @@ RECENT_FAULTS_MS = 3_600_000
 #: Number of the newest gating tests that are examined.
 MAX_GAUNTLETS = 200
 #: A verdict that has waited this long for other nodes raises an alert.
-LONG_HOLD_MS = 1_200_000
+LONG_HOLD_MS = 300_000
 #: Crashes and time losses raise an alert if there are this many, and they occur in at least one game in a hundred.
 MIN_FAULTS, GAMES_PER_FAULT = 3, 100
 #: Number of consecutive failed jobs of a test after which a node raises an alert.
@@ -127,13 +128,12 @@ def _find_postponed_verdicts(state: State, tests: list[TwoPlayerTest]) -> Iterat
                 f"{' and '.join(hold.nodes)} cannot be told apart, so {cause}",
                 "add a third node, or find the faulty node, drain it and void its matches",
             )
-        elif state.now_ms >= hold.since_ms + LONG_HOLD_MS and not _has_recent_match(state, test):
-            yield AlertCondition(POSTPONED_VERDICTS.name, cause, "free or add a node that can run its jobs")
-
-
-def _has_recent_match(state: State, test: TwoPlayerTest) -> bool:
-    latest = next(reversed(state.index.test_matches.get(get_test_name(test), {}).values()), None)
-    return latest is not None and latest.at_ms > state.now_ms - LONG_HOLD_MS
+        elif is_test_stalled(state, test, LONG_HOLD_MS):
+            remedy = (
+                "add a node, or free a slot on another node: see `ringrift-node jobs list`, and stop a command with "
+                "`ringrift-node work cancel ID`"
+            )
+            yield AlertCondition(POSTPONED_VERDICTS.name, cause, remedy)
 
 
 CRASHING_PLAYERS = AlertKind(

@@ -12,6 +12,7 @@ from ringrift_cluster.controllers.garbage_collection import expire_artifacts
 from statemachine import settings as st
 from statemachine.commands.artifacts import AddHolder, DropHolder, ForgetArtifact
 from statemachine.commands.models import RefuseModel
+from statemachine.commands.peers import DrainPeer
 from statemachine.commands.plans import EndPlan, RecordPlanGames, StartPlan
 from statemachine.commands.work import AddWork, CancelWork
 from statemachine.evaluation.progress import compute_plan_state, get_plan_results
@@ -172,6 +173,7 @@ def test_the_player_whom_the_program_names_forfeits_with_the_reason() -> None:
 
 def test_a_long_match_goes_on_when_a_part_of_it_fails() -> None:
     cluster = decided(arena(Format.FIXED, PLAYERS[:2], games=400))
+    cluster.apply_steps(DrainPeer("trainer", drain=True))
     first, second, *_ = waiting(cluster)
     give_up(cluster, second.work, "out of memory")
     cluster.apply_steps(

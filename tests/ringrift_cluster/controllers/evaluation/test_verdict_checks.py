@@ -2,142 +2,41 @@
 
 from __future__ import annotations
 
-import random
-from collections import Counter
-from collections.abc import Callable
-from itertools import cycle, islice
-
 import pytest
 from msgspec.structs import replace
 
 from ringrift_cluster.controllers.evaluation.match_plans import advance_match_plans
-from ringrift_cluster.controllers.evaluation.verdict_checks import CONFIRMATION_TIMEOUT_MS
 from ringrift_cluster.controllers.training.promotion import run_gauntlets
-from ringrift_cluster.monitoring.alerts.current import find_state_alerts
 from statemachine import queries
 from statemachine.commands import Command
-from statemachine.commands.artifacts import RegisterArtifact
-from statemachine.commands.cluster import ChangeSetting
-from statemachine.commands.jobs import CompleteJob, FailJob, ReportJob
 from statemachine.commands.matches import VoidNodeMatches
 from statemachine.commands.peers import DrainPeer
-from statemachine.commands.plans import OneSidedSprt, RecordPlanGames, StartPlan, StartPlan2
+from statemachine.commands.plans import OneSidedSprt, RecordPlanGames, StartPlan
 from statemachine.commands.work import AddWork, CancelWork
 from statemachine.evaluation.reviews import get_results_by_node, get_review
 from statemachine.evaluation.sprt import evaluate_sprt
 from statemachine.evaluation.verdicts import compute_ab_test_verdict
 from statemachine.schema.jobs import Job
 from statemachine.schema.work import OPEN_WORK
-from statemachine.settings import Timing
-from statemachine.settings import codec as settings_codec
-from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage, Training
-from statemachine.settings.templates import Template
 from statemachine.tallies import sum_node_results, total_games
-from statemachine.types import Format, MatchResult, PeerFacts, Tally
-from tests.support.fleet import Fleet
-from tests.support.state_machine import build_pair_result, digest_of
-
-KEY = "game_2p"
-PLAYERS = ("patch", "base")
-SPRT = StartPlan2("t", KEY, Format.SEQUENTIAL, PLAYERS, 10_000, sprt=OneSidedSprt(0, 50_000))
-CHAMPION, CANDIDATE = digest_of("champion"), digest_of("candidate")
-BUILD_ERROR = "player a cannot play: the build failed\n" + "warning: unused variable\n" * 20 + "eval.c:7: error"
-
-#: Returns the outcome of a job, given its work item.
-Behavior = Callable[[Job, AddWork], Command]
-
-
-def play_games(weights: tuple[int, int, int], **extra_counts: int) -> Behavior:
-    """Play with these odds of a loss, a draw and a win for player a. A count of -1 stands for every game."""
-
-    def complete(job: Job, spec: AddWork) -> Command:
-        generator, groups = random.Random(job.job), int(spec.params["groups"])
-        pairs = [generator.choices(range(3), weights, k=2) for _ in range(groups)]
-        results = Counter(points for pair in pairs for points in pair)
-        histogram = tuple(sum(sum(pair) == points for pair in pairs) for points in range(5))
-        tally = Tally(1, 1, results[2], results[0], results[1])
-        match = MatchResult(spec.params["participant_a"], spec.params["participant_b"], (tally,), histogram)
-        counts = {name: 2 * groups if count < 0 else count for name, count in extra_counts.items()}
-        return CompleteJob(job.job, job.fence, {"games": 2 * groups, **counts}, match=match)
-
-    return complete
-
-
-def repeat_pair_results(*wins_per_pair: int) -> Behavior:
-    """Play without chance or draws. Player a wins these numbers of games in successive pairs."""
-    results = cycle(wins_per_pair)
-
-    def complete(job: Job, spec: AddWork) -> Command:
-        pairs = list(islice(results, int(spec.params["groups"])))
-        histogram = (pairs.count(0), 0, pairs.count(1), 0, pairs.count(2))
-        tally = Tally(1, 1, sum(pairs), 2 * len(pairs) - sum(pairs), 0)
-        match = MatchResult(spec.params["participant_a"], spec.params["participant_b"], (tally,), histogram)
-        return CompleteJob(job.job, job.fence, {"games": 2 * len(pairs)}, match=match)
-
-    return complete
-
-
-def fail_to_build(job: Job, spec: AddWork) -> Command:
-    return FailJob(job.job, job.fence, "user", BUILD_ERROR, 1)
-
-
-STRONGER, WEAKER = play_games((1, 2, 3)), play_games((3, 2, 1))
-CRASHES, ALWAYS_LOSES = play_games((1, 0, 0), crashes_a=-1), play_games((1, 0, 0))
-
-
-class MixedFleet(Fleet):
-    """Each node has its own behavior. The node `bad` finishes a job in every round, and the others in every fifth."""
-
-    def __init__(self, behaviors: dict[str, Behavior], *, max_attempts: int = 3, **gate_settings: object) -> None:
-        super().__init__(peers=0, profile=None)
-        self.keep_policies("validation", "promotion", "plans", "placement")
-        self.behaviors = behaviors
-        self.round_number = 0
-        stage = Stage("referee", max_attempts=max_attempts)
-        gate = replace(Gate(stage, groups_per_job=8, baselines=()), **gate_settings)
-        settings = {
-            "timing": Timing(backoff_ms=500),
-            "template/referee": Template(argv=("referee", "{first_opening}", "{opening_seed}"), seats_a=1),
-            f"config/{KEY}": GameConfig(stage, Selfplay(stage), Training(stage), gate),
-        }
-        self.apply(*(ChangeSetting(name, settings_codec.encode(value)) for name, value in settings.items()))
-        for name in behaviors:
-            self.join(name, PeerFacts(cpu_slots=1))
-
-    def run_until(self, condition: Callable[[], object], rounds: int = 400) -> bool:
-        for _ in range(rounds):
-            if condition():
-                return True
-            self.round_number += 1
-            self.run_policies()
-            for job in self.list_live_jobs():
-                self.apply(ReportJob(job.job, job.fence, "running"))
-                if job.peer in self.behaviors and (job.peer == "bad" or self.round_number % 5 == 0):
-                    self.apply(self.behaviors[job.peer](job, self.state.work[job.work].spec))
-            self.send_heartbeats()
-        return bool(condition())
-
-    def finish_test(self, start: Command | None = SPRT) -> tuple[str, str]:
-        if start is not None:
-            self.apply(start)
-        assert self.run_until(lambda: self.state.plans["t"].finished_at_ms)
-        return self.state.plans["t"].status, self.state.plans["t"].winner
-
-    def add_models(self) -> None:
-        self.apply(RegisterArtifact(CHAMPION, 1, "model", KEY, self.names[0]))
-        assert self.run_until(lambda: queries.champion_digest(self.state, KEY))
-        self.apply(RegisterArtifact(CANDIDATE, 1, "model", KEY, self.names[0]))
-
-    def finish_gate(self) -> str:
-        self.add_models()
-        assert self.run_until(lambda: any(test.finished_at_ms for test in self.state.gauntlets.values()))
-        return next(iter(self.state.gauntlets.values())).status
-
-    def get_alerts(self) -> dict[str, str]:
-        return {alarm.kind: alarm.sentence for alarm in find_state_alerts(self.state)}
-
-    def count_games(self) -> int:
-        return total_games(sum_node_results(get_results_by_node(self.state, self.state.plans["t"]).values()).tally)
+from statemachine.types import Format, PeerFacts
+from tests.support.mixed_fleet import (
+    ALWAYS_LOSES,
+    BUILD_ERROR,
+    CANDIDATE,
+    CHAMPION,
+    CRASHES,
+    KEY,
+    PLAYERS,
+    SPRT,
+    STRONGER,
+    WEAKER,
+    MixedFleet,
+    fail_to_build,
+    play_games,
+    repeat_pair_results,
+)
+from tests.support.state_machine import build_pair_result
 
 
 @pytest.mark.parametrize(
@@ -299,9 +198,6 @@ def test_a_gate_that_is_in_doubt_at_twice_its_game_limit_is_inconclusive_and_wai
     assert total_games(test.tally) >= 192
     assert evaluate_sprt(test).verdict == ("accepted" if favors_first_player else "rejected")
     assert "exhausted_books" not in fleet.get_alerts()
-    # The time until the match resumes does not count as waiting for a second opinion.
-    for _ in range(CONFIRMATION_TIMEOUT_MS // 2_000 + 1):
-        fleet.send_heartbeats(2_000)
     assert fleet.run_until(lambda: get_review(fleet.state.gauntlets[test.spec.gauntlet]).hold, rounds=3)
     assert fleet.state.gauntlets[test.spec.gauntlet].status == "running"
     assert fleet.state.models[CANDIDATE].status == "candidate"
@@ -323,9 +219,23 @@ def test_the_only_node_decides_a_test_even_beyond_twice_its_game_limit():
     assert fleet.finish_test(None) == ("completed", "patch")
 
 
-def test_a_suspect_node_does_not_extend_a_test_of_fixed_length():
+def test_a_suspect_node_does_not_decide_a_test_of_fixed_length():
     fleet = build_fleet_with_suspect_node()
-    fleet.finish_test(StartPlan("t", KEY, Format.FIXED, PLAYERS, 96))
+    assert fleet.finish_test(StartPlan("t", KEY, Format.FIXED, PLAYERS, 96)) == ("completed", "")
+
+
+def test_one_node_does_not_decide_a_test_of_fixed_length_with_its_first_job():
+    fleet = MixedFleet({"bad": ALWAYS_LOSES, "good": repeat_pair_results(1)})
+    fleet.apply(StartPlan("t", KEY, Format.FIXED, PLAYERS, 40))
+    fleet.apply(RecordPlanGames("m", "t", "test", build_pair_result(*PLAYERS, 20), peer="bad"))
+    assert fleet.run_until(lambda: "good" in get_results_by_node(fleet.state, fleet.state.plans["t"]))
+    fleet.run_until(lambda: fleet.state.plans["t"].finished_at_ms, rounds=20)
+    assert fleet.state.plans["t"].winner == ""
+
+
+def test_nodes_that_agree_do_not_extend_a_test_of_fixed_length():
+    fleet = MixedFleet({"bad": repeat_pair_results(2, 2, 1, 2), "good": repeat_pair_results(2, 2, 1, 2)})
+    assert fleet.finish_test(StartPlan("t", KEY, Format.FIXED, PLAYERS, 96)) == ("completed", "patch")
     assert fleet.count_games() == 96
 
 
@@ -341,35 +251,6 @@ def test_two_nodes_that_disagree_wait_for_a_third():
     fleet.behaviors["third"] = STRONGER
     fleet.join("third", PeerFacts(cpu_slots=1))
     assert fleet.finish_test(None) == ("completed", "patch")
-
-
-@pytest.mark.system
-def test_a_gate_whose_two_nodes_disagree_is_abandoned_after_a_while():
-    fleet = MixedFleet({"bad": ALWAYS_LOSES, "good": STRONGER})
-    fleet.add_models()
-    assert not fleet.run_until(lambda: any(test.finished_at_ms for test in fleet.state.gauntlets.values()), rounds=100)
-    for _ in range(CONFIRMATION_TIMEOUT_MS // 2_000):
-        fleet.send_heartbeats(2_000)
-    fleet.run_policies()
-    assert [test.status for test in fleet.state.gauntlets.values()] == ["abandoned"]
-    assert fleet.state.models[CANDIDATE].status == "candidate"
-    assert "failed_tests" in fleet.get_alerts()
-
-
-@pytest.mark.parametrize(
-    ("crashes", "work_type", "is_decided"), [(0, "training", True), (1, "training", False), (0, "selfplay", False)]
-)
-def test_a_verdict_waits_longer_for_a_busy_node_if_players_crash_or_it_only_plays(crashes, work_type, is_decided):
-    fleet = MixedFleet({"bad": play_games((1, 2, 3), crashes_b=crashes)})
-    fleet.join("busy", PeerFacts(cpu_slots=1))
-    fleet.apply(DrainPeer("bad", drain=True), AddWork("long", work_type, template="referee", timeout_ms=10**9))
-    fleet.run_policies()
-    fleet.apply(DrainPeer("bad", drain=False), SPRT)
-    assert fleet.run_until(lambda: get_review(fleet.state.plans["t"]).hold)
-    assert not fleet.run_until(lambda: fleet.state.plans["t"].finished_at_ms, rounds=10)
-    for _ in range(CONFIRMATION_TIMEOUT_MS // 2_000):
-        fleet.send_heartbeats(2_000)
-    assert fleet.run_until(lambda: fleet.state.plans["t"].finished_at_ms, rounds=2) is is_decided
 
 
 def test_cancelled_items_do_not_complete_a_test():

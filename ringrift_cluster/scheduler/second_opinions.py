@@ -1,0 +1,105 @@
+"""Finds the evaluations that must confirm the games of one node on another node, before a verdict is accepted.
+
+Such an evaluation is placed before all other work, and preempts self-play. It never stops a user's command.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from msgspec.structs import replace
+
+from ringrift_cluster.scheduler.evaluation_nodes import find_nodes_with_games, has_job_on_other_node
+from statemachine import queries
+from statemachine.evaluation import reviews
+from statemachine.evaluation.reviews import TwoPlayerTest
+from statemachine.models.baseline_checks import list_validation_items_and_next_name
+from statemachine.schema.peers import PeerStatus
+from statemachine.schema.work import LIVE_WORK, Work, WorkStatus
+from statemachine.settings.game_configs import Stage
+from statemachine.state import State
+from statemachine.work.eligibility import find_item_obstacle, find_placement_obstacle
+from statemachine.work.excluded_nodes import find_excluded_nodes
+from statemachine.work.project_versions import programs_missing_on_nodes
+
+#: A stopped node is expected back for this multiple of `timing.dead_after_ms`, which is enough for a reboot.
+RETURN_TIME_FACTOR = 3
+#: Preemption frees a slot within this time, so a longer wait shows that no other node is available.
+MAX_ORDINARY_WAIT_MS = 90_000
+
+
+def find_returning_nodes(state: State, stage: Stage, config: str) -> set[str]:
+    """Return the nodes that could run a stage if they were not briefly away, such as for a restart."""
+    needs, missing_programs = state.resource_needs(stage), programs_missing_on_nodes(state, stage.template, config)
+    cutoff_ms = state.now_ms - RETURN_TIME_FACTOR * state.timing.dead_after_ms
+    nodes = set()
+    for name, peer in state.peers.items():
+        is_restarting = peer.status is PeerStatus.DEAD and not peer.ephemeral and peer.heard_at_ms > cutoff_ms
+        if is_restarting or peer.status is PeerStatus.SUSPECT:
+            returned_peer = replace(peer, status=PeerStatus.ALIVE, left="", disconnected=False)
+            if not find_placement_obstacle(returned_peer, "evaluation", needs, (), state.limits, missing_programs):
+                nodes.add(name)
+    return nodes.difference(find_excluded_nodes(state, config))
+
+
+def get_doubted_node(test: TwoPlayerTest | None) -> tuple[str, ...]:
+    """Return the node whose games cannot end a test's hold. If several nodes are in doubt, they check each other."""
+    hold = reviews.get_review(test).hold
+    return hold.nodes if hold is not None and len(hold.nodes) == 1 else ()
+
+
+def lacks_second_opinion(state: State, test: TwoPlayerTest) -> bool:
+    """Return whether the verdict of a running test is postponed, and no job is playing the games that it needs."""
+    if reviews.get_review(test).hold is None or not reviews.is_test_running(test):
+        return False
+    return not has_job_on_other_node(state, test, get_doubted_node(test))
+
+
+def list_second_opinion_items(state: State) -> list[Work]:
+    """Return one runnable item of each test or baseline check that waits for another node, oldest first."""
+    items = [item for key in state.index.candidates for item in _iter_pending_baseline_repeats(state, key)]
+    for name, item_names in state.index.gauntlet_work.items():
+        test = reviews.find_two_player_test(state, name)
+        if test is None or not lacks_second_opinion(state, test):
+            continue
+        pending = (item for item in map(state.work.__getitem__, item_names) if item.status is WorkStatus.PENDING)
+        if item := next((item for item in pending if not find_item_obstacle(state, item, state.now_ms)), None):
+            items.append(item)
+    return sorted(items, key=lambda item: item.seq)
+
+
+def is_test_stalled(state: State, test: TwoPlayerTest, wait_ms: int = MAX_ORDINARY_WAIT_MS) -> bool:
+    """Return whether a postponed verdict has got none of the games that it needs for this long."""
+    hold = reviews.get_review(test).hold
+    if hold is None or not lacks_second_opinion(state, test):
+        return False
+    latest = next(reversed(state.index.test_matches.get(reviews.get_test_name(test), {}).values()), None)
+    progress_ms = latest.at_ms if latest is not None and latest.peer not in get_doubted_node(test) else 0
+    return state.now_ms >= max(hold.since_ms, progress_ms) + wait_ms
+
+
+def is_gate_stalled(state: State, key: str) -> bool:
+    """Return whether the verdict on a config's candidate waits for a node that is not about to become free."""
+    repeats = _iter_pending_baseline_repeats(state, key)
+    if any(state.now_ms >= item.created_at_ms + MAX_ORDINARY_WAIT_MS for item in repeats):
+        return True
+    names = (name for digest in queries.candidate_digests(state, key) for name in state.index.tests.get(digest, ()))
+    return any(is_test_stalled(state, state.gauntlets[name]) for name in names)
+
+
+def find_nodes_of_test(state: State, name: str) -> set[str]:
+    """Return the nodes that have played or are playing for a two-player test."""
+    test = reviews.find_two_player_test(state, name)
+    if test is None:
+        return set()
+    items = (state.work[item] for item in state.index.gauntlet_work.get(name, ()))
+    playing_nodes = {state.jobs[item.job].peer for item in items if item.status in LIVE_WORK}
+    return playing_nodes | find_nodes_with_games(state, test)
+
+
+def _iter_pending_baseline_repeats(state: State, key: str) -> Iterator[Work]:
+    """Yield the baseline checks that repeat the games of one node. Only these have a time to live."""
+    for digest in queries.candidate_digests(state, key):
+        checks, _ = list_validation_items_and_next_name(state, key, digest)
+        if checks and checks[-1].status is WorkStatus.PENDING and checks[-1].spec.ttl_ms:
+            yield checks[-1]
