@@ -173,9 +173,9 @@ def test_the_player_whom_the_program_names_forfeits_with_the_reason() -> None:
 
 def test_a_long_match_goes_on_when_a_part_of_it_fails() -> None:
     cluster = decided(arena(Format.FIXED, PLAYERS[:2], games=400))
-    cluster.apply_steps(DrainPeer("trainer", drain=True))
     first, second, *_ = waiting(cluster)
     give_up(cluster, second.work, "out of memory")
+    cluster.apply_steps(DrainPeer("b", drain=True), DrainPeer("c", drain=True))
     cluster.apply_steps(
         assign_work(first.work, "a"), start_job(first.work), complete_job(first.work, match=first_named_wins(first))
     )
