@@ -446,3 +446,5 @@ DEFAULT_TIME_LIMITS = 10
 UNKNOWN_JOB_REPORTS = 10
 #: An excluded node gets no job of the config, its parent and their branches, and loses its running matches.
 EXCLUSIONS_FROM_ALL_JOBS = 10
+#: A code version records whether a trial has shown that the games of its evaluation differ.
+VARIETY_CHECKS = 10

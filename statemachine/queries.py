@@ -33,6 +33,7 @@ from statemachine.state import State
 from statemachine.types import Input
 from statemachine.work import checkpoints, project_versions
 from statemachine.work.availability import find_object_store_proxy_nodes, is_artifact_unavailable, reachable_holders
+from statemachine.work.project_versions import list_unchecked_versions
 from statemachine.work.window import all_item_inputs
 
 #: The audit action with which a new leader records its term.
@@ -159,6 +160,7 @@ class ClusterOverview(Struct, frozen=True):
     #: The generation name of each config's champion, such as `g12`.
     champion_names: dict[str, str]
     evaluation_only_configs: tuple[str, ...]
+    unchecked_versions: dict[str, list[str]]
 
 
 def cluster_overview(state: State) -> ClusterOverview:
@@ -185,6 +187,7 @@ def cluster_overview(state: State) -> ClusterOverview:
         branches=tuple(state.branches.values()),
         champion_names={key: f"g{state.models[digest].generation}" for key, digest in state.index.champions.items()},
         evaluation_only_configs=tuple(key for key, config in state.configs().items() if config.evaluation_only),
+        unchecked_versions={key: found for key in state.configs() if (found := list_unchecked_versions(state, key))},
     )
 
 

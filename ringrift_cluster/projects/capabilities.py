@@ -61,8 +61,9 @@ MAX_TRIAL_GAMES = 5_000
 #: The declared seats are distrusted if a match of identical players deviates from the expected score by more than this
 #: many standard errors.
 MAX_STANDARD_ERRORS = 3.5
-#: The time for the runs that check whether evaluation games differ.
-MAX_VARIETY_CHECK_S = 40.0
+#: The check whether evaluation games differ is omitted if one match would take longer than this, and longer than
+#: `MAX_VARIETY_MATCH_TRIALS` first trials, which a slow start or a busy machine prolongs as well.
+MAX_VARIETY_MATCH_S, MAX_VARIETY_MATCH_TRIALS = 120.0, 5
 #: That check creates at most this many further initial models.
 MAX_OTHER_INITIAL_MODELS = 4
 _FAILS_WITH_TRAINED_MODEL = "the command works with the initial model but fails with the trained model"
@@ -78,6 +79,8 @@ class ProjectCapabilities(Struct, frozen=True):
     baselines: tuple[str, ...] = ()
     #: Whether the match results are consistent with the seats that the job template declares.
     seats_match_results: bool = True
+    #: Whether trial matches have shown that the evaluation's games differ.
+    has_varied_games: bool = False
     #: Number of games that a self-play job always plays, or 0 if the job plays the requested number.
     fixed_games: int = 0
     #: Notes for the user.
@@ -100,13 +103,15 @@ class ProjectCapabilityDetector:
         *,
         interrupted: Callable[[], bool],
         observer: TrialObserver,
+        trained_model: Path | None = None,
     ) -> None:
+        """With `trained_model`, `check_game_variety` needs only the initial and evaluation stages in `stages`."""
         self._project = project
         self._key = key
         self._first_results = {stage.stage: stage for stage in stages}
         self._first_outputs = {stage.stage: stage.outputs for stage in stages}
         self._initial_model = Path(self._first_results["initial"].file)
-        self._trained_model = Path(self._first_results[list_training_stages(project)[-1].name].file)
+        self._trained_model = trained_model or Path(self._first_results[list_training_stages(project)[-1].name].file)
         self._place = place
         self._interrupted = interrupted
         self._observer = observer
@@ -251,39 +256,40 @@ class ProjectCapabilityDetector:
                     "gating test first plays against itself"
                 )
                 notes = (*notes, note)
-            finding = self._check_that_games_differ(stage, speed)
-            if finding.variety in game_variety.PROVEN_REPETITIONS:
-                return self._build_failed_stage_result("evaluation", game_variety.describe_finding(finding))
-            if variety_note := game_variety.describe_finding(finding):
-                notes = (*notes, variety_note)
+            try:
+                is_varied = self.check_game_variety(speed)
+            except game_variety.RepeatedGamesError as error:
+                return self._build_failed_stage_result("evaluation", str(error))
             return ProjectCapabilities(
-                speeds={"evaluation": speed}, baselines=supported, seats_match_results=fits, notes=notes
+                speeds={"evaluation": speed},
+                baselines=supported,
+                seats_match_results=fits,
+                has_varied_games=is_varied,
+                notes=notes,
             )
         return ProjectCapabilities(
             speeds={"evaluation": ProgramSpeed(0.0, first_result.seconds / 2)}, baselines=supported, notes=notes
         )
 
-    def _check_that_games_differ(self, stage: ProjectStage, speed: ProgramSpeed) -> game_variety.Finding:
-        """Play further matches to find out whether the games of the evaluation differ."""
+    def check_game_variety(self, speed: ProgramSpeed | None = None) -> bool:
+        """Return whether further matches show that the evaluation's games differ. Raises RepeatedGamesError.
+
+        A check that has started has no time limit, because only a suspicious evaluation needs more than a few matches.
+        """
+        stage, first_result = self._find_stage("evaluation"), self._first_results["evaluation"]
         uses_opening_ranges = FIRST_OPENING in used_parameter_names(stage.program)
-        counts = self._first_results["evaluation"].counts
-        if uses_opening_ranges and counts.get(BOOK_SIZE) and counts.get(DETERMINISTIC):
-            # The cluster counts each opening of such a book only once.
-            return game_variety.Finding(game_variety.Variety.VARIED)
+        if uses_opening_ranges and first_result.counts.get(BOOK_SIZE) and first_result.counts.get(DETERMINISTIC):
+            return True  # The cluster counts each opening of such a book only once.
         group_games = count_games_per_group(build_game_config(self._project, self._key).players)
         games = game_variety.GROUPS_PER_MATCH * group_games
-        match_s = speed.start_s + games * speed.game_s
-        remaining_s = MAX_VARIETY_CHECK_S
+        max_match_s = max(MAX_VARIETY_MATCH_S, MAX_VARIETY_MATCH_TRIALS * first_result.seconds)
+        if speed and speed.start_s + games * speed.game_s > max_match_s:
+            return False
         match_numbers = count()
 
         def play_match(a: Path, b: Path) -> MatchResult | None:
-            nonlocal remaining_s
-            number = next(match_numbers)
-            # The first match is useless without a second one.
-            if remaining_s < (match_s if number else 2 * match_s):
-                return None
             # Consecutive seeds could select overlapping ranges of openings, unlike the seeds of real jobs.
-            seed = str(derive_seed_from_id(f"trial match {number}"))
+            seed = str(derive_seed_from_id(f"trial match {next(match_numbers)}"))
             params = {"games": str(games), "groups": str(game_variety.GROUPS_PER_MATCH), "seed": seed}
             if uses_opening_ranges:
                 params[FIRST_OPENING] = seed
@@ -291,20 +297,15 @@ class ProjectCapabilityDetector:
                 report, _ = self._run_trial(stage, params, {"a": a, "b": b}, "whether the games differ")
             except _TrialRunError:
                 return None
-            remaining_s -= report.seconds
             return report.match
 
         def create_other_initial_models() -> Iterator[Path]:
-            nonlocal remaining_s
             for number in range(MAX_OTHER_INITIAL_MODELS):
-                if remaining_s < self._first_results["initial"].seconds + game_variety.MAX_UNIFORM_MATCHES * match_s:
-                    return
                 params = {"seed": str(derive_seed_from_id(f"trial model {number}"))}
                 try:
-                    report, files = self._run_trial(self._find_stage("initial"), params, {}, "another initial model")
+                    _, files = self._run_trial(self._find_stage("initial"), params, {}, "another initial model")
                 except _TrialRunError:
                     return
-                remaining_s -= report.seconds
                 model = Path(select_main_output_path("initial", files))
                 if filecmp.cmp(model, self._initial_model, shallow=False):
                     return

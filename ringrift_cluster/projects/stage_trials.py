@@ -93,6 +93,7 @@ def run_stage_trials(
     observer: TrialObserver = TrialObserver(),
     cores: int | None = None,
     passed: TrialResultCache | None = None,
+    only_initial_and_evaluation: bool = False,
 ) -> Iterator[StageResult]:
     """Yield each stage's trial result, stopping at the first failure.
 
@@ -202,7 +203,7 @@ def run_stage_trials(
     evaluation_future: Future[StageResult] | None = None
     with ThreadPoolExecutor(1) as pool:
         for stage in project.stages:
-            if stage is evaluation:
+            if stage is evaluation or (only_initial_and_evaluation and stage.name != "initial"):
                 continue
             yield (result := run_and_record_trial(stage))
             if result.problem:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from msgspec import Struct
 
 from statemachine.schema.reviews import VerdictHold
@@ -74,3 +76,12 @@ class VerdictReview(Struct, frozen=True):
     notes: list[str] = []
     #: Whether the test's matches have expired, so that `faults`, `nodes` and `book` are unknown.
     has_expired: bool = False
+
+
+def describe_unchecked_versions(digests: Sequence[str] = ()) -> str:
+    """Return the caveat for the results of code versions, or of the local code, whose games may repeat."""
+    code = " or ".join(f"version {digest[:12]}" for digest in digests) or "this code"
+    return (
+        f"no trial has shown that the evaluation games of {code} differ, and repeated games distort verdicts and "
+        "ratings; choose each opening with {seed}, and check with `ringrift-node projects update --try`"
+    )

@@ -188,6 +188,9 @@ class Status(Struct, frozen=True):
     champion_names: dict[str, str] = {}
     #: The configs that only play matches, and therefore have no training pipeline.
     evaluation_only_configs: tuple[str, ...] = ()
+    #: For each config, the code versions that play or have played its tests, but have not passed the check for repeated
+    #: games. A config without such versions is absent.
+    unchecked_versions: dict[str, list[str]] = {}
     #: Always true: `alarms` includes the pause and the health of voters, nodes and background tasks.
     lists_all_alerts: bool = False
     #: The periods in which the cluster clock stood still, oldest first. The real age of a time is its distance from

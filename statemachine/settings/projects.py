@@ -7,7 +7,7 @@ from typing import Annotated
 from msgspec import UNSET, Meta, Struct, UnsetType
 from msgspec.structs import replace
 
-from statemachine.feature_levels import MODEL_BUILDS, PROJECT_PACKAGES
+from statemachine.feature_levels import MODEL_BUILDS, PROJECT_PACKAGES, VARIETY_CHECKS
 from statemachine.types import Digest, Natural, Short, Text
 from statemachine.versioned_structs import SinceLevel
 
@@ -43,6 +43,9 @@ class ProjectVersion(Struct, frozen=True, forbid_unknown_fields=True):
     #: The file that lists the version's Python packages. The archive has its resolution, `ringrift.lock`, which each
     #: machine installs before `build`.
     packages: Annotated[Short | UnsetType, SinceLevel(PROJECT_PACKAGES)] = UNSET
+    #: Whether a trial has shown that the games of the evaluation differ. False if the check was skipped or could not
+    #: tell. Absent if the project has no `ringrift.toml`, or if the version was added below feature level 10.
+    has_varied_games: Annotated[bool | UnsetType, SinceLevel(VARIETY_CHECKS)] = UNSET
 
     def revision(self, digits: int = 64) -> str:
         """Return the Git commit, with a `-dirty` suffix if files were modified. Return an empty string without Git."""

@@ -91,6 +91,19 @@ def version_for_project(state: State, name: str, config: str) -> str:
     return branch_version.digest if branch_version is not None else project.selected
 
 
+def list_unchecked_versions(state: State, key: str) -> list[str]:
+    """Return the current and past referees of a config that have not passed the check for repeated games."""
+    config = state.config(key)
+    if config is None or config.evaluation_only:
+        return []
+    template = state.template(config.gate.stage.template)
+    if template is None or (project := state.project(template.project)) is None:
+        return []
+    used = {pinned.version for pinned in state.pinned_templates.values() if pinned.source == config.gate.stage.template}
+    used.add(version_for_project(state, template.project, key))
+    return [entry.digest for entry in project.versions if entry.has_varied_games is False and entry.digest in used]
+
+
 def version_for_new_job(state: State, template: Template | None, config: str) -> str | UnsetType:
     """Return the current code version of a template's project."""
     return (version_for_project(state, template.project, config) if template is not None else "") or UNSET

@@ -16,6 +16,7 @@ from ringrift_cluster.cli.render.styles import Style, style_text
 from ringrift_cluster.cli.render.table import Cells, Printable, Table
 from ringrift_cluster.client import Client, Unreachable
 from ringrift_cluster.protocol.elo import EloHistory, Generation, RankingQuery, RankingTable
+from ringrift_cluster.protocol.reviews import describe_unchecked_versions
 from statemachine.query_results import Ranking
 
 MAX_RETRIES = 10
@@ -51,7 +52,8 @@ def _format_ratings(client: Client, ratings: RankingTable | EloHistory, score_co
     configs = ratings.configs
     if not configs:
         yield "no configs exist yet"
-    branches = client.status().branches
+    status = client.status()
+    branches = status.branches
     for position, config in enumerate(group_branches_under_parents(sorted(configs), str, branches)):
         if position:
             yield ""
@@ -59,6 +61,8 @@ def _format_ratings(client: Client, ratings: RankingTable | EloHistory, score_co
         if config in ratings.outdated:
             yield OUTDATED_NOTE
         yield _build_rating_table(client, config, configs[config], score_column)
+        if versions := status.unchecked_versions.get(config):
+            yield f"warning: {describe_unchecked_versions(versions)}"
 
 
 def _build_rating_table(client: Client, config: str, rows: Sequence[Ranking | Generation], score_column: str) -> Table:

@@ -19,6 +19,7 @@ from ringrift_cluster.monitoring.alerts.availability import NODE_UNREACHABLE, VO
 from ringrift_cluster.monitoring.alerts.failing_tasks import TASK_FAILING
 from ringrift_cluster.monitoring.alerts.responding_node import NODE_DEGRADED
 from ringrift_cluster.protocol.overview import BottleneckKind, ConfigOverview, ConfigState, Overview
+from ringrift_cluster.protocol.reviews import describe_unchecked_versions
 from ringrift_cluster.protocol.status import Status
 from statemachine.query_results import Alarm
 from statemachine.replica import NEVER_MS
@@ -80,6 +81,8 @@ def format_cluster_status(
         yield "This node has not reported the ratings and the activity of the configs."
     elif not overview.configs:
         yield "No config exists yet. To train a first game, run `ringrift-node train othello`."
+    if versions := sorted({digest for digests in value.unchecked_versions.values() for digest in digests}):
+        yield f"warning: {describe_unchecked_versions(versions)}"
     yield from _format_pause(value, overview)
     yield from _format_bottlenecks(overview.configs)
     yield from _format_required_actions(overview.configs)

@@ -10,7 +10,14 @@ from msgspec.structs import astuple, replace
 from executors.text.plurals import format_count
 from ringrift_cluster.controllers.evaluation.failed_evaluations import CANNOT_PLAY
 from ringrift_cluster.controllers.evaluation.pairings import games_per_group
-from ringrift_cluster.protocol.reviews import BookStatus, FaultCounts, NodeReview, VerdictReview
+from ringrift_cluster.operations.evaluation.conditions import build_conditions_view
+from ringrift_cluster.protocol.reviews import (
+    BookStatus,
+    FaultCounts,
+    NodeReview,
+    VerdictReview,
+    describe_unchecked_versions,
+)
 from statemachine.evaluation import reviews
 from statemachine.evaluation.match_details import find_book_of_test
 from statemachine.evaluation.reviews import TwoPlayerTest, format_node_names
@@ -28,8 +35,11 @@ from statemachine.tallies import (
     wins_draws_losses,
 )
 from statemachine.types import ReasonCode
+from statemachine.work.project_versions import list_unchecked_versions
 
 BLAMED_SIDE = re.compile(CANNOT_PLAY.format("([ab])"))
+#: If at least this many games all have one result, the parameters of the evaluation may have made it deterministic.
+MIN_ALIKE_GAMES = 24
 
 
 def build_verdict_review(state: State, test: TwoPlayerTest, name_a: str, name_b: str) -> VerdictReview:
@@ -48,7 +58,7 @@ def build_verdict_review(state: State, test: TwoPlayerTest, name_a: str, name_b:
         is_status_withdrawn=review.is_status_withdrawn,
         reason=_name_blamed_player(test, name_a, name_b),
     )
-    notes = list(_describe_circumstances(view))
+    notes = [*_describe_circumstances(view), *_describe_possible_repetition(state, test, view, total)]
     has_expired = not isinstance(test, Plan) and bool(test.matches_expired)
     if has_expired:
         notes.append("the single matches have expired, with their nodes, crashes and LLR history; the totals remain")
@@ -116,6 +126,22 @@ def _build_book_status(state: State, test: TwoPlayerTest, games: int) -> BookSta
     else:
         is_exhausted = state.index.opening_stops[name] > book.book_size
     return BookStatus(book.book_size, book.deterministic, is_exhausted)
+
+
+def _describe_possible_repetition(
+    state: State, test: TwoPlayerTest, view: VerdictReview, total: NodeResults
+) -> Iterator[str]:
+    """Yield a caveat if the games of a project's evaluation may repeat, unless the program describes its book."""
+    conditions = build_conditions_view(state, test)
+    if conditions is None or not conditions.version or view.book is not None:
+        return
+    games = total_games(total.tally)
+    is_one_sided = games >= MIN_ALIKE_GAMES and games in wins_draws_losses(total.tally)
+    if conditions.version in list_unchecked_versions(state, test.spec.config):
+        yield describe_unchecked_versions([conditions.version])
+    elif is_one_sided and conditions.params:
+        # The trial has not played with the parameters that a user has set since.
+        yield f"all {games} games had the same result; make sure that the games differ with these parameters"
 
 
 def _describe_circumstances(view: VerdictReview) -> Iterator[str]:

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections import defaultdict
 
+from msgspec.structs import replace
+
 from ringrift_cluster.operations.cluster.feature_levels import require_feature_level_for_setting
 from ringrift_cluster.operations.planning import Planner, Proposal, Sender
 from ringrift_cluster.operations.projects import versions
@@ -12,6 +14,7 @@ from ringrift_cluster.protocol.problems import Problem
 from ringrift_cluster.protocol.projects import NewVersion, ProjectList, ProjectView, Selected, Selection, VersionView
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.errors import Code
+from statemachine.feature_levels import VARIETY_CHECKS
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.projects import ProjectVersion, ProjectVersions
 from statemachine.state import State
@@ -76,6 +79,10 @@ def add_code_version(request: NewVersion, sender: Sender, state: State) -> Propo
     old = state.project(request.project) or ProjectVersions((version,), version.digest, request.checkout)
     if not request.select and version.digest not in state.artifacts:
         raise Problem(Code.INVALID, f"version {version.digest[:12]} has not been uploaded; upload it first")
+    if version.stages and state.cluster.supports(VARIETY_CHECKS):
+        # A client that has not checked the evaluation leaves the field out.
+        listed = old.find(version.digest) or version
+        version = replace(version, has_varied_games=bool(version.has_varied_games or listed.has_varied_games))
     add_version = add_and_select_version if request.select else add_version_without_selecting
     retryable = {digest for _, digest in state.index.item_versions}
     new = add_version(old, version, versions.find_versions_to_keep(state), retryable)

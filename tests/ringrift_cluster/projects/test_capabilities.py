@@ -17,7 +17,6 @@ from ringrift_cluster.projects.capabilities import (
     adapt_project_pipeline,
     measure_command_speed,
 )
-from ringrift_cluster.projects.game_variety import Finding, Variety, describe_finding
 from ringrift_cluster.projects.sizing import ProgramSpeed, choose_pipeline_sizes
 from ringrift_cluster.projects.stage_trials import TrialObserver, run_stage_trials
 from statemachine.evaluation.samples import build_sample
@@ -175,14 +174,15 @@ def test_an_evaluation_that_repeats_its_games_is_refused(
 ) -> None:
     _, found = found_in(tmp_path, WITH_OPENINGS | changes)
     assert [stage.stage for stage in found.failed] == ["evaluation"] * is_refused
-    assert not any("{first_opening}" in note for note in found.notes)
+    assert found.has_varied_games is not is_refused
 
 
 @pytest.mark.system
 def test_a_slow_evaluation_is_not_checked_for_repeated_games(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(capabilities, "MAX_VARIETY_CHECK_S", 0.0)
+    monkeypatch.setattr(capabilities, "MAX_VARIETY_MATCH_S", 0.0)
+    monkeypatch.setattr(capabilities, "MAX_VARIETY_MATCH_TRIALS", 0)
     _, found = found_in(tmp_path, WITH_OPENINGS | IGNORED_OPENINGS)
-    assert describe_finding(Finding(Variety.NOT_CHECKED)) in found.notes
+    assert (found.failed, found.has_varied_games) == ((), False)
 
 
 @pytest.mark.system

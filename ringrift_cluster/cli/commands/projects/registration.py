@@ -15,6 +15,7 @@ from ringrift_cluster.cli.commands.projects.registration_output import (
 )
 from ringrift_cluster.cli.commands.projects.registration_trials import (
     TrialResultsForPlayerCount,
+    describe_unchecked_evaluation,
     upload_initial_models,
 )
 from ringrift_cluster.cli.commands.projects.trial_output import start_trial_progress_printer
@@ -254,10 +255,15 @@ class ProjectRegistration:
         working = {f"template/{stage.template}" for stage in stages}
         working -= {f"template/{stage.template}" for stage in stages if stage.problem}
         # Working templates cannot run without the project's code version, which is published only on success.
-        written = [] if dry_run else [name for name in new_settings if succeeded or (name in working and not packed)]
+        if packed or any(group.abilities and group.abilities.failed for group in trials):
+            working.clear()
+        written = [] if dry_run else [name for name in new_settings if succeeded or name in working]
+        is_varied = all(group.abilities and group.abilities.has_varied_games for group in trials)
         if packed and succeeded:
-            publish_code_version(self._client, self.project, packed, current_settings)
+            publish_code_version(self._client, self.project, packed, current_settings, has_varied_games=is_varied)
             notes = notes + code_versions.build_version_notes(self.project, packed)
+        if not is_varied:
+            notes = notes + describe_unchecked_evaluation(self.project)
         initial_models = upload_initial_models(self._client, self.project, trials) if succeeded else {}
         for name in written:
             outcome = self._client.change_setting(

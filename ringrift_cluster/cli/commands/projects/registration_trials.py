@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 import tempfile
 from collections.abc import Iterator
 from contextlib import suppress
@@ -25,9 +26,11 @@ from ringrift_cluster.projects import (
     stage_trials,
 )
 from ringrift_cluster.projects.capabilities import ProjectCapabilities, ProjectCapabilityDetector
+from ringrift_cluster.projects.game_variety import RepeatedGamesError
 from ringrift_cluster.projects.manifest import BadProject, Project
 from ringrift_cluster.projects.stage_trials import StageResult
 from ringrift_cluster.protocol.models import ModelFilter
+from ringrift_cluster.protocol.reviews import describe_unchecked_versions
 from statemachine.settings.game_configs import GameConfig
 
 
@@ -98,6 +101,48 @@ def run_trials(
         yield TrialResultsForPlayerCount(keys, trial_dir, stages, capabilities)
         if any(stage.problem for stage in stages):
             return
+
+
+def recheck_game_variety(call: CliContext, project: Project, key: str, place: Path) -> bool:
+    """Return whether the evaluation's games differ, without trying self-play or training. Raises BadProject.
+
+    A stage that fails here refuses nothing, because the user has not asked for trials.
+    """
+    if any(project.get_stage_needs(stage).gpus for stage in project.stages if stage.name in ("initial", "evaluation")):
+        return False
+    with catch_termination_signals() as interrupted, start_trial_progress_printer(quiet=call.as_json) as observer:
+        results = list(
+            stage_trials.run_stage_trials(
+                project, key, sys.executable, place, run=True, interrupted=interrupted, only_initial_and_evaluation=True
+            )
+        )
+        is_varied = not any(result.problem for result in results) and not interrupted()
+        if is_varied:
+            # If all initial models are equal, only a trained model can show that the openings matter.
+            opponent = download_champion(call.client, key, place) or Path(results[0].file)
+            detector = ProjectCapabilityDetector(
+                project, key, results, place, interrupted=interrupted, observer=observer, trained_model=opponent
+            )
+            try:
+                is_varied = detector.check_game_variety()
+            except RepeatedGamesError as error:
+                raise BadProject(f"{error}. Nothing was uploaded") from error
+    if interrupted():
+        raise KeyboardInterrupt
+    return is_varied
+
+
+def download_champion(client: Client, key: str, place: Path) -> Path | None:
+    for champion in client.models(ModelFilter(config=key, status="champion", limit=1)).models:
+        client.download(champion.digest, model_file := place / champion.digest[:12])
+        return model_file
+    return None
+
+
+def describe_unchecked_evaluation(project: Project) -> list[str]:
+    """Return the note for an evaluation that has not passed the check for repeated games, if that check applies."""
+    is_checked = not project.evaluation_only and (project.checkout / manifest.FILE).is_file()
+    return [f"warning: {describe_unchecked_versions()}"] if is_checked else []
 
 
 def upload_initial_models(client: Client, project: Project, trials: list[TrialResultsForPlayerCount]) -> dict[str, str]:

@@ -19,6 +19,11 @@ from ringrift_cluster.cli.commands.projects.add import (
     refuse_foreign_config,
 )
 from ringrift_cluster.cli.commands.projects.registration_output import RegistrationResult
+from ringrift_cluster.cli.commands.projects.registration_trials import (
+    describe_unchecked_evaluation,
+    download_champion,
+    recheck_game_variety,
+)
 from ringrift_cluster.cli.commands.projects.requirement_output import describe_lost_requirements
 from ringrift_cluster.cli.commands.projects.trial_output import start_trial_progress_printer
 from ringrift_cluster.cli.commands.projects.versions import download_selected_lock, publish_code_version
@@ -34,7 +39,6 @@ from ringrift_cluster.projects.code_versions import ProjectUpdateResult
 from ringrift_cluster.projects.manifest import BadProject, Project, ProjectNotFound
 from ringrift_cluster.projects.ownership import ForeignConfigError
 from ringrift_cluster.projects.project_paths import find_registered_spelling, normalize_project_path
-from ringrift_cluster.protocol.models import ModelFilter
 
 
 def upload_project_code(
@@ -58,7 +62,8 @@ def upload_project_code(
     """Upload a project's current code for new jobs.
 
     Running jobs keep their code version, and running tests keep their conditions. Unless you pass --no-try, changed
-    packages and the commands of [build] are first tested on this machine.
+    packages and the commands of [build] are first tested on this machine, and an evaluation that has passed the check
+    for repeated games is checked again.
     """
     try:
         registration = update_project(call, checkout, of_project, trial=trial)
@@ -120,18 +125,25 @@ def update_project(
             was_selected = packed.version.digest in (projects[name].selected, projects[name].before)
             known = projects[name].find(packed.version.digest) if was_selected else None
             has_build = packed.version.build or packed.version.model_build or packed.lock != lock
-            if has_build and trial is None and (known is None or not known.has_same_build(packed.version)):
+            tests_build = has_build and (known is None or not known.has_same_build(packed.version))
+            was_varied = bool(known and known.has_varied_games)
+            # The selected version has shown that the check can finish, and that it does so in reasonable time.
+            tests_games = bool(selected_version and selected_version.has_varied_games) and not was_varied
+            configs = setting_changes.list_project_game_configs(current_settings, name)
+            is_varied = False
+            if trial is None and (tests_build or tests_games):
                 # Test the build locally, because a version that no node can build would block all new work.
                 with start_trial_progress_printer(quiet=call.as_json) as observer:
                     observer.on_extra_trial_started("project", "the build on this machine")
                     built_project = code_versions.unpack_project(local_project, packed, Path(temp_dir))
-                configs = setting_changes.list_project_game_configs(current_settings, name)
                 _build_with_first_champion(client, built_project, configs, Path(temp_dir))
-            is_new = publish_code_version(client, local_project, packed, current_settings)
+                if tests_games and configs:
+                    is_varied = recheck_game_variety(call, built_project, configs[0], Path(temp_dir, ".trials"))
+            is_new = publish_code_version(client, local_project, packed, current_settings, has_varied_games=is_varied)
             notes = code_versions.build_version_notes(local_project, packed)
             if is_new:
-                configs = setting_changes.list_project_game_configs(current_settings, name)
                 notes += describe_running_tests(client, configs)
+                notes += [] if is_varied or was_varied else describe_unchecked_evaluation(local_project)
             if (local_project.checkout / project.FILE).is_file():
                 stages = setting_changes.read_project_requirements(current_settings, name)
                 notes += describe_lost_requirements(local_project.checkout, stages)
@@ -159,9 +171,7 @@ def _build_with_first_champion(client: Client, built_project: Project, configs: 
     if not built_project.build.model or built_project.model_builder is None:
         return
     for config in configs:
-        for champion in client.models(ModelFilter(config=config, status="champion", limit=1)).models:
-            model_file = place / champion.digest[:12]
-            client.download(champion.digest, model_file)
+        if model_file := download_champion(client, config, place):
             try:
                 built_project.model_builder.build_with_model(model_file)
             except BuildFailed as error:

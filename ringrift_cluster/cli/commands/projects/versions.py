@@ -25,6 +25,7 @@ from ringrift_cluster.projects.code_versions import PackedCodeVersion
 from ringrift_cluster.projects.manifest import Project
 from ringrift_cluster.projects.setting_changes import Settings
 from ringrift_cluster.protocol.projects import NewVersion, ProjectList, ProjectView, Selected, VersionView
+from statemachine.feature_levels import VARIETY_CHECKS
 from statemachine.work.project_versions import PROJECT
 
 #: Maximum number of job or node names in a table cell.
@@ -49,15 +50,21 @@ def download_selected_lock(client: Client, settings: Settings, project: str) -> 
         return package_resolution.read_packed_lock(archive)
 
 
-def publish_code_version(client: Client, project: Project, packed: PackedCodeVersion, settings: Settings) -> bool:
+def publish_code_version(
+    client: Client, project: Project, packed: PackedCodeVersion, settings: Settings, *, has_varied_games: bool = False
+) -> bool:
     """Upload a code version and select it for new jobs. Return False if it was already selected.
 
     The archive is always uploaded, because after a restore the cluster may list replicas that no longer exist.
     """
     version = packed.version
-    selected_version = setting_changes.find_active_code_version(settings, project.cluster_project_name)
+    selected = setting_changes.find_active_code_version(settings, project.cluster_project_name)
     client.upload(packed.file, kind=PROJECT)
-    if selected_version is not None and replace(selected_version, packed_at_ms=version.packed_at_ms) == version:
+    if has_varied_games and client.feature_level().level >= VARIETY_CHECKS:
+        version = replace(version, has_varied_games=True)
+    elif selected is not None and selected.digest == version.digest:
+        version = replace(version, has_varied_games=selected.has_varied_games)
+    if selected is not None and replace(selected, packed_at_ms=version.packed_at_ms) == version:
         return False
     client.add_version(
         NewVersion(project=project.cluster_project_name, version=version, checkout=str(project.checkout))
