@@ -8,7 +8,6 @@ from itertools import islice
 from msgspec.structs import replace
 
 from executors.text.plurals import format_count
-from ringrift_cluster.diagnostics.excluded_nodes import explain_exclusions_from_selfplay
 from ringrift_cluster.diagnostics.node_survey import (
     SURPLUS_TEXT,
     add_node_remedy,
@@ -19,6 +18,7 @@ from ringrift_cluster.diagnostics.node_survey import (
 from ringrift_cluster.diagnostics.sprt_limits import explain_sprt_tests_at_game_limit
 from ringrift_cluster.diagnostics.waiting_tests import explain_tests_that_avoid_node
 from ringrift_cluster.diagnostics.why import MAX_ITEMS, SchedulingExplainer, build_explanation, explain_obstacle
+from ringrift_cluster.scheduler.node_objections import describe_exclusion
 from statemachine.conditions import Condition
 from statemachine.query_results import Why
 from statemachine.schema.peers import Peer
@@ -26,6 +26,7 @@ from statemachine.schema.work import Work
 from statemachine.state import State
 from statemachine.types import Needs
 from statemachine.work.eligibility import find_node_obstacle
+from statemachine.work.excluded_nodes import list_exclusions
 
 
 def explain_node(explainer: SchedulingExplainer, peer: Peer) -> Why:
@@ -42,7 +43,7 @@ def explain_node(explainer: SchedulingExplainer, peer: Peer) -> Why:
         work, _ = forecast.assignment_by_node[name]
         cause = f"{activity} and is reserved for {work}, which starts when the running jobs finish"
         return explain_obstacle(peer.status, Condition("room_kept", cause))
-    obstacles = explain_exclusions_from_selfplay(state, name)
+    obstacles = [describe_exclusion(row) for row in list_exclusions(state) if row.node == name]
     obstacles += [*explain_tests_that_avoid_node(state, name), *explain_sprt_tests_at_game_limit(state)]
     if name in forecast.next_pass.surplus.positions:
         obstacles.insert(0, Condition("surplus", f"{name} {SURPLUS_TEXT}"))

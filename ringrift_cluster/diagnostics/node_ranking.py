@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from ringrift_cluster.diagnostics.node_survey import copy_node_as_healthy, explain_lack_of_capacity
 from ringrift_cluster.protocol.schedule import RankedNode
 from ringrift_cluster.scheduler.node_cache import get_node_cache
+from ringrift_cluster.scheduler.node_judgement import USABLE, Standing
 from ringrift_cluster.scheduler.node_selection import (
     NodeOffer,
     build_node_requirements,
@@ -14,6 +15,7 @@ from ringrift_cluster.scheduler.node_selection import (
     is_overloaded,
 )
 from ringrift_cluster.scheduler.reservation_offers import ReservationRequirements, compute_reservation_offer
+from statemachine.commands.work import AddWork
 from statemachine.schema.jobs import Job
 from statemachine.schema.peers import Peer
 from statemachine.state import State
@@ -45,6 +47,7 @@ def rank_nodes_for_work_type(state: State, work_type: str, config: str) -> list[
         demand = build_node_requirements(state, work_type, config, needs, template)
         return nodes.for_work.compute_offer(state, demand._replace(is_packed=is_packed), peer, jobs)
 
+    judgements = nodes.judge.judge_doubtful_nodes(state, AddWork("", work_type, config, template=template, needs=needs))
     ranking = []
     for peer in state.peers.values():
         jobs = [state.jobs[job] for job in state.index.live_jobs_of(peer.peer)]
@@ -53,6 +56,10 @@ def rank_nodes_for_work_type(state: State, work_type: str, config: str) -> list[
         if offer is None:
             continue
         sort_key = compute_node_sort_key(state, peer, jobs, offer)
+        judgement = judgements.get(peer.peer, USABLE)
+        obstacle = judgement.condition if judgement.standing is Standing.BARRED else None
+        if current_offer is None:
+            obstacle = explain_lack_of_capacity(state, peer, work_type, needs, missing_programs)
         gpu_names = {gpu.uuid: gpu.name for gpu in peer.facts.gpus}
         ranked_node = RankedNode(
             node=peer.peer,
@@ -64,9 +71,7 @@ def rank_nodes_for_work_type(state: State, work_type: str, config: str) -> list[
             free_slots=-sort_key[1],
             failures=sort_key[2],
             waits_for=len(offer.jobs),
-            obstacle=""
-            if current_offer
-            else explain_lack_of_capacity(state, peer, work_type, needs, missing_programs).sentence,
+            obstacle=obstacle.sentence if obstacle else "",
         )
-        ranking.append((current_offer is None, sort_key, ranked_node))
+        ranking.append((obstacle is not None, (judgement.sort_key, sort_key), ranked_node))
     return [ranked_node for _, _, ranked_node in sorted(ranking, key=lambda entry: entry[:2])]

@@ -7,10 +7,9 @@ All such items share one survey, so explaining every config examines each node o
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import cached_property
 from itertools import islice
-from typing import NamedTuple
 
 from msgspec.structs import replace
 
@@ -23,7 +22,6 @@ from ringrift_cluster.scheduler.scheduling_pass import SchedulingPass
 from ringrift_cluster.scheduler.shortfalls import Shortfall, find_shortfall
 from statemachine.cluster.reliability import is_node_reliable
 from statemachine.conditions import Condition, join_clauses
-from statemachine.jobs import start_failures
 from statemachine.reasons import get_not_ready_code
 from statemachine.schema.jobs import LIVE_JOB, Job
 from statemachine.schema.peers import Peer, PeerStatus
@@ -71,34 +69,12 @@ class SchedulingForecast:
         return is_urgent_work_about_to_be_queued(self._state)
 
 
-class NodeRestrictions(NamedTuple):
-    """The nodes that the scheduler keeps one item off, although they may get other items of the same class."""
-
-    barred: dict[str, Condition]
-    #: The nodes on which jobs fail to start.
-    suspended: dict[str, Condition]
-
-
-def find_node_restrictions(state: State, item: Work) -> NodeRestrictions:
+def find_node_restrictions(state: State, item: Work) -> dict[str, Condition]:
+    """Return the nodes that the scheduler keeps an item off, although they may have room for it."""
     nodes = get_node_cache(state)
-    barred_nodes = nodes.for_work.get_barred_nodes(state, item)
-    barred = {
-        name: Condition("barred", f"{name} does not get the item, because {reason}")
-        for name, reason in barred_nodes.items()
-    }
-    for name in nodes.list_barred_surplus_nodes(state, item):
-        barred.setdefault(name, Condition("surplus", f"{name} {SURPLUS_TEXT}"))
-    return NodeRestrictions(barred, find_suspended_nodes(state, item))
-
-
-def find_suspended_nodes(state: State, item: Work) -> dict[str, Condition]:
-    """Return an obstacle for each node that the scheduler keeps an item off because jobs fail to start there."""
-    obstacles = {}
-    for name, failures in get_node_cache(state).for_work.get_avoided_nodes(state, item).suspended.items():
-        wait_s = (start_failures.node_backoff_end_ms(failures) - state.now_ms + 999) // 1000
-        text = f"{name} is avoided for another {wait_s} s because jobs fail to start on it ({failures.reason})"
-        obstacles[name] = Condition("not_starting", text, "check the node's log and restart the node")
-    return obstacles
+    surplus_nodes = nodes.list_barred_surplus_nodes(state, item)
+    restrictions = {name: Condition("surplus", f"{name} {SURPLUS_TEXT}") for name in surplus_nodes}
+    return restrictions | nodes.judge.find_barred_nodes(state, item)
 
 
 class _CachedByNode[T]:
@@ -135,14 +111,9 @@ class NodeSurvey:
         """Return whether a node could start an item beside the given jobs."""
         return self._allocator.compute_offer(self._state, self._demand, peer, jobs) is not None
 
-    def explain_not_placed(self, peer: Peer, restrictions: NodeRestrictions) -> Condition:
+    def explain_not_placed(self, peer: Peer, restrictions: Mapping[str, Condition]) -> Condition:
         """Explain why the next scheduling pass does not assign an item to a node."""
-        return (
-            restrictions.barred.get(peer.peer)
-            or self._find_capacity_obstacle(peer)
-            or restrictions.suspended.get(peer.peer)
-            or self._explain_waiting_for_turn(peer)
-        )
+        return restrictions.get(peer.peer) or self._find_capacity_obstacle(peer) or self._explain_waiting_for_turn(peer)
 
     def is_capable(self, peer: Peer) -> bool:
         """Return whether a node could run an item if the node were healthy and had no jobs."""

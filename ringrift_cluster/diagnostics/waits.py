@@ -8,7 +8,6 @@ from msgspec.structs import replace
 
 from ringrift_cluster.diagnostics.node_survey import (
     NodeSurvey,
-    find_suspended_nodes,
     list_active_jobs_on_node,
     sample_evenly,
 )
@@ -16,6 +15,7 @@ from ringrift_cluster.diagnostics.why import MAX_ITEMS, SchedulingExplainer
 from ringrift_cluster.scheduler.critical_path import CriticalPathRank
 from ringrift_cluster.scheduler.fair_share import UrgencyKey
 from ringrift_cluster.scheduler.node_cache import get_node_cache
+from ringrift_cluster.scheduler.node_judgement import NodeJudge, build_spec_of_stage
 from statemachine.commands.origins import Creator, Purpose
 from statemachine.origins import get_item_origin, is_pipeline_item
 from statemachine.query_results import Why
@@ -68,19 +68,20 @@ def is_item_blocked(explainer: SchedulingExplainer, item: Work) -> bool:
     if item.work in explainer.forecast.next_pass.allocations:
         return False
     node_count = state.resource_needs(item.spec).nodes
-    survey, suspended = explainer.get_survey(item), find_suspended_nodes(state, item)
-    usable_nodes = (peer for name, peer in state.peers.items() if survey.is_usable(peer) and name not in suspended)
+    survey, barred = explainer.get_survey(item), get_node_cache(state).judge.find_barred_nodes(state, item)
+    usable_nodes = (peer for name, peer in state.peers.items() if survey.is_usable(peer) and name not in barred)
     return len(list(islice(usable_nodes, node_count))) < node_count
 
 
 def has_idle_node(explainer: SchedulingExplainer, key: str, stage: str) -> bool:
     """Return whether a node has room for a job of a config's stage, and no other use for that room."""
     state = explainer.state
-    survey = explainer.get_survey_of_class(stage, key, state.configs()[key].stages[stage])
+    spec = build_spec_of_stage(stage, key, state.configs()[key].stages[stage])
+    survey, barred = explainer.get_survey_of_class(spec), NodeJudge().find_barred_nodes(state, spec)
     return any(
         survey.has_capacity(peer, list_active_jobs_on_node(state, peer.peer))
         for peer in sample_evenly([*state.peers.values()])
-        if not _is_node_taken(explainer, peer.peer, key)
+        if peer.peer not in barred and not _is_node_taken(explainer, peer.peer, key)
     )
 
 
@@ -124,13 +125,14 @@ class PrecedenceCheck:
         if self._forecast.expects_urgent_work and urgency.critical_rank >= CriticalPathRank.TRAINING:
             return True
         takes_turns = get_item_origin(item).purpose in TURN_TAKING_PURPOSES
-        key = self._explainer.get_survey(item), urgency, frozenset(find_suspended_nodes(state, item)), takes_turns
+        barred = frozenset(get_node_cache(state).judge.find_barred_nodes(state, item))
+        key = self._explainer.get_survey(item), urgency, barred, takes_turns
         if key not in self._occupied_by_urgent_work:
             self._occupied_by_urgent_work[key] = self._are_nodes_occupied_by_more_urgent_work(*key)
         return self._occupied_by_urgent_work[key]
 
     def _are_nodes_occupied_by_more_urgent_work(
-        self, survey: NodeSurvey, urgency: UrgencyKey, suspended: frozenset[str], takes_turns: bool
+        self, survey: NodeSurvey, urgency: UrgencyKey, barred: frozenset[str], takes_turns: bool
     ) -> bool:
         def has_precedence(job: Job) -> bool:
             is_pipeline_job = get_item_origin(self._state.work[job.work]).creator is Creator.PIPELINE
@@ -140,7 +142,7 @@ class PrecedenceCheck:
         capable_nodes = [
             peer
             for peer in sample_evenly(list(self._state.peers.values()))
-            if survey.has_capacity(peer, ()) and peer.peer not in suspended
+            if survey.has_capacity(peer, ()) and peer.peer not in barred
         ]
         for peer in capable_nodes:
             jobs = allocator.get_node_jobs(peer.peer)

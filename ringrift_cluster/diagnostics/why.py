@@ -6,7 +6,7 @@ The explanations come from computing the scheduler's next pass. If no reason is 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from functools import partial
 from itertools import islice
 
@@ -24,7 +24,6 @@ from ringrift_cluster.diagnostics.input_transfers import (
     find_output_upload_obstacle,
 )
 from ringrift_cluster.diagnostics.node_survey import (
-    NodeRestrictions,
     NodeSurvey,
     SchedulingForecast,
     find_node_restrictions,
@@ -37,18 +36,16 @@ from ringrift_cluster.scheduler.node_selection import NodeRequirements, build_no
 from ringrift_cluster.scheduler.shortfalls import Shortfall, sort_shortfalls_by_closeness
 from statemachine.commands.work import AddWork
 from statemachine.conditions import Condition, join_clauses
-from statemachine.jobs.time_limits import describe_stops, find_nodes_short_of_time
+from statemachine.jobs.time_limits import describe_stops
 from statemachine.query_results import MAX_LISTED_REASONS, Reason, Why
 from statemachine.schema.jobs import Job
 from statemachine.schema.peers import SSH, Peer
 from statemachine.schema.work import LIVE_WORK, Work, WorkStatus
-from statemachine.settings.game_configs import Stage
 from statemachine.state import State
 from statemachine.types import Needs
 from statemachine.work import availability
 from statemachine.work.eligibility import find_item_obstacle, find_unavailable_input_obstacle
 from statemachine.work.project_versions import describe_build_job_waits_for
-from statemachine.work.shared_memory import find_nodes_short_of_shared_memory
 
 #: Maximum number of items per queue that are searched for one that is waiting only for a node.
 MAX_ITEMS = 16
@@ -70,12 +67,11 @@ class SchedulingExplainer:
         self._refusals: dict[NodeSurvey, tuple[Why, Shortfall | None]] = {}
 
     def get_survey(self, item: Work) -> NodeSurvey:
-        return self.get_survey_of_class(item.spec.work_type, item.spec.config, item.spec)
+        return self.get_survey_of_class(item.spec)
 
-    def get_survey_of_class(self, work_type: str, config: str, spec: AddWork | Stage) -> NodeSurvey:
-        state = self.state
-        version = spec.version if isinstance(spec, AddWork) else ""
-        demand = build_node_requirements(state, work_type, config, state.resource_needs(spec), spec.template, version)
+    def get_survey_of_class(self, spec: AddWork) -> NodeSurvey:
+        state, work_type, needs = self.state, spec.work_type, self.state.resource_needs(spec)
+        demand = build_node_requirements(state, work_type, spec.config, needs, spec.template, spec.version)
         key = work_type, demand
         if key not in self._surveys:
             self._surveys[key] = NodeSurvey(state, self.forecast, work_type, demand)
@@ -182,7 +178,7 @@ class SchedulingExplainer:
         if not state.peers:
             return explain_obstacle(item.status, Condition("no_peers", "no node has joined the cluster"))
         survey, restrictions = self.get_survey(item), find_node_restrictions(state, item)
-        refusals = {} if restrictions.barred or restrictions.suspended else self._refusals
+        refusals = {} if restrictions else self._refusals
         if survey not in refusals:
             text, obstacles, shortfall = self._collect_refusal(item, survey, restrictions)
             refusals[survey] = build_explanation(item.status, text, obstacles), shortfall
@@ -190,10 +186,15 @@ class SchedulingExplainer:
         remedy = requirements.describe_requirement_change(state, item, shortfall) if shortfall else ""
         return replace(explanation, sentence=join_clauses(explanation.sentence, remedy))
 
-    def _collect_refusal(self, item: Work, survey: NodeSurvey, restrictions: NodeRestrictions) -> gangs.Refusal:
+    def _collect_refusal(self, item: Work, survey: NodeSurvey, restrictions: Mapping[str, Condition]) -> gangs.Refusal:
         state, needs = self.state, self.state.resource_needs(item.spec)
+
+        def find_member_obstacle(peer: Peer) -> Condition | None:
+            is_free = peer.peer not in restrictions and survey.is_free_after_next_pass(peer)
+            return None if is_free else survey.explain_not_placed(peer, restrictions)
+
         if needs.nodes > 1:
-            return self._collect_gang_refusal(item, needs, survey, restrictions)
+            return gangs.explain_unplaced_gang(state, needs, survey.find_idle_shortfall, find_member_obstacle)
         temporary: list[Condition] = []
         permanent: list[tuple[Peer, Shortfall]] = []
         nodes = _choose_nodes_to_examine(state, survey)
@@ -209,20 +210,6 @@ class SchedulingExplainer:
             return gangs.Refusal(f"no node has free capacity for the item{sample_note}", [*absent, *temporary])
         shortfalls = sort_shortfalls_by_closeness(permanent, needs)
         return gangs.Refusal(f"no node could run the item, even if idle{sample_note}", shortfalls, shortfalls[0])
-
-    def _collect_gang_refusal(
-        self, item: Work, needs: Needs, survey: NodeSurvey, restrictions: NodeRestrictions
-    ) -> gangs.Refusal:
-        short_nodes = find_nodes_short_of_shared_memory(self.state, item).union(
-            find_nodes_short_of_time(self.state, item)
-        )
-
-        def find_member_obstacle(peer: Peer) -> Condition | None:
-            if peer.peer not in short_nodes and survey.is_free_after_next_pass(peer):
-                return restrictions.suspended.get(peer.peer)
-            return survey.explain_not_placed(peer, restrictions)
-
-        return gangs.explain_unplaced_gang(self.state, needs, survey.find_idle_shortfall, find_member_obstacle)
 
 
 def _choose_nodes_to_examine(state: State, survey: NodeSurvey) -> list[Peer]:

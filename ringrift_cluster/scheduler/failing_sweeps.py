@@ -112,7 +112,7 @@ def _iter_failed_items(state: State, node: str, series: FailureSeries) -> Iterat
 
 
 def _are_trials_due(state: State, node: str, series: FailureSeries, spec: AddWork) -> bool:
-    if series.count < RETRIAL_FACTOR * series.count_at_trials or _has_open_trial(state, series):
+    if series.count < RETRIAL_FACTOR * series.count_at_trials or _list_open_trials(state, series):
         return False
     has_succeeded = (spec.work_type, WorkStatus.COMPLETED) in state.index.work_by_type_and_status
     is_large_enough = _is_long(state, series) or (
@@ -132,8 +132,8 @@ def _is_long(state: State, series: FailureSeries) -> bool:
     return series.count >= state.limits.failures_before_hold
 
 
-def _has_open_trial(state: State, series: FailureSeries) -> bool:
-    return any(item is not None and item.status in OPEN_WORK for item in map(state.work.get, series.trials))
+def _list_open_trials(state: State, series: FailureSeries) -> list[Work]:
+    return [item for item in map(state.work.get, series.trials) if item is not None and item.status in OPEN_WORK]
 
 
 def _runs_on_another_node(state: State, node: str, spec: AddWork) -> bool:
@@ -183,7 +183,13 @@ def is_node_blamed(state: State, node: str, series: FailureSeries) -> bool:
 
 
 def _awaits_verdict(state: State, node: str, series: FailureSeries) -> bool:
-    return _has_open_trial(state, series) or any(_iter_items_to_repeat(state, node, series))
+    """Other work can delay a trial for days. The node then continues, and its failed lines are repeated if need be."""
+    cutoff_ms = state.now_ms - get_quarantine_duration_ms(state.timing)
+    trials = _list_open_trials(state, series)
+    is_trial_under_way = any(
+        trial.status is not WorkStatus.PENDING or trial.ready_at_ms > cutoff_ms for trial in trials
+    )
+    return is_trial_under_way or any(_iter_items_to_repeat(state, node, series))
 
 
 def may_lines_share_job(state: State, node: str, spec: AddWork) -> bool:
@@ -192,21 +198,6 @@ def may_lines_share_job(state: State, node: str, spec: AddWork) -> bool:
     if series is None:
         return True
     return _is_long(state, series) and not series.successes_elsewhere and not _awaits_verdict(state, node, series)
-
-
-def has_trial_waited_too_long(state: State, item: Work) -> bool:
-    """Return whether a trial may return to its node, because other work could occupy the other nodes for days."""
-    node = item.failed_on[-1]
-    series = find_series(state.peers.get(node), item.spec)
-    if not item.has_single_attempt or (series is not None and series.successes_elsewhere):
-        return False
-    if series is None and (item.error_class == "oom" or item.checkpoints):
-        return False  # The item is no trial: the retry policy has repeated it.
-    has_waited = state.now_ms >= item.ready_at_ms + get_quarantine_duration_ms(state.timing)
-    # Another node may only be between two lines. It then takes the first trial, and the others keep waiting.
-    trials = filter(None, map(state.work.get, series.trials if series else ()))
-    is_first = not any(trial.status is WorkStatus.PENDING and trial.seq < item.seq for trial in trials)
-    return has_waited and is_first and not _runs_on_another_node(state, node, item.spec)
 
 
 def _describe_series(series: FailureSeries) -> str:

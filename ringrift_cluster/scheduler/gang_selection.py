@@ -12,7 +12,7 @@ from heapq import nsmallest
 from operator import attrgetter
 from typing import NamedTuple
 
-from ringrift_cluster.scheduler.avoided_nodes import find_nodes_where_item_failed
+from ringrift_cluster.scheduler.node_judgement import USABLE, Standing
 from ringrift_cluster.scheduler.node_selection import (
     Allocation,
     NodeOffer,
@@ -23,20 +23,16 @@ from ringrift_cluster.scheduler.offer_cache import NodeOfferCache
 from statemachine.commands import Command
 from statemachine.commands.gangs import MemberPlacement, PlaceGang
 from statemachine.commands.work import PlaceWork
-from statemachine.evaluation.reviews import find_two_player_test, get_review
-from statemachine.jobs.time_limits import find_nodes_short_of_time
 from statemachine.schema.jobs import Job
 from statemachine.schema.peers import Peer
 from statemachine.schema.work import Work
 from statemachine.state import State
-from statemachine.work.excluded_nodes import find_excluded_nodes
 from statemachine.work.gang_members import GangNodePool, iter_gang_pools_of_node
-from statemachine.work.shared_memory import find_nodes_short_of_shared_memory
 
 
 class _GangMemberCandidate(NamedTuple):
-    #: Nodes on which jobs fail to start come last, after those on which the item has already failed.
-    sort_key: tuple[int, bool, NodeRank]
+    #: The penalty of a last choice, and the rank.
+    sort_key: tuple[int, NodeRank]
     peer: Peer
     offer: NodeOffer
 
@@ -45,13 +41,10 @@ def find_best_gang_allocation[D](state: State, offers: NodeOfferCache[D], demand
     """Return the best allocation for a work item that needs several nodes, or None if there is none."""
     needs = state.resource_needs(item.spec)
     candidates: dict[GangNodePool, list[_GangMemberCandidate]] = defaultdict(list)
-    avoided = offers.get_avoided_nodes(state, item)
-    excluded = {entry.node for entry in get_review(find_two_player_test(state, item.spec.gauntlet)).excluded}
-    excluded.update(find_nodes_short_of_shared_memory(state, item), find_nodes_short_of_time(state, item))
-    excluded.update(find_excluded_nodes(state, item.spec.config))
-    failed_nodes = find_nodes_where_item_failed(state, item)
+    judgements = offers.judge.judge_doubtful_nodes(state, item)
     for name, peer in offers.peers.items():
-        if name in avoided.suspended or name in excluded:
+        judgement = judgements.get(name, USABLE)
+        if judgement.standing is Standing.BARRED:
             continue
         for pool, pool_peer in iter_gang_pools_of_node(peer, needs):
             jobs = offers.get_node_jobs(name)
@@ -61,12 +54,7 @@ def find_best_gang_allocation[D](state: State, offers: NodeOfferCache[D], demand
             needs_reservation = bool(offer.jobs)
             if needs_reservation and pool.network in offers.reserved_networks:
                 continue
-            failed_starts = avoided.failure_counts.get(name, 0)
-            sort_key = (
-                failed_starts,
-                name in failed_nodes or name in avoided.failing,
-                compute_node_sort_key(state, peer, jobs, offer),
-            )
+            sort_key = judgement.penalty, compute_node_sort_key(state, peer, jobs, offer)
             candidates[pool].append(_GangMemberCandidate(sort_key, peer, offer))
 
     gangs: dict[GangNodePool, list[_GangMemberCandidate]] = {}

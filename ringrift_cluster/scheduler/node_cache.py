@@ -18,6 +18,7 @@ from ringrift_cluster.scheduler.fair_share import (
 from ringrift_cluster.scheduler.gpu_affinity import find_max_power_for_small_boards
 from ringrift_cluster.scheduler.gpu_performance import rate_gpus_of_node
 from ringrift_cluster.scheduler.gpu_sharing import build_max_jobs_per_gpu_function, count_selfplay_jobs_fitting_node
+from ringrift_cluster.scheduler.node_judgement import NodeJudge
 from ringrift_cluster.scheduler.node_selection import (
     build_node_offer_calculator,
     is_overloaded,
@@ -53,6 +54,8 @@ class NodeCache:
         )
         self.for_work = NodeOfferCache(compute_offer, self._peers, self._jobs)
         self.for_reservations = NodeOfferCache(compute_reservation_offer, self._peers, self._jobs)
+        #: The judge of the current pass.
+        self.judge = NodeJudge()
         self._running_usage = RunningJobUsage()
         #: The fair share of each config.
         self.share: Mapping[str, float] = {}
@@ -72,8 +75,9 @@ class NodeCache:
 
     def refresh(self, state: State, *, everywhere: bool = False) -> None:
         """Start a scheduling pass by updating the nodes that have changed since the previous pass."""
-        self.for_work.begin_pass(evaluate_all_nodes=everywhere)
-        self.for_reservations.begin_pass(evaluate_all_nodes=everywhere)
+        self.judge = NodeJudge()
+        self.for_work.begin_pass(self.judge, evaluate_all_nodes=everywhere)
+        self.for_reservations.begin_pass(self.judge, evaluate_all_nodes=everywhere)
         index = state.index
         for name in self._peers.keys() - state.peers.keys():
             self._remove_node(name)
@@ -118,7 +122,7 @@ class NodeCache:
         if self._surplus_basis != self._peers.keys():
             self._surplus_basis = set(self._peers)
             previous_positions = self._surplus.positions
-            self._surplus = find_surplus(state, partial(self.get_selfplay_job_capacities, state))
+            self._surplus = find_surplus(state, self.judge, partial(self.get_selfplay_job_capacities, state))
             changes = previous_positions.items() ^ self._surplus.positions.items()
             self.for_work.invalidate_offers({name for name, _ in changes})
         return self._surplus
@@ -130,7 +134,7 @@ class NodeCache:
             return ()
         if state.now_ms - item.ready_at_ms >= STARVATION_THRESHOLD_MS:
             return ()
-        can_wait = any(self.for_work.could_run_item(state, name, item) for name in needed_nodes)
+        can_wait = any(self.judge.is_node_usable(state, name, item) for name in needed_nodes)
         return self._surplus.paid_nodes if can_wait else ()
 
     def _add_node(self, peer: Peer, jobs: Sequence[Job]) -> None:

@@ -29,8 +29,6 @@ from statemachine.work.eligibility import (
 )
 from statemachine.work.project_versions import programs_missing_on_nodes
 
-#: A node comes last from this many recent failures. Fewer failures can happen by chance.
-MIN_PENALIZED_FAILURES = 4
 #: A node is heavily loaded if its CPU usage reaches this percentage or less than this fraction of its memory is free.
 BUSY_PERCENT, MIN_FREE_RAM_FRACTION = 80, 0.1
 
@@ -108,15 +106,14 @@ class NodeOffer(NamedTuple):
 
 #: A function that returns a node's offer for a demand, given the node's current jobs.
 type OfferFunction[D] = Callable[[State, D, Peer, Sequence[Job]], NodeOffer | None]
-#: A node's sort key: (whether it fails often, offer cost), negated free slots, failure count and name.
+#: A node's sort key: offer cost, negated free slots, failure count and name.
 NodeRank = tuple[tuple[int, ...], int, int, str]
 
 
 def compute_node_sort_key(state: State, peer: Peer, jobs: Sequence[Job], offer: NodeOffer) -> NodeRank:
     failure_count = quarantine.node_failure_count(peer, state.now_ms, state.timing)
     free_slots = peer.facts.cpu_slots - sum(job.needs.cpu_slots for job in jobs)
-    fails_often = failure_count >= MIN_PENALIZED_FAILURES
-    return (fails_often, *offer.cost), -free_slots, failure_count, peer.peer
+    return offer.cost, -free_slots, failure_count, peer.peer
 
 
 def build_node_offer_calculator(

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from ringrift_cluster.scheduler.aging import STARVATION_THRESHOLD_MS
 from ringrift_cluster.scheduler.critical_path import CriticalPathRank, compute_critical_path_rank
+from ringrift_cluster.scheduler.node_judgement import WorkClass, get_work_class
 from ringrift_cluster.scheduler.node_selection import (
     NodeRequirements,
     build_node_requirements,
@@ -20,7 +21,6 @@ from ringrift_cluster.scheduler.training_placement import (
 )
 from statemachine.indexes.work import WorkGroup
 from statemachine.schema.work import Work
-from statemachine.types import Needs
 from statemachine.work.eligibility import find_unavailable_input_obstacle
 
 #: The number of items at the head of a queue of matches among which the most urgent goes first.
@@ -36,13 +36,13 @@ class QueueScan:
         self._limit = limit
         self._has_only_waiting_matches = work_type == "evaluation" and not group.live
         state = plan.state
-        #: The demand of each (template, needs, version) in the queue. There are few, regardless of the queue length.
-        self._demands: dict[tuple[str, Needs | None, str], NodeRequirements] = {}
+        #: The demand of each class in the queue. There are few, regardless of the queue length.
+        self._demands: dict[WorkClass, NodeRequirements] = {}
         for template, item_needs, version in islice(group.pending_by_requirements, limit):
             if template:
                 needs = item_needs or state.needs_of_template(template)
                 demand = build_node_requirements(state, work_type, config, needs, template, version)
-                self._demands[template, item_needs, version] = demand
+                self._demands[work_type, config, template, item_needs, version] = demand
         self._knows_all_demands = len(group.pending_by_requirements) <= limit
 
     def iter_items_in_placement_order(self) -> Iterator[Work]:
@@ -76,10 +76,11 @@ class QueueScan:
         first_items = list(islice(items, MAX_COMPARED_MATCHES))
         first_items.sort(key=lambda item: self._pass.balance.get_urgency_ignoring_shares(item).critical_rank)
         # Meanwhile, the pass may find that no node is free. Each further item would then get its own reservation.
-        return chain((item for item in first_items if not self._has_unmet_demand(item)), items)
+        return chain((item for item in first_items if not self._is_unmet(get_work_class(item.spec))), items)
 
-    def _has_unmet_demand(self, item: Work) -> bool:
-        return self._demands.get((item.spec.template, item.spec.needs, item.spec.version)) in self._pass.unmet
+    def _is_unmet(self, work_class: WorkClass) -> bool:
+        unmet = self._pass.unmet
+        return bool(unmet) and (self._demands.get(work_class) in unmet or work_class in unmet)
 
     def _find_starving_item_larger_than(self, head: Work) -> Work | None:
         for item in self._iter_starving_items():
@@ -91,7 +92,7 @@ class QueueScan:
         """Return the oldest starving item that fits on a node, unless it would overtake a larger, blocked `head`."""
         plan = self._pass
         # The probes must not mark demands as unmet: a large item would then be skipped and lose its reservation.
-        unmet: set[NodeRequirements] = set()
+        unmet: set[NodeRequirements | WorkClass] = set()
         for item in self._iter_starving_items():
             if plan.find_best_allocation(item, unmet) is None:
                 continue
@@ -113,10 +114,10 @@ class QueueScan:
     def _iter_runnable_items(self, keys: Iterable[tuple[int, int, str]]) -> Iterator[Work]:
         plan, state = self._pass, self._pass.state
         for _, _, name in keys:
-            if self._knows_all_demands and plan.unmet.issuperset(self._demands.values()):
+            if self._knows_all_demands and all(map(self._is_unmet, self._demands)):
                 return
             item = state.work[name]
-            if name in plan.served_first or not item.spec.template or self._has_unmet_demand(item):
+            if name in plan.served_first or not item.spec.template or self._is_unmet(get_work_class(item.spec)):
                 continue
             if plan.is_runnable(item) and not find_unavailable_input_obstacle(item, plan.lacks_reliable_copy):
                 yield item

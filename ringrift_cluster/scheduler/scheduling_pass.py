@@ -15,6 +15,7 @@ from ringrift_cluster.scheduler.long_training import (
     would_postpone_training,
 )
 from ringrift_cluster.scheduler.node_cache import get_node_cache
+from ringrift_cluster.scheduler.node_judgement import WorkClass, get_work_class
 from ringrift_cluster.scheduler.node_selection import (
     Allocation,
     NodeRequirements,
@@ -67,8 +68,8 @@ class SchedulingPass:
         self._live_job_counts: Counter[tuple[str, str]] = Counter()
         for work_type, config, group in state.index.groups():
             self._live_job_counts[work_type, config] = group.live
-        #: The demands that no node can currently satisfy.
-        self.unmet: set[NodeRequirements] = set()
+        #: The demands that no node can currently satisfy, and the classes of work that are barred from all free nodes.
+        self.unmet: set[NodeRequirements | WorkClass] = set()
         self.is_aging_pass = is_aging_pass(state)
         # A reservation must last until jobs finish, so large items age during a time period instead of a single pass.
         period_number = state.now_ms // STARVATION_THRESHOLD_MS
@@ -201,17 +202,19 @@ class SchedulingPass:
     def _count_live_jobs(self, work_type: str, config: str) -> int:
         return self._live_job_counts[work_type, config]
 
-    def find_best_allocation(self, item: Work, unmet: set[NodeRequirements] | None = None) -> Allocation | None:
+    def find_best_allocation(
+        self, item: Work, unmet: set[NodeRequirements | WorkClass] | None = None
+    ) -> Allocation | None:
         """Return the best allocation for a work item.
 
-        If there is none, add the item's demand to `unmet`, which defaults to `self.unmet`.
+        If there is none, add the item's demand or class to `unmet`, which defaults to `self.unmet`.
         """
         if unmet is None:
             unmet = self.unmet
         spec = item.spec
         needs = self.state.resource_needs(spec)
         demand = build_node_requirements(self.state, spec.work_type, spec.config, needs, spec.template, spec.version)
-        if demand in unmet:
+        if demand in unmet or get_work_class(spec) in unmet:
             return None
         offer_demand = demand
         if demand.needs.nodes == 1:
@@ -224,8 +227,11 @@ class SchedulingPass:
                 return None
         else:
             allocation = gang_selection.find_best_gang_allocation(self.state, self._offers, demand, item)
-        if allocation is None and not self._are_only_barred_nodes_free(offer_demand, item):
-            unmet.add(demand)
+        if allocation is None:
+            may_have_free_nodes = demand.needs.nodes > 1 or self._offers.has_offer(offer_demand)
+            unmet.update(
+                self._nodes.judge.list_refused_scopes(self.state, item, demand) if may_have_free_nodes else [demand]
+            )
         return allocation
 
     def _prefer_second_node(self, item: Work, demand: NodeRequirements, best: Allocation) -> Allocation:
@@ -235,20 +241,10 @@ class SchedulingPass:
         other = self._offers.find_best_allocation(self.state, demand, item, excluded=(best.peer.peer,))
         if other is None or self._must_leave_node_idle(item, other.peer.peer):
             return best
-        return other if self._offers.is_node_trusted(self.state, other.peer.peer, item) else best
+        return other if self._nodes.judge.is_node_usable(self.state, other.peer.peer, item) else best
 
     def _must_leave_node_idle(self, item: Work, node: str) -> bool:
         return node in self.surplus.paid_nodes and node in self._nodes.list_barred_surplus_nodes(self.state, item)
-
-    def _are_only_barred_nodes_free(self, demand: NodeRequirements, item: Work) -> bool:
-        """Return whether a work item was refused free nodes that other items with the same demand may use."""
-        if item.line and not item.failed_on and self._offers.has_offer(demand):
-            # The sweep avoids these nodes with all of its lines, so a scan of its long queue would find nothing.
-            failing = self._offers.get_avoided_nodes(self.state, item).failing
-            if all(node.peer in failing for node in self._offers.list_offering_nodes(demand)):
-                return False
-        may_have_free_nodes = demand.needs.nodes > 1 or self._offers.has_offer(demand)
-        return may_have_free_nodes and bool(self._offers.get_barred_nodes(self.state, item))
 
     def record_blocked_item(self, item: Work) -> None:
         """Record that a work item did not fit on any node."""

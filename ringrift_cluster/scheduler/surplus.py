@@ -16,23 +16,17 @@ from typing import NamedTuple
 from ringrift_cluster.scheduler.gpu_performance import rate_gpus_of_node
 from ringrift_cluster.scheduler.gpu_sharing import build_max_jobs_per_gpu_function, count_selfplay_jobs_fitting_node
 from ringrift_cluster.scheduler.match_budget import MATCH_SHARE
-from ringrift_cluster.scheduler.node_selection import MIN_PENALIZED_FAILURES
+from ringrift_cluster.scheduler.node_judgement import NodeJudge, build_spec_of_stage
 from statemachine.accounting.depth_scaling import find_current_depth
 from statemachine.accounting.prices import current_price_microcents
 from statemachine.commands.origins import LOOP_PURPOSES, Purpose
-from statemachine.jobs.quarantine import node_failure_count
-from statemachine.jobs.start_failures import list_active_start_failures
 from statemachine.nodes.rental_use import find_last_use_ms, list_live_jobs
 from statemachine.origins import get_item_origin
 from statemachine.schema.jobs import Job
-from statemachine.schema.peers import Peer
 from statemachine.schema.work import Work, WorkStatus
 from statemachine.settings.game_configs import GameConfig, Stage
 from statemachine.state import State
 from statemachine.types import Needs
-from statemachine.work.eligibility import find_placement_obstacle
-from statemachine.work.excluded_nodes import find_excluded_nodes
-from statemachine.work.project_versions import programs_missing_on_nodes
 from statemachine.work.training_nodes import find_previous_node
 
 #: The work that a config creates by itself in every generation.
@@ -118,7 +112,7 @@ class _Demand(NamedTuple):
     jobs: float
 
 
-def find_surplus(state: State, get_capacities: CapacityFunction) -> Surplus:
+def find_surplus(state: State, judge: NodeJudge, get_capacities: CapacityFunction) -> Surplus:
     configs = {
         key: config
         for key, config in state.configs().items()
@@ -130,7 +124,7 @@ def find_surplus(state: State, get_capacities: CapacityFunction) -> Surplus:
     if all(jobs >= sum(get_capacities(needs).values()) for needs, jobs in usable_jobs.items()):
         return Surplus()
 
-    packing = _Packing(state, configs, get_capacities)
+    packing = _Packing(state, judge, configs, get_capacities)
     demands = []
     for key, config in configs.items():
         # The usable jobs include the slots of the trainer.
@@ -180,8 +174,9 @@ def _count_nodes_for_backlog(state: State, keys: Iterable[str]) -> int:
 class _Packing:
     """Divides the nodes among configs. The GPUs and the CPU slots of a node are divided separately."""
 
-    def __init__(self, state: State, keys: Collection[str], get_capacities: CapacityFunction) -> None:
+    def __init__(self, state: State, judge: NodeJudge, keys: Collection[str], get_capacities: CapacityFunction) -> None:
         self._state = state
+        self._judge = judge
         self._keys = keys
         self._get_capacities = get_capacities
         self.kept_nodes: set[str] = set()
@@ -212,7 +207,8 @@ class _Packing:
         state = self._state
         needs, selfplay_needs = state.resource_needs(config.training.stage), state.resource_needs(config.selfplay.stage)
         name = find_previous_node(state, key, config, "training")
-        if name is None or needs.nodes > 1:
+        spec = build_spec_of_stage("training", key, config.training.stage)
+        if name is None or needs.nodes > 1 or name in self._judge.find_barred_nodes(state, spec):
             return 0
         facts, uses_gpus = state.peers[name].facts, needs.gpus > 0
         part = needs.gpus / len(facts.gpus) if uses_gpus else needs.cpu_slots / max(facts.cpu_slots, 1)
@@ -226,7 +222,10 @@ class _Packing:
         """Give a demand the first nodes that have room left."""
         state, needs = self._state, self._state.resource_needs(demand.stage)
         capacities, uses_gpus = self._get_capacities(needs), needs.gpus > 0
-        missing_programs = programs_missing_on_nodes(state, demand.stage.template, demand.key)
+        spec = build_spec_of_stage(demand.work_type, demand.key, demand.stage)
+        # Self-play fills the room of the matches between two tests, so that room must be sound for self-play too.
+        selfplay = build_spec_of_stage("selfplay", demand.key, state.configs()[demand.key].selfplay.stage)
+        doubtful_nodes = self._judge.judge_doubtful_nodes(state, selfplay)
         missing_jobs = demand.jobs
         # Matches can take turns with self-play, so they keep no paid node if self-play needs none.
         names = [name for name in self.needed_nodes.get(("selfplay", demand.key), ()) if capacities.get(name)]
@@ -236,13 +235,8 @@ class _Packing:
                 continue
             # A node that other work fills stays open too, or the config could never claim its share of that node.
             self.kept_nodes.add(name)
-            peer = state.peers[name]
             free_jobs = round((1 - self._get_used_part(name, of_gpus=uses_gpus)) * capacities[name], 6)
-            if free_jobs <= 0 or _is_failing(state, peer) or name in find_excluded_nodes(state, demand.key):
-                continue
-            if missing_programs and find_placement_obstacle(
-                peer, demand.work_type, needs, (), state.limits, missing_programs
-            ):
+            if free_jobs <= 0 or name in doubtful_nodes or not self._judge.is_node_usable(state, name, spec):
                 continue
             names.append(name)
             self._take_part(name, min(free_jobs, missing_jobs) / capacities[name], of_gpus=uses_gpus)
@@ -264,8 +258,3 @@ class _Packing:
             ram_part = sum(job.needs.ram_bytes for job in jobs) / max(facts.ram_bytes, 1)
             self._used_parts[name, of_gpus] = max(part, ram_part)
         return self._used_parts[name, of_gpus]
-
-
-def _is_failing(state: State, peer: Peer) -> bool:
-    fails_often = node_failure_count(peer, state.now_ms, state.timing) >= MIN_PENALIZED_FAILURES
-    return fails_often or bool(list_active_start_failures(peer, state.now_ms))

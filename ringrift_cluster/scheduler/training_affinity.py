@@ -52,7 +52,7 @@ def choose_training_node(
 
     if best.peer.peer in slow_nodes:
         other = offers.find_best_allocation(state, demand, item, excluded=slow_nodes)
-        is_trusted = other is not None and offers.is_node_trusted(state, other.peer.peer, item)
+        is_trusted = other is not None and offers.judge.is_node_usable(state, other.peer.peer, item)
         if other is not None and is_trusted and is_faster(other, best) and is_soon_enough(other):
             best = other
     if previous is None or is_faster(best, previous) or (previous.jobs and not demand.waits):
@@ -73,7 +73,7 @@ def _find_allocation_on_previous_node(
     item: Work,
     name: str,
 ) -> Allocation | None:
-    if not offers.is_node_trusted(state, name, item):
+    if name not in offers.peers or not offers.judge.is_node_usable(state, name, item):
         return None
     peer, jobs = offers.peers[name], offers.get_node_jobs(name)
     offer = compute_reservation_offer(state, demand, peer, jobs)

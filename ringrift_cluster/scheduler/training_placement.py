@@ -27,6 +27,7 @@ from ringrift_cluster.scheduler import gang_selection, training_affinity
 from ringrift_cluster.scheduler.critical_path import CriticalPathRank, compute_critical_path_rank
 from ringrift_cluster.scheduler.fair_share import FairShareBalance
 from ringrift_cluster.scheduler.interrupted_work import is_interrupted, list_interrupted_items
+from ringrift_cluster.scheduler.node_judgement import WorkClass, get_work_class
 from ringrift_cluster.scheduler.node_selection import Allocation, build_placeholder_job
 from ringrift_cluster.scheduler.offer_cache import NodeOfferCache
 from ringrift_cluster.scheduler.reservation_offers import ReservationRequirements
@@ -90,7 +91,7 @@ def reserve_resources_for_training_queues(
     """
     reservations = []
     is_unavailable = cache(partial(availability.lacks_reliable_copy, state))
-    unmet: set[tuple[Needs, tuple[str, ...]]] = set()
+    unmet: set[tuple[Needs, tuple[str, ...]] | WorkClass] = set()
     training_queues = (queue for queue in queues if _is_training_queue(state, *queue))
     for work_type, config in sorted(training_queues, key=lambda queue: balance.get_config_usage_per_weight(queue[1])):
         group = state.index.classes[work_type][config]
@@ -99,7 +100,7 @@ def reserve_resources_for_training_queues(
             item = state.work[name]
             needs = state.resource_needs(item.spec)
             missing_programs = programs_missing_on_nodes(state, item.spec.template, item.spec.config, item.spec.version)
-            if (needs, missing_programs) in unmet or not item.spec.template:
+            if (needs, missing_programs) in unmet or get_work_class(item.spec) in unmet or not item.spec.template:
                 continue
             if work_type not in WHOLE_GPU_TYPES and not has_purpose(item, Purpose.TRAINING):
                 continue
@@ -117,8 +118,7 @@ def reserve_resources_for_training_queues(
             demand = ReservationRequirements(work_type, needs, waits, missing_programs)
             allocation = find_best_reservation(state, offers, demand, item)
             if allocation is None:
-                if not offers.get_barred_nodes(state, item):  # Other items may use those nodes.
-                    unmet.add((needs, missing_programs))
+                unmet.update(offers.judge.list_refused_scopes(state, item, (needs, missing_programs)))
                 continue
             if not any(job.config in owed_configs for job in allocation.jobs):
                 reservations.append((item, allocation))

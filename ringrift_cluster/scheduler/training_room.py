@@ -81,7 +81,7 @@ def may_keep_room(
     state: State, offers: NodeOfferCache[NodeRequirements], room: Sequence[Job], served_items: Collection[str]
 ) -> bool:
     """Return False if the trainer's nodes have a fault, or if other work can run only between two training jobs."""
-    if not all(offers.is_node_trusted(state, job.peer, state.work[job.work]) for job in room):
+    if not all(offers.judge.is_node_usable(state, job.peer, state.work[job.work]) for job in room):
         return False
 
     def list_training_jobs(node: str) -> list[Job]:
@@ -89,9 +89,9 @@ def may_keep_room(
         return [job for job in jobs if job.peer == node and job.work_type in WHOLE_GPU_TYPES]
 
     for item in _iter_ready_queue_heads(state):
-        if item.work in served_items or not any(offers.could_run_item(state, job.peer, item) for job in room):
+        if item.work in served_items or not any(offers.judge.is_node_usable(state, job.peer, item) for job in room):
             continue
-        if not any(offers.could_run_item(state, node, item, list_training_jobs(node)) for node in offers.peers):
+        if not any(offers.judge.is_node_usable(state, node, item, list_training_jobs(node)) for node in offers.peers):
             return False
     return True
 

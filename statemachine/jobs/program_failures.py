@@ -1,7 +1,7 @@
 """Counts a program's failures against a node only after the same work has succeeded on another node.
 
 Until then, the node records them as consecutive failures of that program. A long series keeps only that program off
-the node (see `ringrift_cluster.scheduler.avoided_nodes`), so that other nodes try it and supply the comparison.
+the node (see `ringrift_cluster.scheduler.node_objections`), so that other nodes try it and supply the comparison.
 """
 
 from __future__ import annotations

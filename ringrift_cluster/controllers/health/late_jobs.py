@@ -9,8 +9,7 @@ from collections.abc import Iterator, Sequence
 from statistics import median_high, median_low
 from typing import NamedTuple
 
-from ringrift_cluster.scheduler.avoided_nodes import find_avoided_nodes, find_nodes_where_item_failed
-from ringrift_cluster.scheduler.evaluation_nodes import find_barred_nodes, find_suitable_nodes
+from ringrift_cluster.scheduler.node_judgement import NodeJudge
 from ringrift_cluster.scheduler.reservation_offers import is_preemptible
 from ringrift_cluster.scheduler.training_affinity import DOWNLOAD_BYTES_PER_MS
 from statemachine.accounting.durations import MAX_NODE_SLOWDOWN, estimate_duration, measure_slowdowns_percent
@@ -24,9 +23,8 @@ from statemachine.schema.jobs import Desired, Job
 from statemachine.schema.timings import JobSample, PipelineTimings, Timing
 from statemachine.schema.work import LIVE_WORK, Work
 from statemachine.state import State
-from statemachine.work.eligibility import find_placement_obstacle
 from statemachine.work.overlaps import may_run_twice
-from statemachine.work.project_versions import describe_build_job_waits_for, programs_missing_on_nodes
+from statemachine.work.project_versions import describe_build_job_waits_for
 
 #: A job is late when it has taken this multiple of its expected duration, and at least `MIN_DELAY_MS` more.
 LATE_FACTOR = 3
@@ -121,20 +119,11 @@ def _measure_slowdown(state: State, row: PipelineTimings, node: str) -> float:
 
 
 def has_node_for_replacement(state: State, job: Job) -> bool:
-    """Return whether another trusted node has room for a job's item, at least after its self-play has stopped."""
-    item = state.work[job.work]
-    spec, needs = item.spec, state.resource_needs(item.spec)
-
-    def get_suitable_nodes(includes_suspect_nodes: bool) -> set[str]:
-        return find_suitable_nodes(state, spec, spec.config, includes_suspect_nodes=includes_suspect_nodes)
-
-    avoided = {job.peer, *find_avoided_nodes(state, spec, state.peers).failure_counts}
-    avoided.update(find_barred_nodes(state, item, get_suitable_nodes, {}), find_nodes_where_item_failed(state, item))
-    missing_programs = programs_missing_on_nodes(state, spec.template, spec.config, spec.version)
-    for name, node in state.peers.items():
+    """Return whether another usable node has room for a job's item, at least after its self-play has stopped."""
+    judge = NodeJudge()
+    for name in state.peers.keys() - {job.peer}:
         jobs = map(state.jobs.__getitem__, state.index.live_jobs_of(name))
         staying_jobs = [other for other in jobs if not (is_preemptible(other) and state.timing.yield_after_ms)]
-        obstacle = find_placement_obstacle(node, spec.work_type, needs, staying_jobs, state.limits, missing_programs)
-        if obstacle is None and name not in avoided:
+        if judge.is_node_usable(state, name, state.work[job.work], staying_jobs):
             return True
     return False

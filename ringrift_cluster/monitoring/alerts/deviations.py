@@ -15,9 +15,9 @@ from itertools import islice
 from operator import attrgetter, itemgetter
 
 from executors.text.plurals import format_count
-from ringrift_cluster.diagnostics.excluded_nodes import describe_exclusion
 from ringrift_cluster.monitoring.alerts.kinds import AlertCondition, AlertKind
 from ringrift_cluster.scheduler.evaluation_nodes import find_suitable_nodes
+from ringrift_cluster.scheduler.node_objections import describe_exclusion
 from statemachine.evaluation.equal_time import is_equal_time_pairing
 from statemachine.query_results import Deviation, Repeated
 from statemachine.settings.game_configs import GameConfig
@@ -195,7 +195,7 @@ def find_selfplay_deviations(state: State) -> Iterator[AlertCondition]:
     exclusions = sorted(list_exclusions(state), key=attrgetter("at_ms", "config", "node"))
     latest_by_node = {row.node: row for row in exclusions if is_node_in_service(state, row.node)}
     for row in sorted(latest_by_node.values(), key=attrgetter("at_ms", "config", "node"), reverse=True):
-        exclusion = describe_exclusion(row.node, row.config, row.reason)
+        exclusion = describe_exclusion(row)
         remedy = f"training omits {format_count(row.games, 'game')} of that node; {exclusion.remedy}"
         yield AlertCondition(
             DEVIATING_NODES.name, exclusion.cause, remedy, scope="selfplay", node=row.node, work_type="selfplay"
@@ -217,7 +217,7 @@ def _iter_stages_without_nodes(state: State, key: str, config: GameConfig) -> It
             yield AlertCondition(
                 DEVIATING_NODES.name,
                 f"{key} has stopped, because {row.node} is excluded from it and no other node can run its {work_type}",
-                f"add a suitable node, or {describe_exclusion(row.node, row.config, row.reason).remedy}",
+                f"add a suitable node, or {describe_exclusion(row).remedy}",
                 scope=f"{key}/{work_type}",
                 node=row.node,
                 config=key,

@@ -1,7 +1,7 @@
 """`why` names the file that a starting job waits for, its source and the progress."""
 
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
-from ringrift_cluster.scheduler.avoided_nodes import find_nodes_where_item_failed
+from ringrift_cluster.scheduler.node_objections import find_nodes_where_item_failed
 from statemachine.commands.artifacts import AddHolder
 from statemachine.commands.jobs import ReportJob
 from statemachine.query_results import Why

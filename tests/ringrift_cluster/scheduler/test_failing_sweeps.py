@@ -30,6 +30,7 @@ from tests.support.state_machine import (
     fail_job,
     given,
     join_node,
+    start_job,
 )
 from tests.support.sweep_steps import SWEEP, add_lines, name_lines
 
@@ -214,15 +215,17 @@ def test_a_short_series_that_a_success_ends_is_not_repeated():
     assert len(run.runs) == 10
 
 
-def test_trials_do_not_wait_for_ever_for_a_node_with_other_work():
-    run = SweepRun({"a": 1, "b": 1}, lambda number, node: True)
-    run.cluster.apply_steps(add_work("long"), assign_work("long", "b"))
-    job = run.cluster.job("long")
-    run.cluster.apply_steps(ReportJob(job.job, job.fence, "running"))
-    start_ms = run.cluster.now_ms
-    assert run.run_lines(30, step_ms=5_000) == {"failed": 30}
+@pytest.mark.parametrize(("is_wrong", "status"), [(False, "completed"), (True, "failed")])
+def test_trials_wait_for_a_node_with_other_work_while_the_other_lines_run(is_wrong, status):
+    run = SweepRun({"a": 1, "b": 1}, lambda number, node: is_wrong or node == "a", line_ms=1)
+    run.cluster.apply_steps(add_work("long"), assign_work("long", "b"), start_job("long"), add_lines(*range(1, 31)))
+    for _ in range(2 * get_quarantine_duration_ms(run.cluster.state.timing) // 5_000):
+        run.step(5_000)
+    assert sorted(run.runs) == [(number, "a") for number in range(1, 31)]
     assert run.cluster.status("long") == "running"
-    assert run.cluster.now_ms - start_ms < 2 * get_quarantine_duration_ms(run.cluster.state.timing)
+    run.cluster.apply_steps(complete_job("long"))
+    assert run.wait() == {status: 30}
+    assert (run.count_runs_on("a"), run.count_runs_on("b")) == (30, MIN_FAILURES if is_wrong else 30)
 
 
 def test_a_trial_waits_for_a_busy_node_although_its_own_node_has_succeeded_since():

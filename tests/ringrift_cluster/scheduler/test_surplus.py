@@ -16,6 +16,7 @@ from ringrift_cluster.scheduler.node_cache import CACHE_TTL_MS
 from ringrift_cluster.scheduler.placement import plan_scheduling_pass
 from statemachine.commands.configs import ResizeConfig
 from statemachine.commands.peers import DrainPeer
+from statemachine.commands.work import CancelWork
 from statemachine.settings import Machine, Rental, Rentals, Rented
 from statemachine.settings.machines import RENTED_NAME_PREFIX
 from statemachine.types import Gpu, Sizes
@@ -120,6 +121,15 @@ def test_the_next_machine_replaces_a_needed_machine(cause: str) -> None:
         )
         pipeline.wait(CACHE_TTL_MS)
     assert list_surplus(pipeline) == list("ef")
+
+
+def test_a_machine_on_which_self_play_keeps_failing_is_not_needed() -> None:
+    pipeline = build_rented_fleet()
+    for _ in range(pipeline.state.limits.failures_before_hold):
+        work = pipeline.start("selfplay", "a")
+        pipeline.cluster.apply_steps(sm.fail_job(work), CancelWork(work))
+    pipeline.wait(CACHE_TTL_MS)
+    assert set(place_items(pipeline, "selfplay", 6)) == set("bcd")
 
 
 def test_users_and_configs_without_a_limit_get_the_surplus() -> None:

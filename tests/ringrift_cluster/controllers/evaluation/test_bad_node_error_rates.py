@@ -1,7 +1,7 @@
 """The error rates of an SPRT when one node always pushes toward the wrong verdict.
 
 The verdicts, exclusions and doubts come from the real decision rules. The simulation combines them as `verdict_checks`
-does and avoids nodes as `evaluation_nodes` does, because the real controllers are too slow for this many tests.
+does and avoids nodes as `node_objections` does, because the real controllers are too slow for this many tests.
 `make simulate-sprt` runs the simulation and prints its figures.
 """
 
@@ -15,7 +15,7 @@ from typing import NamedTuple
 import pytest
 from msgspec.structs import replace
 
-from ringrift_cluster.scheduler.evaluation_nodes import MAX_AVOIDED_SUSPECTS
+from ringrift_cluster.scheduler.node_objections import MAX_AVOIDED_SUSPECTS
 from statemachine.commands.plans import OneSidedSprt
 from statemachine.evaluation.elo import expected_score
 from statemachine.evaluation.node_comparison import Doubt, NodeComparison

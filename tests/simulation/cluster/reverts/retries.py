@@ -6,7 +6,7 @@ from tests.simulation.cluster.directed import retries
 from tests.simulation.cluster.findings import Rule
 from tests.simulation.cluster.reverts.revert import CONTROLLERS, NEVER, Revert
 
-_OFFERS = "ringrift_cluster.scheduler.offer_cache"
+_SCHEDULER = "ringrift_cluster.scheduler"
 
 REVERTS = {
     "retries-ignore-progress": Revert(
@@ -16,7 +16,7 @@ REVERTS = {
         Rule.RETRIES, retries.outlast_default_time_limit, {"statemachine.jobs.run_progress.DEFAULT_TIME_LIMITS": NEVER}
     ),
     "time-limits-are-ignored": Revert(
-        Rule.RETRIES, retries.outlast_pilots, {f"{_OFFERS}.find_nodes_short_of_time": lambda *_: {}}
+        Rule.RETRIES, retries.outlast_pilots, {f"{_SCHEDULER}.node_objections.find_nodes_short_of_time": lambda *_: {}}
     ),
     "broken-batch-quarantines": Revert(
         Rule.RETRIES,
@@ -26,7 +26,7 @@ REVERTS = {
     "one-node-uses-all-attempts": Revert(
         Rule.RETRIES,
         retries.fail_item_on_the_only_free_node,
-        {f"{_OFFERS}.find_suitable_nodes": lambda *_, **__: set()},
+        {f"{_SCHEDULER}.node_judgement._list_pools": lambda *_: []},
     ),
     "cancellation-delays-training": Revert(
         Rule.RECOVERY,
