@@ -106,9 +106,9 @@ def build_sprt_for_plan(plan: Plan) -> Sprt | None:
     return Sprt(0, plan.spec.elo, error / 2, error, exact=bool(plan.exact_llr), two_sided=True)
 
 
-def decide_ab_test(record: PlanScoreboard, sample: ScoreSample, games: int) -> AbTestVerdict:
+def decide_ab_test(plan: Plan, sample: ScoreSample, games: int) -> AbTestVerdict:
     """Decide whether the A/B test is finished and which player won."""
-    spec, test = record.spec, build_sprt_for_plan(record.plan)
+    spec, test = plan.spec, build_sprt_for_plan(plan)
     a, b = spec.players
     if test is None:
         if games < spec.games:

@@ -50,7 +50,7 @@ def _compute_ab_test_state(record: PlanScoreboard) -> PlanState:
     if meeting.note:
         # The match was forfeited.
         return PlanState((meeting,), record.compute_standings((meeting,)), over=True, winner=meeting.winner)
-    verdict = decide_ab_test(record, build_first_player_score_sample(record, TEST), meeting.games)
+    verdict = decide_ab_test(record.plan, build_first_player_score_sample(record, TEST), meeting.games)
     missing = 0 if verdict.over else meeting.missing
     meeting = replace(meeting, over=verdict.over, winner=verdict.winner, missing=missing, note=verdict.text)
     return PlanState((meeting,), record.compute_standings((meeting,)), verdict.over, verdict.winner)

@@ -6,7 +6,6 @@ from msgspec.structs import replace
 
 from statemachine.evaluation import sprt
 from statemachine.evaluation.abtests import decide_ab_test
-from statemachine.evaluation.meetings import PlanScoreboard
 from statemachine.evaluation.samples import ScoreSample, build_sample
 from statemachine.schema.gauntlets import Gauntlet
 from statemachine.schema.plans import Plan
@@ -19,7 +18,7 @@ NO_WINNER = "(none)"
 def compute_ab_test_verdict(plan: Plan, results: NodeResults) -> str:
     """Return the winner that these results would give an A/B test, `NO_WINNER`, or "" if the test would continue."""
     sample = build_sample(results.tally, results.histogram)
-    verdict = decide_ab_test(PlanScoreboard(plan, {}), sample, total_games(results.tally))
+    verdict = decide_ab_test(plan, sample, total_games(results.tally))
     if not verdict.over:
         return ""
     return verdict.winner or NO_WINNER

@@ -38,9 +38,9 @@ class Calibration(Struct, frozen=True):
     """A player's results against itself, and the evaluation work items that produced them."""
 
     self_play_sample: ScoreSample
-    #: Number of calibration games that must still be played before the gating match can continue.
-    missing_games: int
     series: ItemSeries
+    #: The games that must still be played before the gating match can continue.
+    pairing: Pairing
     items: tuple[Work, ...]
 
     @property
@@ -73,7 +73,9 @@ def compute_seat_calibration(state: State, config: GameConfig, test: Gauntlet) -
             losses += item_losses
     sample = build_sample((Tally(1, config.players - 1, wins, losses, draws),), ())
     required_games = max(MIN_GAMES, total_games(test.tally))
-    return Calibration(sample, max(required_games - sample.count, 0), series, tuple(items))
+    opponent, missing_games = test.spec.opponent, max(required_games - sample.count, 0)
+    pairing = Pairing(test.spec.config, opponent, opponent, missing_games, conditions_of=test.spec.gauntlet)
+    return Calibration(sample, series, pairing, tuple(items))
 
 
 def _identify_conditions(state: State, config: GameConfig, test: Gauntlet) -> str:
@@ -84,13 +86,11 @@ def _identify_conditions(state: State, config: GameConfig, test: Gauntlet) -> st
     return f"v{setting.version if setting else 0}"
 
 
-def build_calibration_evaluations(state: State, test: Gauntlet, calibration: Calibration) -> list[AddWork]:
+def build_calibration_evaluations(state: State, calibration: Calibration) -> list[AddWork]:
     """Return the next evaluation work items to queue for a calibration."""
-    player = test.spec.opponent
     unfinished = [item for item in calibration.items if item.finished_at_ms == 0]
     _, names = list_numbered_items_and_next_names(state, calibration.series, MAX_ITEMS_IN_FLIGHT - len(unfinished))
-    pairing = Pairing(test.spec.config, player, player, calibration.missing_games, conditions_of=test.spec.gauntlet)
-    return build_check_items(state, pairing, Purpose.CALIBRATION, names, unfinished)
+    return build_check_items(state, calibration.pairing, Purpose.CALIBRATION, names, unfinished)
 
 
 def _explain_missing_result(item: Work) -> str:

@@ -10,6 +10,7 @@ from __future__ import annotations
 import math
 from collections.abc import Sequence
 
+from executors.engines import version_players
 from ringrift_cluster.controllers.evaluation.pairings import count_unfinished_game_groups, games_per_group
 from ringrift_cluster.scheduler.node_cache import get_node_cache
 from statemachine.accounting import speeds
@@ -23,6 +24,9 @@ from statemachine.state import State
 IN_FLIGHT_PERCENT = 15
 #: The expected length of an SPRT counts up to this number of games. Beyond it, only games already played count.
 MAX_EXPECTED_GAMES = 10_000
+#: The jobs of matches with a fixed length are sized so that each slot runs about this many. Few slots are then idle
+#: while the last jobs finish.
+JOBS_PER_SLOT = 4
 #: Jobs are not shortened unless more than this many jobs of full length may be in flight.
 MIN_FULL_JOBS = 4
 #: Jobs are not shortened below this duration, because starting a job takes time.
@@ -45,11 +49,14 @@ def compute_sprt_max_games_in_flight(test: Sprt, sample: ScoreSample) -> int:
     return max(played_games, expected_games) * IN_FLIGHT_PERCENT // 100
 
 
-def choose_game_groups_per_job(state: State, key: str, config: GameConfig, games_in_flight: int) -> int:
+def choose_game_groups_per_job(state: State, key: str, player: str, config: GameConfig, games_in_flight: int) -> int:
     """Return the number of game groups per job with which `games_in_flight` games fill the cluster.
 
-    A GPU job is never shortened, because it plays its games in batches and would take almost as long with fewer.
+    `player` is one of the match's players. A GPU job is never shortened, because it plays its games in batches
+    and would take almost as long with fewer.
     """
+    if version_players.extract_version_digest_prefix(player):
+        return version_players.GROUPS
     gate = config.gate
     needs = state.resource_needs(gate.stage)
     if (
@@ -92,9 +99,3 @@ def count_jobs_addable_within_limit(
     """Return how many jobs of `groups` groups can be added to `items` without exceeding `games_in_flight` games."""
     free_groups = games_in_flight // games_per_group(config) - count_unfinished_game_groups(items)
     return free_groups // groups
-
-
-def count_tolerated_failures(items: Sequence[Work], minimum: int) -> int:
-    """Return how many of a test's evaluations may fail permanently: `minimum`, or 1 per 100 completed evaluations."""
-    completed_count = sum(item.status is WorkStatus.COMPLETED for item in items)
-    return max(minimum, completed_count // 100)

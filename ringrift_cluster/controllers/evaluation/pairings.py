@@ -9,16 +9,19 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from executors.engines import version_players
-from executors.engines.player_options import strip_player_options
+from executors.engines.player_options import encode_options_as_json, strip_player_options
 from executors.jobs.templates import derive_seed_from_id
 from ringrift_cluster.controllers.evaluation import openings, time_limits
 from ringrift_cluster.controllers.health.replacement import will_job_be_moved
 from ringrift_cluster.controllers.work_items import build_stage_item
 from statemachine import generated_ids
 from statemachine.accounting.program_limits import GROUPS_PER_JOB, apply_size_limit
+from statemachine.commands import Command
+from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.origins import Purpose, RowOrigin
 from statemachine.commands.work import AddWork
 from statemachine.evaluation.conditions import apply_conditions_of_test
+from statemachine.evaluation.plans import MEETING
 from statemachine.models.registry import participant_model_digest
 from statemachine.origins import add_item_origin, build_pipeline_origin, get_test_origin, is_pipeline_test
 from statemachine.schema.artifacts import HEURISTIC
@@ -27,6 +30,7 @@ from statemachine.schema.matches import pair_key
 from statemachine.schema.peers import PeerStatus
 from statemachine.schema.plans import Plan
 from statemachine.schema.work import OPEN_WORK, Work
+from statemachine.settings import codec as settings_codec
 from statemachine.settings.game_configs import GameConfig, count_games_per_group
 from statemachine.state import State
 from statemachine.tallies import wins_draws_losses
@@ -54,6 +58,27 @@ class Pairing(Struct, frozen=True):
     conditions_of: str = ""
     #: Whether the caller queues a single evaluation for all games, which must then not be shortened to save time.
     is_single_job: bool = False
+
+
+def build_plan_pairing(config: GameConfig, plan: Plan, meeting: str, a: str, b: str, games: int) -> Pairing:
+    """Return the missing games of a match in an A/B test or a tournament."""
+    priority = plan.spec.priority
+    if priority is None:
+        priority = max(config.gate.stage.priority - PRIORITY_REDUCTION, 0)
+    params = {MEETING: meeting}
+    for side, player in (("a", a), ("b", b)):
+        if plan.options and player in plan.options:
+            params[f"options_{side}"] = encode_options_as_json(plan.options[player])
+    return Pairing(plan.spec.config, a, b, games, plan.spec.plan, priority, params=params)
+
+
+def add_missing_match_template(state: State, items: Sequence[AddWork]) -> list[Command]:
+    """Return the items, after the command that stores the template of matches between code versions if they need it."""
+    name = version_players.TEMPLATE
+    if state.template(name) is not None or all(item.template != name for item in items):
+        return [*items]
+    value = settings_codec.encode(version_players.build_version_match_job_template())
+    return [ChangeSetting(f"template/{name}", value, expected_version=0, by="match_plans"), *items]
 
 
 def build_next_evaluation_items(

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import NamedTuple
 
+from ringrift_cluster.controllers.evaluation.player_test_records import StoppingRule
 from ringrift_cluster.controllers.health.deviating_games import void_games_of_excluded_nodes
 from ringrift_cluster.scheduler.evaluation_nodes import (
     MAX_CONSECUTIVE_FAILURES,
@@ -21,8 +22,6 @@ from statemachine.commands.reviews import MAX_HELD_NODES, ExcludeNode, HoldVerdi
 from statemachine.evaluation import reviews
 from statemachine.evaluation.node_comparison import Decider, Doubt, NodeComparison
 from statemachine.evaluation.reviews import TwoPlayerTest, format_node_names
-from statemachine.schema.gauntlets import GauntletStatus
-from statemachine.schema.plans import Plan
 from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
 from statemachine.tallies import NodeResults, sum_node_results, total_games
@@ -66,11 +65,9 @@ def _list_unusable_nodes(test: TwoPlayerTest, min_failures: int) -> list[str]:
     return [entry.node for entry in review.excluded] + failing_nodes
 
 
-def check_nodes_of_test(
-    state: State, config: GameConfig, test: TwoPlayerTest, decide: Decider, game_limit: int
-) -> VerdictCheck:
+def check_nodes_of_test(state: State, config: GameConfig, test: TwoPlayerTest, rule: StoppingRule) -> VerdictCheck:
     """Exclude a deviating node from a running test, or decide whether its verdict must wait for other nodes."""
-    name = reviews.get_test_name(test)
+    name, decide = reviews.get_test_name(test), rule.decide
     results_by_node = reviews.get_results_by_node(state, test)
     if voids := void_games_of_excluded_nodes(state, test):
         return VerdictCheck(voids, may_conclude=False, may_queue=False)
@@ -84,7 +81,7 @@ def check_nodes_of_test(
         if not _may_player_work_elsewhere(state, config, test, doubt, comparison.nodes):
             return VerdictCheck(may_conclude=False, may_queue=False, failure=doubt.reason)
         return _hold_verdict(test, doubt)
-    doubt = _find_doubt_about_results(config, test, comparison, total, decide, game_limit)
+    doubt = _find_doubt_about_results(config, comparison, total, rule)
     if doubt is None:
         return VerdictCheck(_release_verdict(test))
     if doubt.kind is HoldKind.CONFLICTING_NODES:
@@ -97,7 +94,7 @@ def check_nodes_of_test(
     if not (present_nodes or returning_nodes or has_job_on_other_node(state, test, doubt.nodes)):
         # No other node could run the test.
         return VerdictCheck([] if decide(total) else _release_verdict(test))
-    if (games := total_games(total.tally)) >= MAX_GAME_LIMIT_FACTOR * game_limit:
+    if (games := total_games(total.tally)) >= MAX_GAME_LIMIT_FACTOR * rule.max_games:
         reason = f"no verdict after {games} games, because {doubt.reason}"[:MAX_REASON_CHARS]
         return VerdictCheck(_release_verdict(test), may_conclude=False, may_queue=False, unresolved_doubt=reason)
     # While the other nodes are away, new jobs would only add to the games that are in doubt.
@@ -136,31 +133,20 @@ def _may_player_work_elsewhere(
 
 
 def _find_doubt_about_results(
-    config: GameConfig,
-    test: TwoPlayerTest,
-    comparison: NodeComparison,
-    total: NodeResults,
-    decide: Decider,
-    game_limit: int,
+    config: GameConfig, comparison: NodeComparison, total: NodeResults, rule: StoppingRule
 ) -> Doubt | None:
     """Return the doubt that a test acts on. Only some doubts make a test exceed its game limit."""
     games = total_games(total.tally)
-    doubt = comparison.find_doubt(decide, suspects_all_nodes=config.gate.leave_one_out)
-    if games >= game_limit:
+    doubt = comparison.find_doubt(rule.decide, suspects_all_nodes=config.gate.leave_one_out)
+    if games >= rule.max_games:
         if doubt is None or doubt.kind is HoldKind.CONFLICTING_NODES:
             return doubt
         # The games that are played during a hold must not bring about the doubtful verdict by reaching the limit.
-        return doubt if _has_chosen_player(test, decide(total)) else None
-    if doubt is None and 2 * games >= game_limit:
+        return doubt if rule.decide(total) in rule.decisive_verdicts else None
+    if doubt is None and 2 * games >= rule.max_games:
         # A test that ends at its limit must get its second opinion before then.
         return comparison.find_single_node_doubt()
     return doubt
-
-
-def _has_chosen_player(test: TwoPlayerTest, verdict: str) -> bool:
-    if isinstance(test, Plan):
-        return verdict in test.spec.players
-    return verdict in (GauntletStatus.ACCEPTED, GauntletStatus.REJECTED)
 
 
 def _can_more_games_settle_conflict(

@@ -16,10 +16,10 @@ attempt that has used its budget or cannot train. `growth_rules` decides when an
 from __future__ import annotations
 
 from ringrift_cluster.controllers.evaluation.gauntlets import (
-    advance_gauntlet,
     build_gating_match_command,
     conclude_without_verdict,
 )
+from ringrift_cluster.controllers.evaluation.player_tests import advance_test
 from ringrift_cluster.controllers.experiments.growth_rules import (
     build_catch_up_config,
     decide_growth,
@@ -200,7 +200,7 @@ def _advance_test(state: State, config: GameConfig, test: Gauntlet, model: Model
     has_outdated_opponent = participant_model_digest(test.spec.opponent) != rival and not _is_head_test(test)
     if test.spec.candidate != model.digest or has_outdated_opponent:
         return [conclude_without_verdict(test, GauntletStatus.SUPERSEDED, "a newer model has replaced a player")]
-    commands = advance_gauntlet(state, config, test, urgent=False)
+    commands = advance_test(state, config, test)
     won_test: Gauntlet | None = test
     if _is_head_test(test):
         won_test = _find_win_against_champion(list_equal_time_tests(state, model.digest), rival)

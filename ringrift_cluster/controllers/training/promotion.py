@@ -12,19 +12,15 @@ from __future__ import annotations
 
 from itertools import count
 
-from ringrift_cluster.controllers.evaluation.gauntlets import (
-    LOST_CANDIDATE,
-    advance_gauntlet,
-    build_gating_match_command,
-    conclude_without_verdict,
-    is_book_of_gauntlet_exhausted,
-    recheck_gauntlets_with_voided_games,
-)
+from ringrift_cluster.controllers.evaluation.failed_evaluations import LOST_CANDIDATE
+from ringrift_cluster.controllers.evaluation.gauntlets import build_gating_match_command, conclude_without_verdict
 from ringrift_cluster.controllers.evaluation.pairings import (
     get_evaluation_settings_change_time_ms,
     iter_leftover_items_of_ended_matches,
     rated_player_name,
 )
+from ringrift_cluster.controllers.evaluation.player_test_records import read_test_record
+from ringrift_cluster.controllers.evaluation.player_tests import advance_test, is_book_exhausted, recheck_verdict
 from ringrift_cluster.controllers.obstacles import (
     NO_FIRST_MODEL,
     Decision,
@@ -94,7 +90,7 @@ def run_gauntlets(state: State) -> list[Command]:
     for key, config in state.configs().items():
         commands += get_commands(plan_gating(state, key, config))
     commands += _end_gating_matches_of_ended_branches(state)
-    commands += recheck_gauntlets_with_voided_games(state)
+    commands += [recheck_verdict(state, state.gauntlets[name]) for name in sorted(state.index.gauntlets_to_recheck)]
     for item, test in iter_leftover_items_of_ended_matches(state, state.gauntlets):
         # Do not cancel work items that users added to the gating match.
         if get_item_origin(item).group == test.spec.gauntlet:
@@ -250,7 +246,7 @@ def _promote_first_model_or_start_gating(state: State, key: str, config: GameCon
         has_champion_changed = test.spec.opponent != rated_player_name(champion, config)
         if has_champion_changed or test.matches_expired or _describe_changed_conditions(state, config, test):
             return [_build_gating_match(state, key, config, digest, champion)]
-        if not is_book_of_gauntlet_exhausted(state, config, test):
+        if not is_book_exhausted(state, config, read_test_record(state, test)):
             return [ResumeGauntlet(test.spec.gauntlet, total_games(test.tally) + config.gate.cap_games)]
 
     for digest in _list_candidates_to_retest(state, key, config):
@@ -287,7 +283,7 @@ def _advance_gating_match(state: State, config: GameConfig, test: Gauntlet) -> l
         return [conclude_without_verdict(test, GauntletStatus.SUPERSEDED, note)]
     if is_promotable and lacks_copy_for_promotion(state, spec.candidate):
         return [conclude_without_verdict(test, GauntletStatus.ABANDONED, LOST_CANDIDATE)]
-    commands = advance_gauntlet(state, config, test)
+    commands = advance_test(state, config, test)
     for command in commands:
         if isinstance(command, ConcludeGauntlet) and command.verdict == GauntletStatus.ACCEPTED:
             long_enough = command.evidence.games >= config.gate.floor_games

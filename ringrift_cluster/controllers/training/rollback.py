@@ -10,13 +10,13 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from ringrift_cluster.controllers.evaluation.gauntlets import (
-    advance_gauntlet,
     build_gating_match_command,
     conclude_without_verdict,
 )
 from ringrift_cluster.controllers.evaluation.pairings import (
     rated_player_name,
 )
+from ringrift_cluster.controllers.evaluation.player_tests import advance_test
 from ringrift_cluster.controllers.training.trend_games import advance_trend
 from ringrift_cluster.controllers.work_items import is_available
 from ringrift_cluster.scheduler.match_budget import may_start_routine_match
@@ -100,7 +100,7 @@ def _advance_regression_check(state: State, config: GameConfig, test: Gauntlet, 
     if predecessor != rated_player_name(participant_model_digest(predecessor), config):
         note = "the evaluation harness changed during the regression check"
         return [conclude_without_verdict(test, GauntletStatus.SUPERSEDED, note)]
-    return advance_gauntlet(state, config, test, urgent=False)
+    return advance_test(state, config, test)
 
 
 def _roll_back_champion(state: State, champion: Model, test: Gauntlet, predecessor: str) -> list[Command]:

@@ -40,10 +40,7 @@ REVERTS = {
     "bad-node-decides-test": Revert(
         Rule.VERDICTS,
         matches.play_beside_biased_node,
-        {
-            f"{CONTROLLERS}.evaluation.{module}.check_nodes_of_test": lambda *_: VerdictCheck()
-            for module in ("gauntlets", "match_plans")
-        },
+        {f"{CONTROLLERS}.evaluation.player_tests.check_nodes_of_test": lambda *_: VerdictCheck()},
     ),
     "bad-node-fails-test": Revert(
         Rule.VERDICTS,
