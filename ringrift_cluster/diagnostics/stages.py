@@ -8,8 +8,8 @@ from itertools import islice, takewhile
 from msgspec.structs import replace
 
 from executors.text.plurals import format_count
-from ringrift_cluster.controllers.evaluation.calibration import compute_seat_calibration
 from ringrift_cluster.controllers.evaluation.pairings import list_evaluations_of_match
+from ringrift_cluster.controllers.evaluation.player_test_records import read_test_record
 from ringrift_cluster.controllers.obstacles import find_pause
 from ringrift_cluster.controllers.training.manual_promotions import describe_withheld_promotion
 from ringrift_cluster.controllers.training.promotion import list_open_gating_matches, list_untested_candidates
@@ -35,7 +35,6 @@ from statemachine.schema.branches import BranchStatus
 from statemachine.schema.gauntlets import Gauntlet, GauntletStatus
 from statemachine.schema.jobs import Job
 from statemachine.schema.work import LIVE_WORK, NO_PROGRAM_ERROR, OPEN_WORK, Work, WorkStatus, get_last_job_id
-from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
 from statemachine.tallies import total_games
 from statemachine.work.gang_members import find_member_that_failed_gang
@@ -128,7 +127,7 @@ class _StageInspector:
         tests = list_open_gating_matches(state, key, GauntletStatus.RUNNING)
         test = next((test for test in tests if classify_gauntlet_kind(test) is PlayerTestKind.GATING), None)
         if test is not None:
-            progress = _compute_gating_progress(state, self._config, test)
+            progress = _compute_gating_progress(state, test)
             games = format_count(total_games(test.tally), "game")
             summary = f"{self._name_model(test.spec.candidate)}: {games}, LLR {progress.llr:z.1f}"
             stage = replace(stage, summary=summary, gating=progress)
@@ -216,10 +215,8 @@ def count_live_items(state: State, key: str, stage: str) -> int:
     return sum(state.index.count_open_items(stage, key, status) for status in LIVE_WORK)
 
 
-def _compute_gating_progress(state: State, config: GameConfig, test: Gauntlet) -> GatingProgress:
-    calibration = compute_seat_calibration(state, config, test)
-    sample = sprt.build_gauntlet_score_sample(test, calibration.self_play_sample if calibration else None)
-    sequential_test = sprt.build_gauntlet_sprt(test)
+def _compute_gating_progress(state: State, test: Gauntlet) -> GatingProgress:
+    sample, sequential_test = read_test_record(state, test).sample, sprt.build_gauntlet_sprt(test)
     return GatingProgress(test.spec.gauntlet, sequential_test.llr(sample), *sequential_test.bounds)
 
 

@@ -125,12 +125,6 @@ def build_gauntlet_sprt(gauntlet: Gauntlet) -> Sprt:
     return Sprt(spec.elo0, spec.elo1, spec.alpha_milli / 1000, spec.beta_milli / 1000, bool(gauntlet.exact_llr))
 
 
-def build_gauntlet_score_sample(gauntlet: Gauntlet, equal: ScoreSample | None = None) -> ScoreSample:
-    """Return the candidate's results, calibrated against `equal` if that is given."""
-    sample = build_sample(gauntlet.tally, gauntlet.histogram)
-    return sample if equal is None else sample.calibrate_for_seat_bias(equal)
-
-
 def evaluate_sprt(gauntlet: Gauntlet, equal: ScoreSample | None = None) -> SprtState:
     """Return the current state of a gauntlet's SPRT. There is no verdict before `floor_games` games.
 
@@ -139,7 +133,9 @@ def evaluate_sprt(gauntlet: Gauntlet, equal: ScoreSample | None = None) -> SprtS
     spec = gauntlet.spec
     games = total_games(gauntlet.tally)
     test = build_gauntlet_sprt(gauntlet)
-    sample = build_gauntlet_score_sample(gauntlet, equal)
+    sample = build_sample(gauntlet.tally, gauntlet.histogram)
+    if equal is not None:
+        sample = sample.calibrate_for_seat_bias(equal)
     ratio = test.llr(sample)
     lower, upper = test.bounds
     verdict = ""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from functools import partial
 
 from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.api.dependencies import READ
@@ -17,8 +18,8 @@ from ringrift_cluster.operations.evaluation import (
     match_plans,
     new_plans,
     new_tests,
+    player_test_views,
     player_tests,
-    sprt_views,
     tournament_views,
 )
 from ringrift_cluster.operations.evaluation.player_test_names import PlayerTestNames
@@ -35,7 +36,7 @@ from ringrift_cluster.protocol.tournaments import (
     TournamentQuery,
     TournamentStarted,
 )
-from statemachine.schema.matches import Match
+from statemachine.evaluation.reviews import TwoPlayerTest
 from statemachine.state import State
 
 router = Router("tests")
@@ -92,32 +93,21 @@ async def start_abtest(call: RequestContext, body: NewAbTest) -> AbTest:
     sender = identify_sender(call)
     command = await read_state(call, lambda state: new_plans.build_abtest_command(state, body, sender))
     await commit_command(call, command)
-    plan_rows = await read_state(call, lambda state: match_plans.read_plan_for_display(state, command.plan, tests=True))
-    return abtest_views.build_abtest_view(plan_rows)
+    return await read_state(call, partial(abtest_views.get_abtest_status, query=AbTestQuery(test_id=command.plan)))
 
 
 @abtest_router.get("/abtest/history", dependencies=[READ])
 async def get_abtest_history(call: RequestContext, query: AbTestQuery) -> SprtHistory:
     """Get the log-likelihood ratio and the Elo estimate of an A/B test over time."""
-
-    def read_plan_and_matches(state: State) -> tuple[match_plans.MatchPlanDisplayData, list[Match]]:
-        plan_rows = match_plans.read_plan_for_display(state, query.test_id, tests=True)
-        return plan_rows, sprt_views.list_recorded_matches(state, plan_rows.plan.spec.plan)
-
-    plan_rows, matches = await read_state(call, read_plan_and_matches, query)
-    return await asyncio.to_thread(abtest_views.build_abtest_history, plan_rows, matches)
+    find_test = partial(match_plans.find_tournament_or_abtest, name=query.test_id, tests=True)
+    return await _read_history(call, find_test, query)
 
 
 @abtest_router.get("/abtest/list", dependencies=[READ])
 async def list_abtests(call: RequestContext, query: PlanFilter) -> AbTestList:
     """List A/B tests, newest first."""
-
-    def read_page(state: State) -> tuple[list[match_plans.MatchPlanDisplayData], str]:
-        rows, after = match_plans.paginate_tournaments_or_abtests(state, query, tests=True)
-        return match_plans.copy_plans_for_display(state, rows), after
-
-    plans, after = await read_state(call, read_page, query)
-    return AbTestList([abtest_views.build_abtest_view(plan) for plan in plans], after)
+    tests, after = await read_state(call, partial(abtest_views.read_abtest_page, query=query), query)
+    return AbTestList([abtest_views.build_abtest_view(test) for test in tests], after)
 
 
 @gauntlet_router.write
@@ -133,8 +123,12 @@ async def start_gauntlet(call: RequestContext, body: GauntletRun) -> Outcome:
 @gauntlet_router.get("/gauntlet/history", dependencies=[READ])
 async def get_gauntlet_history(call: RequestContext, query: GauntletQuery) -> SprtHistory:
     """Get the log-likelihood ratio and the Elo estimate of a gating test over time."""
-    games = await read_state(call, lambda state: gauntlets.read_gauntlet_games(state, query.gauntlet_id), query)
-    return await asyncio.to_thread(gauntlets.build_gauntlet_history, *games)
+    return await _read_history(call, partial(gauntlets.find_gauntlet, name=query.gauntlet_id), query)
+
+
+async def _read_history(call: RequestContext, find_test: Callable[[State], TwoPlayerTest], view: View) -> SprtHistory:
+    games = await read_state(call, lambda state: player_test_views.read_test_and_matches(state, find_test(state)), view)
+    return await asyncio.to_thread(player_test_views.build_test_history, *games)
 
 
 @tournament_router.write

@@ -2,22 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
-from functools import cache, partial
+from collections.abc import Callable
 
 from msgspec import Struct
 
 from executors.text.suggestions import similar_ids_hint
 from ringrift_cluster.operations.evaluation.conditions import build_conditions_view
 from ringrift_cluster.operations.evaluation.players import PlayerNameResolver
-from ringrift_cluster.operations.evaluation.review_views import build_verdict_review, sum_faults_by_player
+from ringrift_cluster.operations.evaluation.review_views import sum_faults_by_player
 from ringrift_cluster.operations.lookups import paginate, validate_status_filter
 from ringrift_cluster.operations.planning import Planner, Sender
 from ringrift_cluster.protocol.abtests import AbTestCancel
 from ringrift_cluster.protocol.conditions import PlayingConditions
 from ringrift_cluster.protocol.match_plans import PlanFilter
 from ringrift_cluster.protocol.problems import Problem
-from ringrift_cluster.protocol.reviews import VerdictReview
 from ringrift_cluster.protocol.tournaments import TournamentCancel
 from statemachine.commands import Command
 from statemachine.commands.plans import EndPlan
@@ -27,7 +25,6 @@ from statemachine.evaluation.progress import get_plan_results
 from statemachine.schema.gauntlets import Gauntlet
 from statemachine.schema.matches import Faults
 from statemachine.schema.plans import Plan, PlanStatus
-from statemachine.schema.work import LIVE_WORK
 from statemachine.state import State
 from statemachine.types import AB_TEST_FORMATS
 
@@ -39,10 +36,7 @@ class MatchPlanDisplayData(Struct, frozen=True):
     results: Results
     #: Short display name of each player.
     names: dict[str, str]
-    running_jobs: int
     conditions: PlayingConditions | None
-    #: The review of an A/B test, which is empty for a tournament.
-    review: VerdictReview
     #: The crashes and time losses of each player of a tournament, as player a.
     faults_by_player: dict[str, Faults]
 
@@ -89,30 +83,16 @@ def paginate_tournaments_or_abtests(state: State, query: PlanFilter, *, tests: b
     return paginate_gauntlets_or_plans(state.plans, query, lambda row: is_ab_test(row) is tests)
 
 
-def copy_plans_for_display(state: State, rows: Iterable[Plan]) -> list[MatchPlanDisplayData]:
-    """Return the plans with copies of their results, which are safe to read outside the state machine's thread."""
-    get_roster = cache(partial(PlayerNameResolver, state))
-    plan_rows = []
-    for plan in rows:
-        names = get_roster(plan.spec.config).build_display_names(plan.spec.players)
-        running_jobs = sum(
-            state.work[item].status in LIVE_WORK for item in state.index.gauntlet_work.get(plan.spec.plan, ())
-        )
-        results = dict(get_plan_results(state, plan.spec.plan))
-        conditions = build_conditions_view(state, plan)
-        review, faults_by_player = VerdictReview(), {}
-        if is_ab_test(plan):
-            a, b = plan.spec.players
-            review = build_verdict_review(state, plan, names[a], names[b])
-        else:
-            faults_by_player = sum_faults_by_player(state, plan)
-        plan_rows.append(MatchPlanDisplayData(plan, results, names, running_jobs, conditions, review, faults_by_player))
-    return plan_rows
-
-
 def read_plan_for_display(state: State, name: str, *, tests: bool) -> MatchPlanDisplayData:
-    """Return the tournament or A/B test with ID `name`, or the newest one if `name` is empty. Raises Problem."""
-    return copy_plans_for_display(state, [find_tournament_or_abtest(state, name, tests=tests)])[0]
+    """Return the tournament or A/B test with ID `name`, or the newest one if `name` is empty. Raises Problem.
+
+    The results are a copy, which is safe to read outside the state machine's thread.
+    """
+    plan = find_tournament_or_abtest(state, name, tests=tests)
+    names = PlayerNameResolver(state, plan.spec.config).build_display_names(plan.spec.players)
+    results = dict(get_plan_results(state, plan.spec.plan))
+    conditions = build_conditions_view(state, plan)
+    return MatchPlanDisplayData(plan, results, names, conditions, sum_faults_by_player(state, plan))
 
 
 @Planner

@@ -10,7 +10,7 @@ import pytest
 from ringrift_cluster.cli.render.sprt import format_elo, format_elo_interval
 from ringrift_cluster.client import Client
 from ringrift_cluster.controllers.evaluation.match_plans import advance_match_plans
-from ringrift_cluster.operations.evaluation.sprt_views import MAX_POINTS
+from ringrift_cluster.operations.evaluation.player_test_views import MAX_POINTS
 from statemachine.commands.gauntlets import StartGauntlet
 from statemachine.commands.jobs import CompleteJob
 from statemachine.commands.matches import VoidMatch
