@@ -448,3 +448,5 @@ UNKNOWN_JOB_REPORTS = 10
 EXCLUSIONS_FROM_ALL_JOBS = 10
 #: A code version records whether a trial has shown that the games of its evaluation differ.
 VARIETY_CHECKS = 10
+#: An undecided experiment records how users have changed its settings, its code or one of its champions.
+OUTSIDE_CHANGES = 10

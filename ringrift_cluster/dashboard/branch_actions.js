@@ -1,6 +1,6 @@
 // Dialogs to start an experiment branch, to promote it into its parent, to roll that back, and to cancel it.
 
-import { h } from "./dom.js";
+import { h, withInlineCode } from "./dom.js";
 import { post, read } from "./api.js";
 import { branchAddress, isGame } from "./branch_groups.js";
 import { store } from "./polling.js";
@@ -29,10 +29,10 @@ const ACTIONS = {
   },
 };
 
-/** Warn unless a comparison shows that the branch is better than its parent. */
-function evidenceWarning({ readings: [comparison], parent }) {
-  if (comparison?.verdict === "better") return null;
-  return h("p", { class: "warning" }, `There is no evidence that this branch is better than ${parent}. `, comparison ? shortenDigests(comparison.sentence) : "It has not been compared with its parent yet.");
+/** Warn unless the result of the experiment supports a promotion. */
+function evidenceWarning({ readings: [comparison], parent, result, verdict, next }) {
+  if (result === "passed") return null;
+  return h("p", { class: "warning" }, withInlineCode(shortenDigests([`No verdict shows that this branch is better than ${parent}.`, verdict ? `Verdict: ${verdict}.` : comparison?.sentence, next].filter(Boolean).join(" "))));
 }
 
 export async function branchActionDialog(address, actionForm) {
@@ -47,7 +47,7 @@ export async function branchActionDialog(address, actionForm) {
     title: `${label}: ${name}`,
     body: isAllowed(statuses)
       ? [h("p", null, describe(name, parent)), action === "take-over" && evidenceWarning(branch), actionForm(label, (reason) => post(`branches/${action}`, { parent, name, reason }), { danger, defaultReason: DEFAULT_REASON })]
-      : h("p", null, `This action is not available. Status of ${name}: ${statuses.join(", ")}.`),
+      : h("p", null, `Status of ${name}: ${statuses.join(", ").replace("taken over", "promoted")}.`),
   };
 }
 

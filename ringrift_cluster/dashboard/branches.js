@@ -35,9 +35,12 @@ export const differences = ({ runs }) => [...new Map(runs.flatMap((run) => run.d
 
 /** Return the server's conclusion about a branch, or the next step if there is no comparison yet. */
 const conclusion = (branch) => branch.readings[0]?.sentence ?? branch.next;
+const isVerdictWithheld = ({ verdict }) => Boolean(verdict?.startsWith("none"));
+const formatParentValues = ({ parent, parent_later: later = [] }) => [parent, ...later].map((value) => shortenDigests(value) || "not set").join(", then ");
 
-const verdictLine = ({ verdict, test }) => (verdict || test) && h("p", { class: "verdict" },
-  verdict && [h("strong", null, `Verdict: ${verdict}`), test && " · "], test && h("a", { href: testAddress({ kind: "ab", test_id: test }) }, verdict ? "Show the test" : "Show the deciding test"));
+const verdictLine = ({ verdict, test, outside_changes: changes }) => [(verdict || test) && h("p", { class: "verdict" },
+  verdict && [h("strong", null, `Verdict: ${verdict}`), test && " · "], test && h("a", { href: testAddress({ kind: "ab", test_id: test }) }, verdict ? "Show the test" : "Show the deciding test")),
+changes.filter((change) => !verdict.includes(change)).map((change) => h("p", { class: "warning" }, `During the experiment, ${change}.`))];
 
 /** Split a conclusion into its first sentence, which ends with statistics in parentheses, and the remaining text. */
 function splitFirstSentence(text) {
@@ -51,12 +54,13 @@ function splitFirstSentence(text) {
  */
 export function branchesHeading(branches, game, hasOlderBranches = false) {
   if (!branches.length) return game ? `${game} has no experiment branches` : "No experiment branches";
+  if (branches.length === 1 && isVerdictWithheld(branches[0])) return `${branches[0].name} has no verdict`;
   if (branches.length === 1) return withInlineCode(shortenDigests(splitFirstSentence(conclusion(branches[0]))[0]));
-  const withVerdict = (verdict) => branches.filter(({ verdict: finalVerdict, readings: [comparison] }) => (finalVerdict || comparison?.about === "settings") && comparison.verdict === verdict);
+  const withVerdict = (verdict) => branches.filter(({ verdict: finalVerdict, readings: [comparison] }) => (finalVerdict || (comparison?.about === "settings" && comparison.verdict)) === verdict);
   const better = withVerdict("better").sort((a, b) => b.readings[0].low - a.readings[0].low);
   if (better.length) return shortenDigests(splitFirstSentence(conclusion(better[0]))[0]);
   const countText = `${hasOlderBranches ? "latest " : ""}${spellNumber(branches.length)} branches`;
-  return withVerdict("worse").length === branches.length || branches.every(({ verdict }) => verdict) ? `None of the ${countText} learns better than its parent` : `Inconclusive: none of the ${countText} is significantly better than its parent`;
+  return withVerdict("worse").length === branches.length || branches.every(({ verdict }) => /^(worse|no difference)/.test(verdict)) ? `None of the ${countText} learns better than its parent` : `Inconclusive: none of the ${countText} is significantly better than its parent`;
 }
 
 /** Render the action buttons for a branch, or for one of its runs. */
@@ -66,7 +70,7 @@ function actionButtons(branch, run = null) {
   const button = (title, action) => h("a", { class: action === "end" ? "button danger" : "button", href: `#branch/${action}/${[branch.parent, run ? runName(branch, run) : branch.name].map(encodeURIComponent).join("/")}` }, title);
   const isTakenOver = runs.some((candidate) => candidate.status === "taken over");
   return h("div", { class: "actions" },
-    isTakenOver ? button("Roll back …", "take-back") : !run?.control && button("Promote …", "take-over"),
+    isTakenOver ? button("Roll back …", "take-back") : !run?.control && !isVerdictWithheld(branch) && button("Promote …", "take-over"),
     (run ? run.status === "running" : branch.running) && button(run ? "Cancel run …" : "Cancel branch …", "end"));
 }
 
@@ -88,7 +92,7 @@ function branchListItem(branch, game) {
   return h("li", { key: `${parent}.${name}`, class: "branch" },
     h("div", null, h("a", { href: branchAddress(branch) }, h("strong", null, name)), statusBadges(branch), h("p", { class: "dim" }, join([!game && `branch of ${parent}`, runs.length > 1 && pluralize(runs.length, "run")]))),
     h("div", null, describeUsage(runs), progressBar(runs, name), h("p", { class: "dim" }, `${pluralize(sum(runs, "games"), "game")} · `, championLinks(experimentRuns))),
-    branch.population ? h("p", null, shortenDigests(formatRanges(branch.population))) : h("ul", null, differences(branch).map((difference) => h("li", null, shortenDigests(`${difference.field} ${difference.value}`), h("span", { class: "dim" }, ` (parent: ${shortenDigests(difference.parent) || "not set"})`)))),
+    branch.population ? h("p", null, shortenDigests(formatRanges(branch.population))) : h("ul", null, differences(branch).map((difference) => h("li", null, shortenDigests(`${difference.field} ${difference.value}`), h("span", { class: "dim" }, ` (parent: ${formatParentValues(difference)})`)))),
     h("div", null, verdictLine(branch), h("p", null, withInlineCode(shortenDigests(conclusion(branch)))), branch.readings.length > 0 && h("p", { class: "dim" }, withInlineCode(shortenDigests(branch.next))), actionButtons(branch)));
 }
 
@@ -120,10 +124,11 @@ function branchDetails(branch) {
   const hasRunActions = runs.length > 1 && hasScope("admin");
   return [
     verdictLine(branch),
-    first && h("p", null, withInlineCode(shortenDigests([`Compared at equal ${first.at}, ${first.spent} each, with a 95 % confidence interval.`, splitFirstSentence(first.sentence)[1], next].filter(Boolean).join(" ")))),
-    others.map((comparison) => h("p", null, shortenDigests(`At equal ${comparison.at}, ${comparison.spent} each: ${comparison.sentence}`))),
+    first && h("p", null, withInlineCode(shortenDigests([`Compared at equal ${first.at}, ${first.spent} each, with a ${number(100 * first.confidence)} % confidence interval.`, splitFirstSentence(first.sentence)[1], next].filter(Boolean).join(" ")))),
+    isVerdictWithheld(branch) && h("p", null, withInlineCode(next)),
+    others.map((comparison) => h("p", null, withInlineCode(shortenDigests(`At equal ${comparison.at}, ${comparison.spent} each: ${comparison.sentence}`)))),
     !population && changedSettings.length > 0 && h("section", { class: "card differs" }, h("h2", null, "Changed settings"),
-      table(["Setting", branch.name, parent], changedSettings.map((difference) => [difference.field, h("strong", null, shortenDigests(difference.value)), shortenDigests(difference.parent) || "not set"]))),
+      table(["Setting", branch.name, parent], changedSettings.map((difference) => [difference.field, h("strong", null, shortenDigests(difference.value)), formatParentValues(difference)]))),
     population && roundsSection(population),
     h("section", { class: "card runs" }, h("h2", null, population ? pluralize(runs.length, "member") : runs.length > 1 ? pluralize(runs.length, "run") : "Progress"),
       table(["Run", "Machine time", "Games", "Champion", ...(hasRunActions ? ["Actions"] : [])], [...runs.map((run) => [
@@ -153,7 +158,7 @@ export const branches = {
           branches.length > 0 && h("a", { class: "button", href: withParams("#curves", { configs: [firstBranch.parent, ...branches.flatMap(({ runs }) => runs.map((run) => run.branch))].join(",") }) }, "Training curves"),
           hasScope("admin") && h("a", { class: "button", href: game ? `#start-branch/${encodeURIComponent(game)}` : "#start-branch" }, "Start a branch …"))),
       branches.length === 1 ? h("p", { class: "dim" }, h("a", { href: branchAddress(firstBranch) }, firstBranch.name), " is a branch of ", h("a", { href: `#config/${encodeURIComponent(firstBranch.parent)}` }, firstBranch.parent), ` · ${describeUsage(firstBranch.runs)} `, statusBadges(firstBranch))
-        : branches.length > 0 && h("p", { class: "dim" }, "Branches of ", games.length > MAX_LINKS ? formatList(games) : games.map((parent, index) => [index > 0 && ", ", h("a", { href: game ? `#config/${encodeURIComponent(parent)}` : branchesAddress(parent) }, parent)]), ", compared at equal machine time. Ranges are 95 % confidence intervals."),
+        : branches.length > 0 && h("p", { class: "dim" }, "Branches of ", games.length > MAX_LINKS ? formatList(games) : games.map((parent, index) => [index > 0 && ", ", h("a", { href: game ? `#config/${encodeURIComponent(parent)}` : branchesAddress(parent) }, parent)]), ", compared at equal machine time. Unless stated otherwise, ranges are 95 % confidence intervals."),
       !branches.length && h("p", { class: "dim" }, "An experiment branch trains a config with different settings in parallel, starting from the same champion. To start a branch, run ", h("code", null, `ringrift-node branch start ${game || "CONFIG"} NAME FIELD=VALUE`)),
       branches.length > 0 && h("section", { class: "card" }, branchCharts(branches)),
       branches.length === 1 ? branchDetails(firstBranch) : branches.length > 0 && h("ul", { class: "card branch-rows" }, branches.map((branch) => branchListItem(branch, game))),

@@ -71,7 +71,7 @@ export function actionForm(label, send, { scope = "admin", danger = false, field
     let nextAddress;
     try {
       nextAddress = await runAction(() => send(form.elements.reason?.value || defaultReason, Object.fromEntries(new FormData(form))));
-      actionState.feedback = { text: `${label}: done.` };
+      actionState.feedback = { text: [`${label}: done.`, (nextAddress?.warnings ?? []).map((warning) => ` Warning: ${warning}.`)] };
       form.reset();
     } catch (error) {
       actionState.feedback = { text: [`${label}: ${error.status === 0 ? "the outcome is unknown" : "failed"}. `, errorMessage(error)], isError: true };

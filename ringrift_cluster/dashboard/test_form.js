@@ -38,7 +38,7 @@ function createForm(form) {
     const kinds = KINDS.filter(([kind]) => kind !== "gating" || listChallengers(form).length);
     if (!kinds.some(([kind]) => kind === form.values.kind)) form.values.kind = "ab";
     form.hasOpenDetails = element.querySelector("details")?.open;
-    const configs = [...new Set([...configNames(), form.values.config])];
+    const configs = [...new Set([...configNames().filter((name) => !isFinishedBranch(name)), form.values.config])];
     render(element,
       h("div", { key: "head", class: "field-row" }, selectField(form, "config", "Config", configs.map((name) => [name, name])),
         h("div", { key: `kinds ${form.values.config}` }, segmentedField(form, "kind", "Kind", kinds))),

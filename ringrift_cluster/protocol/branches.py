@@ -7,6 +7,7 @@ from typing import Annotated, Any, Literal
 from msgspec import Meta, Struct
 
 from ringrift_cluster.protocol.base import Cursor
+from ringrift_cluster.protocol.player_tests import PlayerTestResult
 from ringrift_cluster.protocol.writes import Post, Write
 from statemachine.quantities import HOURS
 from statemachine.types import NamePart, Scope, Short
@@ -147,6 +148,8 @@ class BranchMoved(Struct, frozen=True):
     #: The settings that changed.
     settings: list[str]
     index: int
+    #: The other experiments that this request has changed.
+    warnings: list[str] = []
 
 
 class BranchEnd(BranchChange, Write[BranchesEnded], frozen=True):
@@ -193,7 +196,7 @@ class BranchFilter(Cursor, frozen=True, kw_only=True):
     name: Annotated[str, Meta(max_length=64, description="Return only this branch, including all its runs.")] = ""
 
 
-class OwnSetting(Struct, frozen=True):
+class OwnSetting(Struct, frozen=True, omit_defaults=True):
     """A field that a branch overrides. The branch keeps this value when its parent changes."""
 
     #: The path of the field in the settings, or `version`.
@@ -202,6 +205,8 @@ class OwnSetting(Struct, frozen=True):
     value: str
     #: The parent's value when the branch started. Empty if the parent has none.
     parent: str
+    #: The values that the parent was given during the experiment, oldest first. Omitted if there are none.
+    parent_later: tuple[str, ...] = ()
 
 
 class BranchRun(Struct, frozen=True):
@@ -254,7 +259,7 @@ class BranchReading(Struct, frozen=True):
     spent: str
     #: The Elo difference, which is positive if the branch is stronger.
     difference: int
-    #: The lower bound of the 95 % confidence interval of `difference`.
+    #: The lower bound of the confidence interval of `difference`.
     low: int
     #: The upper bound of that interval.
     high: int
@@ -264,6 +269,8 @@ class BranchReading(Struct, frozen=True):
     verdict: Literal["better", "worse", "undecided"]
     #: The conclusion that the data supports, as a human-readable sentence.
     sentence: str
+    #: The confidence level of the interval.
+    confidence: float = 0.95
 
 
 class RatedMember(Struct, frozen=True):
@@ -321,13 +328,27 @@ class BranchView(Struct, frozen=True):
     next: str
     #: Null unless the runs belong to population-based training.
     population: PopulationView | None = None
-    #: The result of a finished experiment: `better`, `worse`, `no difference above N Elo` or, if neither side has
-    #: promoted a model, `no difference: same champion`. Empty until the result is known.
+    #: The result of a finished experiment: `better`, `worse`, `no difference above N Elo`, `better than the starting
+    #: model` if only the branch has promoted a model, `no difference: same champion` if neither side has, or
+    #: `none, because REASON`. Empty until the result is known.
     verdict: str = ""
     #: The ID of the A/B test that decides the experiment. Empty if there is none.
     test: str = ""
     #: Null unless the branch is compared with its parent.
     parent_usage: ParentUsage | None = None
+    #: The settings, code and champions that users have changed during the experiment.
+    outside_changes: list[str] = []
+    #: `passed` if the evidence supports a promotion, `failed` if the branch is worse, and `abandoned` or `cancelled` if
+    #: it has ended without a verdict.
+    result: PlayerTestResult = PlayerTestResult.RUNNING
+
+    @property
+    def is_final(self) -> bool:
+        return self.result is not PlayerTestResult.RUNNING
+
+    @property
+    def summary(self) -> str:
+        return self.next.removesuffix(".")
 
 
 class BranchList(Struct, frozen=True):

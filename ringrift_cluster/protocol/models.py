@@ -105,7 +105,14 @@ ModelName = Annotated[str, Meta(min_length=1, max_length=64)]
 _EXAMPLE_CHANGE = {"model": "3f2a" * 16, "previous": "91c0" * 16}
 
 
-class Promotion(DeduplicatedWrite[Outcome], frozen=True, kw_only=True):
+class ChampionChanged(Outcome, frozen=True, omit_defaults=True):
+    """The result of a manual promotion or rollback."""
+
+    #: The experiments that this request has changed. Omitted if there are none.
+    warnings: list[str] = []
+
+
+class Promotion(DeduplicatedWrite[ChampionChanged], frozen=True, kw_only=True):
     """Manually promote a model to champion.
 
     A manual promotion overrides any gating decision, so even a rejected model can be promoted. The `reason` is stored

@@ -56,6 +56,8 @@ class Selected(Struct, frozen=True):
     #: The previously selected version. Empty for a new project.
     previous: str
     index: int
+    #: The experiments that this request has changed.
+    warnings: list[str] = []
 
 
 class NewVersion(DeduplicatedWrite[Selected], frozen=True, kw_only=True):

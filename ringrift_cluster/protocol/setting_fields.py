@@ -76,11 +76,11 @@ def change_field(name: str, value: dict[str, Any], path: str, given: Any) -> Any
 def reject_default_for_number(
     value: Any, path: str, given: Any, find_template: Callable[[str], Template | None]
 ) -> None:
-    """Raise ValueError if a numeric or unset stage parameter is given the word `default`, which resets nothing.
+    """Raise ValueError if a numeric stage parameter is given no value, or `default`, which resets nothing.
 
-    A parameter that holds text accepts the word, because a program can have a mode of that name.
+    An unset parameter refuses only the word. One that holds text accepts both, as a program can have such modes.
     """
-    if not isinstance(given, str) or given.strip().lower() != "default":
+    if not isinstance(given, str) or given.strip().lower() not in ("default", ""):
         return
     parent_path, _, field = path.rpartition(".")
     stage_path, _, parent = parent_path.rpartition(".")
@@ -90,7 +90,9 @@ def reject_default_for_number(
     template_name = (find_parent_object(value, f"{stage_path}.template") or {}).get("template")
     if current is None and isinstance(template_name, str) and (template := find_template(template_name)):
         current = template.defaults.get(field)
-    if current is None or is_number(str(current)):
+    if is_number(str(current)) and not given.strip():
+        raise ValueError(f"{path}: the value is empty; expected a number, such as {current}")
+    if given.strip() and (current is None or is_number(str(current))):
         raise ValueError(
             f"{path}: {given!r} does not reset a parameter, and the program would receive that word; specify the value "
             "itself, or run `ringrift-node projects add DIRECTORY --reset` to restore all values of ringrift.toml"

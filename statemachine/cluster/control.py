@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from typing import Any
 
 import msgspec
 from msgspec import Struct
@@ -17,6 +18,7 @@ from statemachine.commands import Command, IdempotentCommand, command_wire_name,
 from statemachine.commands.cluster import ChangeSetting, ConfigureVoters, PauseCluster, RecordAuditEvent
 from statemachine.commands.configs import ChangeConfig
 from statemachine.errors import Code, Done, Refused
+from statemachine.experiments import outside_changes
 from statemachine.feature_levels import EVENT_DETAILS, INITIAL_LEVELS, PROGRESS_TIMES
 from statemachine.schema.cluster import VOTERS_KEY, Cluster, Request, Setting, Voters
 from statemachine.schema.peers import Peer, PeerStatus
@@ -66,7 +68,7 @@ def advance_clock(cluster: Cluster, term: int, elapsed_ms: int) -> Cluster:
 
 
 @handles(ChangeSetting)
-def change_setting(txn: Txn, cmd: ChangeSetting) -> dict[str, int]:
+def change_setting(txn: Txn, cmd: ChangeSetting) -> dict[str, Any]:
     is_removal = not cmd.value and settings_codec.is_removable(cmd.name, txn.cluster.feature_level)
     try:
         value = "" if is_removal else settings_codec.canonical_json(cmd.name, cmd.value, txn.cluster.feature_level)
@@ -93,7 +95,9 @@ def change_setting(txn: Txn, cmd: ChangeSetting) -> dict[str, int]:
     pinned_versions.refuse_removal_of_pinned_version(txn.state, cmd.name, value)
     update_needs_of_unfinished_items(txn, cmd.name, value)
     record_initial_sizes(txn, cmd.name, value)
+    sides = outside_changes.read_sides(txn, cmd.name)
     txn.settings.put(cmd.name, Setting(cmd.name, value, version + 1, cmd.by, txn.now_ms))
+    outside_changes.record_setting_changes(txn, cmd.name, sides)
     prices.update_histories_after_setting_change(txn, cmd.name, value)
     fields = (
         _format_changed_setting_fields(old.value, value)
@@ -101,7 +105,7 @@ def change_setting(txn: Txn, cmd: ChangeSetting) -> dict[str, int]:
         else ""
     )
     txn.emit("SettingChanged", cmd.name, version=str(version + 1), by=cmd.by, fields=fields)
-    return {"version": version + 1}
+    return {"version": version + 1} | outside_changes.name_changed_experiments(txn)
 
 
 def _format_changed_setting_fields(old: str, new: str) -> str:

@@ -32,6 +32,7 @@ from statemachine.commands.models import PromoteModel, RollbackModel
 from statemachine.commands.work import CancelWork
 from statemachine.errors import Code, Refused
 from statemachine.evaluation import gauntlets, plans
+from statemachine.experiments.outside_changes import name_changed_experiments, record_champion_change
 from statemachine.feature_levels import (
     BRANCH_NESTING_CHECK,
     BRANCH_POSITION_COUNTS,
@@ -39,6 +40,7 @@ from statemachine.feature_levels import (
     CHECKED_TAKEOVERS,
     GROUPED_COMMANDS,
     LATE_TAKEOVER_UNDO,
+    OUTSIDE_CHANGES,
 )
 from statemachine.models import line_changes
 from statemachine.models import registry as model_registry
@@ -228,6 +230,9 @@ def apply_branch_to_parent(txn: Txn, cmd: TakeOverBranch) -> dict[str, object]:
         raise Refused(Code.CONFLICT, f"cannot take over branch {key}: it has not trained its larger network")
     if branch.status is BranchStatus.RUNNING:
         _stop_training(txn, branch, stored_texts.BRANCH_TAKEN_OVER.render(txn, parent=parent))
+    if txn.cluster.supports(OUTSIDE_CHANGES):
+        # The settings that follow are no outside change of this run.
+        txn.branches.change(key, status=BranchStatus.TAKEN_OVER)
     replaced = dict(_apply_branch_settings(txn, branch, cmd.by))
     model = txn.models.require(champion) if champion else None
     if model is not None and model.config == key:
@@ -248,10 +253,13 @@ def apply_branch_to_parent(txn: Txn, cmd: TakeOverBranch) -> dict[str, object]:
         model=champion,
         taken_over=takeover,
     )
+    # The growth of its network is part of the parent's own training.
+    record_champion_change(txn, parent, f"that of {key} (promoted)", is_one_sided=not branch.growth)
     txn.emit("BranchTakenOver", key, config=parent, reason=cmd.reason, champion=champion, previous=previous_champion)
     if branch.growth:
         txn.emit("NetworkGrown", key, config=parent, network=str(branch.growth.larger), reason=cmd.reason)
-    return {"branch": key, "champion": champion, "previous": previous_champion, "settings": sorted(replaced)}
+    result = {"branch": key, "champion": champion, "previous": previous_champion, "settings": sorted(replaced)}
+    return result | name_changed_experiments(txn)
 
 
 def _apply_branch_settings(txn: Txn, branch: Branch, by: str) -> Iterator[tuple[str, tuple[str, int]]]:
@@ -335,9 +343,11 @@ def undo_apply_branch_to_parent(txn: Txn, cmd: TakeBackBranch) -> dict[str, obje
         txn.emit("BranchEnded", branch.branch, config=parent, status=BranchStatus.CANCELLED, reason=reason)
     elif takeover.status is BranchStatus.RUNNING:
         _mark_branch_running(txn, branch.branch)
+    record_champion_change(txn, parent, f"that before {branch.branch} (rolled back)")
     txn.emit("BranchTakenBack", branch.branch, config=parent, reason=cmd.reason)
     champion = champion_to_restore or previous
-    return {"branch": branch.branch, "champion": champion, "previous": previous, "settings": sorted(takeover.settings)}
+    result = {"branch": branch.branch, "champion": champion, "previous": previous}
+    return result | {"settings": sorted(takeover.settings)} | name_changed_experiments(txn)
 
 
 def _is_champion_from_attempt(txn: Txn, branch: Branch) -> bool:

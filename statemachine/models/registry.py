@@ -21,6 +21,7 @@ from statemachine.champions.periods import record_champion
 from statemachine.commands.models import PromoteModel, RecordRating, RefuseModel, RollbackModel, SkipCandidate
 from statemachine.commands.origins import Creator, Purpose
 from statemachine.errors import Code, Refused
+from statemachine.experiments.outside_changes import name_changed_experiments, record_champion_change
 from statemachine.feature_levels import MODELS_SHARED_BY_BRANCHES, PROMOTION_OF_REJECTED_MODELS, UNGATED_PROMOTION
 from statemachine.models import collapses, line_changes
 from statemachine.models.rejections import SKIPPED
@@ -125,6 +126,10 @@ def promote_model(txn: Txn, cmd: PromoteModel, cause: PeriodCause | None = None)
     txn.models.change(cmd.model, status=ModelStatus.CHAMPION, promoted_at_ms=txn.now_ms, evidence=cmd.evidence, **spent)
     cause = cause or PROMOTION_CAUSES[cmd.evidence.kind]
     record_champion(txn, cmd.config, cmd.model, cause, cmd.evidence.note)
+    if cause is PeriodCause.OPERATOR:
+        record_champion_change(txn, cmd.config, f"g{model.generation} (promoted manually)")
+    elif champion and not model.work and cause is not PeriodCause.BRANCH_PROMOTION:
+        record_champion_change(txn, cmd.config, f"g{model.generation} (imported)")
     line_changes.follow_new_champion(txn, cmd.config, cmd.model, champion, cause)
     collapses.trust_new_champion(txn, cmd.config, cmd.model)
     if champion:
@@ -139,7 +144,7 @@ def promote_model(txn: Txn, cmd: PromoteModel, cause: PeriodCause | None = None)
         generation=str(model.generation),
         **_build_promotion_event_fields(txn, model, cmd),
     )
-    return {"model": cmd.model, "previous": champion}
+    return {"model": cmd.model, "previous": champion} | name_changed_experiments(txn)
 
 
 def _check_promotable_status(txn: Txn, model: Model) -> None:
@@ -244,13 +249,16 @@ def roll_back_champion(txn: Txn, cmd: RollbackModel, cause: PeriodCause = Period
     demote_champion(txn, cmd.config, champion)
     txn.models.change(cmd.model, status=ModelStatus.CHAMPION, promoted_at_ms=txn.now_ms)
     record_champion(txn, cmd.config, cmd.model, cause, cmd.reason)
+    # Only the regression check states an origin.
+    if cause is PeriodCause.ROLLBACK and not txn.origin:
+        record_champion_change(txn, cmd.config, f"g{model.generation} (restored manually)")
     line_changes.follow_new_champion(txn, cmd.config, cmd.model, champion, cause)
     collapses.trust_new_champion(txn, cmd.config, cmd.model)
     txn.emit("PromotionRolledBack", cmd.model, config=cmd.config, previous=champion, reason=cmd.reason)
     test = txn.gauntlets.get(txn.origin.group) if txn.origin else None
     if test is not None and test.reason_code is ReasonCode.CLEAR_LOSS:
         collapses.record_collapse(txn, champion, cmd.model, cmd.reason, has_played=True)
-    return {"model": cmd.model, "previous": champion}
+    return {"model": cmd.model, "previous": champion} | name_changed_experiments(txn)
 
 
 @handles(RecordRating)

@@ -8,11 +8,14 @@ from msgspec import UNSET, Struct, UnsetType
 
 from statemachine.commands.branches import BranchSpec
 from statemachine.commands.growth import GrowthStep
-from statemachine.feature_levels import BRANCH_VERDICTS, NETWORK_GROWTH
+from statemachine.feature_levels import BRANCH_VERDICTS, NETWORK_GROWTH, OUTSIDE_CHANGES
 from statemachine.schema.figures import Spent
 from statemachine.schema.models import Model
 from statemachine.types import TextEnum
 from statemachine.versioned_structs import SinceLevel
+
+#: The name under which the code version is listed among the fields of a config.
+VERSION = "version"
 
 
 class BranchStatus(TextEnum):
@@ -52,6 +55,15 @@ class FinalComparison(Struct, frozen=True, gc=False):
     test: str = ""
 
 
+class OutsideChange(Struct, frozen=True, gc=False):
+    """The changes that users have made to one field or champion while an experiment was undecided."""
+
+    #: The latest values, oldest first. A value is empty if the field was removed, or if it names a template.
+    values: tuple[str, ...] = ()
+    #: Whether a change has reached only one side, so that the experiment gets no verdict.
+    is_decisive: bool = False
+
+
 class Branch(Struct, frozen=True, gc=False):
     """One run of a training experiment, keyed by its config name."""
 
@@ -75,6 +87,12 @@ class Branch(Struct, frozen=True, gc=False):
     parent_values: Annotated[dict[str, str] | UnsetType, SinceLevel(BRANCH_VERDICTS)] = UNSET
     #: Set when an experiment's run finishes. Growth attempts and populations have tests of their own.
     comparison: Annotated[FinalComparison | UnsetType, SinceLevel(BRANCH_VERDICTS)] = UNSET
+    #: By field path, `VERSION`, template or champion.
+    outside_changes: Annotated[dict[str, OutsideChange] | UnsetType, SinceLevel(OUTSIDE_CHANGES)] = UNSET
+
+    @property
+    def is_spoiled(self) -> bool:
+        return any(change.is_decisive for change in (self.outside_changes or {}).values())
 
     @property
     def branch(self) -> str:

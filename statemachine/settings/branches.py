@@ -68,6 +68,19 @@ def _get_or_create_child(container: Any, step: str) -> Any:
     return container.setdefault(step, {}) if isinstance(container, dict) else None
 
 
+def flatten_config(value: Mapping[str, Any], prefix: str = "") -> dict[str, Any]:
+    """Return the values in a config's plain data by field path."""
+    flat_values: dict[str, Any] = {}
+    for name, child in value.items():
+        if name in ("steps", "after_training") and not prefix:
+            flat_values |= flatten_config({step["name"]: {"stage": step["stage"]} for step in child}, f"{name}.")
+        elif isinstance(child, dict):
+            flat_values |= flatten_config(child, f"{prefix}{name}.")
+        else:
+            flat_values[prefix + name] = child
+    return flat_values
+
+
 def build_branch_config(parent: str, config: str, changes: Mapping[str, str]) -> GameConfig:
     """Return the settings of a branch of the config `parent`, whose JSON text is `config`.
 

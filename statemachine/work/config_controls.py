@@ -24,6 +24,7 @@ from statemachine.commands.configs import (
     ResumeConfig,
 )
 from statemachine.errors import Code, Refused
+from statemachine.experiments.outside_changes import name_changed_experiments
 from statemachine.origins import is_pipeline_item
 from statemachine.schema.configs import ConfigControl, ConfigSizes, PauseLimit
 from statemachine.transitions import handles
@@ -91,7 +92,7 @@ def _restart_waiting_times(txn: Txn, key: str) -> None:
 
 
 @handles(ChangeConfig)
-def change_config(txn: Txn, cmd: ChangeConfig) -> dict[str, int]:
+def change_config(txn: Txn, cmd: ChangeConfig) -> dict[str, object]:
     name = f"config/{cmd.config}"
     if cmd.value:
         change_setting(txn, ChangeSetting(name, cmd.value, cmd.expected_version, cmd.by))
@@ -100,7 +101,7 @@ def change_config(txn: Txn, cmd: ChangeConfig) -> dict[str, int]:
     if cmd.overrides is not None:
         control = replace(control, overrides=dict(sorted(cmd.overrides.items())), tracked_version=version)
     txn.config_controls.put(cmd.config, _set_limits(txn, control, cmd.limits, cmd.by))
-    return {"version": version}
+    return {"version": version} | name_changed_experiments(txn)
 
 
 def _set_limits(txn: Txn, control: ConfigControl, new_limits: Iterable[NewLimit], by: str) -> ConfigControl:

@@ -14,6 +14,7 @@ from ringrift_cluster.api.router import Router
 from ringrift_cluster.api.writes import commit_command, commit_deduplicated
 from ringrift_cluster.operations.configs import config_changes
 from ringrift_cluster.operations.configs.config_views import ViewOptions, build_config_view, build_view_with_parameters
+from ringrift_cluster.operations.experiments.changed_experiments import list_experiment_warnings
 from ringrift_cluster.operations.projects.version_changes import list_projects
 from ringrift_cluster.projects.manifest_schema import describe_config_field
 from ringrift_cluster.protocol.base import View
@@ -98,11 +99,12 @@ async def set_config_values(call: RequestContext, body: ConfigChange) -> ConfigC
         change = await read_state(call, partial(config_changes.prepare_change, body=body), LATEST)
         attempts_left -= 1
         try:
-            await commit_deduplicated(call, change.command, body.request_id)
+            outcome = await commit_deduplicated(call, change.command, body.request_id)
         except Problem as problem:
             if problem.code != Code.CONFLICT or not attempts_left:
                 raise
         else:
+            change.warnings.extend(list_experiment_warnings(outcome))
             return await _build_change_response(call, change, changed=change.has_effect)
 
 

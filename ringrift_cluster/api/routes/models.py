@@ -8,9 +8,9 @@ from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.api.reads import read_state
 from ringrift_cluster.api.router import Router
 from ringrift_cluster.api.writes import commit_deduplicated
+from ringrift_cluster.operations.experiments.changed_experiments import list_experiment_warnings
 from ringrift_cluster.operations.models import model_changes, model_views
-from ringrift_cluster.protocol.base import Outcome
-from ringrift_cluster.protocol.models import Promotion, Rollback
+from ringrift_cluster.protocol.models import ChampionChanged, Promotion, Rollback
 from ringrift_cluster.protocol.problems import Problem
 
 router = Router("models")
@@ -24,15 +24,16 @@ router.add_reads(
 
 
 @router.write
-async def change_champion(call: RequestContext, body: Promotion) -> Outcome:
+async def change_champion(call: RequestContext, body: Promotion) -> ChampionChanged:
     command = await read_state(call, partial(model_changes.build_champion_change, request=body))
     try:
-        return await commit_deduplicated(call, command, body.request_id)
+        outcome = await commit_deduplicated(call, command, body.request_id)
     except Problem as problem:
         name_models = partial(model_changes.name_models_in_refusal, command=command, detail=problem.detail)
         raise Problem(problem.code, await read_state(call, name_models), problem.headers) from problem
+    return ChampionChanged(outcome.result, outcome.index, list_experiment_warnings(outcome))
 
 
 @router.write
-async def roll_back_champion(call: RequestContext, body: Rollback) -> Outcome:
+async def roll_back_champion(call: RequestContext, body: Rollback) -> ChampionChanged:
     return await change_champion(call, body)

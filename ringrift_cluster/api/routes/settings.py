@@ -12,6 +12,7 @@ from ringrift_cluster.api.older_clients import read_client_level
 from ringrift_cluster.api.reads import LATEST, read_state
 from ringrift_cluster.api.router import Router
 from ringrift_cluster.api.writes import commit_deduplicated
+from ringrift_cluster.operations.experiments.changed_experiments import list_experiment_warnings
 from ringrift_cluster.operations.permissions.authorization import authorize_secret_read
 from ringrift_cluster.operations.settings.setting_views import build_setting_list, require_setting_view
 from ringrift_cluster.operations.settings.setting_writes import plan_removal, prepare_write
@@ -69,7 +70,7 @@ async def change_setting(call: RequestContext, name: str, body: Change) -> Setti
     # A retried request has been compared with its own result, so its differences mean nothing.
     if outcome.result["version"] > write.compared_version:
         warnings += write.change_warnings
-    return SettingChanged(outcome.result, outcome.index, warnings)
+    return SettingChanged(outcome.result, outcome.index, warnings + list_experiment_warnings(outcome))
 
 
 @router.write

@@ -14,6 +14,7 @@ from ringrift_cluster.cli.core.parameters import Argument, Option
 from ringrift_cluster.cli.core.player_names import fetch_model_name
 from ringrift_cluster.cli.core.shared_options import DEFAULT_REASON, Config, Limit, OfConfig, Reason
 from ringrift_cluster.cli.core.unknown_names import exit_if_config_is_unknown
+from ringrift_cluster.cli.core.verdicts import TIMEOUT_HELP, exit_with_verdict, parse_timeout_seconds
 from ringrift_cluster.cli.render.format import Quantity
 from ringrift_cluster.cli.render.intervals import format_margin_of_error
 from ringrift_cluster.cli.render.money import HOUR_MS, format_money
@@ -29,10 +30,12 @@ from ringrift_cluster.protocol.branches import (
     BranchesEnded,
     BranchesStarted,
     BranchFilter,
+    BranchList,
     BranchMoved,
     BranchRun,
     BranchStart,
     BranchView,
+    OwnSetting,
     PopulationStart,
     PopulationStarted,
     PopulationView,
@@ -179,10 +182,16 @@ def list_branches(call: CliContext, config: OfConfig = "", limit: Limit = 50) ->
         "machine_hours": lambda row: Quantity(
             _format_gpu_hours(row.runs, row.population.gpu_hours if row.population else 0)
         ),
-        "result": lambda row: row.verdict or (row.readings[0].sentence if row.readings else row.next),
+        "result": _format_result,
     }
     columns = "branch=name config=parent status machine_hours +differs result"
     call.emit_list(page, columns, cells, config=config, empty="no branches")
+
+
+def _format_result(row: BranchView) -> str:
+    result = row.verdict or (row.readings[0].sentence if row.readings else row.next)
+    is_change_unmentioned = any(change not in result for change in row.outside_changes)
+    return f"{result} (see `branch show` for changes during the experiment)" if is_change_unmentioned else result
 
 
 def _format_run_statuses(row: BranchView) -> str:
@@ -213,13 +222,37 @@ def show_branch(
     name: Annotated[str, Argument(help="The branch name. Default: all branches of the config.", names="branch")] = "",
 ) -> None:
     """Compare the settings and results of branches."""
+    page = _fetch_branches(call, config, name)
+    call.emit(page, lambda value: [line for row in value.branches for line in _format_branch_details(row)])
+
+
+@app.command("wait")
+def wait_for_branch(
+    call: CliContext, config: Config, name: Name, timeout: Annotated[str | None, Option(help=TIMEOUT_HELP)] = None
+) -> None:
+    """Wait for the verdict of an experiment.
+
+    The exit code is 0 if the branch is better and can be promoted, 10 if it is worse, and 11 if the result is
+    inconclusive. Without a verdict, it is 12 after a cancellation, 124 after --timeout, and otherwise 13.
+    """
+    timeout_s = parse_timeout_seconds(timeout)
+    exit_with_verdict(
+        call,
+        _fetch_branches(call, config, name).branches[0],
+        lambda client, show: client.branch_wait(config, name, timeout_s=timeout_s, on_update=show),
+        lambda branch: f"{branch.name}: {_format_gpu_hours(branch.runs)} machine hours. {branch.next}",
+        _format_branch_details,
+    )
+
+
+def _fetch_branches(call: CliContext, config: str, name: str) -> BranchList:
     page = call.client.branches(BranchFilter(config=config, name=name, limit=ALL_ROWS))
     if not page.branches:
         exit_if_config_is_unknown(call.client, config)
         names = ", ".join(row.name for row in call.client.branches(config, limit=ALL_ROWS).branches)
         problem = f"has no branch {name!r}; existing branches: {names}" if name and names else "has no branches"
         raise fail(f"{config} {problem}.", EXIT_NOT_FOUND)
-    call.emit(page, lambda value: [line for row in value.branches for line in _format_branch_details(row)])
+    return page
 
 
 def _format_branch_details(branch: BranchView) -> Iterable[Printable]:
@@ -231,17 +264,23 @@ def _format_branch_details(branch: BranchView) -> Iterable[Printable]:
         yield Table(
             ["field", branch.name, branch.parent],
             [
-                (path, format_config_text(path, change.value), format_config_text(path, change.parent) or "not set")
+                (path, format_config_text(path, change.value), _format_parent_values(change))
                 for path, change in differences.items()
             ],
         )
     yield _build_table_of_runs(branch)
     if branch.verdict:
         yield f"verdict: {branch.verdict}"
+    yield from (f"during the experiment, {change}" for change in branch.outside_changes if change not in branch.verdict)
     for comparison in branch.readings:
         yield f"at equal {comparison.at}, {comparison.spent} each: {comparison.sentence}"
     if branch.next:
         yield branch.next
+
+
+def _format_parent_values(setting: OwnSetting) -> str:
+    values = (setting.parent, *setting.parent_later)
+    return ", then ".join(format_config_text(setting.field, value) or "not set" for value in values)
 
 
 def _build_table_of_runs(branch: BranchView) -> Table:
@@ -327,6 +366,7 @@ def _format_promotion_or_rollback_result(
     yield f"changed settings: {', '.join(result.settings) or 'none'}"
     for project in (name.removeprefix("project/") for name in result.settings if name.startswith("project/")):
         yield f"the code version changed for every config that uses the project {project}"
+    yield from (f"warning: {warning}" for warning in result.warnings)
 
 
 @app.command("cancel")

@@ -33,8 +33,8 @@ from ringrift_cluster.cli.render.table import Cells
 from ringrift_cluster.client import Client, ClientError, NotFound
 from ringrift_cluster.client.operations.outputs import extract_full_file_extension
 from ringrift_cluster.client.operations.transfers import deliver_artifact
-from ringrift_cluster.protocol.base import ALL_ROWS, Outcome
-from ringrift_cluster.protocol.models import ModelFilter, ModelQuery, ModelView, Remade, Remaking
+from ringrift_cluster.protocol.base import ALL_ROWS
+from ringrift_cluster.protocol.models import ChampionChanged, ModelFilter, ModelQuery, ModelView, Remade, Remaking
 from statemachine.clock import ClusterClock
 from statemachine.models.registry import get_failed_gauntlets_of_candidate, participant_model_digest
 from statemachine.models.rejections import was_skipped
@@ -382,5 +382,6 @@ def roll_back_champion(
     call.emit(response, lambda outcome: _format_new_champion(call.client, config, outcome))
 
 
-def _format_new_champion(client: Client, config: str, outcome: Outcome) -> list[str]:
-    return [f"{fetch_model_name(client, config, outcome.result['model'])} is the champion of {config}"]
+def _format_new_champion(client: Client, config: str, outcome: ChampionChanged) -> list[str]:
+    name = fetch_model_name(client, config, outcome.result["model"])
+    return [f"{name} is the champion of {config}", *(f"warning: {warning}" for warning in outcome.warnings)]

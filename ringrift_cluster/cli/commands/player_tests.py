@@ -2,12 +2,8 @@
 
 from __future__ import annotations
 
-import math
-import sys
 from collections.abc import Iterator
-from typing import Annotated
-
-from click.exceptions import Exit
+from typing import Annotated, NoReturn
 
 from ringrift_cluster.cli.commands.ab_test_options import PLAYER_FORMS, AbTestOptions, submit_ab_test
 from ringrift_cluster.cli.commands.conditions import format_conditions, warn_if_project_file_differs
@@ -16,12 +12,11 @@ from ringrift_cluster.cli.core.clock import fetch_clock
 from ringrift_cluster.cli.core.command import Group
 from ringrift_cluster.cli.core.config_inference import infer_config, list_root_configs
 from ringrift_cluster.cli.core.context import CliContext
-from ringrift_cluster.cli.core.durations import parse_duration_seconds
-from ringrift_cluster.cli.core.exit_codes import EXIT_NOT_FOUND, EXIT_TIMED_OUT, EXIT_USAGE, fail
+from ringrift_cluster.cli.core.exit_codes import EXIT_NOT_FOUND, EXIT_USAGE, fail
 from ringrift_cluster.cli.core.parameters import Argument, Option
 from ringrift_cluster.cli.core.shared_options import Limit, OfConfig, Reason
+from ringrift_cluster.cli.core.verdicts import TIMEOUT_HELP, exit_with_verdict, parse_timeout_seconds
 from ringrift_cluster.cli.render.format import format_key_values, shorten_digest
-from ringrift_cluster.cli.render.live_area import LIVE_AREA
 from ringrift_cluster.cli.render.output import print_text
 from ringrift_cluster.cli.render.player_tests import (
     KIND_LABELS,
@@ -46,19 +41,7 @@ from statemachine.clock import ClusterClock
 
 app = Group(help="Compare two players: gating tests, regression tests and A/B tests.")
 
-#: The exit code of `tests wait` for each result. Lower codes mean that the command itself failed.
-EXIT_CODES = {
-    PlayerTestResult.PASSED: 0,
-    PlayerTestResult.FAILED: 10,
-    PlayerTestResult.INCONCLUSIVE: 11,
-    PlayerTestResult.CANCELLED: 12,
-    PlayerTestResult.ABANDONED: 13,
-}
-#: The limits of one request of `tests wait`, and of its retries. They bound how late a timeout is noticed.
-WAIT_REQUEST_S, WAIT_RETRY_S = 5.0, 3.0
-
 TestName = Annotated[str, Argument(help="The name or ID of the test.", metavar="TEST", names="test", ids="test")]
-TIMEOUT_HELP = "Stop waiting after this duration, such as 90s or 2h. The test continues. Default: never."
 
 
 @app.command("list")
@@ -157,7 +140,7 @@ def start_test(
     opponent is the champion and the test has at least `gate.floor_games` games. A test keeps the parameters, the book
     and the referee with which it starts.
     """
-    timeout_s = _parse_timeout_seconds(timeout)
+    timeout_s = parse_timeout_seconds(timeout)
     config, names = _split_config_from_players(call.client, config, players or [], needs_player=not gating)
     player, opponent, *_ = *names, None, None
     if gating:
@@ -211,37 +194,20 @@ def wait_for_test(
     11 if the test is inconclusive, 12 if it was cancelled, 13 if its games could not be played, and 124 after
     --timeout.
     """
-    timeout_s = _parse_timeout_seconds(timeout)
+    timeout_s = parse_timeout_seconds(timeout)
     _wait_for_verdict(call, call.client.test(test), timeout_s)
 
 
-def _parse_timeout_seconds(text: str | None) -> float:
-    return math.inf if text is None else parse_duration_seconds(text, "--timeout")
-
-
-def _wait_for_verdict(call: CliContext, test: PlayerTest, timeout_s: float) -> None:
-    """Print the verdict and exit with its code. At a timeout, print the last known state of the test instead."""
-    latest = test
-
-    def show_progress(update: PlayerTest) -> None:
-        nonlocal latest
-        latest = update
-        LIVE_AREA.set_lines(show_progress, [format_test_progress(update)], sys.stderr)
-
+def _wait_for_verdict(call: CliContext, test: PlayerTest, timeout_s: float) -> NoReturn:
     if test.progress:
         print_text(f"waiting for {test.name}: {test.progress}", err=True)
-    timeout_message = ""
-    with call.connect(timeout_s=WAIT_REQUEST_S, retry_s=WAIT_RETRY_S) as client:
-        try:
-            latest = client.test_wait(test.test_id, timeout_s=timeout_s, on_update=show_progress)
-        except TimeoutError as error:
-            timeout_message = f"{error}; the test continues."
-        finally:
-            LIVE_AREA.set_lines(show_progress, [], sys.stderr)
-    call.emit(latest, format_test_result)
-    if timeout_message:
-        raise fail(timeout_message, EXIT_TIMED_OUT)
-    raise Exit(EXIT_CODES[latest.result])
+    exit_with_verdict(
+        call,
+        test,
+        lambda client, show: client.test_wait(test.test_id, timeout_s=timeout_s, on_update=show),
+        format_test_progress,
+        format_test_result,
+    )
 
 
 @app.command("cancel")

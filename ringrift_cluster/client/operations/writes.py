@@ -183,7 +183,9 @@ class WriteOperations(OperationGroup):
         return self.session.send(peers.UndrainedGpu(node_id=node_id, gpu=gpu))
 
     @operation
-    def promote(self, config: str, model: str, reason: str, previous: str | None = None) -> Flow[base.Outcome]:
+    def promote(
+        self, config: str, model: str, reason: str, previous: str | None = None
+    ) -> Flow[models.ChampionChanged]:
         """Manually promote a model to champion.
 
         A manual promotion overrides any gating decision, so even a rejected model can be promoted. The `reason` is
@@ -193,7 +195,9 @@ class WriteOperations(OperationGroup):
         return self.session.send(models.Promotion(config=config, model=model, reason=reason, previous=previous))
 
     @operation
-    def rollback(self, config: str, model: str, reason: str, previous: str | None = None) -> Flow[base.Outcome]:
+    def rollback(
+        self, config: str, model: str, reason: str, previous: str | None = None
+    ) -> Flow[models.ChampionChanged]:
         """Restore a former champion.
 
         `previous` guards against a concurrent change of champion.

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Any
 
 import msgspec
@@ -13,7 +14,7 @@ from ringrift_cluster.controllers.work_items import get_params_scheduled_at_game
 from ringrift_cluster.protocol.branches import OwnSetting
 from ringrift_cluster.protocol.setting_fields import PARAMS, find_parent_object
 from statemachine import queries
-from statemachine.schema.branches import Branch
+from statemachine.schema.branches import VERSION, Branch
 from statemachine.schema.figures import Totals
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.automatic_sizes import apply_sizes
@@ -23,18 +24,33 @@ from statemachine.settings.search_depth import apply_depth
 from statemachine.state import State
 from statemachine.types import Sizes
 
-#: The field name that is shown for a branch that runs a different code version.
-VERSION = "version"
-
 
 def list_overridden_settings(state: State, branch: Branch) -> list[OwnSetting]:
-    """Return each setting that a branch overrides, with the parent's value when the branch started.
+    """Return each setting that a branch overrides, with the parent's values since the branch started.
 
     A branch from before feature level 9 has no record of that value. It gets the parent's current value, or the value
     from before the branch's promotion.
     """
-    recorded_values = branch.parent_values or {}
-    return [replace(row, parent=recorded_values.get(row.field, row.parent)) for row in _list_differences(state, branch)]
+    first_values, changes = branch.parent_values or {}, branch.outside_changes or {}
+    return [
+        replace(
+            row,
+            parent=first_values.get(row.field, row.parent),
+            parent_later=changes[row.field].values if row.field in changes else (),
+        )
+        for row in _list_differences(state, branch)
+    ]
+
+
+def describe_outside_changes(runs: Iterable[Branch], *, only_decisive: bool = False) -> list[str]:
+    """Return a phrase for each field or champion that users have changed during an experiment."""
+    phrases = {}
+    for run in runs:
+        for field, change in (run.outside_changes or {}).items():
+            values = ", then ".join(value or "none" for value in change.values)
+            if change.is_decisive or not only_decisive:
+                phrases[field] = f"{field} changed to {values}" if any(change.values) else f"{field} changed"
+    return list(phrases.values())
 
 
 def _list_differences(state: State, branch: Branch) -> list[OwnSetting]:

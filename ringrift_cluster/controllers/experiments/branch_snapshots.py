@@ -30,6 +30,8 @@ class ConfigProgress(Struct, frozen=True):
     spent: Spent
     games: int
     champion: str
+    #: False for a branch that has at most its initial model.
+    has_trained: bool = True
 
 
 class ConfigWithBranches(Struct, frozen=True):
@@ -91,7 +93,7 @@ def snapshot_config_and_branches(state: State, parent: str) -> ConfigWithBranche
     for key, usage in spent.items():
         totals = state.totals.get(key)
         games = totals.games if totals else 0
-        standings[key] = ConfigProgress(usage, games, state.index.champions.get(key, ""))
+        standings[key] = ConfigProgress(usage, games, state.index.champions.get(key, ""), _has_trained(state, key))
 
     differences = {}
     stall_reasons = {}
@@ -128,6 +130,12 @@ def snapshot_config_and_branches(state: State, parent: str) -> ConfigWithBranche
         tests,
         is_paused=parent in state.paused_configs,
     )
+
+
+def _has_trained(state: State, key: str) -> bool:
+    models = (state.models[digest] for _, digest in reversed(state.index.models.get(key, ())))
+    takeover = state.branches[key].taken_over if key in state.branches else None
+    return any(model.generation for model in models) or bool(takeover and takeover.model and takeover.model.generation)
 
 
 def _are_all_alive_nodes_priced(state: State) -> bool:

@@ -11,7 +11,7 @@ from ringrift_cluster.controllers.experiments.branch_snapshots import (
     group_branches_by_experiment,
     snapshot_config_and_branches,
 )
-from ringrift_cluster.controllers.experiments.branch_timelines import build_compared_runs
+from ringrift_cluster.controllers.experiments.branch_timelines import build_compared_runs, explain_missing_verdict
 from ringrift_cluster.controllers.experiments.branches import end_over_budget_or_failing_branches
 from statemachine import generated_ids
 from statemachine.accounting import spending
@@ -67,7 +67,7 @@ def _is_parent_catching_up(state: State, branch: Branch) -> bool:
 def _build_test(state: State, group: ExperimentRuns) -> StartPlan | None:
     family = snapshot_config_and_branches(state, group.parent)
     champions = build_compared_runs(family, group, MEASURES[MACHINE_TIME]).champions
-    if len(set(champions)) < 2:
+    if len(set(champions)) < 2 or explain_missing_verdict(family, group):
         return None
     # A branch that resumes after a rollback is tested again.
     names = (generated_ids.build_branch_test_id(f"{group.parent}.{group.name}", number) for number in count(1))

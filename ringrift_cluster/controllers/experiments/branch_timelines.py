@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterable, Sequence
 
 from msgspec import Struct
 
+from ringrift_cluster.controllers.experiments.branch_differences import describe_outside_changes
 from ringrift_cluster.controllers.experiments.branch_snapshots import ConfigWithBranches, ExperimentRuns
 from ringrift_cluster.controllers.experiments.comparison import (
     get_timeline_value_at,
@@ -64,6 +65,16 @@ def split_control_runs(group: ExperimentRuns) -> tuple[list[Branch], list[Branch
     experiments = [run for run in group.runs if not run.spec.control]
     controls = [run for run in group.runs if run.spec.control]
     return _prefer_full_length_runs(experiments), _prefer_full_length_runs(controls)
+
+
+def explain_missing_verdict(family: ConfigWithBranches, group: ExperimentRuns) -> str:
+    """Return why an experiment cannot get a verdict, or an empty string."""
+    if changes := describe_outside_changes(group.runs, only_decisive=True):
+        return f"only one side was changed during the experiment: {'; '.join(changes)}"
+    if any(run.status is BranchStatus.RUNNING for run in group.runs):
+        return ""
+    runs = (run.branch for side in split_control_runs(group) for run in side)
+    return next((f"{key} trained no model" for key in runs if not family.standings[key].has_trained), "")
 
 
 def _prefer_full_length_runs(runs: list[Branch]) -> list[Branch]:

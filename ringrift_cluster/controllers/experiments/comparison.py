@@ -34,7 +34,7 @@ MIN_SPREAD = 1.0
 #: The weights of Simpson's rule for 16 steps.
 SIMPSON = (1, *(4, 2) * 7, 4, 1)
 
-SINGLE_RUN_CAVEAT = "One run per side is not enough to compare the settings."
+SINGLE_RUN_CAVEAT = "This compares two champions; `--runs 3` compares the settings."
 
 #: Pairs of machine time or cost and the value from that point on, in ascending order.
 type Timeline[T] = Sequence[tuple[float, T]]
@@ -48,7 +48,7 @@ class EloComparisonResult(Struct, frozen=True):
     """The result of comparing two sides, with a human-readable summary."""
 
     difference: int
-    #: The bounds of the 95 % confidence interval, or -2,000 and 2,000 if it cannot be estimated.
+    #: The bounds of the confidence interval, or -2,000 and 2,000 if it cannot be estimated.
     low: int
     high: int
     #: The number of runs on the first side and on the second side.
@@ -57,6 +57,7 @@ class EloComparisonResult(Struct, frozen=True):
     verdict: Side
     #: The complete summary.
     sentence: str
+    confidence: float = 1 - SIGNIFICANCE_LEVEL
 
 
 class RunToRunEloDeviation(Struct, frozen=True):

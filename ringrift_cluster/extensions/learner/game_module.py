@@ -15,6 +15,7 @@ from msgspec.structs import replace
 from executors.game_rules.openspiel_rules import OpenSpielGameProperties
 from executors.game_rules.trial_reports import TrialReport
 from ringrift_cluster.cli.core.exit_codes import EXIT_REFUSED, EXIT_USAGE, fail
+from ringrift_cluster.cli.render.output import print_warnings
 from ringrift_cluster.client import Client, ClientError, Conflict, Invalid, NotFound, Refused, Unauthorized
 from ringrift_cluster.extensions.learner import game_module_check, game_module_settings, game_trials
 from ringrift_cluster.projects import game_modules, setting_changes
@@ -139,7 +140,8 @@ def create_config_with_project(
 def upload_game_version(client: Client, project: str, path: Path, packed: PackedCodeVersion) -> None:
     try:
         client.upload(packed.file, kind=PROJECT)
-        client.add_version(NewVersion(project=project, version=packed.version, checkout=str(path)))
+        request = NewVersion(project=project, version=packed.version, checkout=str(path))
+        print_warnings(*client.add_version(request).warnings)
     except Unauthorized as error:
         # The upload itself requires only the scope `node`, which would be the wrong advice.
         raise fail(

@@ -22,6 +22,7 @@ from ringrift_cluster.operations.configs.config_warnings import (
     list_unused_parameter_warnings,
 )
 from ringrift_cluster.operations.evaluation.players import PlayerNameResolver
+from ringrift_cluster.operations.experiments.changed_experiments import list_experiment_warnings
 from ringrift_cluster.operations.planning import Planner, Proposal, Sender
 from ringrift_cluster.operations.work.new_items import (
     build_add_work_command,
@@ -209,4 +210,7 @@ def apply_best_parameters(request: SearchApply, state: State) -> Proposal[Settin
     command = ChangeSetting(request.setting, text, expected_version=setting.version, by=f"search {request.search_id}")
     warnings = list_unused_parameter_warnings(state, request.setting, request.path, params)
     warnings += list_scheduled_parameter_warnings(state, request.setting, request.path, params)
-    return Proposal(command, lambda outcome: SettingChanged(outcome.result, outcome.index, warnings))
+    return Proposal(
+        command,
+        lambda outcome: SettingChanged(outcome.result, outcome.index, warnings + list_experiment_warnings(outcome)),
+    )

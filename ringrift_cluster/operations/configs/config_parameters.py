@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from typing import Any
 
 import msgspec
@@ -23,7 +23,7 @@ from ringrift_cluster.protocol.setting_fields import PARAMS, find_parent_object,
 from ringrift_cluster.protocol.unit_fields import format_setting_units
 from statemachine.errors import Code
 from statemachine.settings import codec as settings_codec
-from statemachine.settings.branches import STEPS
+from statemachine.settings.branches import STEPS, flatten_config
 from statemachine.settings.game_configs import GameConfig, Stage
 from statemachine.state import State
 from statemachine.types import Needs
@@ -36,19 +36,6 @@ _ITEM_PARAMETERS_BY_STAGE = {"selfplay": frozenset({"games"}), "evaluation": _MA
 _FIXED_FIELDS = frozenset({"players", "evaluation_only"})
 #: Parts of a path that a short name leaves out.
 _STRUCTURE = frozenset({"stage", PARAMS, "needs", "steps", "after_training"})
-
-
-def flatten_config(value: Mapping[str, Any], prefix: str = "") -> dict[str, Any]:
-    """Return the values in a config's plain data by field path."""
-    flat_values: dict[str, Any] = {}
-    for name, child in value.items():
-        if name in ("steps", "after_training") and not prefix:
-            flat_values |= flatten_config({step["name"]: {"stage": step["stage"]} for step in child}, f"{name}.")
-        elif isinstance(child, dict):
-            flat_values |= flatten_config(child, f"{prefix}{name}.")
-        else:
-            flat_values[prefix + name] = child
-    return flat_values
 
 
 def format_value(value: Any) -> str:

@@ -11,10 +11,11 @@ from ringrift_cluster.operations.configs.config_changes import (
     decode_config,
     review_config_change,
 )
-from ringrift_cluster.operations.configs.config_parameters import ConfigParameters, flatten_config
+from ringrift_cluster.operations.configs.config_parameters import ConfigParameters
 from ringrift_cluster.protocol import setting_fields
 from ringrift_cluster.protocol.problems import Problem
 from statemachine.errors import Code
+from statemachine.settings.branches import flatten_config
 from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
 

@@ -12,6 +12,7 @@ from ringrift_cluster.operations.experiments.branch_specs import (
     build_population_command,
     list_branch_warnings,
 )
+from ringrift_cluster.operations.experiments.changed_experiments import list_experiment_warnings
 from ringrift_cluster.operations.planning import Planner, Proposal, Sender
 from ringrift_cluster.protocol.base import Outcome
 from ringrift_cluster.protocol.branches import (
@@ -97,7 +98,8 @@ def undo_branch_takeover(request: BranchTakeBack, state: State, sender: Sender) 
 def _describe_move(key: str, outcome: Outcome) -> BranchMoved:
     # A repeated request changes nothing, so its result may omit these fields.
     result, champion = outcome.result, outcome.result.get("champion", "")
-    return BranchMoved(key, champion, result.get("previous", champion), result.get("settings", []), outcome.index)
+    previous, settings = result.get("previous", champion), result.get("settings", [])
+    return BranchMoved(key, champion, previous, settings, outcome.index, list_experiment_warnings(outcome))
 
 
 def find_branch_runs_by_name(state: State, body: BranchChange) -> list[Branch]:

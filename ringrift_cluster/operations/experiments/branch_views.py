@@ -6,6 +6,7 @@ from msgspec.structs import replace
 
 from ringrift_cluster.controllers.evaluation.rating_sources import RatingSource, read_rating_source
 from ringrift_cluster.controllers.experiments import population_history
+from ringrift_cluster.controllers.experiments.branch_differences import describe_outside_changes
 from ringrift_cluster.controllers.experiments.branch_results import HOUR_MS, ExperimentComparison, compare_experiment
 from ringrift_cluster.controllers.experiments.branch_snapshots import (
     ConfigWithBranches,
@@ -25,9 +26,18 @@ from ringrift_cluster.protocol.branches import (
     BranchView,
     ParentUsage,
 )
+from ringrift_cluster.protocol.player_tests import PlayerTestResult
 from statemachine.schema.branches import Branch, BranchStatus
 from statemachine.schema.figures import Spent
 from statemachine.state import State
+
+GROWTH_RESULTS = {
+    BranchStatus.RUNNING: PlayerTestResult.RUNNING,
+    BranchStatus.TAKEN_OVER: PlayerTestResult.PASSED,
+    BranchStatus.COMPLETED: PlayerTestResult.FAILED,
+    BranchStatus.CANCELLED: PlayerTestResult.CANCELLED,
+    BranchStatus.FAILED: PlayerTestResult.ABANDONED,
+}
 
 
 def read_experiment_page(state: State, query: BranchFilter) -> tuple[list[ExperimentRuns], dict[str, str], str]:
@@ -65,14 +75,20 @@ def build_branch_view(
         # Population members learn from each other, so they cannot be compared as independent runs.
         taken_over = any(run.taken_over is not None for run in group.runs)
         next_step = population_history.describe_next_step(population, running=running, taken_over=taken_over)
-        outcome = ExperimentOutcome([], "", next_step)
+        has_winner = population_history.build_round_history(population).strongest
+        result = PlayerTestResult.PASSED if has_winner else PlayerTestResult.ABANDONED
+        outcome = ExperimentOutcome(
+            [], "", next_step, result=result if population.is_over else PlayerTestResult.RUNNING
+        )
     elif group.runs[0].growth:
         # A growth attempt is judged at equal thinking time, not at equal machine time.
-        outcome = ExperimentOutcome([], "", growth_outlooks.get(group.runs[0].branch, ""))
+        outcome = ExperimentOutcome(
+            [], "", growth_outlooks.get(group.runs[0].branch, ""), result=GROWTH_RESULTS[group.runs[0].status]
+        )
     else:
         outcome = decide_experiment(family, group, _compare_at_time_of_fit(family, group, ratings))
         has_champions = all(family.standings[run.branch].champion for run in group.runs)
-        if ratings.is_outdated and not outcome.comparisons and has_champions:
+        if ratings.is_outdated and not outcome.comparisons and not outcome.verdict and has_champions:
             outcome = replace(outcome, next_step="The ratings include no games between the champions yet.")
         # A branch that finished before feature level 9 has no record of its parent's spending at that time.
         if len(group.runs) == 1 and (running or group.runs[0].comparison):
@@ -90,6 +106,8 @@ def build_branch_view(
         verdict=outcome.verdict,
         test=outcome.test,
         parent_usage=parent_usage,
+        outside_changes=describe_outside_changes(group.runs),
+        result=outcome.result,
     )
 
 
@@ -109,14 +127,15 @@ def _compare_at_time_of_fit(
     fitted_group = group_branches_by_experiment(fitted_family.branches).get(f"{group.parent}.{group.name}")
     if fitted_group is None:
         return []
-    return compare_experiment(
-        replace(fitted_family, models=ratings.fit.results.models), fitted_group, ratings.fit.joint
-    )
+    # A promotion or a rollback of the branch renumbers its champion, but does not outdate the fit.
+    models = {**ratings.fit.results.models, **fitted_family.models}
+    return compare_experiment(replace(fitted_family, models=models), fitted_group, ratings.fit.joint)
 
 
 def _build_run_view(family: ConfigWithBranches, branch: Branch) -> BranchRun:
     standing, spec = family.standings[branch.branch], branch.spec
-    champion = family.models.get(standing.champion)
+    # A promoted champion keeps the number that it had in the branch, as in the comparison.
+    champion = (branch.taken_over and branch.taken_over.model) or family.models.get(standing.champion)
     hours, cents = _measure_usage(family, branch, standing.spent)
     return build_struct_from_attributes(
         BranchRun,

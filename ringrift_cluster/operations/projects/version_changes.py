@@ -7,6 +7,7 @@ from collections import defaultdict
 from msgspec.structs import replace
 
 from ringrift_cluster.operations.cluster.feature_levels import require_feature_level_for_setting
+from ringrift_cluster.operations.experiments.changed_experiments import list_experiment_warnings
 from ringrift_cluster.operations.planning import Planner, Proposal, Sender
 from ringrift_cluster.operations.projects import versions
 from ringrift_cluster.protocol.base import View
@@ -108,4 +109,6 @@ def _propose_versions(state: State, sender: Sender, project: str, new_versions: 
     previous = old_versions.selected if old_versions else ""
     selected = new_versions.find(new_versions.selected)
     assert selected is not None  # `explain_invalid_version_list_change` has verified that the version exists.
-    return Proposal(command, lambda outcome: Selected(project, selected, previous, outcome.index))
+    return Proposal(
+        command, lambda outcome: Selected(project, selected, previous, outcome.index, list_experiment_warnings(outcome))
+    )

@@ -29,6 +29,7 @@ from tests.simulation.cluster.oracle.conditions import ConditionsOracle
 from tests.simulation.cluster.oracle.copies import CopiesOracle
 from tests.simulation.cluster.oracle.deletions import DeletionOracle
 from tests.simulation.cluster.oracle.deviations import DeviationOracle
+from tests.simulation.cluster.oracle.experiments import observe_experiments
 from tests.simulation.cluster.oracle.expiry import ExpiryOracle
 from tests.simulation.cluster.oracle.files import FileOracle
 from tests.simulation.cluster.oracle.finished_work import FinishedWorkOracle
@@ -131,6 +132,7 @@ class Simulation:
         self._expiry = ExpiryOracle(world)
         self._pauses = PauseOracle(world, CONFIGS)
         self._growth = GrowthOracle(world, programs)
+        observe_experiments(world)
         self._pacing = PacingOracle(world, training)
         self._idleness = IdlenessOracle(world)
         SurplusOracle(world)

@@ -47,6 +47,9 @@ def test_a_finished_branch_is_tested_against_its_parent(gain: int, verdict: str)
     outcome = experiment.read_outcome()
     assert outcome.verdict == outcome.comparisons[0].comparison.verdict == verdict
     assert ("branch promote" in outcome.next_step) == (verdict == "better")
+    assert (
+        outcome.comparisons[0].comparison.confidence == 1 - experiment.state.plans[outcome.test].spec.error_milli / 1e3
+    )
     experiment.run(300)
     assert experiment.read_outcome() == outcome, "the parent's later models change nothing"
     assert list(experiment.state.plans) == [outcome.test]
@@ -86,17 +89,17 @@ def test_a_paused_parent_does_not_delay_the_verdict() -> None:
     assert experiment.read_outcome().verdict == "better"
 
 
-def test_a_promoted_branch_is_tested_against_the_champion_that_it_replaced_and_again_after_a_rollback() -> None:
+def test_a_promoted_branch_is_tested_against_the_champion_that_it_replaced_but_not_after_a_rollback() -> None:
     experiment = start_trained_branch()
     experiment.apply(TakeOverBranch(BRANCH, "it looks good"))
     experiment.run_until(lambda: experiment.read_outcome().verdict)
     first_outcome = experiment.read_outcome()
     assert first_outcome.verdict == "better"
     experiment.apply(TakeBackBranch(BRANCH, "not yet"))
-    assert experiment.read_outcome().verdict == ""
     experiment.apply(EndBranch(BRANCH, "cancelled", "enough"))
-    experiment.run_until(lambda: experiment.read_outcome().verdict)
-    assert experiment.read_outcome().test != first_outcome.test
+    experiment.run_until(lambda: not experiment.state.branches[BRANCH].is_comparison_due)
+    assert experiment.read_outcome().verdict.startswith("none"), "the parent has trained the branch's model meanwhile"
+    assert list(experiment.state.plans) == [first_outcome.test]
     assert experiment.refused == []
 
 
@@ -109,4 +112,4 @@ def test_a_cancelled_test_gives_no_verdict_and_is_not_repeated() -> None:
     experiment.run(100)
     outcome = experiment.read_outcome()
     assert (outcome.verdict, list(experiment.state.plans)) == ("", [name])
-    assert "tests start" in outcome.next_step
+    assert ("tests start" in outcome.next_step, outcome.result) == (True, "cancelled")

@@ -75,6 +75,16 @@ def test_deleting_a_config_removes_the_settings_of_its_running_attempt(is_paused
     assert not list_rows_that_mention(fleet.state, KEY)
 
 
+def test_a_switch_is_noted_in_an_experiment_and_an_attempt_records_no_changes():
+    fleet = GrowingFleet()
+    fleet.apply(start_attempt(fleet), StartBranches((BranchSpec("tiny.mine", KEY, "mine"),)))
+    fleet.change_config(weight=7)
+    attempt = fleet.run_until_attempt_ends()
+    experiment = fleet.state.branches["tiny.mine"]
+    assert (bool(attempt.taken_over), bool(attempt.outside_changes)) == (True, False)
+    assert (len(experiment.outside_changes), experiment.is_spoiled) == (2, False)
+
+
 def test_games_at_equal_time_are_not_rated():
     fleet = GrowingFleet()
     fleet.run_until_attempt_ends()

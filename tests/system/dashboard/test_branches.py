@@ -101,6 +101,7 @@ def test_a_finished_branch_shows_the_verdict_and_the_costs_of_the_command_line(p
         page.open(f"{url}/#branches/{PARENT}/other")
         page.wait_for_text("better", ".verdict")
         assert "verdict: better" in lines
+        assert "99 % confidence" in page.text("#branches")
         printed_rows = [line for line in lines if line.split()[0] in (BRANCH, PARENT)]
         shown_usage = page.texts("#branches .runs tbody td:nth-child(2)")
         for printed, shown in zip(printed_rows, shown_usage, strict=True):
@@ -108,13 +109,38 @@ def test_a_finished_branch_shows_the_verdict_and_the_costs_of_the_command_line(p
             assert {hours, cost} <= set(map(float, re.findall(r"\d+\.\d+", printed)))
             assert (hours, cost) == pytest.approx((300 / 3_600, 10 * 300 / 3_600), rel=0.25)
 
+        change = {"parent": PARENT, "name": "other", "reason": "it won"}
+        for action in ("take-over", "take-back"):
+            httpx.post(f"{url}/branches/{action}", json=change).raise_for_status()
+            page.open(f"{url}/?{action}#branches/{PARENT}/other")
+            page.wait_for(".runs a[href^='#model']")
+            assert page.text("h1").startswith(page.text(".runs a[href^='#model']") + " of other ")
+
         champion = experiment.state.index.champions[BRANCH]
         for address in (f"#test/{champion}", f"#cup/{BRANCH}"):
             page.open(f"{url}/?{len(address)}{address}")
             page.wait_for(".test-form")
             assert page.run_script("return document.querySelector('.test-form [name=config]').value") == PARENT
+            assert BRANCH not in page.texts(".test-form [name=config] option")
         assert "other/g" in page.run_script("return document.querySelector('.test-form [name=players]').value")
         page.browser.get("about:blank")
+
+
+def test_a_branch_without_a_verdict_says_why_and_offers_no_promotion(page: Page, url: str) -> None:
+    for name in ("slow", "other", "brief"):
+        start(url, name)
+    httpx.post(f"{url}/branches/end", json={"parent": GAME, "name": "brief", "reason": "typo"}).raise_for_status()
+    page.open(f"{url}/#branches/{GAME}/brief")
+    page.wait_for_text("trained no model", ".verdict")
+    assert page.count("a[href*=take-over]") == 0
+    page.open(f"{url}/?other#branch/take-over/{GAME}/other")
+    page.submit("it was tried")
+    page.wait_for_text(SLOW, "dialog .feedback")
+    assert "not available" not in page.text("dialog")
+    page.open(f"{url}/?slow#branches/{GAME}/slow")
+    page.wait_for_text(f"{GAME}.other", ".verdict")
+    assert ", then 0.0003" in page.text(".differs")
+    assert page.console_messages() == []
 
 
 def test_a_curve_ends_with_the_machine_time_of_its_run(page: Page, empty_page: str) -> None:

@@ -272,7 +272,7 @@ class ProjectRegistration:
                 expected_version=latest_configs[name].version if name in latest_configs else -1,
                 by=extended_settings[name].by if name in extended_settings else "adopt",
             )
-            notes = notes + outcome.warnings
+            notes = notes + [warning for warning in outcome.warnings if warning not in notes]
         if reset and succeeded and not dry_run:
             self._clear_overrides(latest_configs)
         for key, digest in initial_models.items():

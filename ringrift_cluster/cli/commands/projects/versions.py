@@ -17,7 +17,7 @@ from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.core.exit_codes import EXIT_NOT_FOUND, fail
 from ringrift_cluster.cli.core.parameters import Argument, Option
 from ringrift_cluster.cli.render.format import format_time_ago
-from ringrift_cluster.cli.render.output import print_text
+from ringrift_cluster.cli.render.output import print_text, print_warnings
 from ringrift_cluster.cli.render.table import Printable, Table
 from ringrift_cluster.client import Client, ClientError, NotFound
 from ringrift_cluster.projects import checkout_files, package_resolution, setting_changes
@@ -66,9 +66,8 @@ def publish_code_version(
         version = replace(version, has_varied_games=selected.has_varied_games)
     if selected is not None and replace(selected, packed_at_ms=version.packed_at_ms) == version:
         return False
-    client.add_version(
-        NewVersion(project=project.cluster_project_name, version=version, checkout=str(project.checkout))
-    )
+    request = NewVersion(project=project.cluster_project_name, version=version, checkout=str(project.checkout))
+    print_warnings(*client.add_version(request).warnings)
     return True
 
 
@@ -132,6 +131,7 @@ def select_code_version(
             raise
         selection = call.client.select_version(commit, project)
     call.emit(selection, _format_selected_version)
+    print_warnings(*selection.warnings)
     if not call.as_json and selection.previous != selection.version.digest:
         settings = {row.name: row for row in call.client.settings().settings if row.version}
         configs = setting_changes.list_project_game_configs(settings, selection.project)

@@ -158,7 +158,9 @@ async def test_a_branch_shows_the_value_that_its_parent_had_when_the_branch_star
     assert (await start(client, changes={"weight": 5})).status_code == 200
     replica.commit_commands(change_setting(f"config/{CONFIG}", msgspec.structs.replace(config, weight=77)))
     (view,) = (await client.get("/branches")).json()["branches"]
-    assert view["runs"][0]["differences"] == [{"field": "weight", "value": "5", "parent": str(config.weight)}]
+    assert view["runs"][0]["differences"] == [
+        {"field": "weight", "value": "5", "parent": str(config.weight), "parent_later": ["77"]}
+    ]
 
 
 async def test_the_running_branch_of_a_paused_config_is_paused(

@@ -139,6 +139,7 @@ def test_unknown_names_are_rejected_with_suggestions(cli: Cli, fleet: Fleet) -> 
     assert GAME in refused(f"weight={fleet.state.config(GAME).weight}")
     refused("--version", "1a2b")
     assert "weight" in refused("weight", code=2)
+    assert RATE in refused("learning_rate=")
     assert "0.001" in refused("weight=2", "--gpu-hours", "0", code=2)
     assert "conect4_2p" in cli("start", "conect4_2p", "x", "weight=2", code=5)
     cli("start", GAME, "a" * 25, "weight=2", "--runs", "2", code=1)
@@ -146,6 +147,35 @@ def test_unknown_names_are_rejected_with_suggestions(cli: Cli, fleet: Fleet) -> 
     assert "slwo" in cli("cancel", GAME, "slwo", "--reason", "x", code=5)
     assert not fleet.state.branches
     cli("start", GAME, "a", "weight=2", "--runs", "2")
+
+
+def test_a_change_of_the_parent_names_the_experiment_and_withholds_its_verdict(cli: Cli, url: str) -> None:
+    cli("start", GAME, "slow", f"{RATE}=3e-4")
+    for words in (["configs", "set", GAME, "weight=7"], ["settings", "change", f"config/{GAME}", f"{RATE}=0.016"]):
+        assert "verdict:" not in cli("show", GAME)
+        assert f"{GAME}.slow" in CliRunner().invoke(app, words, env={"RINGRIFT_API": url}).output
+    shown = cli("show", GAME)
+    assert re.search(rf"{re.escape(RATE)} +3e-4 +0.004.*, then 0.016\b", shown)
+    assert re.search(rf"verdict: none.*{re.escape(RATE)}.*\n.*weight", shown)
+    cli("start", GAME, "fast", f"{RATE}=0.1")
+    assert f"{GAME}.slow" in cli("promote", GAME, "fast")
+
+
+def test_a_manual_rollback_names_the_experiment(cli: Cli, url: str, fleet: Fleet) -> None:
+    while not fleet.state.totals[GAME].promotions:
+        fleet.run_round()
+    cli("start", GAME, "slow", f"{RATE}=3e-4")
+    assert f"{GAME}.slow" in CliRunner().invoke(app, ["models", "rollback", GAME], env={"RINGRIFT_API": url}).output
+    assert "verdict: none" in cli("show", GAME)
+
+
+def test_wait_times_out_and_a_branch_without_a_model_has_no_verdict(cli: Cli) -> None:
+    cli("wait", GAME, "slow", code=5)
+    cli("start", GAME, "slow", f"{RATE}=3e-4")
+    cli("wait", GAME, "slow", "--timeout", "soon", code=2)
+    assert "running" in cli("wait", GAME, "slow", "--timeout", "0.01s", code=124)
+    cli("cancel", GAME, "slow")
+    assert re.search(rf"verdict: none.*{GAME}.slow", cli("wait", GAME, "slow", code=12))
 
 
 def test_a_population_accepts_a_short_parameter_name(cli: Cli, fleet: Fleet) -> None:
@@ -184,7 +214,7 @@ def test_a_population_is_started_and_its_history_is_read_and_its_strongest_taken
         if fleet.state.populations[f"{GAME}.population"].is_over:
             break
     assert re.search(rf"completed +0\.02\S*/0\.02 +{re.escape(RATE)}=1e-4..1e-2,log ", cli("list", "-o", "wide"))
-    shown = cli("show", GAME, "population")
+    shown = cli("wait", GAME, "population")
     assert f"{RATE}=1e-4..1e-2,log" in shown
     assert re.search(r"population-\d .*population-\d .*learning_rate=", shown)
     strongest = re.search(rf"promote {GAME} (population-\d) --reason", shown)

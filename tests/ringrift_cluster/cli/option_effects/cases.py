@@ -256,6 +256,7 @@ CASES = {
     "branch promote": Case(f"{C4} wide"),
     "branch rollback": Case(undelivered=[f"{C4} wide"]),
     "branch cancel": Case(f"{C4} wide"),
+    "branch wait": Case(f"{C4} wide --timeout=0s"),
     "search start": Case(
         "--space=x=1..2",
         "--space=x=1..2 --template=echo --measure=loss",

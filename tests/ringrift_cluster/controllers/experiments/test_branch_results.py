@@ -16,6 +16,7 @@ from ringrift_cluster.controllers.experiments.branch_snapshots import (
     group_branches_by_experiment,
 )
 from ringrift_cluster.controllers.experiments.branch_verdicts import ExperimentOutcome, decide_experiment
+from ringrift_cluster.controllers.experiments.comparison import EloComparisonResult
 from statemachine.commands.branches import BranchSpec
 from statemachine.schema.branches import Branch, BranchStatus, TakeoverUndoRecord
 from statemachine.schema.champions import ChampionPeriod, PeriodCause
@@ -59,6 +60,11 @@ def family(branches: Iterable[Branch], champions: str, met: str, ends: str = "",
     rows = list(branches)
     models, last = {}, {row.branch: row.model for row in rows}
     periods: dict[str, list[ChampionPeriod]] = {key: [] for key in (GAME, *last)}
+    for row in rows:
+        if row.model and not row.spec.anew:
+            periods[row.branch].append(
+                ChampionPeriod(row.branch, 1, row.model, 0, 1, PeriodCause.INHERITED, spent=row.start)
+            )
     for number, text in enumerate(f":0:first {champions}".split()):
         line, hours, name = text.split(":")
         key, digest = f"{GAME}.{line}".rstrip("."), digest_of(name)
@@ -170,6 +176,7 @@ def test_comparison_at_equal_cost_may_use_other_champions() -> None:
     at_time, at_cost = read(dear)[0]
     assert (numbers_in(at_time.spent), at_time.comparison.verdict) == ({15}, "better")
     assert (at_cost.at, numbers_in(at_cost.spent), at_cost.comparison.verdict) == ("cost", {400}, "worse")
+    assert "branch promote" not in read(dear)[1]
 
 
 @pytest.fixture
@@ -204,6 +211,35 @@ def test_runs_without_a_significant_difference_state_the_largest_plausible_one(s
     (bound,) = numbers_in(outcome.verdict)
     assert comparison.verdict == "undecided"
     assert 0 <= bound - max(-comparison.low, comparison.high) < 10
+
+
+@pytest.mark.parametrize(("low", "high"), [(-95, 12), (-12, 95)])
+def test_no_difference_covers_the_larger_of_the_possible_loss_and_gain(low: int, high: int) -> None:
+    found = family([branch("slow")], "", "")
+    comparison = EloComparisonResult((low + high) // 2, low, high, (3, 3), "settings", "undecided", "")
+    (group,) = group_branches_by_experiment(found.branches).values()
+    outcome = decide_experiment(found, group, [ExperimentComparison("machine time", "", comparison)])
+    assert (numbers_in(outcome.verdict), outcome.result) == ({100}, "inconclusive")
+
+
+def test_beating_only_the_starting_model_does_not_advise_a_promotion() -> None:
+    outcome = decide(family([branch("slow")], "slow:15:ours", "ours-first:80-20"), "slow")
+    assert outcome.comparisons[0].comparison.verdict == "better"
+    assert (outcome.verdict == "better", outcome.result) == (False, "inconclusive")
+    assert "branch promote" not in outcome.next_step
+
+
+def test_a_branch_that_has_failed_is_not_advised() -> None:
+    found = family([branch("slow", status=BranchStatus.FAILED)], "slow:15:ours :14:theirs", "ours-theirs:80-20")
+    outcome = decide(found, "slow")
+    assert (outcome.verdict, outcome.result, "branch promote" in outcome.next_step) == ("better", "inconclusive", False)
+
+
+@pytest.mark.parametrize("key", ["fast-2", "fast-control-3"])
+def test_a_run_without_a_trained_model_prevents_a_verdict(several: RatedFamily, key: str) -> None:
+    untrained = replace(several.standings[f"{GAME}.{key}"], has_trained=False)
+    outcome = decide(replace(several, standings={**several.standings, f"{GAME}.{key}": untrained}), "fast")
+    assert (outcome.comparisons, outcome.result, key in outcome.verdict) == ([], "abandoned", True)
 
 
 def test_a_run_that_ended_early_is_left_out(several: ConfigWithBranches) -> None:

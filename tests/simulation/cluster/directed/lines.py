@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from statemachine.commands.branches import BranchSpec, StartBranches, TakeBackBranch, TakeOverBranch
+from statemachine.commands.branches import BranchSpec, EndBranch, StartBranches, TakeBackBranch, TakeOverBranch
 from statemachine.commands.configs import ResumeConfig
 from statemachine.commands.work import AddWork
 from statemachine.schema.jobs import Job
@@ -89,3 +89,15 @@ def roll_back_branch_after_training(run: DirectedRun) -> None:
     run.train_and_pause(generations=3)
     run.send(TakeBackBranch(BRANCH, REASON))
     run.train_and_pause(generations=1)
+
+
+def promote_sibling_during_experiment(run: DirectedRun) -> None:
+    run.start_cluster(gpu_nodes=3)
+    run.add_config()
+    first_model, sibling = run.wait_for_champion(), f"{SOLO_CONFIG}.sibling"
+    run.send(StartBranches((BranchSpec(BRANCH, SOLO_CONFIG, "other"), BranchSpec(sibling, SOLO_CONFIG, "sibling"))))
+    run.wait_until(lambda: run.wait_for_champion(BRANCH) != first_model)
+    run.send(TakeOverBranch(sibling, REASON))
+    run.run_for(minutes=10)
+    run.send(EndBranch(BRANCH, "cancelled", REASON))
+    run.wait_until(lambda: not run.state.branches[BRANCH].is_comparison_due)

@@ -107,6 +107,11 @@ REVERTS = {
         training.cancel_training_after_checkpoint,
         {"statemachine.jobs.checkpoint_reports.CHECKPOINTS_AFTER_CANCELLATION": NEVER},
     ),
+    "experiment-ignores-outside-changes": Revert(
+        Rule.VERDICTS,
+        lines.promote_sibling_during_experiment,
+        {"statemachine.experiments.outside_changes.OUTSIDE_CHANGES": NEVER},
+    ),
     "growth-without-stall": Revert(
         Rule.GROWTH,
         networks.stall_until_growth_starts,
