@@ -42,6 +42,9 @@ class Checkpoints:
         self._directories: dict[int, Save] = {}
         #: The fencing tokens of the jobs that could not fetch the checkpoint that the cluster chose.
         self.substitutes: set[int] = set()
+        #: The fencing tokens of the jobs whose programs have saved, and of those that have registered such a save.
+        self._saving_jobs: set[int] = set()
+        self.advanced_jobs: set[int] = set()
 
     def fetch(self, machine: Machine, job: Job) -> str | None:
         """Return the digest of the first checkpoint that a node can fetch, "" if there is none, or None to wait."""
@@ -67,6 +70,7 @@ class Checkpoints:
 
     def save(self, job: Job, *, is_torn: bool = False) -> None:
         self._directories[job.fence] = Save(self._world.next_serial(), is_torn)
+        self._saving_jobs.add(job.fence)
 
     def pack(self, machine: Machine, job: Job, *, final: bool) -> None:
         """Register and upload a job's directory, if it has files."""
@@ -79,6 +83,8 @@ class Checkpoints:
         self._storage.store(machine, [digest])
         command = SaveCheckpoint2(job.job, job.fence, digest, CHECKPOINT_BYTES, save.contents, final)
         if world.cluster.accepts(command):
+            if job.fence in self._saving_jobs:
+                self.advanced_jobs.add(job.fence)
             self._storage.upload(
                 machine, digest, checkpoint_needs.list_nodes_to_replicate_checkpoint_to(world.state, digest)
             )

@@ -153,7 +153,7 @@ class Simulation:
         retries = RetriesOracle(world)
         self.agents.start_observers.append(retries.observe_start)
         retry_limits = RetryLimitOracle(world)
-        memory_kills = MemoryKillOracle(world)
+        memory_kills = MemoryKillOracle(world, self.agents.checkpoints)
         self.agents.start_observers.append(memory_kills.observe_start)
         self.agents.kill_observers.append(memory_kills.observe_report)
         self._outages = OutageOracle(world)

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from functools import cache
+
 import pytest
 
 from statemachine import queries
-from tests.simulation.generations.lucky_runs import LuckyRun, build_config
+from tests.simulation.generations.lucky_runs import LuckyRun, RunReport, build_config
 from tests.simulation.generations.workloads import KEY
 
 pytestmark = pytest.mark.long("simulate-sprt")
@@ -13,22 +15,32 @@ pytestmark = pytest.mark.long("simulate-sprt")
 GENERATIONS = 60
 #: The initial games of a generation, the seconds of a game, and the Elo that a generation gains.
 RUNS = [(500, 0.03, 1), (500, 0.15, 5), (2_000, 0.03, 1)]
+SEEDS = (1, 2, 3)
 
 
-@pytest.mark.parametrize("seed", [1, 2, 3])
+@cache
+def train_run(games_between: int, game_s: float, gain_elo: int, seed: int) -> tuple[LuckyRun, RunReport]:
+    run = LuckyRun(build_config(games_between), seed, gain_elo, game_s)
+    return run, run.train(GENERATIONS)
+
+
+@pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.parametrize(("games_between", "game_s", "gain_elo"), RUNS)
 def test_nearly_every_model_is_promoted(games_between: int, game_s: float, gain_elo: int, seed: int) -> None:
-    run = LuckyRun(build_config(games_between), seed, gain_elo, game_s)
-    report = run.train(GENERATIONS)
+    run, report = train_run(games_between, game_s, gain_elo, seed)
     print(report)
     assert run.head.training_jobs >= GENERATIONS - 1, "training has never returned to an older model"
     assert report.promotions >= 0.9 * GENERATIONS
     assert report.champion_lag_elo < 2 * gain_elo
-    # A regression test can reject an equal model by chance, and a run has dozens of these tests.
-    assert (report.rollbacks, report.alerts) in ((0, set()), (1, {"rolled_back"}))
+    assert report.alerts == ({"rolled_back"} if report.rollbacks else set())
     assert report.selfplay_lag < 1
     assert report.match_share <= 0.2
     assert not run.state.branches
+
+
+def test_all_runs_together_have_at_most_one_rollback() -> None:
+    """A regression test can reject an equal model by chance, and the runs have dozens of these tests."""
+    assert sum(train_run(*run, seed)[1].rollbacks for run in RUNS for seed in SEEDS) <= 1
 
 
 def test_a_collapsed_model_is_not_promoted() -> None:

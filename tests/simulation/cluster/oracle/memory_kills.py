@@ -9,6 +9,7 @@ from collections import Counter
 
 from statemachine.schema.jobs import Job
 from statemachine.schema.work import Work
+from tests.simulation.cluster.checkpoints import Checkpoints
 from tests.simulation.cluster.findings import Rule
 from tests.simulation.cluster.world import World
 
@@ -17,8 +18,9 @@ FREE_KILLS = 3
 
 
 class MemoryKillOracle:
-    def __init__(self, world: World) -> None:
+    def __init__(self, world: World, checkpoints: Checkpoints) -> None:
         self._world = world
+        self._checkpoints = checkpoints
         self._kills: Counter[tuple[str, int, int]] = Counter()
 
     def observe_report(self, job: Job, item_before: Work, is_guilty: bool) -> None:
@@ -30,7 +32,9 @@ class MemoryKillOracle:
         # The failure of another member can decide about a gang.
         has_ended = not job.gang and item_before.status == "running" and item.status in ("pending", "failed")
         # A new checkpoint clears the earlier failures.
-        if has_ended and (item.attempts >= item_before.attempts or item.failed_on not in (item_before.failed_on, ())):
+        is_cleared = not item.failed_on and job.fence in self._checkpoints.advanced_jobs
+        has_same_failures = is_cleared or item.failed_on == item_before.failed_on
+        if has_ended and (item.attempts >= item_before.attempts or not has_same_failures):
             self._world.findings.report(Rule.RETRIES, f"{job.job} was blamed for a kill that it did not cause")
 
     def observe_start(self, job: Job) -> None:

@@ -7,6 +7,7 @@ branches, the trial config and the growing config, the rule checks only the jobs
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterator
 from typing import NamedTuple
 
@@ -21,7 +22,7 @@ from statemachine.schema.jobs import Job
 from statemachine.schema.work import Work, WorkStatus
 from statemachine.work.gang_members import list_gang_members
 from tests.simulation.cluster.findings import Rule
-from tests.simulation.cluster.machines import Defect
+from tests.simulation.cluster.machines import GPU_SPEEDS, Defect
 from tests.simulation.cluster.oracle.excuses import (
     can_nodes_run_item,
     is_delayed_by_refused_models,
@@ -151,27 +152,31 @@ class RecoveryOracle:
             return
         nodes = self._list_unreserved_nodes(key)
         idle_nodes = [name for name in nodes if is_node_idle(world, name)]
-        if idle_nodes and any(self._waits_for_other_gpu(item, idle_nodes) for item in ready_items):
-            idle_nodes = []
+        patient_items = [item for item in ready_items if self._may_wait_for_faster_gpu(item, idle_nodes)]
         for item in interrupted_items:
             may_preempt = item.replacements and item.spec.work_type == "training"
+            if item in patient_items and not may_preempt:
+                continue
             if can_nodes_run_item(world, nodes if may_preempt else idle_nodes, item):
                 yield Wait(f"the interrupted {item.work} has waited beside suitable nodes", MAX_STOP_MS, key)
         held_nodes = self._collect_nodes_awaiting_confirmation(ready_items)
         idle_nodes = [name for name in idle_nodes if name not in held_nodes]
-        if is_stopped and idle_nodes and all(can_nodes_run_item(world, idle_nodes, item) for item in ready_items):
+        due_items = [item for item in ready_items if item not in patient_items]
+        if patient_items and not due_items:
+            return
+        if is_stopped and idle_nodes and all(can_nodes_run_item(world, idle_nodes, item) for item in due_items):
             yield Wait(f"{key} has stood still beside idle nodes", MAX_STOP_MS, key)
 
-    def _waits_for_other_gpu(self, item: Work, idle_nodes: list[str]) -> bool:
-        """Training may wait for the fastest GPU for `yield_after_ms`. The scheduling simulation checks that choice."""
-        state, machines = self._world.state, self._world.machines
+    def _may_wait_for_faster_gpu(self, item: Work, idle_nodes: list[str]) -> bool:
+        """Training may wait for a busy node that has a faster GPU than all idle nodes, for `yield_after_ms`."""
+        world, state = self._world, self._world.state
         if item.spec.work_type != "training" or state.now_ms - item.ready_at_ms >= state.timing.yield_after_ms:
             return False
-        idle_models = {machines[name].facts.gpus[0].name for name in idle_nodes}
-        reserved_nodes = (
-            node for node, (name, _) in SchedulingForecast(state).assignment_by_node.items() if name == item.work
-        )
-        return any(gpu.name not in idle_models for node in reserved_nodes for gpu in state.peers[node].facts.gpus)
+        gpu_nodes = [name for name in state.peers if is_healthy_gpu_node(world, name)]
+        speeds = {name: GPU_SPEEDS.get(world.machines[name].facts.gpus[0].name, 1) for name in gpu_nodes}
+        idle_speed = max((speeds[name] for name in idle_nodes), default=math.inf)
+        faster_nodes = [name for name in gpu_nodes if speeds[name] > idle_speed and not is_node_idle(world, name)]
+        return can_nodes_run_item(world, faster_nodes, item)
 
     def _collect_nodes_awaiting_confirmation(self, items: list[Work]) -> set[str]:
         """Return the nodes that the items' tests avoid, because other nodes must confirm their results."""
