@@ -125,6 +125,10 @@ def build_population_round_id(population: str, number: int) -> str:
     return f"{population}-round-{number}"
 
 
+def build_population_check_id(population: str, number: int) -> str:
+    return f"{population}-check-{number}"
+
+
 def build_branch_test_id(branch: str, number: int) -> str:
     return f"{branch}-final-{number}"
 

@@ -9,7 +9,11 @@ from collections.abc import Iterator
 
 from msgspec.structs import replace
 
-from ringrift_cluster.scheduler.evaluation_nodes import find_nodes_with_games, has_job_on_other_node
+from ringrift_cluster.scheduler.evaluation_nodes import (
+    find_nodes_with_games,
+    find_suitable_nodes,
+    has_job_on_other_node,
+)
 from statemachine import queries
 from statemachine.evaluation import reviews
 from statemachine.evaluation.reviews import TwoPlayerTest
@@ -26,6 +30,11 @@ from statemachine.work.project_versions import programs_missing_on_nodes
 RETURN_TIME_FACTOR = 3
 #: Preemption frees a slot within this time, so a longer wait shows that no other node is available.
 MAX_ORDINARY_WAIT_MS = 90_000
+
+
+def find_nodes_for_second_opinion(state: State, stage: Stage, config: str) -> set[str]:
+    """Return the nodes for whose games a verdict waits, however busy they are."""
+    return find_suitable_nodes(state, stage, config) | find_returning_nodes(state, stage, config)
 
 
 def find_returning_nodes(state: State, stage: Stage, config: str) -> set[str]:

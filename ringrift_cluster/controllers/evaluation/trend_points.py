@@ -52,6 +52,13 @@ def add_measurement(trend: Trend, digest: str, generation: int, sample: ScoreSam
     return replace(trend, best=digest, best_elo=elo) if elo > trend.best_elo else trend
 
 
+def measure_distance_from_trend(trend: Trend, sample: ScoreSample) -> int:
+    """Return the Elo by which a model's results against the reference exceed those of the newest measured models."""
+    points = _list_points_of_reference(trend)
+    level_elo = estimate_current_level(points).elo if points else 0
+    return _build_point(trend.reference_generation, trend.generation, sample).elo - level_elo
+
+
 def replace_reference(trend: Trend, digest: str, generation: int, *, is_gated: bool) -> Trend:
     """Continue a trend against a champion that could not be compared with the previous reference."""
     if is_gated:

@@ -14,27 +14,30 @@ from random import Random
 from typing import NamedTuple
 
 import msgspec
+from msgspec.structs import replace
 
 from ringrift_cluster.controllers.evaluation.pairings import games_per_group, rated_player_name
 from ringrift_cluster.controllers.experiments.branches import HOUR_MS
 from ringrift_cluster.controllers.experiments.population_rules import (
+    MemberReplacement,
     choose_member_replacement,
     count_round_games_per_member,
     mutate_setting_value,
     parse_setting_range,
 )
 from ringrift_cluster.controllers.work_items import is_available
+from ringrift_cluster.scheduler.second_opinions import find_nodes_for_second_opinion
 from statemachine import generated_ids, queries
 from statemachine.accounting import spending
 from statemachine.commands import AttributedCommand, Command
 from statemachine.commands.branches import EndBranch
 from statemachine.commands.origins import Purpose
-from statemachine.commands.plans import StartPlan
+from statemachine.commands.plans import OneSidedSprt, StartPlan, StartPlan2
 from statemachine.commands.populations import ROUNDS, EndRound, Round
 from statemachine.evaluation.elo import compute_rankings
 from statemachine.evaluation.progress import get_plan_results
 from statemachine.models.registry import participant_model_digest
-from statemachine.origins import build_pipeline_origin
+from statemachine.origins import build_pipeline_origin, get_test_origin
 from statemachine.schema.branches import Branch, BranchStatus
 from statemachine.schema.plans import Plan, PlanStatus
 from statemachine.schema.populations import Population
@@ -48,6 +51,8 @@ from statemachine.types import Format
 MAX_MUTATION_ATTEMPTS = 8
 #: The highest priority that a work item can have.
 MAX_PRIORITY = 1_000
+#: The test that confirms a replacement only has to show which of the two members is ahead.
+CHECK_SPRT, MAX_CHECK_GAMES = OneSidedSprt(-50_000, 50_000), 1_000
 #: Members with one of these statuses do not take part in a round.
 EXCLUDED_STATUSES = frozenset({BranchStatus.CANCELLED, BranchStatus.FAILED})
 
@@ -90,9 +95,8 @@ def _advance_population(state: State, population: Population) -> list[Command]:
             continue
         if plan.status is PlanStatus.RUNNING:
             return []
-        return [
-            EndRound(population.spec.population, _rate_members_and_choose_replacement(state, population, number, plan))
-        ]
+        result, selection = _rate_members_and_choose_replacement(state, population, number, plan)
+        return _end_round_after_confirmation(state, population, plan, result, selection)
     participants = running or [member for member in members if member.status is BranchStatus.COMPLETED]
     return [_start_round(state, population, due_round, participants)]
 
@@ -145,13 +149,35 @@ class _RatedMember(NamedTuple):
     stderr: float
 
 
-def _rate_members_and_choose_replacement(state: State, population: Population, number: int, plan: Plan) -> Round:
+def _end_round_after_confirmation(
+    state: State, population: Population, plan: Plan, result: Round, selection: MemberReplacement | None
+) -> list[Command]:
+    """Let an A/B test confirm a replacement, because the matches of a round are too short to compare their nodes."""
+    spec = plan.spec
+    if selection is None or not result.weakest or _list_failed_members(state, population):
+        return [EndRound(population.spec.population, result)]
+    check_id = generated_ids.build_population_check_id(population.spec.population, result.number)
+    name = generated_ids.skip_taken_id(check_id, state.plans, state.gauntlets)
+    test, stage = state.plans.get(name), state.configs()[spec.config].gate.stage
+    if test is None and len(find_nodes_for_second_opinion(state, stage, spec.config)) > 1:
+        players = selection.strongest, selection.weakest
+        start = StartPlan2(name, spec.config, Format.SEQUENTIAL, players, MAX_CHECK_GAMES, sprt=CHECK_SPRT)
+        return [AttributedCommand(get_test_origin(plan), replace(start, priority=spec.priority, note=spec.note))]
+    if test is not None and test.status is PlanStatus.RUNNING:
+        return []
+    is_confirmed = test is None or test.winner == selection.strongest
+    return [EndRound(population.spec.population, result if is_confirmed else Round(result.number, result.elo))]
+
+
+def _rate_members_and_choose_replacement(
+    state: State, population: Population, number: int, plan: Plan
+) -> tuple[Round, MemberReplacement | None]:
     """Rate the members from the matches of a round, and decide which member to replace."""
     # Use only this round's matches, because the games that promoted a model overestimate its strength.
     results = get_plan_results(state, plan.spec.plan)
     # All games of a completed plan may have been voided since.
     if plan.status is not PlanStatus.COMPLETED or not results:
-        return Round(number)
+        return Round(number), None
     table = ConfigResults("", tuple(results.values()), {}, counts_all_pairs=True)
     ratings = {rating.participant: _RatedMember(rating.elo, rating.stderr) for rating in compute_rankings(table)}
     mean_elo = sum(rating.elo for rating in ratings.values()) / len(ratings)
@@ -179,10 +205,10 @@ def _rate_members_and_choose_replacement(state: State, population: Population, n
     # Unplayed matches may split the members into two groups that cannot be compared.
     has_unplayed_match = any(not forfeit.player for forfeit in plan.forfeits)
     if selection is None or has_unplayed_match:
-        return Round(number, elo)
+        return Round(number, elo), None
     weak = failed or [member for member, player in member_players if player == selection.weakest]
     strong = [member for member, player in member_players if player == selection.strongest]
-    return _build_round_result(state, population, number, elo, weak, strong)
+    return _build_round_result(state, population, number, elo, weak, strong), selection
 
 
 def _was_champion_trained_by_member(state: State, member: Branch, champion: str) -> bool:

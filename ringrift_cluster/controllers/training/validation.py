@@ -16,6 +16,7 @@ One node's games do not reject a candidate if another node can repeat them.
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import NamedTuple
 
 from msgspec.structs import replace
@@ -29,14 +30,13 @@ from ringrift_cluster.controllers.evaluation.pairings import (
     rated_player_name,
 )
 from ringrift_cluster.controllers.work_items import cancel_item_with_lost_input, has_lost_input, is_available
-from ringrift_cluster.scheduler.evaluation_nodes import find_suitable_nodes
-from ringrift_cluster.scheduler.second_opinions import find_returning_nodes
+from ringrift_cluster.scheduler.second_opinions import find_nodes_for_second_opinion
 from ringrift_cluster.scheduler.selfplay_failures import next_retry_ms
 from statemachine import queries
 from statemachine.commands import Command
 from statemachine.commands.models import RefuseModel
 from statemachine.commands.origins import Purpose
-from statemachine.commands.work import CancelWork
+from statemachine.commands.work import AddWork, CancelWork
 from statemachine.jobs.results import match_id_of_job
 from statemachine.models.baseline_checks import find_failed_validation_item, list_validation_items_and_next_name
 from statemachine.models.registry import may_skip_gating_match
@@ -118,9 +118,15 @@ def advance_baseline_checks_of_config(state: State, key: str, config: GameConfig
             for item in new_items:
                 item = replace(item, max_attempts=MAX_ATTEMPTS)
                 if nodes := next_matches[digest]:
-                    item = replace(item, needs=replace(state.resource_needs(item), peers=nodes), ttl_ms=REPEAT_TTL_MS)
+                    item = restrict_repeat_to_nodes(state, item, nodes)
                 commands.append(item)
     return commands
+
+
+def restrict_repeat_to_nodes(state: State, item: AddWork, nodes: Iterable[str]) -> AddWork:
+    """Return a match that gives a second opinion, and may run only on these nodes."""
+    peers = tuple(sorted(nodes)[:MAX_REPEAT_NODES])
+    return replace(item, needs=replace(state.resource_needs(item), peers=peers), ttl_ms=REPEAT_TTL_MS)
 
 
 def explain_baseline_check_failure(state: State, key: str, config: GameConfig, digest: str) -> str | None:
@@ -213,8 +219,7 @@ def _judge_baseline_games(
     if not problem:
         return BaselineCheckResult("")
     nodes_with_games = {match.peer for match in matches}
-    stage = config.gate.stage
-    other_nodes = (find_suitable_nodes(state, stage, key) | find_returning_nodes(state, stage, key)) - nodes_with_games
+    other_nodes = find_nodes_for_second_opinion(state, config.gate.stage, key) - nodes_with_games
     if len(nodes_with_games) > 1 and is_gated and any(_has_scored_half(match, player) for match in matches):
         return BaselineCheckResult("")
     if len(nodes_with_games) != 1 or not other_nodes:
@@ -222,7 +227,7 @@ def _judge_baseline_games(
     is_first_repeat_due = items[-1].status is WorkStatus.COMPLETED and not items[-1].spec.ttl_ms
     is_repeat_interrupted = _has_repeat_lost_its_nodes(state, items[-1], other_nodes)
     if is_first_repeat_due or (is_repeat_interrupted and not is_gated):
-        return BaselineCheckResult(None, digest, tuple(sorted(other_nodes)[:MAX_REPEAT_NODES]))
+        return BaselineCheckResult(None, digest, tuple(other_nodes))
     if items[-1].status in OPEN_WORK and not is_repeat_interrupted:
         return BaselineCheckResult(None)
     # No other node has repeated the games. A gating match is then the better judge.
