@@ -34,6 +34,7 @@ from tests.simulation.cluster.oracle.expiry import ExpiryOracle
 from tests.simulation.cluster.oracle.files import FileOracle
 from tests.simulation.cluster.oracle.finished_work import FinishedWorkOracle
 from tests.simulation.cluster.oracle.growth import GrowthOracle
+from tests.simulation.cluster.oracle.honest_nodes import HonestNodes
 from tests.simulation.cluster.oracle.idleness import IdlenessOracle
 from tests.simulation.cluster.oracle.imports import ImportOracle
 from tests.simulation.cluster.oracle.kept_results import KeptResultsOracle
@@ -49,6 +50,7 @@ from tests.simulation.cluster.oracle.pauses import PauseOracle
 from tests.simulation.cluster.oracle.pilots import PilotOracle
 from tests.simulation.cluster.oracle.progress import ProgressOracle
 from tests.simulation.cluster.oracle.promotions import PromotionOracle
+from tests.simulation.cluster.oracle.rankings import RankingOracle
 from tests.simulation.cluster.oracle.recovery import RecoveryOracle
 from tests.simulation.cluster.oracle.replacements import ReplacementOracle
 from tests.simulation.cluster.oracle.requirements import RequirementsOracle
@@ -125,7 +127,9 @@ class Simulation:
         self._spending = SpendingOracle(world, self.provider)
         self._conditions = ConditionsOracle(world)
         self._champions = ChampionOracle(world)
-        self._verdicts = VerdictOracle(world, programs)
+        self._honest_nodes = HonestNodes(world)
+        self._verdicts = VerdictOracle(world, programs, self._honest_nodes)
+        RankingOracle(world, programs, self._honest_nodes)
         self._requirements = RequirementsOracle(world)
         self._deletions = DeletionOracle(world)
         self._finished_work = FinishedWorkOracle(world)
@@ -262,6 +266,7 @@ class Simulation:
         self._loss_files.check_step()
         self._checkpoints.check_step()
         self._conditions.check_step()
+        self._honest_nodes.observe_step()
         self._verdicts.check_step()
         self._pauses.check_step()
         self._deletions.check_step()

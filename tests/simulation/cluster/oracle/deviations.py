@@ -1,4 +1,4 @@
-"""Asserts that a node with worthless games leaves self-play and the training window, and that no other node does.
+"""Asserts that a node with worthless games leaves its config and the training window, and that no other node does.
 
 The rule accepts a late exclusion if the documented evidence is missing: jobs have too few games or, for plausible
 nonsense, the run times of the other nodes are not proportional to their games.
@@ -16,12 +16,12 @@ from statemachine.commands.jobs import CompleteJob
 from statemachine.commands.origins import Purpose
 from statemachine.commands.selfplay_nodes import ExcludeFromSelfplay
 from statemachine.commands.work import AddWork
-from statemachine.feature_levels import DEVIATING_GAMES
+from statemachine.feature_levels import DEVIATING_GAMES, EXCLUSIONS_FROM_ALL_JOBS
 from statemachine.origins import has_purpose
 from statemachine.query_results import Alarm
 from statemachine.schema.jobs import Job
 from statemachine.schema.work import Work
-from statemachine.work.excluded_nodes import find_exclusion, list_exclusions
+from statemachine.work.excluded_nodes import list_exclusions
 from tests.simulation.cluster.findings import Rule
 from tests.simulation.cluster.machines import GameDefect
 from tests.simulation.cluster.units import MINUTE_MS
@@ -75,8 +75,12 @@ class DeviationOracle:
 
     def observe_start(self, job: Job) -> None:
         state = self._world.state
-        if find_exclusion(state, job.work_type, job.config, job.peer) and _is_selfplay(state.work[job.work]):
-            self._report(f"{job.peer} starts {job.job}, although it is excluded from self-play")
+        for verdict in (row for row in list_exclusions(state) if row.node == job.peer):
+            is_own_selfplay = verdict.config == job.config and _is_selfplay(state.work[job.work])
+            # A branch has the name of its parent before the dot.
+            is_in_family = verdict.config.partition(".")[0] == job.config.partition(".")[0]
+            if is_own_selfplay or (is_in_family and state.cluster.supports(EXCLUSIONS_FROM_ALL_JOBS)):
+                self._report(f"{job.peer} starts {job.job}, although it is excluded from {verdict.config}")
         self._defects.pop(job.job, None)
         if defect := self._world.machines[job.peer].game_defect:
             self._defects[job.job] = defect

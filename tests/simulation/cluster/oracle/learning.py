@@ -182,6 +182,8 @@ class LearningOracle:
                 for alert in filter(_denies_progress, alerts):
                     if is_about_config(alert, key):
                         self._report(f"the heads of {key} have {elos} Elo, but an alert says: {alert.sentence}")
+            if not config.gate.watch_games:
+                continue  # The config measures no trend.
             # One strong model is no level that a measurement could establish.
             peak_elo = max(map(min, pairwise(elos)))
             visible_elo = LARGE_LOSS_ELO * max(math.sqrt(AMPLE_WATCH_GAMES / config.gate.watch_games), 1)

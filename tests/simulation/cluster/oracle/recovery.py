@@ -1,8 +1,8 @@
 """Asserts that the pipeline continues within minutes without an unreachable machine and its files.
 
 A config may stop in the cases of `excuses`, during the retry delay after a failure or a restore, while a job waits on a
-node that hangs, while training waits for a faster GPU, and while a test needs other nodes to confirm its games. For
-branches, the trial config and the growing config, the rule checks only the jobs on unreachable machines.
+node that hangs, and while its only ready item is training that waits for a faster GPU. For branches, the trial config
+and the growing config, the rule checks only the jobs on unreachable machines.
 """
 
 from __future__ import annotations
@@ -15,7 +15,6 @@ from ringrift_cluster.diagnostics.node_survey import SchedulingForecast
 from statemachine.commands import Command
 from statemachine.commands.jobs import FailJob, ReportInputTransfer
 from statemachine.commands.orphans import RegisterOrphan
-from statemachine.evaluation import reviews
 from statemachine.origins import is_pipeline_item, is_stage_item
 from statemachine.schema.artifacts import TRAINING_STATE
 from statemachine.schema.jobs import Job
@@ -42,8 +41,6 @@ MAX_REPLACEMENT_MS = 2 * MINUTE_MS
 MAX_STOP_MS = 5 * MINUTE_MS
 #: The documented delay before the pipeline repeats an item that has failed.
 RETRY_DELAY_MS = 10 * MINUTE_MS
-#: The documented time for which a verdict waits for games from a busy node.
-MAX_HOLD_MS = 60 * MINUTE_MS
 
 
 class Wait(NamedTuple):
@@ -159,8 +156,6 @@ class RecoveryOracle:
                 continue
             if can_nodes_run_item(world, nodes if may_preempt else idle_nodes, item):
                 yield Wait(f"the interrupted {item.work} has waited beside suitable nodes", MAX_STOP_MS, key)
-        held_nodes = self._collect_nodes_awaiting_confirmation(ready_items)
-        idle_nodes = [name for name in idle_nodes if name not in held_nodes]
         due_items = [item for item in ready_items if item not in patient_items]
         if patient_items and not due_items:
             return
@@ -177,13 +172,6 @@ class RecoveryOracle:
         idle_speed = max((speeds[name] for name in idle_nodes), default=math.inf)
         faster_nodes = [name for name in gpu_nodes if speeds[name] > idle_speed and not is_node_idle(world, name)]
         return can_nodes_run_item(world, faster_nodes, item)
-
-    def _collect_nodes_awaiting_confirmation(self, items: list[Work]) -> set[str]:
-        """Return the nodes that the items' tests avoid, because other nodes must confirm their results."""
-        state = self._world.state
-        tests = (reviews.find_two_player_test(state, item.spec.gauntlet) for item in items)
-        holds = filter(None, (reviews.get_review(test).hold for test in tests))
-        return {node for hold in holds if state.now_ms - hold.since_ms < MAX_HOLD_MS for node in hold.nodes}
 
     def _has_completed_dependencies(self, item: Work) -> bool:
         dependencies = filter(None, map(self._world.state.work.get, item.spec.depends_on))

@@ -1,8 +1,8 @@
 """Asserts that neither a bad node nor voided games decide a gating match or an A/B test.
 
 An SPRT is sometimes wrong on healthy nodes too, so a wrong verdict alone violates no assertion. A verdict may
-rest on the bad node's games if no healthy node is available or all stay busy for an hour, and a test that has also
-failed on a healthy node may be abandoned. The bad node's bias is large, so the rule does not measure error rates.
+rest on the bad node's games only if no healthy node could play, however busy, and a test that has also failed on a
+healthy node may be abandoned. The bad node's bias is large, so the rule does not measure error rates.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from __future__ import annotations
 import math
 from collections.abc import Iterable
 
-from statemachine.commands import AttributedCommand, Command
+from statemachine.commands import Command
 from statemachine.commands.gauntlets import ConcludeGauntlet, StartGauntlet
 from statemachine.commands.jobs import FailJob
 from statemachine.commands.matches import VoidNodeMatches
@@ -29,19 +29,13 @@ from statemachine.schema.plans import Plan
 from statemachine.tallies import NodeResults, sum_node_results, swap_player_sides, total_games, wins_draws_losses
 from statemachine.types import HoldKind
 from tests.simulation.cluster.findings import Rule
-from tests.simulation.cluster.machines import BAD_NODE, Machine
+from tests.simulation.cluster.machines import BAD_NODE
+from tests.simulation.cluster.oracle.honest_nodes import HonestNodes
 from tests.simulation.cluster.programs import START_ERROR, Programs
 from tests.simulation.cluster.strengths import compute_expected_score
-from tests.simulation.cluster.units import MINUTE_MS
 from tests.simulation.cluster.world import World
 from tests.support.extensions import collect_all_alerts
 
-#: A healthy node counts as available once it has been able to take a job for this long.
-MIN_AVAILABLE_MS = 5 * MINUTE_MS
-#: The documented time for which a verdict waits for a second opinion.
-MIN_WAIT_MS = 15 * MINUTE_MS
-#: The documented time after which a verdict stops waiting for nodes that are busy with other jobs.
-MAX_WAIT_MS = 60 * MINUTE_MS
 #: The interval of the checks of voided games. An unsupported verdict may survive one check, but not two.
 RECHECK_MINUTES = 5
 #: A healthy node whose score is this many standard errors from the truth looks like a bad node.
@@ -51,11 +45,10 @@ BAD_NODE_ERRORS = (START_ERROR, "it crashed")
 
 
 class VerdictOracle:
-    def __init__(self, world: World, programs: Programs) -> None:
+    def __init__(self, world: World, programs: Programs, honest_nodes: HonestNodes) -> None:
         self._world = world
         self._programs = programs
-        #: The time since which each healthy node has been able to take an evaluation.
-        self._available_since_ms: dict[str, int] = {}
+        self._honest_nodes = honest_nodes
         #: The tests and players of which a job has failed on a healthy node.
         self._failed_on_healthy_node: set[str] = set()
         self._has_voided_games = False
@@ -64,18 +57,13 @@ class VerdictOracle:
         world.cluster.observers.append(self._observe_command)
 
     def check_step(self) -> None:
-        world = self._world
-        available = (name for name, machine in world.machines.items() if self._can_play_correctly(machine))
-        self._available_since_ms = {name: self._available_since_ms.get(name, world.now_ms) for name in available}
-        if world.is_due_every(RECHECK_MINUTES) and (self._has_voided_games or self._unsupported_tests):
+        if self._world.is_due_every(RECHECK_MINUTES) and (self._has_voided_games or self._unsupported_tests):
             self._check_finished_tests()
 
     def _observe_command(self, command: Command) -> None:
         state = self._world.state
         match command:
-            case StartGauntlet(gauntlet=name) | AttributedCommand(command=StartGauntlet(gauntlet=name)) if (
-                name in state.gauntlets
-            ):
+            case StartGauntlet(gauntlet=name) if name in state.gauntlets:
                 self._check_bounds(state.gauntlets[name])
             case FailJob(job=name, error_class="user") if state.jobs[name].peer != BAD_NODE:
                 spec = state.work[state.jobs[name].work].spec
@@ -114,25 +102,6 @@ class VerdictOracle:
 
     # --- The bad node -------------------------------------------------------------------------------
 
-    def _can_play_correctly(self, machine: Machine) -> bool:
-        state = self._world.state
-        peer = state.peers.get(machine.name)
-        is_faulty = machine.defect or not machine.is_reachable or machine.disk.is_low
-        if peer is None or peer.draining or peer.programs or is_faulty:
-            return False
-        # Self-play shares a GPU with evaluations, or gives way to them. Other jobs can occupy it for a long time.
-        work_types = {state.jobs[name].work_type for name in state.index.live_jobs_of(machine.name)}
-        has_gpu = len(machine.facts.gpus) > len(peer.gpu_drains) and not machine.gpu_environment.notebook_bytes
-        return machine.is_permanent and has_gpu and work_types <= {"selfplay", "evaluation"}
-
-    def _find_available_node(self) -> str:
-        latest_start_ms = self._world.now_ms - MIN_AVAILABLE_MS
-        for name, since_ms in self._available_since_ms.items():
-            machine = self._world.machines[name]
-            if since_ms <= latest_start_ms and self._can_play_correctly(machine):
-                return name
-        return ""
-
     def _check_reversal(self, test: TwoPlayerTest) -> None:
         """Report a verdict that contradicts both the real strengths and the games of the healthy nodes."""
         has_first_won = _has_first_player_won(test)
@@ -142,40 +111,30 @@ class VerdictOracle:
             return
         elo = self._programs.compute_elo_difference(*_get_players(test))
         is_wrong = elo <= sprt.elo0 if has_first_won else elo >= sprt.elo1
-        if not is_wrong or self._has_waited_for_busy_nodes(test):
+        if not is_wrong:
             return
         description = f"the bad node reversed the verdict of {get_test_name(test)}, whose real difference is {elo} Elo"
         score, games = _compute_score(test, (match for match in matches if match.peer != BAD_NODE))
         if games:
             is_first_leading = score > compute_expected_score((sprt.elo0 + sprt.elo1) / 2)
-            if is_first_leading != has_first_won and not self._has_waited_in_vain(test):
+            if is_first_leading != has_first_won and not self._has_asked_in_vain(test):
                 self._report(f"{description}; the first player scored {score:.0%} in {games} games on other nodes")
-        elif node := self._find_available_node():
+        elif node := self._honest_nodes.find_available_node():
             self._report(f"{description}, although {node} was available")
 
-    def _has_waited_for_busy_nodes(self, test: TwoPlayerTest) -> bool:
-        """Return whether the test has reached the limit of its wait, in "When a verdict waits" in the manual."""
+    def _has_asked_in_vain(self, test: TwoPlayerTest) -> bool:
+        """Return whether the test doubted the bad node's games, but had no healthy node left to ask."""
         hold = get_review(test).hold
-        is_unconfirmed = hold is not None and hold.kind is HoldKind.SINGLE_NODE
-        return is_unconfirmed and self._world.state.now_ms >= hold.since_ms + MAX_WAIT_MS
-
-    def _has_waited_in_vain(self, test: TwoPlayerTest) -> bool:
-        """Return whether the test doubted the bad node's games, but had no healthy node to ask.
-
-        The cluster then accepts the verdict, which is a limit in "When a verdict waits" in the manual.
-        """
-        hold = get_review(test).hold
-        if hold is None or BAD_NODE not in hold.nodes or self._find_available_node():
+        if hold is None or BAD_NODE not in hold.nodes or self._honest_nodes.find_available_node():
             return False
-        has_waited = self._world.state.now_ms >= hold.since_ms + MIN_WAIT_MS
         # A few games of other nodes leave the test in the same position as none.
-        return hold.kind is HoldKind.SINGLE_NODE or (hold.kind is HoldKind.SUSPECT_NODE and has_waited)
+        return hold.kind in (HoldKind.SINGLE_NODE, HoldKind.SUSPECT_NODE)
 
     def _check_blame(self, subject: str, reason: str) -> None:
         """Report a test that was abandoned, or a model that was refused, for failures of the bad node alone."""
         if subject in self._failed_on_healthy_node or not any(error in reason for error in BAD_NODE_ERRORS):
             return
-        if node := self._find_available_node():
+        if node := self._honest_nodes.find_available_node():
             self._report(f"{subject} was given up although {node} was available: {reason}")
 
     def _check_exclusion(self, name: str, node: str) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Any
 
 from msgspec.structs import replace
@@ -15,6 +16,7 @@ from statemachine.schema.champions import PeriodCause
 from statemachine.txn import Txn
 from tests.simulation.cluster.directed import (
     configs,
+    dishonest_node,
     matches,
     stops,
 )
@@ -41,6 +43,21 @@ REVERTS = {
         Rule.VERDICTS,
         matches.play_beside_biased_node,
         {f"{CONTROLLERS}.evaluation.player_tests.check_nodes_of_test": lambda *_: VerdictCheck()},
+    ),
+    "bad-node-decides-trend": Revert(
+        Rule.VERDICTS,
+        partial(dishonest_node.measure_rising_trend, add_node=dishonest_node.add_beside_free_nodes),
+        {f"{CONTROLLERS}.evaluation.trend_checks.SURPRISING_ELO": NEVER},
+    ),
+    "bad-node-decides-population-round": Revert(
+        Rule.VERDICTS,
+        partial(dishonest_node.replace_population_member, add_node=dishonest_node.add_beside_busy_nodes),
+        {f"{CONTROLLERS}.experiments.populations.find_nodes_for_second_opinion": lambda *_: set()},
+    ),
+    "verdict-does-not-wait-for-busy-nodes": Revert(
+        Rule.VERDICTS,
+        partial(dishonest_node.gate_weaker_model, add_node=dishonest_node.add_beside_busy_nodes),
+        {f"{CONTROLLERS}.evaluation.verdict_checks._find_confirming_nodes": lambda *_: set()},
     ),
     "bad-node-fails-test": Revert(
         Rule.VERDICTS,
