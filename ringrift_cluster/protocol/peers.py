@@ -175,7 +175,7 @@ class Undrain(DeduplicatedWrite[Outcome], frozen=True):
 
 
 class Readmission(DeduplicatedWrite[Outcome], frozen=True):
-    """Let a node play again that was excluded from self-play because its games deviated.
+    """Readmit a node that was excluded from a config because its self-play games deviated.
 
     The result lists the `configs` from which the node was excluded, and the number of `restored_games`.
     """

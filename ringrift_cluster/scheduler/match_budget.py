@@ -18,6 +18,7 @@ from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
 from statemachine.types import Needs
 from statemachine.work.eligibility import find_placement_obstacle
+from statemachine.work.excluded_nodes import find_excluded_nodes
 
 #: The share of a busy config's machine time that routine matches may use.
 MATCH_SHARE = 0.1
@@ -36,7 +37,7 @@ def may_start_routine_match(state: State, key: str, config: GameConfig) -> bool:
     if is_finished or not config.selfplay.stock:
         return True
     # Without a reservation of GPU memory, a job needs a GPU on which nothing else runs.
-    return _has_idle_node(state, replace(state.resource_needs(config.gate.stage), vram_bytes=0))
+    return _has_idle_node(state, key, replace(state.resource_needs(config.gate.stage), vram_bytes=0))
 
 
 def may_start_rating_games(state: State, key: str, config: GameConfig) -> bool:
@@ -94,7 +95,7 @@ def has_rating_time_left(state: State, key: str) -> bool:
     return timings.rating_time.machine_ms <= RATING_SHARE * sum(account.machine_ms for account in timings.accounts)
 
 
-def _has_idle_node(state: State, needs: Needs) -> bool:
+def _has_idle_node(state: State, match_config: str, needs: Needs) -> bool:
     """Return whether a node has room for a match, and is not about to get a queued job of a config's pipeline."""
     queued_needs = {
         (work_type, state.resource_needs(stage))
@@ -103,8 +104,8 @@ def _has_idle_node(state: State, needs: Needs) -> bool:
         if config.enabled and work_type != "evaluation"
         if state.index.count_open_items(work_type, key, WorkStatus.PENDING)
     }
-    for name, peer in state.peers.items():
-        jobs = [state.jobs[job] for job in state.index.live_jobs_of(name)]
+    for name in state.peers.keys() - find_excluded_nodes(state, match_config):
+        peer, jobs = state.peers[name], [state.jobs[job] for job in state.index.live_jobs_of(name)]
         if find_placement_obstacle(peer, "evaluation", needs, jobs, state.limits) is not None:
             continue
         if all(find_placement_obstacle(peer, *queued, (), state.limits) is not None for queued in queued_needs):

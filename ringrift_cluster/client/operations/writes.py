@@ -53,7 +53,7 @@ class WriteOperations(OperationGroup):
 
     @operation
     def readmit(self, node_id: str, *, trust: bool = False) -> Flow[base.Outcome]:
-        """Let a node play again that was excluded from self-play because its games deviated.
+        """Readmit a node that was excluded from a config because its self-play games deviated.
 
         The result lists the `configs` from which the node was excluded, and the number of `restored_games`.
         """

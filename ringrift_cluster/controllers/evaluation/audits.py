@@ -16,6 +16,7 @@ from executors.engines import version_players
 from executors.jobs.templates import derive_seed_from_id
 from ringrift_cluster.controllers.evaluation.pairings import games_per_group
 from ringrift_cluster.controllers.evaluation.time_limits import count_played_groups
+from ringrift_cluster.scheduler.evaluation_nodes import find_suitable_nodes
 from statemachine import generated_ids
 from statemachine.commands import Command
 from statemachine.commands.origins import Purpose
@@ -30,9 +31,9 @@ from statemachine.schema.peers import SSH
 from statemachine.state import State
 from statemachine.work.availability import REACHABLE
 from statemachine.work.chains import NEXT_ITEM, TRAINING_ITEM
-from statemachine.work.eligibility import find_placement_obstacle
+from statemachine.work.excluded_nodes import find_excluded_nodes
 from statemachine.work.pinned_templates import build_pinned_template
-from statemachine.work.project_versions import find_project_version_of_job, programs_missing_on_nodes
+from statemachine.work.project_versions import find_project_version_of_job
 
 #: Number of most recent matches that are considered for an audit.
 MAX_RECENT_MATCHES = 500
@@ -56,7 +57,7 @@ def queue_evaluation_spot_checks(state: State) -> list[Command]:
 
 
 def _cancel_audits_of_dead_nodes(state: State) -> list[Command]:
-    """Cancel the pending audits that only dead nodes may run. Audits are a sample, so these need no replacement."""
+    """Cancel the pending audits of dead or excluded nodes. Audits are a sample, so these need no replacement."""
     commands: list[Command] = []
     for key in state.configs():
         group = state.index.group("audit", key)
@@ -64,9 +65,10 @@ def _cancel_audits_of_dead_nodes(state: State) -> list[Command]:
             continue
         for _, _, name in group.queue:
             item = state.work[name]
-            nodes = filter(None, map(state.peers.get, state.resource_needs(item.spec).peers))
+            names = set(state.resource_needs(item.spec).peers).difference(find_excluded_nodes(state, key))
+            nodes = filter(None, map(state.peers.get, names))
             if has_purpose(item, Purpose.AUDIT) and not any(node.status in REACHABLE for node in nodes):
-                commands.append(CancelWork(name, "all nodes that could run the audit are dead"))
+                commands.append(CancelWork(name, "all nodes that could run the audit are dead or excluded"))
     return commands
 
 
@@ -114,13 +116,8 @@ def _build_rerun_of_match_on_other_node(state: State, match: Match, job: Job) ->
     if any(file.digest not in state.artifacts for file in spec.inputs):
         return None  # Retention has deleted a player since the match.
     needs = state.resource_needs(spec)
-    missing_programs = programs_missing_on_nodes(state, spec.template, spec.config)
-    other_nodes = []
-    for peer in state.peers.values():
-        if peer.peer == match.peer or peer.role == SSH:
-            continue
-        if find_placement_obstacle(peer, "audit", needs, (), state.limits, missing_programs) is None:
-            other_nodes.append(peer.peer)
+    suitable_nodes = find_suitable_nodes(state, spec, spec.config, "audit") - {match.peer}
+    other_nodes = [name for name, peer in state.peers.items() if name in suitable_nodes and peer.role != SSH]
     if not spec.template or not other_nodes:
         return None
     played_size = _build_size_params_of_shorter_match(spec, match, games_per_group(config))

@@ -23,6 +23,7 @@ from ringrift_cluster.controllers.work_items import (
     list_numbered_items_and_next_names,
     was_chain_cancelled_for_lost_input,
 )
+from ringrift_cluster.scheduler.node_judgement import NodeJudge, Standing
 from statemachine.cluster.reliability import is_node_reliable
 from statemachine.commands import Command
 from statemachine.jobs.input_waits import is_preparing
@@ -31,8 +32,6 @@ from statemachine.models.training_states import find_reason_training_must_wait
 from statemachine.schema.peers import PeerStatus
 from statemachine.schema.work import OPEN_WORK, Work, WorkStatus
 from statemachine.state import State
-from statemachine.work.eligibility import find_placement_obstacle
-from statemachine.work.project_versions import programs_missing_on_nodes
 from statemachine.work.replaced_jobs import list_jobs_that_may_return, list_reinstatable_jobs
 from statemachine.work.window import select_training_window
 
@@ -111,14 +110,9 @@ def _measure_kept_run_time_ms(state: State, item: Work) -> int:
 
 def _has_suitable_nodes(state: State, item: Work) -> bool:
     """Return whether reliable nodes could run an item if they were idle."""
-    spec = item.spec
-    needs = state.resource_needs(spec)
-    missing_programs = programs_missing_on_nodes(state, spec.template, spec.config)
-    obstacles = (
-        find_placement_obstacle(node, spec.work_type, needs, (), state.limits, missing_programs)
-        for node in state.peers.values()
-    )
-    return sum(obstacle is None for obstacle in obstacles) >= needs.nodes
+    judge = NodeJudge()
+    standings = (judge.judge_node(state, name, item).standing for name in state.peers)
+    return sum(standing is not Standing.BARRED for standing in standings) >= state.resource_needs(item.spec).nodes
 
 
 def _has_inputs_for_new_chain(state: State, chain: list[Work]) -> bool:

@@ -183,7 +183,7 @@ def compare_repeated_evaluations(state: State) -> Iterator[Repeated]:
 
 DEVIATING_NODES = AlertKind(
     "deviating_nodes",
-    "The match results of some nodes are statistical outliers, or a node was excluded from self-play for its games.",
+    "The match results of some nodes are statistical outliers, or a node was excluded from a config for its games.",
 )
 DIFFERING_AUDITS = AlertKind(
     "differing_audits", "An evaluation gave a different result when it was repeated on another node."

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import pytest
+from msgspec.structs import replace
 
+from ringrift_cluster.controllers.evaluation.audits import queue_evaluation_spot_checks
 from ringrift_cluster.monitoring.alerts.deviations import find_selfplay_deviations
 from ringrift_cluster.scheduler.evaluation_nodes import find_suitable_nodes
 from ringrift_cluster.scheduler.placement import place_work
@@ -18,7 +20,16 @@ from statemachine.origins import add_item_origin, build_pipeline_origin
 from tests.ringrift_cluster.controllers.evaluation.test_verdict_checks import KEY, SPRT, STRONGER, WEAKER, MixedFleet
 from tests.support.gangs import add_gang_work, join_gang_node
 from tests.support.playing_nodes import PlayingCluster
-from tests.support.state_machine import CONFIG, add_work, define_game_config, games_file
+from tests.support.state_machine import (
+    CONFIG,
+    add_work,
+    assign_work,
+    build_pair_result,
+    change_setting,
+    complete_job,
+    define_game_config,
+    games_file,
+)
 from tests.support.training_lines import BRANCH
 
 
@@ -50,6 +61,24 @@ def test_an_excluded_node_joins_no_gang() -> None:
     assert place_work(cluster.state) == []
     cluster.apply_steps(ReadmitToSelfplay("bad"))
     assert [command.work for command in place_work(cluster.state)] == ["gang"]
+
+
+def test_an_excluded_node_is_not_awaited_for_an_audit() -> None:
+    cluster = PlayingCluster()
+    config = cluster.state.configs()[CONFIG]
+    cluster.apply_steps(
+        change_setting(f"config/{CONFIG}", replace(config, gate=replace(config.gate, audit_permille=1000)))
+    )
+    cluster.add_players("bad")
+    cluster.play("bad")
+    result = build_pair_result("heuristic", "random", 3, 1)
+    cluster.apply_steps(add_work("first", "evaluation"), assign_work("first", "a"), complete_job("first", match=result))
+    *_, audit = commands = queue_evaluation_spot_checks(cluster.state)
+    cluster.apply_steps(*commands, ExcludeFromSelfplay(CONFIG, "bad", "its games are short"))
+    cluster.apply_steps(add_work("next", "evaluation"), assign_work("next", "a"), complete_job("next", match=result))
+    cluster.apply_steps(*queue_evaluation_spot_checks(cluster.state))
+    audits = {name: item.status for name, item in cluster.state.work.items() if item.spec.work_type == "audit"}
+    assert audits == {audit.work: "cancelled"}
 
 
 def test_an_alert_names_the_readmission_if_no_other_node_can_train() -> None:

@@ -6,6 +6,7 @@ from collections.abc import Iterator, Sequence
 
 from ringrift_cluster.diagnostics.pipeline import find_stage_obstacle
 from statemachine.commands import Command
+from statemachine.commands.matches import VoidMatch
 from statemachine.commands.work import AddWork, RetryWork
 from statemachine.conditions import Condition, Wait
 from statemachine.errors import Done, Result
@@ -95,6 +96,8 @@ class AnnouncementOracle:
 
     def _find_config(self, command: Command) -> str:
         state = self._world.state
+        if isinstance(command, VoidMatch) and command.match in state.matches:
+            return state.matches[command.match].config
         row = state.work.get(getattr(command, "work", "")) or state.gauntlets.get(getattr(command, "gauntlet", ""))
         row = row or state.gauntlets.get(getattr(command, "test", ""))
         return row.spec.config if row else getattr(command, "config", "") or getattr(command, "branch", "")
