@@ -65,7 +65,7 @@ MAX_STANDARD_ERRORS = 3.5
 #: `MAX_VARIETY_MATCH_TRIALS` first trials, which a slow start or a busy machine prolongs as well.
 MAX_VARIETY_MATCH_S, MAX_VARIETY_MATCH_TRIALS = 120.0, 5
 #: That check creates at most this many further initial models.
-MAX_OTHER_INITIAL_MODELS = 4
+MAX_OTHER_INITIAL_MODELS = 5
 _FAILS_WITH_TRAINED_MODEL = "the command works with the initial model but fails with the trained model"
 
 

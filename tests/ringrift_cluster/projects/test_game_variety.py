@@ -9,11 +9,12 @@ from random import Random
 
 import pytest
 
+from ringrift_cluster.projects.capabilities import MAX_OTHER_INITIAL_MODELS
 from ringrift_cluster.projects.game_variety import GROUPS_PER_MATCH, MatchRunner, RepeatedGamesError, check_game_variety
 from statemachine.types import MatchResult, Tally
 
 TRAINED, INITIAL = Path("trained"), Path("initial")
-OTHERS = [Path(f"other{number}") for number in range(4)]
+OTHERS = [Path(f"other{number}") for number in range(MAX_OTHER_INITIAL_MODELS)]
 PROJECTS = 300
 #: Returns the opening of a game, given the job's seed and the game's number.
 OpeningRule = Callable[[int, int], object]
