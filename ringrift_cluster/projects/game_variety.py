@@ -20,8 +20,12 @@ GROUPS_PER_MATCH = 12
 MAX_EQUAL_MATCHES = 10
 #: After this many uniform results, further matches of the same players are unlikely to show anything else.
 MAX_UNIFORM_MATCHES = 3
-#: Uniform results of all pairings count as repetition if this many differ from the result of equal players.
+#: Uniform results of all pairings of untrained models show repetition if this many differ from the result of equal
+#: players, which excludes a game that the seat decides or that is always drawn.
 MIN_UNEQUAL_PAIRINGS = 2
+#: In addition, neither model may have won every game in this many of those pairings. That excludes a game that the
+#: models decide from any opening, such as Nim, where all openings lead to the same ending.
+MIN_CONTESTED_PAIRINGS = 3
 
 #: Plays two models against each other with a new seed. Returns None if the match has failed.
 MatchRunner = Callable[[Path, Path], MatchResult | None]
@@ -65,9 +69,9 @@ def check_game_variety(
         if _count_unequal_results(matches):
             raise RepeatedGamesError("repeats one opening throughout each match of two models", matches)
         uniform_matches.append(matches[0])
-    # Training can explain why a model wins every game, but other seeds for the initial weights cannot.
     untrained_matches = uniform_matches[1:]
-    if _count_unequal_results(untrained_matches) >= MIN_UNEQUAL_PAIRINGS:
+    contested = sum(map(_is_contested, untrained_matches[1:]))
+    if _count_unequal_results(untrained_matches) >= MIN_UNEQUAL_PAIRINGS and contested >= MIN_CONTESTED_PAIRINGS:
         raise RepeatedGamesError("repeats its games in all matches between untrained models", untrained_matches)
     return False
 
@@ -84,6 +88,11 @@ def _iter_pairings(trained: Path, initial: Path, others: Iterable[Path]) -> Iter
 
 def _list_counts(match: MatchResult) -> tuple[int, ...]:
     return (*wins_draws_losses(match.tally), *match.histogram)
+
+
+def _is_contested(match: MatchResult) -> bool:
+    wins, _, losses = wins_draws_losses(match.tally)
+    return max(wins, losses) < total_games(match.tally)
 
 
 def _count_unequal_results(matches: Sequence[MatchResult]) -> int:

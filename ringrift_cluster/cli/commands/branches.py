@@ -41,6 +41,7 @@ from ringrift_cluster.protocol.branches import (
     PopulationView,
 )
 from ringrift_cluster.protocol.configs import match_parameter_paths
+from ringrift_cluster.protocol.reviews import describe_unchecked_versions
 from ringrift_cluster.protocol.unit_fields import find_quantity
 from statemachine.quantities import HOURS
 from statemachine.settings.game_configs import GameConfig
@@ -252,6 +253,8 @@ def _fetch_branches(call: CliContext, config: str, name: str) -> BranchList:
         names = ", ".join(row.name for row in call.client.branches(config, limit=ALL_ROWS).branches)
         problem = f"has no branch {name!r}; existing branches: {names}" if name and names else "has no branches"
         raise fail(f"{config} {problem}.", EXIT_NOT_FOUND)
+    if versions := call.client.status().unchecked_versions.get(page.branches[0].parent):
+        print_warnings(describe_unchecked_versions(versions))
     return page
 
 

@@ -109,13 +109,28 @@ def test_matches_that_fail_or_are_too_short_decide_nothing(match: MatchResult | 
     assert judge(lambda a, b: match) == "open"
 
 
-def play_match_that_the_first_model_sweeps(a: Path, b: Path) -> MatchResult:
-    return MatchResult("a", "b", (Tally(1, 1, 12, 12, 0) if a == b else Tally(1, 1, 24, 0, 0),))
+def check_nim(project: int, choose_pile: Callable[[Random], int]) -> str:
+    """Check players that take 1 to 3 sticks and value each pile at random, with one opening for each pair of games."""
+    rng = Random(project)
+    values = {model: [rng.random() for _ in range(32)] for model in (TRAINED, INITIAL, *OTHERS)}
+
+    def play_match(a: Path, b: Path) -> MatchResult:
+        wins = 0
+        for opening in [choose_pile(rng) for _ in range(GROUPS_PER_MATCH)]:
+            for first_mover in (0, 1):
+                pile, mover = opening, first_mover
+                while pile:
+                    pile = min(range(max(pile - 3, 0), pile), key=values[(a, b)[mover]].__getitem__)
+                    mover = 1 - mover
+                wins += mover
+        return MatchResult("a", "b", (Tally(1, 1, wins, 2 * GROUPS_PER_MATCH - wins, 0),))
+
+    return judge(play_match)
 
 
-@pytest.mark.parametrize("others", [[], OTHERS[:1]])
-def test_a_model_or_two_that_win_from_every_opening_are_not_refused(others: list[Path]) -> None:
-    assert judge(play_match_that_the_first_model_sweeps, others) == "open"
+@pytest.mark.system
+def test_a_game_in_which_one_model_wins_from_every_opening_is_not_refused() -> None:
+    assert "refused" not in {check_nim(project, lambda rng: rng.randrange(8, 32)) for project in range(PROJECTS)}
 
 
 def test_a_seat_that_always_wins_does_not_prove_that_games_repeat() -> None:
@@ -123,5 +138,8 @@ def test_a_seat_that_always_wins_does_not_prove_that_games_repeat() -> None:
 
 
 def test_the_refusal_gives_the_results_and_the_remedy() -> None:
+    def play_match(a: Path, b: Path) -> MatchResult:
+        return MatchResult("a", "b", (Tally(1, 1, 24, 0, 0) if b == INITIAL != a else Tally(1, 1, 12, 12, 0),))
+
     with pytest.raises(RepeatedGamesError, match=r"12-0-12, 24-0-0.*\{seed\}"):
-        check_game_variety(play_match_that_the_first_model_sweeps, 2, TRAINED, INITIAL, OTHERS)
+        check_game_variety(play_match, 2, TRAINED, INITIAL, OTHERS)

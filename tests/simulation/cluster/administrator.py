@@ -18,6 +18,7 @@ from statemachine.commands.branches import EndBranch
 from statemachine.commands.models import PromoteModel, RollbackModel
 from statemachine.commands.peers import DrainPeer, RemovePeer
 from statemachine.commands.selfplay_nodes import ReadmitToSelfplay
+from statemachine.feature_levels import VARIETY_CHECKS
 from statemachine.machine import StateMachine
 from statemachine.nodes.rentals import untracked_machines
 from statemachine.query_results import Alarm
@@ -80,6 +81,8 @@ class Administrator:
     def upload_new_code(self) -> None:
         state = self._world.state
         version = ProjectVersion(digest_of(f"code {self._world.next_serial()}"))
+        if state.cluster.supports(VARIETY_CHECKS):
+            version = replace(version, has_varied_games=version.digest < "8")
         self._upload(version.digest, project_versions.PROJECT)
         project = state.project(PROJECT) or ProjectVersions((version,), version.digest)
         project = project_versions.add_and_select_version(project, version, project_versions.versions_in_use(state))

@@ -7,8 +7,10 @@ import json
 import pytest
 from msgspec import UNSET
 
+from ringrift_cluster.cli.app import app
 from statemachine.commands.plans import RecordPlanGames
 from statemachine.feature_levels import VARIETY_CHECKS
+from tests.ringrift_cluster.cli.calls import runner
 from tests.ringrift_cluster.cli.commands.projects.test_requirements import voter, write_manifest
 from tests.support.fake_voters import FakeVoter
 from tests.support.state_machine import build_pair_result
@@ -87,7 +89,7 @@ def test_a_new_project_that_repeats_its_games_changes_nothing(cli, voter, write_
     assert read_stored(voter) == before
 
 
-def test_an_update_that_repeats_its_games_is_refused_or_marked(cli, voter, write_project):
+def test_an_update_that_repeats_its_games_is_refused_or_marked(cli, voter, url, write_project):
     project = write_project(VARIED)
     cli("projects", "add", project)
     assert get_selected_version(voter).has_varied_games is True
@@ -111,7 +113,9 @@ def test_an_update_that_repeats_its_games_is_refused_or_marked(cli, voter, write
     cli("projects", "use", sound.digest)
     assert not read_notes(cli, "before")
     (note,) = read_notes(cli, "after")
-    assert all(unchecked in output for output in (note, cli("status"), cli("elo")))
+    cli("branch", "start", "g", "deep", "training.window_games=987654", "--gpu-hours", "1")
+    branch = runner.invoke(app, ["branch", "show", "g"], env={"RINGRIFT_API": url}).output
+    assert all(unchecked in output for output in (note, cli("status"), cli("elo"), branch))
 
 
 def test_a_later_trial_clears_the_doubt_and_an_upload_without_one_keeps_the_result(cli, voter, write_project):
