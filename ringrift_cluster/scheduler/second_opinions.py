@@ -30,6 +30,8 @@ from statemachine.work.project_versions import programs_missing_on_nodes
 RETURN_TIME_FACTOR = 3
 #: Preemption frees a slot within this time, so a longer wait shows that no other node is available.
 MAX_ORDINARY_WAIT_MS = 90_000
+#: A test that has a job on another node is stalled only after this multiple of the wait, since that job may hang.
+PLAYING_JOB_FACTOR = 10
 
 
 def find_nodes_for_second_opinion(state: State, stage: Stage, config: str) -> set[str]:
@@ -80,8 +82,10 @@ def list_second_opinion_items(state: State) -> list[Work]:
 def is_test_stalled(state: State, test: TwoPlayerTest, wait_ms: int = MAX_ORDINARY_WAIT_MS) -> bool:
     """Return whether a postponed verdict has got none of the games that it needs for this long."""
     hold = reviews.get_review(test).hold
-    if hold is None or not lacks_second_opinion(state, test):
+    if hold is None or not reviews.is_test_running(test):
         return False
+    if not lacks_second_opinion(state, test):
+        wait_ms *= PLAYING_JOB_FACTOR
     latest = next(reversed(state.index.test_matches.get(reviews.get_test_name(test), {}).values()), None)
     progress_ms = latest.at_ms if latest is not None and latest.peer not in get_doubted_node(test) else 0
     return state.now_ms >= max(hold.since_ms, progress_ms) + wait_ms

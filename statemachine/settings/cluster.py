@@ -58,7 +58,8 @@ class Timing(Struct, frozen=True, forbid_unknown_fields=True):
     failure_half_life_ms: Annotated[Span, DURATION] = 1_800_000
     #: The longest time for which a GPU gets no new jobs after its node reports that the GPU may be faulty.
     gpu_suspect_ms: Annotated[Span, DURATION] = 3_600_000
-    #: Self-play is preempted for a training item that has waited this long for a GPU. Use 0 to disable preemption.
+    #: Self-play is preempted for a training item that has waited this long for a GPU. Use 0 to disable preemption,
+    #: including that for a test whose verdict needs a second node.
     yield_after_ms: Annotated[Natural, DURATION] = 600_000
     #: Minimum time without progress before a job is considered hung, regardless of how similar jobs behave.
     hung_floor_ms: Annotated[Span, LONG_DURATION] = 900_000

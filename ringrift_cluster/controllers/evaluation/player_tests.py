@@ -46,7 +46,7 @@ def advance_test(state: State, config: GameConfig, row: TwoPlayerTest) -> list[C
     """Queue the next evaluations of a running test, or end the test."""
     config = apply_conditions_of_test(state, config, get_test_name(row))
     test = read_test_record(state, row)
-    check = check_nodes_of_test(state, config, row, test.rule)
+    check = check_nodes_of_test(state, config, test)
     if check.failure:
         return [_abandon_test(test, check.failure)]
     if check.commands and not (check.may_conclude or check.may_queue):

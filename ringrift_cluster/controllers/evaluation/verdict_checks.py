@@ -6,13 +6,17 @@ test waits for a second opinion for as long as another node could give one, howe
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from ringrift_cluster.controllers.evaluation.player_test_records import StoppingRule
+from ringrift_cluster.controllers.evaluation.pairings import list_evaluations_of_match
+from ringrift_cluster.controllers.evaluation.player_test_records import PlayerTestRecord, StoppingRule
 from ringrift_cluster.controllers.health.deviating_games import void_games_of_excluded_nodes
 from ringrift_cluster.scheduler.evaluation_nodes import (
+    EVALUATION,
     MAX_CONSECUTIVE_FAILURES,
+    find_nodes_with_games,
     find_suitable_nodes,
     has_job_on_other_node,
 )
@@ -22,10 +26,13 @@ from statemachine.commands.reviews import MAX_HELD_NODES, ExcludeNode, HoldVerdi
 from statemachine.evaluation import reviews
 from statemachine.evaluation.node_comparison import Decider, Doubt, NodeComparison
 from statemachine.evaluation.reviews import TwoPlayerTest, format_node_names
+from statemachine.jobs.start_failures import list_active_start_failures
+from statemachine.schema.peers import ANY_WORK_TYPE
 from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
 from statemachine.tallies import NodeResults, sum_node_results, total_games
 from statemachine.types import HoldKind
+from statemachine.work.gang_members import list_jobs_since_manual_retry
 
 #: Until a test has a verdict, this many games are needed to conclude that a player fails in most of them.
 MIN_GAMES_OF_FAILING_PLAYER = 16
@@ -65,16 +72,16 @@ def _list_unusable_nodes(test: TwoPlayerTest, min_failures: int) -> list[str]:
     return [entry.node for entry in review.excluded] + failing_nodes
 
 
-def check_nodes_of_test(state: State, config: GameConfig, test: TwoPlayerTest, rule: StoppingRule) -> VerdictCheck:
+def check_nodes_of_test(state: State, config: GameConfig, record: PlayerTestRecord) -> VerdictCheck:
     """Exclude a deviating node from a running test, or decide whether its verdict must wait for other nodes."""
-    name, decide = reviews.get_test_name(test), rule.decide
+    test, rule, decide = record.row, record.rule, record.rule.decide
     results_by_node = reviews.get_results_by_node(state, test)
     if voids := void_games_of_excluded_nodes(state, test):
         return VerdictCheck(voids, may_conclude=False, may_queue=False)
     comparison = NodeComparison(results_by_node)
-    exclusion = comparison.find_node_to_exclude()
-    if exclusion is not None:
-        return VerdictCheck([ExcludeNode(name, exclusion.node, exclusion.reason)], may_conclude=False, may_queue=False)
+    if exclusion := comparison.find_node_to_exclude():
+        command = ExcludeNode(record.name, exclusion.node, exclusion.reason)
+        return VerdictCheck([command], may_conclude=False, may_queue=False)
 
     total = sum_node_results(results_by_node.values())
     if doubt := _find_failing_player(results_by_node, total, decide):
@@ -89,9 +96,13 @@ def check_nodes_of_test(state: State, config: GameConfig, test: TwoPlayerTest, r
         return _hold_verdict(test, doubt, may_queue=may_queue)
 
     stage, key = config.gate.stage, test.spec.config
-    present_nodes = _find_confirming_nodes(test, doubt, find_suitable_nodes(state, stage, key))
-    returning_nodes = _find_confirming_nodes(test, doubt, find_returning_nodes(state, stage, key))
-    if not (present_nodes or returning_nodes or has_job_on_other_node(state, test, doubt.nodes)):
+    # One failure can be chance, and the scheduler keeps giving such a node the test's jobs.
+    unfit_nodes = {*_list_unusable_nodes(test, MAX_CONSECUTIVE_FAILURES), *_find_nodes_that_cannot_start(state, record)}
+    if len(doubt.nodes) == 1:
+        unfit_nodes.update(doubt.nodes)
+    present_nodes = find_suitable_nodes(state, stage, key) - unfit_nodes
+    is_node_expected = present_nodes or find_returning_nodes(state, stage, key) - unfit_nodes
+    if not is_node_expected and not has_job_on_other_node(state, test, unfit_nodes):
         # No other node could run the test.
         return VerdictCheck([] if decide(total) else _release_verdict(test))
     if (games := total_games(total.tally)) >= MAX_GAME_LIMIT_FACTOR * rule.max_games:
@@ -162,11 +173,18 @@ def _can_more_games_settle_conflict(
     return False
 
 
-def _find_confirming_nodes(test: TwoPlayerTest, doubt: Doubt, nodes: set[str]) -> set[str]:
-    """Return those of `nodes` whose games could confirm the games of a single or suspect node."""
-    # One failure can be chance, and the scheduler keeps giving such a node the test's jobs.
-    working_nodes = nodes.difference(_list_unusable_nodes(test, MAX_CONSECUTIVE_FAILURES))
-    return {node for node in working_nodes if (node,) != doubt.nodes}
+def _find_nodes_that_cannot_start(state: State, test: PlayerTestRecord) -> set[str]:
+    """Return the nodes on which jobs keep failing to start, which a test's review does not record."""
+    items = list_evaluations_of_match(state, test.stem)
+    jobs = (job for item in items for job in list_jobs_since_manual_retry(state.jobs, item))
+    missed_starts = Counter(job.peer for job in jobs if job.finished_at_ms and not job.started_at_ms)
+    nodes = {node for node, count in missed_starts.items() if count >= MAX_CONSECUTIVE_FAILURES}
+    nodes -= find_nodes_with_games(state, test.row)
+    for name, peer in state.peers.items():
+        for failures in list_active_start_failures(peer, state.now_ms):
+            if failures.work_type in (EVALUATION, ANY_WORK_TYPE) and failures.count >= MAX_CONSECUTIVE_FAILURES:
+                nodes.add(name)
+    return nodes
 
 
 def _hold_verdict(test: TwoPlayerTest, doubt: Doubt, *, may_queue: bool = True) -> VerdictCheck:

@@ -176,9 +176,7 @@ class Scenario:
         parts = (config.selfplay, config.training, config.gate)
         selfplay, training, gate = (vary_numbers(rng, part) for part in parts)
         selfplay = replace(selfplay, ahead_games=max(selfplay.ahead_games, training.games_between))
-        # With `leave_one_out`, a verdict waits indefinitely for a node that hangs, as the manual says.
-        leave_one_out = gate.leave_one_out and self.defect is not Defect.HANGS
-        gate = replace(gate, cap_games=max(gate.cap_games, gate.floor_games), leave_one_out=leave_one_out)
+        gate = replace(gate, cap_games=max(gate.cap_games, gate.floor_games))
         gate = replace(gate, mature_games=WINDOW_GAMES)
         varied_config = replace(config, selfplay=selfplay, training=training, gate=gate)
         # A cluster without gangs refuses these configs, and gets them after its upgrade.

@@ -85,6 +85,10 @@ def test_a_verdict_outwaits_a_command_and_then_takes_the_slot_before_the_next_co
     fleet.apply(urgent, CompleteJob(fleet.long_job.job, fleet.long_job.fence))
     fleet.apply(*place_work(fleet.state))
     assert [job.work_type for job in fleet.list_live_jobs()] == ["evaluation"]
+    fleet.behaviors["busy"] = ALWAYS_WINS
+    job = fleet.list_live_jobs()[0]
+    fleet.apply(ALWAYS_WINS(job, fleet.state.work[job.work].spec), CancelWork("next"))
+    assert fleet.run_until(lambda: fleet.test.status in ("accepted", "completed"), rounds=20)
     assert "postponed_verdicts" not in fleet.get_alerts()
 
 
@@ -130,6 +134,20 @@ def test_a_verdict_waits_for_a_restart_but_not_for_a_node_that_is_gone(kind, abs
     else:
         fleet.wait(300_000)
         assert fleet.test.status in ("accepted", "completed")
+
+
+@BOTH_KINDS
+def test_a_verdict_does_not_wait_forever_for_a_node_that_starts_no_job(kind):
+    fleet = BusyFleet()
+    fleet.reach_hold(kind)
+    fleet.apply(CompleteJob(fleet.long_job.job, fleet.long_job.fence))
+    end_ms = fleet.state.now_ms + HOUR_MS
+    while fleet.test.status == "running" and fleet.state.now_ms < end_ms:
+        fleet.run_policies()
+        for _ in range(30):
+            fleet.send_heartbeats(2_000)
+    assert fleet.test.status in ("accepted", "completed")
+    assert sum(job.peer == "busy" and job.work_type == "evaluation" for job in fleet.state.jobs.values()) >= 3
 
 
 def test_a_timeout_does_not_let_one_node_reject_a_model_without_a_gate():

@@ -57,7 +57,7 @@ REVERTS = {
     "verdict-does-not-wait-for-busy-nodes": Revert(
         Rule.VERDICTS,
         partial(dishonest_node.gate_weaker_model, add_node=dishonest_node.add_beside_busy_nodes),
-        {f"{CONTROLLERS}.evaluation.verdict_checks._find_confirming_nodes": lambda *_: set()},
+        {f"{CONTROLLERS}.evaluation.verdict_checks._find_nodes_that_cannot_start": lambda state, _: {*state.peers}},
     ),
     "bad-node-fails-test": Revert(
         Rule.VERDICTS,
