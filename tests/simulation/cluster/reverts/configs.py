@@ -33,7 +33,10 @@ REVERTS = {
     "stuck-node-is-chosen": Revert(
         Rule.STALLS,
         nodes.train_beside_hanging_node,
-        {"statemachine.jobs.start_failures.START_FAILURE_RECORDS": NEVER},
+        {
+            "statemachine.jobs.start_failures.START_FAILURE_RECORDS": NEVER,
+            "ringrift_cluster.scheduler.node_objections.find_nodes_where_item_failed": lambda *_: set(),
+        },
     ),
     "obsolete-retry-blocks-training": Revert(
         Rule.RECOVERY,
