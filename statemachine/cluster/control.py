@@ -11,14 +11,13 @@ from msgspec.structs import replace
 
 from statemachine.accounting import prices
 from statemachine.accounting.initial_sizes import record_initial_sizes
-from statemachine.cluster import pinned_versions, tombstones
+from statemachine.cluster import outside_changes, pinned_versions, tombstones
 from statemachine.cluster.active_time import update_active_time_of_all_configs
 from statemachine.cluster.stage_needs import update_needs_of_unfinished_items
 from statemachine.commands import Command, IdempotentCommand, command_wire_name, unwrap_command
 from statemachine.commands.cluster import ChangeSetting, ConfigureVoters, PauseCluster, RecordAuditEvent
 from statemachine.commands.configs import ChangeConfig
 from statemachine.errors import Code, Done, Refused
-from statemachine.experiments import outside_changes
 from statemachine.feature_levels import EVENT_DETAILS, INITIAL_LEVELS, PROGRESS_TIMES
 from statemachine.schema.cluster import VOTERS_KEY, Cluster, Request, Setting, Voters
 from statemachine.schema.peers import Peer, PeerStatus

@@ -18,6 +18,7 @@ from statemachine import queries, stored_texts
 from statemachine.accounting import spending, usage
 from statemachine.champions.periods import record_champion
 from statemachine.cluster import control as cluster_control
+from statemachine.cluster.outside_changes import name_changed_experiments, record_champion_change
 from statemachine.commands.branches import (
     BranchSpec,
     CompareBranch,
@@ -32,7 +33,6 @@ from statemachine.commands.models import PromoteModel, RollbackModel
 from statemachine.commands.work import CancelWork
 from statemachine.errors import Code, Refused
 from statemachine.evaluation import gauntlets, plans
-from statemachine.experiments.outside_changes import name_changed_experiments, record_champion_change
 from statemachine.feature_levels import (
     BRANCH_NESTING_CHECK,
     BRANCH_POSITION_COUNTS,

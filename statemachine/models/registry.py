@@ -18,10 +18,10 @@ from msgspec.structs import replace
 
 from statemachine.accounting.usage import config_totals
 from statemachine.champions.periods import record_champion
+from statemachine.cluster.outside_changes import name_changed_experiments, record_champion_change
 from statemachine.commands.models import PromoteModel, RecordRating, RefuseModel, RollbackModel, SkipCandidate
 from statemachine.commands.origins import Creator, Purpose
 from statemachine.errors import Code, Refused
-from statemachine.experiments.outside_changes import name_changed_experiments, record_champion_change
 from statemachine.feature_levels import MODELS_SHARED_BY_BRANCHES, PROMOTION_OF_REJECTED_MODELS, UNGATED_PROMOTION
 from statemachine.models import collapses, line_changes
 from statemachine.models.rejections import SKIPPED

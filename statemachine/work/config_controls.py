@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from statemachine.accounting.pause_limits import CENT, list_reached_limits, measure_total
 from statemachine.cluster.active_time import update_active_time
 from statemachine.cluster.control import change_setting
+from statemachine.cluster.outside_changes import name_changed_experiments
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.configs import (
     ChangeConfig,
@@ -24,7 +25,6 @@ from statemachine.commands.configs import (
     ResumeConfig,
 )
 from statemachine.errors import Code, Refused
-from statemachine.experiments.outside_changes import name_changed_experiments
 from statemachine.origins import is_pipeline_item
 from statemachine.schema.configs import ConfigControl, ConfigSizes, PauseLimit
 from statemachine.transitions import handles

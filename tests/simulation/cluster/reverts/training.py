@@ -110,7 +110,7 @@ REVERTS = {
     "experiment-ignores-outside-changes": Revert(
         Rule.VERDICTS,
         lines.promote_sibling_during_experiment,
-        {"statemachine.experiments.outside_changes.OUTSIDE_CHANGES": NEVER},
+        {"statemachine.cluster.outside_changes.OUTSIDE_CHANGES": NEVER},
     ),
     "growth-without-stall": Revert(
         Rule.GROWTH,

@@ -1,4 +1,7 @@
-"""Records in each undecided experiment how users have changed its settings, its code or one of its champions."""
+"""Records in each undecided experiment how users have changed its settings, its code or one of its champions.
+
+The transitions that change a setting or a champion write these records, so this module is in a layer below them all.
+"""
 
 from __future__ import annotations
 
