@@ -38,6 +38,7 @@ from statemachine.work.eligibility import (
     find_unavailable_input_obstacle,
     needs_whole_gpu,
 )
+from statemachine.work.excluded_nodes import find_excluded_nodes
 from statemachine.work.project_versions import version_for_template_name
 
 #: Maximum number of items examined per work type and config. The rest are assumed to be like the last one examined.
@@ -74,10 +75,16 @@ class WaitingDemand(Struct, frozen=True):
     items: int
     #: Time since which the oldest of the items has been ready to run.
     since_ms: int = 0
+    #: The nodes that get no job of the items' config.
+    excluded_nodes: frozenset[str] = frozenset()
 
     @property
     def work_type(self) -> str:
         return self.program.work_type
+
+
+#: The program, the resource needs and the excluded nodes of a `WaitingDemand`.
+type _DemandKey = tuple[JobProgramIdentity, Needs, frozenset[str]]
 
 
 def group_pending_items_into_demands(state: State) -> list[WaitingDemand]:
@@ -88,8 +95,8 @@ def group_pending_items_into_demands(state: State) -> list[WaitingDemand]:
     The lines of a sweep that would share a job count as one item.
     """
     is_unavailable = cache(partial(availability.is_artifact_unavailable, state))
-    counts: Counter[tuple[JobProgramIdentity, Needs]] = Counter()
-    since_ms: dict[tuple[JobProgramIdentity, Needs], int] = {}
+    counts: Counter[_DemandKey] = Counter()
+    since_ms: dict[_DemandKey, int] = {}
     deepened_groups = set()
     is_store_full = bool(list_nodes_that_hold_back_lines(state))
     program_of = cache(partial(_get_program_for_new_job, state))
@@ -97,6 +104,7 @@ def group_pending_items_into_demands(state: State) -> list[WaitingDemand]:
         if config in state.index.growth_parents:
             continue
         last_key = None
+        excluded_nodes = frozenset(find_excluded_nodes(state, config))
         for _, _, name in islice(group.queue, MAX_EXAMINED_ITEMS):
             item = state.work[name]
             if not item.spec.template:
@@ -109,7 +117,7 @@ def group_pending_items_into_demands(state: State) -> list[WaitingDemand]:
             if find_unavailable_input_obstacle(item, is_unavailable) or state.resource_needs(item.spec).nodes > 1:
                 continue
             program = program_of(work_type, item.spec.template, config, item.spec.version)
-            last_key = program, state.resource_needs(item.spec)
+            last_key = program, state.resource_needs(item.spec), excluded_nodes
             since_ms[last_key] = min(since_ms.get(last_key, state.now_ms), item.ready_at_ms)
             if is_deepened_item(state, item):
                 deepened_groups.add(last_key)
@@ -123,18 +131,21 @@ def group_pending_items_into_demands(state: State) -> list[WaitingDemand]:
             if last_key is not None and config not in state.paused_configs:
                 counts[last_key] += max(len(group.queue) - MAX_EXAMINED_ITEMS, 0)
     for key, count in counts.items():
-        program, _ = key
+        program, _, _ = key
         if program.template.startswith(SWEEP_TEMPLATE_PREFIX):
             counts[key] = math.ceil(count / choose_lines_per_job(state, program.work_type))
     for node, held_needs in _iter_resources_held_by_growth(state):
         for key, count in counts.most_common():
-            program, needs = key
+            program, needs, _ = key
             if count > 0 and can_idle_node_run_work(state, node, program.work_type, needs):
                 counts[key] -= _count_displaced_items(state, node, held_needs, needs)
                 break
-    demands = [WaitingDemand(*key, count, since_ms[key]) for key, count in counts.most_common() if count > 0]
-    uncounted_groups = (key for key in since_ms if key in deepened_groups and counts[key] <= 0)
-    return demands + [WaitingDemand(*key, 0, since_ms[key]) for key in uncounted_groups]
+    groups = [(key, count) for key, count in counts.most_common() if count > 0]
+    groups += [(key, 0) for key in since_ms if key in deepened_groups and counts[key] <= 0]
+    return [
+        WaitingDemand(program, needs, count, since_ms[program, needs, excluded_nodes], excluded_nodes)
+        for (program, needs, excluded_nodes), count in groups
+    ]
 
 
 def _iter_resources_held_by_growth(state: State) -> Iterator[tuple[Peer, Needs]]:
@@ -229,6 +240,8 @@ class SelfplayDemand:
         self.demands: list[WaitingDemand] = []
         #: The reasons why configs need no more self-play.
         self.limits: list[str] = []
+        #: The nodes that are excluded from every config with these resource needs.
+        self._excluded_nodes: dict[Needs, set[str]] = {}
         if not policy.fill_budget:
             return
         self._max_jobs_per_gpu = cache(build_max_jobs_per_gpu_function(state))
@@ -239,6 +252,8 @@ class SelfplayDemand:
 
     def count_jobs_fitting_node(self, node: Peer, needs: Needs) -> int:
         """Return the number of self-play jobs with these needs that a node runs at once."""
+        if node.peer in self._excluded_nodes.get(needs, ()):
+            return 0
         return count_selfplay_jobs_fitting_node(self._state, node, needs, self._max_jobs_per_gpu)
 
     def add_node(self, node: Peer) -> None:
@@ -281,6 +296,9 @@ class SelfplayDemand:
         for key, job_count in _add_jobs_of_deeper_searches(state, jobs_by_config).items():
             needs = state.resource_needs(configs[key].selfplay.stage)
             self.jobs[needs] = self.jobs.get(needs, 0) + job_count
+            if job_count:
+                excluded_nodes = set(find_excluded_nodes(state, key))
+                self._excluded_nodes[needs] = self._excluded_nodes.get(needs, excluded_nodes) & excluded_nodes
         self.limits += reasons[:MAX_LISTED_CONFIGS]
 
     def _drop_demand_if_machines_are_idle(self, rented: Collection[str]) -> None:

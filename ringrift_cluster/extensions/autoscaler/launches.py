@@ -84,7 +84,8 @@ class NodeCapacityForecast:
         return any(self.selfplay.count_jobs_fitting_node(node, needs) for needs in self.selfplay.jobs)
 
     def _can_node_run(self, node: Peer, demand: WaitingDemand) -> bool:
-        return can_idle_node_run_work(self._state, node, demand.work_type, demand.needs)
+        is_excluded = node.peer in demand.excluded_nodes
+        return not is_excluded and can_idle_node_run_work(self._state, node, demand.work_type, demand.needs)
 
 
 def add_starting_machines_to_capacity(

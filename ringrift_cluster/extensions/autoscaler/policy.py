@@ -81,7 +81,7 @@ def decide_scaling(
     """Return the scaling decision for this state. The result is the same in dry-run mode."""
     rented = {name: machine.rented for name, machine in state.machines().items() if machine.rented is not None}
     offers = [cap_offer_at_reported_resources(offer, memory.rentals.types.get(offer.type)) for offer in offers]
-    # An idle node that is excluded from self-play must neither prevent its replacement nor stay for `min_nodes`.
+    # An idle node that is excluded from a config must neither prevent its replacement nor stay for `min_nodes`.
     unusable = {row.node for row in list_exclusions(state) if not state.index.live_jobs_of(row.node)}
     nodes = [peer for peer in state.peers.values() if _does_node_count_as_capacity(peer) and peer.peer not in unusable]
     expected = find_machines_yet_to_join(memory.rentals, state, rented)
