@@ -9,6 +9,7 @@ from __future__ import annotations
 import msgspec
 from msgspec.structs import replace
 
+from ringrift_cluster.cli.render.output import print_warnings
 from ringrift_cluster.client import Client
 from ringrift_cluster.config.settings_profiles import TRAINING_RAM_BYTES
 from ringrift_cluster.extensions.learner.gpu_memory import fit_ram_to_nodes
@@ -23,7 +24,7 @@ def move_config_to_gpus(client: Client, key: str) -> None:
     row = client.setting(f"config/{key}")
     config = fit_ram_to_nodes(require_gpus(decode_response(row.value, GameConfig)), client.peers().peers)
     value = msgspec.Raw(settings_codec.encode(config).encode())
-    client.change_setting(row.name, value, expected_version=row.version, by="cli")
+    print_warnings(*client.change_setting(row.name, value, expected_version=row.version, by="cli").warnings)
 
 
 def require_gpus(config: GameConfig) -> GameConfig:

@@ -51,3 +51,12 @@ def test_the_command_can_be_repeated_after_the_nodes_have_changed(cluster: Clust
     for name, training_gib in (("none", 14), ("small", 5), ("large", 14)):
         assert not cluster.run("configs", "create", name, *HEX, "--gpu")["created"]
         assert cluster.get_config(name).training.stage.needs.ram_bytes == training_gib * GIB
+
+
+def test_the_move_to_gpus_names_the_experiment_that_it_changes(
+    cluster: Cluster, capsys: pytest.CaptureFixture[str]
+) -> None:
+    cluster.run("branch", "start", "hex", "small", "channels=16")
+    with Client(cluster.url) as client:
+        move_config_to_gpus(client, "hex")
+    assert "hex.small" in capsys.readouterr().err
