@@ -14,7 +14,7 @@ from ringrift_cluster.scheduler.node_selection import (
     compute_node_sort_key,
     is_overloaded,
 )
-from ringrift_cluster.scheduler.reservation_offers import ReservationRequirements, compute_reservation_offer
+from ringrift_cluster.scheduler.reservation_offers import build_reservation_requirements, compute_reservation_offer
 from statemachine.commands.work import AddWork
 from statemachine.schema.jobs import Job
 from statemachine.schema.peers import Peer
@@ -32,22 +32,18 @@ def rank_nodes_for_work_type(state: State, work_type: str, config: str) -> list[
     missing_programs = programs_missing_on_nodes(state, template, config)
     is_training = work_type in WHOLE_GPU_TYPES
     needs = state.resource_needs(stage) if stage is not None else Needs(gpus=int(is_training))
+    spec = AddWork("", work_type, config, template=template, needs=needs)
     nodes = get_node_cache(state)
     nodes.refresh(state, everywhere=True)
     is_packed = stage is not None and bool(nodes.get_surplus(state).positions)
 
     def find_offer(peer: Peer, jobs: Sequence[Job]) -> NodeOffer | None:
         if is_training:
-            return compute_reservation_offer(
-                state,
-                ReservationRequirements(work_type, needs, waits=True, missing_programs=missing_programs),
-                peer,
-                jobs,
-            )
-        demand = build_node_requirements(state, work_type, config, needs, template)
+            return compute_reservation_offer(state, build_reservation_requirements(state, spec, waits=True), peer, jobs)
+        demand = build_node_requirements(state, spec)
         return nodes.for_work.compute_offer(state, demand._replace(is_packed=is_packed), peer, jobs)
 
-    judgements = nodes.judge.judge_doubtful_nodes(state, AddWork("", work_type, config, template=template, needs=needs))
+    judgements = nodes.judge.judge_doubtful_nodes(state, spec)
     ranking = []
     for peer in state.peers.values():
         jobs = [state.jobs[job] for job in state.index.live_jobs_of(peer.peer)]

@@ -70,11 +70,9 @@ class SchedulingExplainer:
         return self.get_survey_of_class(item.spec)
 
     def get_survey_of_class(self, spec: AddWork) -> NodeSurvey:
-        state, work_type, needs = self.state, spec.work_type, self.state.resource_needs(spec)
-        demand = build_node_requirements(state, work_type, spec.config, needs, spec.template, spec.version)
-        key = work_type, demand
+        key = spec.work_type, build_node_requirements(self.state, spec)
         if key not in self._surveys:
-            self._surveys[key] = NodeSurvey(state, self.forecast, work_type, demand)
+            self._surveys[key] = NodeSurvey(self.state, self.forecast, *key)
         return self._surveys[key]
 
     def explain_item(self, item: Work) -> Why:

@@ -15,6 +15,7 @@ from typing import NamedTuple
 from ringrift_cluster.scheduler.gpu_affinity import is_large_board
 from ringrift_cluster.scheduler.gpu_performance import rate_gpus_of_node
 from ringrift_cluster.scheduler.gpu_sharing import GPU_SHARING_TYPES
+from statemachine.commands.work import AddWork
 from statemachine.jobs import quarantine
 from statemachine.schema.jobs import Actual, Desired, Job
 from statemachine.schema.peers import Peer
@@ -69,10 +70,8 @@ class NodeRequirements(NamedTuple):
     is_packed: bool = False
 
 
-def build_node_requirements(
-    state: State, work_type: str, config: str, needs: Needs, template: str, version: str = ""
-) -> NodeRequirements:
-    """Return the demand of work items with the given type, config, resource needs, template and fixed version."""
+def build_node_requirements(state: State, spec: AddWork) -> NodeRequirements:
+    work_type, config, needs = spec.work_type, spec.config, state.resource_needs(spec)
     is_sharing_measured = work_type in GPU_SHARING_TYPES and needs.gpus == 1 and state.config(config) is not None
     has_own_rules = (
         work_type in WHOLE_GPU_TYPES or asks_for_cores(work_type, needs) or work_type in state.index.start_failures
@@ -82,7 +81,7 @@ def build_node_requirements(
         needs,
         is_sharing_measured,
         is_large_board(config) if needs.gpus else None,
-        programs_missing_on_nodes(state, template, config, version),
+        programs_missing_on_nodes(state, spec.template, config, spec.version),
     )
 
 

@@ -19,6 +19,7 @@ from ringrift_cluster.scheduler.scheduling_pass import SchedulingPass
 from ringrift_cluster.scheduler.training_placement import (
     needs_more_resources,
 )
+from statemachine.commands.work import AddWork
 from statemachine.indexes.work import WorkGroup
 from statemachine.schema.work import Work
 from statemachine.work.eligibility import find_unavailable_input_obstacle
@@ -40,9 +41,8 @@ class QueueScan:
         self._demands: dict[WorkClass, NodeRequirements] = {}
         for template, item_needs, version in islice(group.pending_by_requirements, limit):
             if template:
-                needs = item_needs or state.needs_of_template(template)
-                demand = build_node_requirements(state, work_type, config, needs, template, version)
-                self._demands[work_type, config, template, item_needs, version] = demand
+                spec = AddWork("", work_type, config, template=template, needs=item_needs, version=version)
+                self._demands[get_work_class(spec)] = build_node_requirements(state, spec)
         self._knows_all_demands = len(group.pending_by_requirements) <= limit
 
     def iter_items_in_placement_order(self) -> Iterator[Work]:

@@ -7,6 +7,7 @@ from typing import NamedTuple
 
 from ringrift_cluster.scheduler.gpu_performance import rate_gpus_of_node
 from ringrift_cluster.scheduler.node_selection import NodeOffer
+from statemachine.commands.work import AddWork
 from statemachine.schema.jobs import Desired, Job
 from statemachine.schema.peers import Peer
 from statemachine.state import State
@@ -17,6 +18,7 @@ from statemachine.work.eligibility import (
     find_placement_obstacle,
     list_schedulable_free_gpus,
 )
+from statemachine.work.project_versions import programs_missing_on_nodes
 
 #: The work type that can be preempted by training jobs.
 PREEMPTIBLE_WORK_TYPE = "selfplay"
@@ -36,6 +38,13 @@ class ReservationRequirements(NamedTuple):
     stops_at_once: bool = False
     #: Whether an item that displaces self-play also waits for the jobs of matches, which are never stopped.
     awaits_matches: bool = False
+
+
+def build_reservation_requirements(
+    state: State, spec: AddWork, *, waits: bool = False, preempts: bool = True
+) -> ReservationRequirements:
+    missing_programs = programs_missing_on_nodes(state, spec.template, spec.config, spec.version)
+    return ReservationRequirements(spec.work_type, state.resource_needs(spec), waits, missing_programs, preempts)
 
 
 def compute_reservation_offer(

@@ -22,7 +22,7 @@ from ringrift_cluster.scheduler.node_selection import (
     build_node_requirements,
     build_placeholder_job,
 )
-from ringrift_cluster.scheduler.reservation_offers import ReservationRequirements
+from ringrift_cluster.scheduler.reservation_offers import build_reservation_requirements
 from ringrift_cluster.scheduler.second_opinions import find_nodes_of_test
 from ringrift_cluster.scheduler.surplus import is_packed_item
 from ringrift_cluster.scheduler.training_placement import (
@@ -41,7 +41,6 @@ from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
 from statemachine.work import availability
 from statemachine.work.eligibility import EXCLUSIVE_TYPES, find_item_obstacle, find_unavailable_input_obstacle
-from statemachine.work.project_versions import programs_missing_on_nodes
 
 #: Maximum number of blocked items that one pass tracks, and maximum number of reservations that it attempts for them.
 MAX_BLOCKED, MAX_RESERVATIONS = 256, 16
@@ -212,8 +211,7 @@ class SchedulingPass:
         if unmet is None:
             unmet = self.unmet
         spec = item.spec
-        needs = self.state.resource_needs(spec)
-        demand = build_node_requirements(self.state, spec.work_type, spec.config, needs, spec.template, spec.version)
+        demand = build_node_requirements(self.state, spec)
         if demand in unmet or get_work_class(spec) in unmet:
             return None
         offer_demand = demand
@@ -278,10 +276,7 @@ class SchedulingPass:
                     return
         self._reservation_attempts += 1
         self._update_reservation_offers()
-        missing_programs = programs_missing_on_nodes(state, spec.template, spec.config, spec.version)
-        demand = ReservationRequirements(
-            spec.work_type, state.resource_needs(spec), waits=True, missing_programs=missing_programs, preempts=False
-        )
+        demand = build_reservation_requirements(state, spec, waits=True, preempts=False)
         allocation = find_best_reservation(state, self._reservation_offers, demand, item)
         if allocation is not None:
             self.place_or_reserve(item, allocation)

@@ -30,7 +30,7 @@ from ringrift_cluster.scheduler.interrupted_work import is_interrupted, list_int
 from ringrift_cluster.scheduler.node_judgement import WorkClass, get_work_class
 from ringrift_cluster.scheduler.node_selection import Allocation, build_placeholder_job
 from ringrift_cluster.scheduler.offer_cache import NodeOfferCache
-from ringrift_cluster.scheduler.reservation_offers import ReservationRequirements
+from ringrift_cluster.scheduler.reservation_offers import ReservationRequirements, build_reservation_requirements
 from ringrift_cluster.scheduler.second_opinions import get_doubted_node, list_second_opinion_items
 from statemachine.commands.origins import Purpose
 from statemachine.evaluation.reviews import find_two_player_test
@@ -48,7 +48,6 @@ from statemachine.work.eligibility import (
     needs_whole_gpu,
 )
 from statemachine.work.gang_members import gang_network
-from statemachine.work.project_versions import programs_missing_on_nodes
 from statemachine.work.training_nodes import get_work_type_that_reads_games
 
 #: Maximum number of pending training items examined per config to find a runnable item.
@@ -98,8 +97,8 @@ def reserve_resources_for_training_queues(
         # The first item may be blocked for another reason, and must not block the items behind it.
         for _, _, name in islice(group.queue, MAX_EXAMINED):
             item = state.work[name]
-            needs = state.resource_needs(item.spec)
-            missing_programs = programs_missing_on_nodes(state, item.spec.template, item.spec.config, item.spec.version)
+            demand = build_reservation_requirements(state, item.spec)
+            needs, missing_programs = demand.needs, demand.missing_programs
             if (needs, missing_programs) in unmet or get_work_class(item.spec) in unmet or not item.spec.template:
                 continue
             if work_type not in WHOLE_GPU_TYPES and not has_purpose(item, Purpose.TRAINING):
@@ -115,8 +114,7 @@ def reserve_resources_for_training_queues(
             # If preemption is disabled, a training job does not wait for a stronger GPU.
             waited_ms = state.now_ms - max(item.created_at_ms, item.ready_at_ms)
             waits = waited_ms < state.timing.yield_after_ms and not is_interrupted(item)
-            demand = ReservationRequirements(work_type, needs, waits, missing_programs)
-            allocation = find_best_reservation(state, offers, demand, item)
+            allocation = find_best_reservation(state, offers, demand._replace(waits=waits), item)
             if allocation is None:
                 unmet.update(offers.judge.list_refused_scopes(state, item, (needs, missing_programs)))
                 continue
@@ -208,17 +206,10 @@ def _reserve_resources_for_interrupted_items(
 def _find_immediate_reservation(
     state: State, offers: NodeOfferCache[ReservationRequirements], item: Work, *, preempts: bool = True
 ) -> Allocation | None:
-    spec = item.spec
-    if not spec.template or not _is_ready_to_run(state, item, partial(availability.lacks_reliable_copy, state)):
+    if not item.spec.template or not _is_ready_to_run(state, item, partial(availability.lacks_reliable_copy, state)):
         return None
-    demand = ReservationRequirements(
-        spec.work_type,
-        state.resource_needs(spec),
-        waits=False,
-        missing_programs=programs_missing_on_nodes(state, spec.template, spec.config, spec.version),
-        preempts=preempts,
-        stops_at_once=preempts and state.timing.yield_after_ms > 0,
-    )
+    demand = build_reservation_requirements(state, item.spec, preempts=preempts)
+    demand = demand._replace(stops_at_once=preempts and state.timing.yield_after_ms > 0)
     return find_best_reservation(state, offers, demand, item)
 
 
@@ -234,19 +225,19 @@ def _reserve_nodes_for_starving_gangs(
     served_specs = (item.spec for item in served_items)
     exclusive_queues = {(spec.work_type, spec.config) for spec in served_specs if spec.work_type in EXCLUSIVE_TYPES}
     exclusive_queues.update(("training", key) for key in postponed_configs)
-    unmet: set[ReservationRequirements] = set()
+    unmet: set[ReservationRequirements | WorkClass] = set()
     is_unavailable = partial(availability.lacks_reliable_copy, state)
     for item in sorted(_iter_starving_gangs(state), key=lambda item: item.seq):
         spec = item.spec
-        needs = state.resource_needs(spec)
-        missing_programs = programs_missing_on_nodes(state, spec.template, spec.config, spec.version)
-        demand = ReservationRequirements(
-            spec.work_type, needs, waits=False, missing_programs=missing_programs, preempts=False
-        )
-        if demand in unmet or (spec.work_type, spec.config) in exclusive_queues or item in served_items:
+        demand = build_reservation_requirements(state, spec, preempts=False)
+        if demand in unmet or get_work_class(spec) in unmet:
+            continue
+        if (spec.work_type, spec.config) in exclusive_queues or item in served_items:
             continue
         # Without this limit, a long queue of gangs would keep all other work off their network.
-        is_over_share = balance.are_work_type_and_config_over_share(spec.work_type, spec.config, on_gpu=needs.gpus > 0)
+        is_over_share = balance.are_work_type_and_config_over_share(
+            spec.work_type, spec.config, on_gpu=demand.needs.gpus > 0
+        )
         if is_over_share and compute_critical_path_rank(state, item) is not CriticalPathRank.MODEL:
             continue
         if not _is_ready_to_run(state, item, is_unavailable):
@@ -257,7 +248,7 @@ def _reserve_nodes_for_starving_gangs(
         if allocation is None:
             allocation = find_best_reservation(state, offers, demand, item)
         if allocation is None:
-            unmet.add(demand)
+            unmet.update(offers.judge.list_refused_scopes(state, item, demand))
             continue
         reservations.append((item, allocation))
         _add_reservation_to_planned_jobs(state, offers, balance, item, allocation)

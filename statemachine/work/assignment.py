@@ -186,7 +186,7 @@ def check_placement(txn: Txn, item: Work, cmd: PlaceWork) -> Needs:
         )
     state = txn.state
     if is_job_refused(state, item.spec.work_type, item.spec.config, cmd.peer):
-        raise Refused(Code.INELIGIBLE, f"node {cmd.peer!r} is excluded from the self-play of {item.spec.config!r}")
+        raise Refused(Code.INELIGIBLE, f"node {cmd.peer!r} is excluded from the jobs of {item.spec.config!r}")
     needs = state.resource_needs(item.spec)
     live_jobs = [txn.jobs.require(j) for j in state.index.live_jobs_of(cmd.peer)]
     obstacle = find_item_obstacle(state, item, txn.now_ms)

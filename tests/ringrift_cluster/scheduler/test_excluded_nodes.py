@@ -8,7 +8,8 @@ from msgspec.structs import replace
 from ringrift_cluster.controllers.evaluation.audits import queue_evaluation_spot_checks
 from ringrift_cluster.monitoring.alerts.deviations import find_selfplay_deviations
 from ringrift_cluster.scheduler.evaluation_nodes import find_suitable_nodes
-from ringrift_cluster.scheduler.placement import place_work
+from ringrift_cluster.scheduler.placement import place_work, plan_scheduling_pass
+from ringrift_cluster.scheduler.training_placement import GANG_STARVATION_MS
 from statemachine.commands.jobs import CompleteJob, ReportJob
 from statemachine.commands.origins import Purpose
 from statemachine.commands.peers import DrainPeer
@@ -29,6 +30,7 @@ from tests.support.state_machine import (
     complete_job,
     define_game_config,
     games_file,
+    start_job,
 )
 from tests.support.training_lines import BRANCH
 
@@ -61,6 +63,15 @@ def test_an_excluded_node_joins_no_gang() -> None:
     assert place_work(cluster.state) == []
     cluster.apply_steps(ReadmitToSelfplay("bad"))
     assert [command.work for command in place_work(cluster.state)] == ["gang"]
+
+
+def test_a_gang_that_lacks_an_excluded_node_does_not_starve_the_gang_of_another_config() -> None:
+    cluster = exclude_only_free_node()
+    cluster.apply_steps(join_gang_node("good", slots=1), define_game_config("other"))
+    cluster.apply_steps(add_work("busy", "task", "other"), assign_work("busy", "good"), start_job("busy"))
+    cluster.apply_steps(*(add_gang_work(config, work_type="export", config=config) for config in (CONFIG, "other")))
+    cluster.advance_time(GANG_STARVATION_MS, beating=["a", "bad", "good"])
+    assert list(plan_scheduling_pass(cluster.state).allocations) == ["other"]
 
 
 def test_an_excluded_node_is_not_awaited_for_an_audit() -> None:
