@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
 
 from msgspec.structs import replace
 
@@ -29,23 +29,28 @@ def find_suitable_nodes(
     work_type: str = EVALUATION,
     *,
     includes_suspect_nodes: bool = False,
-    includes_excluded_nodes: bool = False,
 ) -> set[str]:
     """Return the nodes that could run an item now if they were idle, apart from those excluded from its config.
 
     A suspect or disconnected node may return, so it is worth waiting for before a player is blamed for a failure.
     A disconnected voter counts until it is suspect, so that its restart does not leave a verdict to a single node.
     """
-    needs = state.resource_needs(spec)
-    version = spec.version if isinstance(spec, AddWork) else ""
+    peers = (peer for peer in state.peers.values() if includes_suspect_nodes or peer.status is PeerStatus.ALIVE)
+    nodes = select_suitable_nodes(state, map(copy_node_as_reachable, peers), spec, config, work_type)
+    return nodes.difference(find_excluded_nodes(state, config))
+
+
+def select_suitable_nodes(
+    state: State, peers: Iterable[Peer], spec: AddWork | Stage, config: str, work_type: str = EVALUATION
+) -> set[str]:
+    """Return those of `peers` that could run an item if they were idle, even if they are excluded from its config."""
+    needs, version = state.resource_needs(spec), spec.version if isinstance(spec, AddWork) else ""
     missing_programs = programs_missing_on_nodes(state, spec.template, config, version)
-    suitable_nodes = set()
-    for name, peer in state.peers.items():
-        if includes_suspect_nodes or peer.status is PeerStatus.ALIVE:
-            peer = copy_node_as_reachable(peer)
-        if find_placement_obstacle(peer, work_type, needs, (), state.limits, missing_programs) is None:
-            suitable_nodes.add(name)
-    return suitable_nodes if includes_excluded_nodes else suitable_nodes.difference(find_excluded_nodes(state, config))
+    return {
+        peer.peer
+        for peer in peers
+        if find_placement_obstacle(peer, work_type, needs, (), state.limits, missing_programs) is None
+    }
 
 
 def copy_node_as_reachable(peer: Peer) -> Peer:

@@ -56,8 +56,8 @@ class Allocation:
 class NodeRequirements(NamedTuple):
     """A work item's requirements on a node. If no node fits one item, no node fits any item with the same demand."""
 
-    #: The work type if it needs whole GPUs, reserves cores beside a GPU, or fails to start on some node. Empty for all
-    #: other types, which follow the same placement rules.
+    #: The work type if it needs whole GPUs or reserves cores beside a GPU. Empty for all other types, which follow the
+    #: same placement rules.
     work_type: str
     needs: Needs
     #: Whether the item shares a GPU only if sharing was measured to increase throughput.
@@ -73,9 +73,7 @@ class NodeRequirements(NamedTuple):
 def build_node_requirements(state: State, spec: AddWork) -> NodeRequirements:
     work_type, config, needs = spec.work_type, spec.config, state.resource_needs(spec)
     is_sharing_measured = work_type in GPU_SHARING_TYPES and needs.gpus == 1 and state.config(config) is not None
-    has_own_rules = (
-        work_type in WHOLE_GPU_TYPES or asks_for_cores(work_type, needs) or work_type in state.index.start_failures
-    )
+    has_own_rules = work_type in WHOLE_GPU_TYPES or asks_for_cores(work_type, needs)
     return NodeRequirements(
         work_type if has_own_rules else "",
         needs,

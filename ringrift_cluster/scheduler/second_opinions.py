@@ -11,8 +11,8 @@ from msgspec.structs import replace
 
 from ringrift_cluster.scheduler.evaluation_nodes import (
     find_nodes_with_games,
-    find_suitable_nodes,
     has_job_on_other_node,
+    select_suitable_nodes,
 )
 from statemachine import queries
 from statemachine.evaluation import reviews
@@ -22,9 +22,8 @@ from statemachine.schema.peers import PeerStatus
 from statemachine.schema.work import LIVE_WORK, Work, WorkStatus
 from statemachine.settings.game_configs import Stage
 from statemachine.state import State
-from statemachine.work.eligibility import find_item_obstacle, find_placement_obstacle
+from statemachine.work.eligibility import find_item_obstacle
 from statemachine.work.excluded_nodes import find_excluded_nodes
-from statemachine.work.project_versions import programs_missing_on_nodes
 
 #: A stopped node is expected back for this multiple of `timing.dead_after_ms`, which is enough for a reboot.
 RETURN_TIME_FACTOR = 3
@@ -35,22 +34,14 @@ PLAYING_JOB_FACTOR = 10
 
 
 def find_nodes_for_second_opinion(state: State, stage: Stage, config: str) -> set[str]:
-    """Return the nodes for whose games a verdict waits, however busy they are."""
-    return find_suitable_nodes(state, stage, config) | find_returning_nodes(state, stage, config)
-
-
-def find_returning_nodes(state: State, stage: Stage, config: str) -> set[str]:
-    """Return the nodes that could run a stage if they were not briefly away, such as for a restart."""
-    needs, missing_programs = state.resource_needs(stage), programs_missing_on_nodes(state, stage.template, config)
+    """Return the nodes for whose games a verdict waits, even if they are busy or briefly away, as for a restart."""
     cutoff_ms = state.now_ms - RETURN_TIME_FACTOR * state.timing.dead_after_ms
-    nodes = set()
-    for name, peer in state.peers.items():
-        is_restarting = peer.status is PeerStatus.DEAD and not peer.ephemeral and peer.heard_at_ms > cutoff_ms
-        if is_restarting or peer.status is PeerStatus.SUSPECT:
-            returned_peer = replace(peer, status=PeerStatus.ALIVE, left="", disconnected=False)
-            if not find_placement_obstacle(returned_peer, "evaluation", needs, (), state.limits, missing_programs):
-                nodes.add(name)
-    return nodes.difference(find_excluded_nodes(state, config))
+    peers = (
+        replace(peer, status=PeerStatus.ALIVE, left="", disconnected=False)
+        for peer in state.peers.values()
+        if peer.status is not PeerStatus.DEAD or (not peer.ephemeral and peer.heard_at_ms > cutoff_ms)
+    )
+    return select_suitable_nodes(state, peers, stage, config).difference(find_excluded_nodes(state, config))
 
 
 def get_doubted_node(test: TwoPlayerTest | None) -> tuple[str, ...]:

@@ -20,7 +20,7 @@ from ringrift_cluster.scheduler.evaluation_nodes import (
     find_suitable_nodes,
     has_job_on_other_node,
 )
-from ringrift_cluster.scheduler.second_opinions import find_returning_nodes
+from ringrift_cluster.scheduler.second_opinions import find_nodes_for_second_opinion
 from statemachine.commands import Command
 from statemachine.commands.reviews import MAX_HELD_NODES, ExcludeNode, HoldVerdict
 from statemachine.evaluation import reviews
@@ -100,16 +100,15 @@ def check_nodes_of_test(state: State, config: GameConfig, record: PlayerTestReco
     unfit_nodes = {*_list_unusable_nodes(test, MAX_CONSECUTIVE_FAILURES), *_find_nodes_that_cannot_start(state, record)}
     if len(doubt.nodes) == 1:
         unfit_nodes.update(doubt.nodes)
-    present_nodes = find_suitable_nodes(state, stage, key) - unfit_nodes
-    is_node_expected = present_nodes or find_returning_nodes(state, stage, key) - unfit_nodes
-    if not is_node_expected and not has_job_on_other_node(state, test, unfit_nodes):
+    expected_nodes = find_nodes_for_second_opinion(state, stage, key) - unfit_nodes
+    if not expected_nodes and not has_job_on_other_node(state, test, unfit_nodes):
         # No other node could run the test.
         return VerdictCheck([] if decide(total) else _release_verdict(test))
     if (games := total_games(total.tally)) >= MAX_GAME_LIMIT_FACTOR * rule.max_games:
         reason = f"no verdict after {games} games, because {doubt.reason}"[:MAX_REASON_CHARS]
         return VerdictCheck(_release_verdict(test), may_conclude=False, may_queue=False, unresolved_doubt=reason)
     # While the other nodes are away, new jobs would only add to the games that are in doubt.
-    return _hold_verdict(test, doubt, may_queue=bool(present_nodes))
+    return _hold_verdict(test, doubt, may_queue=bool(expected_nodes & find_suitable_nodes(state, stage, key)))
 
 
 def _describe_failing_player(results: NodeResults) -> str:

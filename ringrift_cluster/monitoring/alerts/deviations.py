@@ -16,7 +16,7 @@ from operator import attrgetter, itemgetter
 
 from executors.text.plurals import format_count
 from ringrift_cluster.monitoring.alerts.kinds import AlertCondition, AlertKind
-from ringrift_cluster.scheduler.evaluation_nodes import find_suitable_nodes
+from ringrift_cluster.scheduler.evaluation_nodes import copy_node_as_reachable, select_suitable_nodes
 from ringrift_cluster.scheduler.node_objections import describe_exclusion
 from statemachine.evaluation.equal_time import is_equal_time_pairing
 from statemachine.query_results import Deviation, Repeated
@@ -209,9 +209,7 @@ def _iter_stages_without_nodes(state: State, key: str, config: GameConfig) -> It
     """Yield the stages of a config that cannot run without an excluded node."""
     excluded_nodes = find_excluded_nodes(state, key)
     for work_type, stage in {"training": config.training.stage, **config.stages}.items() if excluded_nodes else ():
-        nodes = find_suitable_nodes(
-            state, stage, key, work_type, includes_suspect_nodes=True, includes_excluded_nodes=True
-        )
+        nodes = select_suitable_nodes(state, map(copy_node_as_reachable, state.peers.values()), stage, key, work_type)
         if len(nodes.difference(excluded_nodes)) < state.resource_needs(stage).nodes <= len(nodes):
             row = excluded_nodes[min(nodes.intersection(excluded_nodes))]
             yield AlertCondition(

@@ -6,6 +6,7 @@ from collections.abc import Iterator
 
 from ringrift_cluster.monitoring.alerts.kinds import MAX_EXPLAINED, AlertCondition, AlertKind
 from ringrift_cluster.scheduler.evaluation_nodes import find_suitable_nodes
+from ringrift_cluster.scheduler.node_judgement import NodeJudge
 from statemachine.jobs import time_limits
 from statemachine.schema.work import Work
 from statemachine.state import State
@@ -41,4 +42,4 @@ def find_items_beyond_time_limits(state: State) -> Iterator[AlertCondition]:
 
 def _can_wait_for_busy_node(state: State, item: Work) -> bool:
     nodes = find_suitable_nodes(state, item.spec, item.spec.config, item.spec.work_type)
-    return bool(nodes.difference(time_limits.find_nodes_short_of_time(state, item)))
+    return bool(nodes.difference(NodeJudge().find_barred_nodes(state, item)))
