@@ -18,6 +18,7 @@ from ringrift_cluster.operations.evaluation.player_test_views import (
     count_game_groups_by_score,
 )
 from ringrift_cluster.protocol.abtests import AbTest, AbTestQuery
+from ringrift_cluster.protocol.base import build_struct_from_attributes
 from ringrift_cluster.protocol.match_plans import PlanFilter
 from ringrift_cluster.protocol.player_tests import PlayerTestResult
 from statemachine.evaluation.match_details import BOOK_SIZE, DETERMINISTIC, find_book_of_test
@@ -29,34 +30,19 @@ from statemachine.state import State
 
 def build_abtest_view(data: PlayerTestDisplayData) -> AbTest:
     view = build_test_view(data)
-    return AbTest(
-        test_id=view.test_id,
-        config=view.config,
-        status=view.status,
-        a=view.a,
-        b=view.b,
+    return build_struct_from_attributes(
+        AbTest,
+        view,
+        data,
         winner={PlayerTestResult.PASSED: view.a, PlayerTestResult.FAILED: view.b}.get(view.result, ""),
         verdict=view.summary,
-        games=view.games,
         target_games=view.max_games,
         fixed=view.sprt is None,
         wins_a=view.wins,
-        draws=view.draws,
         wins_b=view.losses,
         score=data.test.sample.mean,
-        elo=view.elo,
-        elo_low=view.elo_low,
-        elo_high=view.elo_high,
-        confidence=view.confidence,
-        description=view.description,
-        names=data.names,
-        sprt=view.sprt,
         pairs=count_game_groups_by_score(data.test),
-        running_jobs=data.running_jobs,
-        started_at_ms=view.started_at_ms,
-        finished_at_ms=view.finished_at_ms,
-        conditions=view.conditions,
-        review=view.review,
+        counts={},
     )
 
 
