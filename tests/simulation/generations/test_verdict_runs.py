@@ -15,6 +15,7 @@ from tests.simulation.generations.workloads import WORKLOADS
 
 pytestmark = pytest.mark.long("simulate-sprt")
 
+#: Half of the runs have equal players, and half a first player that is as strong as the upper bound.
 RUNS = 200
 NOMINAL_ERROR_RATE = 0.05
 #: The runs of honest nodes. Each model is clearly stronger than its parent.
@@ -29,17 +30,20 @@ def _allow_long_steps() -> Iterator[None]:
         yield
 
 
-@pytest.mark.parametrize("elo", [0, ELO1])
-@pytest.mark.parametrize("node_count", [2, 3, 10])
-@pytest.mark.parametrize("kind", ["gating", "A/B"])
-def test_a_dishonest_node_does_not_raise_the_error_rate(kind: str, node_count: int, elo: int) -> None:
-    runs = (VerdictRun(node_count, seed, elo, is_gated=kind == "gating") for seed in range(RUNS))
+def count_outcomes(kind: str, node_count: int, elo: int) -> Counter[Outcome]:
+    runs = (VerdictRun(node_count, seed, elo, is_gated=kind == "gating") for seed in range(RUNS // 2))
     outcomes = Counter(run.run_gating_test() if kind == "gating" else run.run_ab_test() for run in runs)
     print(f"{kind}, {node_count} nodes, {elo} Elo:", ", ".join(f"{outcomes[outcome]} {outcome}" for outcome in Outcome))
-    right, wrong = (Outcome.PASSED, Outcome.FAILED) if elo else (Outcome.FAILED, Outcome.PASSED)
-    assert outcomes[wrong] <= NOMINAL_ERROR_RATE * RUNS
+    return outcomes
+
+
+@pytest.mark.parametrize("node_count", [2, 3, 10])
+@pytest.mark.parametrize("kind", ["gating", "A/B"])
+def test_a_dishonest_node_does_not_raise_the_error_rate(kind: str, node_count: int) -> None:
+    equal, stronger = (count_outcomes(kind, node_count, elo) for elo in (0, ELO1))
+    assert equal[Outcome.PASSED] + stronger[Outcome.FAILED] <= NOMINAL_ERROR_RATE * RUNS
     if node_count > 2:  # Nothing shows which of two nodes is right.
-        assert outcomes[right] >= (1 - NOMINAL_ERROR_RATE) * RUNS
+        assert equal[Outcome.UNDECIDED] == stronger[Outcome.UNDECIDED] == 0
 
 
 @pytest.mark.parametrize("node_count", [1, 2, 3, 10])

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
+from collections.abc import Callable
 from enum import StrEnum
 from statistics import fmean
 
@@ -15,7 +16,7 @@ from statemachine.commands.jobs import CompleteJob
 from statemachine.commands.plans import OneSidedSprt, StartPlan2
 from statemachine.schema.jobs import Job
 from statemachine.types import Format, MatchResult
-from tests.simulation.generations.simulation import FAST, GenerationsSimulation
+from tests.simulation.generations.simulation import FAST, MAX_STEP_S, GenerationsSimulation
 from tests.simulation.generations.workloads import KEY, Workload, build_project
 from tests.support.lucky_pairs import draw_pairs, tally_pairs
 
@@ -30,6 +31,7 @@ DISHONEST_SPEEDS = (1, 10)
 DECISIVE_SHARE = 0.5
 #: A test that is undecided after this long counts as having no verdict.
 MAX_TEST_S = 90 * 60
+IDLE_STEPS = 45
 #: The controllers that play no part in a test, and are left out to save CPU time.
 IDLE_CONTROLLERS = ("failing_sweeps", "branches", "branch_populations", "growth", "upgrade", "searches", "heuristics")
 
@@ -62,20 +64,27 @@ class VerdictRun(GenerationsSimulation):
 
     def run_gating_test(self) -> Outcome:
         outcomes = {"champion": Outcome.PASSED, "rejected": Outcome.FAILED}
-        end_s = self.elapsed_s + MAX_TEST_S
-        while self.state.models[self._new_model].status not in outcomes and self.elapsed_s < end_s:
-            self.step()
+        self._run_test(lambda: self.state.models[self._new_model].status in outcomes)
         return outcomes.get(self.state.models[self._new_model].status, Outcome.UNDECIDED)
 
     def run_ab_test(self) -> Outcome:
         gate = self.state.configs()[KEY].gate
         players = tuple(f"{model}@{gate.harness}" for model in (self._new_model, self._old_model))
         self.apply(StartPlan2("test", KEY, Format.SEQUENTIAL, players, 10_000, sprt=OneSidedSprt(0, 1_000 * ELO1)))
-        end_s = self.elapsed_s + MAX_TEST_S
-        while self.state.plans["test"].status == "running" and self.elapsed_s < end_s:
-            self.step()
+        self._run_test(lambda: self.state.plans["test"].status != "running")
         outcomes = dict(zip(players, (Outcome.PASSED, Outcome.FAILED), strict=True))
         return outcomes.get(self.state.plans["test"].winner, Outcome.UNDECIDED)
+
+    def _run_test(self, is_decided: Callable[[], bool]) -> None:
+        end_s = self.elapsed_s + MAX_TEST_S
+        while not is_decided() and self.elapsed_s < end_s:
+            self.step()
+            if not self._started_jobs and not is_decided():
+                # Only a timeout could change an idle cluster, so the controllers need not watch every step.
+                for _ in range(IDLE_STEPS):
+                    self.send_heartbeats(step_ms=MAX_STEP_S * 1_000)
+                self.elapsed_s += IDLE_STEPS * MAX_STEP_S
+                self.step()
 
     def _match(self, job: Job) -> CompleteJob:
         params = self.state.work[job.work].spec.params
