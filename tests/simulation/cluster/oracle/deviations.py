@@ -75,11 +75,14 @@ class DeviationOracle:
 
     def observe_start(self, job: Job) -> None:
         state = self._world.state
+        is_selfplay = _is_selfplay(state.work[job.work])
         for verdict in (row for row in list_exclusions(state) if row.node == job.peer):
-            is_own_selfplay = verdict.config == job.config and _is_selfplay(state.work[job.work])
+            is_own_selfplay = verdict.config == job.config and is_selfplay
             # A branch has the name of its parent before the dot.
             is_in_family = verdict.config.partition(".")[0] == job.config.partition(".")[0]
-            if is_own_selfplay or (is_in_family and state.cluster.supports(EXCLUSIONS_FROM_ALL_JOBS)):
+            # A job that the node already had may run unless it plays games. The clock stands still within a step.
+            is_forbidden = job.granted_at_ms > verdict.at_ms or job.work_type == "evaluation" or is_selfplay
+            if is_own_selfplay or (is_in_family and is_forbidden and state.cluster.supports(EXCLUSIONS_FROM_ALL_JOBS)):
                 self._report(f"{job.peer} starts {job.job}, although it is excluded from {verdict.config}")
         self._defects.pop(job.job, None)
         if defect := self._world.machines[job.peer].game_defect:

@@ -72,7 +72,7 @@ class RankingOracle:
         elos = {model.digest: weights[model.digest].elo for model in models if model.generation <= trend.generation}
         newest = next((model.digest for model in models if model.generation == trend.generation), "")
         is_strongest = newest and elos[newest] >= max(weights[previous.reference].elo, *elos.values())
-        if is_strongest and BAD_NODE in self._list_nodes_with_games(previous.reference):
+        if is_strongest and BAD_NODE in self._list_nodes_with_games(newest, previous.reference):
             self._report(f"the trend of {key} declines although its newest model is the strongest")
 
     def _check_replacement(self, replaced: str, source: str) -> None:
