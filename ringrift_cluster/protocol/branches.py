@@ -339,7 +339,7 @@ class BranchView(Struct, frozen=True):
     #: The settings, code and champions that users have changed during the experiment.
     outside_changes: list[str] = []
     #: `passed` if the evidence supports a promotion, `failed` if the branch is worse, and `abandoned` or `cancelled` if
-    #: it has ended without a verdict.
+    #: it cannot get a verdict.
     result: PlayerTestResult = PlayerTestResult.RUNNING
 
     @property

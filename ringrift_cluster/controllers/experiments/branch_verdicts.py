@@ -52,12 +52,11 @@ def decide_experiment(
     """Combine the estimates from the ratings with the final test, which replaces those of the same two models."""
     is_running = any(run.status is BranchStatus.RUNNING for run in group.runs)
     if reason := explain_missing_verdict(family, group):
-        if is_running:
-            command = f"ringrift-node branch cancel {group.parent} {group.name}"
-            return ExperimentOutcome([], f"none, because {reason}", f"To stop the branch, run `{command}`.")
+        command = f"ringrift-node branch cancel {group.parent} {group.name}"
+        next_step = f"To stop the branch, run `{command}`." if is_running else "For a verdict, start a new branch."
         is_cancelled = all(run.status is BranchStatus.CANCELLED for run in group.runs)
         result = PlayerTestResult.CANCELLED if is_cancelled else PlayerTestResult.ABANDONED
-        return ExperimentOutcome([], f"none, because {reason}", "For a verdict, start a new branch.", result=result)
+        return ExperimentOutcome([], f"none, because {reason}", next_step, result=result)
     test = next((family.tests[run.branch] for run in group.runs if run.branch in family.tests), None)
     if test is None:
         if estimates and not is_running and not any(run.is_comparison_due for run in group.runs):

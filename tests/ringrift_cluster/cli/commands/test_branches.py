@@ -166,7 +166,8 @@ def test_a_manual_rollback_names_the_experiment(cli: Cli, url: str, fleet: Fleet
         fleet.run_round()
     cli("start", GAME, "slow", f"{RATE}=3e-4")
     assert f"{GAME}.slow" in CliRunner().invoke(app, ["models", "rollback", GAME], env={"RINGRIFT_API": url}).output
-    assert "verdict: none" in cli("show", GAME)
+    # The branch has no budget, so a wait for its end would never return.
+    assert "verdict: none" in cli("wait", GAME, "slow", "--timeout", "0.01s", code=13)
 
 
 def test_wait_times_out_and_a_branch_without_a_model_has_no_verdict(cli: Cli) -> None:
