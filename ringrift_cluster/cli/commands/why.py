@@ -67,6 +67,8 @@ def _explain_work_item_or_find_config(call: CliContext, name: str) -> Why | str:
     try:
         return client.why(name)
     except NotFound as error:
+        if name in fetch_config_names(client):
+            return name
         if (work_id := expand_id_prefix(client, "item", name)) != name:
             return client.why(work_id)
         if (config := replace_project_with_config(call, name)) in fetch_config_names(client):

@@ -188,6 +188,13 @@ def test_why_explains_a_test_that_waits(cli: Any, voter: FakeVoter, client: Clie
     assert "it deviates" in cli("why", "gpu-1")
 
 
+@pytest.mark.parametrize("item_count", [1, 2])
+def test_why_prefers_a_config_to_the_items_that_start_with_its_name(cli: Any, client: Client, item_count: int) -> None:
+    for number in range(item_count):
+        cli("work", "add", "selfplay", "--id", f"{CONFIG}.item-{number}")
+    assert json.loads(cli("why", CONFIG, "--json"))["config"]["config"] == CONFIG
+
+
 def test_wait_outlasts_an_outage_and_moves_to_another_voter(cli: Any, client: Client) -> None:
     cli(*START)
     running, voters = client.test("t"), client.voters()
