@@ -19,6 +19,7 @@ from ringrift_cluster.cli.render.sprt import format_elo, format_elo_interval, fo
 from ringrift_cluster.cli.render.styles import join_styled, style_state
 from ringrift_cluster.cli.render.table import Cells, Printable, Table
 from ringrift_cluster.protocol.player_tests import CANCELLED_NOTE, PlayerTest, PlayerTestKind, PlayerTestResult
+from ringrift_cluster.protocol.reviews import describe_unchecked_versions
 from statemachine.clock import ClusterClock
 
 KIND_LABELS = {PlayerTestKind.GATING: "gating", PlayerTestKind.REGRESSION: "regression", PlayerTestKind.AB: "A/B"}
@@ -55,11 +56,18 @@ def format_test_table(
 
 
 def _format_notes(tests: Sequence[PlayerTest]) -> Iterator[str]:
+    """The caveat about unchecked code appears once, because it would bury the notes of single tests."""
+    unchecked_versions = set()
     for test in tests:
-        cause = test.summary if test.result is PlayerTestResult.ABANDONED else ""
-        parts = [format_summary_with_notes(cause, test.review), _format_faults(test), test.progress]
-        if note := "; ".join(filter(None, parts)):
+        cause = test.summary.partition("\n")[0] if test.result is PlayerTestResult.ABANDONED else ""
+        notes = list(test.review.notes) if test.review else []
+        if test.conditions and (caveat := describe_unchecked_versions([test.conditions.version])) in notes:
+            notes.remove(caveat)
+            unchecked_versions.add(test.conditions.version)
+        if note := "; ".join(filter(None, [cause, *notes, _format_faults(test), test.progress])):
             yield f"{test.name}: {escape_to_one_line(note)}"
+    if unchecked_versions:
+        yield f"warning: {describe_unchecked_versions(sorted(unchecked_versions))}"
 
 
 def _format_faults(test: PlayerTest) -> str:

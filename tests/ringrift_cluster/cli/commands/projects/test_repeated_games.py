@@ -116,6 +116,9 @@ def test_an_update_that_repeats_its_games_is_refused_or_marked(cli, voter, url, 
     cli("branch", "start", "g", "deep", "training.window_games=987654", "--gpu-hours", "1")
     branch = runner.invoke(app, ["branch", "show", "g"], env={"RINGRIFT_API": url}).output
     assert all(unchecked in output for output in (note, cli("status"), cli("elo"), branch))
+    cli("projects", "use", unchecked)
+    start_test(cli, "again")
+    assert cli("tests", "list").count(unchecked) == 1
 
 
 def test_a_later_trial_clears_the_doubt_and_an_upload_without_one_keeps_the_result(cli, voter, write_project):
