@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterator
 from executors.text.plurals import format_count
 from ringrift_cluster.controllers.obstacles import describe_cluster_pause, describe_config_pause
 from ringrift_cluster.diagnostics.node_survey import is_job_on_unreachable_node
+from ringrift_cluster.scheduler.second_opinions import describe_absent_nodes
 from statemachine.conditions import Condition
 from statemachine.evaluation import reviews
 from statemachine.origins import is_pipeline_test
@@ -27,6 +28,8 @@ def describe_test_progress(state: State, test: reviews.TwoPlayerTest, explain_it
         return f"{format_count(playing_count, 'job is', 'jobs are')} playing its games"
     if pause := describe_test_pause(state, test):
         return pause
+    if absence := describe_absent_nodes(state, test):
+        return absence.sentence
     if live_items:
         return f"its games are on an unreachable node: {explain_item(live_items[0]).sentence}"
     if pending := next((item for item in items if item.status is WorkStatus.PENDING), None):

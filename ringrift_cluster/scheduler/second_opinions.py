@@ -11,17 +11,22 @@ from msgspec.structs import replace
 
 from ringrift_cluster.scheduler.evaluation_nodes import (
     find_nodes_with_games,
+    find_suitable_nodes,
     has_job_on_other_node,
     select_suitable_nodes,
 )
 from statemachine import queries
+from statemachine.conditions import Condition, Wait
 from statemachine.evaluation import reviews
+from statemachine.evaluation.conditions import apply_conditions_of_test
 from statemachine.evaluation.reviews import TwoPlayerTest
 from statemachine.models.baseline_checks import list_validation_items_and_next_name
-from statemachine.schema.peers import PeerStatus
+from statemachine.reasons import get_not_ready_code
+from statemachine.schema.peers import Peer, PeerStatus
 from statemachine.schema.work import LIVE_WORK, Work, WorkStatus
 from statemachine.settings.game_configs import Stage
 from statemachine.state import State
+from statemachine.types import NotReadyCode
 from statemachine.work.eligibility import find_item_obstacle
 from statemachine.work.excluded_nodes import find_excluded_nodes
 
@@ -37,11 +42,34 @@ def find_nodes_for_second_opinion(state: State, stage: Stage, config: str) -> se
     """Return the nodes for whose games a verdict waits, even if they are busy or briefly away, as for a restart."""
     cutoff_ms = state.now_ms - RETURN_TIME_FACTOR * state.timing.dead_after_ms
     peers = (
-        replace(peer, status=PeerStatus.ALIVE, left="", disconnected=False)
+        _copy_node_as_returned(peer, cutoff_ms)
         for peer in state.peers.values()
         if peer.status is not PeerStatus.DEAD or (not peer.ephemeral and peer.heard_at_ms > cutoff_ms)
     )
     return select_suitable_nodes(state, peers, stage, config).difference(find_excluded_nodes(state, config))
+
+
+def _copy_node_as_returned(peer: Peer, cutoff_ms: int) -> Peer:
+    """A node refuses jobs while it shuts down, and after its return until its replica has caught up."""
+    is_restarting = not peer.ephemeral and get_not_ready_code(peer) is NotReadyCode.STOPPING
+    if peer.facts.not_ready and (is_restarting or max(peer.joined_at_ms, peer.flaps_at_ms) > cutoff_ms):
+        peer = replace(peer, facts=replace(peer.facts, not_ready=""))
+    return replace(peer, status=PeerStatus.ALIVE, left="", disconnected=False)
+
+
+def describe_absent_nodes(state: State, test: TwoPlayerTest) -> Condition | None:
+    """Name the nodes that a postponed verdict waits for, if none of them could take a job now."""
+    key, review = test.spec.config, reviews.get_review(test)
+    if review.hold is None or (config := state.config(key)) is None:
+        return None
+    stage = apply_conditions_of_test(state, config, reviews.get_test_name(test)).gate.stage
+    nodes = find_nodes_for_second_opinion(state, stage, key)
+    nodes -= {*review.hold.nodes, *(entry.node for entry in review.excluded)}
+    if not nodes or nodes & find_suitable_nodes(state, stage, key):
+        return None
+    wait_s = RETURN_TIME_FACTOR * state.timing.dead_after_ms // 1000
+    cause = f"the test waits up to {wait_s} s for the return of {reviews.format_node_names(sorted(nodes))}"
+    return Condition(Wait.NODE, cause, f"if a node will not return, run `ringrift-node nodes drain {min(nodes)}`")
 
 
 def get_doubted_node(test: TwoPlayerTest | None) -> tuple[str, ...]:

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from itertools import islice, pairwise
 
 from ringrift_cluster.monitoring.alerts.kinds import AlertCondition, AlertKind
-from ringrift_cluster.scheduler.second_opinions import is_test_stalled
+from ringrift_cluster.scheduler.second_opinions import describe_absent_nodes, is_test_stalled
 from statemachine.champions.periods import iter_stored_periods_newest_first
 from statemachine.evaluation import reviews
 from statemachine.evaluation.node_comparison import count_faults
@@ -133,7 +133,8 @@ def _find_postponed_verdicts(state: State, tests: list[TwoPlayerTest]) -> Iterat
                 "add a node, or free a slot on another node: see `ringrift-node jobs list`, and stop a command with "
                 "`ringrift-node work cancel ID`"
             )
-            yield AlertCondition(POSTPONED_VERDICTS.name, cause, remedy)
+            absence = describe_absent_nodes(state, test)
+            yield AlertCondition(POSTPONED_VERDICTS.name, cause, absence.sentence if absence else remedy)
 
 
 CRASHING_PLAYERS = AlertKind(

@@ -5,12 +5,14 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
+from ringrift_cluster.diagnostics.waiting_tests import describe_test_progress
+from ringrift_cluster.diagnostics.why import SchedulingExplainer
 from ringrift_cluster.scheduler.placement import place_work
 from ringrift_cluster.scheduler.preemption import preempt_selfplay
 from statemachine import queries
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.jobs import CompleteJob, FailJob
-from statemachine.commands.peers import JoinPeer, LeavePeer
+from statemachine.commands.peers import DrainPeer, JoinPeer, LeavePeer, RecordHeartbeats
 from statemachine.commands.work import AddWork, CancelWork, PlaceWork
 from statemachine.evaluation.reviews import TwoPlayerTest, get_results_by_node, get_review
 from statemachine.schema.jobs import Desired, Job
@@ -18,7 +20,7 @@ from statemachine.schema.work import COMMAND_WORK_TYPE
 from statemachine.settings import Timing
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.game_configs import Selfplay
-from statemachine.types import Needs, PeerFacts
+from statemachine.types import Beat, Needs, NotReadyCode, PeerFacts
 from tests.support.extensions import ALL_POLICIES
 from tests.support.mixed_fleet import (
     CANDIDATE,
@@ -64,6 +66,11 @@ class BusyFleet(MixedFleet):
         self.add_models() if kind == "gating" else self.apply(SPRT)
         assert self.run_until(lambda: (self.state.plans or self.state.gauntlets) and get_review(self.test).hold)
         self.run_until(lambda: False, rounds=5)
+
+    def refuse_jobs(self, code: NotReadyCode) -> None:
+        beat = Beat("busy", 1, PeerFacts(cpu_slots=1, not_ready="no jobs"), not_ready_code=code)
+        self.apply(RecordHeartbeats((beat,)))
+        self.run_until(lambda: False, rounds=3)
 
     def wait(self, duration_ms: int) -> None:
         end_ms = self.state.now_ms + duration_ms
@@ -121,8 +128,10 @@ def test_a_verdict_waits_for_a_restart_but_not_for_a_node_that_is_gone(kind, abs
     fleet = BusyFleet()
     fleet.apply(ChangeSetting("timing", settings_codec.encode(Timing())))
     fleet.reach_hold(kind)
+    fleet.wait(600_000)
     fleet.names.remove("busy")
     if absence == "stopped":
+        fleet.refuse_jobs(NotReadyCode.STOPPING)
         fleet.apply(LeavePeer("busy", 1, "shutting down"))
     for _ in range(5):
         fleet.wait(60_000)
@@ -134,6 +143,42 @@ def test_a_verdict_waits_for_a_restart_but_not_for_a_node_that_is_gone(kind, abs
     else:
         fleet.wait(300_000)
         assert fleet.test.status in ("accepted", "completed")
+
+
+@pytest.mark.parametrize("recovers", [False, True])
+def test_a_verdict_waits_a_while_for_a_node_that_has_returned_but_is_not_ready(recovers):
+    fleet = BusyFleet()
+    fleet.apply(ChangeSetting("timing", settings_codec.encode(Timing())))
+    fleet.reach_hold("A/B")
+    fleet.wait(600_000)
+    fleet.names.remove("busy")
+    fleet.wait(200_000)
+    fleet.names.append("busy")
+    fleet.refuse_jobs(NotReadyCode.OTHER)
+    assert fleet.test.status == "running"
+    if recovers:
+        fleet.apply(RecordHeartbeats((Beat("busy", 1, PeerFacts(cpu_slots=1)),)))
+        fleet.apply(CompleteJob(fleet.long_job.job, fleet.long_job.fence))
+        fleet.behaviors["busy"] = WEAKER
+        assert fleet.run_until(lambda: "busy" in get_results_by_node(fleet.state, fleet.test), rounds=20)
+    else:
+        fleet.wait(600_000)
+        assert fleet.test.status == "completed"
+
+
+def test_the_remedy_for_a_stopped_node_ends_the_wait():
+    fleet = BusyFleet()
+    fleet.reach_hold("gating")
+    fleet.names.remove("busy")
+    fleet.refuse_jobs(NotReadyCode.STOPPING)
+    fleet.apply(LeavePeer("busy", 1, "shutting down"))
+    fleet.wait(360_000)
+    assert "nodes drain busy" in fleet.get_alerts()["postponed_verdicts"]
+    assert "nodes drain busy" in describe_test_progress(
+        fleet.state, fleet.test, SchedulingExplainer(fleet.state).explain_item
+    )
+    fleet.apply(DrainPeer("busy", drain=True))
+    assert fleet.run_until(lambda: queries.champion_digest(fleet.state, KEY) == CANDIDATE, rounds=10)
 
 
 @BOTH_KINDS
