@@ -15,7 +15,7 @@ from ringrift_cluster.scheduler.evaluation_nodes import (
     has_job_on_other_node,
     select_suitable_nodes,
 )
-from statemachine import queries
+from statemachine import generated_ids, queries
 from statemachine.conditions import Condition, Wait
 from statemachine.evaluation import reviews
 from statemachine.evaluation.conditions import apply_conditions_of_test
@@ -86,8 +86,11 @@ def lacks_second_opinion(state: State, test: TwoPlayerTest) -> bool:
 
 
 def list_second_opinion_items(state: State) -> list[Work]:
-    """Return one runnable item of each test or baseline check that waits for another node, oldest first."""
+    """Return one runnable item of each test, baseline check or trend that waits for another node, oldest first."""
     items = [item for key in state.index.candidates for item in _iter_pending_baseline_repeats(state, key)]
+    trend_names = (generated_ids.build_unique_name(generated_ids.WATCH, key) for key in state.training_lines)
+    trend_items = (state.work[name] for name in map(state.index.unique.get, trend_names) if name)
+    items += filter(_is_pending_repeat, trend_items)
     for name, item_names in state.index.gauntlet_work.items():
         test = reviews.find_two_player_test(state, name)
         if test is None or not lacks_second_opinion(state, test):
@@ -130,8 +133,13 @@ def find_nodes_of_test(state: State, name: str) -> set[str]:
 
 
 def _iter_pending_baseline_repeats(state: State, key: str) -> Iterator[Work]:
-    """Yield the baseline checks that repeat the games of one node. Only these have a time to live."""
+    """Yield the baseline checks that repeat the games of one node."""
     for digest in queries.candidate_digests(state, key):
         checks, _ = list_validation_items_and_next_name(state, key, digest)
-        if checks and checks[-1].status is WorkStatus.PENDING and checks[-1].spec.ttl_ms:
+        if checks and _is_pending_repeat(checks[-1]):
             yield checks[-1]
+
+
+def _is_pending_repeat(item: Work) -> bool:
+    """Among the matches of baseline checks and trends, only a repeat on other nodes has a time to live."""
+    return item.status is WorkStatus.PENDING and item.spec.ttl_ms > 0
