@@ -137,6 +137,7 @@ UNTIMED_COMMANDS = {
     "needs a GPU, a bucket, several voters or tokens": (
         "nodes gpus, artifacts claim-bucket, cluster voters, cluster tokens, nodes join-command"
     ),
+    "needs a finished experiment, and reads the same list as `branch show`": "branch wait",
     "needs a finished search, or a test that has kept its games": "search report, search apply, tests games",
     "changes the state on which other rows depend": (
         "projects use, configs copy, models reproduce, models add, models promote, models rollback, games add, "
@@ -190,6 +191,7 @@ CLIENT_ARGUMENTS = {
 #: The generated methods of `WriteOperations` are writes too.
 UNTIMED_METHODS = {
     "needs SSH": "ssh_tournament_status",
+    "needs a finished experiment, and reads the same list as `branches`": "branch_wait",
     "is a write": (
         "abtest_result, abtest_start, add_games, add_sweep, add_version, add_voter, branch_start, change_machines, "
         "change_setting, claim_bucket, config_create, config_resume, config_set, drain, gauntlet_run, pin_model, "

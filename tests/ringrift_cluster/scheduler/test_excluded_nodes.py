@@ -16,7 +16,7 @@ from statemachine.commands.peers import DrainPeer
 from statemachine.commands.selfplay_nodes import ExcludeFromSelfplay, ReadmitToSelfplay
 from statemachine.commands.work import AddWork, PlaceWork
 from statemachine.evaluation.reviews import get_results_by_node
-from statemachine.feature_levels import DEVIATING_GAMES, SUPPORTED_FEATURE_LEVEL
+from statemachine.feature_levels import EXCLUSIONS_FROM_ALL_JOBS, SUPPORTED_FEATURE_LEVEL
 from statemachine.origins import add_item_origin, build_pipeline_origin
 from tests.ringrift_cluster.controllers.evaluation.test_verdict_checks import KEY, SPRT, STRONGER, WEAKER, MixedFleet
 from tests.support.gangs import add_gang_work, join_gang_node
@@ -44,7 +44,7 @@ def exclude_only_free_node(level: int = SUPPORTED_FEATURE_LEVEL) -> PlayingClust
     return cluster
 
 
-@pytest.mark.parametrize("level", [DEVIATING_GAMES, SUPPORTED_FEATURE_LEVEL])
+@pytest.mark.parametrize("level", [EXCLUSIONS_FROM_ALL_JOBS - 1, SUPPORTED_FEATURE_LEVEL])
 @pytest.mark.parametrize("config", [CONFIG, BRANCH])
 @pytest.mark.parametrize("work_type", ["selfplay", "evaluation", "training", "export"])
 def test_an_excluded_node_gets_only_the_jobs_of_other_configs(work_type: str, config: str, level: int) -> None:

@@ -61,11 +61,11 @@ async def test_all_views_show_the_same_estimate_for_a_new_champion(client, clust
 
 async def test_branches_are_compared_as_the_last_fit_saw_them(client, cluster):
     cluster.apply_steps(StartBranches((spec(),)))
-    promote(cluster, "b", key=SLOW)
+    promote(cluster, "b", "gauntlet", key=SLOW)
     cluster.apply_steps(RecordMatch("m", CONFIG, build_pair_result(participant("b"), participant("a"), 30, 20)))
     await client.get("/elo/rankings")
     (before,) = (await client.get("/branches")).json()["branches"]
-    promote(cluster, "c", key=SLOW)
+    promote(cluster, "c", "gauntlet", key=SLOW)
     (after,) = (await client.get("/branches")).json()["branches"]
     assert after["readings"] == before["readings"] != []
     assert after["runs"][0]["champion"] != before["runs"][0]["champion"]
