@@ -221,7 +221,9 @@ class FileOracle:
 
     def _find_model_of_state(self, digest: str) -> str:
         """A later model that was recovered without its own state continues with this state."""
-        models = (model for model in self._world.state.models.values() if model.state == digest and not model.work)
+        recovered_models = (model for model in self._world.state.models.values() if not model.work)
+        # The model of a stage after training has the state of that training, which its own row does not name.
+        models = (model for model in recovered_models if digest in (model.state, self._training.get_true_state(model)))
         recovered = max(models, key=lambda model: model.generation, default=None)
         return recovered.digest if recovered else self._training.models_by_state.get(digest, "")
 

@@ -33,7 +33,7 @@ from statemachine.origins import get_test_origin, is_pipeline_test
 from statemachine.schema.artifacts import TRAINING_STATE
 from statemachine.schema.gauntlets import Gauntlet
 from statemachine.schema.jobs import Job
-from statemachine.schema.models import ModelStatus
+from statemachine.schema.models import Model, ModelStatus
 from statemachine.schema.work import Work, WorkStatus
 from statemachine.tallies import wins_draws_losses
 from statemachine.types import ReasonCode
@@ -97,6 +97,10 @@ class TrainingOracle:
         """Return whether a file is on an intact disk, and will stay there."""
         is_deleted = digest in self._deleted and digest not in self._world.state.artifacts
         return not is_deleted and self._world.is_stored(digest)
+
+    def get_true_state(self, model: Model) -> str:
+        weights = self._programs.weights.get(model.digest)
+        return weights.state if weights else ""
 
     def find_newest_state(self, config: str) -> str:
         """Return the newest state of a config's line that exists, or an empty string."""
