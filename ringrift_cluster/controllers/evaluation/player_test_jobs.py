@@ -21,14 +21,12 @@ from ringrift_cluster.controllers.evaluation.pairings import (
     list_active_evaluations,
     rated_player_name,
 )
-from ringrift_cluster.controllers.evaluation.player_test_records import PlayerTestRecord
+from ringrift_cluster.controllers.evaluation.player_test_records import PlayerTestRecord, is_background_test
 from ringrift_cluster.controllers.evaluation.verdict_checks import MAX_GAME_LIMIT_FACTOR
 from ringrift_cluster.scheduler.critical_path import MIN_GATING_JOBS
 from statemachine.commands import Command
-from statemachine.commands.origins import Purpose
 from statemachine.evaluation.equal_time import EQUAL_TIME, is_equal_time_test
 from statemachine.evaluation.progress import TEST
-from statemachine.origins import get_test_origin
 from statemachine.schema.gauntlets import Gauntlet
 from statemachine.schema.plans import Plan
 from statemachine.schema.work import LIVE_WORK, OPEN_WORK, Work
@@ -51,7 +49,7 @@ def queue_evaluations(state: State, config: GameConfig, test: PlayerTestRecord) 
     """Return the evaluations that bring a test up to its limit, and the missing successors."""
     pairing = _build_pairing(state, config, test)
     active_items = list_active_evaluations(state, test.name)
-    if _is_background_test(state, test):
+    if is_background_test(state, test):
         pairing = replace(pairing, priority=get_rating_game_priority(config))
         return [*build_test_items(state, pairing, test.stem, 1 - len(active_items), active_items)]
 
@@ -76,14 +74,6 @@ def queue_evaluations(state: State, config: GameConfig, test: PlayerTestRecord) 
     items = build_test_items(state, replace(pairing, groups=groups), test.stem, len(dependencies), existing_items)
     items = [replace(item, depends_on=depends_on) for item, depends_on in zip(items, dependencies, strict=False)]
     return add_missing_match_template(state, items)
-
-
-def _is_background_test(state: State, test: PlayerTestRecord) -> bool:
-    """Return whether nothing waits for a test, so that it runs one job at a time at the priority of rating games."""
-    row = test.row
-    if isinstance(row, Plan):
-        return False
-    return get_test_origin(row).purpose is Purpose.REGRESSION_CHECK or is_equal_time_test(state, row)
 
 
 def _build_pairing(state: State, config: GameConfig, test: PlayerTestRecord) -> Pairing:

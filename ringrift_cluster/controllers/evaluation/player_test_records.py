@@ -9,13 +9,16 @@ from msgspec.structs import replace
 
 from ringrift_cluster.controllers.evaluation.calibration import Calibration, compute_seat_calibration
 from statemachine import generated_ids
+from statemachine.commands.origins import Purpose
 from statemachine.evaluation.abtests import build_sprt_for_plan
+from statemachine.evaluation.equal_time import is_equal_time_test
 from statemachine.evaluation.node_comparison import Decider
 from statemachine.evaluation.progress import TEST
 from statemachine.evaluation.reviews import TwoPlayerTest, get_results_by_node, get_test_name
 from statemachine.evaluation.samples import ScoreSample, build_sample
 from statemachine.evaluation.sprt import Sprt, build_gauntlet_sprt
 from statemachine.evaluation.verdicts import compute_ab_test_verdict, compute_gauntlet_verdict
+from statemachine.origins import get_test_origin
 from statemachine.schema.gauntlets import Gauntlet, GauntletStatus
 from statemachine.schema.plans import Plan
 from statemachine.state import State
@@ -66,6 +69,14 @@ class PlayerTestRecord(Struct, frozen=True):
     def build_calibrated_sample(self, results: NodeResults) -> ScoreSample:
         sample = build_sample(results.tally, results.histogram)
         return sample.calibrate_for_seat_bias(self.calibration.self_play_sample) if self.calibration else sample
+
+
+def is_background_test(state: State, test: PlayerTestRecord) -> bool:
+    """Return whether nothing waits for a test, so that it runs one job at a time at the priority of rating games."""
+    row = test.row
+    if isinstance(row, Plan):
+        return False
+    return get_test_origin(row).purpose is Purpose.REGRESSION_CHECK or is_equal_time_test(state, row)
 
 
 def read_test_record(state: State, row: TwoPlayerTest) -> PlayerTestRecord:

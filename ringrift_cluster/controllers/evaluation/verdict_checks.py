@@ -10,8 +10,13 @@ from collections import Counter
 from collections.abc import Sequence
 from typing import NamedTuple
 
+from ringrift_cluster.controllers.evaluation.gauntlets import conclude_without_verdict
 from ringrift_cluster.controllers.evaluation.pairings import list_evaluations_of_match
-from ringrift_cluster.controllers.evaluation.player_test_records import PlayerTestRecord, StoppingRule
+from ringrift_cluster.controllers.evaluation.player_test_records import (
+    PlayerTestRecord,
+    StoppingRule,
+    is_background_test,
+)
 from ringrift_cluster.controllers.health.deviating_games import void_games_of_excluded_nodes
 from ringrift_cluster.scheduler.evaluation_nodes import (
     EVALUATION,
@@ -27,11 +32,13 @@ from statemachine.evaluation import reviews
 from statemachine.evaluation.node_comparison import Decider, Doubt, NodeComparison
 from statemachine.evaluation.reviews import TwoPlayerTest, format_node_names
 from statemachine.jobs.start_failures import list_active_start_failures
+from statemachine.schema.gauntlets import Gauntlet, GauntletStatus
 from statemachine.schema.peers import ANY_WORK_TYPE
 from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
 from statemachine.tallies import NodeResults, sum_node_results, total_games
 from statemachine.types import HoldKind
+from statemachine.work.excluded_nodes import is_node_in_service
 from statemachine.work.gang_members import list_jobs_since_manual_retry
 
 #: Until a test has a verdict, this many games are needed to conclude that a player fails in most of them.
@@ -91,11 +98,18 @@ def check_nodes_of_test(state: State, config: GameConfig, record: PlayerTestReco
     doubt = _find_doubt_about_results(config, comparison, total, rule)
     if doubt is None:
         return VerdictCheck(_release_verdict(test))
+    stage, key = config.gate.stage, test.spec.config
     if doubt.kind is HoldKind.CONFLICTING_NODES:
         may_queue = _can_more_games_settle_conflict(state, config, test, doubt, comparison, decide)
+        if not may_queue and isinstance(test, Gauntlet) and not is_background_test(state, record):
+            # A gating test blocks all promotions, which must resume once a node of the two is gone for good.
+            absent_nodes = {node for node in doubt.nodes if not is_node_in_service(state, node)}
+            if gone_nodes := sorted(absent_nodes - find_nodes_for_second_opinion(state, stage, key)):
+                note = f"{doubt.reason}; out of service: {format_node_names(gone_nodes)}"
+                end = conclude_without_verdict(test, GauntletStatus.SUPERSEDED, note)
+                return VerdictCheck([end], may_conclude=False, may_queue=False)
         return _hold_verdict(test, doubt, may_queue=may_queue)
 
-    stage, key = config.gate.stage, test.spec.config
     # One failure can be chance, and the scheduler keeps giving such a node the test's jobs.
     unfit_nodes = {*_list_unusable_nodes(test, MAX_CONSECUTIVE_FAILURES), *_find_nodes_that_cannot_start(state, record)}
     if len(doubt.nodes) == 1:

@@ -126,7 +126,8 @@ def _find_postponed_verdicts(state: State, tests: list[TwoPlayerTest]) -> Iterat
             yield AlertCondition(
                 POSTPONED_VERDICTS.name,
                 f"{' and '.join(hold.nodes)} cannot be told apart, so {cause}",
-                "add a third node, or find the faulty node, drain it and void its matches",
+                "add a third node, or find the faulty node and run `ringrift-node nodes drain NODE` and "
+                "`ringrift-node matches void --node NODE`",
             )
         elif is_test_stalled(state, test, LONG_HOLD_MS):
             remedy = (

@@ -23,6 +23,7 @@ from statemachine.settings.game_configs import Selfplay
 from statemachine.types import Beat, Needs, NotReadyCode, PeerFacts
 from tests.support.extensions import ALL_POLICIES
 from tests.support.mixed_fleet import (
+    ALWAYS_LOSES,
     CANDIDATE,
     CHAMPION,
     CRASHES,
@@ -179,6 +180,25 @@ def test_the_remedy_for_a_stopped_node_ends_the_wait():
     )
     fleet.apply(DrainPeer("busy", drain=True))
     assert fleet.run_until(lambda: queries.champion_digest(fleet.state, KEY) == CANDIDATE, rounds=10)
+
+
+@pytest.mark.parametrize("departure", ["drained", "stopped"])
+def test_promotions_resume_when_one_of_two_disagreeing_nodes_is_gone(departure):
+    fleet = MixedFleet({"good": STRONGER, "bad": ALWAYS_LOSES})
+    fleet.add_models()
+    assert not fleet.run_until(lambda: queries.champion_digest(fleet.state, KEY) == CANDIDATE, rounds=60)
+    (name,) = fleet.state.gauntlets
+    assert get_review(fleet.state.gauntlets[name]).hold.nodes == ("bad", "good")
+    if departure == "drained":
+        fleet.apply(DrainPeer("bad", drain=True))
+    else:
+        fleet.names.remove("bad")
+        fleet.apply(LeavePeer("bad", 1, "shutting down"))
+        assert not fleet.run_until(lambda: fleet.state.gauntlets[name].finished_at_ms, rounds=3)
+        for _ in range(300):
+            fleet.send_heartbeats(2_000)
+    assert fleet.run_until(lambda: fleet.state.gauntlets[name].status == "superseded", rounds=3)
+    assert fleet.run_until(lambda: queries.champion_digest(fleet.state, KEY) == CANDIDATE, rounds=100)
 
 
 @BOTH_KINDS

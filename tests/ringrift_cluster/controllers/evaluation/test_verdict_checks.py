@@ -246,7 +246,8 @@ def test_two_nodes_that_disagree_wait_for_a_third():
     assert not fleet.run_until(lambda: fleet.state.plans["t"].finished_at_ms, rounds=120)
     review = get_review(fleet.state.plans["t"])
     assert (review.excluded, review.hold.nodes) == ((), ("bad", "good"))
-    assert "--node" not in fleet.get_alerts()["postponed_verdicts"] + fleet.get_alerts().get("deviating_nodes", "")
+    advice = fleet.get_alerts()["postponed_verdicts"] + fleet.get_alerts().get("deviating_nodes", "")
+    assert not any(f"--node {node}" in advice for node in ("bad", "good"))
     assert advance_match_plans(fleet.state) == []
     fleet.behaviors["third"] = STRONGER
     fleet.join("third", PeerFacts(cpu_slots=1))
