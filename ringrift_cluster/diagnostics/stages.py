@@ -29,6 +29,7 @@ from ringrift_cluster.scheduler.selfplay_failures import MAX_SCANNED_FAILURES, f
 from statemachine.commands.origins import Purpose
 from statemachine.conditions import Condition, Wait
 from statemachine.evaluation import sprt
+from statemachine.evaluation.reviews import get_review
 from statemachine.evaluation.validations import iter_candidates_with_failed_evaluation
 from statemachine.origins import get_item_origin, is_pipeline_item
 from statemachine.schema.branches import BranchStatus
@@ -130,6 +131,7 @@ class _StageInspector:
             progress = _compute_gating_progress(state, test)
             games = format_count(total_games(test.tally), "game")
             summary = f"{self._name_model(test.spec.candidate)}: {games}, LLR {progress.llr:z.1f}"
+            summary += ", needs another node" if get_review(test).hold else ""
             stage = replace(stage, summary=summary, gating=progress)
         elif candidates := list_untested_candidates(state, key):
             next_candidate = candidates[-1 if self._config.training.is_independent else 0]

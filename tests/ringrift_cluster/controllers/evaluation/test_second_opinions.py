@@ -5,6 +5,8 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
+from ringrift_cluster.diagnostics.pipeline import PipelineInspector
+from ringrift_cluster.diagnostics.stages import describe_stages
 from ringrift_cluster.diagnostics.waiting_tests import describe_test_progress
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
 from ringrift_cluster.scheduler.placement import place_work
@@ -165,6 +167,13 @@ def test_a_verdict_waits_a_while_for_a_node_that_has_returned_but_is_not_ready(r
     else:
         fleet.wait(600_000)
         assert fleet.test.status == "completed"
+
+
+def test_the_overview_says_that_a_gating_test_waits_for_a_node():
+    fleet = BusyFleet()
+    fleet.reach_hold("gating")
+    *_, gating = describe_stages(fleet.state, KEY, PipelineInspector(fleet.state), None)
+    assert "another node" in gating.summary
 
 
 def test_the_remedy_for_a_stopped_node_ends_the_wait():
