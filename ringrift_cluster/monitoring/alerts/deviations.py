@@ -240,10 +240,12 @@ def find_match_deviations(state: State) -> Iterator[AlertCondition]:
             f"{row.a[:20]} scores {row.score:.0%} against {row.b[:20]} on {row.node_id} "
             f"but {row.others_score:.0%} elsewhere"
         )
-        remedy = f"to discard that node's matches, run `ringrift-node matches void --node {row.node_id} --reason TEXT`"
         suspects = [
             other.node_id for other in outliers if (other.config, other.a, other.b) == (row.config, row.a, row.b)
         ]
+        # An exclusion for its self-play shows which of two disagreeing nodes is wrong.
+        suspects = sorted(find_excluded_nodes(state, row.config).keys() & suspects) or suspects
+        remedy = f"to discard the matches of {suspects[0]}, run `ringrift-node matches void --node {suspects[0]}`"
         if len(set(suspects)) > 1:
             remedy = f"{suspects[0]} and {suspects[1]} cannot be told apart, so check both, or let a third node play"
         yield AlertCondition(DEVIATING_NODES.name, cause, remedy, count=len(nodes))

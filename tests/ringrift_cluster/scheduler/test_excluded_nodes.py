@@ -6,11 +6,12 @@ import pytest
 from msgspec.structs import replace
 
 from ringrift_cluster.controllers.evaluation.audits import queue_evaluation_spot_checks
-from ringrift_cluster.monitoring.alerts.deviations import find_selfplay_deviations
+from ringrift_cluster.monitoring.alerts.deviations import find_match_deviations, find_selfplay_deviations
 from ringrift_cluster.scheduler.evaluation_nodes import find_suitable_nodes
 from ringrift_cluster.scheduler.placement import place_work, plan_scheduling_pass
 from ringrift_cluster.scheduler.training_placement import GANG_STARVATION_MS
 from statemachine.commands.jobs import CompleteJob, ReportJob
+from statemachine.commands.matches import RecordMatch
 from statemachine.commands.origins import Purpose
 from statemachine.commands.peers import DrainPeer
 from statemachine.commands.selfplay_nodes import ExcludeFromSelfplay, ReadmitToSelfplay
@@ -102,6 +103,16 @@ def test_an_alert_names_the_readmission_if_no_other_node_can_train() -> None:
     (alert,) = (alert for alert in find_selfplay_deviations(cluster.state) if alert.config)
     assert (alert.config, alert.node, alert.work_type) == (CONFIG, "a", "training")
     assert "nodes readmit a" in alert.remedy
+
+
+@pytest.mark.parametrize("nodes", [("a", "bad"), ("bad", "a")])
+def test_the_alert_about_two_disagreeing_nodes_advises_voiding_the_excluded_one(nodes: tuple[str, str]) -> None:
+    cluster = exclude_only_free_node()
+    for node, wins in zip(nodes, (70, 5), strict=True):
+        result = build_pair_result("heuristic", "random", wins, 100 - wins, 0)
+        cluster.apply_steps(RecordMatch(f"match-{node}", CONFIG, result, node))
+    (alert,) = find_match_deviations(cluster.state)
+    assert "matches void --node bad" in alert.remedy
 
 
 @pytest.mark.parametrize("kind", ["gate", "A/B test"])
