@@ -88,9 +88,12 @@ def reject_default_for_number(
         return
     current = (find_parent_object(value, path) or {}).get(field)
     template_name = (find_parent_object(value, f"{stage_path}.template") or {}).get("template")
-    if current is None and isinstance(template_name, str) and (template := find_template(template_name)):
+    template = find_template(template_name) if isinstance(template_name, str) else None
+    if current is None and template is not None:
         current = template.defaults.get(field)
-    if is_number(str(current)) and not given.strip():
+    # A declared parameter has its own check, whose error names the range.
+    is_declared = template is not None and field in find_declared_parameters(template.argv)
+    if is_number(str(current)) and not given.strip() and not is_declared:
         raise ValueError(f"{path}: the value is empty; expected a number, such as {current}")
     if given.strip() and (current is None or is_number(str(current))):
         raise ValueError(
