@@ -249,3 +249,8 @@ def test_the_model_of_a_submit_token_must_play_a_gating_match(origin, may_skip):
 )
 def test_only_the_unique_names_that_controllers_use_are_reserved(name, is_reserved):
     assert generated_ids.is_unique_name_of_pipeline(name) == is_reserved
+
+
+def test_the_rounds_of_a_population_and_their_checks_have_distinct_ids():
+    builders = generated_ids.build_population_round_id, generated_ids.build_population_check_id
+    assert len({build("hex.rates", number) for build in builders for number in (1, 2)}) == 4

@@ -9,8 +9,9 @@ from msgspec.structs import replace
 
 from statemachine.commands.jobs import CompleteJob, FailJob, ReportOutputUpload, SaveCheckpoint, StartOutputUpload
 from statemachine.commands.sweeps import ReportLines
-from statemachine.commands.work import CancelWork, RunCommand
+from statemachine.commands.work import DEFAULT_COMMAND_TIMEOUT_MS, CancelWork, RunCommand
 from statemachine.feature_levels import COMMAND_RESULTS
+from statemachine.jobs.command_results import STORAGE_ERROR, has_produced_nothing
 from statemachine.schema.artifacts import SWEEP_RESULTS
 from statemachine.schema.jobs import Job
 from statemachine.types import Output
@@ -112,3 +113,21 @@ def test_the_previous_level_discards_the_results_of_a_cancelled_line():
     outputs = (replace(ARCHIVE, omitted=""),)
     cluster.apply_steps(CancelWork("grid-1"), CompleteJob(job.job, job.fence, outputs=outputs))
     assert cluster.state.work["grid-1"].grants == 0
+
+
+@pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.parametrize(
+    ("error", "archive", "is_empty"),
+    [("it broke", None, True), ("it broke", ARCHIVE, False), (f"{STORAGE_ERROR}: the disk is full", None, False)],
+)
+def test_a_command_is_known_to_be_silent_only_after_a_complete_report(cluster, kind, error, archive, is_empty):
+    job = start_command(cluster, kind)
+    assert not has_produced_nothing(cluster.state.jobs[job.job])
+    cluster.apply_steps(FailJob(job.job, job.fence, "user", error, **({"results": archive} if archive else {})))
+    assert has_produced_nothing(cluster.state.jobs["grid-1.1"]) == is_empty
+
+
+@pytest.mark.parametrize(("first_ms", "second_ms"), [(0, DEFAULT_COMMAND_TIMEOUT_MS), (DEFAULT_COMMAND_TIMEOUT_MS, 0)])
+def test_a_repeated_request_may_state_or_omit_the_default_time_limit(cluster, first_ms, second_ms):
+    cluster.apply_steps(RunCommand("once", ("true",), first_ms), RunCommand("once", ("true",), second_ms))
+    assert [item.spec.timeout_ms for item in cluster.state.work.values()] == [first_ms]

@@ -22,6 +22,7 @@ from statemachine.jobs.selfplay_samples import (
 from statemachine.schema.selfplay_nodes import SelfplaySample
 from statemachine.schema.timings import PipelineTimings
 from statemachine.work.excluded_nodes import is_node_in_service
+from statemachine.work.training_nodes import could_run_stage_when_idle
 from statemachine.work.window import select_training_window
 from tests.statemachine.two_player_tests import TWO_WON_PAIRS
 from tests.support.playing_nodes import PlayingCluster
@@ -322,3 +323,11 @@ def test_samples_are_bounded_but_include_the_fastest_job(cluster: PlayingCluster
         cluster.play("bad", 1_000, run_ms=1_000)
     assert get_samples(cluster)[0].games == 5_000
     assert len(get_samples(cluster)) == MIN_RECENT_JOBS + MAX_OLDER_JOBS + 1
+
+
+def test_an_excluded_node_is_no_candidate_for_training(cluster: PlayingCluster) -> None:
+    cluster.play("bad")
+    state, config = cluster.state, cluster.state.configs()[CONFIG]
+    assert could_run_stage_when_idle(state, CONFIG, config, "training", state.peers["bad"])
+    cluster.apply_steps(EXCLUDE)
+    assert not could_run_stage_when_idle(state, CONFIG, config, "training", state.peers["bad"])

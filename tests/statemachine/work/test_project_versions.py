@@ -20,15 +20,18 @@ from statemachine.work.project_versions import (
     PROJECT,
     add_and_select_version,
     add_version_without_selecting,
+    list_unchecked_versions,
     versions_in_use,
 )
 from tests.support.messages import words_in
 from tests.support.state_machine import (
+    CONFIG,
     TEMPLATE,
     add_work,
     assign_work,
     change_setting,
     complete_job,
+    define_game_config,
     games_file,
     given,
     join_node,
@@ -143,3 +146,14 @@ def test_versions_for_tests_never_displace_the_selected_previous_or_newest_versi
         project = add_version_without_selecting(project, patch, ())
     assert (project.selected, project.before) == (selected.digest, previous.digest)
     assert project.versions == (previous, selected, *patches[3 - MAX_LISTED_VERSIONS :], newest)
+
+
+@pytest.mark.parametrize(("has_varied_games", "expected"), [(False, [OLD.digest]), (True, []), (UNSET, [])])
+def test_only_a_referee_that_is_known_to_lack_the_check_for_repeated_games_is_listed(has_varied_games, expected):
+    versions = replace(OLD, has_varied_games=has_varied_games), replace(NEW, has_varied_games=False)
+    cluster = given(change_setting("project/othello", replace(BOTH, versions=versions)))
+    assert list_unchecked_versions(cluster.state, "unknown") == []
+    cluster.apply_steps(define_game_config())
+    assert list_unchecked_versions(cluster.state, CONFIG) == []
+    cluster.apply_steps(change_setting(f"template/{TEMPLATE}", PROGRAM))
+    assert list_unchecked_versions(cluster.state, CONFIG) == expected
