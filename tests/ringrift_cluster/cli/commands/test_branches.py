@@ -8,15 +8,19 @@ from pathlib import Path
 
 import pytest
 from click.testing import CliRunner
+from msgspec.structs import replace
 
 from ringrift_cluster.api.app import create_app
 from ringrift_cluster.cli.app import app
 from ringrift_cluster.operations.evaluation.players import PlayerNameResolver
 from ringrift_cluster.protocol.problems import Problem
+from statemachine.settings.game_configs import Stage
+from statemachine.settings.templates import Template
 from tests.support.fake_voters import FakeVoter, build_services
 from tests.support.fleet import Fleet
 from tests.support.http_server import serve_app
 from tests.support.messages import mentions, raises_with
+from tests.support.state_machine import change_setting
 
 GAME = "connect4_2p"
 RATE = "training.stage.params.learning_rate"
@@ -139,7 +143,7 @@ def test_unknown_names_are_rejected_with_suggestions(cli: Cli, fleet: Fleet) -> 
     assert GAME in refused(f"weight={fleet.state.config(GAME).weight}")
     refused("--version", "1a2b")
     assert "weight" in refused("weight", code=2)
-    assert RATE in refused("learning_rate=")
+    assert "learning_rate" in refused("learning_rate=")
     assert "0.001" in refused("weight=2", "--gpu-hours", "0", code=2)
     assert "conect4_2p" in cli("start", "conect4_2p", "x", "weight=2", code=5)
     cli("start", GAME, "a" * 25, "weight=2", "--runs", "2", code=1)
@@ -252,3 +256,13 @@ def test_invalid_range_is_rejected_and_no_member_starts(
 def test_start_echoes_the_stored_durations_and_sizes(cli):
     output = cli("start", GAME, "slow", "training.timeout_ms=500min", "training.ram_bytes=16B")
     assert all(text in output for text in ("8 h 20 min", "16 B"))
+
+
+def test_an_empty_value_is_refused_for_a_number_of_a_users_program(cli: Cli, fleet: Fleet) -> None:
+    config = fleet.state.config(GAME)
+    training = replace(config.training, stage=Stage("fit", params={"passes": "3"}))
+    fleet.apply(change_setting("template/fit", Template(("fit", "{passes}"))))
+    fleet.apply(change_setting(f"config/{GAME}", replace(config, training=training)))
+    assert "passes" in cli("start", GAME, "x", "passes=", code=1)
+    assert not fleet.state.branches
+    cli("start", GAME, "x", "passes=4")
