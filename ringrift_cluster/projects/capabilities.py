@@ -8,7 +8,6 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from itertools import count
 from pathlib import Path
-from typing import Any
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -18,11 +17,14 @@ from executors.jobs.project_build import BuildFailed
 from executors.jobs.templates import FIRST_OPENING, derive_seed_from_id, used_parameter_names
 from executors.types import Report
 from ringrift_cluster.projects import game_variety
+from ringrift_cluster.projects.command_speed import (
+    MAX_MEASUREMENT_S,
+    estimate_speed_from_two_runs,
+    measure_command_speed,
+)
 from ringrift_cluster.projects.manifest import Project, ProjectStage, build_game_config
 from ringrift_cluster.projects.sizing import (
-    ASSUMED_GPU_SPEEDS,
     ProgramSpeed,
-    choose_pipeline_sizes,
 )
 from ringrift_cluster.projects.stage_trials import (
     SHARED_CACHE,
@@ -46,18 +48,13 @@ from ringrift_cluster.projects.trial_files import (
 from statemachine.evaluation.match_details import BOOK_SIZE, DETERMINISTIC
 from statemachine.evaluation.samples import build_sample
 from statemachine.schema.artifacts import TRAINING_STATE
-from statemachine.settings.game_configs import GameConfig, count_games_per_group
+from statemachine.settings.game_configs import count_games_per_group
 from statemachine.types import MatchResult
 
 #: A nonexistent player name. An evaluation command that accepts it does not validate player names.
 UNKNOWN_PLAYER = "nobody-has-this-name"
-#: A speed measurement stops when a run takes `MIN_EXTRA_RUN_S` longer than the smallest run, or after
-#: `MAX_MEASUREMENT_S` in total. Both are longer for a slow program.
-MIN_EXTRA_RUN_S, MAX_MEASUREMENT_S = 3.0, 30.0
 #: A start-up of this duration is pointed out to the user.
 NOTABLE_START_S = 10
-#: Maximum number of games in one trial run.
-MAX_TRIAL_GAMES = 5_000
 #: The declared seats are distrusted if a match of identical players deviates from the expected score by more than this
 #: many standard errors.
 MAX_STANDARD_ERRORS = 3.5
@@ -216,7 +213,7 @@ class ProjectCapabilityDetector:
         except _TrialRunError:
             # The small run succeeded. If large runs fail, the pipeline reports that later.
             return ProgramSpeed(first_run_s, 0.0)
-        return _estimate_speed_from_two_runs((first_games, first_run_s), (games, seconds))
+        return estimate_speed_from_two_runs((first_games, first_run_s), (games, seconds))
 
     def _run_evaluation_trials(self, baselines: Sequence[str]) -> ProjectCapabilities:
         """Determine which baselines the evaluation supports, whether its declared seats are correct, and its speed."""
@@ -383,115 +380,3 @@ class ProjectCapabilityDetector:
         if problem := describe_trial_failure(stage, report):
             raise _TrialRunError(problem)
         return report, list_trial_output_files(stage, report, trial.folder.path)
-
-
-def list_unmeasured_gpu_speeds(project: Project) -> list[str]:
-    """Return the names of the speeds that depend on a stage which needs a GPU, but had no trial on one."""
-    untried = {stage.name for stage in project.stages if project.get_stage_needs(stage).gpus and not stage.trial_gpus}
-    if untried & {stage.name for stage in list_training_stages(project)}:
-        untried.add("training")
-    return [name for name in ASSUMED_GPU_SPEEDS if name in untried]
-
-
-def assume_untested_capabilities(project: Project, detected: ProjectCapabilities | None) -> ProjectCapabilities:
-    """Return the capabilities for a new config whose GPU stages had no trial on a GPU, with notes that say so."""
-    if detected is None:
-        # A baseline that the evaluation command does not support would block every promotion.
-        baselines = tuple(project.loop.get("gate", {}).get("baselines", ()))
-        note = "new models skip the baseline check until a trial run shows that [evaluation] supports a baseline"
-        detected = ProjectCapabilities(baselines=baselines, notes=() if baselines else (note,))
-    note = (
-        f"the speed of {', '.join(list_unmeasured_gpu_speeds(project))} was not measured on a GPU, so the sizes below "
-        "are defaults; set them in [loop], or run this command with --reset on a machine with a GPU"
-    )
-    return replace(detected, notes=(*detected.notes, note))
-
-
-def adapt_project_pipeline(
-    project: Project, capabilities: ProjectCapabilities, jobs: int, players: int, existing_config: GameConfig | None
-) -> Project:
-    """Return the project with its pipeline sized for `jobs` concurrent jobs, and unsupported features disabled.
-
-    Sizes in `ringrift.toml` take precedence, followed by those of a config that was registered earlier.
-    """
-    # A stage that failed a later trial has no measured speed.
-    speeds = dict.fromkeys(("selfplay", "training", "evaluation"), ProgramSpeed(0.0, 1.0)) | capabilities.speeds
-    speeds |= {name: ASSUMED_GPU_SPEEDS[name] for name in list_unmeasured_gpu_speeds(project)}
-    sizes: dict[str, dict[str, Any]] = {**choose_pipeline_sizes(speeds, jobs, players)}
-    sizes["gate"]["harness"] = "evaluation"
-    if capabilities.fixed_games:
-        sizes["selfplay"] |= {"games_per_job": capabilities.fixed_games, "job_ms": 0}
-    if existing_config is not None:
-        sizes = {
-            group: {name: getattr(getattr(existing_config, group), name) for name in fields}
-            for group, fields in sizes.items()
-        }
-    loop = {group: {**sizes.get(group, {}), **project.loop.get(group, {})} for group in {**sizes, **project.loop}}
-    _adjust_sizes_to_user_overrides(loop, project.loop)
-    if capabilities.baselines:
-        loop["gate"] |= {"baselines": capabilities.baselines}
-    else:
-        loop["gate"] |= {"baselines": (), "baseline_games": 0}
-    stages = project.stages
-    if not capabilities.seats_match_results:
-        stages = tuple(
-            replace(stage, program=replace(stage.program, seats_a=None)) if stage.name == "evaluation" else stage
-            for stage in stages
-        )
-    return replace(project, loop=loop, stages=stages)
-
-
-def _adjust_sizes_to_user_overrides(loop: dict[str, dict[str, Any]], given: Mapping[str, Mapping[str, Any]]) -> None:
-    """Change the chosen sizes in `loop` that would disable or contradict those `given` in `ringrift.toml`."""
-    selfplay, training, gate = (loop[group] for group in ("selfplay", "training", "gate"))
-    given_selfplay, given_training, given_gate = (given.get(group, {}) for group in ("selfplay", "training", "gate"))
-    if given_selfplay.keys() & {"games_per_job", "stock"} and "job_ms" not in given_selfplay:
-        selfplay["job_ms"] = 0  # Jobs that are sized by duration ignore both settings.
-    if 0 < selfplay["ahead_games"] < training["games_between"]:
-        if "ahead_games" not in given_selfplay:
-            selfplay["ahead_games"] = 2 * training["games_between"]
-        elif "games_between" not in given_training:
-            training["games_between"] = selfplay["ahead_games"]
-    if "games_between" in given_training and "window_games" not in given_training:
-        training["window_games"] = max(training["window_games"], training["games_between"])
-    if gate["cap_games"] < gate["floor_games"]:
-        if "cap_games" not in given_gate:
-            gate["cap_games"] = 10 * gate["floor_games"]
-        elif "floor_games" not in given_gate:
-            gate["floor_games"] = gate["cap_games"]
-
-
-def measure_command_speed(
-    run: Callable[[int], tuple[int, float]], games: int, seconds: float
-) -> tuple[ProgramSpeed, int]:
-    """Measure a command's speed, and return it with the number of games in the largest run.
-
-    `games` and `seconds` describe the smallest run. `run` plays about the requested number of games, and returns the
-    actual number and the duration in seconds. If startup dominates the run time, the number of games is increased until
-    the games take longer than the startup.
-    """
-    smallest = last = games, seconds
-    total_s = 0.0
-    # A slow program gets a second and a third run, and the noise in their durations grows with its start-up.
-    while (
-        last[0] < MAX_TRIAL_GAMES / 2
-        and last[1] - smallest[1] < max(min(MIN_EXTRA_RUN_S, smallest[1]), smallest[1] / 5)
-        and total_s < max(MAX_MEASUREMENT_S, 1.5 * seconds)
-    ):
-        factor = min(max(int(8 / max(last[1], 0.1)), 3), 16)
-        if last is not smallest and last[1] < 1.2 * smallest[1]:
-            factor = 16  # Startup dominates the run time.
-        previous, last = last, run(min(last[0] * factor, MAX_TRIAL_GAMES))
-        total_s += last[1]
-        if last[0] <= previous[0]:
-            return ProgramSpeed(0.0, last[1] / max(last[0], 1)), last[0]
-        if last[1] < smallest[1] / 1.5:
-            smallest = last  # The first run has filled a cache.
-    return _estimate_speed_from_two_runs(smallest, last), last[0]
-
-
-def _estimate_speed_from_two_runs(small: tuple[int, float], large: tuple[int, float]) -> ProgramSpeed:
-    if large[0] <= small[0]:
-        return ProgramSpeed(0.0, small[1] / max(small[0], 1))
-    game_s = max(large[1] - small[1], 0.0) / (large[0] - small[0])
-    return ProgramSpeed(max(small[1] - small[0] * game_s, 0.0), game_s)

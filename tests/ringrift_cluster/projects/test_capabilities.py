@@ -11,12 +11,9 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from ringrift_cluster.projects import capabilities, manifest
-from ringrift_cluster.projects.capabilities import (
-    ProjectCapabilities,
-    ProjectCapabilityDetector,
-    adapt_project_pipeline,
-    measure_command_speed,
-)
+from ringrift_cluster.projects.capabilities import ProjectCapabilities, ProjectCapabilityDetector
+from ringrift_cluster.projects.command_speed import measure_command_speed
+from ringrift_cluster.projects.pipeline_adaptation import adapt_project_pipeline
 from ringrift_cluster.projects.sizing import ProgramSpeed, choose_pipeline_sizes
 from ringrift_cluster.projects.stage_trials import TrialObserver, run_stage_trials
 from statemachine.evaluation.samples import build_sample

@@ -10,10 +10,11 @@ import jsonschema_rs
 import pytest
 
 from ringrift_cluster.projects import manifest, stage_layout
-from ringrift_cluster.projects.capabilities import ProjectCapabilities, adapt_project_pipeline
+from ringrift_cluster.projects.capabilities import ProjectCapabilities
 from ringrift_cluster.projects.manifest import BadProject, Project
 from ringrift_cluster.projects.manifest_schema import build_project_file_schema
 from ringrift_cluster.projects.passed_trials import PREFIX, TrialResultCache
+from ringrift_cluster.projects.pipeline_adaptation import adapt_project_pipeline
 from ringrift_cluster.projects.sizing import ProgramSpeed
 from ringrift_cluster.projects.stage_trials import StageResult, run_stage_trials
 from ringrift_cluster.projects.trial_files import TrialOutputFile, build_output_warnings

@@ -23,11 +23,11 @@ from ringrift_cluster.cli.commands.projects.versions import download_selected_lo
 from ringrift_cluster.cli.render.output import print_text, print_warnings
 from ringrift_cluster.client import Client
 from ringrift_cluster.diagnostics.unmet_requirements import describe_unmet_requirements
-from ringrift_cluster.projects import capabilities as abilities
 from ringrift_cluster.projects import (
     code_versions,
     manifest,
     ownership,
+    pipeline_adaptation,
     player_counts,
     requirements,
     setting_changes,
@@ -174,12 +174,14 @@ class ProjectRegistration:
                 if reset and registered is not None:
                     capabilities[key] = self._apply_listed_baselines(capabilities[key])
                     size_sources[key] = self._choose_sizes_without_trial(key, registered)
-            if abilities.list_unmeasured_gpu_speeds(self.project):
+            if pipeline_adaptation.list_unmeasured_gpu_speeds(self.project):
                 new_keys = [key for key, previous in previous_configs.items() if previous is None]
                 for key in new_keys:
-                    capabilities[key] = abilities.assume_untested_capabilities(self.project, capabilities.get(key))
+                    capabilities[key] = pipeline_adaptation.assume_untested_capabilities(
+                        self.project, capabilities.get(key)
+                    )
         for key, ability in capabilities.items():
-            fitted_project = abilities.adapt_project_pipeline(
+            fitted_project = pipeline_adaptation.adapt_project_pipeline(
                 self.project, ability, max(jobs, 1), self.configs[key].players, size_sources[key]
             )
             self.project = replace(self.project, stages=fitted_project.stages)
@@ -202,7 +204,7 @@ class ProjectRegistration:
 
     def _choose_sizes_without_trial(self, key: str, registered: GameConfig) -> GameConfig | None:
         """Return a config with the default sizes and the registered harness, or None to size it for assumed GPUs."""
-        if abilities.list_unmeasured_gpu_speeds(self.project):
+        if pipeline_adaptation.list_unmeasured_gpu_speeds(self.project):
             return None
         config = self.configs[key]
         return replace(config, gate=replace(config.gate, harness=registered.gate.harness))

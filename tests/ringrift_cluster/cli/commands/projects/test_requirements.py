@@ -12,7 +12,8 @@ from msgspec.structs import replace
 from executors.agent.interactive import trial_gpus
 from ringrift_cluster.cli.app import app
 from ringrift_cluster.projects import manifest
-from ringrift_cluster.projects.capabilities import ProjectCapabilities, adapt_project_pipeline
+from ringrift_cluster.projects.capabilities import ProjectCapabilities
+from ringrift_cluster.projects.pipeline_adaptation import adapt_project_pipeline
 from ringrift_cluster.projects.sizing import ProgramSpeed
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.settings import codec as settings_codec
