@@ -168,6 +168,8 @@ class FailJob(BaseCommand, frozen=True, tag="job.fail"):
     run_ms: Annotated[Natural, SinceLevel(REAL_TIME_COSTS)] = 0
     #: For a command of `run` or a line of a sweep, the archive of its output and files.
     results: Annotated[Output | None, SinceLevel(COMMAND_RESULTS)] = None
+    #: Whether the node has found that such a command produced neither output nor files.
+    is_silent: Annotated[bool, SinceLevel(COMMAND_RESULTS)] = False
 
 
 class RestartJob(BaseCommand, frozen=True, tag="job.restart"):

@@ -18,8 +18,6 @@ from statemachine.schema.jobs import LIVE_JOB, Actual, Job
 from statemachine.txn import Txn
 from statemachine.types import Output
 
-#: Begins the error of a job whose node could not store the results. The job keeps the class of an earlier failure.
-STORAGE_ERROR = "cannot store the results"
 #: The outcomes with which a node reports all results. The empty class is a success.
 _CLASSES_WITH_RESULTS = frozenset({"", "user", "oom", "timeout", "stopped"})
 
@@ -32,8 +30,7 @@ def has_produced_nothing(job: Job) -> bool:
     """Return whether a command is known to have ended without output and files, in which case it has no archive."""
     if not job.keeps_results or job.actual in LIVE_JOB or job.actual is Actual.LOST or job.replaced:
         return False
-    is_reported = job.error_class in _CLASSES_WITH_RESULTS and STORAGE_ERROR not in job.error
-    return is_reported and find_results(job.outputs) is None
+    return job.error_class in _CLASSES_WITH_RESULTS and find_results(job.outputs) is None
 
 
 def register_archive(txn: Txn, job: Job, archive: Output) -> None:

@@ -228,6 +228,8 @@ def fail_job(txn: Txn, cmd: FailJob) -> str:
     loss_reports.register_loss_file(txn, job, cmd.loss_file)
     if cmd.results is not None:
         command_results.keep_results_of_unsuccessful_job(txn, job.job, (cmd.results,))
+    elif job.keeps_results and not cmd.is_silent:
+        txn.jobs.change(job.job, keeps_results=False)
     if new_state is _FAILED:
         # A gang counts a failure against only one node, when its last member has ended.
         if (

@@ -239,7 +239,8 @@ class Job(Struct, frozen=True, gc=False):
     awaited_until_ms: Annotated[int | UnsetType, SinceLevel(AWAITED_RESULTS)] = UNSET
     #: The work item of the last line of a shared job that has been lost, once the node has reported that line.
     last_line: Annotated[str | UnsetType, SinceLevel(CONTINUING_USER_JOBS)] = UNSET
-    #: Whether the job runs a user's command, whose output and files become results however it ends.
+    #: Whether the job runs a user's command, whose output and files become results however it ends. False after a
+    #: failure whose report does not account for them.
     keeps_results: Annotated[bool | UnsetType, SinceLevel(COMMAND_RESULTS)] = UNSET
 
     @property

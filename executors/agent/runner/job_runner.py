@@ -297,9 +297,7 @@ class JobRunner:
                 outcome = await self._run_post_run_steps()
                 if self.phase is not LocalJobPhase.WAITING:
                     await self.report_result_and_clean_up(
-                        build_failure_command(self, outcome.failure, outcome.results)
-                        if outcome.failure
-                        else outcome.report
+                        build_failure_command(self, outcome.failure, outcome) if outcome.failure else outcome.report
                     )
                     return
 

@@ -6,10 +6,11 @@ from pathlib import Path
 
 import pytest
 
-from executors.agent.runner.steps import shared_lines
+from executors.agent.runner.steps import commands, shared_lines
 from executors.results.command_results import OMISSIONS_FILE
 from statemachine.commands.work import CancelWork, RunCommand
 from statemachine.feature_levels import COMMAND_RESULTS
+from statemachine.jobs.command_results import has_produced_nothing
 from statemachine.schema.jobs import Job
 from tests.executors.agent.test_sweeps import HOUR_MS, read_results, start_lines, wait_for_cleanup
 from tests.executors.agents import AgentNode, run_agent_node
@@ -41,6 +42,19 @@ async def test_a_failed_command_keeps_its_files_and_names_those_that_it_omits(tm
         assert (node.cluster.work("s-1").status, job.exit_code) == ("failed", 2)
         assert ".env" in job.outputs[0].omitted
         assert job.error.splitlines()[0].endswith("bad rate")
+
+
+@pytest.mark.parametrize(("text", "is_silent"), [("exit 2", True), ("echo a; exit 2", False)])
+async def test_results_that_cannot_be_stored_are_not_mistaken_for_silence(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, kind: str, text: str, is_silent: bool
+):
+    async def fail_to_store(*_: object) -> None:
+        raise OSError("the disk is full")
+
+    monkeypatch.setattr(commands, "store_archive", fail_to_store)
+    async with run_agent_node(tmp_path) as node:
+        await wait_for_cleanup(node, start_command(node, kind, text))
+        assert has_produced_nothing(node.cluster.jobs_of("s-1")[0]) == is_silent
 
 
 async def test_the_output_is_whole_beyond_the_limit_of_logs(tmp_path: Path, kind: str):

@@ -11,7 +11,7 @@ from statemachine.commands.jobs import CompleteJob, FailJob, ReportOutputUpload,
 from statemachine.commands.sweeps import ReportLines
 from statemachine.commands.work import DEFAULT_COMMAND_TIMEOUT_MS, CancelWork, RunCommand
 from statemachine.feature_levels import COMMAND_RESULTS
-from statemachine.jobs.command_results import STORAGE_ERROR, has_produced_nothing
+from statemachine.jobs.command_results import has_produced_nothing
 from statemachine.schema.artifacts import SWEEP_RESULTS
 from statemachine.schema.jobs import Job
 from statemachine.types import Output
@@ -117,14 +117,14 @@ def test_the_previous_level_discards_the_results_of_a_cancelled_line():
 
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize(
-    ("error", "archive", "is_empty"),
-    [("it broke", None, True), ("it broke", ARCHIVE, False), (f"{STORAGE_ERROR}: the disk is full", None, False)],
+    ("is_silent", "archive"),
+    [(True, None), (False, ARCHIVE), (False, None)],
 )
-def test_a_command_is_known_to_be_silent_only_after_a_complete_report(cluster, kind, error, archive, is_empty):
+def test_a_command_is_known_to_be_silent_only_after_a_complete_report(cluster, kind, is_silent, archive):
     job = start_command(cluster, kind)
     assert not has_produced_nothing(cluster.state.jobs[job.job])
-    cluster.apply_steps(FailJob(job.job, job.fence, "user", error, **({"results": archive} if archive else {})))
-    assert has_produced_nothing(cluster.state.jobs["grid-1.1"]) == is_empty
+    cluster.apply_steps(FailJob(job.job, job.fence, "user", "it broke", results=archive, is_silent=is_silent))
+    assert has_produced_nothing(cluster.state.jobs["grid-1.1"]) == is_silent
 
 
 @pytest.mark.parametrize(("first_ms", "second_ms"), [(0, DEFAULT_COMMAND_TIMEOUT_MS), (DEFAULT_COMMAND_TIMEOUT_MS, 0)])

@@ -28,7 +28,6 @@ from executors.storage.store import BlobStore
 from statemachine.commands.jobs import ReportJob
 from statemachine.errors import Done
 from statemachine.feature_levels import COMMAND_RESULTS
-from statemachine.jobs.command_results import STORAGE_ERROR
 from statemachine.replica import ReplicaError
 from statemachine.schema.artifacts import SWEEP_RESULTS
 from statemachine.schema.jobs import Actual, Desired
@@ -97,6 +96,7 @@ async def store_command_results(runner: JobContext, outcome: JobOutcome) -> None
             command_results.select_results_of_last_command, runner.folder.path, outcome.last_line or work.work
         )
         if not results.entries:
+            outcome.is_silent = keeps_all_results
             return
         archive = await store_archive(runner, [results])
     except STORAGE_ERRORS as error:
@@ -110,7 +110,7 @@ async def store_command_results(runner: JobContext, outcome: JobOutcome) -> None
 
 
 def _record_storage_error(outcome: JobOutcome, error: Exception) -> None:
-    text = f"{STORAGE_ERROR}: {error}"
+    text = f"cannot store the results: {error}"
     if failure := outcome.failure:
         outcome.record_failure(Failure(failure.error_class, f"{text}; {failure.error}", failure.exit_code))
     else:

@@ -10,13 +10,12 @@ from msgspec import structs
 from executors.agent.runner.restart_policy import add_restart_count_to_error
 from executors.agent.runner.steps.checkpoints import save_checkpoint
 from executors.agent.runner.steps.commands import end_logs_of_unstarted_command
-from executors.agent.runner.steps.step import JobContext, JobStartError
+from executors.agent.runner.steps.step import JobContext, JobOutcome, JobStartError
 from executors.agent.runner.steps.stop_requests import JobPreparationCancelled
 from executors.results.outcome import Failure
 from executors.storage.file_copies import remove_tree
 from statemachine.commands.jobs import FailJob, ReleaseJob
 from statemachine.schema.jobs import Actual
-from statemachine.types import Output
 
 log = logging.getLogger(__name__)
 
@@ -24,12 +23,11 @@ log = logging.getLogger(__name__)
 MAX_REASON = 256
 
 
-def build_failure_command(runner: JobContext, failure: Failure, results: Output | None = None) -> FailJob:
+def build_failure_command(runner: JobContext, failure: Failure, outcome: JobOutcome | None = None) -> FailJob:
     """Build the command that reports a failure, including the number of preceding restarts."""
     failure = replace(failure, error=add_restart_count_to_error(runner.restarts.count, failure.error))
-    return structs.replace(
-        failure.build_fail_job_command(runner.job, runner.resources.clock.wall_ms()), results=results
-    )
+    command = failure.build_fail_job_command(runner.job, runner.resources.clock.wall_ms())
+    return structs.replace(command, results=outcome.results, is_silent=outcome.is_silent) if outcome else command
 
 
 async def prepare_report_of_unstarted_job(

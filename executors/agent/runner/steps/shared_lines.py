@@ -23,7 +23,6 @@ from executors.process import line_runner
 from executors.results import sweep_lines
 from executors.results.outcome import Failure
 from statemachine.commands.sweeps import MAX_LINE_ERROR_CHARS, MAX_LINES_PER_COMMAND, LineOutcome, ReportLines
-from statemachine.jobs.command_results import STORAGE_ERROR
 from statemachine.jobs.shared_jobs import SHARING_WINDOW_MS
 from statemachine.replica import ReplicaError
 from statemachine.types import Output
@@ -113,7 +112,7 @@ async def _store_and_upload_results(
         archive = await commands.store_archive(runner, results)
         failure = await upload_job_outputs(runner, (archive,))
     except commands.STORAGE_ERRORS as error:
-        failure = Failure("infrastructure", f"{STORAGE_ERROR}: {error}")
+        failure = Failure("infrastructure", f"cannot store the results: {error}")
     if failure is not None:
         return None, _fail_lines_with_results(outcomes, failure)
     summaries = {result.work: result.summarize_omissions() for result in results if result.omissions}

@@ -131,6 +131,8 @@ class JobOutcome:
     report: CompleteJob | None = None
     #: The archive of a user's command, which the report of a failure names too.
     results: Output | None = None
+    #: Whether that command has produced nothing, so that there is no archive.
+    is_silent: bool = False
     #: The line of a sweep whose outcome this is, if several lines have shared the job.
     last_line: str = ""
     #: Whether to skip the remaining steps.

@@ -28,7 +28,6 @@ from statemachine.commands.jobs import CompleteJob, FailJob, ReportJob
 from statemachine.commands.peers import LeavePeer, RemovePeer
 from statemachine.commands.work import DEFAULT_COMMAND_TIMEOUT_MS, AddWork, PlaceWork, RetryWork, RunCommand
 from statemachine.feature_levels import COMMAND_RESULTS, DEFAULT_TIME_LIMITS, SUPPORTED_FEATURE_LEVEL
-from statemachine.jobs.command_results import STORAGE_ERROR
 from statemachine.types import Needs, Scope
 from tests.ringrift_cluster.cli.calls import runner
 from tests.support.fake_voters import FakeVoter
@@ -49,7 +48,14 @@ def act_after_submission(monkeypatch: pytest.MonkeyPatch, act: Callable[[], obje
 
 
 def execute(
-    voter: FakeVoter, data_dir: Path, error_class: str, exit_code: int, error: str = "it failed", *, saves: bool = False
+    voter: FakeVoter,
+    data_dir: Path,
+    error_class: str,
+    exit_code: int,
+    error: str = "it failed",
+    *,
+    saves: bool = False,
+    is_silent: bool = False,
 ) -> None:
     """Do what an agent does for the command `r`."""
     voter.commit_commands(PlaceWork("r", "gpu-1", 1))
@@ -60,7 +66,7 @@ def execute(
         (folder / name).write_bytes(content)
     report: Command = CompleteJob(job.job, job.fence)
     if error_class:
-        report = FailJob(job.job, job.fence, error_class, error, exit_code)
+        report = FailJob(job.job, job.fence, error_class, error, exit_code, is_silent=is_silent)
     checkpoint = SaveCheckpoint2(job.job, job.fence, digest_of(job.job), 5, CheckpointContents("a", "a"), final=True)
     voter.commit_commands(ReportJob(job.job, job.fence, "running"), *[checkpoint] * saves, report)
 
@@ -143,20 +149,20 @@ def test_a_request_with_the_default_time_limit_can_be_repeated_after_an_upgrade(
 
 
 @pytest.mark.parametrize(
-    ("level", "error_class", "error", "is_known"),
+    ("level", "error_class", "is_silent", "is_known"),
     [
-        (SUPPORTED_FEATURE_LEVEL, "", "", True),
-        (SUPPORTED_FEATURE_LEVEL, "user", "it failed", True),
-        (SUPPORTED_FEATURE_LEVEL, "user", f"{STORAGE_ERROR}: the disk is full; it failed", False),
-        (SUPPORTED_FEATURE_LEVEL, "lost", "the node has rebooted", False),
-        (COMMAND_RESULTS - 1, "", "", False),
+        (SUPPORTED_FEATURE_LEVEL, "", False, True),
+        (SUPPORTED_FEATURE_LEVEL, "user", True, True),
+        (SUPPORTED_FEATURE_LEVEL, "user", False, False),
+        (SUPPORTED_FEATURE_LEVEL, "lost", False, False),
+        (COMMAND_RESULTS - 1, "", False, False),
     ],
 )
 def test_the_log_of_a_departed_node_is_empty_only_if_the_command_printed_nothing(
-    voter: FakeVoter, url: str, tmp_path: Path, error_class: str, error: str, is_known: bool
+    voter: FakeVoter, url: str, tmp_path: Path, error_class: str, is_silent: bool, is_known: bool
 ):
     voter.commit_commands(RunCommand("r", ("prog",), 1_000))
-    execute(voter, tmp_path / "other machine", error_class, 1, error)
+    execute(voter, tmp_path / "other machine", error_class, 1, is_silent=is_silent)
     voter.commit_commands(LeavePeer("gpu-1", 1), RemovePeer("gpu-1"))
     for options in ([], ["-f"]):
         result = runner.invoke(app, ["logs", "r", *options], env={"RINGRIFT_API": url})
