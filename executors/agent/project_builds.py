@@ -121,6 +121,7 @@ class ProjectBuildCache:
                 self._ready[path.parent.name] = msgspec.json.decode(path.read_bytes(), type=CompletedBuildMarker)
         self._unchecked_names = set(self._ready)
         self._environment_bytes = self._environments.read_size_bytes()
+        self._environments.delete_bytecode_of_jobs()
 
     async def get_or_build_version(self, version: ProjectVersion, fetch: FetchFile, python: str = "") -> Path:
         """Return the directory of a built code version, building it if necessary. Concurrent callers share one build.

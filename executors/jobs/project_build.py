@@ -154,6 +154,7 @@ def point_template_at_built_code(program: Template, version: ProjectVersion, tre
         env |= python_tools.POETRY_VARIABLES
     if version.packages:
         env["PYTHONPATH"] = ""  # The packages on an image's path would hide the locked ones.
+        env["PYTHONDONTWRITEBYTECODE"] = ""  # Many images set it, and each job would then compile torch again.
     return replace(program, defaults={**program.defaults, "python": str(tree / python)}, env=env | program.env)
 
 

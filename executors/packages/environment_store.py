@@ -18,7 +18,6 @@ import fcntl
 import hashlib
 import os
 import stat
-import subprocess
 import sys
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
@@ -36,8 +35,6 @@ STORE_DIR = "environments"
 #: The environment of a code version that has a lock, relative to its tree.
 PROJECT_ENVIRONMENT = ".venv"
 _KEY_CHARS = 20
-#: Number of recently used environments whose bytecode a new one reuses.
-_BYTECODE_SOURCES = 4
 
 
 class EnvironmentStore:
@@ -88,22 +85,21 @@ class EnvironmentStore:
                     runner.run("cache", "clean", *lock.own_packages)
 
     def _finish_environment(self, folder: Path) -> None:
-        """Compile the bytecode, make the files read-only, and mark the environment as ready."""
-        environment = folder / "venv"
-        for other_marker in sorted(self.root.glob("*/ready"), key=os.path.getmtime)[-_BYTECODE_SOURCES:]:
-            _link_bytecode_of_shared_files(other_marker.parent / "venv", environment)
-        # Without this, each job of a machine that sets PYTHONDONTWRITEBYTECODE would compile torch.
-        # Packages with linked bytecode are skipped, because passing torch's files to the workers takes seconds.
-        entries = (entry for entry in environment.glob("lib/*/site-packages/*") if entry.suffix != ".dist-info")
-        if paths := [str(entry) for entry in entries if not any(entry.glob("__pycache__/__init__.*"))]:
-            options = ("-qq", "-j0", "-x", "site-packages/.*/tests/")
-            command = [f"{environment}/bin/python", "-I", "-m", "compileall", *options, *paths]
-            subprocess.run(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL, check=False)
-        for path, status in _iter_regular_files(environment):
+        """Make the files read-only, and mark the environment as ready. Jobs compile the few modules that they use."""
+        size_by_inode = {}
+        for path, status in _iter_regular_files(folder / "venv"):
+            size_by_inode[status.st_ino] = status.st_size
             if status.st_mode & 0o222:  # A write would reach every environment that links to the file.
-                path.chmod(stat.S_IMODE(status.st_mode) & ~0o222)
-        content = f"{layers.fingerprint_packages(environment)} {_measure_bytes(environment)}"
+                os.chmod(path, stat.S_IMODE(status.st_mode) & ~0o222)  # noqa: PTH101
+        content = f"{layers.fingerprint_packages(folder / 'venv')} {sum(size_by_inode.values())}"
         publish_directory(folder, marker=folder / "ready", content=content.encode())
+
+    def delete_bytecode_of_jobs(self) -> None:
+        """Python does not sync bytecode, and cannot import a module whose bytecode a power cut has truncated."""
+        for path in self.root.glob("*/venv/lib/**/__pycache__/*.pyc"):
+            with contextlib.suppress(OSError):
+                if _is_bytecode_of_job(path.name, path.lstat()):
+                    path.unlink()
 
     def withdraw_base_if_damaged(self, layer: Path) -> bool:
         """Return whether the shared environment of a layer has lost data, and make its next use install it again."""
@@ -197,27 +193,21 @@ def _is_unused_since(folder: Path, cutoff_s: float) -> bool:
     return (marker if marker.exists() else folder).stat().st_mtime <= cutoff_s
 
 
-def _iter_regular_files(directory: Path) -> Iterator[tuple[Path, os.stat_result]]:
+def _iter_regular_files(directory: Path) -> Iterator[tuple[str, os.stat_result]]:
+    """Yield the files except the bytecode of jobs, which could hide a loss. `Path` objects are too slow here."""
     for folder, _, names in os.walk(directory):
         for name in names:
             with contextlib.suppress(FileNotFoundError):  # A job has renamed a temporary file.
-                path = Path(folder, name)
-                if stat.S_ISREG((status := path.lstat()).st_mode):
+                status = os.lstat(path := f"{folder}/{name}")
+                if stat.S_ISREG(status.st_mode) and not _is_bytecode_of_job(name, status):
                     yield path, status
+
+
+def _is_bytecode_of_job(name: str, status: os.stat_result) -> bool:
+    """A finished environment has no writable files, and a wheel's own bytecode has a second link in the cache."""
+    return name.endswith(".pyc") and bool(status.st_mode & stat.S_IWUSR) and status.st_nlink == 1
 
 
 def _measure_bytes(directory: Path) -> int:
     """Return the size of the files in a directory. A file with several hard links counts once."""
     return sum({status.st_ino: status.st_size for _, status in _iter_regular_files(directory)}.values())
-
-
-def _link_bytecode_of_shared_files(finished: Path, environment: Path) -> None:
-    """Reuse the bytecode of the files that two environments share. Compiling torch takes half a minute."""
-    for cache_dir in finished.glob("lib/**/__pycache__"):
-        target_dir = environment / cache_dir.relative_to(finished)
-        for name in os.listdir(cache_dir) if target_dir.parent.is_dir() else ():  # noqa: PTH208
-            source = f"{name.partition('.')[0]}.py"
-            with contextlib.suppress(OSError):  # The file is then compiled.
-                if (target_dir.parent / source).samefile(cache_dir.parent / source):
-                    target_dir.mkdir(exist_ok=True)
-                    os.link(cache_dir / name, target_dir / name)

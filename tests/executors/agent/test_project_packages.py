@@ -126,6 +126,19 @@ async def test_packages_that_have_lost_data_are_installed_again_after_a_restart(
         assert run_script(await node.build(name, "board==1"), "board")[0] == "1"
 
 
+async def test_jobs_keep_bytecode_on_any_image_and_a_restart_discards_it(node: Node) -> None:
+    tree = await node.build("only", "board==1")
+    version = ProjectVersion(compute_digest("only"), python=".venv/bin/python", packages="requirements.txt")
+    variables = point_template_at_built_code(Template(("run",)), version, tree).env
+    subprocess.run(
+        [tree / ".venv/bin/board"], env={**os.environ, "PYTHONDONTWRITEBYTECODE": "1", **variables}, check=True
+    )
+    (bytecode,) = tree.glob(".venv/base/lib/*/site-packages/board/__pycache__/*")
+    os.truncate(bytecode, 20)  # As after a power cut.
+    node.restart()
+    assert run_script(await node.build("edited", "board==1"), "board")[0] == "1"
+
+
 async def test_a_node_that_gets_a_gpu_replaces_its_cpu_build_of_torch(node: Node) -> None:
     assert run_script(await node.build("only", "torch==2"), "torch")[0] == "2+cpu"
     node.builds.read_gpu_driver = lambda: GpuDriver("12.4", "GPU-1")

@@ -5,6 +5,7 @@ from __future__ import annotations
 import fcntl
 import functools
 import http.server
+import os
 import random
 import subprocess
 import threading
@@ -47,8 +48,6 @@ def test_versions_share_an_environment_and_environments_share_files(store: Envir
     _, larger_file = run_script(install_tree(store, "larger", "board==1", "dice==1"), "board")
     assert larger_file != file
     assert larger_file.samefile(file)
-    (bytecode,), (larger_bytecode,) = (list(path.parent.glob("__pycache__/*")) for path in (file, larger_file))
-    assert larger_bytecode.samefile(bytecode)
     assert not file.stat().st_mode & 0o222
     assert store.read_size_bytes() > size_bytes > 0
     assert run_script(install_tree(store, "other", "board==2"), "board")[0] == "2"
@@ -73,6 +72,25 @@ def test_an_environment_that_has_lost_data_is_installed_again(store: Environment
     assert store.withdraw_base_if_damaged(tree / ".venv")
     assert store.withdraw_base_if_damaged(tree / ".venv")
     assert run_script(install_tree(store, "second", "board==1"), "board")[0] == "1"
+
+
+def test_the_bytecode_of_jobs_neither_hides_a_loss_nor_survives_a_restart(store: EnvironmentStore) -> None:
+    tree = install_tree(store, "first", "board==1")
+    _, file = run_script(tree, "board")
+    subprocess.run([tree / ".venv/bin/python", "-E", "-c", "import board"], check=True)
+    (bytecode,) = file.parent.glob("__pycache__/*")
+    os.truncate(bytecode, 20)
+    with pytest.raises(subprocess.CalledProcessError):
+        run_script(tree, "board")
+    # Release 0.9.0 compiled all modules during the installation, and counted them in the environment's size.
+    (installed_bytecode := bytecode.with_name("other.pyc")).touch(0o444)
+    store.delete_bytecode_of_jobs()
+    assert installed_bytecode.exists()
+    assert run_script(tree, "board")[0] == "1"
+    assert not store.withdraw_base_if_damaged(tree / ".venv")
+    bytecode.write_bytes(bytes(100_000))
+    file.unlink()
+    assert store.withdraw_base_if_damaged(tree / ".venv")
 
 
 @pytest.mark.parametrize("module", [uv_runner, environment_store])
