@@ -14,6 +14,7 @@ from __future__ import annotations
 import argparse
 import os
 import statistics
+import sys
 import tempfile
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence
@@ -29,6 +30,7 @@ from tests.bench.project_packages_systems import (
     Project,
     RingriftSystem,
     System,
+    run_process,
     run_ray,
     run_ringrift,
 )
@@ -38,7 +40,7 @@ from tests.compat.upgrade import unpack
 
 PREVIOUS_NAME, PREVIOUS_COMMIT = "0.8.0", "282da93"
 SYSTEMS = (CURRENT.name, PREVIOUS_NAME, *RAY_INSTALLERS)
-CASES = ("edit", "disk", "package", "start")
+CASES = ("first", "edit", "disk", "package", "start")
 REQUIREMENTS = ("torch==2.13.0", "numpy")
 #: Small packages that torch does not require.
 ADDED_PACKAGE, SECOND_PROJECT_PACKAGE = "tabulate", "tqdm"
@@ -101,9 +103,11 @@ def record_edits(
     table.record_times(system, f"Edit, {client}: all nodes", [start.last_s for start in starts])
 
 
-def record_second_project(table: Table, system: System, one_version_bytes: int, extra_source: Path | None) -> None:
+def record_second_project(table: Table, system: System, one_version_bytes: int, options: argparse.Namespace) -> None:
     bytes_before = measure_node_bytes(system)
-    project = Project(system.directory / "second", (*REQUIREMENTS, SECOND_PROJECT_PACKAGE), extra_source)
+    project = Project(
+        system.directory / "second", (*REQUIREMENTS, SECOND_PROJECT_PACKAGE), options.source, options.python
+    )
     system.time_update(project, [MEASURED_NODE], import_torch=True)
     total_bytes = one_version_bytes + measure_node_bytes(system) - bytes_before
     table.record(system, "Disk: two projects", format_disk_use(total_bytes, one_version_bytes))
@@ -128,11 +132,11 @@ def format_disk_use(size_bytes: int, one_version_bytes: int) -> str:
 
 def measure_changes(table: Table, system: System, options: argparse.Namespace) -> Project:
     """Run the selected cases that change a project, and return that project."""
-    project = Project(system.directory / "first", REQUIREMENTS, options.source)
-    nodes = NODES[: options.nodes] if "edit" in options.cases else [MEASURED_NODE]
-    table.record_times(system, "First version: all nodes", [system.time_update(project, nodes).last_s])
-    first_import = system.time_update(project, [MEASURED_NODE], import_torch=True)
-    table.record_times(system, "Unchanged project, first `import torch`", [first_import.first_s])
+    project = Project(system.directory / "first", REQUIREMENTS, options.source, options.python)
+    nodes = NODES[: options.nodes] if {"first", "edit"} & set(options.cases) else [MEASURED_NODE]
+    first, second = (system.time_update(project, nodes, import_torch=True) for _ in range(2))
+    table.record_times(system, "Installation and first job", [first.ended_s])
+    table.record_times(system, "Installation and two jobs", [first.ended_s + second.ended_s])
     one_version_bytes = measure_node_bytes(system)
     if {"edit", "disk"} & set(options.cases):
         record_edits(table, system, project, nodes, options.edits, new_process=True)
@@ -142,15 +146,15 @@ def measure_changes(table: Table, system: System, options: argparse.Namespace) -
     if "disk" in options.cases:
         table.record(system, "Disk: one version", f"{one_version_bytes / 1e6:,.0f} MB")
         table.record(system, f"Disk: {options.edits + 1} versions", format_disk_use(versions_bytes, one_version_bytes))
-        record_second_project(table, system, one_version_bytes, options.source)
+        record_second_project(table, system, one_version_bytes, options)
     if "package" in options.cases:
-        record_added_package(table, system, project, first_import.torch_file)
+        record_added_package(table, system, project, system.time_update(project, [MEASURED_NODE]).torch_file)
     return project
 
 
 def measure_previous_release(table: Table, system: System, options: argparse.Namespace) -> Project:
     """Time a single edit, because each version installs all packages again. Return the project."""
-    project = Project(system.directory / "first", REQUIREMENTS, options.source)
+    project = Project(system.directory / "first", REQUIREMENTS, options.source, options.python)
     system.time_update(project, [MEASURED_NODE], import_torch=True)
     if "edit" in options.cases:
         record_edits(table, system, project, NODES[: options.nodes], 1, new_process=True)
@@ -215,6 +219,13 @@ def main(arguments: Sequence[str] | None = None) -> Table:
     parser.add_argument("--rounds", type=int, default=11, help="the number of starts of each kind of job")
     parser.add_argument("--source", type=Path, help="a directory of further source files for the project")
     options = parser.parse_args(arguments)
+    # Ray's jobs always run on the Python of its nodes.
+    version_command = (
+        str(options.ray_python or sys.executable),
+        "-c",
+        "import sys; print(*sys.version_info[:2], sep='.')",
+    )
+    options.python = run_process(version_command).strip()
     print(machine(), flush=True)
     table = Table()
     with create_directory() as cache_directory, mock.patch.dict(os.environ, XDG_CACHE_HOME=str(cache_directory)):

@@ -44,13 +44,14 @@ SETTLE_S = 0.5
 class Project:
     """A Git working tree with the job's program and its requirements."""
 
-    def __init__(self, directory: Path, requirements: Sequence[str], extra_source: Path | None = None) -> None:
+    def __init__(self, directory: Path, requirements: Sequence[str], extra_source: Path | None, python: str) -> None:
         self.directory = directory
         self.name = directory.name
         self.edit_number = 0
         directory.mkdir(parents=True)
         if extra_source:
             shutil.copytree(extra_source, directory / "source", ignore=shutil.ignore_patterns("__pycache__", ".*"))
+        (directory / ".python-version").write_text(f"{python}\n")
         self.edit_source()
         self.set_requirements(requirements)
         git(directory, "init")
@@ -72,6 +73,8 @@ class JobStarts(NamedTuple):
     last_s: float
     #: The file `torch/__init__.py` of the first job.
     torch_file: Path
+    #: The time until the client knew that all jobs had ended.
+    ended_s: float
 
 
 class System(ABC):
@@ -108,7 +111,7 @@ class System(ABC):
         edits = [report["edit"] for report in reports]
         assert edits == [project.edit_number] * job_count, f"{self.name} ran {edits}, not edit {project.edit_number}"
         delays_s = [report["started_s"] - start_s for report in reports]
-        return JobStarts(min(delays_s), max(delays_s), Path(reports[0]["torch_file"]))
+        return JobStarts(min(delays_s), max(delays_s), Path(reports[0]["torch_file"]), time.monotonic() - start_s)
 
 
 class RingriftSystem(System):
