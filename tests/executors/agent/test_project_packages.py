@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from executors.agent.project_builds import ProjectBuildCache
-from executors.jobs.project_build import BuildFailed, BuildFailedOnNode
+from executors.jobs.project_build import BuildFailed, BuildFailedOnNode, point_template_at_built_code
 from executors.machine.disk_floor import FreeSpaceThreshold
 from executors.machine.host import HostClock
 from executors.packages import lock_file
@@ -22,6 +22,7 @@ from executors.packages.lock_file import PackageLock
 from executors.packages.torch_installation import GpuDriver
 from executors.storage import packed_tree
 from statemachine.settings.projects import ProjectVersion
+from statemachine.settings.templates import Template
 from tests.executors.packages.trees import run_script
 from tests.support.wheels import configure_air_gapped_machine, write_wheel
 
