@@ -22,8 +22,8 @@ from statemachine.types import MAX_PROGRAMS
 
 #: The delay before a failed template or code version is retried.
 RETRY_BACKOFF = Backoff(60.0, 14_400.0)
-#: Maximum length of a reported reason.
-MAX_CHARS = 500
+#: Maximum length of a reported reason. An installer's error has its remedy at the end.
+MAX_CHARS = 1000
 
 
 @dataclass(slots=True)

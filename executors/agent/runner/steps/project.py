@@ -32,14 +32,14 @@ async def fetch_and_build_project_code(runner: JobContext, prepared: PreparedJob
             )
         )
     except (FetchFailed, BuildFailed, TreeArchiveError, OSError) as error:
-        advice = f"repair the node, or run `ringrift-node projects update` or `projects use previous --project {name}`"
+        advice = ""  # The remedy for a failed build depends on whether other nodes succeed, so the alerts give it.
         if isinstance(error, BuildFailedOnNode):
-            advice = "the node tries again by itself"
+            advice = " (the node tries again by itself)"
         if isinstance(error, FetchFailed):
-            advice = "start a node that has a copy, or upload it again with `ringrift-node projects update`"
+            advice = " (start a node that has a copy, or upload it again with `ringrift-node projects update`)"
             runner.runtime.program_failures.record_fetch_failure(packed)
         if isinstance(error, BuildFailed):
             await save_build_log(runner, error)
-        text = f"cannot prepare version {version.digest[:12]} of project {name} on the node ({advice}): {error}"
+        text = f"cannot prepare version {version.digest[:12]} of project {name}{advice}: {error}"
         release_unrunnable_job(runner, version.digest, text)
     prepared.template = point_template_at_built_code(template, version, tree)

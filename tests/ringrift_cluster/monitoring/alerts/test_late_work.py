@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+
 import pytest
 from msgspec.structs import asdict
 
@@ -183,6 +185,23 @@ def test_an_alert_names_the_nodes_in_service_that_cannot_build_the_selected_code
     assert "no cc" in alert.sentence
     cluster.apply_steps(DrainPeer("a", True), RecordHeartbeats((Beat("b", 1, programs={version.digest: ""}),)))
     assert find_late_work_alerts(cluster.state) == ()
+
+
+def test_each_project_has_its_own_alert_for_failed_builds_of_any_version_in_use() -> None:
+    selected, queued, other = (ProjectVersion(digest_of(name)) for name in ("selected", "queued", "other"))
+    cluster = given(
+        change_setting("project/toy", ProjectVersions((selected, queued), selected.digest)),
+        change_setting("project/dice", ProjectVersions((other,), other.digest)),
+        change_setting("template/run", Template(("run",), project="toy")),
+        *map(join_node, "abcd"),
+        add_work("w1", version=queued.digest),
+        RecordHeartbeats((Beat("a", 1, programs={queued.digest: "no Python 3.9"}),)),
+        RecordHeartbeats(tuple(Beat(name, 1, programs={other.digest: "old driver"}) for name in "bc")),
+    )
+    dice, toy = find_late_work_alerts(cluster.state)
+    assert [(alert.kind, alert.count) for alert in (dice, toy)] == [("build_failing", 2), ("build_failing", 1)]
+    assert {"dice", "b", "c", "driver"} <= set(re.findall(r"\w+", dice.sentence))
+    assert {"toy", "a", "Python"} <= set(re.findall(r"\w+", toy.sentence))
 
 
 def test_no_alert_for_a_work_type_with_running_jobs() -> None:
