@@ -5,6 +5,7 @@
     ROOT/KEY/users/     a link to each source tree that uses the environment, which is kept while one of them exists
     ROOT/cache          uv's downloads
     ROOT/source-cache   the tools that build projects' own directories; syncing the large cache would delay each edit
+    ROOT/pythons        the interpreters that the machine lacked
     ROOT/lock           held during each use of uv and each deletion
     ROOT/size           the bytes of all of the above
 
@@ -17,13 +18,14 @@ import contextlib
 import fcntl
 import hashlib
 import os
+import re
 import stat
 import sys
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 
-from executors.packages import layers, lock_file, torch_installation, uv_runner
-from executors.packages.lock_file import PackageLock
+from executors.packages import installation, interpreters, layers, lock_file, torch_installation, uv_runner
+from executors.packages.requirements_file import RequirementsFile, read_requirements_file
 from executors.packages.torch_installation import GpuDriver
 from executors.packages.uv_runner import UvRunner
 from executors.storage.disk_errors import exists_or_raise
@@ -35,6 +37,8 @@ STORE_DIR = "environments"
 #: The environment of a code version that has a lock, relative to its tree.
 PROJECT_ENVIRONMENT = ".venv"
 _KEY_CHARS = 20
+#: Matches the requirement of a directory of the project in a lock of release 0.9.0.
+_OWN_LINE = re.compile(r"(?:-e +|\S+ @ +)?\.(?![^;]*\.(?:whl|zip|tar\.gz|tgz|tar\.bz2)(?:[ \[]|$))")
 
 
 class EnvironmentStore:
@@ -58,31 +62,40 @@ class EnvironmentStore:
 
     def install_locked_packages(self, tree: Path, variables: Mapping[str, str]) -> None:
         """Give a source tree its `PROJECT_ENVIRONMENT`. Raises PackageError and OSError."""
-        text = (tree / lock_file.FILE).read_text(encoding="utf-8")
-        lock = lock_file.parse_lock(text)
-        build = torch_installation.choose_build(lock.lines, self.driver)
-        identity = (text, os.path.realpath(sys.executable), sys.version_info[:2], build and build.name)
+        lock = lock_file.read_lock(tree)
+        resolution = lock.resolutions.get("", {"packages": []})
+        build = torch_installation.choose_build(torch_installation.list_pins(lock, resolution["packages"]), self.driver)
+        identity = (lock, os.path.realpath(sys.executable), sys.version_info[:2], build and build.name)
         folder = self.root / hashlib.sha256(repr(identity).encode()).hexdigest()[:_KEY_CHARS]
-        cwd = lock_file.find_working_dir(tree, lock.source)
+        cwd, shared = lock_file.find_working_dir(tree, lock.source), folder / "venv"
+        source = RequirementsFile([], [line for line in lock.lines if line.startswith("--")], [])
+        if lock.resolutions and not lock_file.is_toml_source(lock.source):
+            source = read_requirements_file(tree.absolute() / lock.source)
         with self._hold_lock():
             if not _is_unchanged(folder):
                 withdraw_marker(folder / "ready")
-                remove_tree(folder / "venv")
+                remove_tree(shared)
                 try:
-                    with uv_runner.use_cache(self.root / "cache", cwd, variables, lock.option_lines) as runner:
-                        _create_empty_environment(runner, folder / "venv", lock)
-                        torch_installation.install_requirements(runner, folder / "venv", lock, build)
+                    with uv_runner.use_cache(self.root / "cache", cwd, variables, source.options) as runner:
+                        interpreters.create_environment(runner, shared, lock.python, self.root / "pythons")
+                        packages = installation.select_packages(resolution, interpreters.read_python_version(shared))
+                        shared_lock = lock._replace(lines=tuple(x for x in lock.lines if not _OWN_LINE.match(x)))
+                        torch_installation.install_shared(runner, shared, shared_lock, packages, tree, source, build)
                     self._finish_environment(folder)
                 finally:
                     self._record_size()
             _record_user(folder, tree)
-            layers.create_layer(folder / "venv", tree / PROJECT_ENVIRONMENT)
-            if lock.source_lines:
-                with uv_runner.use_cache(self.root / "source-cache", cwd, variables, lock.option_lines) as runner:
-                    arguments = ("--python", str(tree / PROJECT_ENVIRONMENT / "bin/python"), "--no-deps", "-r", "-")
-                    runner.run("pip", "install", *arguments, stdin="\n".join(lock.option_lines + lock.source_lines))
+            layers.create_layer(shared, layer := tree / PROJECT_ENVIRONMENT)
+            packages = installation.select_packages(resolution, interpreters.read_python_version(shared))
+            own_packages = [package for package in packages if "directory" in package]
+            if names := [*lock.own_packages, *(package["name"] for package in own_packages)]:
+                with uv_runner.use_cache(self.root / "source-cache", cwd, variables, source.options) as runner:
+                    installation.install_packages(runner, layer, own_packages, tree, source)
+                    if lock.lines:
+                        lines = "\n".join([*source.options, *filter(_OWN_LINE.match, lock.lines)])
+                        runner.run("pip", "install", "-p", f"{layer}/bin/python", "--no-deps", "-r", "-", stdin=lines)
                     # Only the build tools are of use to the next version.
-                    runner.run("cache", "clean", *lock.own_packages)
+                    runner.run("cache", "clean", *names)
 
     def _finish_environment(self, folder: Path) -> None:
         """Make the files read-only, and mark the environment as ready. Jobs compile the few modules that they use."""
@@ -150,6 +163,10 @@ class EnvironmentStore:
         """Delete the packages from the cache that have a version which no environment links to."""
         cache = self.root / "cache"
         remove_tree(self.root / "source-cache")
+        if not has_environments:
+            for marker in self.root.glob("pythons/*/complete"):
+                withdraw_marker(marker)
+            remove_tree(self.root / "pythons")
         if not has_environments or uv_runner.is_cache_suspect(cache):
             remove_tree(cache)
             return
@@ -158,12 +175,6 @@ class EnvironmentStore:
         if names:  # Without a name, uv would delete the whole cache.
             with uv_runner.use_cache(cache, self.root, os.environ, ()) as runner:
                 runner.run("cache", "clean", *sorted(names))
-
-
-def _create_empty_environment(runner: UvRunner, environment: Path, lock: PackageLock) -> None:
-    # A project's `.python-version` often names a patch release or a pyenv environment that the nodes lack.
-    python = ("--python", lock.python or sys.executable, "--python-preference", "system")
-    runner.run("venv", "--no-project", "--relocatable", *python, str(environment))
 
 
 def _is_unchanged(folder: Path) -> bool:

@@ -1,20 +1,28 @@
-"""The file `ringrift.lock` in a code version: the exact packages that `[build] packages` has resolved to.
+"""The files `pylock.ringrift*.toml` in a code version: the exact packages that `[build] packages` has resolved to.
 
-The file has the format of requirements.txt. Its first lines are comments of the form `# KEY: VALUE`.
+Each file has the format of PEP 751. Its paths are relative to the project directory.
 """
 
 from __future__ import annotations
 
 import re
+import tomllib
+from collections.abc import Mapping
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
-FILE = "ringrift.lock"
+import tomli_w
+
+#: The content of a pylock.toml, and one of its `packages`.
+type Resolution = dict[str, Any]
+type Package = dict[str, Any]
+
+#: Matches the files of a lock, and captures the name of a resolution. Release 0.9.0 wrote `ringrift.lock`.
+FILE_NAME = re.compile(r"pylock\.ringrift(?:-([\w-]+))?\.toml|ringrift\.lock")
 #: The packages whose builds for different CUDA versions must match each other.
 TORCH_PACKAGES = ("torch", "torchaudio", "torchvision")
-_ARCHIVE_SUFFIXES = (".whl", ".zip", ".tar.gz", ".tgz", ".tar.bz2")
-#: Matches a requirement of a file or directory of the project, and captures the path.
-_LOCAL_REQUIREMENT = re.compile(r"(?:-e +|[\w.\[\],-]+ @ +)?(\.(?:/[^;\[]*?)?)(?:\[[^\]]*\])?(?: +;.*| +--hash.*)?")
+#: The table `tool` of a package that the project leaves to each machine's own indexes.
+ANY_INDEX = {"ringrift": {"any-index": True}}
 
 
 class PackageLock(NamedTuple):
@@ -22,26 +30,13 @@ class PackageLock(NamedTuple):
     source: str
     #: The digest of that file and of the files that it includes.
     inputs: str
-    #: The Python versions that the project accepts, such as `>=3.12`. Empty for any version.
+    #: The Python versions for which it was resolved, such as `>=3.12.0,<3.13`.
     python: str
-    #: The index options and the requirements. Paths are relative to `find_working_dir(source)`.
-    lines: tuple[str, ...]
-    #: The names of the packages in `source_lines`. A package of an index must never take their place.
+    #: The resolutions by name. The default has an empty name.
+    resolutions: dict[str, Resolution]
+    #: Instead of resolutions, a lock of release 0.9.0 has requirement lines and the names of the project's packages.
+    lines: tuple[str, ...] = ()
     own_packages: tuple[str, ...] = ()
-
-    @property
-    def shared_lines(self) -> list[str]:
-        """The lines that all code versions with this lock can share."""
-        return [line for line in self.lines if not is_source_directory(line)]
-
-    @property
-    def source_lines(self) -> list[str]:
-        """The requirements of the project's own directories, whose code differs between versions."""
-        return [line for line in self.lines if is_source_directory(line)]
-
-    @property
-    def option_lines(self) -> list[str]:
-        return [line for line in self.lines if line.startswith("--")]
 
 
 def find_working_dir(tree: Path, source: str) -> Path:
@@ -53,27 +48,35 @@ def is_toml_source(source: str) -> bool:
     return source.endswith(".toml") or Path(source).name in ("uv.lock", "poetry.lock")
 
 
-def find_local_path(line: str) -> str:
-    """Return the relative path that a requirement names, or an empty string."""
-    match = _LOCAL_REQUIREMENT.fullmatch(line)
-    return match[1] if match else ""
+def list_files(package: Package) -> list[dict[str, Any]]:
+    """Return the tables that locate a package, each with a `url` or a `path`."""
+    others = (package[key] for key in ("sdist", "archive", "directory", "vcs") if key in package)
+    return [*package.get("wheels", ()), *others]
 
 
-def is_archive(path: str) -> bool:
-    return path.endswith(_ARCHIVE_SUFFIXES)
+def is_from_index(package: Package) -> bool:
+    return "wheels" in package or "sdist" in package
 
 
-def is_source_directory(line: str) -> bool:
-    path = find_local_path(line)
-    return bool(path) and not is_archive(path)
+def format_lock(lock: PackageLock) -> dict[str, bytes]:
+    tool = {"tool": {"ringrift": {"source": lock.source, "inputs": lock.inputs, "python": lock.python}}}
+    return {
+        f"pylock.ringrift{name and '-'}{name}.toml": tomli_w.dumps(resolution | tool).encode()
+        for name, resolution in lock.resolutions.items()
+    }
 
 
-def format_lock(lock: PackageLock) -> str:
-    header = (f"# source: {lock.source}", f"# inputs: {lock.inputs}", f"# python: {lock.python}")
-    return "".join(f"{line}\n" for line in (*header, f"# own: {' '.join(lock.own_packages)}", *lock.lines))
+def parse_lock(files: Mapping[str, bytes]) -> PackageLock:
+    """Return the lock in the files whose names match FILE_NAME."""
+    if "pylock.ringrift.toml" not in files:
+        lines = files["ringrift.lock"].decode().splitlines()
+        source, inputs, python, own_packages = (line.partition(": ")[2] for line in lines[:4])
+        return PackageLock(source, inputs, python, {}, tuple(lines[4:]), tuple(own_packages.split()))
+    matches = (match for name in sorted(files) if name.endswith(".toml") and (match := FILE_NAME.fullmatch(name)))
+    resolutions = {match[1] or "": tomllib.loads(files[match[0]].decode()) for match in matches}
+    headers = [resolution.pop("tool")["ringrift"] for resolution in resolutions.values()]
+    return PackageLock(**headers[0], resolutions=resolutions)
 
 
-def parse_lock(text: str) -> PackageLock:
-    lines = text.splitlines()
-    source, inputs, python, own_packages = (line.partition(": ")[2] for line in lines[:4])
-    return PackageLock(source, inputs, python, tuple(lines[4:]), tuple(own_packages.split()))
+def read_lock(tree: Path) -> PackageLock:
+    return parse_lock({path.name: path.read_bytes() for path in tree.iterdir() if FILE_NAME.fullmatch(path.name)})

@@ -12,11 +12,15 @@ from typing import NamedTuple
 
 from executors.machine import torch_builds
 from executors.machine.torch_builds import DriverQueryError, NoTorchBuildError, TorchBuild
-from executors.packages.lock_file import TORCH_PACKAGES, PackageLock
+from executors.packages import installation, lock_file
+from executors.packages.lock_file import TORCH_PACKAGES, Package, PackageLock
+from executors.packages.requirements_file import RequirementsFile
 from executors.packages.uv_runner import PackageError, UvRunner
 
 #: Matches a pinned package of the torch family that leaves the choice of its build to the node.
 _TORCH_PIN = re.compile(rf"^({'|'.join(TORCH_PACKAGES)})(\[[^\]]*\])?==([^\s+;]+)(?!\S)")
+#: The packages that belong to a build of torch.
+_CUDA_PACKAGE = re.compile(r"nvidia-(?!ml-py)|cuda-|(?:pytorch-)?triton")
 
 
 class GpuDriver(NamedTuple):
@@ -45,10 +49,36 @@ def choose_build(lines: Sequence[str], driver: GpuDriver | None) -> TorchBuild |
         raise PackageError(str(error)) from error
 
 
-def install_requirements(runner: UvRunner, environment: Path, lock: PackageLock, build: TorchBuild | None) -> None:
-    """Install the shared packages of a lock. Raises PackageError and OSError."""
-    lines, excluded_names = lock.shared_lines, environment / "excluded.txt"
-    excluded_names.write_text("\n".join(lock.own_packages))
+def list_pins(lock: PackageLock, packages: Sequence[Package]) -> list[str]:
+    """Return the requirements of a lock, without the parts that select a build of torch."""
+    packages = [p for p in packages if lock_file.is_from_index(p) and not _CUDA_PACKAGE.match(p["name"])]
+    pins = (f"{package['name']}=={package['version']}" for package in packages)
+    return [*lock.lines, *(re.sub(r"^(torch\w*==.*)\+(?:cpu|cu\d+)$", r"\1", pin) for pin in pins)]
+
+
+def install_shared(
+    runner: UvRunner,
+    environment: Path,
+    lock: PackageLock,
+    packages: Sequence[Package],
+    tree: Path,
+    source: RequirementsFile,
+    build: TorchBuild | None,
+) -> None:
+    """Install the packages of a lock that are not the project's own. Raises PackageError and OSError."""
+    own_names = [*lock.own_packages, *(package["name"] for package in packages if "directory" in package)]
+    omitted = [p for p in packages if build and (p["name"] in TORCH_PACKAGES or _CUDA_PACKAGE.match(p["name"]))]
+    exact = [package for package in packages if package not in omitted and "directory" not in package]
+    installation.install_packages(runner, environment, exact, tree, source)
+    if omitted or lock.lines:
+        _install_lines(runner, environment, [*source.options, *list_pins(lock, packages)], own_names, build)
+
+
+def _install_lines(
+    runner: UvRunner, environment: Path, lines: Sequence[str], own_names: Sequence[str], build: TorchBuild | None
+) -> None:
+    excluded_names = environment / "excluded.txt"
+    excluded_names.write_text("\n".join(own_names))
 
     def install(requirements: Sequence[str], *options: str) -> None:
         options += ("--python", f"{environment}/bin/python", "--excludes", excluded_names.as_uri())

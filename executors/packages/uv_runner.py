@@ -106,7 +106,9 @@ class UvRunner:
     def run(self, *arguments: str, stdin: str = "") -> str:
         """Return the output of a uv command. Raises PackageError and OSError."""
         options = self._index_options if arguments[0] == "pip" else ()
-        argv = (uv.find_uv_bin(), "--quiet", *arguments, *options)
+        return self.run_program(uv.find_uv_bin(), "--quiet", *arguments, *options, stdin=stdin)
+
+    def run_program(self, *argv: str, stdin: str = "") -> str:
         return _run_command(*argv, env=self._variables, cwd=self._cwd, stdin=stdin)
 
 

@@ -16,7 +16,7 @@ from ringrift_cluster.fleet.wheel import build_wheel_from_running_code, read_bun
 
 #: The modules that the installer imports before the release is installed.
 _MODULES = (
-    *(f"executors/machine/{name}.py" for name in ("pip_settings", "torch_builds", "torch_probe")),
+    *(f"executors/machine/{name}.py" for name in ("conda_python", "pip_settings", "torch_builds", "torch_probe")),
     *(f"executors/storage/{name}.py" for name in ("durable_files", "paced_writes", "publishing")),
     "ringrift_cluster/fleet/installation_damage.py",
     "ringrift_cluster/fleet/systemd_unit.py",

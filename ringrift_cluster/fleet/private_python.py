@@ -15,6 +15,7 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import Any, BinaryIO
 
+from executors.machine.conda_python import INSTALL_PROGRAM, INSTALLER
 from executors.storage.publishing import publish_directory, sync_name
 from ringrift_cluster.fleet.node_service import (
     ServiceFailed,
@@ -28,7 +29,6 @@ from ringrift_cluster.fleet.node_service import (
 
 #: The Python version of nodes, as in .python-version. The extra `workloads` cannot be installed on a later version.
 VERSION = "3.14"
-INSTALLER = "py-rattler==0.30.2"
 #: The interpreter's subdirectory, and the marker files of an unfinished and a finished installation.
 DIRECTORY, UNFINISHED, COMPLETE = f"python-{VERSION}", "unfinished", "complete"
 #: The Python 3.11 of releases before 0.9.0. It stays unchanged, because a rollback and existing builds need it.
@@ -43,26 +43,6 @@ _PIP_OVERRIDES = (
     "PIP_REQUIRE_HASHES=0",
     "PIP_REQUIRE_VIRTUALENV=0",
 )
-_INSTALL = """
-import asyncio, os, pathlib, sys
-scratch, prefix, version = sys.argv[1:]
-sys.path.insert(0, scratch)
-import rattler
-
-async def main():
-    cache = pathlib.Path(scratch, "cache")
-    records = await rattler.solve(
-        ["conda-forge"],
-        [f"python {version}.*"],
-        gateway=rattler.Gateway(cache_dir=cache / "index"),
-        virtual_packages=rattler.VirtualPackage.detect(),
-    )
-    await rattler.install(records, prefix, cache_dir=cache / "packages", show_progress=False)
-
-asyncio.run(main())
-# The library's threads may still call into the interpreter while it shuts down.
-os._exit(0)
-"""
 
 
 def ensure_python_installed(files: Mapping[str, bytes], root: str, name: str) -> dict[str, Any]:
@@ -125,7 +105,7 @@ def _download_python(files: Mapping[str, bytes], prefix: Path) -> None:
     with tempfile.TemporaryDirectory(prefix="download-", dir=prefix) as scratch:
         report_progress(f"installing Python {VERSION} from conda-forge into {prefix}")
         _download_installer(files, scratch)
-        run_command(sys.executable, "-I", "-c", _INSTALL, scratch, str(prefix), VERSION)
+        run_command(sys.executable, "-I", "-c", INSTALL_PROGRAM, scratch, str(prefix), f"{VERSION}.*")
     run_command(str(prefix / "bin" / "python3"), "-I", "-c", "import ensurepip, sqlite3, ssl, venv")
 
 

@@ -63,9 +63,11 @@ def pack_project(
         contents, lock = dict(files.contents), None
         if packages:
             lock = package_resolution.lock_packages(project.checkout, packages, files.paths, previous_lock)
-            contents[lock_file.FILE] = lock_file.format_lock(lock).encode()
+            contents |= lock_file.format_lock(lock)
+        # A downloaded code version contains its old lock, which a node must not mistake for the new one.
+        paths = {path for path in files.paths if not lock_file.FILE_NAME.fullmatch(path)}
         with archive.open("wb") as file:
-            packed_tree.pack_source_tree(project.checkout, {*files.paths, *contents}, file, contents)
+            packed_tree.pack_source_tree(project.checkout, {*paths, *contents}, file, contents)
     except TreeArchiveError as error:
         raise BadProject(f"{error}; add it to {packing_rules.FILE}, or register the project with --in-place") from error
     except OSError as error:

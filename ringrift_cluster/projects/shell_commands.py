@@ -299,7 +299,8 @@ def _check_packages_key(build: BuildCommands, *, creates_environment: bool) -> N
     if path.is_absolute() or ".." in path.parts or _OTHER_PACKAGE_FILE.fullmatch(path.name):
         raise ValueError(
             f"invalid `packages` in [build]: {build.packages}; expected the relative path of a requirements file, "
-            "pyproject.toml, uv.lock, poetry.lock or pylock.toml inside the project"
+            "pyproject.toml, uv.lock, poetry.lock or pylock.toml inside the project. To convert a conda environment, "
+            "activate it, run `pip list --format=freeze > requirements.txt`, and write its Python to .python-version"
         )
     if build.python or creates_environment:
         remedy = "remove `python`" if build.python else "remove the commands that create an environment from `run`"

@@ -40,8 +40,8 @@ class ProjectVersion(Struct, frozen=True, forbid_unknown_fields=True):
     model_build: Annotated[Annotated[tuple[Text, ...], Meta(max_length=32)] | UnsetType, SinceLevel(MODEL_BUILDS)] = (
         UNSET
     )
-    #: The file that lists the version's Python packages. The archive has its resolution, `ringrift.lock`, which each
-    #: machine installs before `build`.
+    #: The file that lists the version's Python packages. The archive has its resolution, which each machine installs
+    #: before `build`.
     packages: Annotated[Short | UnsetType, SinceLevel(PROJECT_PACKAGES)] = UNSET
     #: Whether a trial has shown that the games of the evaluation differ. False if the check was skipped or could not
     #: tell. Absent if the project has no `ringrift.toml`, or if the version was added below feature level 10.

@@ -13,7 +13,7 @@ from pathlib import Path
 from types import ModuleType
 from typing import TYPE_CHECKING, Any, Protocol
 
-from executors.machine import pip_settings, torch_builds, torch_probe
+from executors.machine import conda_python, pip_settings, torch_builds, torch_probe
 from executors.storage import durable_files, paced_writes, publishing
 from ringrift_cluster.extensions.ssh_client.login import (
     HostUnreachable,
@@ -52,7 +52,7 @@ INSTALL_REQUESTS = ("look", "prepare")
 #: The machine's interpreters to try, in order, after the node's private ones.
 PYTHONS = ("python3", "python3.14", "python3.15", "python3.13", "python3.12", "python3.11", "python3.10")
 #: Modules whose source code is sent to the machine, in the order in which they are loaded.
-_SHARED_MODULES = (durable_files, paced_writes, publishing, systemd_unit, node_service)
+_SHARED_MODULES = (conda_python, durable_files, paced_writes, publishing, systemd_unit, node_service)
 _MACHINE_MODULES = (pip_settings, torch_builds, torch_probe)
 _INSTALLER_MODULES = (private_python, installation_damage, libraries, on_machine)
 _MODULES = (*_SHARED_MODULES, *_MACHINE_MODULES, *_INSTALLER_MODULES, maintenance)

@@ -17,13 +17,11 @@ from executors.agent.project_builds import ProjectBuildCache
 from executors.jobs.project_build import BuildFailed, BuildFailedOnNode, point_template_at_built_code
 from executors.machine.disk_floor import FreeSpaceThreshold
 from executors.machine.host import HostClock
-from executors.packages import lock_file
-from executors.packages.lock_file import PackageLock
 from executors.packages.torch_installation import GpuDriver
 from executors.storage import packed_tree
 from statemachine.settings.projects import ProjectVersion
 from statemachine.settings.templates import Template
-from tests.executors.packages.trees import run_script
+from tests.executors.packages.trees import format_earlier_lock, run_script
 from tests.support.wheels import configure_air_gapped_machine, write_wheel
 
 pytestmark = pytest.mark.system
@@ -49,9 +47,9 @@ class Node:
 
     async def build(self, name: str, *lines: str, commands: tuple[str, ...] = ()) -> Path:
         async def fetch() -> Path:
-            lock = lock_file.format_lock(PackageLock("requirements.txt", "", "", lines)).encode()
+            lock = format_earlier_lock(*lines).encode()
             with (archive := self.data_dir / "archive").open("wb") as file:
-                packed_tree.pack_source_tree(self.data_dir, [lock_file.FILE], file, {lock_file.FILE: lock})
+                packed_tree.pack_source_tree(self.data_dir, ["ringrift.lock"], file, {"ringrift.lock": lock})
             return archive
 
         version = ProjectVersion(

@@ -6,15 +6,18 @@ import os
 import subprocess
 from pathlib import Path
 
-from executors.packages import lock_file
 from executors.packages.environment_store import EnvironmentStore
-from executors.packages.lock_file import PackageLock
+
+
+def format_earlier_lock(*lines: str) -> str:
+    return "# source: requirements.txt\n# inputs: \n# python: \n# own: \n" + "".join(f"{line}\n" for line in lines)
 
 
 def install_tree(store: EnvironmentStore, name: str, *lines: str) -> Path:
+    """Install a tree whose lock has the format of release 0.9.0, in which a test can name any version."""
     tree = store.root.with_name(name)
     tree.mkdir(exist_ok=True)
-    (tree / lock_file.FILE).write_text(lock_file.format_lock(PackageLock("requirements.txt", "", "", lines)))
+    (tree / "ringrift.lock").write_text(format_earlier_lock(*lines))
     store.install_locked_packages(tree, os.environ)
     return tree
 

@@ -10,9 +10,12 @@ from pathlib import Path
 import pytest
 import uv
 
+from executors.packages.installation import select_packages
 from executors.packages.lock_file import PackageLock
+from executors.packages.requirements_file import read_requirements_file
+from executors.packages.uv_runner import PackageError
 from executors.storage.file_copies import remove_tree
-from ringrift_cluster.projects import code_versions, manifest, package_files
+from ringrift_cluster.projects import code_versions, manifest
 from ringrift_cluster.projects.code_versions import PackedCodeVersion
 from ringrift_cluster.projects.manifest import BadProject
 from ringrift_cluster.projects.package_resolution import open_local_store, read_packed_lock
@@ -50,6 +53,13 @@ class Checkout:
         return packed.file.with_name("tree")
 
 
+def list_pins(packed: PackedCodeVersion) -> tuple[str, ...]:
+    return tuple(
+        f"{package['name']}=={package.get('version')}" + (f" ; {package['marker']}" if "marker" in package else "")
+        for package in packed.lock.resolutions[""]["packages"]
+    )
+
+
 @pytest.fixture
 def checkout(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Checkout:
     wheels = configure_air_gapped_machine(tmp_path, monkeypatch)
@@ -63,16 +73,16 @@ def test_a_new_release_changes_no_version_until_the_file_asks_for_it(checkout: C
     checkout.write("requirements.txt", "board\n")
     first = checkout.pack()
     assert read_packed_lock(first.file) == first.lock
-    assert first.lock.lines == ("board==1", "dice==1")
+    assert list_pins(first) == ("board==1", "dice==1")
     for name in ("board", "dice", "cards"):
         write_wheel(checkout.wheels, name, "2", ["dice"] if name == "board" else [])
     assert run_script(checkout.build(first), "dice")[0] == "1"
     assert checkout.pack(first.lock).version.digest == first.version.digest
     assert checkout.pack().version.digest != first.version.digest, "the digest covers the packages"
     checkout.write("requirements.txt", "board\ncards\n")
-    assert checkout.pack(first.lock).lock.lines == ("board==1", "cards==2", "dice==1")
+    assert list_pins(checkout.pack(first.lock)) == ("board==1", "cards==2", "dice==1")
     checkout.write("requirements.txt", "board>=2\n")
-    assert checkout.pack(first.lock).lock.lines == ("board==2", "dice==1")
+    assert list_pins(checkout.pack(first.lock)) == ("board==2", "dice==1")
     checkout.write("requirements.txt", "board\n")
     checkout.write("README.md", "An edit needs no index.")
     remove_tree(checkout.wheels)
@@ -93,7 +103,7 @@ def test_included_files_and_local_wheels_count_by_their_content(checkout: Checko
     second = checkout.pack(first.lock)
     assert run_script(checkout.build(second), "cards")[0] == "new"
     checkout.write("more/pins.txt", "dice==2\n")
-    assert "dice==2" in checkout.pack(second.lock).lock.lines
+    assert "dice==2" in list_pins(checkout.pack(second.lock))
 
 
 @system
@@ -107,7 +117,7 @@ def test_a_local_directory_is_code_whose_requirements_are_packages(checkout: Che
     assert [run_script(tree, "cards")[0] for tree in (old, new)] == ["old", "new"]
     assert run_script(old, "dice") == run_script(new, "dice")
     write_source_package(checkout.path / "lib", "cards", "new", ["board"])
-    assert "board==1" in checkout.pack(first.lock).lock.lines
+    assert "board==1" in list_pins(checkout.pack(first.lock))
 
 
 @system
@@ -132,7 +142,7 @@ def test_requirements_that_a_build_backend_reads_are_resolved_for_each_version(c
     first = checkout.pack()
     assert checkout.pack(first.lock).lock == first.lock
     checkout.write("needs", "board")
-    assert "board==1" in checkout.pack(first.lock).lock.lines
+    assert "board==1" in list_pins(checkout.pack(first.lock))
 
 
 @system
@@ -143,7 +153,7 @@ def test_old_pythons_that_no_node_has_hold_no_package_back(checkout: Checkout, p
         "pyproject.toml", f"[project]\nname='toy'\nversion='1'\ndependencies=['dice']\nrequires-python={python!r}"
     )
     checkout.use("pyproject.toml")
-    assert checkout.pack().lock.lines == (f"dice=={version}",)
+    assert list_pins(checkout.pack()) == (f"dice=={version}",)
 
 
 @system
@@ -153,6 +163,7 @@ def test_a_requirements_file_can_allow_prereleases(checkout: Checkout) -> None:
     assert run_script(checkout.build(checkout.pack()), "dice")[0] == "2rc1"
 
 
+@system
 @pytest.mark.parametrize("source", ["uv.lock", "poetry.lock"])
 @pytest.mark.parametrize("dependency", ["board", "Dice>=2"])
 def test_a_lock_file_that_lacks_a_dependency_is_refused(checkout: Checkout, source: str, dependency: str) -> None:
@@ -189,22 +200,24 @@ def test_a_lock_file_of_poetry_gives_its_main_group(tmp_path: Path, monkeypatch:
     subprocess.run([tmp_path / "poetry/bin/poetry", "lock"], cwd=checkout.path, check=True)
     checkout.use("poetry.lock")
     packed = checkout.pack()
-    assert {line.partition("==")[0] for line in packed.lock.lines} == {"-e .", "tqdm", "colorama"}
+    assert {line.partition("==")[0] for line in list_pins(packed)} == {"-e .", "tqdm", "colorama"}
     assert run_script(checkout.build(packed), "toy")[0] == "mine"
 
 
 @system
-@pytest.mark.parametrize("text", ["torch\n", "torch==2.9+cu130\ncuda-toolkit==13\nnvidia-cublas==13\n"])
-def test_the_lock_leaves_only_the_build_of_torch_to_the_node(checkout: Checkout, text: str) -> None:
-    write_wheel(checkout.wheels, "torch", "2.9+cu130", ["cuda-toolkit==13", "nvidia-nccl", "dice", "triton"])
-    write_wheel(checkout.wheels, "cuda-toolkit", "13", ["nvidia-cublas==13"])
+@pytest.mark.parametrize("text", ["torch\n", "torch==2.9+cu130\ncuda-toolkit==13\n"])
+def test_a_node_replaces_only_the_locked_build_of_torch(checkout: Checkout, text: str) -> None:
+    write_wheel(checkout.wheels, "torch", "2.9+cu130", ["cuda-toolkit==13", "nvidia-nccl", "dice"])
     write_wheel(checkout.wheels, "booster", "1", ["nvidia-nccl"])
-    for name in ("nvidia-cublas", "nvidia-nccl", "nvidia-ml-py", "triton"):
+    for name in ("cuda-toolkit", "nvidia-nccl", "nvidia-ml-py"):
         write_wheel(checkout.wheels, name, "13")
     checkout.write("requirements.txt", f"{text}booster\nnvidia-ml-py\n")
-    assert checkout.pack().lock.lines == ("booster==1", "dice==1", "nvidia-ml-py==13", "nvidia-nccl==13", "torch==2.9")
-    checkout.write("requirements.txt", f"{text}triton\n")
-    assert checkout.pack().lock.lines == ("dice==1", "torch==2.9", "triton==13")
+    packed = checkout.pack()
+    write_wheel(checkout.wheels, "torch", "2.9+cpu", ["dice"])
+    tree = checkout.build(packed)
+    assert run_script(tree, "torch")[0] == "2.9+cpu"
+    names = {path.name.partition("-")[0] for path in tree.glob(".venv/base/lib/*/site-packages/*.dist-info")}
+    assert names == {"booster", "dice", "nvidia_ml_py", "nvidia_nccl", "torch"}
 
 
 @system
@@ -212,10 +225,13 @@ def test_the_lock_has_the_packages_of_other_platforms_if_it_can(checkout: Checko
     write_wheel(checkout.wheels, "cards", "1", ["colors ; sys_platform == 'win32'"])
     checkout.write("requirements.txt", "cards\ndice ; sys_platform == 'aix'\n")
     packed = checkout.pack()
-    assert packed.lock.lines == ("cards==1", "dice ; sys_platform == 'aix'")
+    assert list_pins(packed) == ("cards==1",)
+    with pytest.raises(PackageError, match=sys.platform):
+        select_packages({"environments": [f"sys_platform != '{sys.platform}'"]}, "3.14.0")
+    assert packed.lock.resolutions[""]["environments"]
     assert run_script(checkout.build(packed), "cards")[0] == "1"
     write_wheel(checkout.wheels, "colors", "1")
-    assert "colors==1 ; sys_platform == 'win32'" in checkout.pack().lock.lines
+    assert "colors==1 ; sys_platform == 'win32'" in list_pins(checkout.pack())
 
 
 @system
@@ -224,8 +240,11 @@ def test_a_node_verifies_the_hashes_of_the_file(checkout: Checkout) -> None:
     checkout.write("requirements.txt", f"Dice==1 \\\n    --hash=sha256:{digest}\n")
     packed = checkout.pack()
     write_wheel(checkout.wheels, "dice", "1", label="replaced")
+    remove_tree(open_local_store().root)
     with pytest.raises(BadProject, match=digest):
         checkout.build(packed)
+    with pytest.raises(BadProject, match="hash"):
+        checkout.pack()
 
 
 @pytest.mark.parametrize("source", ["numpy", ".", "uv.lock"])
@@ -239,8 +258,8 @@ def test_a_name_that_is_no_file_is_refused(checkout: Checkout, source: str) -> N
 def test_a_file_reads_alike_however_it_was_saved(encoding: str, tmp_path: Path) -> None:
     text = "# Packages\r\n-i=https://example.org/simple  # ours\r\n\r\n-r requirements.txt\r\nboard \\\r\n  ==1\r\n"
     (tmp_path / "requirements.txt").write_bytes(text.encode(encoding))
-    file = package_files.read_requirements_file(tmp_path / "requirements.txt", tmp_path)
-    assert (file.options, file.requirements) == (["--index-url https://example.org/simple"], ["board ==1"])
+    file = read_requirements_file(tmp_path / "requirements.txt")
+    assert (file.options, file.lines[-1]) == (["--index-url https://example.org/simple"], "board ==1")
 
 
 @pytest.mark.parametrize(
@@ -249,12 +268,12 @@ def test_a_file_reads_alike_however_it_was_saved(encoding: str, tmp_path: Path) 
         ("requirements.txt", "-r missing.txt", "missing.txt"),
         ("requirements.txt", "-r ../outside.txt", "outside.txt"),
         ("requirements.txt", "-r untracked.txt", "untracked.txt"),
-        ("pyproject.toml", "[tool.poetry.dependencies]\ndice = '*'", "poetry.lock"),
+        pytest.param("pyproject.toml", "[tool.ruff]", "project", marks=system),
         pytest.param("requirements.txt", "-e ../lib", "../lib", marks=system),
         pytest.param("requirements.txt", "cards", "cards", marks=system),
         pytest.param("requirements.txt", "board=1", "board=1", marks=system),
         pytest.param("pylock.toml", "lock-version = '1.0'", "packages", marks=system),
-        pytest.param("poetry.lock", "[[package]]\nname = 'dice'", "poetry lock", marks=system),
+        pytest.param("poetry.lock", "[[package]]\nname = 'dice'", "pyproject.toml", marks=system),
     ],
 )
 def test_a_file_that_no_node_could_install_is_refused(checkout: Checkout, source: str, text: str, named: str) -> None:

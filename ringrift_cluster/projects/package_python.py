@@ -1,0 +1,67 @@
+"""Chooses the Python version of a project's packages. The functions raise BadProject and PackageError."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Sequence
+from pathlib import Path
+
+from packaging.specifiers import SpecifierSet
+from packaging.tags import compatible_tags, cpython_tags
+from packaging.utils import parse_wheel_filename
+
+from executors.packages import installation
+from executors.packages.lock_file import Resolution
+from executors.packages.uv_runner import PackageError
+from executors.text import files as text_files
+from ringrift_cluster.projects.manifest import BadProject
+
+#: Newest first. The code that jobs load into a project's interpreter, including pip, must run on each.
+MINOR_VERSIONS = (15, 14, 13, 12, 11, 10)
+VERSION_FILE = ".python-version"
+
+
+def list_allowed_versions(version_files: Sequence[Path], specifiers: Sequence[str]) -> list[str]:
+    """Return the first accepted release of each minor version that the project accepts, newest first."""
+    text = "".join(text_files.read(file) for file in version_files[:1])
+    # The file often names a patch release or an environment of pyenv, which the nodes lack.
+    chosen = re.findall(r"(?m)^(?:c?python[@-]?)?([23]\.\d+)", text)[:1]
+    accepted = SpecifierSet(",".join([*specifiers, *(f"=={version}.*" for version in chosen)]))
+    releases = (accepted.filter(f"3.{minor}.{patch}" for patch in range(40)) for minor in MINOR_VERSIONS)
+    if versions := [version for patches in releases if (version := next(iter(patches), None))]:
+        return versions
+    raise BadProject(
+        f"the project requires Python {accepted}, but `packages` needs a version from 3.{MINOR_VERSIONS[-1]} to "
+        f"3.{MINOR_VERSIONS[0]}; change {VERSION_FILE} or `requires-python`, or create the environment with `run`"
+    )
+
+
+def choose_version(versions: Sequence[str], resolve: Callable[[str], Resolution]) -> tuple[str, Resolution]:
+    """Return the first version for which the fewest packages lack a wheel, and its resolution."""
+    results, errors = [], []
+    for version in versions:
+        try:
+            resolution = resolve(version)
+        except PackageError as error:
+            errors.append(PackageError(f"with Python {version.rpartition('.')[0]}: {error}"))
+            continue
+        results.append((count := _count_missing_wheels(resolution, version), version, resolution))
+        if count == 0:
+            break
+    if not results:
+        raise errors[0]
+    return min(results, key=lambda result: result[0])[1:]
+
+
+def _count_missing_wheels(resolution: Resolution, version: str) -> int:
+    python = (3, int(version.split(".")[1]))
+    tags = (*cpython_tags(python, [f"cp3{python[1]}"], ["any"]), *compatible_tags(python, None, ["any"]))
+    interfaces = {(tag.interpreter, tag.abi) for tag in tags}
+
+    def is_usable(wheel: dict[str, str]) -> bool:
+        name = wheel.get("name") or re.split(r"[?#]", wheel.get("url") or wheel["path"])[0].rpartition("/")[2]
+        wheel_tags = parse_wheel_filename(name.replace("%2B", "+"))[3]
+        return any((tag.interpreter, tag.abi) in interfaces and "win" not in tag.platform for tag in wheel_tags)
+
+    packages = installation.select_packages(resolution, version, sys_platform="linux", platform_system="Linux")
+    return sum(not any(map(is_usable, p.get("wheels", ()))) for p in packages if "wheels" in p or "sdist" in p)
