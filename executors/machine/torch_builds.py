@@ -1,4 +1,4 @@
-"""Chooses the build of torch that matches a machine's NVIDIA driver and GPUs.
+"""The published builds of torch, and the choice of those that match a machine's NVIDIA driver and GPUs.
 
 This module uses only the standard library, because it runs before any package is installed.
 """
@@ -11,8 +11,9 @@ import shlex
 import shutil
 import subprocess
 import sys
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass
+from typing import NamedTuple
 
 #: The usual torch release. It must equal the version pinned in constraints.txt.
 TORCH_VERSION = "2.16.0"
@@ -25,6 +26,8 @@ WSL_NVIDIA_SMI = "/usr/lib/wsl/lib/nvidia-smi"
 
 #: A compute capability, such as (8, 6).
 Capability = tuple[int, int]
+#: The major and minor version of torch, such as (2, 14).
+Release = tuple[int, int]
 #: The integrated GPUs of Jetson boards, which do not run the kernels of earlier minor versions.
 JETSON_CAPABILITIES = frozenset({(5, 3), (6, 2), (7, 2), (8, 7), (10, 1)})
 
@@ -47,9 +50,17 @@ class TorchBuild:
     cuda_major: int
     #: The compute capabilities that the build has kernels for, by processor architecture.
     kernels: Mapping[str, tuple[Capability, ...]]
+    #: The first release that has this build.
+    first_release: Release = (0, 0)
+    #: The last version that has this build. TORCH_VERSION also stands for later versions.
     version: str = TORCH_VERSION
-    #: Whether PyPI's `torch` for Linux is this build.
-    is_on_pypi: bool = False
+    #: The first and the last release in which PyPI's `torch` for Linux on x86-64 is this build.
+    pypi_releases: tuple[Release, Release] = ((0, 0), (0, 0))
+
+    @property
+    def is_on_pypi(self) -> bool:
+        """Whether PyPI has this build of `version`."""
+        return self.pypi_releases[1] == parse_release(self.version)
 
     @property
     def index_url(self) -> str:
@@ -95,30 +106,133 @@ class TorchBuild:
         return any(major == capability[0] and minor <= capability[1] for major, minor in kernels)
 
 
+def parse_release(version: str) -> Release:
+    major, minor, *_ = (*re.findall(r"\d+", version), "0")
+    return int(major), int(minor)
+
+
+_TURING_TO_HOPPER = ((7, 5), (8, 0), (8, 6), (9, 0))
+_MAXWELL_TO_VOLTA, _BLACKWELL = ((5, 0), (6, 0), (7, 0)), ((10, 0), (12, 0))
+_OLD_KERNELS = {"x86_64": (*_MAXWELL_TO_VOLTA, *_TURING_TO_HOPPER)}
+_NEW_KERNELS = {"x86_64": (*_TURING_TO_HOPPER, *_BLACKWELL)}
+_CU128_KERNELS = {**_NEW_KERNELS, "aarch64": ((8, 0), (9, 0), *_BLACKWELL)}
+_CUDA_13_KERNELS = {**_NEW_KERNELS, "aarch64": ((8, 0), (9, 0), (10, 0), (11, 0), (12, 0))}
 CPU_BUILD = TorchBuild("cpu", 0, {})
-#: In order of preference. A test compares the kernels with the tables in the module `torch.cuda`.
-CUDA_BUILDS = (
-    TorchBuild(
-        "cu132",
-        13,
-        {
-            "x86_64": ((7, 5), (8, 0), (8, 6), (9, 0), (10, 0), (12, 0)),
-            "aarch64": ((8, 0), (9, 0), (10, 0), (11, 0), (12, 0)),
-        },
-        is_on_pypi=True,
-    ),
-    # The last release with a build for CUDA 12. Later ones still list this build in `torch.cuda`, but have no wheel.
-    TorchBuild(
-        "cu126",
-        12,
-        {"x86_64": ((5, 0), (6, 0), (7, 0), (7, 5), (8, 0), (8, 6), (9, 0)), "aarch64": ((8, 0), (9, 0))},
-        version="2.14.1",
-    ),
-    # For Blackwell with a CUDA 12 driver, in the last release that has this build. That release also lists it for
-    # aarch64, but that wheel is not known to be published. Its cu130 build fails with
-    # CUDNN_STATUS_SUBLIBRARY_VERSION_MISMATCH on a machine that has its own cuDNN for CUDA 12.
-    TorchBuild("cu129", 12, {"x86_64": ((7, 5), (8, 0), (8, 6), (9, 0), (10, 0), (12, 0))}, version="2.13.0"),
+#: In order of preference. A test compares the kernels of current builds with the tables in the module `torch.cuda`.
+PUBLISHED_BUILDS = (
+    TorchBuild("cu132", 13, _CUDA_13_KERNELS, (2, 12), TORCH_VERSION, ((2, 15), parse_release(TORCH_VERSION))),
+    # Its release 2.13 fails with CUDNN_STATUS_SUBLIBRARY_VERSION_MISMATCH beside a machine's own cuDNN for CUDA 12.
+    TorchBuild("cu130", 13, _CUDA_13_KERNELS, (2, 9), TORCH_VERSION, ((2, 11), (2, 14))),
+    # Later releases still list this build in `torch.cuda`, but have no wheel.
+    TorchBuild("cu126", 12, {**_OLD_KERNELS, "aarch64": ((8, 0), (9, 0))}, (2, 6), "2.14.1", ((2, 7), (2, 7))),
+    # Its last release also lists this build for aarch64, but that wheel is not known to be published.
+    TorchBuild("cu129", 12, _NEW_KERNELS, (2, 8), "2.13.0"),
+    TorchBuild("cu128", 12, _CU128_KERNELS, (2, 7), "2.11.0", ((2, 8), (2, 10))),
+    # These releases of the same build also have kernels for Volta.
+    TorchBuild("cu128", 12, {"x86_64": ((7, 0), *_NEW_KERNELS["x86_64"])}, (2, 8), "2.10.0", ((2, 8), (2, 10))),
+    TorchBuild("cu124", 12, _OLD_KERNELS, (2, 4), "2.6.0", ((2, 5), (2, 6))),
+    TorchBuild("cu121", 12, _OLD_KERNELS, (2, 1), "2.5.1", ((2, 1), (2, 4))),
+    TorchBuild("cu118", 11, _OLD_KERNELS, (2, 0), "2.7.1"),
+    TorchBuild("cu117", 11, {"x86_64": _OLD_KERNELS["x86_64"][:-1]}, (1, 13), "2.0.1", ((1, 13), (2, 0))),
 )
+#: The builds of a node's own torch. Together they serve every supported GPU.
+CUDA_BUILDS = tuple(build for build in PUBLISHED_BUILDS if build.name in ("cu132", "cu126", "cu129"))
+#: The last releases for some GPUs or drivers: those of `CUDA_BUILDS`, and PyPI's last release for CUDA 12.
+FALLBACK_RELEASES = (*(parse_release(build.version) for build in CUDA_BUILDS[1:]), (2, 10))
+#: The newest minor version of Python 3 for which the `FALLBACK_RELEASES` have wheels.
+FALLBACK_PYTHON_MINOR = 14
+#: PyPI's earlier wheels for ARM have no CUDA.
+_FIRST_PYPI_RELEASE_WITH_CUDA_ON_ARM = (2, 11)
+#: Matches the names of the libraries that a build of torch requires, which differ between builds.
+BUILD_LIBRARY = re.compile(
+    r"nvidia-(?:cublas|cudnn(?!-frontend)|cuda-(?:cccl|cupti|nvrtc|runtime)|cufft|cufile|curand|cusolver|cusparse|nccl"
+    r"|nvjitlink|nvshmem|nvtx)|cuda-(?:bindings|pathfinder|toolkit)$|(?:pytorch-)?triton$"
+)
+
+
+class GpuMachine(NamedTuple):
+    """The properties of a Linux machine that decide which builds can use its GPUs."""
+
+    #: The major CUDA version that the driver supports, or 0 without a GPU.
+    cuda_major: int
+    capabilities: tuple[Capability, ...]
+    architecture: str
+
+
+#: One machine of each supported family. Within a family, the same releases have a build.
+GPU_FAMILIES = {
+    "drivers older than 580": GpuMachine(12, ((8, 0),), "x86_64"),
+    "Maxwell, Pascal and Volta GPUs (GTX 10, V100)": GpuMachine(13, ((6, 0),), "x86_64"),
+    "Blackwell GPUs (RTX 50, B200) with a driver older than 580": GpuMachine(12, ((12, 0),), "x86_64"),
+    "Blackwell GPUs with a newer driver": GpuMachine(13, ((12, 0),), "x86_64"),
+    "GPUs of ARM machines (GH200)": GpuMachine(13, ((9, 0),), "aarch64"),
+}
+
+
+def list_usable_labels(version: str, machine: GpuMachine, *, is_build_named: bool = False) -> list[str]:
+    """Return the labels of the builds of a version that suit a machine, best first. PyPI's build has the label "".
+
+    The build of `version` itself comes first if it can use the GPUs. On a machine without a GPU, a CUDA build comes
+    first only if the user has named it. A build or a release that the table lacks is kept.
+    """
+    release, own_label = parse_release(version), version.partition("+")[2]
+    is_known = own_label in ("", CPU_BUILD.name, *(build.name for build in PUBLISHED_BUILDS))
+    if not is_known or release < PUBLISHED_BUILDS[-1].first_release:
+        return [own_label]
+    if not machine.cuda_major:
+        return list(dict.fromkeys([own_label if is_build_named and own_label else "cpu", "cpu", own_label, ""]))
+    release, labels = min(release, parse_release(TORCH_VERSION)), []
+    has_pypi_cuda = machine.architecture == "x86_64" or release >= _FIRST_PYPI_RELEASE_WITH_CUDA_ON_ARM
+    for build in _list_builds_for_machine(machine):
+        if build.first_release <= release <= parse_release(build.version):
+            is_on_pypi = has_pypi_cuda and build.pypi_releases[0] <= release <= build.pypi_releases[1]
+            labels += ["", build.name] if is_on_pypi else [build.name]
+    return sorted(dict.fromkeys(labels), key=lambda label: label != own_label)
+
+
+def _list_builds_for_machine(machine: GpuMachine) -> list[TorchBuild]:
+    return [
+        build
+        for build in PUBLISHED_BUILDS
+        if build.cuda_major <= machine.cuda_major
+        and machine.architecture in build.kernels
+        and all(build.can_run_on_gpu(gpu, machine.architecture) for gpu in machine.capabilities)
+    ]
+
+
+def _describe_releases(machine: GpuMachine) -> str:
+    builds = _list_builds_for_machine(machine)
+    first, last = min(build.first_release for build in builds), max(parse_release(build.version) for build in builds)
+    has_end = last < parse_release(TORCH_VERSION)
+    return f"torch>={first[0]}.{first[1]}" + (f",<{last[0]}.{last[1] + 1}" if has_end else "")
+
+
+def describe_excluded_gpus(versions: Collection[str]) -> list[str]:
+    """Return a note that names the GPUs and drivers that none of a project's versions of torch can use, if any."""
+    excluded = [
+        f"{name}, which need {_describe_releases(machine)}"
+        for name, machine in GPU_FAMILIES.items()
+        if versions and not any(list_usable_labels(version, machine) for version in versions)
+    ]
+    note = (
+        f"torch {' or '.join(sorted(versions))} has no build for {'; '.join(excluded)}. Such nodes cannot run this "
+        "project. To use them, require a suitable version, or `torch` without a version or a lock file"
+    )
+    return [note] if excluded else []
+
+
+def explain_missing_build(versions: Collection[str], machine: GpuMachine) -> str:
+    """Return the error of a machine that could install none of a project's versions of torch."""
+    labels = [label for version in versions for label in list_usable_labels(version, machine) if label]
+    if labels:
+        return (
+            f"this machine needs the build {labels[0]} of torch; make {INDEX_ROOT}/{labels[0]} reachable, or add a "
+            "mirror of it to pip's configuration"
+        )
+    subject = f"torch {' or '.join(sorted(versions))} has no build for this machine's driver and GPUs"
+    if _list_builds_for_machine(machine):
+        return f"{subject}; require {_describe_releases(machine)}, or `torch` without a version"
+    return f"{subject}; upgrade the driver, or limit the node to supported GPUs with the `gpus` setting"
 
 
 def choose_torch_build(driver_cuda: str, capabilities: Iterable[Capability] = (), architecture: str = "") -> TorchBuild:

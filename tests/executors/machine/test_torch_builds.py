@@ -58,6 +58,56 @@ def test_a_machine_without_a_build_is_told_the_fix(cuda, capabilities, architect
         choose_torch_build(cuda, capabilities, architecture)
 
 
+@pytest.mark.parametrize(
+    ("version", "machine", "labels"),
+    [
+        ("2.16.0", (13, ((8, 9),), "x86_64"), ["", "cu132", "cu130"]),
+        ("2.99.0", (13, ((8, 9),), "x86_64"), ["", "cu132", "cu130"]),
+        ("2.16.0", (12, ((8, 9),), "x86_64"), []),
+        ("2.16.0+cpu", (13, ((7, 0),), "x86_64"), []),
+        ("2.14.1", (13, ((7, 0),), "x86_64"), ["cu126"]),
+        ("2.13.0", (12, ((12, 0),), "x86_64"), ["cu129"]),
+        ("2.10.0", (13, ((7, 0),), "x86_64"), ["", "cu126", "cu128"]),
+        ("2.11.0+cu128", (13, ((7, 0),), "x86_64"), ["cu126"]),
+        ("2.10.0", (13, ((9, 0),), "aarch64"), ["cu130", "cu126", "cu128"]),
+        ("2.10.0+cu126", (13, ((9, 0),), "aarch64"), ["cu126", "cu130", "cu128"]),
+        ("2.11.0", (13, ((9, 0),), "aarch64"), ["", "cu130", "cu126", "cu128"]),
+        ("2.5.1+cu121", (13, ((8, 6),), "x86_64"), ["cu121", "", "cu124", "cu118"]),
+        ("2.5.1+cu121", (13, ((12, 0),), "x86_64"), []),
+        ("2.16.0+rocm7", (13, ((8, 9),), "x86_64"), ["rocm7"]),
+        ("1.12.1", (13, ((7, 0),), "x86_64"), [""]),
+        ("2.16.0", (0, (), "x86_64"), ["cpu", ""]),
+        ("2.16.0+cu130", (0, (), "x86_64"), ["cpu", "cu130", ""]),
+    ],
+)
+def test_the_usable_builds_depend_on_the_release(version, machine, labels):
+    assert torch_builds.list_usable_labels(version, torch_builds.GpuMachine(*machine)) == labels
+
+
+@pytest.mark.parametrize("machine", torch_builds.GPU_FAMILIES.values(), ids=torch_builds.GPU_FAMILIES)
+def test_the_build_of_a_node_is_usable_by_a_project(machine):
+    build = choose_torch_build(str(machine.cuda_major), machine.capabilities, machine.architecture)
+    assert build.name in torch_builds.list_usable_labels(build.version, machine)
+
+
+@pytest.mark.parametrize(
+    ("versions", "named", "omitted"),
+    [
+        (["2.16.0"], ["580", "V100", "B200", "<2.15", "<2.14"], ["GH200"]),
+        (["2.14.1+cu126"], ["B200", "<2.14"], ["V100"]),
+        (["2.5.1"], ["B200", "GH200", ">=2.7"], ["V100"]),
+    ],
+)
+def test_the_gpus_that_a_pin_excludes_are_named_with_their_versions(versions, named, omitted):
+    (note,) = torch_builds.describe_excluded_gpus(versions)
+    assert [word for word in (*named, *omitted) if word in note] == named
+
+
+@pytest.mark.parametrize("versions", [[], ["2.13.0"], ["2.16.0", "2.14.1", "2.13.0"], ["2.16.0+rocm7"]])
+def test_versions_that_serve_every_gpu_get_no_note(versions):
+    assert not torch_builds.describe_excluded_gpus(versions)
+
+
 def test_the_table_describes_the_pinned_release():
     pins = (Path(__file__).parents[3] / "constraints.txt").read_text().splitlines()
     assert f"torch=={torch_builds.TORCH_VERSION}" in pins
