@@ -161,6 +161,9 @@ test-trainers: $(STAMP) ## compare the recorded losses with those of real traine
 	$(PIP) -c constraints.txt 'accelerate>=1.16,<2' 'lightning>=2.6,<3' 'transformers>=5.27,<6' 'wandb>=0.32,<1'
 	$(BIN)/python -m pytest -q --long test-trainers tests/external/trainers
 
+test-torch-versions: $(STAMP) ## check that models and checkpoints load across the versions of torch that nodes get; downloads 10 GB
+	$(BIN)/python -m pytest -q --long test-torch-versions tests/external/test_torch_versions.py
+
 test-slurm: $(STAMP) ## run pilots on real Slurm daemons in namespaces; needs root, slurm-wlm and munge; takes 12 minutes
 	tests/external/slurm/isolate.sh $(BIN)/python -m pytest -q --long test-slurm tests/external/slurm $(ARGS)
 

@@ -133,6 +133,7 @@ SEPARATE_CHECKS = (
     *("test-ringrift", "test-katago", "test-fastchess", "test-engines"),  # These need outside programs.
     *("test-machine", "test-containers", "test-kubernetes", "test-slurm"),  # These need a specially prepared machine.
     *("test-trainers", "test-openapi-client", "test-macos", "test-lowest-versions", "test-old-python"),
+    "test-torch-versions",
 )
 #: The make targets that are not long checks.
 OTHER_TARGETS = (
