@@ -450,3 +450,5 @@ EXCLUSIONS_FROM_ALL_JOBS = 10
 VARIETY_CHECKS = 10
 #: An undecided experiment records how users have changed its settings, its code or one of its champions.
 OUTSIDE_CHANGES = 10
+#: A training job reports its build of torch, which becomes part of its model's provenance.
+TORCH_PROVENANCE = 10

@@ -112,7 +112,8 @@ class NodeMaintenance:
         if state is None:
             return {}
         projects = self.resources.store.projects
-        built_versions = projects.built_version_digests if projects is not None else ()
+        built_versions = projects.built_version_digests if projects is not None else set()
+        built_versions -= self.runtime.versions_with_unusable_torch
         failures = self.runtime.program_failures.list_current_failures(self.resources.clock.boot_s())
         return limit_program_status(failures | dict.fromkeys(sorted(built_versions), ""), state)
 

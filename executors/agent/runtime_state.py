@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from dataclasses import dataclass, field
 
 from executors.agent.node_programs import ProgramFailureTracker
@@ -20,6 +21,11 @@ class AgentRuntimeState:
     last_heartbeat_s: float = 0.0
     #: The provider's preemption notice, or empty if there is none.
     preemption_notice: str = ""
+    #: The installations of torch that have computed on a GPU, each with that GPU, and the lock of that test.
+    passed_torch_probes: set[tuple[str, str]] = field(default_factory=set)
+    torch_probe_lock: asyncio.Lock = field(default_factory=asyncio.Lock)
+    #: The digests of the code versions whose torch has failed that test. They do not count as built.
+    versions_with_unusable_torch: set[str] = field(default_factory=set)
     #: Job counters since the agent started.
     started_jobs: int = 0
     restarted_jobs: int = 0

@@ -91,6 +91,7 @@ function provenance({ model, derivation, names, missing, periods }, parents, fil
     ["Parameters", derivation && trainingParameters(derivation, parents[0])],
     ["Code version", commit ? [h("code", null, commit.includes(" ") ? commit : commit.slice(0, 12)), commit.endsWith("-dirty") && " with uncommitted changes"] : derivation?.version && h("code", null, shortenDigests(derivation.version))],
     ["Trained on", derivation && join([derivation.node, !derivation.device.includes(derivation.node) && derivation.device])],
+    ["PyTorch", derivation?.torch],
     ["Machine time", derivation?.cost.machine_ms > 0 && formatDuration(derivation.cost.machine_ms)],
     ["Cost", derivation && describeCost(derivation)],
     ["Work item", model.work && workLink(model.work)],

@@ -18,6 +18,7 @@ from statemachine.feature_levels import (
     OUTPUT_DURATIONS,
     OUTPUT_UPLOADS,
     REAL_TIME_COSTS,
+    TORCH_PROVENANCE,
     UNKNOWN_JOB_REPORTS,
 )
 from statemachine.types import (
@@ -145,6 +146,8 @@ class CompleteJob(BaseCommand, frozen=True, tag="job.complete"):
     loss_file: Annotated[LossFile | None, SinceLevel(LOSS_CURVE_FILES)] = None
     #: How long the program ran, on the sender's monotonic clock, or 0 if that is unknown.
     run_ms: Annotated[Natural, SinceLevel(REAL_TIME_COSTS)] = 0
+    #: For a training job, the version and build of torch in its Python environment, such as `2.16.0+cu132`.
+    torch: Annotated[Short, SinceLevel(TORCH_PROVENANCE)] = ""
 
 
 class FailJob(BaseCommand, frozen=True, tag="job.fail"):

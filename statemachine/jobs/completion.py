@@ -65,6 +65,8 @@ def complete_job(txn: Txn, cmd: CompleteJob) -> dict[str, object]:
         job, work = txn.jobs.require(job.job), txn.work.require(job.work)
     if not job.replaced:
         checkpoints.delete_item_checkpoints(txn, work)
+    if cmd.torch:
+        job = txn.jobs.change(job.job, torch=cmd.torch)
     job = gap_time.record_run_time_in_gaps(txn, job, cmd.run_ms)
     now, end_ms = txn.now_ms, gap_time.find_end_ms(txn, job, cmd.run_ms)
     finished_job = txn.jobs.change(

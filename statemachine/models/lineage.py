@@ -99,6 +99,7 @@ def build_lineage_record(state: State, work: Work, job: Job, digest: str = "") -
         cost=costs.sum_costs(costs.job_cost(state, step_job) for step_job in jobs),
         window=_summarize_training_window(state, games) if games else None,
         state=input_states[0] if input_states else UNSET,
+        torch=job.torch,
     )
 
 

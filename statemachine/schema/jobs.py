@@ -26,6 +26,7 @@ from statemachine.feature_levels import (
     SPEED_MEASUREMENT,
     START_LEASES,
     SWEEPS,
+    TORCH_PROVENANCE,
 )
 from statemachine.schema.checkpoints import Resumption
 from statemachine.types import Needs, Output, TextEnum
@@ -242,6 +243,8 @@ class Job(Struct, frozen=True, gc=False):
     #: Whether the job runs a user's command, whose output and files become results however it ends. False after a
     #: failure whose report does not account for them.
     keeps_results: Annotated[bool | UnsetType, SinceLevel(COMMAND_RESULTS)] = UNSET
+    #: The version and build of torch in the Python environment of a completed training job.
+    torch: Annotated[str | UnsetType, SinceLevel(TORCH_PROVENANCE)] = UNSET
 
     @property
     def rank(self) -> int:

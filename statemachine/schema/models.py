@@ -11,6 +11,7 @@ from statemachine.feature_levels import (
     MODEL_REPRODUCTION,
     REPEATABLE_GATING,
     SPENDING_ACCOUNTING,
+    TORCH_PROVENANCE,
     TRAINING_STATES,
 )
 from statemachine.schema.figures import Spent
@@ -129,3 +130,5 @@ class Derivation(Struct, frozen=True, gc=False):
     state: Annotated[str | UnsetType, SinceLevel(TRAINING_STATES)] = UNSET
     #: Whether the model belongs to a collapse of training. No training job reads the games of such a model.
     collapsed: Annotated[bool | UnsetType, SinceLevel(INDEPENDENT_STAGES)] = UNSET
+    #: The version and build of torch in the training job's Python environment, such as `2.16.0+cu132`.
+    torch: Annotated[str | UnsetType, SinceLevel(TORCH_PROVENANCE)] = UNSET

@@ -41,6 +41,7 @@ from executors.agent.runner.steps.shared_lines import (
 from executors.agent.runner.steps.speed import measure_machine_speed
 from executors.agent.runner.steps.start_lease import acquire_full_job_lease
 from executors.agent.runner.steps.step import JobContext, JobOutcome, PreparedJob
+from executors.agent.runner.steps.torch_checks import record_torch_build
 
 #: Steps that run in order before the job process starts. Each may raise JobPreparationCancelled, JobStartError or
 #: OSError.
@@ -77,6 +78,7 @@ POST_RUN_STEPS: tuple[Callable[[JobContext, JobOutcome], Awaitable[None]], ...] 
     charge_recurring_machine_error,
     reject_duplicate_games,
     publish_job_result,
+    record_torch_build,
     report_lines_of_ended_job,
     save_checkpoint_after_failure,
     store_command_results,

@@ -34,6 +34,8 @@ def format_provenance_lines(
             yield "versions", count + _format_game_sources(versions, {**labels, "": "unknown version"})
     if value.state:
         yield "state", f"continued from {shorten_digest(value.state)}"
+    if value.torch:
+        yield "torch", value.torch
     yield "machine", f"{value.node} ({value.device}): {describe_machine_cost(value.cost, currency)}"
 
 

@@ -65,6 +65,14 @@ def test_a_model_knows_the_code_the_parameters_the_games_and_the_machine_that_ma
     assert window.versions == (Source(NEW.digest, 35, f"{NEW.commit}-dirty"), Source(OLD.digest, 10, OLD.commit))
 
 
+def test_a_model_knows_the_build_of_torch_that_its_job_has_reported():
+    cluster = fleet()
+    cluster.apply_steps(*play_games("g", 10), *learns("m", "g", torch="2.14.1+cu126"), *learns("other", "g"))
+    derivations = cluster.copy_via_snapshot().state.derivations
+    assert derivations[digest_of("m")].torch == "2.14.1+cu126"
+    assert derivations[digest_of("other")].torch is msgspec.UNSET
+
+
 def test_it_is_kept_when_the_item_and_its_jobs_are_deleted():
     cluster = fleet()
     cluster.apply_steps(change_setting("retention", Retention(work_ms=60_000)), *play_games("g", 10), *learns("m", "g"))

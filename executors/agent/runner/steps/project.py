@@ -7,6 +7,7 @@ from functools import partial
 from executors.agent.runner.steps.build_failures import save_build_log
 from executors.agent.runner.steps.inputs import fetch_input_file
 from executors.agent.runner.steps.step import JobContext, JobStartError, PreparedJob, release_unrunnable_job
+from executors.agent.runner.steps.torch_checks import verify_torch_can_use_gpu
 from executors.jobs.project_build import BuildFailed, BuildFailedOnNode, point_template_at_built_code
 from executors.storage.fetch import FetchFailed
 from executors.storage.tar_extraction import TreeArchiveError
@@ -31,6 +32,7 @@ async def fetch_and_build_project_code(runner: JobContext, prepared: PreparedJob
                 version, partial(fetch_input_file, runner, packed), template.defaults.get("python", "")
             )
         )
+        await runner.stop_requests.await_interruptible_step(verify_torch_can_use_gpu(runner, template, version, tree))
     except (FetchFailed, BuildFailed, TreeArchiveError, OSError) as error:
         advice = ""  # The remedy for a failed build depends on whether other nodes succeed, so the alerts give it.
         if isinstance(error, BuildFailedOnNode):
