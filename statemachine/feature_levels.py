@@ -452,3 +452,5 @@ VARIETY_CHECKS = 10
 OUTSIDE_CHANGES = 10
 #: A training job reports its build of torch, which becomes part of its model's provenance.
 TORCH_PROVENANCE = 10
+#: The lock of a code version has the format of pylock.toml.
+STANDARD_LOCKS = 10

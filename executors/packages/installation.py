@@ -40,9 +40,9 @@ def install_packages(
     options = [word for line in source.options if "@" not in line for word in os.path.expandvars(line).split(" ", 1)]
 
     def install_from_indexes(group: Sequence[Package]) -> None:
-        if group:  # In the project's directory, uv would apply the project's indexes and overrides.
+        if group:
             lines = "\n".join([*(line for line in source.options if "-binary " in line), *map(_format_pin, group)])
-            runner.run(*arguments, "--directory", "/", "-r", "-", stdin=lines)
+            runner.leave_project().run(*arguments, "-r", "-", stdin=lines)
 
     def install_from_locations(group: Sequence[Package]) -> None:
         located = [_locate_package(package, tree, source) for package in group]

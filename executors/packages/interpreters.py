@@ -31,7 +31,7 @@ def create_environment(runner: UvRunner, environment: Path, versions: str, pytho
         prefix.mkdir(parents=True)
         try:
             with tempfile.TemporaryDirectory(dir=prefix) as scratch:
-                runner.run("pip", "install", "--directory=/", "-p", sys.executable, "--target", scratch, INSTALLER)
+                runner.leave_project().run("pip", "install", "-p", sys.executable, "--target", scratch, INSTALLER)
                 runner.run_program(sys.executable, "-I", "-c", INSTALL_PROGRAM, scratch, str(prefix), versions)
         except PackageError as error:
             raise PackageError(

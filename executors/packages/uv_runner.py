@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import copy
 import os
 import subprocess
 import sys
@@ -77,9 +78,6 @@ def _convert_pip_settings(variables: Mapping[str, str], own_options: Sequence[st
         settings["UV_PRERELEASE"] = "allow"
     if hosts := [option.split()[-1] for option in own_options if option.startswith("--trusted-host ")]:
         settings["UV_INSECURE_HOST"] = " ".join([*hosts, *settings.get("UV_INSECURE_HOST", "").split()])
-    if any(option.startswith("--index-url") for option in own_options):
-        # As with pip, the project's index replaces the machine's.
-        settings = {name: value for name, value in settings.items() if name not in ("UV_INDEX_URL", "UV_DEFAULT_INDEX")}
     return settings
 
 
@@ -97,11 +95,20 @@ class UvRunner:
             # uv takes the first suitable Python, which should be that of this process.
             "PATH": f"{Path(sys.executable).parent}{os.pathsep}{variables.get('PATH', os.defpath)}",
         }
+        # As with pip, the project's index replaces the machine's.
+        names = ("UV_INDEX_URL", "UV_DEFAULT_INDEX") if any(x.startswith("--index-url") for x in own_options) else ()
+        self._replaced = {name: self._variables.pop(name) for name in names if name in self._variables}
         has_no_index = installer_variables.get("PIP_NO_INDEX", "").lower() in _TRUE_WORDS
         self._index_options = ("--no-index",) if has_no_index else ()
         #: Whether uv may use only its cache and local files.
         self.is_offline = variables.get("UV_OFFLINE", "").lower() in _TRUE_WORDS
         self.can_use_indexes = not (self.is_offline or has_no_index or "--no-index" in own_options)
+
+    def leave_project(self) -> UvRunner:
+        """Return a runner that has the machine's indexes, and none of the project's indexes and overrides."""
+        runner = copy.copy(self)
+        runner._cwd, runner._variables = Path("/"), self._variables | self._replaced
+        return runner
 
     def run(self, *arguments: str, stdin: str = "") -> str:
         """Return the output of a uv command. Raises PackageError and OSError."""

@@ -5,13 +5,14 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Sequence
 from pathlib import Path
+from urllib.parse import unquote
 
 from packaging.specifiers import SpecifierSet
 from packaging.tags import compatible_tags, cpython_tags
 from packaging.utils import parse_wheel_filename
 
 from executors.packages import installation
-from executors.packages.lock_file import Resolution
+from executors.packages.lock_file import Package, Resolution
 from executors.packages.uv_runner import PackageError
 from executors.text import files as text_files
 from ringrift_cluster.projects.manifest import BadProject
@@ -45,7 +46,7 @@ def choose_version(versions: Sequence[str], resolve: Callable[[str], Resolution]
         except PackageError as error:
             errors.append(PackageError(f"with Python {version.rpartition('.')[0]}: {error}"))
             continue
-        results.append((count := _count_missing_wheels(resolution, version), version, resolution))
+        results.append((count := len(list_packages_without_wheel(resolution, version)), version, resolution))
         if count == 0:
             break
     if not results:
@@ -53,15 +54,17 @@ def choose_version(versions: Sequence[str], resolve: Callable[[str], Resolution]
     return min(results, key=lambda result: result[0])[1:]
 
 
-def _count_missing_wheels(resolution: Resolution, version: str) -> int:
+def list_packages_without_wheel(resolution: Resolution, version: str) -> list[Package]:
+    """Return the packages of an index that have no wheel for Linux and a full Python version."""
     python = (3, int(version.split(".")[1]))
     tags = (*cpython_tags(python, [f"cp3{python[1]}"], ["any"]), *compatible_tags(python, None, ["any"]))
     interfaces = {(tag.interpreter, tag.abi) for tag in tags}
 
     def is_usable(wheel: dict[str, str]) -> bool:
         name = wheel.get("name") or re.split(r"[?#]", wheel.get("url") or wheel["path"])[0].rpartition("/")[2]
-        wheel_tags = parse_wheel_filename(name.replace("%2B", "+"))[3]
-        return any((tag.interpreter, tag.abi) in interfaces and "win" not in tag.platform for tag in wheel_tags)
+        linux_tags = (t for t in parse_wheel_filename(unquote(name))[3] if re.search("linux|^any$", t.platform))
+        return any((tag.interpreter, tag.abi) in interfaces for tag in linux_tags)
 
     packages = installation.select_packages(resolution, version, sys_platform="linux", platform_system="Linux")
-    return sum(not any(map(is_usable, p.get("wheels", ()))) for p in packages if "wheels" in p or "sdist" in p)
+    packages = [package for package in packages if not {"archive", "directory", "vcs"} & package.keys()]
+    return [package for package in packages if not any(map(is_usable, package.get("wheels", ())))]

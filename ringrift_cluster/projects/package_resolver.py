@@ -24,6 +24,7 @@ from executors.packages.lock_file import Package, Resolution
 from executors.packages.uv_runner import PackageError, UvRunner
 from executors.text import files as text_files
 from ringrift_cluster.projects.manifest import BadProject
+from ringrift_cluster.projects.package_python import list_packages_without_wheel
 
 #: Matches a requirement with one version, and captures the name, the version and the marker.
 PIN = re.compile(r"(\w[\w.-]*)(?:\[[^\]]*\])? *== *([^\s;]+)( ;[^#\\\n]*)?")
@@ -46,8 +47,8 @@ class Resolver:
         #: The requirements that the user has written or that Poetry has locked.
         self.lines = list(lines)
         self._poetry_overrides: list[str] = []
-        command = ("pip", "compile", "-", "--directory=/", "--python", sys.executable)
-        own_sources = runner.run(*command, "--emit-index-url", "--emit-find-links")
+        command = ("pip", "compile", "-", "--python", sys.executable, "--emit-index-url", "--emit-find-links")
+        own_sources = runner.leave_project().run(*command)
         self._machine_sources = {"https://pypi.org/simple"} | {
             _normalize_source(source) for source in re.findall(r"(?m)^--\S+ (.+)", own_sources)
         }
@@ -103,16 +104,7 @@ class Resolver:
         """Resolve once, for all platforms and a full Python version. The result keeps `preferred_pins` if it can."""
         if self.locked is not None:
             return self.locked
-        command = [
-            "pip",
-            "compile",
-            "--directory",
-            str(self._cwd),
-            "--python",
-            sys.executable,
-            "--python-version",
-            python,
-        ]
+        command = ["pip", "compile", f"--directory={self._cwd}", "-p", sys.executable, f"--python-version={python}"]
         command += [str(self._cwd / "pyproject.toml" if lock_file.is_toml_source(self.file.name) else self.file)]
         command += ["--constraints", self._write_lines("constraints.txt", constraints)]
         command += ["--torch-backend", torch_backend] if torch_backend else []
@@ -124,7 +116,10 @@ class Resolver:
         if self.file.name == "poetry.lock":
             preferred_pins = [line.partition(" ")[0] for line in self.lines]
         with contextlib.suppress(PackageError):
-            return self._compile([*command, "--universal", "--fork-strategy=fewest"], preferred_pins)
+            resolution = self._compile([*command, "--universal", "--fork-strategy=fewest"], preferred_pins)
+            # In this mode, uv accepts a package that has wheels only for other versions of Python.
+            if all("sdist" in package for package in list_packages_without_wheel(resolution, python)):
+                return resolution
         # A directory of wheels may suit only this platform.
         environment = f"sys_platform == '{sys.platform}' and platform_machine == '{platform.machine()}'"
         return self._compile(command, preferred_pins) | {"environments": [environment]}

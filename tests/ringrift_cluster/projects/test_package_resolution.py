@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+import os
 import subprocess
 import sys
 from pathlib import Path
@@ -11,7 +12,7 @@ import pytest
 import uv
 
 from executors.packages.installation import select_packages
-from executors.packages.lock_file import PackageLock
+from executors.packages.lock_file import PackageLock, read_lock
 from executors.packages.requirements_file import read_requirements_file
 from executors.packages.uv_runner import PackageError
 from executors.storage.file_copies import remove_tree
@@ -120,6 +121,35 @@ def test_a_local_directory_is_code_whose_requirements_are_packages(checkout: Che
     assert "board==1" in list_pins(checkout.pack(first.lock))
 
 
+LOCK_OF_RELEASE_0_9_0 = """\
+# source: requirements.txt
+# inputs: f9f671c372355e0766b77d19135c113f11bb4bf0135e3dfe5f5a3a8b6b6508b9
+# python:\x20
+# own: cards
+--find-links ./links
+-e ./my lib
+board==1
+dice==1
+./wheels/pawn-1-py3-none-any.whl
+rook==1
+"""
+
+
+@system
+def test_a_lock_of_release_0_9_0_builds_and_gives_its_versions_to_the_next(checkout: Checkout) -> None:
+    write_source_package(checkout.path / "my lib", "cards", "own", ["board"])
+    write_wheel(checkout.path / "wheels", "pawn", "1")
+    write_wheel(checkout.path / "links", "rook", "1")
+    write_wheel(checkout.wheels, "dice", "2")
+    checkout.write("requirements.txt", "-f links\n-e ./my lib\n./wheels/pawn-1-py3-none-any.whl\nrook\n")
+    checkout.write("ringrift.lock", LOCK_OF_RELEASE_0_9_0)
+    new_tree = checkout.build(checkout.pack(read_lock(checkout.path)))
+    assert not (new_tree / "ringrift.lock").exists(), "a node of 0.9.0 must fail instead of installing an old lock"
+    open_local_store().install_locked_packages(checkout.path, os.environ)
+    for tree in (checkout.path, new_tree):
+        assert [run_script(tree, name)[0] for name in ("cards", "dice", "pawn", "rook")] == ["own", "1", "1", "1"]
+
+
 @system
 def test_a_package_of_the_index_never_replaces_the_projects_own(checkout: Checkout) -> None:
     checkout.write("requirements.txt", "board\n./fork\n")
@@ -200,7 +230,7 @@ def test_a_lock_file_of_poetry_gives_its_main_group(tmp_path: Path, monkeypatch:
     subprocess.run([tmp_path / "poetry/bin/poetry", "lock"], cwd=checkout.path, check=True)
     checkout.use("poetry.lock")
     packed = checkout.pack()
-    assert {line.partition("==")[0] for line in list_pins(packed)} == {"-e .", "tqdm", "colorama"}
+    assert {line.partition("==")[0] for line in list_pins(packed)} == {"toy", "tqdm", "colorama"}
     assert run_script(checkout.build(packed), "toy")[0] == "mine"
 
 

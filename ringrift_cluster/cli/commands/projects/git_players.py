@@ -12,7 +12,7 @@ from executors.engines.version_players import GIT
 from executors.jobs.templates import used_parameter_names
 from executors.packages.lock_file import PackageLock
 from ringrift_cluster.cli.commands.projects.add import register_project
-from ringrift_cluster.cli.commands.projects.versions import download_selected_lock
+from ringrift_cluster.cli.commands.projects.versions import download_selected_lock, upload_code_version
 from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.core.exit_codes import EXIT_USAGE, fail
 from ringrift_cluster.cli.render.output import print_text
@@ -21,7 +21,6 @@ from ringrift_cluster.projects import checkout_files, git_revisions, manifest, s
 from ringrift_cluster.projects.code_versions import PackedCodeVersion
 from ringrift_cluster.projects.manifest import Project, ProjectNotFound
 from ringrift_cluster.protocol.projects import NewVersion
-from statemachine.work.project_versions import PROJECT
 
 _GIT_PLAYER = re.compile(rf"\s*(?P<model>(?:[^@,:]+@)?){GIT}(?P<reference>[^,]*)(?P<options>.*)", re.DOTALL)
 
@@ -97,5 +96,5 @@ def _register_missing_code_versions(client: Client, project: str, wanted: Sequen
         missing = [packed for packed in wanted if not any(map(packed.version.has_same_build, versions))]
         if not missing:
             return
-        client.upload(missing[0].file, kind=PROJECT)
+        upload_code_version(client, missing[0])
         client.add_version(NewVersion(project=project, version=missing[0].version, select=False))

@@ -22,10 +22,11 @@ from ringrift_cluster.cli.render.table import Printable, Table
 from ringrift_cluster.client import Client, ClientError, NotFound
 from ringrift_cluster.projects import checkout_files, package_resolution, setting_changes
 from ringrift_cluster.projects.code_versions import PackedCodeVersion
-from ringrift_cluster.projects.manifest import Project
+from ringrift_cluster.projects.manifest import BadProject, Project
 from ringrift_cluster.projects.setting_changes import Settings
+from ringrift_cluster.protocol.problems import format_feature_level_requirement
 from ringrift_cluster.protocol.projects import NewVersion, ProjectList, ProjectView, Selected, VersionView
-from statemachine.feature_levels import VARIETY_CHECKS
+from statemachine.feature_levels import STANDARD_LOCKS, VARIETY_CHECKS
 from statemachine.work.project_versions import PROJECT
 
 #: Maximum number of job or node names in a table cell.
@@ -50,6 +51,13 @@ def download_selected_lock(client: Client, settings: Settings, project: str) -> 
         return package_resolution.read_packed_lock(archive)
 
 
+def upload_code_version(client: Client, packed: PackedCodeVersion) -> None:
+    """Upload an archive, unless some nodes could not read its lock. Raises BadProject."""
+    if packed.lock and (level := client.feature_level().level) < STANDARD_LOCKS:
+        raise BadProject(f"a new version with `packages` {format_feature_level_requirement(STANDARD_LOCKS, level)}")
+    client.upload(packed.file, kind=PROJECT)
+
+
 def publish_code_version(
     client: Client, project: Project, packed: PackedCodeVersion, settings: Settings, *, has_varied_games: bool = False
 ) -> bool:
@@ -59,7 +67,7 @@ def publish_code_version(
     """
     version = packed.version
     selected = setting_changes.find_active_code_version(settings, project.cluster_project_name)
-    client.upload(packed.file, kind=PROJECT)
+    upload_code_version(client, packed)
     if has_varied_games and client.feature_level().level >= VARIETY_CHECKS:
         version = replace(version, has_varied_games=True)
     elif selected is not None and selected.digest == version.digest:
