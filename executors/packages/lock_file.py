@@ -55,7 +55,7 @@ def list_files(package: Package) -> list[dict[str, Any]]:
 
 
 def is_from_index(package: Package) -> bool:
-    return "wheels" in package or "sdist" in package
+    return "version" in package and ("wheels" in package or "sdist" in package)
 
 
 def format_lock(lock: PackageLock) -> dict[str, bytes]:

@@ -5,10 +5,10 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from urllib.parse import unquote
+from urllib.parse import unquote, urlsplit
 
 from packaging.specifiers import SpecifierSet
-from packaging.tags import compatible_tags, cpython_tags
+from packaging.tags import Tag, compatible_tags, cpython_tags
 from packaging.utils import parse_wheel_filename
 
 from executors.packages import installation
@@ -54,17 +54,28 @@ def choose_version(versions: Sequence[str], resolve: Callable[[str], Resolution]
     return min(results, key=lambda result: result[0])[1:]
 
 
-def list_packages_without_wheel(resolution: Resolution, version: str) -> list[Package]:
-    """Return the packages of an index that have no wheel for Linux and a full Python version."""
+def remove_unusable_wheels(resolution: Resolution, version: str) -> Resolution:
+    """Keep the wheels for a Python version on Linux and macOS. Reading all others would delay each edit."""
     python = (3, int(version.split(".")[1]))
     tags = (*cpython_tags(python, [f"cp3{python[1]}"], ["any"]), *compatible_tags(python, None, ["any"]))
     interfaces = {(tag.interpreter, tag.abi) for tag in tags}
 
     def is_usable(wheel: dict[str, str]) -> bool:
-        name = wheel.get("name") or re.split(r"[?#]", wheel.get("url") or wheel["path"])[0].rpartition("/")[2]
-        linux_tags = (t for t in parse_wheel_filename(unquote(name))[3] if re.search("linux|^any$", t.platform))
-        return any((tag.interpreter, tag.abi) in interfaces for tag in linux_tags)
+        return any((tag.interpreter, tag.abi) in interfaces for tag in _list_tags(wheel, "linux|macosx|^any$"))
 
+    packages = resolution["packages"]
+    packages = [p | {"wheels": [*filter(is_usable, p["wheels"])]} if "wheels" in p else p for p in packages]
+    return resolution | {"packages": packages}
+
+
+def list_packages_without_wheel(resolution: Resolution, version: str) -> list[Package]:
+    """Return the packages of an index that have no wheel for Linux and a full Python version."""
+    resolution = remove_unusable_wheels(resolution, version)
     packages = installation.select_packages(resolution, version, sys_platform="linux", platform_system="Linux")
     packages = [package for package in packages if not {"archive", "directory", "vcs"} & package.keys()]
-    return [package for package in packages if not any(map(is_usable, package.get("wheels", ())))]
+    return [p for p in packages if not any(_list_tags(wheel, "linux|^any$") for wheel in p.get("wheels", ()))]
+
+
+def _list_tags(wheel: dict[str, str], platforms: str) -> list[Tag]:
+    name = wheel.get("name") or unquote(urlsplit(wheel.get("url") or wheel["path"]).path).rpartition("/")[2]
+    return [tag for tag in parse_wheel_filename(name)[3] if re.search(platforms, tag.platform)]

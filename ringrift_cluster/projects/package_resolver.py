@@ -24,10 +24,11 @@ from executors.packages.lock_file import Package, Resolution
 from executors.packages.uv_runner import PackageError, UvRunner
 from executors.text import files as text_files
 from ringrift_cluster.projects.manifest import BadProject
-from ringrift_cluster.projects.package_python import list_packages_without_wheel
+from ringrift_cluster.projects.package_python import list_packages_without_wheel, remove_unusable_wheels
 
 #: Matches a requirement with one version, and captures the name, the version and the marker.
 PIN = re.compile(r"(\w[\w.-]*)(?:\[[^\]]*\])? *== *([^\s;]+)( ;[^#\\\n]*)?")
+_PYPI, _PYPI_FILES = "https://pypi.org/simple", "https://files.pythonhosted.org/"
 
 
 def read_toml(path: Path) -> dict[str, Any]:
@@ -48,10 +49,10 @@ class Resolver:
         self.lines = list(lines)
         self._poetry_overrides: list[str] = []
         command = ("pip", "compile", "-", "--python", sys.executable, "--emit-index-url", "--emit-find-links")
-        own_sources = runner.leave_project().run(*command)
-        self._machine_sources = {"https://pypi.org/simple"} | {
-            _normalize_source(source) for source in re.findall(r"(?m)^--\S+ (.+)", own_sources)
-        }
+        sources = map(_normalize_source, re.findall(r"(?m)^--\S+ (.+)", runner.leave_project().run(*command)))
+        # An index that the project names too may be missing from the settings of a node.
+        project_text = _normalize_source(f"{lines} {self.pyproject.get('tool')}")
+        self._machine_sources = {_PYPI, *(source for source in sources if source not in project_text)}
         if self.file.name == "uv.lock":
             self._require_current_lock()
             options = ("--frozen", "--no-default-groups", "--python", sys.executable, "--format=pylock.toml")
@@ -103,7 +104,7 @@ class Resolver:
     ) -> Resolution:
         """Resolve once, for all platforms and a full Python version. The result keeps `preferred_pins` if it can."""
         if self.locked is not None:
-            return self.locked
+            return remove_unusable_wheels(self.locked, python)
         command = ["pip", "compile", f"--directory={self._cwd}", "-p", sys.executable, f"--python-version={python}"]
         command += [str(self._cwd / "pyproject.toml" if lock_file.is_toml_source(self.file.name) else self.file)]
         command += ["--constraints", self._write_lines("constraints.txt", constraints)]
@@ -119,7 +120,7 @@ class Resolver:
             resolution = self._compile([*command, "--universal", "--fork-strategy=fewest"], preferred_pins)
             # In this mode, uv accepts a package that has wheels only for other versions of Python.
             if all("sdist" in package for package in list_packages_without_wheel(resolution, python)):
-                return resolution
+                return remove_unusable_wheels(resolution, python)
         # A directory of wheels may suit only this platform.
         environment = f"sys_platform == '{sys.platform}' and platform_machine == '{platform.machine()}'"
         return self._compile(command, preferred_pins) | {"environments": [environment]}
@@ -144,13 +145,14 @@ class Resolver:
         declared = {name for name, index in indexes if _normalize_source(index) not in self._machine_sources}
         for package in resolution["packages"]:
             self._keep_files_with_listed_hashes(package)
-            is_any_index = lock_file.is_from_index(package) and package["name"] not in declared
+            is_on_pypi = all(file.get("url", "").startswith(_PYPI_FILES) for file in lock_file.list_files(package))
+            is_any_index = lock_file.is_from_index(package) and (is_on_pypi or package["name"] not in declared)
             package.pop("index", None)
             package["tool"] = lock_file.ANY_INDEX if is_any_index else {}
             for file in lock_file.list_files(package):
                 url = urlsplit(file.pop("url", ""))
                 path = os.path.normpath(self._cwd.absolute() / file.pop("path", unquote(url.path)))
-                if is_any_index and url.hostname != "files.pythonhosted.org":
+                if is_any_index and not is_on_pypi:
                     file["path"] = Path(path).name
                 elif url.scheme not in ("", "file") or "vcs" in package:
                     file["url"] = re.sub(r"^(https?://)[^/]+@", r"\1", url.geturl())

@@ -392,7 +392,8 @@ def project_files() -> frozenset[str]:
 def test_every_file_of_the_project_that_a_document_names_exists(document: Path) -> None:
     code = inline_code(document.read_text(encoding="utf-8"))
     named = {name for name in code if re.fullmatch(r"(?!/)[\w/.-]+\.(?:py|toml|service|yml)|deploy/[\w/.-]+", name)}
-    missing = {name for name in named - {"pylock.toml", "uv.toml"} if not (ROOT / name).exists()}
+    named -= {"environment.yml", "pylock.ringrift.toml", "pylock.toml", "uv.toml"}  # These are files of users.
+    missing = {name for name in named if not (ROOT / name).exists()}
     assert {name for name in missing if not any(path.endswith(f"/{name}") for path in project_files())} == set()
 
 

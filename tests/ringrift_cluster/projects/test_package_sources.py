@@ -22,7 +22,8 @@ from ringrift_cluster.projects.manifest import BadProject
 from ringrift_cluster.projects.package_resolution import open_local_store
 from tests.executors.packages.trees import run_script
 from tests.ringrift_cluster.projects.test_package_resolution import Checkout, list_pins
-from tests.support.wheels import configure_air_gapped_machine, write_wheel
+from tests.support.checkouts import git
+from tests.support.wheels import configure_air_gapped_machine, write_source_package, write_wheel
 
 pytestmark = pytest.mark.system
 
@@ -114,6 +115,7 @@ def test_a_mirror_can_replace_the_projects_index_only_with_the_same_files(
 ) -> None:
     monkeypatch.setenv("LOGIN", LOGIN)
     checkout.write("requirements.txt", f"--index-url http://${{LOGIN}}@{indexes.host}/private\nboard\n")
+    indexes.use_on_new_machine("private", f"{LOGIN}@")
     packed = checkout.pack()
     assert "hunter2" not in read_lock_text(packed)
     indexes.use_on_new_machine("main")
@@ -124,6 +126,20 @@ def test_a_mirror_can_replace_the_projects_index_only_with_the_same_files(
         build_and_read_labels(checkout, packed)
     indexes.use_on_new_machine("mirror")
     assert build_and_read_labels(checkout, packed) == ["private", "private"]
+
+
+def test_a_git_dependency_stays_at_its_locked_commit(checkout: Checkout, indexes: Indexes, tmp_path: Path) -> None:
+    def commit(label: str) -> None:
+        write_source_package(tmp_path / "board", "board", label, ["dice"])
+        for arguments in (("init", "-q"), ("add", "-A"), ("commit", "-qm", label)):
+            git(tmp_path / "board", *arguments)
+
+    commit("old")
+    checkout.write("requirements.txt", f"board @ git+{(tmp_path / 'board').as_uri()}\n")
+    packed = checkout.pack()
+    commit("new")
+    indexes.use_on_new_machine("main")
+    assert build_and_read_labels(checkout, packed) == ["old", "main"]
 
 
 def test_a_pylock_installs_its_default_groups(checkout: Checkout, indexes: Indexes) -> None:
