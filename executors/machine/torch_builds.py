@@ -172,8 +172,8 @@ GPU_FAMILIES = {
 def list_usable_labels(version: str, machine: GpuMachine, *, is_build_named: bool = False) -> list[str]:
     """Return the labels of the builds of a version that suit a machine, best first. PyPI's build has the label "".
 
-    The build of `version` itself comes first if it can use the GPUs. On a machine without a GPU, a CUDA build comes
-    first only if the user has named it. A build or a release that the table lacks is kept.
+    The build of `version` itself comes first if it can use the GPUs, and PyPI's next. On a machine without a GPU, a
+    CUDA build comes first only if the user has named it. A build or a release that the table lacks is kept.
     """
     release, own_label = parse_release(version), version.partition("+")[2]
     is_known = own_label in ("", CPU_BUILD.name, *(build.name for build in PUBLISHED_BUILDS))
@@ -187,7 +187,7 @@ def list_usable_labels(version: str, machine: GpuMachine, *, is_build_named: boo
         if build.first_release <= release <= parse_release(build.version):
             is_on_pypi = has_pypi_cuda and build.pypi_releases[0] <= release <= build.pypi_releases[1]
             labels += ["", build.name] if is_on_pypi else [build.name]
-    return sorted(dict.fromkeys(labels), key=lambda label: label != own_label)
+    return sorted(dict.fromkeys(labels), key=lambda label: (label != own_label, label != ""))
 
 
 def _list_builds_for_machine(machine: GpuMachine) -> list[TorchBuild]:
@@ -216,7 +216,8 @@ def describe_excluded_gpus(versions: Collection[str]) -> list[str]:
     ]
     note = (
         f"torch {' or '.join(sorted(versions))} has no build for {'; '.join(excluded)}. Such nodes cannot run this "
-        "project. To use them, require a suitable version, or `torch` without a version or a lock file"
+        "project. To use them, require a suitable version, or `torch` without a version or a lock file, and allow "
+        f"Python 3.{FALLBACK_PYTHON_MINOR} or older"
     )
     return [note] if excluded else []
 

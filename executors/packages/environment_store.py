@@ -64,8 +64,8 @@ class EnvironmentStore:
         """Give a source tree its `PROJECT_ENVIRONMENT`. Raises PackageError and OSError."""
         lock = lock_file.read_lock(tree)
         resolution = lock.resolutions.get("", {"packages": []})
-        build = torch_installation.choose_build(torch_installation.list_pins(lock, resolution["packages"]), self.driver)
-        identity = (lock, os.path.realpath(sys.executable), sys.version_info[:2], build and build.name)
+        machine = torch_installation.describe_machine(lock, self.driver)
+        identity = (lock, os.path.realpath(sys.executable), sys.version_info[:2], machine)
         folder = self.root / hashlib.sha256(repr(identity).encode()).hexdigest()[:_KEY_CHARS]
         cwd, shared = lock_file.find_working_dir(tree, lock.source), folder / "venv"
         source = RequirementsFile([], [line for line in lock.lines if line.startswith("--")], [])
@@ -78,9 +78,8 @@ class EnvironmentStore:
                 try:
                     with uv_runner.use_cache(self.root / "cache", cwd, variables, source.options) as runner:
                         interpreters.create_environment(runner, shared, lock.python, self.root / "pythons")
-                        packages = installation.select_packages(resolution, interpreters.read_python_version(shared))
                         shared_lock = lock._replace(lines=tuple(x for x in lock.lines if not _OWN_LINE.match(x)))
-                        torch_installation.install_shared(runner, shared, shared_lock, packages, tree, source, build)
+                        torch_installation.SharedInstaller(runner, shared, shared_lock, tree, source).install(machine)
                     self._finish_environment(folder)
                 finally:
                     self._record_size()

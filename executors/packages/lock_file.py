@@ -32,7 +32,7 @@ class PackageLock(NamedTuple):
     inputs: str
     #: The Python versions for which it was resolved, such as `>=3.12.0,<3.13`.
     python: str
-    #: The resolutions by name. The default has an empty name.
+    #: The resolutions by name. The default has an empty name. The others have an older torch, as in `torch214`.
     resolutions: dict[str, Resolution]
     #: Instead of resolutions, a lock of release 0.9.0 has requirement lines and the names of the project's packages.
     lines: tuple[str, ...] = ()
@@ -56,6 +56,11 @@ def list_files(package: Package) -> list[dict[str, Any]]:
 
 def is_from_index(package: Package) -> bool:
     return "version" in package and ("wheels" in package or "sdist" in package)
+
+
+def list_torch_versions(lock: PackageLock) -> set[str]:
+    packages = (package for resolution in lock.resolutions.values() for package in resolution["packages"])
+    return {package["version"] for package in packages if package["name"] == "torch" and is_from_index(package)}
 
 
 def format_lock(lock: PackageLock) -> dict[str, bytes]:

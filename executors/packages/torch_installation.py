@@ -1,9 +1,10 @@
-"""Installs requirements with the build of torch that suits this machine's driver and GPUs."""
+"""Installs a lock with the newest of its versions of torch that has a build for this machine's driver and GPUs."""
 
 from __future__ import annotations
 
 import contextlib
 import os
+import platform
 import re
 import sys
 from collections.abc import Sequence
@@ -11,16 +12,14 @@ from pathlib import Path
 from typing import NamedTuple
 
 from executors.machine import torch_builds
-from executors.machine.torch_builds import DriverQueryError, NoTorchBuildError, TorchBuild
-from executors.packages import installation, lock_file
+from executors.machine.torch_builds import BUILD_LIBRARY, DriverQueryError, GpuMachine
+from executors.packages import installation, interpreters, lock_file
 from executors.packages.lock_file import TORCH_PACKAGES, Package, PackageLock
 from executors.packages.requirements_file import RequirementsFile
 from executors.packages.uv_runner import PackageError, UvRunner
 
-#: Matches a pinned package of the torch family that leaves the choice of its build to the node.
-_TORCH_PIN = re.compile(rf"^({'|'.join(TORCH_PACKAGES)})(\[[^\]]*\])?==([^\s+;]+)(?!\S)")
-#: The packages that belong to a build of torch.
-_CUDA_PACKAGE = re.compile(r"nvidia-(?!ml-py)|cuda-|(?:pytorch-)?triton")
+#: Matches a pinned package of the torch family, and captures its name and its version without the build's label.
+_TORCH_PIN = re.compile(rf"^({'|'.join(TORCH_PACKAGES)})(?:\[[^\]]*\])?==([^\s+;]+)(?:\+\S+)?")
 
 
 class GpuDriver(NamedTuple):
@@ -32,80 +31,76 @@ class GpuDriver(NamedTuple):
     devices: str = ""
 
 
-def choose_build(lines: Sequence[str], driver: GpuDriver | None) -> TorchBuild | None:
-    """Return the build to install, or None if there is no choice. `driver` is None outside a node.
-
-    Raises PackageError.
-    """
-    if sys.platform != "linux" or not any(map(_TORCH_PIN.match, lines)):
+def describe_machine(lock: PackageLock, driver: GpuDriver | None) -> GpuMachine | None:
+    """Return None if the installation of a lock does not depend on the GPUs. `driver` is None outside a node."""
+    if sys.platform != "linux" or not (lock_file.list_torch_versions(lock) or any(map(_TORCH_PIN.match, lock.lines))):
         return None
     devices = driver.devices if driver else os.environ.get("CUDA_VISIBLE_DEVICES")
     cuda, capabilities = "", list[torch_builds.Capability]()
     with contextlib.suppress(DriverQueryError):
         cuda, capabilities = torch_builds.query_cuda_version_and_capabilities(devices)
-    try:
-        return torch_builds.choose_torch_build(driver.cuda if driver else cuda, capabilities)
-    except NoTorchBuildError as error:
-        raise PackageError(str(error)) from error
+    cuda_major = int(float((driver.cuda if driver else cuda) or 0))
+    return GpuMachine(cuda_major, tuple(sorted(set(capabilities))), platform.machine())
 
 
-def list_pins(lock: PackageLock, packages: Sequence[Package]) -> list[str]:
-    """Return the requirements of a lock, without the parts that select a build of torch."""
-    packages = [p for p in packages if lock_file.is_from_index(p) and not _CUDA_PACKAGE.match(p["name"])]
-    pins = (f"{package['name']}=={package['version']}" for package in packages)
-    return [*lock.lines, *(re.sub(r"^(torch\w*==.*)\+(?:cpu|cu\d+)$", r"\1", pin) for pin in pins)]
+class SharedInstaller(NamedTuple):
+    """Installs the packages of a lock that are not the project's own. The methods raise PackageError and OSError."""
 
+    runner: UvRunner
+    environment: Path
+    lock: PackageLock
+    tree: Path
+    source: RequirementsFile
 
-def install_shared(
-    runner: UvRunner,
-    environment: Path,
-    lock: PackageLock,
-    packages: Sequence[Package],
-    tree: Path,
-    source: RequirementsFile,
-    build: TorchBuild | None,
-) -> None:
-    """Install the packages of a lock that are not the project's own. Raises PackageError and OSError."""
-    own_names = [*lock.own_packages, *(package["name"] for package in packages if "directory" in package)]
-    omitted = [p for p in packages if build and (p["name"] in TORCH_PACKAGES or _CUDA_PACKAGE.match(p["name"]))]
-    exact = [package for package in packages if package not in omitted and "directory" not in package]
-    installation.install_packages(runner, environment, exact, tree, source)
-    if omitted or lock.lines:
-        _install_lines(runner, environment, [*source.options, *list_pins(lock, packages)], own_names, build)
+    def install(self, machine: GpuMachine | None) -> None:
+        python, versions, cause = interpreters.read_python_version(self.environment), [], ""
+        for name in sorted(self.lock.resolutions, key=lambda name: (not name, name), reverse=True) or [""]:
+            packages = installation.select_packages(self.lock.resolutions.get(name, {"packages": []}), python)
+            locked = [p for p in packages if p["name"] in TORCH_PACKAGES and lock_file.is_from_index(p)]
+            pins = [*filter(_TORCH_PIN.match, self.lock.lines), *(f"{p['name']}=={p['version']}" for p in locked)]
+            version = next((pin.split()[0].partition("==")[2] for pin in pins if re.match(r"torch[\[=]", pin)), "")
+            if machine is None or not version:
+                self._install_others(packages, ())
+                return
+            versions.append(version)
+            is_named = any(package.get("tool") != lock_file.ANY_INDEX for package in locked)
+            for label in torch_builds.list_usable_labels(version, machine, is_build_named=is_named):
+                is_locked = bool(locked) and label == version.partition("+")[2]
+                try:
+                    self._install_torch(locked if is_locked else (), pins, label)
+                except PackageError as error:
+                    cause = cause or f". The installer reports: {error}"
+                    continue
+                self._install_others([p for p in packages if p not in locked], () if is_locked else pins)
+                return
+        assert machine is not None
+        raise PackageError(torch_builds.explain_missing_build(versions, machine) + cause)
 
+    def _install_torch(self, locked: Sequence[Package], pins: Sequence[str], label: str) -> None:
+        """Install one build without its libraries. The machine's own indexes may be the only reachable ones."""
+        try:
+            if locked:
+                installation.install_packages(self.runner, self.environment, locked, self.tree, self.source)
+            else:  # With ===, a version without a label matches only PyPI's build.
+                self._install_lines([_TORCH_PIN.sub(rf"\1===\2{label and '+'}{label}", p) for p in pins], "--no-deps")
+        except PackageError:
+            has_own_source = any(package.get("tool") != lock_file.ANY_INDEX for package in locked)
+            if has_own_source or not label or not self.runner.can_use_indexes:
+                raise
+            self._install_lines([_TORCH_PIN.sub(r"\1==\2", pin) for pin in pins], "--no-deps", "--torch-backend", label)
 
-def _install_lines(
-    runner: UvRunner, environment: Path, lines: Sequence[str], own_names: Sequence[str], build: TorchBuild | None
-) -> None:
-    excluded_names = environment / "excluded.txt"
-    excluded_names.write_text("\n".join(own_names))
+    def _install_others(self, packages: Sequence[Package], replaced_pins: Sequence[str]) -> None:
+        """If another build has replaced the locked one, its libraries replace the locked ones too."""
+        own_names = [*self.lock.own_packages, *(package["name"] for package in packages if "directory" in package)]
+        exact = [p for p in packages if "directory" not in p and not (replaced_pins and BUILD_LIBRARY.match(p["name"]))]
+        installation.install_packages(self.runner, self.environment, exact, self.tree, self.source)
+        if replaced_pins or self.lock.lines:
+            pins = [f"{package['name']}=={package['version']}" for package in exact if lock_file.is_from_index(package)]
+            pins += [_TORCH_PIN.sub(r"\1==\2", pin) for pin in replaced_pins]
+            pins += [line for line in self.source.lines if re.match(r"triton\b[^-@]*$", line)]
+            (excluded := self.environment / "excluded.txt").write_text("\n".join(own_names))
+            self._install_lines([*self.lock.lines, *pins], "--excludes", excluded.as_uri())
 
-    def install(requirements: Sequence[str], *options: str) -> None:
-        options += ("--python", f"{environment}/bin/python", "--excludes", excluded_names.as_uri())
-        runner.run("pip", "install", "-r", "-", *options, stdin="\n".join(requirements))
-
-    if build is None:
-        install(lines)
-        return
-    # The machine's own indexes come first, because they may be the only reachable ones.
-    with contextlib.suppress(PackageError):
-        install([_TORCH_PIN.sub(rf"\g<0>+{build.name}", line) for line in lines])
-        return
-    if runner.can_use_indexes:
-        with contextlib.suppress(PackageError):
-            install(lines, "--torch-backend", build.name)
-            return
-    # PyPI's build runs on any CPU, but not with a driver that is older than its CUDA libraries. With ===, a version
-    # does not match other builds.
-    too_new = [major for major in torch_builds.MINIMUM_DRIVER if major > build.cuda_major > 0]
-    constraints = environment / "constraints.txt"
-    constraints.write_text("".join(f"nvidia-cudnn-cu{major}<0\n" for major in too_new))
-    try:
-        install([_TORCH_PIN.sub(r"\1\2===\3", line) for line in lines], "--constraints", constraints.as_uri())
-    except PackageError as error:
-        if not re.search("torch|nvidia", str(error)):
-            raise
-        raise PackageError(
-            f"this machine needs the build {build.name} of torch; make {build.index_url} reachable, add a mirror of it "
-            f"to pip's configuration, or require a version of torch that has this build. PyPI's build: {error}"
-        ) from error
+    def _install_lines(self, lines: Sequence[str], *options: str) -> None:
+        arguments = ("pip", "install", "--python", f"{self.environment}/bin/python", "-r", "-", *options)
+        self.runner.run(*arguments, stdin="\n".join([*self.source.options, *lines]))

@@ -16,6 +16,7 @@ from msgspec.structs import replace
 from executors.jobs import python_tools
 from executors.jobs.project_build import BuildFailed, point_template_at_built_code, run_version_build
 from executors.jobs.templates import list_input_placeholder_prefixes
+from executors.machine import torch_builds
 from executors.packages import lock_file
 from executors.packages.lock_file import PackageLock
 from executors.process.directory_scans import ENVIRONMENT_MARKS
@@ -43,7 +44,7 @@ _MISREAD_INPUT = re.compile(
 class PackedCodeVersion(Struct, frozen=True):
     version: ProjectVersion
     file: Path
-    #: Notes about excluded files, and about packed files that the user may not expect.
+    #: Notes about excluded files and GPUs, and about packed files that the user may not expect.
     notes: tuple[str, ...]
     lock: PackageLock | None = None
 
@@ -84,7 +85,8 @@ def pack_project(
         model_build=shell_commands.prepare_model_build_commands(project.build) or UNSET,
         packages=packages or UNSET,
     )
-    return PackedCodeVersion(version, archive, describe_packed_files(files), lock)
+    gpu_notes = torch_builds.describe_excluded_gpus(lock_file.list_torch_versions(lock)) if lock else []
+    return PackedCodeVersion(version, archive, (*describe_packed_files(files), *gpu_notes), lock)
 
 
 def _refuse_untracked_scripts(project: Project, files: checkout_files.CheckoutFiles) -> None:

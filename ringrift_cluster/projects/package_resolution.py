@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import hashlib
 import os
 import re
@@ -11,6 +12,12 @@ import tempfile
 from collections.abc import Collection, Sequence
 from pathlib import Path
 
+from executors.machine.torch_builds import (
+    FALLBACK_PYTHON_MINOR,
+    FALLBACK_RELEASES,
+    describe_excluded_gpus,
+    parse_release,
+)
 from executors.packages import lock_file
 from executors.packages.environment_store import STORE_DIR, EnvironmentStore
 from executors.packages.lock_file import TORCH_PACKAGES, PackageLock, Resolution
@@ -147,17 +154,33 @@ def _resolve_source(
             # An edit keeps the Python. A lock of release 0.9.0, and a machine without an index, keep the node's.
             kept = previous.python if previous and previous.resolutions else f">=3.{sys.version_info.minor}."
             versions.sort(key=lambda version: not kept.startswith(f">={version.rpartition('.')[0]}."))
-        pins = _list_pins(previous, "")
-        python, resolution = package_python.choose_version(versions, lambda version: _resolve(resolver, version, pins))
-    return PackageLock(source, "", f">={python},<3.{int(python.split('.')[1]) + 1}", {"": resolution})
+        lock = _resolve_for_all_gpus(resolver, source, versions, _list_pins(previous))
+        older = [version for version in versions if int(version.split(".")[1]) <= FALLBACK_PYTHON_MINOR]
+        if older not in ([], versions) and describe_excluded_gpus(lock_file.list_torch_versions(lock)):
+            with contextlib.suppress(PackageError):
+                other = _resolve_for_all_gpus(resolver, source, older, _list_pins(previous))
+                return max(lock, other, key=lambda candidate: len(candidate.resolutions))
+    return lock
 
 
-def _list_pins(lock: PackageLock | None, name: str) -> list[str]:
-    """Return the versions in a lock's resolution of that name, or else in its default resolution."""
+def _resolve_for_all_gpus(resolver: Resolver, source: str, versions: Sequence[str], pins: Sequence[str]) -> PackageLock:
+    """Add a resolution for each older release of torch that some GPUs need and that the project accepts."""
+    python, resolution = package_python.choose_version(versions, lambda version: _resolve(resolver, version, pins))
+    lock = PackageLock(source, "", f">={python},<3.{int(python.split('.')[1]) + 1}", {"": resolution})
+    newest = max(map(parse_release, lock_file.list_torch_versions(lock)), default=(0, 0))
+    is_users_lock = resolver.locked is not None or resolver.file.name == "poetry.lock"
+    for major, minor in (release for release in FALLBACK_RELEASES if release < newest and not is_users_lock):
+        with contextlib.suppress(PackageError):
+            older = resolver.resolve(python, _list_pins(lock), [f"torch=={major}.{minor}.*"])
+            if any(package["name"] == "torch" and package.get("wheels") for package in older["packages"]):
+                lock.resolutions[f"torch{major}{minor}"] = older
+    return lock
+
+
+def _list_pins(lock: PackageLock | None) -> list[str]:
     if lock is None or not lock.resolutions:
         return [pin[0].partition(" --hash")[0] for pin in map(PIN.match, lock.lines if lock else ()) if pin]
-    packages = lock.resolutions.get(name, lock.resolutions[""])["packages"]
-    return [f"{package['name']}=={package['version']}" for package in packages if "version" in package]
+    return [f"{p['name']}=={p['version']}" for p in lock.resolutions[""]["packages"] if "version" in p]
 
 
 def _resolve(resolver: Resolver, python: str, pins: Sequence[str]) -> Resolution:

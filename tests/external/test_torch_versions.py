@@ -37,7 +37,9 @@ training.main(sys.argv[2:], StopAfter(int(sys.argv[1])))
 #: A project's usual checkpoint. The program continues `in.pt`, if it exists, and writes `out.pt` after three steps.
 OWN_TRAINER = """
 torch.manual_seed(0)
-net = torch.nn.Sequential(torch.nn.Conv2d(2, 4, 3), torch.nn.BatchNorm2d(4), torch.nn.Flatten(), torch.nn.Linear(16, 1))
+# A bias before the normalization would have no gradient, and Adam would amplify its rounding errors.
+convolution = torch.nn.Conv2d(2, 4, 3, bias=False)
+net = torch.nn.Sequential(convolution, torch.nn.BatchNorm2d(4), torch.nn.Flatten(), torch.nn.Linear(16, 1))
 optimizer = torch.optim.AdamW(net.parameters(), 0.01)
 parts = {"net": net, "optimizer": optimizer, "schedule": torch.optim.lr_scheduler.CosineAnnealingLR(optimizer, 9)}
 if os.path.exists("in.pt"):

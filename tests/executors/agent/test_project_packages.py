@@ -65,7 +65,7 @@ def compute_digest(name: str) -> str:
 @pytest.fixture
 def node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Node]:
     wheels = configure_air_gapped_machine(tmp_path, monkeypatch)
-    for name, version in (("board", "1"), ("board", "2"), ("torch", "2+cpu"), ("torch", "2+cu126")):
+    for name, version in (("board", "1"), ("board", "2"), ("torch", "2.14+cpu"), ("torch", "2.14+cu126")):
         write_wheel(wheels, name, version)
     with ThreadPoolExecutor(2) as pool:
         yield Node(tmp_path / "node", pool)
@@ -139,9 +139,9 @@ async def test_jobs_keep_bytecode_on_any_image_and_a_restart_discards_it(node: N
 
 
 async def test_a_node_that_gets_a_gpu_replaces_its_cpu_build_of_torch(node: Node) -> None:
-    assert run_script(await node.build("only", "torch==2"), "torch")[0] == "2+cpu"
+    assert run_script(await node.build("only", "torch==2.14"), "torch")[0] == "2.14+cpu"
     node.builds.read_gpu_driver = lambda: GpuDriver("12.4", "GPU-1")
-    assert run_script(await node.build("only", "torch==2"), "torch")[0] == "2+cu126"
+    assert run_script(await node.build("only", "torch==2.14"), "torch")[0] == "2.14+cu126"
 
 
 async def test_a_missing_package_fails_the_build_until_the_mirror_has_it(node: Node, tmp_path: Path) -> None:

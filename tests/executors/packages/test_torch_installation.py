@@ -20,7 +20,7 @@ from tests.support.wheels import write_wheel
 pytestmark = [pytest.mark.system, pytest.mark.skipif(sys.platform != "linux", reason=f"{UNSUPPORTED}needs Linux")]
 
 NO_GPU, OLD_DRIVER, NEW_DRIVER = GpuDriver(), GpuDriver("12.4", "GPU-1"), GpuDriver("13.0", "GPU-1")
-LOCK = ("torch==2.9 ; sys_platform == 'linux'", "torchvision==0.9")
+LOCK = ("torch==2.14 ; sys_platform == 'linux'", "torchvision==0.9")
 
 
 @pytest.fixture(autouse=True)
@@ -34,8 +34,8 @@ def publish_builds(wheels: Path, *labels: str) -> None:
     """The label `` is PyPI's build, which needs CUDA 13."""
     for label in labels:
         libraries = {"+cpu": [], "+cu126": ["nvidia-cudnn-cu12==9"]}.get(label, ["nvidia-cudnn-cu13==9"])
-        write_wheel(wheels, "torch", f"2.9{label}", libraries)
-        write_wheel(wheels, "torchvision", f"0.9{label}", ["torch==2.9"])
+        write_wheel(wheels, "torch", f"2.14{label}", libraries)
+        write_wheel(wheels, "torchvision", f"0.9{label}", ["torch==2.14"])
     for cuda in (12, 13):
         write_wheel(wheels, f"nvidia-cudnn-cu{cuda}", "9")
 
@@ -47,9 +47,9 @@ def install_and_read_builds(folder: Path, driver: GpuDriver) -> tuple[str, str]:
 
 def test_one_lock_gives_each_driver_its_build(wheels: Path, tmp_path: Path) -> None:
     publish_builds(wheels, "", "+cpu", "+cu126")
-    assert install_and_read_builds(tmp_path, NO_GPU) == ("2.9+cpu", "0.9+cpu")
-    assert install_and_read_builds(tmp_path, OLD_DRIVER) == ("2.9+cu126", "0.9+cu126")
-    assert install_and_read_builds(tmp_path, NEW_DRIVER) == ("2.9", "0.9")
+    assert install_and_read_builds(tmp_path, NO_GPU) == ("2.14+cpu", "0.9+cpu")
+    assert install_and_read_builds(tmp_path, OLD_DRIVER) == ("2.14+cu126", "0.9+cu126")
+    assert install_and_read_builds(tmp_path, NEW_DRIVER) == ("2.14", "0.9")
 
 
 @pytest.mark.skipif(platform.machine() != "x86_64", reason=f"{UNSUPPORTED}the builds for Arm have no such GPU")
@@ -58,12 +58,12 @@ def test_an_old_gpu_gets_a_build_that_has_its_kernels(
 ) -> None:
     publish_builds(wheels, "", "+cu126", "+cu132")
     capabilities[:] = [(7, 0)]
-    assert install_and_read_builds(tmp_path, NEW_DRIVER)[0] == "2.9+cu126"
+    assert install_and_read_builds(tmp_path, NEW_DRIVER)[0] == "2.14+cu126"
 
 
 def test_pypis_build_serves_a_cpu_but_not_an_old_driver(wheels: Path, tmp_path: Path) -> None:
     publish_builds(wheels, "")
-    assert install_and_read_builds(tmp_path, NO_GPU) == ("2.9", "0.9")
+    assert install_and_read_builds(tmp_path, NO_GPU) == ("2.14", "0.9")
     with pytest.raises(PackageError, match="cu126"):
         install_and_read_builds(tmp_path, OLD_DRIVER)
 
@@ -76,8 +76,8 @@ def test_a_gpu_never_gets_the_cpu_build(wheels: Path, tmp_path: Path) -> None:
 
 def test_a_build_for_other_hardware_is_kept(wheels: Path, tmp_path: Path) -> None:
     publish_builds(wheels, "+cpu", "+rocm7")
-    tree = install_tree(EnvironmentStore(tmp_path / "environments", NO_GPU), "tree", "torch==2.9+rocm7")
-    assert run_script(tree, "torch")[0] == "2.9+rocm7"
+    tree = install_tree(EnvironmentStore(tmp_path / "environments", NO_GPU), "tree", "torch==2.14+rocm7")
+    assert run_script(tree, "torch")[0] == "2.14+rocm7"
 
 
 def test_pytorchs_index_is_asked_for_a_build_that_the_mirror_lacks(
@@ -100,4 +100,4 @@ def test_pytorchs_index_is_asked_for_a_build_that_the_mirror_lacks(
         return run_uv(runner, *arguments, stdin=stdin)
 
     monkeypatch.setattr(UvRunner, "run", run_with_local_backend)
-    assert install_and_read_builds(tmp_path, OLD_DRIVER)[0] == "2.9+cu126"
+    assert install_and_read_builds(tmp_path, OLD_DRIVER)[0] == "2.14+cu126"
