@@ -190,6 +190,23 @@ def list_usable_labels(version: str, machine: GpuMachine, *, is_build_named: boo
     return sorted(dict.fromkeys(labels), key=lambda label: (label != own_label, label != ""))
 
 
+def list_fallback_constraints(versions: Collection[str], python: str) -> dict[str, list[str]]:
+    """Return the constraints of each older release that some GPUs need instead of a project's versions, by name.
+
+    Later releases of torchvision and torchaudio accept an older torch, but lack its builds.
+    """
+    newest = max(map(parse_release, versions), default=(0, 0))
+    return {
+        f"torch2{minor}": [f"torch==2.{minor}.*", f"torchaudio<2.{minor + 1}", f"torchvision<0.{minor + 16}"]
+        for _, minor in FALLBACK_RELEASES
+        if (2, minor) < newest and has_fallback_wheels(python)
+    }
+
+
+def has_fallback_wheels(python: str) -> bool:
+    return parse_release(python) <= (3, FALLBACK_PYTHON_MINOR)
+
+
 def _list_builds_for_machine(machine: GpuMachine) -> list[TorchBuild]:
     return [
         build

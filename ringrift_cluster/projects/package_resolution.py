@@ -12,12 +12,7 @@ import tempfile
 from collections.abc import Collection, Sequence
 from pathlib import Path
 
-from executors.machine.torch_builds import (
-    FALLBACK_PYTHON_MINOR,
-    FALLBACK_RELEASES,
-    describe_excluded_gpus,
-    parse_release,
-)
+from executors.machine import torch_builds
 from executors.packages import lock_file
 from executors.packages.environment_store import STORE_DIR, EnvironmentStore
 from executors.packages.lock_file import TORCH_PACKAGES, PackageLock, Resolution
@@ -155,8 +150,9 @@ def _resolve_source(
             kept = previous.python if previous and previous.resolutions else f">=3.{sys.version_info.minor}."
             versions.sort(key=lambda version: not kept.startswith(f">={version.rpartition('.')[0]}."))
         lock = _resolve_for_all_gpus(resolver, source, versions, _list_pins(previous))
-        older = [version for version in versions if int(version.split(".")[1]) <= FALLBACK_PYTHON_MINOR]
-        if older not in ([], versions) and describe_excluded_gpus(lock_file.list_torch_versions(lock)):
+        older = [*filter(torch_builds.has_fallback_wheels, versions)]
+        is_python_too_new = older and not torch_builds.has_fallback_wheels(lock.python)
+        if is_python_too_new and torch_builds.describe_excluded_gpus(lock_file.list_torch_versions(lock)):
             with contextlib.suppress(PackageError):
                 other = _resolve_for_all_gpus(resolver, source, older, _list_pins(previous))
                 return max(lock, other, key=lambda candidate: len(candidate.resolutions))
@@ -167,13 +163,13 @@ def _resolve_for_all_gpus(resolver: Resolver, source: str, versions: Sequence[st
     """Add a resolution for each older release of torch that some GPUs need and that the project accepts."""
     python, resolution = package_python.choose_version(versions, lambda version: _resolve(resolver, version, pins))
     lock = PackageLock(source, "", f">={python},<3.{int(python.split('.')[1]) + 1}", {"": resolution})
-    newest = max(map(parse_release, lock_file.list_torch_versions(lock)), default=(0, 0))
-    is_users_lock = resolver.locked is not None or resolver.file.name == "poetry.lock"
-    for major, minor in (release for release in FALLBACK_RELEASES if release < newest and not is_users_lock):
+    if resolver.locked is not None or resolver.file.name == "poetry.lock":
+        return lock
+    for name, limits in torch_builds.list_fallback_constraints(lock_file.list_torch_versions(lock), python).items():
         with contextlib.suppress(PackageError):
-            older = resolver.resolve(python, _list_pins(lock), [f"torch=={major}.{minor}.*"])
+            older = resolver.resolve(python, _list_pins(lock), limits)
             if any(package["name"] == "torch" and package.get("wheels") for package in older["packages"]):
-                lock.resolutions[f"torch{major}{minor}"] = older
+                lock.resolutions[name] = older
     return lock
 
 

@@ -48,6 +48,7 @@ class Resolver:
         #: The requirements that the user has written or that Poetry has locked.
         self.lines = list(lines)
         self._poetry_overrides: list[str] = []
+        self._refresh_options = [] if runner.is_offline else ["--refresh"]
         command = ("pip", "compile", "-", "--python", sys.executable, "--emit-index-url", "--emit-find-links")
         sources = map(_normalize_source, re.findall(r"(?m)^--\S+ (.+)", runner.leave_project().run(*command)))
         # An index that the project names too may be missing from the settings of a node.
@@ -129,7 +130,8 @@ class Resolver:
         # Only the format of requirements.txt names each package's index. uv does not notice a change of the files that
         # a build backend reads, unless it refreshes.
         options = ["--output-file", self._write_lines("result.txt", preferred_pins), "--emit-index-annotation"]
-        self.runner.run(*command, *options, "--no-annotate", *([] if self.runner.is_offline else ["--refresh"]))
+        self.runner.run(*command, *options, "--no-annotate", *self._refresh_options)
+        self._refresh_options = []
         entries = re.split(r"\n(?=\S)", (self._scratch / "result.txt").read_text(encoding="utf-8"))
         pins = [(pin, entry.partition("# from ")[2].strip()) for entry in entries if (pin := PIN.match(entry))]
         pins_file = self._write_lines("pins.txt", [pin[0] for pin, _ in pins])

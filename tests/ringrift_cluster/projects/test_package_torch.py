@@ -39,7 +39,12 @@ MACHINES = {
 
 def publish_torch(folder: Path, version: str, cuda: int) -> None:
     write_wheel(folder, "torch", version, ["dice", *([f"nvidia-cudnn-cu{cuda}"] if cuda else [])])
-    write_wheel(folder, "torchvision", f"0{version[1:]}", [f"torch=={version.partition('+')[0]}"])
+    write_wheel(folder, "torchvision", format_torchvision_version(version), ["torch>=2.10"])
+
+
+def format_torchvision_version(torch_version: str) -> str:
+    _, minor, rest = torch_version.split(".")
+    return f"0.{int(minor) + 15}.{rest}"
 
 
 def publish_builds(folder: Path, *labels: str) -> None:
@@ -96,7 +101,8 @@ def test_without_a_pin_each_machine_gets_its_newest_torch(
     assert not [note for note in packed.notes if "torch" in note]
     publish_builds(checkout.wheels, *BUILDS)
     write_wheel(checkout.wheels, "dice", "2")
-    expected = {"torch": version, "torchvision": f"0{version[1:]}", "dice": "1", **dict.fromkeys(libraries, "1")}
+    expected = {"torch": version, "torchvision": format_torchvision_version(version)}
+    expected |= dict.fromkeys(["dice", *libraries], "1")
     assert install(packed, machine) == expected
 
 
@@ -115,7 +121,7 @@ def test_an_edit_keeps_the_other_packages_equal_for_all_versions_of_torch(checko
     assert {package["version"] for package in packages if package["name"] == "dice"} == {"1"}
 
 
-@pytest.mark.parametrize("requirement", ["torch==2.16.0", "torch>=2.15", "torchvision==0.16.0"])
+@pytest.mark.parametrize("requirement", ["torch==2.16.0", "torch>=2.15", "torchvision==0.31.0"])
 def test_a_pin_is_kept_and_the_machines_that_it_excludes_are_named(checkout: Checkout, requirement: str) -> None:
     packed = pack(checkout, requirement)
     assert any("V100" in note and "580" in note and "<2.15" in note for note in packed.notes)
