@@ -65,7 +65,8 @@ class EnvironmentStore:
         lock = lock_file.read_lock(tree)
         resolution = lock.resolutions.get("", {"packages": []})
         machine = torch_installation.describe_machine(lock, self.driver)
-        identity = (lock, os.path.realpath(sys.executable), sys.version_info[:2], machine)
+        content = lock._replace(inputs="") if lock.resolutions else lock  # A resolution has its files' hashes.
+        identity = (content, os.path.realpath(sys.executable), sys.version_info[:2], machine)
         folder = self.root / hashlib.sha256(repr(identity).encode()).hexdigest()[:_KEY_CHARS]
         cwd, shared = lock_file.find_working_dir(tree, lock.source), folder / "venv"
         source = RequirementsFile([], [line for line in lock.lines if line.startswith("--")], [])

@@ -114,6 +114,7 @@ def test_a_local_directory_is_code_whose_requirements_are_packages(checkout: Che
     write_source_package(checkout.path / "lib", "cards", "old", ["dice"])
     first = checkout.pack()
     write_source_package(checkout.path / "lib", "cards", "new", ["dice"])
+    checkout.write("requirements.txt", f"{line}\n# A comment needs no new environment.\n")
     old, new = checkout.build(first), checkout.build(checkout.pack(first.lock))
     assert [run_script(tree, "cards")[0] for tree in (old, new)] == ["old", "new"]
     assert run_script(old, "dice") == run_script(new, "dice")
