@@ -15,7 +15,7 @@ from msgspec import UNSET
 
 from executors.machine.gpu.grant import GpuAllowlist
 from executors.packages import layers
-from statemachine.feature_levels import TORCH_PROVENANCE
+from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL, TORCH_PROVENANCE
 from statemachine.settings.templates import Template
 from statemachine.types import Needs
 from tests.executors.agent.test_project_builds import Fleet
@@ -117,10 +117,10 @@ async def test_versions_with_the_same_packages_test_each_gpu_once(tmp_path: Path
 @pytest.mark.parametrize(
     ("level", "work_type", "version_source", "expected"),
     [
-        (TORCH_PROVENANCE, "training", "__version__ = '2.13.0+cu129'", "2.13.0+cu129"),
-        (TORCH_PROVENANCE, "training", "__version__ = 'x' * 999", UNSET),
-        (TORCH_PROVENANCE, "training", "raise SystemExit(1)", UNSET),
-        (TORCH_PROVENANCE, "task", "__version__ = '2.13.0+cu129'", UNSET),
+        (SUPPORTED_FEATURE_LEVEL, "training", "__version__ = '2.13.0+cu129'", "2.13.0+cu129"),
+        (SUPPORTED_FEATURE_LEVEL, "training", "__version__ = 'x' * 999", UNSET),
+        (SUPPORTED_FEATURE_LEVEL, "training", "raise SystemExit(1)", UNSET),
+        (SUPPORTED_FEATURE_LEVEL, "task", "__version__ = '2.13.0+cu129'", UNSET),
         (TORCH_PROVENANCE - 1, "training", "__version__ = '2.13.0+cu129'", UNSET),
     ],
 )
