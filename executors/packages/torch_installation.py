@@ -103,4 +103,4 @@ class SharedInstaller(NamedTuple):
 
     def _install_lines(self, lines: Sequence[str], *options: str) -> None:
         arguments = ("pip", "install", "--python", f"{self.environment}/bin/python", "-r", "-", *options)
-        self.runner.run(*arguments, stdin="\n".join([*self.source.options, *lines]))
+        self.runner.run(*arguments, stdin="\n".join(dict.fromkeys([*self.source.options, *lines])))
