@@ -106,6 +106,11 @@ class Resolver:
         """Resolve once, for all platforms and a full Python version. The result keeps `preferred_pins` if it can."""
         if self.locked is not None:
             return remove_unusable_wheels(self.locked, python)
+        if self.file.name == "poetry.lock":
+            preferred_pins = [line.partition(" ")[0] for line in self.lines]
+            # uv drops a mere preference that has no wheel for this Python. Poetry locks some packages in two versions.
+            names = [pin.partition("==")[0] for pin in preferred_pins]
+            constraints = [pin for pin, name in zip(preferred_pins, names, strict=True) if names.count(name) == 1]
         command = ["pip", "compile", f"--directory={self._cwd}", "-p", sys.executable, f"--python-version={python}"]
         command += [str(self._cwd / "pyproject.toml" if lock_file.is_toml_source(self.file.name) else self.file)]
         command += ["--constraints", self._write_lines("constraints.txt", constraints)]
@@ -115,8 +120,6 @@ class Resolver:
         is_package = self.pyproject.get("tool", {}).get("uv", {}).get("package", "build-system" in self.pyproject)
         if is_package and lock_file.is_toml_source(self.file.name):
             command.append(self._write_lines("project.txt", ["-e ."]))
-        if self.file.name == "poetry.lock":
-            preferred_pins = [line.partition(" ")[0] for line in self.lines]
         with contextlib.suppress(PackageError):
             resolution = self._compile([*command, "--universal", "--fork-strategy=fewest"], preferred_pins)
             # In this mode, uv accepts a package that has wheels only for other versions of Python.

@@ -19,7 +19,7 @@ import uv
 from executors.storage.file_copies import remove_tree
 from ringrift_cluster.projects.code_versions import PackedCodeVersion
 from ringrift_cluster.projects.manifest import BadProject
-from ringrift_cluster.projects.package_resolution import open_local_store
+from ringrift_cluster.projects.package_resolution import lock_packages, open_local_store
 from tests.executors.packages.trees import run_script
 from tests.ringrift_cluster.projects.test_package_resolution import Checkout, list_pins
 from tests.support.checkouts import git
@@ -174,3 +174,15 @@ def test_a_poetry_project_keeps_its_versions_sources_and_python(checkout: Checko
     assert (checkout.path / "poetry.lock").exists()
     checkout.use("pyproject.toml")
     assert list_pins(checkout.pack()) == ("board==1", "dice==2")
+
+
+def test_a_poetry_lock_decides_the_python_and_never_yields_to_it(checkout: Checkout, indexes: Indexes) -> None:
+    wheel = write_wheel(indexes.folder / "main/cards", "cards", "0.1")
+    wheel.rename(wheel.with_name("cards-0.1-cp312-none-any.whl"))
+    write_wheel(indexes.folder / "main/cards", "cards", "2")
+    checkout.write("pyproject.toml", "[tool.poetry.dependencies]\npython = '^3.10'\ncards = '*'\n")
+    checkout.write("poetry.lock", "[[package]]\nname = 'cards'\nversion = '0.1'\n")
+    (checkout.path / ".python-version").unlink()
+    lock = lock_packages(checkout.path, "poetry.lock", ["pyproject.toml", "poetry.lock"], None)
+    assert [package["version"] for package in lock.resolutions[""]["packages"]] == ["0.1"]
+    assert lock.python.startswith(">=3.12.")
