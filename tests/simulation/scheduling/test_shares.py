@@ -24,8 +24,9 @@ LONG = pytest.mark.long("simulate-scheduling")
 def test_each_config_gets_four_fifths_of_its_share(gpus: int, slow_count: int, quick_count: int, needs: Needs) -> None:
     durations_s = [3_600] * slow_count + [60] * quick_count
     fleet = SharedFleet(gpus, {f"game{number}": seconds for number, seconds in enumerate(durations_s)}, needs)
+    hours_per_training_job = len(durations_s) // gpus
     for _ in range(2):
-        shares = fleet.measure_shares(hours=6)
+        shares = fleet.measure_shares(hours=max(6, 4 * hours_per_training_job))
         assert min(shares.values()) >= 0.8 / len(shares), shares
         assert sum(shares.values()) > 0.97
     assert min(totals.training_jobs for totals in fleet.state.totals.values()) >= 2
