@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import re
 import time
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
@@ -33,6 +34,8 @@ DEBOUNCE_S = 60.0
 BACKOFF = Backoff(10.0, 600.0)
 #: Discord rejects a longer message, and a rejected notification would hold up all later ones.
 MAX_TEXT_CHARS = 2_000
+#: The start of a mention or a link in a chat service, as in `@everyone`, `<!channel>` and `<users/all>`.
+_CHAT_MARKUP = re.compile(r"@(?=[^\W\d])|<(?=\S)")
 #: A pause is deliberate, and other nodes take over the work of an unreachable node.
 UNSENT_KINDS = frozenset({CLUSTER_PAUSED.name, NODE_UNREACHABLE.name})
 
@@ -71,6 +74,8 @@ def _describe_delivery_error(error: Exception) -> str:
 
 def _format_chat_text(message: str, url: str) -> str:
     """Return the text that a chat service displays. Shorten a message that joins the alerts of many configs."""
+    # A message quotes names and errors that users have written, which must not notify a whole channel.
+    message = _CHAT_MARKUP.sub("\\g<0>\N{ZERO WIDTH SPACE}", message)
     text, link = f"ringrift-cluster: {message}", f" ({url})"
     if len(text) + len(link) > MAX_TEXT_CHARS:
         link = f"...{link}"

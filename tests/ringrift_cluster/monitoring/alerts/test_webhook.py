@@ -242,3 +242,13 @@ async def test_a_private_ca_is_trusted_only_if_the_environment_names_it(
         else:
             with pytest.raises(httpx.ConnectError, match="CERTIFICATE_VERIFY_FAILED"):
                 await http.post(url)
+
+
+@pytest.mark.parametrize("mention", ["@everyone", "@here", "<!channel>", "<@123>", "<users/all>"])
+async def test_a_name_that_a_user_chose_mentions_nobody_in_a_chat(told: Told, mention: str) -> None:
+    told.alarms = (render_alert([AlertCondition("dead_letters", f"a:{mention} failed")]),)
+    await told.wait(2 * DEBOUNCE_S)
+    [message] = told.webhook.got
+    assert mention not in message["text"]
+    assert mention in message["text"].replace("\N{ZERO WIDTH SPACE}", "")
+    assert mention in message["sentence"]
