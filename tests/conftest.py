@@ -14,6 +14,8 @@ from typing import Any
 import pytest
 from hypothesis.internal.conjecture import providers
 
+from executors.jobs import job_secrets
+
 pytest_plugins = ["pytester", "tests.support.isolation.plugin", "tests.support.selection"]
 
 #: The slowest tests: multi-process clusters and simulations of hours of virtual time.
@@ -62,6 +64,11 @@ def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> Generator[None, object, o
 
         pyfuncitem.obj = limited
     return (yield)
+
+
+@pytest.fixture(autouse=True)
+def forget_secrets_of_earlier_tests() -> None:
+    job_secrets._remembered_secrets.clear()
 
 
 @pytest.fixture(autouse=True, scope="session")

@@ -9,13 +9,14 @@ import asyncio
 import os
 import shutil
 import sys
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from concurrent.futures import Executor
 from dataclasses import dataclass
 from pathlib import Path
 
 from executors.jobs import build_errors, error_summary, logs, secrets_file
 from executors.jobs.environment import select_inherited_variables
+from executors.jobs.job_secrets import mask_node_secrets
 from executors.jobs.project_build import BuildFailed, BuildFailedOnNode, BuildOutOfSpace
 from executors.machine.disk_floor import FreeSpaceThreshold
 from executors.machine.host import Clock
@@ -31,8 +32,6 @@ BUILD_TIMEOUT_S = 3_600.0
 _TIMED_OUT = f"timed out after {BUILD_TIMEOUT_S / 60:.0f} min"
 #: Lease duration and renewal interval. The shim stops a build whose lease this node does not renew.
 LEASE_S, RENEW_S = 120.0, 10.0
-#: Shorter values in `program_env_file`, such as `1`, are not masked in build errors.
-MIN_SECRET_CHARS = 6
 #: Maximum number of lines of a failed build's log that its jobs show.
 MAX_LOG_LINES = 10_000
 
@@ -84,18 +83,18 @@ class BuildRunner:
             if not exit_task.done():
                 exit_task.cancel()
                 await run_in_thread_pool(self.disk, process_control.kill_shim_and_job, process, build_dir, self.boot_id)
-        failure = await run_in_thread_pool(self.disk, self._diagnose_build, build_dir, abort_reason, secrets)
+        failure = await run_in_thread_pool(self.disk, self._diagnose_build, build_dir, abort_reason)
         if failure is not None:
             raise failure
 
-    def _diagnose_build(self, build_dir: Path, abort_reason: str, secrets: Mapping[str, str]) -> BuildFailed | None:
+    def _diagnose_build(self, build_dir: Path, abort_reason: str) -> BuildFailed | None:
         """Return the failure of a build that has ended, or None if it succeeded. Blocking."""
         exit_record = shim_client.read_exit_record(build_dir)
         if not abort_reason and exit_record is not None and not exit_record.code and not exit_record.signal:
             return None
         # The message is stored in the cluster state, which every reader can see.
-        message = _mask_secrets(logs.tail_file(build_dir, "stderr", MAX_LOG_LINES).strip(), secrets)
-        build_log = _mask_secrets(logs.tail_file(build_dir, "stdout", MAX_LOG_LINES), secrets)
+        message = mask_node_secrets(logs.tail_file(build_dir, "stderr", MAX_LOG_LINES).strip())
+        build_log = mask_node_secrets(logs.tail_file(build_dir, "stdout", MAX_LOG_LINES))
         # A compiler deletes its partial output, so the disk may have space again.
         disk_problem = self._describe_disk_shortage() or build_errors.find_disk_error(message + build_log)
         failure: BuildFailed
@@ -131,10 +130,3 @@ class BuildRunner:
         if build_dir.exists():
             process_control.kill_leftover_processes(build_dir, self.boot_id)
         remove_tree(folder)
-
-
-def _mask_secrets(text: str, secrets: Mapping[str, str]) -> str:
-    for name, value in sorted(secrets.items(), key=lambda entry: -len(entry[1])):
-        if len(value) >= MIN_SECRET_CHARS:
-            text = text.replace(value, f"${name}")
-    return text

@@ -14,6 +14,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 
 from executors.backoff import Backoff
+from executors.jobs.job_secrets import mask_node_secrets
 from statemachine import queries
 from statemachine.queries import ResolvedInput
 from statemachine.settings.templates import Template
@@ -71,7 +72,7 @@ class ProgramFailureTracker:
         if not lasting:
             retry_at_s = now_s + RETRY_BACKOFF.compute_delay_s(failure_count + 1)
         self._program_failures[name] = UnrunnableProgramRecord(
-            reason[:MAX_CHARS], template, paths, failure_count, retry_at_s
+            mask_node_secrets(reason)[:MAX_CHARS], template, paths, failure_count, retry_at_s
         )
         self._on_failure()
 

@@ -13,6 +13,7 @@ from executors.drivers.base import Driver
 from executors.jobs import secrets_file
 from executors.jobs.environment import select_inherited_variables
 from executors.jobs.job_dir import JobDir
+from executors.jobs.job_secrets import mask_node_secrets
 from executors.jobs.logs import tail_file
 from executors.machine.host import Clock, HostClock
 from executors.process import control as process_control
@@ -112,7 +113,7 @@ def _read_probe_result(folder: Path) -> str:
     if record.code or record.signal:
         ending = f"was killed by signal {record.signal}" if record.signal else f"exited with code {record.code}"
         reason = _find_last_error_line(tail_file(folder, "stderr", MAX_OUTPUT_LINES))
-        detail = f": {reason}" if reason else ""
+        detail = f": {mask_node_secrets(reason)}" if reason else ""
         raise ProbeError(f"the test job {ending}{detail}")
     return _extract_last_line(tail_file(folder, "stdout", MAX_OUTPUT_LINES))
 

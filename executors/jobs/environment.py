@@ -25,6 +25,8 @@ SHARED_GPU_VARIABLES = {"XLA_PYTHON_CLIENT_PREALLOCATE": "false", "TF_FORCE_GPU_
 PYTHON_VARIABLE = "RINGRIFT_PYTHON"
 #: A node sets this variable to the names of the variables that hold its own credentials, separated by spaces.
 WITHHELD_VARIABLE = "RINGRIFT_WITHHELD_VARIABLES"
+#: Keys that can destroy a rented machine. Vast.ai and RunPod set the first two in every container.
+RENTAL_PLATFORM_KEYS = ("CONTAINER_API_KEY", "RUNPOD_API_KEY", "VAST_API_KEY")
 #: The trials of `projects add` also run on macOS.
 LOOPBACK_INTERFACE = "lo0" if sys.platform == "darwin" else "lo"
 
@@ -34,7 +36,7 @@ def select_inherited_variables(node_variables: Mapping[str, str]) -> dict[str, s
 
     These are all except its settings, its credentials, and those that would point an installer at its environment.
     """
-    withheld_names = {*node_variables.get(WITHHELD_VARIABLE, "").split(), *REDIRECTING_VARIABLES}
+    withheld_names = {*node_variables.get(WITHHELD_VARIABLE, "").split(), *RENTAL_PLATFORM_KEYS, *REDIRECTING_VARIABLES}
     return {
         name: value
         for name, value in node_variables.items()

@@ -38,6 +38,7 @@ import msgspec
 from executors.jobs import checkpoint_archive, environment, output_patterns, templates
 from executors.jobs.checkpoint_archive import MAX_BYTES, BadCheckpoint
 from executors.jobs.input_files import place_inputs_in_job_dir
+from executors.jobs.job_secrets import mask_job_secrets
 from executors.jobs.scratch_files import delete_scratch_files
 from executors.process import control as process_control
 from executors.process import log_files
@@ -234,6 +235,7 @@ class JobDir:
         if self._problem_reported or not problem:
             return
         self._problem_reported = True
+        problem = mask_job_secrets(problem, self.path)
         log.warning("event=progress_not_used folder=%s error=%s", self.path.name, problem)
         # Jobs on SSH hosts have no local order.json. Their stderr.log is a mirror, which must match the host's file.
         if (self.path / "order.json").exists():

@@ -1,7 +1,8 @@
 """Reads job logs and deletes old job directories.
 
 The shim writes the logs, so logging is unaffected if the node process restarts. `executors.process.log_files` describes
-their files. A line marks each part of the output that was discarded.
+their files. A line marks each part of the output that was discarded. `JobLog` masks secrets, because users see its
+text. The functions return the output as the program wrote it.
 """
 
 from __future__ import annotations
@@ -9,14 +10,16 @@ from __future__ import annotations
 import asyncio
 import time
 from collections import deque
-from collections.abc import AsyncIterator, Collection, Generator, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable, Collection, Generator, Iterator, Sequence
 from contextlib import closing
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Literal
 
 from executors.jobs import error_summary
 from executors.jobs.job_dir import JobDir, id_to_file_name
+from executors.jobs.job_secrets import list_job_secrets
+from executors.jobs.masked_log import MaskedLog
 from executors.jobs.scratch_files import DiskUsage, delete_scratch_files, measure_disk_usage
 from executors.pacing import PollTimer
 from executors.process import line_runner
@@ -25,6 +28,7 @@ from executors.process.log_files import StoredLog
 from executors.storage.file_copies import remove_tree
 from executors.text import terminal
 from executors.text.log_gaps import ROTATED_PART_MARKER, format_gap_marker, is_gap_marker
+from executors.text.secret_masks import NO_MASKS, OutputMasks, Secrets
 from statemachine.generated_ids import build_result_directory_name
 from statemachine.schema.jobs import Job
 
@@ -53,16 +57,30 @@ class JobLogsNotFound(Exception):  # noqa: N818
 
 @dataclass(frozen=True, slots=True)
 class JobLog:
-    """The logs in one job directory."""
+    """The logs in one job directory, with their secrets masked."""
 
     folder: Path
     #: Whether the program is known to have ended, although the directory has no exit record.
     has_ended: bool = False
+    #: The secrets of the node that wrote the log, if that is another node.
+    other_secrets: Secrets = field(default_factory=dict, repr=False)
+
+    def _build_masks(self) -> OutputMasks:
+        return OutputMasks({**list_job_secrets(self.folder), **self.other_secrets})
+
+    def _open(self, stream: Stream) -> MaskedLog:
+        return MaskedLog(self.folder, stream, self._build_masks())
+
+    def _read_line_blocks(self, stream: Stream) -> Iterator[bytes]:
+        """Yield a log up to its current end, because a job can write faster than the log is read."""
+        with self._open(stream) as log:
+            yield from read_chunks(log, log.start)
 
     def tail(self, stream: Stream = "stdout", lines: int = 100) -> str:
         """Return the last lines of a log."""
         max_bytes = min(max(lines * TAIL_BYTES_PER_LINE, MAX_TAIL_BYTES), MAX_LONG_TAIL_BYTES)
-        return tail_file(self.folder, stream, lines, max_bytes, TAIL_LIMIT_NOTE)
+        with self._open(stream) as log:
+            return _read_tail(log, lines, max_bytes, TAIL_LIMIT_NOTE)
 
     def search(self, stream: Stream, text: str, lines: int) -> str:
         """Return the last lines that contain `text`, ignoring case. Lines are searched and returned as displayed.
@@ -72,7 +90,7 @@ class JobLog:
         needle = text.casefold()
         matches: deque[str] = deque()
         size = match_count = 0
-        for block in _join_split_lines(_read_line_blocks(self.folder, stream)):
+        for block in _join_split_lines(self._read_line_blocks(stream)):
             content = terminal.render_final_text(block.decode("utf-8", "replace"))
             is_gap = is_gap_marker(block)  # The discarded output may have contained the text.
             if needle not in content.casefold() and not is_gap:
@@ -89,19 +107,19 @@ class JobLog:
 
     async def read_all(self, stream: Stream) -> AsyncIterator[bytes]:
         """Yield the stored log."""
-        blocks = _read_line_blocks(self.folder, stream)
+        blocks = self._read_line_blocks(stream)
         while block := await asyncio.to_thread(next, blocks, b""):
             yield block
 
     async def follow(self, stream: Stream = "stdout", offset: int = 0) -> AsyncIterator[bytes]:
         """Yield the log from `offset`, and follow new output until the job exits."""
         folder = self.folder
-        follower = LogFollower(folder, stream, offset)
+        follower = LogFollower(folder, stream, offset, self._build_masks)
         timer = PollTimer(MAX_FOLLOW_PAUSE_S)
         while True:
             # Check before reading, so that no final output is missed. A shim that was killed writes no exit record.
             ended = self.has_ended or (folder / "exit.json").exists() or (folder / EVIDENCE_FILE).exists()
-            with closing(follower.read_new_chunks()) as chunks:
+            with closing(follower.read_new_chunks(is_growing=not ended)) as chunks:
                 for chunk in chunks:
                     yield chunk
             if ended or not folder.exists():
@@ -213,20 +231,30 @@ def _search_job_directories(data_dirs: Sequence[Path], job: str) -> Iterator[Pat
 class LogFollower:
     """Reads each byte of a growing log once."""
 
-    def __init__(self, folder: Path, stream: Stream, offset: int = 0) -> None:
+    def __init__(
+        self, folder: Path, stream: Stream, offset: int = 0, build_masks: Callable[[], OutputMasks] = lambda: NO_MASKS
+    ) -> None:
         self._folder = folder
+        self._build_masks = build_masks
+        self._masks: OutputMasks | None = None
         self._stream = stream
         with StoredLog(str(folder), stream) as log:
             self._offset = offset if offset <= log.end else max(0, log.end - REPEAT_BYTES)
 
-    def read_new_chunks(self) -> Generator[bytes]:
-        with StoredLog(str(self._folder), self._stream) as log:
-            if log.end < self._offset:
+    def read_new_chunks(self, *, is_growing: bool = False) -> Generator[bytes]:
+        """If the log `is_growing`, output that may be the beginning of a secret is left for a later call."""
+        if self._masks is None:
+            with StoredLog(str(self._folder), self._stream) as stored_log:
+                if not stored_log.end:
+                    return
+            self._masks = self._build_masks()  # A job's environment is known only once the job has started.
+        with MaskedLog(self._folder, self._stream, self._masks, is_growing=is_growing) as log:
+            if log.stored_end < self._offset:
                 self._offset = 0  # A log that the program writes directly can be truncated.
             if log.start < 0 < log.end and self._offset == 0:
                 yield ROTATED_PART_MARKER
             yield from read_chunks(log, self._offset)
-            self._offset = log.end
+            self._offset = max(log.end, self._offset)
 
 
 def read_chunks(log: StoredLog, offset: int) -> Iterator[bytes]:
@@ -242,13 +270,18 @@ def read_chunks(log: StoredLog, offset: int) -> Iterator[bytes]:
         offset = start + len(data)
 
 
-def tail_file(folder: Path, stream: Stream, lines: int, max_bytes: int = MAX_TAIL_BYTES, limit_note: str = "") -> str:
-    """Return the last lines of a log, but at most about `max_bytes`. `limit_note` precedes a result that was cut."""
+def tail_file(folder: Path, stream: Stream, lines: int, max_bytes: int = MAX_TAIL_BYTES) -> str:
+    """Return the last lines of a log, but at most about `max_bytes`."""
+    with StoredLog(str(folder), stream) as log:
+        return _read_tail(log, lines, max_bytes)
+
+
+def _read_tail(log: StoredLog, lines: int, max_bytes: int, limit_note: str = "") -> str:
+    """`limit_note` precedes a result that was cut."""
     if lines <= 0:
         return ""
-    with StoredLog(str(folder), stream) as log:
-        offset, is_cut = _find_start_of_last_lines(log, lines, max_bytes)
-        text = b"".join(read_chunks(log, offset)).decode("utf-8", "replace")
+    offset, is_cut = _find_start_of_last_lines(log, lines, max_bytes)
+    text = b"".join(read_chunks(log, offset)).decode("utf-8", "replace")
     if is_cut and limit_note:
         return limit_note + (text.partition("\n")[2] or text)
     return text
@@ -303,12 +336,6 @@ def _join_split_lines(blocks: Iterator[bytes]) -> Iterator[bytes]:
             yield pending
             pending = b""
     yield pending
-
-
-def _read_line_blocks(folder: Path, stream: Stream) -> Iterator[bytes]:
-    """Yield a log up to its current end, because a job can write faster than the log is read."""
-    with StoredLog(str(folder), stream) as log:
-        yield from read_chunks(log, log.start)
 
 
 def _read_end_time_s(job_dir: Path) -> float:

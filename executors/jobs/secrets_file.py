@@ -11,8 +11,10 @@ from pathlib import Path
 
 from dotenv.parser import parse_stream
 
+from executors.jobs.job_secrets import remember_secrets
 from executors.text import files as text_files
 from executors.text.files import InvalidTextError
+from executors.text.secret_masks import find_secrets
 
 #: Maximum file size. The operating system limits one environment variable to twice this size.
 MAX_BYTES = 64 * 1024
@@ -23,7 +25,10 @@ _QUOTED = re.compile(r"[“”„](.*)[“”]|[‘’‚](.*)[‘’]", re.DOTA
 
 
 def read_secrets_file(path: Path) -> dict[str, str]:
-    """Return the variables in a secrets file. Raises InvalidTextError if it is invalid or other users can read it."""
+    """Return the variables in a secrets file, whose values this process masks from now on.
+
+    Raises InvalidTextError if the file is invalid or other users can read it.
+    """
     try:
         with path.open("rb") as file:
             mode, data = path.stat().st_mode, file.read(MAX_BYTES + 1)
@@ -31,10 +36,12 @@ def read_secrets_file(path: Path) -> dict[str, str]:
             raise InvalidTextError(f"other users can read the file (mode {mode & 0o777:o}); run chmod 600 on it")
         if len(data) > MAX_BYTES:
             raise InvalidTextError(f"the file exceeds the limit of {MAX_BYTES} bytes")
-        return parse_secret_variables(text_files.decode_text(data))
+        variables = parse_secret_variables(text_files.decode_text(data))
     except (InvalidTextError, OSError) as error:
         reason = error.strerror if isinstance(error, OSError) else error
         raise InvalidTextError(f"program_env_file {path}: {reason}") from None
+    remember_secrets(find_secrets(variables, are_all_secret=True))
+    return variables
 
 
 def parse_secret_variables(text: str) -> dict[str, str]:

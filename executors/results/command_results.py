@@ -32,7 +32,7 @@ OMISSIONS_FILE = "omitted-files.txt"
 TREE_VERSIONS_FILE = "tree-versions.json"
 MAX_SUMMARY_CHARS = 200
 
-_LOG_NAME = re.compile(r"_*std(?:out|err)\.log")
+LOG_NAME = re.compile(r"_*std(?:out|err)\.log")
 
 
 @dataclass
@@ -155,7 +155,7 @@ def _select_entry(
             return ArchiveEntry(link_target=target)
         results.omit_file(path, "a link that leads out of its directory")
     elif stat.S_ISREG(status.st_mode):
-        if _LOG_NAME.fullmatch(path):
+        if LOG_NAME.fullmatch(path):
             return ArchiveEntry(source, status.st_size)
         return _select_file(results, source, path, status)
     return None

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from pathlib import Path
 
+from executors.jobs.job_secrets import list_job_secrets, mask_job_secrets, mask_node_secrets
 from executors.results.result_format import ResultOutput
+from executors.text.secret_masks import mask_message
 from statemachine.commands.jobs import FailJob
 from statemachine.schema.jobs import Job
 from statemachine.types import MatchResult
@@ -23,6 +26,11 @@ class Success:
     stopped: bool
     exit_code: int
 
+    def mask_secrets(self, folder: Path) -> Success:
+        """Return the result as it may leave the node. Blocks."""
+        secrets = list_job_secrets(folder) if self.metrics else {}
+        return replace(self, metrics={name: mask_message(value, secrets) for name, value in self.metrics.items()})
+
 
 @dataclass(frozen=True, slots=True)
 class Failure:
@@ -32,8 +40,12 @@ class Failure:
     #: The class to report instead if the failure keeps recurring on the node, or "" if the class is final.
     recurring_class: str = ""
 
+    def mask_secrets(self, folder: Path) -> Failure:
+        """Return the failure as it may leave the node. Blocks."""
+        return replace(self, error=mask_job_secrets(self.error, folder))
+
     def build_fail_job_command(self, job: Job, at_ms: int) -> FailJob:
-        error = self.error[:MAX_ERROR_CHARS] or "the job failed without an error message"
+        error = mask_node_secrets(self.error)[:MAX_ERROR_CHARS] or "the job failed without an error message"
         return FailJob(job.job, job.fence, self.error_class, error, self.exit_code, at_ms)
 
 

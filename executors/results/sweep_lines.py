@@ -78,7 +78,7 @@ def list_outcomes(folder: Path, names: Sequence[str], journal: Journal, template
 def _classify_failed_line(directory: Path, exit_code: int, template: Template) -> Failure:
     last_output = logs.read_last_output_lines(directory, classification.LAST_LINES)
     ended = ExitRecord(exit_code, 0, "exited")
-    return classification.classify_failed_exit(ended, template, last_output, "", notice=False)
+    return classification.classify_failed_exit(ended, template, last_output, "", notice=False).mask_secrets(directory)
 
 
 def select_results(folder: Path, names: Sequence[str]) -> list[CommandResults]:

@@ -38,6 +38,8 @@ class ArchiveEntry(NamedTuple):
     is_executable: bool = False
     content: bytes = b""
     link_target: str = ""
+    #: A text in the entry's header, which extraction ignores.
+    comment: str = ""
 
     @property
     def is_directory(self) -> bool:
@@ -121,6 +123,7 @@ def pack_entries(entries: Mapping[str, ArchiveEntry], file: IO[bytes]) -> None:
 def _build_header(name: str, entry: ArchiveEntry) -> bytes:
     member = tarfile.TarInfo(name)
     member.size, member.linkname = entry.size_bytes, entry.link_target
+    member.pax_headers = {"comment": entry.comment} if entry.comment else {}
     if entry.is_directory:
         member.type, member.mode = tarfile.DIRTYPE, 0o755
     else:

@@ -13,6 +13,7 @@ import msgspec
 
 from executors.agent.interactive.trial import Trial, TrialError
 from executors.agent.interactive.trial_gpus import describe_gpu_shortage
+from executors.jobs.job_secrets import mask_job_secrets
 from executors.jobs.logs import tail_file
 from ringrift_cluster.protocol.problems import StreamInterrupted
 from ringrift_cluster.protocol.trials import Advanced, Ended, NotTried, Seen, Started, Try
@@ -117,7 +118,9 @@ class TemplateTrial:
         except (TrialError, OSError) as error:
             self._publish_event(NotTried(str(error)))
             return
+        folder = trial.folder.path
         output_tails = {
-            stream: tail_file(trial.folder.path, stream, TAIL_LINES, TAIL_BYTES) for stream in ("stdout", "stderr")
+            stream: mask_job_secrets(tail_file(folder, stream, TAIL_LINES, TAIL_BYTES), folder)
+            for stream in ("stdout", "stderr")
         }
         self._publish_event(Ended(report, **output_tails))

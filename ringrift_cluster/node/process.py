@@ -16,6 +16,7 @@ from typing import NamedTuple
 
 from executors.agent.artifacts.object_store import CREDENTIAL_VARIABLES
 from executors.jobs.environment import WITHHELD_VARIABLE
+from executors.jobs.secrets_file import describe_secrets_file_error
 from executors.process import control as process_control
 from executors.storage.disk_errors import diagnose_error, find_underlying_disk_error
 from executors.storage.durable_files import write_atomically
@@ -50,6 +51,8 @@ def serve(config: NodeConfig, extensions: Sequence[Extension]) -> int:
     if config.bucket is not None:
         interpreter_tuning.use_single_malloc_arena()
     _withhold_bucket_keys_from_jobs(config)
+    # The logs of earlier jobs need their masks before the first request. The agent reports an invalid file.
+    describe_secrets_file_error(config.program_env_file)
     try:
         check_data_dir_mount(config.data_dir, is_voter=config.is_voter)
         if config.voter_credentials is not None:

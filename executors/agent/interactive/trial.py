@@ -220,7 +220,7 @@ class Trial:
             cause,
             lambda: collect.run_result_command(path, template.result),
             is_result_optional=self._is_result_optional,
-        )
+        ).mask_secrets(path)
         exit_record = shim_client.read_exit_record(self.folder.path)
         if isinstance(verdict, Failure) and not cause and not self._is_kill_requested:
             verdict = self._attribute_signal_to_shim(verdict, exit_record)

@@ -74,6 +74,7 @@ async def get_job_log(call: RequestContext, job_id: str, query: JobLogQuery) -> 
     Any node can serve this request. It fetches the log from the node that ran the job, even if that node accepts no
     inbound connections. A line that starts with `[ringrift:` marks discarded output, and names the byte of the output
     at which the log continues. The output of a command of `run` or of a sweep's line is also read from its results.
+    Secrets are replaced with `$NAME***` of the same length.
     """
     if query.follow + query.whole + bool(query.search) > 1:
         raise Problem(Code.INVALID, "`follow`, `search` and `whole` cannot be combined; set only one of them")
@@ -129,11 +130,12 @@ async def _fetch_remote_or_archived_log(call: RequestContext, job_id: str, query
     if (node := state.peers.get(job.peer)) is not None and is_node_reliable(node):
         with suppress(Problem):
             return await _fetch_remote_log(call, job_id, query)
-    directory = await extract_archived_log(call, digest, job, query.stream)
+    directory, secrets = await extract_archived_log(call, digest, job, query.stream)
+    log = JobLog(Path(directory.name), has_ended=True, other_secrets=secrets)
 
     async def read_and_delete_log() -> AsyncIterator[bytes]:
         with directory:
-            async for chunk in _read_local_log(JobLog(Path(directory.name), has_ended=True), query):
+            async for chunk in _read_local_log(log, query):
                 yield chunk
 
     return StreamingResponse(read_and_delete_log(), media_type="text/plain; charset=utf-8")

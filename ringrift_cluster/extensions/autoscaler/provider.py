@@ -22,6 +22,7 @@ from typing import Annotated, Any
 import msgspec
 from msgspec import Meta, Struct
 
+from executors.jobs.job_secrets import mask_node_secrets
 from executors.process.oom_kills import raise_oom_score
 from executors.text import decoder_errors
 from ringrift_cluster.config.prices import convert_price_to_setting_fields, round_price_up_to_cents
@@ -167,7 +168,7 @@ class Provider:
             for word in _WORD.findall(argument):
                 if len(word) >= MIN_MASKED_CHARS and not word.startswith("--"):
                     text = text.replace(word, f"<argument {number}>")
-        return text
+        return mask_node_secrets(text)
 
 
 def decode_provider_json_output(out: bytes, output_type: Any) -> Any:

@@ -24,6 +24,7 @@ from executors.jobs.checkpoint_snapshot import SNAPSHOT, CheckpointSnapshot
 from executors.jobs.declared_outputs import make_glob_relative_to_job_dir
 from executors.jobs.input_files import STATE_DIR
 from executors.jobs.job_dir import MAX_RESULT_BYTES, JobDir, ProgramContext, id_to_file_name
+from executors.jobs.job_secrets import remember_secrets
 from executors.machine import host
 from executors.machine.gpu.nvml import (
     GpuScanResult,
@@ -37,6 +38,7 @@ from executors.results import collect
 from executors.results.output_files import REMOTE_LINKS_FILE
 from executors.results.result_format import NoUsableResult
 from executors.storage.file_copies import ProgramNotInstalled
+from executors.text.secret_masks import find_secrets
 from executors.threads import run_in_thread_pool
 from ringrift_cluster.extensions.ssh_client.login import HostUnreachable, SshTarget
 from ringrift_cluster.extensions.ssh_hosts.connection import (
@@ -90,6 +92,7 @@ class SshDriver:
         self._data_dir = data_dir
         self._limits = limits
         self._hello = connection.hello
+        remember_secrets(find_secrets(connection.hello["environ"]))
         self._root = Path(str(connection.hello["root"]))
         self._loop = asyncio.get_running_loop()
         self._gpus = str(connection.hello["gpus"])
@@ -280,6 +283,7 @@ class SshDriver:
     async def start_shim(
         self, folder: Path, order: ShimJobSpec, lease_ends_at_s: float, secrets: Mapping[str, str]
     ) -> ProcessIdentity:
+        remember_secrets(find_secrets(order.env))  # Only the host has the job's order.json.
         fields = msgspec.to_builtins(order)
         while True:
             try:

@@ -85,7 +85,8 @@ def determine_job_success_or_failure(runner: JobContext) -> Success | Failure:
         runner.stop_requests.stop_cause = "timeout"
     if work.is_ad_hoc:
         stop_cause = runner.stop_requests.stop_cause
-        return determine_command_outcome(runner.folder.path, work, template, stop_cause, notice=is_preempted)
+        verdict = determine_command_outcome(runner.folder.path, work, template, stop_cause, notice=is_preempted)
+        return verdict.mask_secrets(runner.folder.path)
     verdict = finished_jobs.determine_job_outcome(
         runner.folder,
         work,
@@ -96,7 +97,7 @@ def determine_job_success_or_failure(runner: JobContext) -> Success | Failure:
         timeout_ms=runner.job.timeout_ms,
         gang_rank=runner.job.rank if runner.job.gang else None,
         is_result_optional=runner.assignment.is_result_optional,
-    )
+    ).mask_secrets(runner.folder.path)
     if isinstance(verdict, Failure):
         return explain_missing_gpu(verdict, runner.job.needs, runner.job.gpus)
     return verdict
