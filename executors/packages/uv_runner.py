@@ -9,6 +9,7 @@ import subprocess
 import sys
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
+from typing import Any
 
 import uv
 
@@ -95,19 +96,28 @@ class UvRunner:
             # uv takes the first suitable Python, which should be that of this process.
             "PATH": f"{Path(sys.executable).parent}{os.pathsep}{variables.get('PATH', os.defpath)}",
         }
-        # As with pip, the project's index replaces the machine's.
-        names = ("UV_INDEX_URL", "UV_DEFAULT_INDEX") if any(x.startswith("--index-url") for x in own_options) else ()
-        self._replaced = {name: self._variables.pop(name) for name in names if name in self._variables}
+        self._machine_variables, self._index_strategy = dict(self._variables), variables.get("UV_INDEX_STRATEGY")
+        self.yield_to_project(dict.fromkeys(x.split()[0].removeprefix("--") for x in own_options))
         has_no_index = installer_variables.get("PIP_NO_INDEX", "").lower() in _TRUE_WORDS
         self._index_options = ("--no-index",) if has_no_index else ()
         #: Whether uv may use only its cache and local files.
         self.is_offline = variables.get("UV_OFFLINE", "").lower() in _TRUE_WORDS
         self.can_use_indexes = not (self.is_offline or has_no_index or "--no-index" in own_options)
 
+    def yield_to_project(self, settings: Mapping[str, Any]) -> None:
+        """Remove the variables that would override a project's settings, which have the format of uv.toml."""
+        indexes = settings.get("index", ())
+        if "index-url" in settings or any(index.get("default") for index in indexes):
+            self._variables.pop("UV_INDEX_URL", None)
+            self._variables.pop("UV_DEFAULT_INDEX", None)
+        # By default, uv never replaces a package of the project's index. An extra index of pip may lack versions.
+        if "index-strategy" in settings or (indexes and "UV_EXTRA_INDEX_URL" not in self._variables):
+            self._variables["UV_INDEX_STRATEGY"] = self._index_strategy or settings.get("index-strategy", "first-index")
+
     def leave_project(self) -> UvRunner:
         """Return a runner that has the machine's indexes, and none of the project's indexes and overrides."""
         runner = copy.copy(self)
-        runner._cwd, runner._variables = Path("/"), self._variables | self._replaced
+        runner._cwd, runner._variables = Path("/"), self._machine_variables
         return runner
 
     def run(self, *arguments: str, stdin: str = "") -> str:

@@ -132,11 +132,10 @@ def _fingerprint_files(root: Path, source: str, paths: Collection[str]) -> str:
 def _resolve_source(
     root: Path, source: str, requirements: RequirementsFile, packed_paths: Collection[str], previous: PackageLock | None
 ) -> PackageLock:
-    cwd, name, options = lock_file.find_working_dir(root, source), Path(source).name, list(requirements.options)
+    cwd, name = lock_file.find_working_dir(root, source), Path(source).name
     tools = read_toml(cwd / "pyproject.toml").get("tool", {})
-    if any(index.get("default") for index in tools.get("uv", {}).get("index", ())):
-        options.append("--index-url")
-    with tempfile.TemporaryDirectory() as scratch, open_local_store().use_uv(cwd, options) as runner:
+    with tempfile.TemporaryDirectory() as scratch, open_local_store().use_uv(cwd, requirements.options) as runner:
+        runner.yield_to_project(read_toml(cwd / "uv.toml") or tools.get("uv", {}))
         resolver = Resolver(runner, root, source, requirements.lines, Path(scratch))
         if name == "poetry.lock" or (name == "pyproject.toml" and "poetry" in tools):
             resolver.convert_poetry_project(packed_paths)

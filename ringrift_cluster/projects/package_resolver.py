@@ -33,7 +33,10 @@ _PYPI, _PYPI_FILES = "https://pypi.org/simple", "https://files.pythonhosted.org/
 
 def read_toml(path: Path) -> dict[str, Any]:
     """Return nothing for a missing file."""
-    return text_files.parse_toml(text_files.read(path)) if path.exists() else {}
+    try:
+        return text_files.parse_toml(text_files.read(path)) if path.exists() else {}
+    except ValueError as error:
+        raise BadProject(f"cannot read {path.name}: {error}; correct it, or create it again") from error
 
 
 class Resolver:
@@ -52,7 +55,7 @@ class Resolver:
         command = ("pip", "compile", "-", "--python", sys.executable, "--emit-index-url", "--emit-find-links")
         sources = map(_normalize_source, re.findall(r"(?m)^--\S+ (.+)", runner.leave_project().run(*command)))
         # An index that the project names too may be missing from the settings of a node.
-        project_text = _normalize_source(f"{lines} {self.pyproject.get('tool')}")
+        project_text = _normalize_source(f"{lines} {self.pyproject.get('tool')} {read_toml(self._cwd / 'uv.toml')}")
         self._machine_sources = {_PYPI, *(source for source in sources if source not in project_text)}
         if self.file.name == "uv.lock":
             self._require_current_lock()
@@ -90,6 +93,9 @@ class Resolver:
         options = ("--skip-lock", "--skip-uv-checks", "--package-manager=poetry", "--keep-current-build-backend")
         self.runner.run_program(f"{sysconfig.get_path('scripts')}/migrate-to-uv", *options, str(self._cwd))
         self.pyproject = read_toml(self._cwd / "pyproject.toml")
+        # Unlike uv, Poetry searches further sources for a suitable version.
+        settings = self.pyproject.get("tool", {}).get("uv", {})
+        self.runner.yield_to_project({"index-strategy": "unsafe-first-match", **settings})
         if self.file.name == "poetry.lock":
             self._require_current_lock()
         for package in read_toml(self.file).get("package", ()):

@@ -54,7 +54,7 @@ def _find_failed_builds(state: State, reported_programs: set[str]) -> Iterator[A
                 "correct the cause on the node or in the project, or stop the machine; "
                 f"`ringrift-node projects versions {project_name}` shows the error of each node"
             )
-            yield AlertCondition(BUILD_FAILING.name, cause, remedy, error, scope=project_name, node=node)
+            yield AlertCondition(BUILD_FAILING.name, cause, remedy, error.rstrip("."), scope=project_name, node=node)
 
 
 def _find_obstacles_by_node(state: State, template: str, missing: tuple[str, ...]) -> dict[str, Condition | None]:

@@ -186,3 +186,43 @@ def test_a_poetry_lock_decides_the_python_and_never_yields_to_it(checkout: Check
     lock = lock_packages(checkout.path, "poetry.lock", ["pyproject.toml", "poetry.lock"], None)
     assert [package["version"] for package in lock.resolutions[""]["packages"]] == ["0.1"]
     assert lock.python.startswith(">=3.12.")
+
+
+OWN_INDEX = "[[tool.uv.index]]\nurl = 'URL'\n"
+POETRY = "[tool.poetry.dependencies]\npython = '*'\nboard = '*'\n[[tool.poetry.source]]\nname = 'own'\nurl = 'URL'\n"
+
+
+@pytest.mark.parametrize(
+    ("files", "version"),
+    [
+        ({"pyproject.toml": PROJECT + OWN_INDEX}, "1"),
+        ({"pyproject.toml": f"{PROJECT}[tool.uv]\nindex-strategy = 'unsafe-best-match'\n{OWN_INDEX}"}, "2"),
+        ({"pyproject.toml": f"{PROJECT}[tool.uv]\nindex-url = 'URL'\n"}, "1"),
+        ({"pyproject.toml": PROJECT, "uv.toml": "[[index]]\nurl = 'URL'\ndefault = true\n"}, "1"),
+        ({"pyproject.toml": POETRY}, "1"),
+        ({"pyproject.toml": f"{POETRY}priority = 'primary'\n"}, "1"),
+        ({"pyproject.toml": PROJECT.replace("'board'", "'board>1'") + OWN_INDEX}, None),
+    ],
+    ids=["first", "best", "index-url", "uv.toml", "poetry", "poetry-primary", "no-public-substitute"],
+)
+def test_a_machines_mirror_does_not_override_the_projects_indexes(
+    checkout: Checkout, indexes: Indexes, files: dict[str, str], version: str | None
+) -> None:
+    write_wheel(indexes.folder / "main/board", "board", "2")
+    remove_tree(indexes.folder / "main/dice")
+    for name, text in files.items():
+        checkout.write(name, text.replace("URL", f"http://{indexes.host}/gpu"))
+    checkout.use("pyproject.toml")
+    if version is None:
+        with pytest.raises(BadProject, match="board"):
+            checkout.pack()
+    else:
+        assert f"board=={version}" in list_pins(checkout.pack())
+
+
+def test_a_syntax_error_names_its_own_file(checkout: Checkout) -> None:
+    checkout.write("pyproject.toml", "[tool.poetry\n")
+    checkout.write("poetry.lock", "")
+    checkout.use("poetry.lock")
+    with pytest.raises(BadProject, match=r"pyproject\.toml.*line 1"):
+        checkout.pack()
