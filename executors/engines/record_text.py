@@ -35,10 +35,13 @@ def read_game_as_text(path: Path, number: int) -> Position | None:
     elif _SGF_START.match(start):
         split = _split_sgf_games
     games = filter(str.strip, split(text_files.read_lines(path)))
-    text = next(islice(games, number - 1, None), None)
+    try:
+        text = next(islice(games, number - 1, None), None)
+    except text_files.InvalidTextError as error:
+        raise InvalidGameRecordError(str(error)) from None
     if text is None:
         raise InvalidGameRecordError(f"the file has fewer than {number} games")
-    lines = (_CONTROL_CHARACTER.sub(" ", line) for line in text.strip().splitlines())
+    lines = (_CONTROL_CHARACTER.sub(" ", line) for line in text_files.replace_invalid_bytes(text).strip().splitlines())
     wrapped = (line[column : column + COLUMNS] for line in lines for column in range(0, len(line) or 1, COLUMNS))
     rows = tuple(islice(wrapped, MAX_ROWS + 1))
     note = "the record is truncated; download the file to see all of it" if len(rows) > MAX_ROWS else ""

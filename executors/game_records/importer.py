@@ -109,7 +109,7 @@ def inspect_game_file(
             result = _strip_already_imported_games(
                 result, folder, earlier, is_stream=_is_splittable_at_game_boundaries(name, file_format, rule)
             )
-    except (OSError, UnicodeError) as error:
+    except (OSError, UnicodeError, text_files.InvalidTextError) as error:
         raise GameImportError(getattr(error, "strerror", None) or str(error)) from error
     except (file_counts.RecordCountError, sqlite3.Error) as error:
         raise GameImportError(f"cannot count the games: {error}") from error
@@ -221,11 +221,16 @@ def _get_fields_identifying_config(config: str) -> dict[str, str]:
 def _copy_accepted_game_lines(
     path: Path, config: str, moves_key: str, seen: set[bytes], copy: Path, declared_games: int, *, is_json: bool
 ) -> GameFile:
-    """Write the accepted lines to `copy`. Duplicates are skipped if `moves_key` locates the moves."""
+    """Write the accepted lines to `copy`. Duplicates are skipped if `moves_key` locates the moves.
+
+    Text keeps the bytes of a legacy code page. JSON must be Unicode, or the training program could not parse it.
+    """
     expected_fields = _get_fields_identifying_config(config)
     games, skipped = 0, Counter[str]()
-    with copy.open("w", encoding="utf-8") as output:
-        for line in filter(str.strip, text_files.read_lines(path)):
+    with copy.open("w", encoding="utf-8", errors="surrogateescape") as output:
+        for number, line in enumerate(text_files.read_lines(path), 1):
+            if not line.strip():
+                continue
             game = _parse_game_json_line(line)
             if is_json and not games and not skipped:
                 _reject_json_that_is_not_jsonl(path, line, game, declared_games)
@@ -237,9 +242,11 @@ def _copy_accepted_game_lines(
                 )
             if skip_reason:
                 skipped[skip_reason] += 1
-            else:
-                games += 1
-                output.write(line.rstrip("\n") + "\n")
+                continue
+            if is_json:
+                text_files.reject_invalid_bytes(line, number)
+            games += 1
+            output.write(line.rstrip("\n") + "\n")
     if 2 * skipped[SKIP_UNREADABLE] > games + skipped.total():
         raise GameImportError(f"most lines are not valid JSON; {_ONE_GAME_PER_LINE}")
     return GameFile(copy, games, skipped)

@@ -4,12 +4,13 @@
     parse_json, parse_toml           parse text into a value; parse_json_lines parses several values
 
 `json.detect_encoding` tells UTF-8, UTF-16 and UTF-32 apart in any text that has a byte order mark or starts with ASCII.
-Files in a legacy code page are rejected, because the code page cannot be detected. Errors never quote the file's
-values, which may be secrets.
+A legacy code page cannot be detected, so `read_lines` preserves its bytes, and the other functions reject it. Errors
+never quote the file's values, which may be secrets.
 """
 
 from __future__ import annotations
 
+import codecs
 import io
 import json
 import re
@@ -18,7 +19,7 @@ import unicodedata
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Any, BinaryIO, NoReturn
+from typing import Any, BinaryIO, NoReturn, cast
 
 #: ASCII replacements for typographic characters that word processors insert and that NFKC does not normalize.
 ASCII_REPLACEMENTS = str.maketrans(
@@ -27,6 +28,10 @@ ASCII_REPLACEMENTS = str.maketrans(
 #: Limits the memory for a text, which is read as a whole. The largest valid one is a sweep's list of commands.
 MAX_TEXT_BYTES = 128 << 20
 _NOT_WHITESPACE = re.compile(r"[^ \t\n\r]")
+_INVALID_BYTE = re.compile("[\udc80-\udcff]")
+#: An error handler that leaves a mark in the text, because a stream's decoding error has no line number.
+_MARK_INVALID = "ringrift-mark-invalid"
+codecs.register_error(_MARK_INVALID, lambda error: ("\udc80", cast(UnicodeDecodeError, error).end))
 
 
 class InvalidTextError(ValueError):
@@ -52,10 +57,35 @@ def read_stream(stream: BinaryIO) -> str:
 
 
 def read_lines(path: Path) -> Iterator[str]:
-    """Yield the lines of a file of any size, with invalid bytes replaced. Raises OSError."""
-    with path.open("rb") as file, io.TextIOWrapper(file, json.detect_encoding(file.peek(4)), "replace") as lines:
-        for line in lines:
-            yield line.lstrip("\ufeff")  # Joining files can leave a byte order mark at the start of any line.
+    """Yield the lines of a file of any size. Raises OSError and InvalidTextError.
+
+    A byte that is not UTF-8 becomes a surrogate, which the error handler `surrogateescape` writes unchanged. Damaged
+    UTF-16 and UTF-32 have no such form, and are rejected.
+    """
+    with path.open("rb") as file:
+        encoding = json.detect_encoding(file.peek(4))
+        is_utf8 = encoding.startswith("utf-8")
+        with io.TextIOWrapper(file, encoding, "surrogateescape" if is_utf8 else _MARK_INVALID) as lines:
+            for number, line in enumerate(lines, 1):
+                text = line.lstrip("\ufeff")  # Joining files can leave a byte order mark at the start of any line.
+                if not is_utf8:
+                    reject_invalid_bytes(text, number, encoding)
+                yield text
+
+
+def reject_invalid_bytes(line: str, number: int, encoding: str = "utf-8") -> None:
+    """Raise InvalidTextError if a line from `read_lines` has a byte that could not be decoded."""
+    if not line.isascii() and (invalid := _INVALID_BYTE.search(line)):
+        raise _build_encoding_error(number, invalid.start() + 1, encoding)
+
+
+def replace_invalid_bytes(text: str) -> str:
+    """Return the lines from `read_lines` in a form that can be displayed."""
+    return _INVALID_BYTE.sub("\ufffd", text)
+
+
+def _build_encoding_error(line: int, column: int, encoding: str) -> InvalidTextError:
+    return InvalidTextError(f"line {line}, column {column} is not valid {encoding.upper()}; save the file as UTF-8")
 
 
 def is_binary(head: bytes) -> bool:
@@ -72,8 +102,7 @@ def decode_text(data: bytes, errors: str = "strict") -> str:
         text = data.decode(encoding, errors)
     except UnicodeDecodeError as error:
         valid_lines = error.object[: error.start].decode(encoding, "replace").split("\n")
-        location = f"line {len(valid_lines)}, column {len(valid_lines[-1]) + 1}"
-        raise InvalidTextError(f"{location} is not valid {error.encoding.upper()}; save the file as UTF-8") from None
+        raise _build_encoding_error(len(valid_lines), len(valid_lines[-1]) + 1, error.encoding) from None
     return text.replace("\r\n", "\n").replace("\r", "\n")
 
 

@@ -29,6 +29,12 @@ _MULTIBYTE_ENCODINGS = {
     **dict.fromkeys(("big5", "cp950"), "cp950"),
 }
 _SGF_PROPERTY = re.compile(r"\(\s*+;\s*+[A-Za-z]++\s*+\[")
+#: The formats of backgammon matches, which have a doubling cube and a match score that OpenSpiel's game lacks.
+_BACKGAMMON_FORMATS = {
+    "a Jellyfish match file (.mat)": re.compile(r"^\W*\d+ point match\s*$", re.MULTILINE),
+    "GNU Backgammon's SGF": re.compile(r"\(\s*;(?:\s*[A-Z]+\[[^\]]*\])*?\s*GM\[6\]"),
+    "a text export of GNU Backgammon": re.compile(r"^The score \(after \d+ games?\) is:", re.MULTILINE),
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -101,6 +107,12 @@ def _detect_suffix(head: bytes, encoding: str, name: str) -> str:
     file_format = file_formats.detect_format(head)
     if head[257:262] == b"ustar":
         raise GameImportError("the file is a tar archive; unpack it, and add the directory")
+    for format_name, pattern in _BACKGAMMON_FORMATS.items():
+        if pattern.search(text[: file_formats.HEAD_BYTES]):
+            raise GameImportError(
+                f"the file is {format_name}, and backgammon matches cannot be imported; "
+                "write one game per line, as `games get --out games.txt` does"
+            )
     text_before_sgf = _SGF_PROPERTY.split(text, 1)[0]
     if any(pgn.TAG.match(line) for line in text_before_sgf.splitlines()):
         return PGN

@@ -38,3 +38,18 @@ def test_a_long_record_is_truncated_and_a_binary_file_is_left_to_the_program(tmp
     assert position.board == (" [2J" * 25,) * record_text.MAX_ROWS
     np.savez_compressed(tmp_path / "games.npz", moves=np.ones(3))
     assert record_text.read_game_as_text(tmp_path / "games.npz", 1) is None
+
+
+def test_a_game_in_a_legacy_code_page_is_shown_with_replacement_characters(tmp_path: Path) -> None:
+    path = tmp_path / "records"
+    path.write_text("Köln 1-0\n", encoding="cp1252")
+    position = record_text.read_game_as_text(path, 1)
+    assert position is not None
+    assert position.board == ("K\ufffdln 1-0",)
+
+
+def test_a_damaged_game_is_refused_with_its_position(tmp_path: Path) -> None:
+    path = tmp_path / "records"
+    path.write_bytes("e4 1-0\nd4 0-1".encode("utf-16")[:-1])
+    with pytest.raises(InvalidGameRecordError, match="line 2"):
+        record_text.read_game_as_text(path, 2)

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import gzip
 import json
 import os
 import sqlite3
+from collections.abc import Callable
 from contextlib import closing
 from pathlib import Path
 
@@ -82,6 +84,40 @@ def test_lines_in_another_encoding_are_the_same_games(folder: Path, encoding: st
     found = look(path)
     assert found.games == 2
     assert found.path.read_bytes() == "".join(f"{line}\n" for line in plain).encode()
+
+
+@pytest.mark.parametrize(("text", "encoding"), [("café 4453", "cp1252"), ("炮二平五", "gbk"), ("▲７六歩", "shift_jis")])
+@pytest.mark.parametrize("compress", [bytes, gzip.compress])
+def test_lines_in_a_legacy_code_page_keep_their_bytes(
+    folder: Path, text: str, encoding: str, compress: Callable[[bytes], bytes]
+) -> None:
+    path, content = folder / "mine.txt", f"{text} 1-0\n{text} 0-1\n".encode(encoding)
+    path.write_bytes(compress(content))
+    found = look(path, LINES)
+    assert (found.games, found.path.read_bytes()) == (2, content)
+
+
+@pytest.mark.parametrize(
+    ("name", "content", "position"),
+    [
+        ("old.jsonl", f'{game(1)}\n\n{{"by": "Zoë", "moves": [2]}}\n'.encode("cp1252"), "line 3, column 11"),
+        ("mine.txt", ("e4 1-0\n" * 999 + "d4 \ud800\n").encode("utf-16", "surrogatepass"), "line 1000, column 4"),
+        ("mine.txt", "e4 1-0\nd4 0-1".encode("utf-16")[:-1], "line 2, column 6"),
+    ],
+    ids=["JSON in a code page", "damaged UTF-16", "truncated UTF-16"],
+)
+def test_bytes_that_cannot_be_stored_unchanged_are_refused_with_their_position(
+    folder: Path, name: str, content: bytes, position: str
+) -> None:
+    (folder / name).write_bytes(content)
+    with pytest.raises(GameImportError, match=position):
+        look(folder / name, *([LINES] if name.endswith(".txt") else []))
+
+
+def test_a_json_line_that_was_cut_within_a_character_is_only_skipped(folder: Path) -> None:
+    path = folder / "old.jsonl"
+    path.write_bytes(f'{game(1)}\n{{"by": "Zoë'.encode()[:-1])
+    assert look(path).left_out == {SKIP_UNREADABLE: 1}
 
 
 def test_a_program_that_writes_lines_of_its_own_has_them_counted_as_its_template_says(folder: Path) -> None:

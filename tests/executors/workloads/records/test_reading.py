@@ -265,3 +265,21 @@ def test_a_file_of_another_kind_or_beyond_a_limit_is_refused(tmp_path: Path, rul
 def test_a_game_may_nest_each_move_in_a_variation(tmp_path: Path) -> None:
     content = f"{ROOT}RE[W+R]{MOVES}" + "(;C[a]" * (MAX_NESTING - 1) + ")" * MAX_NESTING
     assert import_content(tmp_path, GO, content).lines == [f"{LINE} 0-1"]
+
+
+@pytest.mark.parametrize(("encoding", "line_end"), [("utf-8", "\n"), ("utf-8-sig", "\r\n"), ("utf-16", "\r\n")])
+@pytest.mark.parametrize(
+    ("content", "format_name"),
+    [
+        (" 7 point match\n\n Game 1\n A : 0    B : 0\n  1) 31: 8/5 6/5    42: 8/4 6/4\n", ".mat"),
+        ('; [Site "club"]\n\n0 point match\n\n Game 1\n', ".mat"),
+        ("(;FF[4]GM[6]CA[UTF-8]MI[length:7][game:0];B[31hefe])", "Backgammon's SGF"),
+        ("The score (after 0 games) is: A 0, B 0 (match to 7 points)\n\nMove number 1:  A to play 31\n", "text export"),
+    ],
+)
+def test_a_backgammon_match_is_refused_by_the_name_of_its_format(
+    tmp_path: Path, content: str, format_name: str, encoding: str, line_end: str
+) -> None:
+    imported = import_content(tmp_path, "backgammon", content.replace("\n", line_end).encode(encoding))
+    assert format_name in imported.report.error
+    assert not imported.shard_paths
