@@ -85,7 +85,8 @@ class CurveSelector:
         is_independent = report.counters and source not in (PROGRESS, *OUTPUT_LOGS)
         split = curve_names.detect_train_val_split(" ".join(report.values)) if is_independent else ""
         key = source if split in ("", curve_names.TRAIN) else f"{source}\n{split}"
-        return self._state.steps.setdefault(key, StepCounter()).assign_next_step(report.counters, report.values)
+        steps = self._state.steps.setdefault(key, StepCounter())
+        return steps.assign_next_step(report.counters, report.values, is_from_heading=report.has_counters_of_heading)
 
     def _select_recorded_values(self, source: str, report: LossReport) -> dict[str, float]:
         """Return the values of a report by curve name, without those that are omitted or come from another source."""

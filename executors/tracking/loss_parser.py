@@ -44,11 +44,15 @@ _LOSS = re.compile(
     rf"{_SEPARATOR}{_NUMBER}(?!\.[a-z])",
     re.IGNORECASE,
 )
+#: A single letter needs its separator, because `v1.5` is usually a version.
+_PART_NAMES = "policy|value|total|actor|critic|entropy|mse|reg|aux|(?:pi?|v)(?=[:=])"
 #: One entry of a list of parts. The list ends at the first other word, because any metric may follow it.
 _PART = re.compile(
-    rf"""[\s,;+"']*(?P<name>policy|value|total|actor|critic|entropy|mse|reg|aux|{SPLIT_WORDS}){_SEPARATOR}{_NUMBER}""",
+    rf"""[\s,;+"']*(?P<name>{_PART_NAMES}|{SPLIT_WORDS}){_SEPARATOR}{_NUMBER}""",
     re.IGNORECASE,
 )
+#: A part with any name, which counts only if the list goes on to a total, as in `loss = p:0.3 ent:0.2 total:0.5`.
+_SUMMAND = re.compile(rf"[\s,]*(?P<name>[a-z]\w*)[:=]{_NUMBER}", re.IGNORECASE)
 #: The heading of a list of parts, as in `losses: policy 0.3, value 0.2` or `loss: train 0.5, val 0.9`.
 _LIST_HEADING = re.compile(r"""(?<![\w./-])loss(?:es)?\b["']?\s*[:=]?\s*[{(\[]?""", re.IGNORECASE)
 #: The bracket between a loss and its parts, as in `loss 0.5 (policy 0.3, value 0.2)`.
@@ -69,6 +73,8 @@ _COUNTER = re.compile(
     r"""\b["']?[\s:=#(\["']{0,4}(?P<value>\d[\d,._']*+)(?!\s?(?:ms|us|s)\b)""",
     re.IGNORECASE,
 )
+#: A counter in a line without losses. Settings such as `epochs 10`, `epoch=10` and `batch 64` do not match.
+_HEADING_COUNTER = re.compile(r"\b(?:global_)?(?:step|iter(?:ation)?|update|epoch)[ :#(\[]{1,4}\d", re.IGNORECASE)
 _COUNTER_COLUMN = re.compile(r"(?:.*[_/]|n)?(step|iter|batc|upda|epoc|samp)[a-z]*(?:_train)?")
 _NO_COUNTER_COLUMN = re.compile(r"loss|per_|time[_/]|(?:^|_)(?:ms|s|sec|max)[_/]|size")
 #: The position within an epoch, as in `[100/2000 (5%)]` or in a progress bar.
@@ -88,6 +94,8 @@ class LossReport(NamedTuple):
     counters: dict[str, int]
     #: The losses whose names the program did not print, and which are derived from their positions in the line.
     guessed_names: frozenset[str] = frozenset()
+    #: Whether the counters were printed in an earlier line.
+    has_counters_of_heading: bool = False
 
 
 class _NamedNumber(NamedTuple):
@@ -145,7 +153,7 @@ def parse_losses_from_line(line: str) -> LossReport | None:
         part
         for heading in _LIST_HEADING.finditer(line)
         if not _is_inside_any(heading.start(), named_losses)
-        for part in _read_parts(line, heading.end())
+        for part in _read_listed_parts(line, heading.end())
     ]
     guessed_parts = [part for loss in named_losses for part in _guess_parts_of_loss(line, loss)]
     guessed_parts += _read_leela_parts(line)
@@ -194,6 +202,12 @@ def _guess_parts_of_loss(line: str, loss: _NamedNumber) -> list[_NamedNumber]:
     return parts if has_policy else []
 
 
+def _read_listed_parts(line: str, position: int) -> list[_NamedNumber]:
+    parts, summands = (list(_read_parts(line, position, pattern)) for pattern in (_PART, _SUMMAND))
+    count = next((number for number, part in enumerate(summands, 1) if part.name == "total_loss"), 0)
+    return summands[:count] if count > len(parts) else parts
+
+
 def _read_leela_parts(line: str) -> list[_NamedNumber]:
     if not _LEELA_LINE.match(line):
         return []
@@ -224,6 +238,12 @@ def _parse_step_and_epoch_counters(line: str, first_loss_at: int) -> dict[str, i
     if counters.keys() == {"epoch"} and (position := _POSITION.search(line, matches[0].end(), first_loss_at)):
         counters |= _pop_progress_counters({"batch": position["value"]})
     return counters
+
+
+def parse_counters_of_heading(line: str) -> dict[str, int]:
+    """Return the counters of a line such as `step 5100, lr 0.02`, whose losses follow on their own lines."""
+    line = line[:MAX_LINE_CHARS]
+    return _parse_step_and_epoch_counters(line, 0) if _HEADING_COUNTER.search(line) else {}
 
 
 def parse_scalars_from_row(row: Mapping[str, Any], split: str = "") -> LossReport | None:

@@ -28,8 +28,10 @@ from statemachine.settings.templates import Template
 class LossRecorder:
     """Records the losses from one start of a training program."""
 
-    def __init__(self, job_dir: Path, run: Path, template: Template | None) -> None:
+    def __init__(self, job_dir: Path, run: Path, template: Template | None, *, is_first_start: bool = False) -> None:
         """Create a recorder that writes to `run`, the work item's run directory."""
+        self._run = run
+        self._is_first_start = is_first_start
         self._job_dir = job_dir
         self._state = RecordingState()
         self._selector = CurveSelector(self._state)
@@ -44,7 +46,8 @@ class LossRecorder:
         if assignment.job.work_type != "training":
             return None
         run = get_run_directory(data_dir / FOLDER, assignment.job.config, assignment.job.work)
-        return cls(folder.path, run, assignment.template)
+        is_first_start = assignment.work.grants == 1 and not assignment.job.restarts
+        return cls(folder.path, run, assignment.template, is_first_start=is_first_start)
 
     def exclude_losses_of_earlier_runs(self) -> None:
         """Exclude the losses of earlier runs in files that the program may extend. Call it before the program starts.
@@ -52,6 +55,10 @@ class LossRecorder:
         A checkpoint's files are not excluded, because they belong to the same run. Blocks. Raises OSError.
         """
         with self._lock:
+            if self._is_first_start:
+                # These are the recordings of a deleted item with the same ID, which has stored its curves.
+                for path in self._run.glob("*tfevents*"):
+                    path.unlink()
             self._reader.exclude_existing_contents()
             if self._state.inherited:
                 self._state.save(self._job_dir)

@@ -23,6 +23,10 @@ class RecordingState(Struct):
     polled_at_s: float = msgspec.field(default=0.0, name="looked_at_s")
     read_to: dict[str, int] = {}
     steps: dict[str, StepCounter] = {}
+    #: The counters of the latest heading, such as `step 100`, in each stream of the output.
+    headings: dict[str, dict[str, int]] = {}
+    #: The streams that print counters beside their losses, so that their headings are ignored.
+    counted_streams: set[str] = set()
     #: The source chosen for each canonical curve key, so that a loss is not recorded from two sources.
     sources: dict[str, str] = {}
     #: The keys of the curves that are recorded from the output, and whose names have only been guessed.

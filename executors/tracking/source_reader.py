@@ -7,7 +7,7 @@ import csv
 import json
 import os
 import re
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from functools import cache, partial
 from pathlib import Path
 
@@ -23,6 +23,7 @@ from executors.tracking.curve_selector import CurveSelector, scale_limit
 from executors.tracking.loss_parser import LossReport
 from executors.tracking.recording_state import RecordingState
 from executors.tracking.sources import OUTPUT_LOGS
+from executors.tracking.steps import StepCounter
 from statemachine.settings.templates import Template
 from statemachine.types import MAX_COUNT
 
@@ -89,7 +90,7 @@ class SourceReader:
         text = self._read_new_output(source, ended).decode("utf-8-sig", "replace")
         if source in OUTPUT_LOGS:
             lines = losses.flatten_multiline_reports(terminal.split_visible_lines(text))
-            return map(self._parse_printed_line, _sample_each_kind(list(filter(self._line_may_contain_loss, lines))))
+            return self._parse_printed_lines(source, lines)
         rows = _parse_table_rows(header, text.splitlines()) if header else _parse_json_rows(text.splitlines())
         split = curve_names.detect_data_split_from_path(source)
         return (losses.parse_scalars_from_row(self._remove_omitted_columns(row), split) for row in rows)
@@ -98,6 +99,26 @@ class SourceReader:
         """Spare the parser the thousands of columns of per-layer statistics."""
         omitted = self._selector.omitted_curves
         return {name: value for name, value in row.items() if curve_names.normalize_curve_name(name) not in omitted}
+
+    def _parse_printed_lines(self, stream: str, lines: Iterable[str]) -> Iterator[LossReport]:
+        """Yield the reports in a sample of the lines. Reports without counters take those of the preceding heading."""
+        state, loss_lines, headings = self._state, [], []
+        heading = state.headings.get(stream, {})
+        for line in lines:
+            if self._line_may_contain_loss(line):
+                loss_lines.append(line)
+                headings.append(heading)
+            if stream not in state.counted_streams and not losses.mentions_loss(line):
+                heading = losses.parse_counters_of_heading(line) or heading
+        state.headings[stream] = heading
+        for number in _choose_lines_of_each_kind(loss_lines):
+            if (report := self._parse_printed_line(loss_lines[number])) is None:
+                continue
+            if report.counters:
+                state.counted_streams.add(stream)
+            elif headings[number] and stream not in state.counted_streams:
+                report = report._replace(counters=headings[number], has_counters_of_heading=True)
+            yield report
 
     def _line_may_contain_loss(self, line: str) -> bool:
         if line.startswith(output_patterns.PROGRESS_WARNING_PREFIX):
@@ -135,10 +156,21 @@ class SourceReader:
             limit = max(
                 (scale_limit(MAX_LINES_PER_POLL, name) for name in names if self._selector.admit_curve(name)), default=0
             )
-            points += tensorboard.decode_points(b"".join(_sample_evenly(records, limit)))[0]
+            points += [
+                point._replace(step=self._continue_steps(source, point))
+                for point in tensorboard.decode_points(b"".join(_sample_evenly(records, limit)))[0]
+                if point.values and point.step <= MAX_COUNT
+            ]
         for point in sorted(points, key=lambda point: point.step):
-            if point.step <= MAX_COUNT:
-                yield LossReport({name_curve(tag): value for tag, value in point.values.items()}, {"step": point.step})
+            yield LossReport({name_curve(tag): value for tag, value in point.values.items()}, {"step": point.step})
+
+    def _continue_steps(self, event_file: str, point: tensorboard.ScalarPoint) -> int:
+        """Return a step that keeps the order of a curve whose steps restart, for example in each epoch.
+
+        Each file counts on its own, because a trainer that resumes from a checkpoint repeats steps in a new file.
+        """
+        key = f"{event_file}\n{next(iter(point.values))}"
+        return self._state.steps.setdefault(key, StepCounter()).assign_next_step({"step": point.step})
 
     def _read_table_header(self, source: str) -> str:
         """Return a table's header line. If the table was rewritten, start reading it again from the beginning.
@@ -203,16 +235,20 @@ def _parse_table_rows(header: str, lines: Sequence[str]) -> Iterator[dict[str, s
                 yield dict(zip(names, row, strict=False))
 
 
-def _sample_each_kind(lines: Sequence[str]) -> Sequence[str]:
-    """Sample each kind of line separately, so that rare ones such as validation results are kept."""
+def _sample_each_kind(lines: Sequence[str]) -> list[str]:
+    return [lines[number] for number in _choose_lines_of_each_kind(lines)]
+
+
+def _choose_lines_of_each_kind(lines: Sequence[str]) -> Sequence[int]:
+    """Return the indexes of a sample of each kind of line, so that rare ones such as validation results are kept."""
     if len(lines) <= MAX_LINES_PER_POLL:
-        return lines
+        return range(len(lines))
     kinds: dict[str, list[int]] = {}
     for number, line in enumerate(lines):
         kinds.setdefault(_VARYING_TEXT.sub("#", line), []).append(number)
     share = max(MAX_LINES_PER_POLL // len(kinds), 1)
     sample = sorted(number for numbers in kinds.values() for number in _sample_evenly(numbers, share))
-    return [lines[number] for number in _sample_evenly(sample, MAX_LINES_PER_POLL)]
+    return _sample_evenly(sample, MAX_LINES_PER_POLL)
 
 
 def _sample_evenly[T](lines: Sequence[T], max_lines: int) -> Sequence[T]:

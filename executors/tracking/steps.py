@@ -16,7 +16,7 @@ class StepCounter(Struct):
     """Derives a nondecreasing step number from a program's counters, which may restart, for example in each epoch.
 
     Reports are numbered consecutively if they have no counter, or if a loss is reported several times per epoch and
-    the epoch is the only counter.
+    the epoch is the only counter. The same holds for the counter of a heading, which several reports can share.
     """
 
     #: The name of the tracked counter. Empty while reports are numbered consecutively.
@@ -27,17 +27,24 @@ class StepCounter(Struct):
     epoch: int = 0
     #: The losses that were reported at step `last`.
     names: set[str] = set()
+    #: Whether the last report had the counters of a heading.
+    follows_headings: bool = False
 
-    def assign_next_step(self, counters: Mapping[str, int], names: Collection[str] = ()) -> int:
+    def assign_next_step(
+        self, counters: Mapping[str, int], names: Collection[str] = (), *, is_from_heading: bool = False
+    ) -> int:
         """Return the step number for the next report, which contains the losses `names`."""
         previous_step, repeats = self.last, not self.names.isdisjoint(names)
+        if self.follows_headings and not is_from_heading:
+            self.counter = ""
+        self.follows_headings = is_from_heading
         if not self.counter:
             self.counter = next((name for name in COUNTERS if name in counters), "")
-            if self.counter == "epoch" and counters["epoch"] < self.last:
+            if (is_from_heading or self.counter == "epoch") and counters[self.counter] < self.last:
                 self.counter = ""
         if self.counter in counters:
             self._update_step_from_counter(counters[self.counter], counters.get("epoch", self.epoch))
-        if self.counter == "epoch" and self.last == previous_step and repeats:
+        if (is_from_heading or self.counter == "epoch") and self.last == previous_step and repeats:
             self.counter = ""
         if not self.counter and (repeats or not self.names):
             self.last = min(self.last + 1, MAX_COUNT)

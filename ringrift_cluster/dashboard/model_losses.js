@@ -15,14 +15,15 @@ const MIN_CHART_WIDTH = 340;
 const CHART_GAP = 16;
 
 /** Return {job, curves} for a model's training run, or {obstacle} with the reason why there are no curves. */
-export async function readTrainingRun({ work }) {
+export async function readTrainingRun({ digest, work, created_at_ms: createdAtMs }) {
   if (!work) return { obstacle: "it was imported" };
   try {
     const { rows } = await readCached(withParams("search/jobs", { text: work, members: "false", status: "succeeded", limit: 20 }), 600);
-    const job = rows.find((row) => row.work_id === work);
+    // A later item can have the same ID.
+    const job = rows.find((row) => row.work_id === work && row.granted_at_ms <= createdAtMs);
     if (job && await areCurvesStranded(job)) return { obstacle: `its node ${job.node} is not reachable` };
-    // The curves of a retained model outlast its job, and the ID of the work item then selects them.
-    const { losses } = await readCached(`${recordPath("jobs", job?.job ?? work)}/losses?most=${MAX_POINTS}`, 600);
+    // The curves of a retained model outlast its job, and the model's digest then selects them.
+    const { losses } = await readCached(`${recordPath("jobs", job?.job ?? digest)}/losses?most=${MAX_POINTS}`, 600);
     return Object.keys(losses).length ? { job: job?.job, curves: losses } : { obstacle: "its training job reported none" };
   } catch (error) {
     // The rest of the page does not depend on the curves.

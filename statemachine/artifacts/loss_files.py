@@ -23,7 +23,13 @@ def iter_loss_files(state: State) -> Iterator[Artifact]:
         yield from (state.artifacts[digest] for _, digest in reversed(state.index.artifacts[group]))
 
 
-def find_newest_loss_file(state: State, job_or_work: str) -> Artifact | None:
-    """Return the loss file of a job, or the newest one of a work item. The job and the item may have been deleted."""
-    files = (file for file in iter_loss_files(state) if job_or_work in (file.job, file.name))
+def find_loss_file(state: State, name: str) -> Artifact | None:
+    """Return the newest loss file of a job or a work item, the loss file of a model, or the file with this digest.
+
+    The ID of a deleted item can be used again, so a model's curves are the last ones that precede the model.
+    """
+    if (model := state.models.get(name)) is not None:
+        files = [file for file in iter_loss_files(state) if file.name == model.work and file.seq < model.seq]
+    else:
+        files = [file for file in iter_loss_files(state) if name in (file.job, file.name, file.digest)]
     return max(files, key=lambda file: file.seq, default=None)

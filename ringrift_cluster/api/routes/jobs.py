@@ -162,7 +162,8 @@ async def get_loss_curves(call: RequestContext, job_id: str, query: LossQuery) -
 
     Any node can serve this request. The curves of an ended job come from a replicated file, and those of a running job
     from its node. Losses from earlier attempts on that node are included. The ID of a work item selects its newest
-    stored curves, which are retained as long as the file of its model. Expired curves return 404.
+    stored curves. The digest of a model or of a loss file selects the curves of that run, even if the ID of its work
+    item has been used again. A model's curves are retained as long as its file. Expired curves return 404.
     """
     return await serve_loss_curves(call, job_id, query.most)
 

@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Annotated, NamedTuple
 
 import msgspec
+from msgspec.structs import replace
 
 from executors.jobs.job_dir import id_to_file_name
 from executors.storage.durable_files import write_atomically
@@ -48,6 +49,13 @@ class _TrainingJob(NamedTuple):
     #: Empty if the job has been deleted, and only its curves remain.
     peer: str = ""
     state: str = "ended"
+    #: The digest of the loss file, if a later item has the same ID and would be selected by the ID of the job.
+    shadowed_file: str = ""
+
+    @property
+    def suffix(self) -> str:
+        """Distinguishes the run from the later ones with its ID."""
+        return self.shadowed_file and f"-{self.shadowed_file[:8]}"
 
 
 class TrainingLosses(msgspec.Struct, frozen=True):
@@ -153,10 +161,13 @@ def _fetch_latest_training_jobs(client: Client, config: str, last: int) -> list[
     ]
     if len(items) < last and len(jobs) == table.total:
         # The curves of a retained model outlast its job.
+        first_grants_ms = {job.work_id: job.granted_at_ms for job in jobs}
         for file in client.artifacts(kind=LOSS_CURVES, config=config, limit=len(jobs) + last).artifacts:
-            if file.job and file.name not in items and len(items) < last:
+            is_of_listed_item = file.name in first_grants_ms and file.created_at_ms >= first_grants_ms[file.name]
+            if file.job and not is_of_listed_item and len(items) < last:
+                shadowed_file = file.digest if file.name in items else ""
                 items.append(file.name)
-                listed_jobs.append(_TrainingJob(file.job, file.name, config))
+                listed_jobs.append(_TrainingJob(file.job, file.name, config, shadowed_file=shadowed_file))
     return listed_jobs
 
 
@@ -173,21 +184,22 @@ def _fetch_reports(
 
     def fetch_report(client: Client, job: _TrainingJob) -> JobLosses | ClientError:
         try:
-            return _fetch_curves(client, job, max_points)
+            report = _fetch_curves(client, job, max_points)
         except ClientError as error:
             return error
+        return replace(report, run=f"{report.run}{job.suffix}")
 
     return dict(zip(jobs, fetch_concurrently(call, fetch_report, jobs), strict=True))
 
 
 def _fetch_curves(client: Client, job: _TrainingJob, max_points: int) -> JobLosses:
     # The node has already tried every source, so a retry would only wait for a machine that is down.
-    node_url = client.session.current_url
+    node_url, name = client.session.current_url, job.shadowed_file or job.job
     try:
         with client.session.without_retries():
-            return client.job_losses(job.job, most=max_points)
+            return client.job_losses(name, most=max_points)
     except Unreachable:
-        return client.job_losses(job.job, most=max_points)  # The node that was asked has itself failed.
+        return client.job_losses(name, most=max_points)  # The node that was asked has itself failed.
     except ClientError:
         client.session.return_to_node(node_url)  # The next address may be that of the machine that is down.
         raise
@@ -203,6 +215,7 @@ def _build_training_losses(job: _TrainingJob, report: JobLosses | ClientError, f
     file = ""
     if folder is not None:
         path = get_run_directory(folder.expanduser(), job.config, job.work)
+        path = path.with_name(path.name + job.suffix)
         path /= f"events.out.tfevents.{report.began_at_ms // 1000}.{id_to_file_name(job.job)}"
         points = _convert_loss_curves_to_points(report)
         try:

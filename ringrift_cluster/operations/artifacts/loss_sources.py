@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from ringrift_cluster.protocol.problems import Problem
-from statemachine.artifacts.loss_files import find_newest_loss_file
+from statemachine.artifacts.loss_files import find_loss_file
 from statemachine.artifacts.result_copies import get_store_node
 from statemachine.cluster.reliability import is_node_reliable
 from statemachine.errors import Code
@@ -32,7 +32,7 @@ class CurveSources:
 
 def find_curve_sources(state: State, job_id: str) -> CurveSources:
     job = state.jobs.get(job_id)
-    file = state.artifacts.get(job.loss_file or "") if job else find_newest_loss_file(state, job_id)
+    file = state.artifacts.get(job.loss_file or "") if job else find_loss_file(state, job_id)
     if file is not None:
         return _find_sources_of_file(state, file, get_store_node(state, job) if job else "")
     if job is not None:

@@ -161,6 +161,20 @@ def test_a_program_that_starts_again_goes_on_from_its_checkpoint(folder: Path) -
     assert kept(folder) == [(1, {"loss": 0.5}), (2, {"loss": 0.5}), (3, {"loss": 0.5}), (4, {"loss": 0.25})]
 
 
+@pytest.mark.parametrize(("is_first_start", "steps"), [(True, [20]), (False, [10, 20])])
+def test_only_the_first_start_of_an_item_discards_the_losses_of_its_id(
+    tmp_path: Path, is_first_start: bool, steps: list[int]
+) -> None:
+    run = get_run_directory(tmp_path / "losses", "c", "w")
+    for step in (10, 20):
+        (job_dir := tmp_path / f"job-{step}").mkdir()
+        job_recorder = LossRecorder(job_dir, run, None, is_first_start=is_first_start)
+        job_recorder.exclude_losses_of_earlier_runs()
+        add(job_dir / "stdout.log", f"step {step} loss 0.5\n")
+        job_recorder.record_new_losses(step, ended=True)
+    assert [point.step for point in LossFileReader(tmp_path).read_points("c", "w")] == steps
+
+
 def test_node_keeps_a_limited_number_of_runs(tmp_path: Path) -> None:
     for number in range(5):
         (tmp_path / "hex8_2p" / f"g{number}").mkdir(parents=True)

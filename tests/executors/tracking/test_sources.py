@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+from itertools import batched
 from pathlib import Path
 
 import pytest
@@ -158,6 +159,48 @@ def test_steps_increase_within_and_across_epochs(job: Job, lines: list[str]) -> 
     steps = [step for step, _ in curve]
     assert steps == sorted(set(steps))
     assert len(steps) == 6
+
+
+@pytest.mark.parametrize("points_per_poll", [1, 4, 6])
+def test_event_steps_that_restart_in_each_epoch_keep_their_order(job: Job, points_per_poll: int) -> None:
+    points = [ScalarPoint(number % 3, 0.0, {"loss": 30.0 - number}) for number in range(6)]
+    for batch in batched(points, points_per_poll, strict=False):
+        job.write("out/events.out.tfevents.1", tensorboard.encode_points(batch))
+        curves = job.curves()
+    assert curves == {"loss": [(number, 30 - number) for number in range(6)]}
+
+
+def test_other_curves_and_files_do_not_restart_the_steps_of_a_curve(job: Job) -> None:
+    job.write("out/events.out.tfevents.1", events("loss", 0.5, 0.25) + events("val_loss", 0.75, 1.5))
+    assert job.curves() == TWO_CURVES
+    job.write("out/events.out.tfevents.2", tensorboard.encode_points([ScalarPoint(1, 0.0, {"loss": 0.125})]))
+    assert job.curves()["loss"][-1] == (1, 0.125)
+
+
+@pytest.mark.parametrize("is_read_at_once", [True, False])
+@pytest.mark.parametrize(
+    ("output", "steps"),
+    [
+        (
+            "[12:00] nn step 5100, lr: 0.02.|\tloss_value: 1|\tloss: 2|nn step 5200|\tloss_value: 1|\tloss: 2",
+            [5100, 5200],
+        ),
+        ("epoch 35|win rate = 0.4|loss: 2|epoch 36|loss: 1", [35, 36]),
+        ("Epoch 1/2|loss: 4|loss: 3|loss: 2|Epoch 2/2|loss: 1", [1, 2, 3, 4]),
+        ("step 100|loss: 4|loss: 3|loss: 2|step 200|loss: 1", [100, 101, 102, 200]),
+        ("Namespace(epoch=200, batch=64)|steps: 1000|loss: 2|loss: 1", [1, 2]),
+        ("iteration 1|loss: 4|step 10 loss: 3|step 20 loss: 1", [1, 10, 20]),
+        ("step 10 loss: 3|deleted the checkpoint of step 5|val loss: 2|step 20 loss: 1", [10, 20]),
+    ],
+)
+def test_losses_take_the_counter_of_their_heading(
+    job: Job, output: str, steps: list[int], is_read_at_once: bool
+) -> None:
+    for line in output.split("|"):
+        job.write("stdout.log", f"{line}\n")
+        if not is_read_at_once:
+            job.curves()
+    assert [step for step, _ in job.curves(ended=True)["loss"]] == steps
 
 
 def test_printed_table_is_one_report(job: Job) -> None:

@@ -7,7 +7,7 @@ import pytest
 from statemachine.artifacts.backups import select_backup_artifacts
 from statemachine.artifacts.durability import configured_copies
 from statemachine.artifacts.last_copies import find_last_copy_digests
-from statemachine.artifacts.loss_files import find_newest_loss_file
+from statemachine.artifacts.loss_files import find_loss_file
 from statemachine.artifacts.replication import plan_copies_of_files
 from statemachine.artifacts.shortfall import count_files_without_holder, measure_shortfall
 from statemachine.commands import required_feature_level
@@ -16,7 +16,7 @@ from statemachine.commands.jobs import CompleteJob, FailJob, LossFile, ReplaceJo
 from statemachine.commands.peers import LeavePeer, RemovePeer
 from statemachine.feature_levels import LOSS_CURVE_FILES
 from statemachine.schema.artifacts import LOSS_CURVES
-from statemachine.settings import Host
+from statemachine.settings import Host, Retention
 from tests.support.deletions import delete
 from tests.support.gangs import add_gang_work, assign_gang, start_gang
 from tests.support.replacements import START_ON_A, TRAINING, address_job, create_cluster, silence_nodes
@@ -26,7 +26,9 @@ from tests.support.state_machine import (
     assign_work,
     change_setting,
     define_game_config,
+    define_template,
     digest_of,
+    given,
     join_node,
     model_file,
     run_work,
@@ -53,7 +55,7 @@ def test_each_attempt_has_its_file_and_the_item_has_the_newest():
     cluster.apply_steps(
         assign_work("w", "b"), address_job(CompleteJob, "w.2", outputs=(MODEL,), loss_file=resumed_file)
     )
-    files = [find_newest_loss_file(cluster.state, name) for name in ("w.1", "w.2", "w", "other")]
+    files = [find_loss_file(cluster.state, name) for name in ("w.1", "w.2", "w", "other")]
     assert [file and file.digest for file in files] == [FILE.digest, resumed_file.digest, resumed_file.digest, None]
 
 
@@ -121,3 +123,14 @@ def test_the_kind_has_no_meaning_at_an_earlier_level():
     assert configured_copies(cluster.state, LOSS_CURVES) == 1
     assert not plan_copies_of_files(cluster.state, [FILE.digest]).copies
     assert not select_backup_artifacts(cluster.state).files
+
+
+def test_a_model_selects_its_own_curves_after_its_id_is_used_again() -> None:
+    cluster = given(define_template(), join_node("a"), change_setting("retention", Retention(work_ms=10_000)))
+    files = {name: LossFile(digest_of(f"curves of {name}"), 100) for name in ("first", "second")}
+    for name, file in files.items():
+        cluster.apply_steps(*run_work(add_work("w", "training"), outputs=(model_file(name),), loss_file=file))
+        cluster.advance_time(12_000, beating=("a",))
+    first, second = (cluster.state.artifacts[file.digest] for file in files.values())
+    names = (digest_of("first"), first.digest, digest_of("second"), "w")
+    assert [find_loss_file(cluster.state, name) for name in names] == [first, first, second, second]

@@ -10,16 +10,26 @@ from click.testing import CliRunner
 from msgspec.structs import replace
 
 from executors.tracking.reader import LossFileReader
-from executors.tracking.tensorboard import ScalarPoint
+from executors.tracking.tensorboard import ScalarPoint, encode_points
 from ringrift_cluster.api.app import create_app
 from ringrift_cluster.cli.app import app
-from ringrift_cluster.client import session
+from ringrift_cluster.client import Client, session
+from statemachine.commands.jobs import LossFile
 from statemachine.commands.peers import LeavePeer
 from statemachine.settings import Retention
 from tests.support.fake_voters import FakeVoter, build_services
 from tests.support.http_server import serve_app
 from tests.support.messages import mentions
-from tests.support.state_machine import change_setting, given, join_node
+from tests.support.state_machine import (
+    add_work,
+    change_setting,
+    define_template,
+    digest_of,
+    given,
+    join_node,
+    model_file,
+    run_work,
+)
 from tests.support.training_jobs import LOSS_FILE, LOSS_FILE_CONTENTS, add_losses, start_training_job, training_work_id
 
 CONFIG = "hex8_2p"
@@ -105,3 +115,24 @@ def test_a_dead_node_costs_no_wait_and_a_model_keeps_its_curves(
     assert ["trainer" in run["problem"] for run in unread_runs] == [True] * 7
     assert mentions(table, "g1 g8 trainer")
     assert max(map(len, table.splitlines())) <= 80
+
+
+def test_runs_with_the_same_id_keep_their_own_curves(tmp_path: Path) -> None:
+    cluster = given(define_template(), join_node("a"), change_setting("retention", Retention(work_ms=10_000)))
+    voter = FakeVoter("a", tmp_path)
+    services = build_services(voter, {"a": "http://127.0.0.1:1"})
+    for loss in (1, 2, 3):
+        cluster.advance_time(12_000, beating=["a"])
+        contents = encode_points([ScalarPoint(0, 1e9, {"loss": loss})])
+        file = LossFile(services.files.blobs.add(contents), len(contents))
+        item = add_work("mine", "training", CONFIG)
+        cluster.apply_steps(*run_work(item, outputs=(model_file(f"m{loss}"),), loss_file=file))
+    voter.adopt(cluster.machine)
+    with serve_app(create_app(services)) as url:
+        runs = json.loads(CliRunner().invoke(app, ["losses", CONFIG, "--json"], env={"RINGRIFT_API": url}).output)
+        CliRunner().invoke(app, ["losses", CONFIG, "--tensorboard", str(tmp_path / "board")], env={"RINGRIFT_API": url})
+        with Client(url) as client:
+            values = [client.job_losses(digest_of(f"m{loss}")).losses["loss"].values for loss in (1, 2, 3)]
+    assert values == [[1], [2], [3]]
+    assert [run["losses"]["loss"][0] for run in runs] == [3, 2, 1]
+    assert len({run["run"] for run in runs}) == len(list(tmp_path.glob("board/*/*/*tfevents*"))) == 3
