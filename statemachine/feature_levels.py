@@ -454,3 +454,7 @@ OUTSIDE_CHANGES = 10
 TORCH_PROVENANCE = 10
 #: The lock of a code version has the format of pylock.toml.
 STANDARD_LOCKS = 10
+#: Unpromoted models are old files, and no node can give up an imported model.
+OLD_UNPROMOTED_MODELS = 10
+#: The retention of a test's finished items, and so of their game records, counts from the end of the test.
+KEPT_TEST_GAMES = 10

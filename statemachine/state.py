@@ -14,7 +14,13 @@ from msgspec.structs import replace
 from statemachine import settings as st
 from statemachine.clock import ClusterClock
 from statemachine.commands.work import AddWork, ClaimWork
-from statemachine.feature_levels import KEPT_RESULTS, MINIMUM_FEATURE_LEVEL, REAL_TIME_COSTS, STRICT_DEPENDENCIES
+from statemachine.feature_levels import (
+    KEPT_RESULTS,
+    KEPT_TEST_GAMES,
+    MINIMUM_FEATURE_LEVEL,
+    REAL_TIME_COSTS,
+    STRICT_DEPENDENCIES,
+)
 from statemachine.indexes import Indexes, deadlines
 from statemachine.schema.artifacts import Artifact
 from statemachine.schema.branches import Branch, BranchStatus
@@ -315,9 +321,24 @@ class State:
             return 0
         if isinstance(row, Work) and row.line and row.status not in OPEN_WORK:
             return 0 if self.cluster.supports(KEPT_RESULTS) else self._compute_expiry_of_line_ms(row)
-        return deadlines.effective_deadline_ms(
+        due_ms = deadlines.effective_deadline_ms(
             table, row, self.peers, self.timing, self.retention, self.cluster.feature_level
         )
+        if due_ms and isinstance(row, Work) and row.spec.gauntlet and row.status not in OPEN_WORK:
+            return self._extend_expiry_to_test(row, due_ms) if self.cluster.supports(KEPT_TEST_GAMES) else due_ms
+        return due_ms
+
+    def _extend_expiry_to_test(self, item: Work, due_ms: int) -> int:
+        """Count an item's retention from the end of its test, so that all game records can be downloaded together.
+
+        The deadline queue relies on deadlines that never move earlier. A running test cannot end before now, and a
+        test is deleted only with its config, whose remaining items are then left to the purge.
+        """
+        test = self.gauntlets.get(item.spec.gauntlet) or self.plans.get(item.spec.gauntlet)
+        if test is not None and test.spec.config == item.spec.config:
+            return max(due_ms, (test.finished_at_ms or self.now_ms) + self.retention.work_ms)
+        tombstone = self.tombstones.get(f"config/{item.spec.config}")
+        return 0 if tombstone is not None and tombstone.is_purging else due_ms
 
     def _compute_expiry_of_line_ms(self, line: Work) -> int:
         """Count a line's retention from the end of its sweep, so that a long sweep can be collected as a whole."""

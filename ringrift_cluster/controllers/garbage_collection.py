@@ -17,12 +17,9 @@ from statemachine.commands.deletions import PurgeConfig, PurgeSweep
 from statemachine.commands.origins import LOOP_PURPOSES, Purpose
 from statemachine.deletion.resources import list_configs_being_purged
 from statemachine.deletion.sweeps import list_sweeps_being_purged
-from statemachine.feature_levels import MANUAL_PROMOTIONS, OUTPUT_EXPIRY
-from statemachine.models import registry as model_registry
-from statemachine.models.rejections import was_skipped
+from statemachine.feature_levels import OUTPUT_EXPIRY
 from statemachine.origins import get_artifact_origin
 from statemachine.schema.artifacts import HEURISTIC, LOSS_CURVES, RECORDS, TRAINING_STATE, Artifact
-from statemachine.schema.models import ModelStatus
 from statemachine.state import State
 from statemachine.work import chains, checkpoints
 from statemachine.work.project_versions import PROJECT
@@ -36,9 +33,6 @@ KINDS_WITH_OWN_RULES = frozenset({"games", "model", PROJECT, HEURISTIC, TRAINING
 
 #: The purposes of the work items whose intermediate outputs and by-products expire.
 _EXPIRING_PURPOSES = LOOP_PURPOSES | {Purpose.AUDIT, Purpose.CALIBRATION}
-
-#: Aliases for speed: each enum member lookup costs a Python call, and a config has thousands of models.
-_REJECTED, _CANDIDATE = ModelStatus.REJECTED, ModelStatus.CANDIDATE
 
 #: The digest of an artifact and the reason why it has expired.
 Expiry = tuple[str, str]
@@ -60,7 +54,7 @@ def find_expired_artifacts(state: State) -> Iterator[Expiry]:
     """Yield every artifact that has expired.
 
     An artifact expires only if a retention rule covers it and nothing needs it. No rule covers user uploads (except
-    models and code), the outputs of user-submitted work items (except games, records and loss curves), or the
+    code), the outputs of user-submitted work items (except games, models, records and loss curves), or the
     checkpoints of unfinished work items.
     """
     needs = FileNeeds(state)
@@ -73,7 +67,7 @@ def _find_artifacts_past_lifetime(state: State, needs: FileNeeds) -> Iterator[Ex
     cutoff_ms = state.now_ms - state.retention.work_ms
     yield from old_files.find_old_files_beyond_limits(state, needs)
     for key in old_files.iter_configs_whose_files_expire(state):
-        yield from _find_expired_models(state, key)
+        yield from _find_expired_reproductions(state, key)
     yield from _omit_permanent_outputs(state, _find_expired_training_states(state))
     for (kind, key), files in state.index.artifacts.items():
         if kind == PROJECT:
@@ -92,34 +86,10 @@ def _omit_permanent_outputs(state: State, expiries: Iterator[Expiry]) -> Iterato
     return (expiry for expiry in expiries if upgrade is None or state.artifacts[expiry[0]].seq > upgrade.seq)
 
 
-def _find_expired_models(state: State, key: str) -> Iterator[Expiry]:
+def _find_expired_reproductions(state: State, key: str) -> Iterator[Expiry]:
     for _, digest in state.index.artifacts.get(("model", key), ()):
         if digest not in state.models and state.artifacts[digest].job not in state.jobs:
             yield digest, "the work item that reproduced this model has been deleted"
-    champion = state.models.get(queries.champion_digest(state, key))
-    # A candidate that could not be evaluated may be the best model, so keep it until a later model wins a gating match.
-    last_winner_seq = 0
-    if champion and not model_registry.is_initial_champion(champion):
-        last_winner_seq = champion.seq
-    rejected = []
-    # Fast training skips many models, which must not displace those of users and those with a verdict.
-    skipped = []
-    for model in model_registry.list_deletable_models(state, key):
-        if was_skipped(model):
-            skipped.append(model.digest)
-        elif model.status is _REJECTED or (model.status is _CANDIDATE and model.seq < last_winner_seq):
-            rejected.append(model.digest)
-
-    max_rejected = state.retention.rejected_models
-    excess = [digest for digests in (rejected, skipped) for digest in digests[: max(len(digests) - max_rejected, 0)]]
-    if not _keeps_candidates_for_manual_promotion(state):
-        for digest in excess:
-            yield digest, f"never promoted, and beyond the limit of {max_rejected} rejected models"
-
-
-def _keeps_candidates_for_manual_promotion(state: State) -> bool:
-    """An earlier release tested no candidate while promotions were disabled, so an upgrade must not expire them."""
-    return not state.cluster.was_created_with(MANUAL_PROMOTIONS) and not state.controller("promotion").enabled
 
 
 def _find_expired_training_states(state: State) -> Iterator[Expiry]:

@@ -30,7 +30,7 @@ def _find_nearest_limit(state: State, file_bytes: int) -> tuple[str, str]:
     """Return the code and the description of the limit that further files of this size reach first."""
     if not state.controller("retention").enabled:
         return "none", "none, because controller/retention is disabled"
-    if setting := old_files.describe_fixed_limit(state, "games"):
+    if setting := old_files.describe_fixed_limit(state, "window_multiple"):
         return "setting", setting
     rows = old_files.list_old_files(state, FileNeeds(state))
     files, max_files = sum(row.kind == "games" for row in rows), old_files.MAX_OLD_FILES["games"]

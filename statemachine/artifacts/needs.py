@@ -64,6 +64,8 @@ class FileNeeds:
         yield from (Need(row.digest, NeedCode.IN_USE, role) for role, _ in self.iter_uses(row, readers))
         if checkpoints.is_deletable_checkpoint(self._state, row):
             yield Need(row.digest, NeedCode.IN_USE, "checkpoint of an unfinished work item")
+        if row.kind == "model" and not row.job:
+            yield Need(row.digest, NeedCode.FALLBACK, "imported model, which stays until it is removed")
         if row.kind != "games":
             yield from self._needs_by_digest.get(row.digest, ())
             return

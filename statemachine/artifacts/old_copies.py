@@ -15,9 +15,9 @@ from statemachine.artifacts.durability import (
     may_expire_for_space,
 )
 from statemachine.artifacts.needs import FileNeeds
-from statemachine.artifacts.old_files import list_old_files, may_expire
+from statemachine.artifacts.old_files import is_unpromoted_model, list_old_files, may_expire
 from statemachine.artifacts.second_copies import SecondCopies
-from statemachine.feature_levels import OLD_FILES
+from statemachine.feature_levels import OLD_FILES, OLD_UNPROMOTED_MODELS
 from statemachine.schema.artifacts import Artifact
 from statemachine.schema.peers import Peer
 from statemachine.state import State
@@ -52,7 +52,7 @@ def find_optional_copies(state: State, node: str) -> set[str]:
 def choose_old_files_to_expire(
     state: State, node: str, shortage_bytes: int, *, must_suffice: bool = False
 ) -> list[str]:
-    """Return the oldest files that a node must give up if its redundant copies do not cover its shortage."""
+    """Return the old files that a node must give up if its redundant copies do not cover its shortage."""
     if not state.cluster.supports(OLD_FILES) or not state.controller("retention").enabled:
         return []
     needs = FileNeeds(state)
@@ -64,6 +64,9 @@ def choose_old_files_to_expire(
     redundant_sizes = {row.digest: row.size_bytes for row in _select_redundant_copies(state, node, held_rows)}
     shortage_bytes -= sum(redundant_sizes.values())
     digests = []
+    # At an earlier level, the state machine refuses these models, and the retention controller deletes them at once.
+    if not state.cluster.supports(OLD_UNPROMOTED_MODELS):
+        rows = [row for row in rows if not is_unpromoted_model(state, row)]
     for row in rows:
         if shortage_bytes <= 0:
             break

@@ -40,6 +40,7 @@ from statemachine.feature_levels import (
     IMPORT_QUEUES,
     IMPORTED_GAME_COUNTS,
     OLD_FILES,
+    OLD_UNPROMOTED_MODELS,
     RELEASE_AFTER_RESTORE,
     RELEASE_REQUIRES_REMAINING_COPY,
     STAGES_AFTER_TRAINING,
@@ -84,7 +85,7 @@ def register_output(txn: Txn, output: Output, work: Work, job: Job) -> None:
     if existing is not None:
         _record_verified_copy(txn, existing, job.peer)
         _add_duplicate_games_to_file(txn, output, work, job)
-        if _is_upload_of_external_selfplay(txn, existing, work, job):
+        if _is_upload_of_external_worker(txn, existing, work, job):
             txn.artifacts.change(output.digest, job=job.job, fence=job.fence)  # Without a job, it would never expire.
     else:
         version = project_versions.job_code_version(txn.state, job) if txn.cluster.supports(CODE_VERSIONS) else ""
@@ -132,12 +133,13 @@ def _add_duplicate_games_to_file(txn: Txn, output: Output, work: Work, job: Job)
         )
 
 
-def _is_upload_of_external_selfplay(txn: Txn, file: Artifact, work: Work, job: Job) -> bool:
-    """Return whether an external worker has uploaded these games during its job, before reporting them."""
-    is_games_upload = (file.kind, file.config, file.job) == ("games", work.spec.config, "")
-    is_external_selfplay = bool(job.claim) and work.spec.work_type == "selfplay"
-    is_new = file.created_at_ms >= job.granted_at_ms
-    return is_games_upload and is_external_selfplay and is_new and txn.cluster.supports(OLD_FILES)
+def _is_upload_of_external_worker(txn: Txn, file: Artifact, work: Work, job: Job) -> bool:
+    """Return whether an external worker has uploaded these games or this model during its job, before its report."""
+    if not job.claim or file.job or file.config != work.spec.config or file.created_at_ms < job.granted_at_ms:
+        return False
+    if file.kind == "model":
+        return txn.cluster.supports(OLD_UNPROMOTED_MODELS)
+    return file.kind == "games" and work.spec.work_type == "selfplay" and txn.cluster.supports(OLD_FILES)
 
 
 def _is_intermediate_output(txn: Txn, file: Artifact) -> bool:

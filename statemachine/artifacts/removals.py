@@ -1,4 +1,4 @@
-"""Removal of files on request: by an operator, or by a node that lacks space for old games and former champions."""
+"""Removal of files on request: by an operator, or by a node that lacks space for its old files."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from statemachine.artifacts.durability import may_expire_for_space
 from statemachine.commands.artifacts import ExpireOldFile, RemoveArtifacts
 from statemachine.commands.work import CancelWork
 from statemachine.errors import Code, Refused
-from statemachine.feature_levels import EXACT_WAITING_GAMES
+from statemachine.feature_levels import EXACT_WAITING_GAMES, OLD_UNPROMOTED_MODELS
 from statemachine.origins import is_stage_of_training
 from statemachine.schema.artifacts import Artifact
 from statemachine.schema.models import ModelStatus
@@ -65,7 +65,10 @@ def expire_old_file(txn: Txn, cmd: ExpireOldFile) -> bool:
     state, row = txn.state, txn.artifacts.require(cmd.digest)
     model = state.models.get(cmd.digest)
     is_former_champion = model is not None and model.status is ModelStatus.FORMER
-    if not is_former_champion and not (row.kind == "games" and row.job):
+    if txn.cluster.supports(OLD_UNPROMOTED_MODELS):
+        if not row.job or (model is None and row.kind != "games"):
+            raise Refused(Code.CONFLICT, f"cannot expire {cmd.digest}: it is neither played games nor a trained model")
+    elif not is_former_champion and not (row.kind == "games" and row.job):
         raise Refused(Code.CONFLICT, f"cannot expire {cmd.digest}: it is neither played games nor a former champion")
     if not state.controller("retention").enabled:
         raise Refused(Code.CONFLICT, f"cannot expire {cmd.digest}: controller/retention is disabled")

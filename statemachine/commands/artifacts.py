@@ -50,7 +50,7 @@ class ReleaseHolder(BaseCommand, frozen=True, tag="artifact.release"):
 
 
 class ExpireOldFile(BaseCommand, frozen=True, tag="artifact.expire"):
-    """Unregister played games or a former champion, because a node that has to store the file lacks space."""
+    """Unregister played games or a trained model, because a node that has to store the file lacks space."""
 
     required_level = OLD_FILES
     required_scope = Scope.NODE

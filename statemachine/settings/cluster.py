@@ -112,7 +112,8 @@ class Retention(Struct, frozen=True, forbid_unknown_fields=True):
     """How long finished work, dead nodes, games and models are retained."""
 
     #: How long finished work items and their jobs are retained. A repeated request for an item is recognized as a
-    #: duplicate during this time. The results of `run` expire with their item. A sweep stays until it is deleted.
+    #: duplicate during this time. The results of `run` expire with their item. A sweep stays until it is deleted. For
+    #: the items and game records of a test, the time counts from the end of the test.
     work_ms: Annotated[Span, LONG_DURATION] = 7 * 86_400_000
     #: How long a dead node remains in the list of nodes. A node with the last copy of a model or a training state,
     #: or a storage node with the last copy of games, remains until it is retired.
@@ -126,7 +127,8 @@ class Retention(Struct, frozen=True, forbid_unknown_fields=True):
     #: Number of most recent former champions per config whose files are always retained for a rollback. Older ones
     #: stay while there is room, unless this value is below its default.
     former_models: Annotated[int, Meta(ge=1, le=10_000)] = 20
-    #: Number of most recent rejected models per config whose files are retained. As many skipped models are retained.
+    #: Number of most recent rejected models per config whose files are always retained, and as many skipped models.
+    #: Older ones stay while there is room, unless this value is below its default.
     rejected_models: Annotated[int, Meta(ge=0, le=10_000)] = 10
     #: Maximum number of finished self-play and match items of the pipeline that are retained, or 0 for no limit. The
     #: oldest items are deleted before `work_ms`, but not within an hour. If unset, the limit is 20,000. A cluster that

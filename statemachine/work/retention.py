@@ -1,8 +1,8 @@
 """Deletes finished work items and their jobs.
 
-Every item except the line of a sweep is deleted after `retention.work_ms`. The pipeline can finish several items per
-second, which would fill the memory of every node within that time, so `retention.pipeline_items` also limits the number
-of its routine items.
+Every item except the line of a sweep is deleted after `retention.work_ms`, which for the items of a test counts from
+the end of the test. The pipeline can finish several items per second, which would fill the memory of every node within
+that time, so `retention.pipeline_items` also limits the number of its routine items.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Frees the space of a node's old games and former champions, before the node has to refuse a job or a file."""
+"""Frees the space of a node's old games and models, before the node has to refuse a job or a file."""
 
 from __future__ import annotations
 

@@ -16,7 +16,7 @@ class Rule(StrEnum):
     TRAINING = "training"
     #: No needed file leaves an intact disk.
     FILES = "files"
-    #: Old games and champions stay while there is room and within their limits, and imported games stay for good.
+    #: Old games and models stay while there is room and within their limits, and imports stay for good.
     OLD_FILES = "old_files"
     #: A job waits while its transfer advances, and no node is penalized for another node's link.
     TRANSFERS = "transfers"

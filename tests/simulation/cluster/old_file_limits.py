@@ -16,15 +16,20 @@ class OldFileLimits(NamedTuple):
     size_bytes: int
     #: A `former_models` below this value is a fixed limit. Few runs have as many champions as the real default.
     default_former_models: int = Retention().former_models
+    #: The same for `rejected_models`.
+    default_rejected_models: int = Retention().rejected_models
+
+    @property
+    def default_retention(self) -> Retention:
+        return Retention(former_models=self.default_former_models, rejected_models=self.default_rejected_models)
 
     def get_max_files(self, kind: str) -> int:
         return self.games if kind == "games" else self.models
 
     def patch_product(self) -> AbstractContextManager[object]:
         max_files = {"games": self.games, "model": self.models}
-        defaults = Retention(former_models=self.default_former_models)
         return patch.multiple(
-            old_files, MAX_OLD_FILES=max_files, MAX_OLD_BYTES=self.size_bytes, _DEFAULT_RETENTION=defaults
+            old_files, MAX_OLD_FILES=max_files, MAX_OLD_BYTES=self.size_bytes, _DEFAULT_RETENTION=self.default_retention
         )
 
 

@@ -56,7 +56,9 @@ FIRST_LEVELS = (
 RETENTION = st.Retention(
     work_ms=3 * HOUR_MS, dead_peer_ms=2 * HOUR_MS, token_ms=HOUR_MS, former_models=3, rejected_models=2
 )
-_FEW_CHAMPIONS = DOCUMENTED_LIMITS._replace(default_former_models=RETENTION.former_models)
+_FEW_CHAMPIONS = DOCUMENTED_LIMITS._replace(
+    default_former_models=RETENTION.former_models, default_rejected_models=RETENTION.rejected_models
+)
 #: The `former_models` and the limits on old files of consecutive seeds.
 RETENTION_CHOICES = (
     (RETENTION.former_models, _FEW_CHAMPIONS._replace(games=40, models=2)),

@@ -22,6 +22,7 @@ from statemachine.commands.gauntlets import ConcludeGauntlet
 from statemachine.commands.models import PromoteModel, RollbackModel
 from statemachine.commands.work import AddWork, CancelWork
 from statemachine.feature_levels import (
+    KEPT_TEST_GAMES,
     SUPPORTED_FEATURE_LEVEL,
     TEST_CONDITIONS,
     VOTER_SECRETS,
@@ -51,9 +52,9 @@ from tests.support.state_machine import (
 OLD, CHAMPION, CANDIDATE = digest_of("old"), digest_of("champion"), digest_of("candidate")
 
 
-def league() -> StateMachineCluster:
+def league(level: int = SUPPORTED_FEATURE_LEVEL) -> StateMachineCluster:
     """Build a cluster with a former champion on node `a`, the champion on `b`, and a candidate on `c`."""
-    cluster = given(define_template(), define_game_config(), join_node("a"), join_node("b"), join_node("c"))
+    cluster = given(define_template(), define_game_config(), *map(join_node, "abc"), level=level)
     cluster.apply_steps(change_setting("controller/validation", st.Controller(enabled=False)))
     for name, holder in (("old", "a"), ("champion", "b"), ("candidate", "c")):
         cluster.apply_steps(
@@ -130,7 +131,7 @@ def test_a_finished_gauntlet_cancels_only_its_own_pending_evaluations() -> None:
 
 
 def test_a_test_that_outlives_the_rows_of_its_evaluations_never_plays_the_same_games_again() -> None:
-    cluster = league()
+    cluster = league(KEPT_TEST_GAMES - 1)
     cluster.apply_steps(change_setting("retention", st.Retention(work_ms=60_000)))
     seeds: list[str] = []
     for number in range(3):

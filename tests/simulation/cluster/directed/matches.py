@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from msgspec.structs import replace
+
 from statemachine import queries
 from statemachine.commands.branches import BranchSpec, EndBranch, StartBranches
 from statemachine.commands.configs import ResumeConfig
@@ -13,7 +15,9 @@ from tests.simulation.cluster.machines import Defect, Machine, build_facts
 from tests.simulation.cluster.scenario import (
     SOLO_CONFIG,
 )
+from tests.simulation.cluster.units import HOUR_MS
 from tests.simulation.cluster.users import REASON
+from tests.support.state_machine import change_setting
 
 TEST = "comparison"
 
@@ -25,6 +29,21 @@ def update_code_during_test(run: DirectedRun) -> None:
     run.wait_for_running_job("evaluation")
     run.administrator.upload_new_code()
     _wait_for_end_of_test(run)
+
+
+def outlast_retention_in_test(run: DirectedRun) -> None:
+    """The test loses its only node for longer than finished items are retained."""
+    _train_players(run)
+    run.send(change_setting("retention", replace(run.state.retention, work_ms=HOUR_MS)))
+    earlier_records = run.list_files("records")
+    _start_test(run, elo_margin=5)
+    run.wait_until(lambda: any(item.spec.gauntlet == TEST and item.finished_at_ms for item in run.state.work.values()))
+    records = [digest for digest in run.list_files("records") if digest not in earlier_records]
+    run.world.machines["gpu-1"].power_off()
+    run.run_for(minutes=75)
+    assert run.state.plans[TEST].status == "running"
+    assert records
+    assert set(records) <= run.state.artifacts.keys()
 
 
 def end_branch_during_test(run: DirectedRun) -> None:

@@ -1,4 +1,4 @@
-"""Scenarios in which old games, former champions and imported games meet limits, full disks and outages."""
+"""Scenarios in which old games, old models and imports meet limits, full disks and outages."""
 
 from __future__ import annotations
 
@@ -7,8 +7,10 @@ from msgspec.structs import replace
 from statemachine import queries
 from statemachine.commands.artifacts import AddHolder, QueueGames
 from statemachine.commands.configs import PauseConfig
-from statemachine.commands.models import PromoteModel
+from statemachine.commands.models import PromoteModel, RefuseModel
+from statemachine.commands.orphans import Origin, RegisterOrphan2
 from statemachine.commands.work import AddWork
+from statemachine.schema.models import ModelStatus
 from statemachine.settings import Retention
 from statemachine.types import Evidence, Input, Needs
 from tests.simulation.cluster.directed.runner import DirectedRun
@@ -18,6 +20,7 @@ from tests.simulation.cluster.findings import Rule
 from tests.simulation.cluster.machines import Machine, build_facts
 from tests.simulation.cluster.old_file_limits import DOCUMENTED_LIMITS
 from tests.simulation.cluster.scenario import RETENTION, SOLO_CONFIG, build_game_config
+from tests.simulation.cluster.strengths import Weights
 from tests.simulation.cluster.units import GIB, MINUTE_MS
 from tests.simulation.cluster.users import REASON
 from tests.simulation.cluster.world import SMALL_FILE_BYTES
@@ -54,6 +57,17 @@ def _play_and_pause(run: DirectedRun) -> list[str]:
     return run.list_files("games")
 
 
+def _add_trained_model(run: DirectedRun, status: ModelStatus = ModelStatus.CANDIDATE) -> str:
+    """Register a large model as the output of an earlier cluster's job, which is quicker than training it."""
+    job = f"training-{run.world.next_serial()}.1"
+    digest = digest_of(job)
+    run.programs.weights[digest] = Weights(0)
+    run.world.file_sizes[digest] = GIB
+    run.storage.store(run.world.machines["voter"], [digest])
+    run.send(RegisterOrphan2(digest, GIB, "model", ("voter",), SOLO_CONFIG, status=status, origin=Origin(job=job)))
+    return digest
+
+
 def _promote_until_champions_are_old(run: DirectedRun) -> list[str]:
     """Return the old champions, oldest first."""
     _add_config(run)
@@ -61,7 +75,7 @@ def _promote_until_champions_are_old(run: DirectedRun) -> list[str]:
     digests = []
     for _ in range(OLD_CHAMPIONS + run.state.retention.former_models + 1):
         champion = queries.champion_digest(run.state, SOLO_CONFIG)
-        digests.append(run.administrator.import_model(SOLO_CONFIG, size_bytes=GIB))
+        digests.append(_add_trained_model(run))
         run.send(PromoteModel(SOLO_CONFIG, digests[-1], champion, Evidence("operator", note=REASON)))
     return digests[:OLD_CHAMPIONS]
 
@@ -90,6 +104,19 @@ def exceed_limits_of_old_champions(run: DirectedRun) -> None:
     run.storage.disks.fill(run.world.machines["voter"], room_bytes=MARGIN_BYTES - 1)
     run.run_for(minutes=5)
     assert [digest for digest in champions if digest in run.state.artifacts] == champions[2:]
+
+
+def reject_many_models(run: DirectedRun) -> None:
+    """The oldest rejected model is an import. A lack of room costs the next one, and no older champion."""
+    _start_cluster(run, gpu_nodes=0, rejected_models=Retention().rejected_models)
+    champions = _promote_until_champions_are_old(run)
+    rejected = [run.administrator.import_model(SOLO_CONFIG)]
+    run.send(RefuseModel(SOLO_CONFIG, rejected[0], REASON))
+    rejected += [_add_trained_model(run, ModelStatus.REJECTED) for _ in range(run.state.retention.rejected_models + 4)]
+    run.run_for(minutes=15)
+    run.storage.disks.fill(run.world.machines["voter"], room_bytes=MARGIN_BYTES - 1)
+    run.run_for(minutes=5)
+    assert [digest for digest in champions + rejected if digest not in run.state.artifacts] == rejected[1:2]
 
 
 def fill_disk_of_store(run: DirectedRun) -> None:

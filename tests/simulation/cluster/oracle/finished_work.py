@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from statemachine.feature_levels import KEPT_TEST_GAMES
 from statemachine.schema.work import OPEN_WORK, Work
 from tests.simulation.cluster.findings import Rule
 from tests.simulation.cluster.programs import is_from_user
@@ -18,6 +19,8 @@ class FinishedWorkOracle:
         self._world = world
         #: The finished items of the previous check. Only the configs that nobody deletes count.
         self._items: list[Work] = []
+        #: The items whose test was running at the previous check. A test keeps its items and their game records.
+        self._items_of_running_tests: set[str] = set()
 
     def observe_restore(self) -> None:
         self._items = []
@@ -29,6 +32,9 @@ class FinishedWorkOracle:
                 self._check_deletion(item)
         items = state.work.values()
         self._items = [item for item in items if item.status not in OPEN_WORK and item.spec.config in CONFIGS]
+        tests = (*state.plans.items(), *state.gauntlets.items()) if state.cluster.supports(KEPT_TEST_GAMES) else ()
+        running_tests = {name for name, test in tests if test.status == "running"}
+        self._items_of_running_tests = {item.work for item in self._items if item.spec.gauntlet in running_tests}
         self._check_limit()
 
     def _check_deletion(self, item: Work) -> None:
@@ -36,7 +42,10 @@ class FinishedWorkOracle:
         is_protected = is_from_user(item) or item.spec.work_type == "training" or item.status == "failed"
         min_age_ms = HOUR_MS if state.retention.pipeline_items and not is_protected else state.retention.work_ms
         age_ms = state.now_ms - item.finished_at_ms
-        if age_ms < min_age_ms:
+        test = state.plans.get(item.spec.gauntlet) or state.gauntlets.get(item.spec.gauntlet)
+        if item.work in self._items_of_running_tests and test is not None and test.status == "running":
+            self._world.findings.report(Rule.FILES, f"{item.work} was deleted, although its test is running")
+        elif age_ms < min_age_ms:
             self._world.findings.report(Rule.FILES, f"{item.work} was deleted after {age_ms // MINUTE_MS} minutes")
 
     def _check_limit(self) -> None:

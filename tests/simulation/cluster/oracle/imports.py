@@ -1,11 +1,11 @@
-"""Asserts that imported games never expire, and that played games nevertheless replace them in the training window."""
+"""Asserts that imports never expire, and that played games nevertheless replace imported ones in the window."""
 
 from __future__ import annotations
 
 from statemachine.accounting.omitted_games import list_omissions
 from statemachine.accounting.program_limits import WINDOW_GAMES, find_size_limit
 from statemachine.commands import Command
-from statemachine.commands.artifacts import AddGames, ExpireOldFile, ForgetArtifact, RemoveArtifacts
+from statemachine.commands.artifacts import AddGames, ExpireOldFile, ForgetArtifact, RegisterArtifact, RemoveArtifacts
 from statemachine.commands.deletions import DeleteResource
 from statemachine.commands.jobs import CompleteJob
 from statemachine.commands.selfplay_nodes import ExcludeFromSelfplay
@@ -38,8 +38,10 @@ class ImportOracle:
             case AddGames(digest=digest, config=key) if not state.artifacts[digest].job:
                 self._imports.add(digest)
                 self._played_since_import[key] = {}
+            case RegisterArtifact(digest=digest, artifact_kind="model") if not state.artifacts[digest].job:
+                self._imports.add(digest)
             case ForgetArtifact(digest=digest) | ExpireOldFile(digest=digest) if digest in self._imports:
-                self._world.findings.report(Rule.OLD_FILES, f"the imported games {digest[:12]} have expired: {command}")
+                self._world.findings.report(Rule.OLD_FILES, f"the import {digest[:12]} has expired: {command}")
             case CompleteJob(job=name) if state.jobs[name].config in self._played_since_import:
                 job = state.jobs[name]
                 files = (file for file in job.outputs if file.kind == "games" and file.digest in state.artifacts)

@@ -1,4 +1,4 @@
-"""Asserts that old games and former champions are deleted for a documented reason, and whenever there is one."""
+"""Asserts that old games and models are deleted for a documented reason, and whenever there is one."""
 
 from __future__ import annotations
 
@@ -9,9 +9,9 @@ from statemachine.artifacts.needs import FileNeeds
 from statemachine.commands import Command
 from statemachine.commands.artifacts import ForgetArtifact
 from statemachine.commands.jobs import CompleteJob
-from statemachine.feature_levels import OLD_FILES
+from statemachine.feature_levels import MANUAL_PROMOTIONS, OLD_FILES, OLD_UNPROMOTED_MODELS
+from statemachine.models.rejections import was_skipped
 from statemachine.schema.artifacts import Artifact
-from statemachine.settings import Retention
 from tests.simulation.cluster.disks import MARGIN_BYTES, Disks
 from tests.simulation.cluster.findings import Rule
 from tests.simulation.cluster.machines import STORAGE, Machine
@@ -59,9 +59,18 @@ class OldFileOracle:
     # --- The files ----------------------------------------------------------------------------------
 
     def _is_paid_file(self, digest: str) -> bool:
-        """Return whether a file is played games or a former champion, which become old files."""
-        model = self._world.state.models.get(digest)
-        return digest in self._played_digests or (model is not None and model.status == "former")
+        """Return whether a file is played games, or a trained model that is not the champion. These become old."""
+        state = self._world.state
+        model, file = state.models.get(digest), state.artifacts.get(digest)
+        is_trained = model is not None and file is not None and bool(file.job)
+        return digest in self._played_digests or (is_trained and state.models[digest].status != "champion")
+
+    def _is_unpromoted(self, file: Artifact) -> bool:
+        return file.kind == "model" and self._world.state.models[file.digest].status != "former"
+
+    def _rank(self, file: Artifact) -> tuple[bool, int]:
+        """Return a file's position in the documented order of deletion."""
+        return not self._is_unpromoted(file), file.seq
 
     def _list_paid_files(self) -> list[Artifact]:
         return [file for file in self._world.state.artifacts.values() if self._is_paid_file(file.digest)]
@@ -73,12 +82,33 @@ class OldFileOracle:
         files = (file for file in self._list_paid_files() if file.config in configs)
         settled_files = (file for file in files if state.now_ms - file.created_at_ms >= RECOVERED_LIFETIME_MS)
         # Played games that the cluster takes for an import would be kept without a limit.
-        return [file for file in settled_files if (file.kind == "games" and not file.job) or not needs.is_needed(file)]
+        unneeded = [
+            file for file in settled_files if (file.kind == "games" and not file.job) or not needs.is_needed(file)
+        ]
+        unpromoted = [file for file in unneeded if self._is_unpromoted(file)]
+        return [file for file in unneeded if not self._is_unpromoted(file)] + self._omit_latest_models(unpromoted)
 
-    def _has_fixed_limit(self, kind: str) -> bool:
-        state, defaults = self._world.state, Retention(former_models=self.limits.default_former_models)
-        setting = "window_multiple" if kind == "games" else "former_models"
-        return getattr(state.retention, setting) < getattr(defaults, setting) or not state.cluster.supports(OLD_FILES)
+    def _omit_latest_models(self, files: list[Artifact]) -> list[Artifact]:
+        """Return the rejected and skipped models beyond the latest `rejected_models` of each kind and config."""
+        state = self._world.state
+        if not state.cluster.was_created_with(MANUAL_PROMOTIONS) and not state.controller("promotion").enabled:
+            return []
+        counts: Counter[tuple[str, bool]] = Counter()
+        old_files = []
+        for model in sorted((state.models[file.digest] for file in files), key=lambda model: -model.seq):
+            if model.status == "rejected":
+                counts[group := (model.config, was_skipped(model))] += 1
+                if counts[group] > state.retention.rejected_models:
+                    old_files.append(state.artifacts[model.digest])
+        return old_files
+
+    def _has_fixed_limit(self, file: Artifact) -> bool:
+        state, level = self._world.state, OLD_FILES
+        setting = "window_multiple" if file.kind == "games" else "former_models"
+        if self._is_unpromoted(file):
+            setting, level = "rejected_models", OLD_UNPROMOTED_MODELS
+        is_lowered = getattr(state.retention, setting) < getattr(self.limits.default_retention, setting)
+        return is_lowered or not state.cluster.supports(level)
 
     def _list_other_live_holders(self, machine: Machine, file: Artifact) -> list[Machine]:
         world = self._world
@@ -105,12 +135,12 @@ class OldFileOracle:
         digests = [command.digest for command in commands if isinstance(command, ForgetArtifact)]
         for digest in filter(self._is_paid_file, digests):
             file = self._world.state.artifacts[digest]
-            if not self._has_fixed_limit(file.kind):
+            if not self._has_fixed_limit(file):
                 self._check_expiry_by_retention(file, digests)
 
     def _check_expiry_by_retention(self, file: Artifact, expiring_digests: list[str]) -> None:
         world, name = self._world, f"the {file.kind} file {file.digest[:12]}"
-        newer_files = [other for other in self._list_paid_files() if other.seq >= file.seq]
+        newer_files = [other for other in self._list_paid_files() if self._rank(other) >= self._rank(file)]
         exceeds_files = sum(other.kind == file.kind for other in newer_files) > self.limits.get_max_files(file.kind)
         exceeds_bytes = sum(other.size_bytes for other in newer_files) > self.limits.size_bytes
         if not file.holders:
@@ -125,14 +155,15 @@ class OldFileOracle:
             self._report(f"retention deletes {name} within the limits {self.limits}")
         world.event_counts["old file beyond a limit"] += 1
         for other in self._list_old_files():
-            if other.kind == file.kind and other.seq < file.seq and other.digest not in expiring_digests:
+            is_earlier = other.kind == file.kind and self._rank(other) < self._rank(file)
+            if is_earlier and other.digest not in expiring_digests:
                 self._report(f"retention deletes {name} before the older {other.digest[:12]}")
 
     def _observe_expiry_for_space(self, machine: Machine, digest: str, arriving_bytes: int) -> None:
         file = self._world.state.artifacts[digest]
         action = f"{machine.name} gives up the {file.kind} file {digest[:12]}"
         if not self._is_paid_file(digest):
-            self._report(f"{action}, which is neither played games nor a former champion")
+            self._report(f"{action}, which is neither played games nor a trained model")
         elif not self._lacks_room(machine, arriving_bytes):
             self._report(f"{action}, although the node has room")
         elif not self._may_give_up(machine, file):
@@ -142,7 +173,9 @@ class OldFileOracle:
         for other in self._list_old_files():
             # A store gives up a file instead of its copy only if the other stores lack copies.
             is_candidate = self._may_give_up(machine, other) and not self._has_enough_other_copies(machine, other)
-            if other.seq < file.seq and is_candidate and not self._is_listed_on_other_store(machine, other):
+            is_supported = not self._is_unpromoted(other) or self._world.state.cluster.supports(OLD_UNPROMOTED_MODELS)
+            is_earlier = is_supported and self._rank(other) < self._rank(file)
+            if is_earlier and is_candidate and not self._is_listed_on_other_store(machine, other):
                 self._report(f"{action} before the older {other.digest[:12]}")
 
     def _is_listed_on_other_store(self, machine: Machine, file: Artifact) -> bool:
@@ -182,9 +215,12 @@ class OldFileOracle:
     def _find_files_beyond_limits(self, files: list[Artifact]) -> Iterator[str]:
         counts: Counter[str] = Counter()
         size_bytes = 0
-        for file in sorted(files, key=lambda file: -file.seq):
+        for file in sorted(files, key=self._rank, reverse=True):
+            if self._has_fixed_limit(file):
+                yield f"the {file.kind} file {file.digest[:12]} stays beyond the limit of its setting"
+                continue
             counts[file.kind] += 1
-            max_files = 0 if self._has_fixed_limit(file.kind) else self.limits.get_max_files(file.kind)
+            max_files = self.limits.get_max_files(file.kind)
             if counts[file.kind] <= max_files:
                 size_bytes += file.size_bytes
             if counts[file.kind] > max_files or size_bytes > self.limits.size_bytes:

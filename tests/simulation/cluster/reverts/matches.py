@@ -39,6 +39,9 @@ REVERTS = {
         matches.update_code_during_test,
         {f"{CONTROLLERS}.evaluation.pairings.apply_conditions_of_test": lambda state, config, test_name: config},
     ),
+    "running-test-loses-its-games": Revert(
+        Rule.FILES, matches.outlast_retention_in_test, {"statemachine.state.KEPT_TEST_GAMES": NEVER}
+    ),
     "bad-node-decides-test": Revert(
         Rule.VERDICTS,
         matches.play_beside_biased_node,

@@ -1,4 +1,4 @@
-"""Reverts of the rules for old games, former champions and imported games."""
+"""Reverts of the rules for old games, old models and imports."""
 
 from __future__ import annotations
 
@@ -19,6 +19,15 @@ _choose_old_files_to_expire = old_copies.choose_old_files_to_expire
 
 def _list_newest_first(state: State, needs: FileNeeds) -> list[Artifact]:
     return _list_old_files(state, needs)[::-1]
+
+
+def _list_by_age(state: State, needs: FileNeeds) -> list[Artifact]:
+    return sorted(_list_old_files(state, needs), key=lambda row: row.seq)
+
+
+def _find_rejected_imports(state: State, needs: FileNeeds) -> list[tuple[str, str]]:
+    rows = (state.artifacts.get(model.digest) for model in state.models.values() if model.status == "rejected")
+    return [(row.digest, "never promoted") for row in rows if row is not None and not row.job]
 
 
 def _list_with_imports(state: State, needs: FileNeeds) -> list[Artifact]:
@@ -81,6 +90,18 @@ _SCENARIOS_AND_PATCHES = {
     "imports-expire": (
         scenarios.play_after_import,
         {f"{_OLD_FILES}.list_old_files": _list_with_imports, f"{_OLD_FILES}.may_expire": _may_expire_if_imported},
+    ),
+    "unpromoted-models-expire-at-once": (scenarios.reject_many_models, {f"{_OLD_FILES}.OLD_UNPROMOTED_MODELS": NEVER}),
+    "unpromoted-models-displace-champions": (
+        scenarios.reject_many_models,
+        {f"{_OLD_COPIES}.list_old_files": _list_by_age},
+    ),
+    "imported-models-expire": (
+        scenarios.reject_many_models,
+        {
+            f"{_OLD_FILES}.find_old_files_beyond_limits": _find_rejected_imports,
+            f"{_OLD_FILES}.may_expire": lambda *_: True,
+        },
     ),
     "imports-never-fade": (
         scenarios.play_after_import,
