@@ -27,7 +27,7 @@ class Autoscaling(Struct, frozen=True, forbid_unknown_fields=True):
     The node count includes live nodes that accept jobs, and machines that are still starting.
     """
 
-    #: If true, the leader rents and terminates machines through the provider command.
+    #: If true, the leader launches machines through the provider command. It terminates its machines in either case.
     enabled: bool = False
     #: If true, the autoscaler reports its decisions without carrying them out.
     dry_run: bool = False
@@ -60,6 +60,11 @@ class Autoscaling(Struct, frozen=True, forbid_unknown_fields=True):
     #: A machine is considered gone after being absent from the provider's listings for this long. The value must exceed
     #: the maximum staleness of those listings.
     late_ms: Annotated[Span, DURATION, SinceLevel(RENTAL_RECORDS)] = 300_000
+
+    @property
+    def may_terminate(self) -> bool:
+        """Whether the autoscaler carries out terminations."""
+        return bool(self.provider) and not self.dry_run
 
 
 class EarlierAutoscaling(Autoscaling, frozen=True, forbid_unknown_fields=True):

@@ -31,6 +31,10 @@ def choose_local_voter_and_directory(data_dir: Path | None) -> tuple[Member, Pat
     return voter, data_dir or settings.data_dir
 
 
+def uses_autoscaling(state: State) -> bool:
+    return state.autoscaling.enabled or state.autoscaling.may_terminate
+
+
 def build_takeover_commands(state: State, voter: VoterInfo, digests: Sequence[str]) -> list[Command]:
     """Give the restored files to the local node, and remove all other nodes, so that no work waits for them."""
     commands: list[Command] = []
@@ -42,8 +46,9 @@ def build_takeover_commands(state: State, voter: VoterInfo, digests: Sequence[st
         commands.append(LeavePeer(name, peer.incarnation, REASON))
         if name != voter.node:
             commands.append(RemovePeer(name, REASON))
-    if state.autoscaling.enabled:  # No rented machine could reach a local node.
-        autoscaling = settings_codec.encode(replace(state.autoscaling, enabled=False))
+    if uses_autoscaling(state):
+        # No rented machine could reach a local node, and the existing machines may still serve the original cluster.
+        autoscaling = settings_codec.encode(replace(state.autoscaling, enabled=False, dry_run=True))
         commands.append(ChangeSetting("autoscaling", autoscaling, by="cluster restore"))
     # The entry of a rented machine may be the only record that the machine is still billed.
     machine_names = sorted(name for name, machine in state.machines().items() if machine.rented is None)
@@ -56,7 +61,10 @@ def describe_local_run(state: State, data_dir: Path, absent_file_count: int, *, 
     if absent_file_count:
         yield f"! the run lacks {format_count(absent_file_count, 'file')}, which the backup does not contain"
     if had_autoscaling:
-        yield "! autoscaling is disabled in the local run; terminate the machines that the old cluster has rented"
+        yield (
+            "! the local run neither launches nor terminates machines, because autoscaling has enabled=false and "
+            "dry_run=true; `ringrift-node fleet uninstall --all` returns those that the old cluster has rented"
+        )
     if folder := find_folder_of_saved_cluster():
         yield f"commands use the cluster that is saved in {folder} until you uninstall it or rename that directory"
     is_default = data_dir == load_node_settings({}).data_dir

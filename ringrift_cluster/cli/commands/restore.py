@@ -93,7 +93,7 @@ def restore_backup_to_data_dir(
         state = contents.machine.state
         digests = list(dict.fromkeys(entry.digest for entry in files))
         commands = local_restore.build_takeover_commands(state, voter, digests) if cluster is None else []
-        absent_count, had_autoscaling = len(state.artifacts.keys() - digests), state.autoscaling.enabled
+        absent_count, had_autoscaling = len(state.artifacts.keys() - digests), local_restore.uses_autoscaling(state)
         add_files = partial(staged_files.move_into_store, digests)
         with report_data_dir_errors(data_dir):
             new_cluster = restore_from_backup(data_dir, voter, contents.header, contents.machine, add_files, commands)

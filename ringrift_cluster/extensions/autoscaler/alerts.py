@@ -110,14 +110,14 @@ HELD_PILOTS = AlertKind(
 
 
 def _find_held_pilots(state: State) -> Iterator[AlertCondition]:
-    """Report pilots that wait for a person. The records are not updated while the autoscaler is disabled."""
+    """Report pilots that wait for a person. The records are not updated in a dry run."""
     held = [
         (state.now_ms - rental.blocked_ms, name, rental.blocked)
         for name, rental in state.rentals.machines.items()
         if rental.blocked and not (rental.gone or rental.ending_ms) and name in state.machines()
     ]
     for waited_ms, name, reason in sorted(held, reverse=True):
-        if waited_ms >= HELD_TIMEOUT_MS and state.autoscaling.enabled:
+        if waited_ms >= HELD_TIMEOUT_MS and state.autoscaling.may_terminate:
             yield AlertCondition(
                 HELD_PILOTS.name,
                 f"the pilot {name} has been held in the batch scheduler for {waited_ms // 60_000} min ({reason}), "
@@ -189,7 +189,7 @@ IDLE_MACHINES = AlertKind("idle_machines", "Paid rented machines have run no job
 
 
 def _find_idle_machines(state: State) -> Iterator[AlertCondition]:
-    """Report paid machines that have run no job for long. This works even while the autoscaler is disabled."""
+    """Report paid machines that have run no job for long. This works even in a dry run."""
     idle = []
     rentals = state.rentals.machines
     last_seen_ms = sorted(rental.billed_ms if rental.gone else state.now_ms for rental in rentals.values())
@@ -236,7 +236,7 @@ def _is_machine_awaiting_scale_down(
     # Machines are terminated one at a time, so a machine may wait for all that have existed since its last job.
     machine_count = len(last_seen_ms) - bisect_right(last_seen_ms, since_ms)
     turn_ms = UNUSED_TIMEOUT_MS + policy.down_pause_ms * machine_count
-    return bool(rental.ending_ms) or (policy.enabled and not policy.dry_run and waited_ms < turn_ms)
+    return bool(rental.ending_ms) or (policy.may_terminate and waited_ms < turn_ms)
 
 
 FINDERS = (

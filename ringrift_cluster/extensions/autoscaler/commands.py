@@ -104,11 +104,7 @@ def terminate_cloud_machine(
 def _require_active_autoscaler(client: Client, machine: str) -> None:
     """Exit if the autoscaler would not carry out a termination, so that the machine would still be billed."""
     policy = decode_response(bytes(client.setting("autoscaling").value), Autoscaling)
-    requirements = {
-        "enabled=true": policy.enabled,
-        "a provider": bool(policy.provider),
-        "dry_run=false": not policy.dry_run,
-    }
+    requirements = {"a provider": bool(policy.provider), "dry_run=false": not policy.dry_run}
     if missing := [requirement for requirement, is_met in requirements.items() if not is_met]:
         raise fail(
             f"cannot terminate {machine}, because the setting autoscaling needs {' and '.join(missing)}; change the "

@@ -78,7 +78,10 @@ class ScalingDecision(Struct, frozen=True):
 def decide_scaling(
     state: State, policy: Autoscaling, offers: Sequence[MachineOffer], memory: InMemoryScalingState
 ) -> ScalingDecision:
-    """Return the scaling decision for this state. The result is the same in dry-run mode."""
+    """Return the scaling decision for this state. The result is the same in dry-run mode.
+
+    While autoscaling is disabled, the launches are only a recommendation.
+    """
     rented = {name: machine.rented for name, machine in state.machines().items() if machine.rented is not None}
     offers = [cap_offer_at_reported_resources(offer, memory.rentals.types.get(offer.type)) for offer in offers]
     # An idle node that is excluded from a config must neither prevent its replacement nor stay for `min_nodes`.
@@ -109,7 +112,7 @@ def decide_scaling(
         )
         if to_launch and is_fleet_waiting_for_files(get_fleet_time(state), len(nodes)):
             to_launch, reason = (), "most nodes wait for the transfer of files, and more machines would wait too"
-    if not to_launch and not to_terminate:
+    if not (to_launch and policy.enabled) and not to_terminate:
         to_terminate = _choose_idle_machine_to_terminate(state, policy, rented, expected, nodes, memory)
     to_terminate = {name: text + describe_awaited_jobs(state, name) for name, text in to_terminate.items()}
     reason = next(iter(to_terminate.values()), reason)

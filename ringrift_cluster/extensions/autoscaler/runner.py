@@ -43,7 +43,10 @@ POLL_INTERVAL_S = 15.0
 CHECK_INTERVAL_S = 1.0
 #: Time for which the provider's list of machine types is cached.
 TYPES_CACHE_S = 600.0
-DISABLED_MESSAGE = "autoscaling is disabled; to enable it, run `ringrift-node settings change autoscaling enabled=true`"
+DISABLED_MESSAGE = (
+    "autoscaling is disabled, so no machine is launched; to enable it, run "
+    "`ringrift-node settings change autoscaling enabled=true`"
+)
 
 
 class Autoscaler:
@@ -138,7 +141,10 @@ class Autoscaler:
             failure = await self._refresh_stale_machine_offers(provider, setting.provider)
         listed_at_ms = self._replica.status().clock_ms
         policy = self._access.apply_policy_overrides(setting)
-        if provider is not None and policy.enabled:
+        has_rentals = (await self._replica.read(_has_rentals)).value
+        # A disabled autoscaler still returns the machines that it has rented, which are billed until then.
+        is_active = policy.enabled or (has_rentals and not policy.dry_run)
+        if provider is not None and is_active:
             try:
                 listed = await provider.list()
             except ProviderFailed as error:
@@ -148,17 +154,18 @@ class Autoscaler:
             lambda state: self._compute_scaling_plan(state, policy, listed, listed_at_ms)
         )
         plan = read_result.value
-        report.enabled = policy.enabled
+        report.enabled = is_active
         report.does = "; ".join(self._iter_status_message_parts(policy, plan, failure))
         self.decision = replace(plan.decision, does=report.does)
         if self._replica.status().role != "leader":
             return  # Leadership changed while waiting for the provider.
 
-        if policy.enabled and provider is not None and not policy.dry_run:
+        if is_active and provider is not None and not policy.dry_run:
             # Without saved records, a new leader could exceed the budgets. Terminations do not depend on the records.
             has_saved_records = await self._save_rental_records()
-            await self._executor.execute_plan(provider, policy, plan, may_rent=has_saved_records and failure is None)
-        elif policy.enabled and (plan.decision.rent or plan.decision.end):
+            may_rent = policy.enabled and has_saved_records and failure is None
+            await self._executor.execute_plan(provider, policy, plan, may_rent=may_rent)
+        elif is_active and (plan.decision.rent or plan.decision.end):
             log.info("event=scaling_not_done detail=%s", report.does)
         rejection = self._writer.pop_rejection() or self._executor.get_recent_token_rejection()
         if error_of_round := failure or rejection:
@@ -225,14 +232,18 @@ class Autoscaler:
     ) -> Iterator[str]:
         """Yield the parts of the status message: the decision and its reason, then any warnings and errors."""
         yield _describe_decision(policy, plan.decision)
-        if plan.rented and not policy.enabled:
-            yield f"rented machines keep running until autoscaling is enabled (machines: {len(plan.rented)})"
+        if plan.rented and not policy.may_terminate:
+            yield f"rented machines keep running in a dry run or without a provider (machines: {len(plan.rented)})"
         for machine_type, error in self._executor.get_unavailable_machine_types().items():
             yield f"machine type {machine_type} is temporarily unavailable: {error}"
         yield from describe_unsuitable_machine_types(plan.leader_state.rentals).values()
         yield from plan.warnings
         if failure is not None:
             yield f"no machines are launched because the provider failed: {failure}"
+
+
+def _has_rentals(state: State) -> bool:
+    return bool(state.rentals.machines) or any(machine.rented for machine in state.machines().values())
 
 
 def _compute_rentals_update(state: State, policy: Autoscaling, rentals: Rentals) -> tuple[Rentals, int] | None:
@@ -249,13 +260,13 @@ def _get_rentals_version(state: State) -> int:
 
 def _describe_decision(policy: Autoscaling, decision: ScalingDecision) -> str:
     """Describe a scaling decision and its reason in one line."""
-    launch_counts = Counter((offer.type, offer.cents) for offer in decision.rent)
+    launch_counts = Counter((offer.type, offer.cents) for offer in decision.rent if policy.enabled)
     actions = [
         f"launch {count} x {machine_type} at {cents} cents per hour"
         for (machine_type, cents), count in launch_counts.items()
     ]
     actions += [f"terminate {name}" for name in decision.end]
-    if not policy.enabled:
+    if not policy.enabled and not actions:
         return f"{DISABLED_MESSAGE}; {decision.because}"
     if not policy.provider:
         return f"no provider is configured, so no action is taken; {decision.because}"

@@ -75,6 +75,7 @@ def test_the_local_node_takes_over_the_files_and_the_old_nodes_are_removed(backu
     assert state.artifacts[LOST_GAMES].holders == ()
     assert set(state.machines()) == {"cloud-1"}
     assert not state.autoscaling.enabled
+    assert not state.autoscaling.may_terminate
     assert [steps.resolve_secret(state, text) for text in state.autoscaling.provider] == ["true"]
 
 

@@ -26,6 +26,7 @@ from statemachine.feature_levels import REAL_TIME_COSTS
 from statemachine.replica import NoLeader, ReplicaError
 from statemachine.state import State
 from tests.simulation.cluster.batch_queue import BatchQueue, has_batch_queue
+from tests.simulation.cluster.findings import Rule
 from tests.simulation.cluster.machines import Machine, build_facts
 from tests.simulation.cluster.units import HOUR_MS, STEP_MS
 from tests.simulation.cluster.world import World
@@ -129,6 +130,8 @@ class Provider:
         return [*running, *self.queue.list_instances()]
 
     async def create(self, request: LaunchRequest) -> ProviderInstance:
+        if not self._world.state.autoscaling.enabled:
+            self._world.findings.report(Rule.SPENDING, f"the disabled autoscaler launched {request.name}")
         self._fail_at_random()
         if self.has_queue:
             self.queue.submit(request)

@@ -30,6 +30,7 @@ pytestmark = pytest.mark.system
 COVERAGE = {
     *("shutdown", "time limit"),
     *("outage", "lost disk", "failover", "restore", "reclaim", "handover", "pod lost", "launch", "termination"),
+    "disabled autoscaler",
     *("slow link", "full disk", "rented outage", "refused copy", "ReportInputTransfer"),
     *("StartOutputUpload", "slow output", "fetched output", "interrupted upload", "spare copy"),
     *("alert uploads_failing", "alert under_replicated_models", "alert last_copies"),

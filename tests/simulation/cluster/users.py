@@ -62,6 +62,7 @@ class Users:
             (self._roll_back_champion, 300),
             (self._pin_champion, 600),
             (self._change_price, 300),
+            (self._disable_autoscaler, 600),
             (self._mistype_training_needs, 500),
         )
 
@@ -85,6 +86,15 @@ class Users:
         name = self._rng.choice([name for name, machine in self._world.machines.items() if machine.is_permanent])
         self._send(DrainPeer(name, True, REASON, self._rng.choice((0, MINUTE_MS))))
         self._send_later(self._rng.uniform(5, 40), DrainPeer(name, False))
+
+    def _disable_autoscaler(self) -> None:
+        if self.is_active and self._world.state.autoscaling.enabled:
+            self._world.record_event("disabled autoscaler", "")
+            self._set_autoscaling(enabled=False)
+            self._world.schedule(self._rng.uniform(10, 90), partial(self._set_autoscaling, enabled=True))
+
+    def _set_autoscaling(self, *, enabled: bool) -> None:
+        self._world.request(change_setting("autoscaling", replace(self._world.state.autoscaling, enabled=enabled)))
 
     def _drain_gpu(self) -> None:
         self._send(DrainGpu("gpu-1", "gpu-1-gpu0", True, REASON, 20 * MINUTE_MS))

@@ -220,9 +220,10 @@ def uninstall_node_from_machine(
     Its data is kept by default. The command refuses a voter, and a node that has running jobs or the last copy of a
     file.
 
-    With --all, the command says what would be lost and asks for a confirmation. It then removes every node of a running
-    or stopped cluster, and forgets the saved cluster. If a node or a rented machine remains, the cluster stays saved
-    and the exit code is 1. After an interruption, run the command again.
+    With --all, the command says what would be lost and asks for a confirmation. A running cluster then terminates the
+    machines that it has rented. The command removes every node of a running or stopped cluster, and forgets the saved
+    cluster. If a node or a rented machine remains, the cluster stays saved and the exit code is 1. After an
+    interruption, run the command again.
     """
     from ringrift_cluster.extensions.ssh_fleet.workflows.uninstall import uninstall_node, uninstall_node_offline
 

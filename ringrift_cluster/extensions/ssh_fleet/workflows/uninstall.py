@@ -44,7 +44,7 @@ def uninstall_node(cluster: ClusterAccess, runner: MachineRunner, host: str, *, 
     entry = next((view for view in fleet.machines if view.name == target.name), None)
     installation = _inspect_installation(runner, target)
     node = installation["node_id"]
-    view = _fetch_node_details(client, node)
+    view = fetch_node_details(client, node)
     name_is_reused = _is_node_alive(view) if entry is None else not target.has_same_ssh_address(entry.machine)
     if name_is_reused and not installation["installed"]:
         # Only the data of an earlier node is left here, and the name now belongs to another machine.
@@ -130,7 +130,7 @@ def _require_member_of_cluster(
         )
 
 
-def _fetch_node_details(client: Client, node: str) -> PeerView | None:
+def fetch_node_details(client: Client, node: str) -> PeerView | None:
     try:
         return client.peer(node, View(consistency=Consistency.LINEARIZABLE))
     except NotFound:
@@ -164,7 +164,7 @@ def describe_possible_data_loss(node: str, view: PeerView | None) -> str:
 def _retire_node(client: Client, runner: MachineRunner, target: NamedMachine, node: str, *, drain: bool) -> None:
     """Drain, stop and retire a node. Abort if it is a voter, or if work or data would be lost."""
     report_progress = runner.make_progress_callback(target.name)
-    view = _fetch_node_details(client, node)
+    view = fetch_node_details(client, node)
     if any(row.node_id == node for row in client.voters().voters):
         raise OperationAbortedError(
             f"{node} is a voter; run `ringrift-node fleet replace-voter {node} NEW` or "
@@ -178,7 +178,7 @@ def _retire_node(client: Client, runner: MachineRunner, target: NamedMachine, no
     if drain and view is not None:
         _wait_until_drained(client, node, report_progress)
     # A job may have started before the drain.
-    if loss := describe_possible_data_loss(node, _fetch_node_details(client, node)):
+    if loss := describe_possible_data_loss(node, fetch_node_details(client, node)):
         raise OperationAbortedError(f"{loss}. {node} remains drained, and nothing was deleted.")
     runner.send_request_or_abort(target, "stop", f"{node} remains drained, and nothing was deleted.")
     if _is_node_alive(view):
@@ -207,7 +207,7 @@ def _wait_until_not_alive(client: Client, node: str) -> PeerView | None:
     """Return the cluster's view of a stopped node once the cluster no longer lists it as alive."""
     deadline = time.monotonic() + STOPPED_TIMEOUT_S
     while True:
-        view = _fetch_node_details(client, node)
+        view = fetch_node_details(client, node)
         if not _is_node_alive(view):
             return view
         if time.monotonic() > deadline:

@@ -25,6 +25,7 @@ from ringrift_cluster.config.node_settings import Settings
 from ringrift_cluster.extensions.ssh_fleet.machines import NamedMachine, list_managed_machines
 from ringrift_cluster.extensions.ssh_fleet.runner import MachineRunner
 from ringrift_cluster.extensions.ssh_fleet.ssh import SshMachineConnection
+from ringrift_cluster.extensions.ssh_fleet.workflows import rented_machines
 from ringrift_cluster.extensions.ssh_fleet.workflows.carry_over import RECORD_FILE
 from ringrift_cluster.extensions.ssh_fleet.workflows.certificates import ca_bundle_contains_certificate
 from ringrift_cluster.extensions.ssh_fleet.workflows.uninstall import POLL_INTERVAL_S, REASON, describe_deletion
@@ -43,8 +44,6 @@ from statemachine.errors import UNDECODABLE
 
 #: How long a node is given to stop its jobs and exit.
 SHUTDOWN_TIMEOUT_S = 120.0
-_PREVENT_LAUNCHES = "run `ringrift-node pause`, so that the autoscaler rents no replacements"
-_WAIT_FOR_TERMINATION = "wait until `ringrift-node fleet list` no longer shows them, which takes over 5 minutes"
 
 
 @dataclass
@@ -61,6 +60,8 @@ class UninstallPlan:
     remaining: dict[str, str] = field(default_factory=dict)
     #: Cloud machines, which are billed until someone terminates them.
     rented: list[str] = field(default_factory=list)
+    #: The cloud machines that the cluster terminates before its nodes are deleted.
+    returned: list[str] = field(default_factory=list)
 
 
 def plan_fleet_uninstall(cluster: ClusterAccess, runner: MachineRunner) -> UninstallPlan:
@@ -75,10 +76,10 @@ def plan_fleet_uninstall(cluster: ClusterAccess, runner: MachineRunner) -> Unins
     runner.validate_forget_host_key_options(machines, fleet if is_current else None)
     machines = runner.confirm_unknown_host_keys(machines)
     plan = UninstallPlan(is_current)
-    plan.rented = _list_rented_machines(fleet)
+    plan.rented = rented_machines.list_rented_machines(fleet)
     voter_entries = read_saved_voter_entries(cluster.saved_cluster)
     if is_current:
-        _refuse_during_terminations(cluster.client, fleet)
+        plan.returned = [view.name for view in rented_machines.select_machines_to_return(cluster.client, fleet)]
         voter_entries = fetch_voter_entries(cluster.client)
         plan.configs = list(_describe_configs(cluster.client))
     # An interrupted `fleet create` leaves voters that the inventory lacks.
@@ -108,25 +109,6 @@ def plan_fleet_uninstall(cluster: ClusterAccess, runner: MachineRunner) -> Unins
         elif name in plan.remaining:
             plan.remaining[name] = f"`fleet` has installed no node in {installation['folder']}"
     return plan
-
-
-def _is_autoscaling_enabled(client: Client) -> bool:
-    return bool(msgspec.json.decode(client.setting("autoscaling").value).get("enabled"))
-
-
-def _refuse_during_terminations(client: Client, fleet: Fleet) -> None:
-    """Only the leader carries out a termination, so a machine would otherwise keep running."""
-    names = [view.name for view in fleet.machines if view.machine.rented and view.machine.rented.ending]
-    if names and _is_autoscaling_enabled(client):
-        raise OperationAbortedError(
-            f"the autoscaler is still terminating these machines: {', '.join(names)}; {_PREVENT_LAUNCHES}, and "
-            f"{_WAIT_FOR_TERMINATION}. To terminate them yourself instead, run "
-            "`ringrift-node settings change autoscaling enabled=false` first."
-        )
-
-
-def _list_rented_machines(fleet: Fleet) -> list[str]:
-    return [*(view.name for view in fleet.machines if view.machine.rented), *fleet.unknown_machines]
 
 
 def _list_machines_with_nodes(fleet: Fleet) -> list[NamedMachine]:
@@ -188,10 +170,18 @@ def describe_uninstall_plan(plan: UninstallPlan, *, purge: bool) -> Iterator[str
         )
     if not plan.is_cluster_running:
         yield "The cluster does not respond, so its configs are unknown, and newer or rented machines may be missing."
-    yield from _describe_leftovers(plan.remaining, plan.rented)
-    if plan.rented and plan.targets:
-        yield f"First {_PREVENT_LAUNCHES}. Then run `ringrift-node fleet terminate NAME` for each."
-        yield f"Finally, {_WAIT_FOR_TERMINATION}."
+    if plan.returned:
+        yield (
+            f"The rented machines {', '.join(plan.returned)} are terminated first, which takes over 5 minutes. Files "
+            "that exist only there are copied to other nodes."
+        )
+    kept_names = [name for name in plan.rented if name not in plan.returned]
+    yield from _describe_leftovers(plan.remaining, kept_names)
+    if kept_names and plan.targets:
+        yield (
+            "The cluster terminates only machines that it has launched and that are no voters. For that, it must be "
+            "running, and the setting autoscaling needs a provider and dry_run=false."
+        )
 
 
 def _describe_leftovers(remaining: Mapping[str, str], rented: Collection[str]) -> Iterator[str]:
@@ -203,8 +193,9 @@ def _describe_leftovers(remaining: Mapping[str, str], rented: Collection[str]) -
 def uninstall_fleet(cluster: ClusterAccess, runner: MachineRunner, plan: UninstallPlan, *, purge: bool) -> None:
     """Delete the planned nodes. Raises OperationAbortedError if any node or rented machine remains afterwards."""
     cluster_files = cluster.saved_cluster
+    rented = plan.rented
     if plan.is_cluster_running:
-        _stop_renting(cluster.client, runner, plan.rented)
+        rented = rented_machines.return_rented_machines(cluster.client, runner, plan.rented)
     if cluster_files and plan.targets:
         folders = {name: installation["folder"] for name, installation in plan.installations.items()}
         record = msgspec.json.encode(_read_recorded_folders(cluster_files) | folders)
@@ -217,8 +208,8 @@ def uninstall_fleet(cluster: ClusterAccess, runner: MachineRunner, plan: Uninsta
         stopping_names = _request_shutdowns(cluster, plan, group) if plan.is_cluster_running else []
         deleted_names = _stop_and_delete_nodes(runner, plan, group, stopping_names, purge=purge)
         remaining |= {target.name: "its deletion failed" for target in group if target.name not in deleted_names}
-    if remaining or plan.rented:
-        for line in _describe_leftovers(remaining, plan.rented):
+    if remaining or rented:
+        for line in _describe_leftovers(remaining, rented):
             runner.reporter.report_notice(line)
         advice = "uninstall each remaining node with `ringrift-node fleet uninstall NAME=USER@ADDRESS --offline`."
         if cluster_files:
@@ -229,19 +220,6 @@ def uninstall_fleet(cluster: ClusterAccess, runner: MachineRunner, plan: Uninsta
         raise OperationAbortedError(f"the cluster is not completely uninstalled; {advice}")
     if cluster_files:
         _forget_saved_cluster(runner, cluster_files)
-
-
-def _stop_renting(client: Client, runner: MachineRunner, confirmed_machines: Collection[str]) -> None:
-    """Keep the autoscaler from replacing the nodes that stop. Raises OperationAbortedError if it has rented more."""
-    if _is_autoscaling_enabled(client):
-        # Unlike a disabled autoscaler, a paused cluster still carries out `fleet terminate`.
-        client.pause(True, "`fleet uninstall --all` has stopped the launch of machines")
-        runner.reporter.report_notice("paused the cluster, so that the autoscaler launches no machine")
-    if new_names := sorted({*_list_rented_machines(client.fleet())} - {*confirmed_machines}):
-        raise OperationAbortedError(
-            f"the autoscaler has launched {', '.join(new_names)} in the meantime, so nothing was uninstalled; run "
-            f"`ringrift-node fleet terminate NAME` for each, {_WAIT_FOR_TERMINATION}, and run this command again."
-        )
 
 
 def _request_shutdowns(cluster: ClusterAccess, plan: UninstallPlan, targets: Sequence[NamedMachine]) -> list[str]:

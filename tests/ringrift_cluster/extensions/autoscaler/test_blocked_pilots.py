@@ -71,15 +71,15 @@ async def test_a_held_pilot_is_reported_until_it_is_released_and_is_not_replaced
     assert not read_alerts(site)
 
 
-@pytest.mark.parametrize("case", ["disabled", "cancelled", "unneeded"])
+@pytest.mark.parametrize("case", ["dry run", "cancelled", "unneeded"])
 async def test_the_alert_ends_when_the_hold_is_no_longer_known_to_matter(case):
     site = PilotSite()
     name = await site.submit()
     block(site, name, "held", "JobHeldUser")
     await site.wait(11)
     assert read_alerts(site)
-    if case == "disabled":
-        site.replica.commit_commands(change_setting("autoscaling", replace(site.state.autoscaling, enabled=False)))
+    if case == "dry run":
+        site.replica.commit_commands(change_setting("autoscaling", replace(site.state.autoscaling, dry_run=True)))
     elif case == "cancelled":
         del site.cloud.machines[name]
     else:

@@ -105,10 +105,20 @@ async def test_a_dead_machine_whose_files_have_other_copies_needs_no_force(
     assert not await machine.survives_the_autoscaler()
 
 
-@pytest.mark.parametrize("change", [{"enabled": False}, {"dry_run": True}])
+@pytest.mark.parametrize("change", [{"provider": ()}, {"dry_run": True}])
 def test_a_termination_that_the_autoscaler_would_not_carry_out_is_refused(
-    machine: RentedMachine, voter: FakeVoter, cli: Any, change: dict[str, bool]
+    machine: RentedMachine, voter: FakeVoter, cli: Any, change: dict[str, object]
 ) -> None:
     voter.commit_commands(change_setting("autoscaling", replace(voter.machine.state.autoscaling, **change)))
     assert next(iter(change)) in cli("fleet", "terminate", MACHINE, code=EXIT_REFUSED)
     assert not machine.read_rental().get("ending")
+
+
+async def test_a_disabled_autoscaler_terminates_a_machine_once_its_files_are_copied(
+    machine: RentedMachine, voter: FakeVoter, cli: Any
+) -> None:
+    voter.commit_commands(change_setting("autoscaling", replace(voter.machine.state.autoscaling, enabled=False)))
+    cli("fleet", "terminate", MACHINE)
+    assert await machine.survives_the_autoscaler()
+    voter.commit_commands(join_node("nas"), RegisterArtifact(MODEL, 1, "model", CONFIG, "nas"))
+    assert not await machine.survives_the_autoscaler()

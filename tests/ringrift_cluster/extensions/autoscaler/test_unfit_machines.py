@@ -304,11 +304,11 @@ async def test_normal_scaling_down_raises_no_alert():
     assert (site.cloud.machines, site.first_alerts, completed_items(site)) == ({}, {}, 60)
 
 
-async def test_idle_machines_are_reported_with_their_cost_while_autoscaling_is_disabled():
+async def test_idle_machines_are_reported_with_their_cost_in_a_dry_run():
     site = RentedSite(Behavior())
     site.add_items()
     await site.wait(2)
-    site.replica.commit_commands(change_setting("autoscaling", replace(site.state.autoscaling, enabled=False)))
+    site.replica.commit_commands(change_setting("autoscaling", replace(site.state.autoscaling, dry_run=True)))
     await site.wait(75)
     assert site.first_alerts == {"idle_machines": 62}
     assert {75, 60} <= numbers_in(site.alerts()["idle_machines"].sentence)

@@ -1,11 +1,14 @@
-"""Scenarios in which a rented machine and the voter lose contact."""
+"""Scenarios about the cost of machines, also when a rented machine and the voter lose contact."""
 
 from __future__ import annotations
+
+from msgspec.structs import replace
 
 from tests.simulation.cluster.directed.nodes import start_autoscaling_cluster, submit_item_for_rented_machine
 from tests.simulation.cluster.directed.runner import DirectedRun
 from tests.simulation.cluster.machines import Machine, build_facts
 from tests.simulation.cluster.units import HOUR_MS, MINUTE_MS
+from tests.support.state_machine import change_setting
 
 
 def stop_voter_beside_rented_machine(run: DirectedRun) -> None:
@@ -37,3 +40,12 @@ def cut_off_pod_for_an_hour(run: DirectedRun) -> None:
     run.run_for(minutes=60)
     pod.is_cut_off = False
     run.wait_for_models(1)
+
+
+def disable_autoscaler_beside_rented_machine(run: DirectedRun) -> None:
+    start_autoscaling_cluster(run)
+    submit_item_for_rented_machine(run)
+    run.wait_for_running_job("report")
+    run.send(change_setting("autoscaling", replace(run.state.autoscaling, enabled=False)))
+    run.wait_until(lambda: run.state.work["report"].status == "completed")
+    run.shut_down()

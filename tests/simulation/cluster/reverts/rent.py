@@ -22,6 +22,11 @@ REVERTS = {
         rent.end_rented_machine_before_long_shutdown,
         {"ringrift_cluster.extensions.autoscaler.costs._list_unbilled_spans": _charge_all_gaps},
     ),
+    "disabled-autoscaler-keeps-machines": Revert(
+        Rule.LEFTOVERS,
+        rent.disable_autoscaler_beside_rented_machine,
+        {"ringrift_cluster.extensions.autoscaler.runner._has_rentals": lambda state: False},
+    ),
     "silence-is-departure": Revert(
         Rule.RECOVERY, rent.cut_off_pod_for_an_hour, {"statemachine.nodes.membership.SILENT_EPHEMERAL_NODES": NEVER}
     ),

@@ -92,16 +92,6 @@ def test_the_autoscaler_rents_no_machine_unnoticed(
     assert list_installed(site) == (set(NAMES) if has_launched else set())
 
 
-@pytest.mark.parametrize("is_enabled", [False, True])
-def test_the_cluster_stays_until_its_autoscaler_has_terminated_a_machine(site: Site, is_enabled: bool) -> None:
-    site.voter.commit_commands(
-        steps.change_setting("autoscaling", Autoscaling(enabled=is_enabled, provider=("true",))),
-        steps.change_setting("machine/cloud-1", Machine(rented=Rented(type="l4", ending="not needed"))),
-    )
-    site.run(*UNINSTALL, "--purge", code=1)
-    assert list_installed(site) == (set(NAMES) if is_enabled else set())
-
-
 @pytest.mark.parametrize("words", [(), ("a", "--all"), ("--all", "--drain"), ("--all", "--offline")])
 def test_conflicting_arguments_are_refused(site: Site, words: tuple[str, ...]) -> None:
     site.refuses("uninstall", *words, "--yes", code=2)
