@@ -452,6 +452,8 @@ VARIETY_CHECKS = 10
 OUTSIDE_CHANGES = 10
 #: A training job reports its build of torch, which becomes part of its model's provenance.
 TORCH_PROVENANCE = 10
+#: A machine's whole price is divided among the jobs that run on it, and a rented machine is billed from its launch.
+DIVIDED_PRICES = 10
 #: The lock of a code version has the format of pylock.toml.
 STANDARD_LOCKS = 10
 #: Unpromoted models are old files, and no node can give up an imported model.

@@ -48,6 +48,7 @@ INDEX_SOURCES: Mapping[str, tuple[str, ...]] = {
     **dict.fromkeys(PeerIndexes().__dict__, ("peers",)),
     **dict.fromkeys(WorkIndexes().__dict__.keys() - {"deadlines", "queued"}, ("work", "jobs")),
     **dict.fromkeys(("live_jobs", "awaited_jobs", "finished_jobs", "replaced_jobs", "claims", "stopping"), ("jobs",)),
+    "price_weights": ("jobs",),
     **dict.fromkeys(ArtifactIndexes().__dict__, ("artifacts",)),
     **dict.fromkeys(ModelIndexes().__dict__, ("models", "champion_periods", "standings", "gauntlets", "branches")),
     **dict.fromkeys(MatchIndexes().__dict__, ("matches",)),

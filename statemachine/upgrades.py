@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from statemachine.accounting import prices
+from statemachine.accounting import price_shares, prices
 from statemachine.champions.periods import store_inferred_periods
 from statemachine.cluster import secrets, tokens
 from statemachine.cluster.control import nodes_below_feature_level
@@ -12,6 +12,7 @@ from statemachine.commands.cluster import RaiseFeatureLevel, UpgradeOldCluster
 from statemachine.errors import Code, Refused
 from statemachine.feature_levels import (
     CHAMPION_PERIODS,
+    DIVIDED_PRICES,
     PRICE_HISTORY,
     REAL_TIME_COSTS,
     REGISTRATION_DEADLINES,
@@ -37,6 +38,7 @@ _CONVERSIONS = (
     (TRAINING_LINES, store_inferred_lines),
     (VOTER_SECRETS, secrets.conceal_stored_values),
     (REAL_TIME_COSTS, move_rent_to_real_hours),
+    (DIVIDED_PRICES, price_shares.open_shares_of_live_jobs),
 )
 
 

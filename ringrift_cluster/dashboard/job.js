@@ -10,7 +10,7 @@ import { logSection, refreshLogs } from "./job_logs.js";
 import { describeWork, fullName, jobLink, workLink } from "./job_names.js";
 import { jobProgress, jobStatus, markUnreachable } from "./jobs.js";
 import { hasCurves, isBaselineMetric, pairMetrics, readCurvesOfJob } from "./losses.js";
-import { ACTIVE_JOBS, hasScope, readCached, store, toLocalTime } from "./polling.js";
+import { ACTIVE_JOBS, computeAgeMs, hasScope, readCached, store, toLocalTime } from "./polling.js";
 import { linesLink } from "./sweeps.js";
 import { capitalize, formatBytes, formatCounts, formatDuration, formatTime, join, number, pluralize, shortenDigests } from "./text.js";
 import { definitionList, link, valueList } from "./widgets.js";
@@ -21,7 +21,7 @@ const LIVE_POLL_INTERVAL_MS = 2_000;
 const isActive = (job) => ACTIVE_JOBS.split(",").includes(job.actual);
 /** Return whether a user has typed an item's command, which then has no placeholders. */
 const isTyped = (item) => Boolean(item?.command || item?.line);
-const duration = (job) => (job.started_at_ms ? formatDuration((job.finished_at_ms || store.status.clock_ms) - job.started_at_ms + (job.gap_ms ?? 0)) : "");
+const duration = (job) => (job.started_at_ms ? formatDuration(job.finished_at_ms ? job.finished_at_ms - job.started_at_ms + (job.gap_ms ?? 0) : computeAgeMs(job.started_at_ms)) : "");
 
 /** Render a job's metrics. A validation value is shown beside its training value. */
 function metricsTable(metrics) {

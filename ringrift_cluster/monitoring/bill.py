@@ -6,6 +6,7 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
+from msgspec import UNSET
 from msgspec.structs import astuple, replace
 
 from ringrift_cluster.protocol.costs import ConfigCost, CostRow, NodeCost
@@ -14,6 +15,7 @@ from statemachine.clock import TimeRange
 from statemachine.schema.job_times import JobTime
 from statemachine.schema.jobs import Actual, Desired, Job
 from statemachine.schema.models import Cost
+from statemachine.schema.prices import PriceShare
 from statemachine.state import State
 from statemachine.types import Needs
 
@@ -67,6 +69,8 @@ def compute_charge_of_deleted_jobs(state: State, row: JobTime, time_range: TimeR
         gpus=("",) * row.gpus,
         sharers=row.sharers,
     )
+    if row.weighted_shares is not UNSET:
+        job = replace(job, price_share=PriceShare(millionths=row.weighted_shares // max(row.run_ms, 1)))
     charge, period_ms = compute_job_charge(state, job, time_range), max(row.end_ms - row.start_ms, 1)
 
     def scale_cost(cost: Cost) -> Cost:
@@ -87,13 +91,26 @@ def compute_node_bill(state: State, name: str, charges: Sequence[JobCharge], tim
         [_compute_machine_uptime_cost(state, name, time_range), *(charge.unmetered for charge in charges)]
     )
     used = costs.sum_costs(charge.used for charge in charges)
-    # Jobs that share a GPU can be charged more than the GPU costs, because a job's share is fixed when it starts.
     idle = Cost(
         max(bill.machine_ms - used.machine_ms, 0),
         max(bill.cent_ms - used.cent_ms, 0),
         max(bill.unpriced_ms - used.unpriced_ms, 0),
     )
     return NodeCost(name, bill, idle, get_hourly_price_cents(state, name))
+
+
+def limit_charges_to_bill(charges: Sequence[JobCharge], node: NodeCost) -> Sequence[JobCharge]:
+    """Scale down the charges of a machine's jobs if they exceed its bill.
+
+    Only a job's average share is stored, which can be above its share within the time range, or at a higher price.
+    """
+    total = sum(charge.cost.cent_ms for charge in charges)
+    if total <= node.bill.cent_ms:
+        return charges
+    return [
+        charge._replace(cost=replace(charge.cost, cent_ms=charge.cost.cent_ms * node.bill.cent_ms // total))
+        for charge in charges
+    ]
 
 
 def get_hourly_price_cents(state: State, name: str) -> float | None:
@@ -147,16 +164,21 @@ def compute_job_charges(state: State, rows: Iterable[Job | JobTime], time_range:
     ]
 
 
-def group_job_charges(job_charges: Iterable[JobCharge]) -> tuple[list[CostRow], dict[str, list[JobCharge]]]:
-    """Return the sum for each config and node, most expensive first, and the charges of each node."""
+def group_charges_by_node(job_charges: Iterable[JobCharge]) -> dict[str, list[JobCharge]]:
     charges_by_node: dict[str, list[JobCharge]] = defaultdict(list)
-    charges_by_key: dict[tuple[str, str], list[JobCharge]] = defaultdict(list)
     for charge in job_charges:
         charges_by_node[charge.node].append(charge)
+    return charges_by_node
+
+
+def sum_charges_by_config_and_node(job_charges: Iterable[JobCharge]) -> list[CostRow]:
+    """Return the sum for each config and node, most expensive first."""
+    charges_by_key: dict[tuple[str, str], list[JobCharge]] = defaultdict(list)
+    for charge in job_charges:
         charges_by_key[charge.config, charge.node].append(charge)
     rows = [
         CostRow(*key, sum(charge.jobs for charge in charges), costs.sum_costs(charge.cost for charge in charges))
         for key, charges in charges_by_key.items()
     ]
     rows.sort(key=lambda row: (*descending_cost_sort_key(row.cost), row.config, row.node))
-    return rows, charges_by_node
+    return rows

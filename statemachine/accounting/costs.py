@@ -1,14 +1,14 @@
 """The cost of machine time.
 
-A machine's price (see `prices`) is divided equally among its GPUs, or among its CPU slots if it has no GPUs. A CPU-only
-job on a GPU machine therefore costs nothing.
+A job pays its share (see `price_shares`) of its machine's price (see `prices`). A job from before `DIVIDED_PRICES` has
+no share, and pays for its GPUs or, on a machine without GPUs, for its CPU slots.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable
 
-from statemachine.accounting import gap_time, prices, usage
+from statemachine.accounting import gap_time, price_shares, prices, usage
 from statemachine.clock import TimeRange
 from statemachine.schema.jobs import Actual, Job
 from statemachine.schema.models import Cost
@@ -51,13 +51,17 @@ def job_cost(state: State, job: Job, time_range: TimeRange | None = None) -> Cos
     if overlaps and gap_ms > 0:
         last_period, _ = overlaps[-1]
         overlaps.append((last_period, gap_ms))
-    return sum_costs(_job_cost_in_price_period(job, *overlap) for overlap in overlaps)
+    share = price_shares.measure_share(state, job) if job.price_share else None
+    return sum_costs(_job_cost_in_price_period(job, share, *overlap) for overlap in overlaps)
 
 
-def _job_cost_in_price_period(job: Job, period: PricePeriod, duration_ms: int) -> Cost:
+def _job_cost_in_price_period(job: Job, share: int | None, period: PricePeriod, duration_ms: int) -> Cost:
     machine_ms = usage.job_machine_ms(job, job.granted_at_ms + duration_ms)
     if period.microcents is None:
         return Cost(machine_ms, unpriced_ms=machine_ms)
+    if share is not None:
+        divisor = price_shares.WHOLE * prices.MICROCENTS_PER_CENT
+        return Cost(machine_ms, period.microcents * duration_ms * share // divisor)
     if period.gpus:
         units = period.gpus
         # The machine time already counts each of the job's GPUs.

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
+from statemachine.accounting import price_shares
 from statemachine.schema.job_times import JobTime
 from statemachine.schema.jobs import Actual, Job
 from statemachine.txn import Txn
@@ -21,7 +22,11 @@ def record_time_of_deleted_job(txn: Txn, job: Job) -> None:
         jobs=1,
         run_ms=0 if job.actual is Actual.LOST else job.measure_assigned_ms(txn.now_ms),
     )
+    if job.price_share:
+        row = replace(row, weighted_shares=row.run_ms * price_shares.measure_share(txn.state, job))
     if earlier := txn.job_times.get(row.key):
+        if earlier.weighted_shares:
+            row = replace(row, weighted_shares=earlier.weighted_shares + (row.weighted_shares or 0))
         row = replace(
             row,
             start_ms=min(earlier.start_ms, row.start_ms),

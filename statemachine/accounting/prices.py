@@ -15,7 +15,7 @@ from operator import attrgetter
 from msgspec import UNSET
 from msgspec.structs import replace
 
-from statemachine.feature_levels import PRICE_HISTORY, REAL_TIME_COSTS
+from statemachine.feature_levels import DIVIDED_PRICES, PRICE_HISTORY, REAL_TIME_COSTS
 from statemachine.schema.peers import Peer, PeerStatus
 from statemachine.schema.prices import PriceHistory, PricePeriod
 from statemachine.settings import Machine, Rental, Rentals
@@ -139,6 +139,8 @@ def update_histories_after_setting_change(txn: Txn, name: str, value: str) -> No
     if isinstance(decoded, Rentals):
         for machine in sorted(decoded.machines.keys() | state.rentals.machines.keys()):
             _append_price_period_if_changed(txn, machine, state.machines().get(machine), decoded.machines.get(machine))
+            if machine not in state.rentals.machines and txn.cluster.supports(DIVIDED_PRICES):
+                _start_charge_at_launch(txn, machine, decoded.machines[machine])
     else:
         _append_price_period_if_changed(
             txn, key, decoded if isinstance(decoded, Machine) else None, state.rentals.machines.get(key)
@@ -172,7 +174,16 @@ def _append_price_period_if_changed(txn: Txn, name: str, machine: Machine | None
     if not period.billed and last_rental is not None and last_rental.unlisted_ms:
         peer = txn.peers.get(name)
         periods = _end_charge_at(periods, max(last_rental.unlisted_ms, peer.heard_at_ms if peer is not None else 0))
-    txn.prices.put(name, PriceHistory(name, periods))
+    txn.prices.put(name, PriceHistory(name, periods, history.meter if history is not None else UNSET))
+
+
+def _start_charge_at_launch(txn: Txn, name: str, rental: Rental) -> None:
+    """Charge the time before a machine's first rental record, which the autoscaler writes one poll after the launch."""
+    history, machine = txn.prices.get(name), txn.state.machines().get(name)
+    launched_ms = machine.rented.since_ms if machine is not None and machine.rented is not None else 0
+    if history is not None and not rental.queued_ms and 0 < launched_ms < history.periods[0].since_ms:
+        first, *later = history.periods
+        txn.prices.change(name, periods=(replace(first, since_ms=launched_ms), *later))
 
 
 def _end_charge_at(periods: tuple[PricePeriod, ...], end_ms: int) -> tuple[PricePeriod, ...]:

@@ -93,6 +93,8 @@ class WorkIndexes(DeadlineQueue):
         self.live_jobs: dict[str, dict[str, int]] = {}
         #: (fence, job ID) of the lost jobs that are taken up again if their node returns.
         self.awaited_jobs: dict[str, SortedTuples[tuple[int, str]]] = {}
+        #: The total weight of the jobs among which each machine's price is divided.
+        self.price_weights: dict[str, int] = {}
         #: (finished_at_ms, job ID) of the finished jobs of agents.
         self.finished_jobs: SortedTuples[tuple[int, str]] = SortedTuples()
         #: The jobs whose results omit files.
@@ -293,6 +295,10 @@ class WorkIndexes(DeadlineQueue):
             add_or_remove_sorted_entry(self.awaited_jobs, old.peer, (old.fence, key), -1)
         if new is not None and new.desired_on_return and not new.claim:
             add_or_remove_sorted_entry(self.awaited_jobs, new.peer, (new.fence, key), 1)
+        job = new or old
+        assert job is not None
+        if job.price_share and (weight_change := _get_price_weight(new) - _get_price_weight(old)):
+            adjust_count(self.price_weights, job.peer, weight_change)
         if new is not None and new.outputs and new.outputs[0].omitted:
             self.jobs_with_omitted_files.add(key)
         elif old is not None and old.outputs:
@@ -301,8 +307,6 @@ class WorkIndexes(DeadlineQueue):
             if old.desired is not new.desired:
                 self._update_stopping_job_count(old, new)
             return False
-        job = new or old
-        assert job is not None
         if job.shared:
             return False
         was_live = old is not None and old.actual in LIVE_JOB
@@ -353,3 +357,9 @@ class WorkIndexes(DeadlineQueue):
         for job, delta in ((old, -1), (new, 1)):
             if job is not None and job.desired is _STOP and job.actual in LIVE_JOB:
                 adjust_count(self.stopping, job.peer, delta)
+
+
+def _get_price_weight(job: Job | None) -> int:
+    if job is None or job.shared or not job.price_share:
+        return 0
+    return job.price_share.weight if job.actual in LIVE_JOB or job.desired_on_return else 0

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from statemachine import stored_texts
-from statemachine.accounting import depth_scaling, game_statistics, gap_time, speeds, spending, usage
+from statemachine.accounting import depth_scaling, game_statistics, gap_time, price_shares, speeds, spending, usage
 from statemachine.artifacts import registry as artifact_registry
 from statemachine.artifacts import result_copies
 from statemachine.commands.jobs import (
@@ -68,6 +68,8 @@ def complete_job(txn: Txn, cmd: CompleteJob) -> dict[str, object]:
     if cmd.torch:
         job = txn.jobs.change(job.job, torch=cmd.torch)
     job = gap_time.record_run_time_in_gaps(txn, job, cmd.run_ms)
+    if job.price_share:
+        price_shares.close_share(txn, job)
     now, end_ms = txn.now_ms, gap_time.find_end_ms(txn, job, cmd.run_ms)
     finished_job = txn.jobs.change(
         job.job,

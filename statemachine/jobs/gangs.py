@@ -13,6 +13,7 @@ from __future__ import annotations
 from msgspec import UNSET
 from msgspec.structs import replace
 
+from statemachine.accounting import price_shares
 from statemachine.commands.gangs import ReportMemberReady
 from statemachine.commands.jobs import CompleteJob
 from statemachine.errors import Code, Refused
@@ -94,6 +95,7 @@ def validate_member_success_report(job: Job, cmd: CompleteJob) -> None:
 
 def complete_nonzero_rank_job(txn: Txn, job: Job, cmd: CompleteJob) -> None:
     """Record the success of a member other than rank 0. Its outputs and counts are ignored."""
+    price_shares.close_share(txn, job)
     txn.jobs.change(
         job.job, actual=Actual.SUCCEEDED, desired=Desired.STOP, finished_at_ms=txn.now_ms, exit_code=cmd.exit_code
     )

@@ -13,7 +13,7 @@ The report of a success is in `completion`.
 from __future__ import annotations
 
 from statemachine import stored_texts
-from statemachine.accounting import gap_time
+from statemachine.accounting import gap_time, price_shares
 from statemachine.commands.gangs import ReportMemberReady
 from statemachine.commands.jobs import (
     FailJob,
@@ -210,6 +210,7 @@ def fail_job(txn: Txn, cmd: FailJob) -> str:
         return txn.work.require(job.work).status
     refuse_illegal_status_change(job, new_state)
     job = gap_time.record_run_time_in_gaps(txn, job, cmd.run_ms)
+    price_shares.close_share(txn, job)
     failed_to_start = error_class == "infrastructure" and job.actual is not _RUNNING and job.desired is not _STOP
     is_excused = error_class == "infrastructure" and input_waits.may_be_delayed_by_another_node(txn, job)
     if failed_to_start and not is_excused and not missing_input_error(txn.state, txn.work.require(job.work)):
@@ -285,6 +286,7 @@ def release_unstarted_job(txn: Txn, cmd: ReleaseJob) -> str:
         start_failures.record_failed_start(txn, job, cmd.reason)
     if job.gang:
         gangs.stop_gang_after_member_failure(txn, job, "released", cmd.reason)
+    price_shares.close_share(txn, job)
     end_ms = gap_time.find_end_ms(txn, job)
     txn.jobs.change(job.job, actual=_STOPPED, desired=_STOP, finished_at_ms=end_ms, reason=cmd.reason)
     txn.emit("JobReleased", job.job, peer=job.peer, reason=cmd.reason, **txn.work_event_details(job))

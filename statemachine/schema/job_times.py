@@ -2,7 +2,12 @@
 
 from __future__ import annotations
 
-from msgspec import Struct
+from typing import Annotated
+
+from msgspec import UNSET, Struct, UnsetType
+
+from statemachine.feature_levels import DIVIDED_PRICES
+from statemachine.versioned_structs import SinceLevel
 
 HOUR_MS = 3_600_000
 
@@ -24,7 +29,10 @@ class JobTime(Struct, frozen=True, gc=False):
     jobs: int
     #: The total time from assignment to end, without lost jobs.
     run_ms: int
+    #: The sum of each job's time multiplied by its share of the price in millionths. Unset for jobs without a share.
+    weighted_shares: Annotated[int | UnsetType, SinceLevel(DIVIDED_PRICES)] = UNSET
 
     @property
     def key(self) -> str:
-        return f"{self.end_ms // HOUR_MS} {self.gpus} {self.cpu_slots} {self.sharers} {self.config} {self.peer}"
+        key = f"{self.end_ms // HOUR_MS} {self.gpus} {self.cpu_slots} {self.sharers} {self.config} {self.peer}"
+        return key if self.weighted_shares is UNSET else f"{key} divided"

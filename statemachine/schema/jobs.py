@@ -7,12 +7,14 @@ from typing import Annotated
 
 from msgspec import UNSET, Struct, UnsetType
 
+from statemachine.clock import ClusterClock
 from statemachine.feature_levels import (
     AWAITED_RESULTS,
     CHECKPOINT_FALLBACK,
     CODE_VERSIONS,
     COMMAND_RESULTS,
     CONTINUING_USER_JOBS,
+    DIVIDED_PRICES,
     GANG_EXCUSES,
     GANGS,
     INPUT_WAITS,
@@ -29,6 +31,7 @@ from statemachine.feature_levels import (
     TORCH_PROVENANCE,
 )
 from statemachine.schema.checkpoints import Resumption
+from statemachine.schema.prices import PriceShare
 from statemachine.types import Needs, Output, TextEnum
 from statemachine.versioned_structs import SinceLevel
 
@@ -245,6 +248,8 @@ class Job(Struct, frozen=True, gc=False):
     keeps_results: Annotated[bool | UnsetType, SinceLevel(COMMAND_RESULTS)] = UNSET
     #: The version and build of torch in the Python environment of a completed training job.
     torch: Annotated[str | UnsetType, SinceLevel(TORCH_PROVENANCE)] = UNSET
+    #: The job's share of its machine's price. Unset if the job does not run on a node.
+    price_share: Annotated[PriceShare | UnsetType, SinceLevel(DIVIDED_PRICES)] = UNSET
 
     @property
     def rank(self) -> int:
@@ -254,6 +259,12 @@ class Job(Struct, frozen=True, gc=False):
     def measure_run_ms(self, now_ms: int) -> int:
         """Return the time from the job's start to its end, or to `now_ms` if it is live. 0 if it has not started."""
         return self._measure_time_since_ms(self.started_at_ms, now_ms) if self.started_at_ms else 0
+
+    def measure_real_run_ms(self, clock: ClusterClock) -> int:
+        """Return the run time that people read, in which a live job includes the gaps of the cluster clock."""
+        if self.started_at_ms and not self.finished_at_ms:
+            return max(clock.compute_age_ms(self.started_at_ms), 0)
+        return self.measure_run_ms(clock.now_ms)
 
     def measure_assigned_ms(self, now_ms: int) -> int:
         """Return the time from the job's assignment to its end, or to `now_ms` if it is live."""

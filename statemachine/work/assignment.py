@@ -9,7 +9,7 @@ from itertools import islice
 from msgspec import UNSET, UnsetType
 from msgspec.structs import replace
 
-from statemachine.accounting import speeds
+from statemachine.accounting import price_shares, speeds
 from statemachine.commands.work import ClaimWork, PlaceWork
 from statemachine.errors import Code, Refused
 from statemachine.feature_levels import COMMAND_RESULTS, GPU_JOB_CORES, JOB_REPLACEMENT, RETURNING_JOBS, START_LEASES
@@ -266,6 +266,7 @@ def create_fenced_job(
         full_lease_ms=full_lease_ms,
         outlasts_lease=outlasts_lease or UNSET,
         keeps_results=(item.is_ad_hoc and txn.cluster.supports(COMMAND_RESULTS)) or UNSET,
+        price_share=price_shares.open_share(txn, peer, needs, gpus) if peer in txn.prices.rows else UNSET,
     )
     txn.jobs.put(name, job)
     txn.work.change(spec.work, status=_CLAIMED, job=name, grants=item.grants + 1)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from msgspec import UNSET
 from msgspec.structs import replace
 
-from statemachine.accounting import speeds
+from statemachine.accounting import price_shares, speeds
 from statemachine.commands.gangs import PlaceGang
 from statemachine.commands.work import PlaceWork
 from statemachine.errors import Code, Refused
@@ -46,6 +46,7 @@ def place_gang(txn: Txn, cmd: PlaceGang) -> dict[str, object]:
             gpus=member.gpus,
             sharers=sharers if sharers > 1 else UNSET,
             gang=Membership(job.job, rank),
+            price_share=price_shares.open_share(txn, member.peer, job.needs, member.gpus),
         )
         txn.jobs.put(name, member_job)
     return {"job": job.job, "fence": job.fence}

@@ -17,7 +17,9 @@ from ringrift_cluster.monitoring.bill import (
     compute_job_charges,
     compute_node_bill,
     descending_cost_sort_key,
-    group_job_charges,
+    group_charges_by_node,
+    limit_charges_to_bill,
+    sum_charges_by_config_and_node,
     sum_costs_by_config,
 )
 from ringrift_cluster.protocol.champions import ChampionPeriodView
@@ -63,7 +65,7 @@ async def _build_cost_report(call: RequestContext, query: CostQuery) -> CostTabl
     time_range = clock.select_recent_period(period_ms)
     list_jobs = partial(_list_recent_job_chunks, since_ms=time_range.start_ms)
     charges = await read_state_per_key(call, list_jobs, partial(compute_job_charges, time_range=time_range), query)
-    rows, charges_by_node = group_job_charges(chain.from_iterable(charges))
+    charges_by_node = group_charges_by_node(chain.from_iterable(charges))
 
     def list_node_name_chunks(state: State) -> list[Sequence[str]]:
         return split_into_chunks([*{*state.peers, *state.prices, *charges_by_node}], ROWS_PER_READ)
@@ -72,7 +74,11 @@ async def _build_cost_report(call: RequestContext, query: CostQuery) -> CostTabl
         return [compute_node_bill(state, name, charges_by_node.get(name, ()), time_range) for name in names]
 
     bills = await read_state_per_key(call, list_node_name_chunks, compute_node_bills, query)
-    nodes = [node for chunk in bills for node in chunk if node.bill.machine_ms]
+    nodes = [*chain.from_iterable(bills)]
+    rows = sum_charges_by_config_and_node(
+        charge for node in nodes for charge in limit_charges_to_bill(charges_by_node.get(node.node, ()), node)
+    )
+    nodes = [node for node in nodes if node.bill.machine_ms]
     nodes.sort(key=lambda node: (*descending_cost_sort_key(node.bill), node.node))
     elo_gains, rollbacks = await _read_champion_changes(call, time_range.start_ms)
     return CostTable(

@@ -60,11 +60,11 @@ async def search_jobs(call: RequestContext, query: JobSearch) -> JobTable:
     `text` is matched against the job's ID, work type, config, node, error class and error message.
     """
     statuses = parse_status_filter(query.status, Actual)
-    candidates, items, now_ms = await read_state(
-        call, lambda state: (list_job_candidates(state, statuses), state.work, state.now_ms), query
+    candidates, items, clock = await read_state(
+        call, lambda state: (list_job_candidates(state, statuses), state.work, state.clock), query
     )
     # The thread only looks up whether an item is shared, which never changes.
-    page, total = await asyncio.to_thread(select_jobs, candidates, items, query, statuses, now_ms)
+    page, total = await asyncio.to_thread(select_jobs, candidates, items, query, statuses, clock)
     rows = await read_state(call, lambda state: [build_job_row(state, job) for job in page])
     return JobTable(rows, total, len(candidates), await read_state(call, list_work_types))
 

@@ -31,7 +31,7 @@ def build_jobs_table(
     cells: Cells = {
         "job": lambda job: labels.get(job.job, job.job),
         "status": lambda job: _get_job_status(job, job.job in unreachable_jobs),
-        "time": lambda job: _format_job_duration(job, clock.now_ms),
+        "time": lambda job: _format_job_duration(job, clock),
         "details": lambda job: summarize_error(_describe_job_cause(job)) or _format_job_progress(job),
     }
     return Table.from_objects(rows, "job +type=work_type +config status node=peer time details", cells)
@@ -57,7 +57,7 @@ def format_job_details(
             "Work item": job.work,
             "Type": job.work_type,
             "Config": job.config,
-            "Run time": _format_job_duration(job, clock.now_ms),
+            "Run time": _format_job_duration(job, clock),
             "Progress": _format_job_progress(job),
             "Metrics": job.metrics,
             "Outputs": [output.path for output in job.outputs],
@@ -112,6 +112,6 @@ def _format_job_progress(job: Job) -> str:
     )
 
 
-def _format_job_duration(job: Job, clock_ms: int) -> str:
-    is_known = job.started_at_ms and (job.finished_at_ms or clock_ms)
-    return format_duration(job.measure_run_ms(clock_ms)) if is_known else ""
+def _format_job_duration(job: Job, clock: ClusterClock) -> str:
+    is_known = job.started_at_ms and (job.finished_at_ms or clock.now_ms)
+    return format_duration(job.measure_real_run_ms(clock)) if is_known else ""

@@ -30,6 +30,7 @@ from ringrift_cluster.protocol.tables import (
     WorkSearch,
     WorkTable,
 )
+from statemachine.clock import ClusterClock
 from statemachine.cluster.reliability import is_node_reliable
 from statemachine.query_results import Ranking
 from statemachine.schema.jobs import LIVE_JOB, Job
@@ -50,7 +51,7 @@ def list_job_candidates(state: State, statuses: frozenset[str]) -> list[Job]:
 
 
 def select_jobs(
-    candidates: list[Job], items: Mapping[str, Work], query: JobSearch, statuses: frozenset[str], now_ms: int
+    candidates: list[Job], items: Mapping[str, Work], query: JobSearch, statuses: frozenset[str], clock: ClusterClock
 ) -> tuple[list[Job], int]:
     def matches_filters(job: Job) -> bool:
         return (
@@ -71,7 +72,7 @@ def select_jobs(
         "config": lambda job: job.config,
         "node": lambda job: natural_sort_key(job.peer),
         "status": lambda job: job.actual,
-        "duration": lambda job: job.measure_run_ms(now_ms),
+        "duration": lambda job: job.measure_real_run_ms(clock),
     }
     return _filter_sort_and_paginate_rows(
         candidates, query, matches_filters, searchable_text, sort_keys.get(query.sort)
@@ -89,7 +90,7 @@ def build_job_row(state: State, job: Job) -> JobRow:
         node_alive=node is not None and is_node_reliable(node),
         status=job.actual,
         granted_at_ms=job.granted_at_ms,
-        duration_ms=job.measure_run_ms(state.now_ms),
+        duration_ms=job.measure_real_run_ms(state.clock),
         counts=job.counts,
         total=job.total,
         error=_truncate_to_first_line(job.error),

@@ -37,6 +37,7 @@ from tests.simulation.cluster.oracle.growth import GrowthOracle
 from tests.simulation.cluster.oracle.honest_nodes import HonestNodes
 from tests.simulation.cluster.oracle.idleness import IdlenessOracle
 from tests.simulation.cluster.oracle.imports import ImportOracle
+from tests.simulation.cluster.oracle.job_costs import JobCostOracle
 from tests.simulation.cluster.oracle.kept_results import KeptResultsOracle
 from tests.simulation.cluster.oracle.learning import LearningOracle
 from tests.simulation.cluster.oracle.leftovers import list_leftovers
@@ -125,6 +126,7 @@ class Simulation:
         self._replacements = ReplacementOracle(world)
         self._membership = MembershipOracle(world)
         self._spending = SpendingOracle(world, self.provider)
+        self._job_costs = JobCostOracle(world)
         self._conditions = ConditionsOracle(world)
         self._champions = ChampionOracle(world)
         self._honest_nodes = HonestNodes(world)
@@ -262,6 +264,7 @@ class Simulation:
         self._sweeps.check_step()
         world.cluster.run_controllers(world.now_ms)
         self._scaling.step()
+        self._job_costs.check_step()
         self._files.check_step()
         self._loss_files.check_step()
         self._checkpoints.check_step()

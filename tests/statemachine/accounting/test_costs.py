@@ -8,7 +8,7 @@ from statemachine import settings as st
 from statemachine.accounting import costs
 from statemachine.clock import TimeRange
 from statemachine.commands.peers import RemovePeer
-from statemachine.feature_levels import PRICE_HISTORY, SUPPORTED_FEATURE_LEVEL
+from statemachine.feature_levels import DIVIDED_PRICES, PRICE_HISTORY, SUPPORTED_FEATURE_LEVEL
 from statemachine.schema.models import Cost
 from statemachine.types import Needs
 from tests.support.state_machine import add_work, assign_work, change_setting, complete_job, given, join_node, start_job
@@ -39,8 +39,8 @@ def an_hour_on(facts, needs, gpus=(), *steps, level=SUPPORTED_FEATURE_LEVEL):
         ({"gpus": 2}, Needs(cpu_slots=4), (), 0),
     ],
 )
-def test_a_job_costs_its_part_of_the_machine(facts, needs, gpus, cents):
-    cluster = an_hour_on(facts, needs, gpus, machine(cents=100))
+def test_an_earlier_level_charges_a_job_for_what_it_reserves(facts, needs, gpus, cents):
+    cluster = an_hour_on(facts, needs, gpus, machine(cents=100), level=DIVIDED_PRICES - 1)
     found = costs.job_cost(cluster.state, cluster.job("w"))
     assert (found.cent_ms, found.unpriced_ms) == (cents * HOUR, 0)
     assert found.machine_ms == HOUR * max(len(gpus), 1)

@@ -114,3 +114,16 @@ async def test_a_price_is_stored_exactly_or_refused(
     if stored:
         value = (await client.get("/settings/machine/gpu-1")).json()["value"]
         assert (value["cents"], value.get("price_per_hour")) == stored
+
+
+async def test_the_jobs_never_cost_more_than_the_bill_of_a_period(
+    client: httpx.AsyncClient, replica: MemoryReplica
+) -> None:
+    """The first job's average share is above its share in the period, because it has run alone before."""
+    replica.commit_commands(ChangeSetting("machine/gpu-1", settings_codec.encode(st.Machine(cents=400))))
+    for number in range(2):
+        replica.commit_commands(AddWork(f"x-{number}", "export", "hex8_3p", template="selfplay"))
+        replica.commit_commands(PlaceWork(f"x-{number}", "gpu-1", replica.machine.state.peers["gpu-1"].incarnation))
+        replica.advance_time(10_000)
+    report = (await client.get("/costs?hours=0.002")).json()
+    assert 0.99 * report["bill"]["cent_ms"] < report["total"]["cent_ms"] <= report["bill"]["cent_ms"]

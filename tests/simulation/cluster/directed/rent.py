@@ -4,6 +4,9 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
+from statemachine import settings
+from statemachine.commands.work import AddWork
+from statemachine.types import Needs
 from tests.simulation.cluster.directed.nodes import start_autoscaling_cluster, submit_item_for_rented_machine
 from tests.simulation.cluster.directed.runner import DirectedRun
 from tests.simulation.cluster.machines import Machine, build_facts
@@ -49,3 +52,12 @@ def disable_autoscaler_beside_rented_machine(run: DirectedRun) -> None:
     run.send(change_setting("autoscaling", replace(run.state.autoscaling, enabled=False)))
     run.wait_until(lambda: run.state.work["report"].status == "completed")
     run.shut_down()
+
+
+def run_cpu_jobs_on_priced_gpu_machine(run: DirectedRun) -> None:
+    run.start_cluster(gpu_nodes=1)
+    run.send(change_setting("machine/gpu-1", settings.Machine(cents=100)))
+    for number in range(3):
+        run.send(AddWork(f"report-{number}", "report", template="run", needs=Needs(peers=("gpu-1",))))
+        run.run_for(minutes=2)
+    run.wait_until(lambda: all(item.status == "completed" for item in run.state.work.values()))

@@ -27,6 +27,11 @@ REVERTS = {
         rent.disable_autoscaler_beside_rented_machine,
         {"ringrift_cluster.extensions.autoscaler.runner._has_rentals": lambda state: False},
     ),
+    "cpu-jobs-on-gpu-machine-are-free": Revert(
+        Rule.SPENDING,
+        rent.run_cpu_jobs_on_priced_gpu_machine,
+        {"statemachine.accounting.price_shares.DIVIDED_PRICES": NEVER},
+    ),
     "silence-is-departure": Revert(
         Rule.RECOVERY, rent.cut_off_pod_for_an_hour, {"statemachine.nodes.membership.SILENT_EPHEMERAL_NODES": NEVER}
     ),
