@@ -35,7 +35,7 @@ export const differences = ({ runs }) => [...new Map(runs.flatMap((run) => run.d
 
 /** Return the server's conclusion about a branch, or the next step if there is no comparison yet. */
 const conclusion = (branch) => branch.readings[0]?.sentence ?? branch.next;
-const isVerdictWithheld = ({ verdict }) => Boolean(verdict?.startsWith("none"));
+const isVerdictWithheld = ({ verdict, result }) => Boolean(verdict) && ["abandoned", "cancelled"].includes(result);
 const formatParentValues = ({ parent, parent_later: later = [] }) => [parent, ...later].map((value) => shortenDigests(value) || "not set").join(", then ");
 
 const verdictLine = ({ verdict, test, outside_changes: changes }) => [(verdict || test) && h("p", { class: "verdict" },
