@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections import deque
 from collections.abc import AsyncIterator, Callable, Collection, Generator, Iterator, Sequence
 from contextlib import closing
 from dataclasses import dataclass, field
@@ -19,6 +18,7 @@ from typing import Literal
 from executors.jobs import error_summary
 from executors.jobs.job_dir import JobDir, id_to_file_name
 from executors.jobs.job_secrets import list_job_secrets
+from executors.jobs.log_search import search_log
 from executors.jobs.masked_log import MaskedLog
 from executors.jobs.scratch_files import DiskUsage, delete_scratch_files, measure_disk_usage
 from executors.pacing import PollTimer
@@ -27,7 +27,7 @@ from executors.process.kill_evidence import EVIDENCE_FILE
 from executors.process.log_files import StoredLog
 from executors.storage.file_copies import remove_tree
 from executors.text import terminal
-from executors.text.log_gaps import ROTATED_PART_MARKER, format_gap_marker, is_gap_marker
+from executors.text.log_gaps import ROTATED_PART_MARKER, format_gap_marker
 from executors.text.secret_masks import NO_MASKS, OutputMasks, Secrets
 from statemachine.generated_ids import build_result_directory_name
 from statemachine.schema.jobs import Job
@@ -37,7 +37,6 @@ MAX_TAIL_BYTES = 1024 * 1024
 #: A request for many lines may return this much per line, up to a total.
 TAIL_BYTES_PER_LINE, MAX_LONG_TAIL_BYTES = 1024, 32 * 1024 * 1024
 TAIL_LIMIT_NOTE = "[ringrift: earlier output is omitted because of its long lines; `logs --follow` prints it]\n"
-SEARCH_LIMIT_NOTE = "[ringrift: earlier matches are omitted, because a result is limited to 1 MiB; narrow the search]\n"
 #: Maximum number of bytes to read from a log when extracting the last lines of a failed job.
 MAX_LAST_BYTES = 16 * 1024
 CHUNK_BYTES = 64 * 1024
@@ -83,27 +82,14 @@ class JobLog:
             return _read_tail(log, lines, max_bytes, TAIL_LIMIT_NOTE)
 
     def search(self, stream: Stream, text: str, lines: int) -> str:
-        """Return the last lines that contain `text`, ignoring case. Lines are searched and returned as displayed.
+        """Return the last lines that contain `text`, ignoring case. Lines are searched and returned as displayed."""
+        with self._open(stream) as log:
+            return search_log(log, text, lines)
 
-        SEARCH_LIMIT_NOTE precedes a result that was cut to MAX_TAIL_BYTES.
-        """
-        needle = text.casefold()
-        matches: deque[str] = deque()
-        size = match_count = 0
-        for block in _join_split_lines(self._read_line_blocks(stream)):
-            content = terminal.render_final_text(block.decode("utf-8", "replace"))
-            is_gap = is_gap_marker(block)  # The discarded output may have contained the text.
-            if needle not in content.casefold() and not is_gap:
-                continue
-            for line in content.split("\n"):
-                if needle in line.casefold() or (is_gap and line):
-                    matches.append(f"{line}\n")
-                    size += len(line) + 1
-                    match_count += 1
-            while len(matches) > lines or size > MAX_TAIL_BYTES:
-                size -= len(matches.popleft())
-        is_cut = len(matches) < min(match_count, lines)
-        return (SEARCH_LIMIT_NOTE if is_cut else "") + "".join(matches)
+    def locate_tail(self, stream: Stream, lines: int) -> int:
+        """Return the offset from which `follow` yields the last lines of a log."""
+        with self._open(stream) as log:
+            return max(_find_start_of_last_lines(log, lines, log.end)[0], 0) if lines else log.end
 
     async def read_all(self, stream: Stream) -> AsyncIterator[bytes]:
         """Yield the stored log."""
@@ -320,22 +306,6 @@ def read_last_output_lines(folder: Path, lines: int) -> str:
 def read_last_visible_lines(folder: Path, stream: Stream, lines: int, max_bytes: int = MAX_LAST_BYTES) -> str:
     """Return the last lines of a log without color codes, keeping only the final state of redrawn lines."""
     return terminal.render_final_text(tail_file(folder, stream, lines, max_bytes))
-
-
-def _join_split_lines(blocks: Iterator[bytes]) -> Iterator[bytes]:
-    """Yield blocks that end with a line, unless that line is too long for a search result. A gap stays a block."""
-    pending = b""
-    for block in blocks:
-        if is_gap_marker(block):
-            yield from (pending, block)
-            pending = b""
-            continue
-        complete, line_feed, pending = (pending + block).rpartition(b"\n")
-        yield complete + line_feed
-        if len(pending) > MAX_TAIL_BYTES // 2:
-            yield pending
-            pending = b""
-    yield pending
 
 
 def _read_end_time_s(job_dir: Path) -> float:

@@ -49,6 +49,7 @@ from ringrift_cluster.relay.protocol import (
 from ringrift_cluster.relay.server import NoTunnelChannel, NoTunnelResponse, TunnelBusy
 from statemachine.cluster.tokens import GRANTS
 from statemachine.errors import UNDECODABLE, Code
+from statemachine.schema.peers import PeerStatus
 from statemachine.types import Id, Scope
 
 log = logging.getLogger("ringrift.relay")
@@ -137,7 +138,7 @@ async def forward_request(
         except RetryableForwardError as problem:
             _raise_if_node_has_left(call, node)
             if services.monotonic_s() > deadline_s:
-                raise Problem(problem.code, problem.detail) from None
+                raise Problem(problem.code, _describe_node_outage(call, node) or problem.detail) from None
         else:
             return (
                 response
@@ -145,6 +146,15 @@ async def forward_request(
                 else await _raise_error_response_unless_probe(node, request, response)
             )
         await asyncio.sleep(PAUSE_S)
+
+
+def _describe_node_outage(call: RequestContext, node: str) -> str:
+    """Return a message if the cluster has also lost contact with the node, so that no route is to blame."""
+    state = call.services.replica.live_state()
+    peer = state.peers.get(node) if state is not None else None
+    if peer is None or peer.status is PeerStatus.ALIVE:
+        return ""
+    return f"node {node!r} is down or disconnected, and sends no heartbeats; start it again, or check its network"
 
 
 def _raise_if_node_has_left(call: RequestContext, node: str) -> None:

@@ -61,6 +61,7 @@ class JobLogQuery(Struct, frozen=True, forbid_unknown_fields=True):
     ] = ""
     plain: Annotated[bool, Meta(description="Remove escape codes and the earlier states of redrawn lines.")] = False
     whole: Annotated[bool, Meta(description="Return everything that is stored, without waiting for more.")] = False
+    locate: Annotated[bool, Meta(description="Return only the `offset` at which the last `tail` lines start.")] = False
 
 
 @router.get(
@@ -76,8 +77,10 @@ async def get_job_log(call: RequestContext, job_id: str, query: JobLogQuery) -> 
     at which the log continues. The output of a command of `run` or of a sweep's line is also read from its results.
     Secrets are replaced with `$NAME***` of the same length.
     """
-    if query.follow + query.whole + bool(query.search) > 1:
-        raise Problem(Code.INVALID, "`follow`, `search` and `whole` cannot be combined; set only one of them")
+    if query.follow + query.whole + query.locate + bool(query.search) > 1:
+        raise Problem(Code.INVALID, "`follow`, `locate`, `search` and `whole` cannot be combined; set only one of them")
+    if query.locate and query.plain:
+        raise Problem(Code.INVALID, "`plain` cannot be combined with `locate`, which returns no text of the log")
     if (query.plain or query.tail != JobLogQuery().tail) and (query.follow or query.whole):
         raise Problem(
             Code.INVALID, "`tail` and `plain` cannot be combined with `follow` or `whole`, which return the whole log"
@@ -110,21 +113,23 @@ async def _read_local_log(log: JobLog, query: JobLogQuery) -> AsyncIterator[byte
     elif query.whole:
         async for chunk in log.read_all(query.stream):
             yield chunk
+    elif query.locate:
+        yield b"%d" % await asyncio.to_thread(log.locate_tail, query.stream, query.tail)
     elif query.search:
         yield (await asyncio.to_thread(log.search, query.stream, query.search, query.tail)).encode()
     else:
         yield (await asyncio.to_thread(log.tail, query.stream, query.tail)).encode()
 
 
-async def _read_empty_log() -> AsyncIterator[bytes]:
-    yield b""
+async def _read_empty_log(query: JobLogQuery) -> AsyncIterator[bytes]:
+    yield b"0" if query.locate else b""
 
 
 async def _fetch_remote_or_archived_log(call: RequestContext, job_id: str, query: JobLogQuery) -> StreamingResponse:
     state = call.services.replica.live_state()
     job = state.jobs.get(job_id) if state else None
     if job is not None and query.stream != "shim" and has_produced_nothing(job):
-        return StreamingResponse(_read_empty_log(), media_type="text/plain; charset=utf-8")
+        return StreamingResponse(_read_empty_log(query), media_type="text/plain; charset=utf-8")
     if state is None or job is None or not (digest := find_archive_with_log(state, job, query.stream)):
         return await _fetch_remote_log(call, job_id, query)
     if (node := state.peers.get(job.peer)) is not None and is_node_reliable(node):
@@ -151,6 +156,8 @@ async def _fetch_remote_log(call: RequestContext, job_id: str, query: JobLogQuer
         params["search"] = query.search
     elif query.whole:
         params["whole"] = "true"
+    elif query.locate:
+        params["locate"] = "true"
     return await stream_log_from_other_node(
         call, node, f"/jobs/{job_id}/log", params, query.offset, follow=query.follow
     )

@@ -173,13 +173,11 @@ def _find_gang_job_id_by_rank(client: Client, job_id: str, rank: int) -> str:
 def print_job_log(
     call: CliContext,
     job_id: Annotated[str, Argument(help="A job, or a work item for its latest job.", names="item", ids="item")],
-    follow: Annotated[
-        bool,
-        Option(
-            "--follow", "-f", help="Print the complete log, then stream new output as it is written.", excludes="--tail"
-        ),
-    ] = False,
-    tail: Annotated[int, Option(help="Number of lines to print from the end of the log.", min=0, max=100_000)] = 200,
+    follow: Annotated[bool, Option("--follow", "-f", help="Also stream new output as it is written.")] = False,
+    tail: Annotated[
+        int | None,
+        Option(help="Number of lines to print from the end of the log: 200, or all with --follow.", min=0, max=100_000),
+    ] = None,
     stream: Annotated[str, Option(help="Print only this stream: stdout, stderr or shim.")] = "",
     rank: Annotated[
         int | None, Option(help="For an item that runs on several nodes, the node rank whose log to print.", min=0)
@@ -200,15 +198,15 @@ def print_job_log(
         _wait_for_log_of_job(call.client, job_id)
     both_streams = not stream and not call.as_json
     follow_both = both_streams and follow and _is_stdout_a_terminal()
-    with _stream_stderr_in_background(call, job_id) if follow_both else nullcontext():
+    with _stream_stderr_in_background(call, job_id, tail) if follow_both else nullcontext():
         printed = _print_log_stream(call, job_id, stream or "stdout", tail, follow) or follow_both
     if is_following_item:
         _wait_for_result_of_job(call.client, job_id)
     if both_streams and not follow_both and (_is_stdout_a_terminal() or _has_job_failed(call.client, job_id)):
         printed |= _print_job_stderr_tail(call.client, job_id, tail)
-        if not printed and tail:
+        if not printed and tail != 0:
             print_notice(f"{job_id} has printed nothing to stdout or stderr")
-    elif not printed and tail:
+    elif not printed and tail != 0:
         other = "stdout" if stream == "stderr" else "stderr"
         advice = f"; see `--stream {other}`" if _read_log_tail(call.client, job_id, other, 1) else f" or {other}"
         print_notice(f"{job_id} has printed nothing to {stream or 'stdout'}{advice}")
@@ -246,7 +244,7 @@ def _report_failed_job(client: Client, job_id: str, work_id: str) -> None:
         print_notice(f"this was the log of {job_id}, which did not complete; {advice}")
 
 
-def _read_log_tail(client: Client, job_id: str, stream: str, tail: int) -> bytes | None:
+def _read_log_tail(client: Client, job_id: str, stream: str, tail: int | None) -> bytes | None:
     """Return the last lines of one stream of a job, or None if that log does not exist."""
     return fetch_if_exists(lambda: b"".join(client.job_log(job_id, tail=tail, stream=stream)))
 
@@ -263,7 +261,7 @@ def _has_job_failed(client: Client, job_id: str) -> bool:
     return job.actual == "failed" or bool(job.error)
 
 
-def _print_log_stream(call: CliContext, job_id: str, stream: str, tail: int, follow: bool) -> bool:
+def _print_log_stream(call: CliContext, job_id: str, stream: str, tail: int | None, follow: bool) -> bool:
     """Copy one stream of a job to standard output, and return whether it had any text."""
     chunks = call.client.job_log(job_id, tail=tail, follow=follow, stream=stream)
     first = next(chunks, b"")
@@ -275,7 +273,7 @@ def _print_log_stream(call: CliContext, job_id: str, stream: str, tail: int, fol
     return bool(first)
 
 
-def _print_job_stderr_tail(client: Client, job_id: str, tail: int) -> bool:
+def _print_job_stderr_tail(client: Client, job_id: str, tail: int | None) -> bool:
     """Copy the end of a job's stderr to standard error, and return whether it had any text."""
     text = _read_log_tail(client, job_id, "stderr", tail)
     if text:
@@ -285,13 +283,13 @@ def _print_job_stderr_tail(client: Client, job_id: str, tail: int) -> bool:
 
 
 @contextmanager
-def _stream_stderr_in_background(call: CliContext, job_id: str) -> Iterator[None]:
+def _stream_stderr_in_background(call: CliContext, job_id: str, tail: int | None) -> Iterator[None]:
     """Copy a job's stderr to standard error in the background."""
 
     def copy() -> None:
         # Errors are reported by the main thread, which reads stdout from the same node.
         with suppress(Exit), call.connect() as client, suppress(ClientError):
-            print_program_output(client.job_log(job_id, follow=True, stream="stderr"), err=True)
+            print_program_output(client.job_log(job_id, tail=tail, follow=True, stream="stderr"), err=True)
 
     thread = Thread(target=copy, name="job-stderr", daemon=True)
     thread.start()

@@ -365,7 +365,7 @@ def _report_outcome(status: CommandStatus, is_output_complete: bool) -> int:
         print_notice(f"{work_id} was stopped, because it reached its timeout; allow more time with --timeout")
         return EXIT_TIMED_OUT
     if status.status is WorkStatus.CANCELLED:
-        print_notice(f"{work_id} was cancelled: {cause}")
+        print_notice(f"{work_id} was cancelled" + ("" if cause == WorkStatus.CANCELLED else f": {cause}"))
     elif status.job and status.error_class == "lost":
         # The command may have succeeded, or may still be running, so a retry could run it twice.
         print_notice(

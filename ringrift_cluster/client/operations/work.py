@@ -174,18 +174,24 @@ class WorkOperations(OperationGroup):
 
     @stream_operation
     def job_log(
-        self, job_id: str, *, tail: int = 200, follow: bool = False, stream: str = "stdout", offset: int = 0
+        self, job_id: str, *, tail: int | None = None, follow: bool = False, stream: str = "stdout", offset: int = 0
     ) -> StreamFlow[bytes]:
-        """Stream the last `tail` lines of a job's log. With `follow`, stream the whole log and any new output.
+        """Stream the last `tail` lines of a job's log, by default 200. With `follow`, also stream any new output.
 
-        With `follow`, `offset` is the number of bytes of the job's output to skip, including discarded ones. A line
-        marks each gap in the log, and names the offset at which the log continues.
+        With `follow` and without `tail`, the log starts at `offset`, the number of bytes of the job's output to skip,
+        including discarded ones. A line marks each gap in the log, and names the offset at which the log continues.
         """
-        params = {"tail": str(tail), "stream": stream, "follow": "true" if follow else "false"}
+        path, params = f"{build_resource_path('jobs', job_id)}/log", {"stream": stream}
+        if tail is not None:
+            params["tail"] = str(tail)
+            if follow and not offset:
+                response = yield from self.session.send_request("GET", path, params={**params, "locate": "true"})
+                offset, params = int(response.body), {"stream": stream}
+        params["follow"] = "true" if follow else "false"
         position = LogPosition(offset)
         while True:
             resumed_params = {**params, "offset": str(position.offset)} if position.offset else params
-            yield from self.session.open(f"{build_resource_path('jobs', job_id)}/log", resumed_params)
+            yield from self.session.open(path, resumed_params)
             while isinstance(chunk := (yield Next()), bytes):
                 position.advance(chunk)
                 yield EmitValueStep(chunk)

@@ -11,6 +11,7 @@ from ringrift_cluster.operations.work.work_names import find_work_name, name_tes
 from ringrift_cluster.protocol.events import SENTENCE_FIELD, SUBJECT_FIELD
 from statemachine.models.names import format_model_name
 from statemachine.schema.cluster import Event
+from statemachine.schema.work import WorkStatus
 from statemachine.state import State
 
 #: `{subject}` is the name of the event's key, and any other placeholder is a detail. A part in brackets is omitted if
@@ -127,6 +128,8 @@ def add_sentence(state: State, event: Event) -> Event:
     values = {name: value.partition("\n")[0] for name, value in event.detail.items()}
     if values.get("games") == "0":
         del values["games"]
+    if values.get("reason") == WorkStatus.CANCELLED:
+        del values["reason"]  # The default reason of a cancellation only repeats the sentence.
     for name in values.keys() & _PLAYER_FIELDS:
         values[name] = _DIGEST.sub(lambda digest: _name_model(state, event, digest[0]), values[name])
     values["subject"] = _name_subject(state, event)

@@ -9,8 +9,8 @@ import pytest
 from msgspec.structs import replace
 
 from executors.jobs import logs
+from executors.jobs.log_search import BLOCK_BYTES
 from executors.jobs.logs import (
-    CHUNK_BYTES,
     REPEAT_BYTES,
     TAIL_LIMIT_NOTE,
     JobLogReader,
@@ -230,7 +230,7 @@ def test_a_search_shows_the_gaps_that_it_could_not_search(tmp_path: Path) -> Non
 
 
 def test_a_search_finds_text_at_the_boundary_of_two_chunks(tmp_path: Path) -> None:
-    line = "x" * (CHUNK_BYTES - 3) + "needle\n"
+    line = "needle" + "x" * (BLOCK_BYTES - 4) + "\n"
     write_log(tmp_path / "jobs/a.1-3", line.encode(), max_bytes=10**7)
     assert JobLogReader(tmp_path).find_log("a.1").search("stdout", "needle", 10) == line
 

@@ -59,3 +59,21 @@ async def test_a_node_that_has_left_is_not_waited_for(
     assert problem["code"] == code
     assert "pod" in problem["detail"]
     assert len(network.requests) <= 1
+
+
+@pytest.mark.parametrize("is_silent", [False, True])
+async def test_the_tunnel_is_blamed_for_a_missing_log_only_while_its_node_sends_heartbeats(
+    client: httpx.AsyncClient,
+    services: Services,
+    replica: MemoryReplica,
+    monkeypatch: pytest.MonkeyPatch,
+    is_silent: bool,
+) -> None:
+    monkeypatch.setattr("ringrift_cluster.api.forward.RETRY_S", -1.0)
+    monkeypatch.setattr("ringrift_cluster.api.forward.get_voter_http_addresses", lambda call: {})
+    replica.commit_commands(join_node("pod"), PlaceWork("sp-9", "pod", 1))
+    if is_silent:
+        replica.advance_time(replica.machine.state.timing.suspect_after_ms + 2_000)
+    services.links.http = httpx.AsyncClient(transport=FakeNetwork())
+    problem = (await client.get("/jobs/sp-9.1/log")).json()
+    assert (problem["code"], "/relay/status" in problem["detail"]) == ("unreachable", not is_silent)

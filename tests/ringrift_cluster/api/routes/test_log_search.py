@@ -8,7 +8,8 @@ import httpx
 import pytest
 
 from executors.jobs.job_dir import JobDir
-from executors.jobs.logs import MAX_TAIL_BYTES, SEARCH_LIMIT_NOTE
+from executors.jobs.log_search import LIMIT_NOTE
+from executors.jobs.logs import MAX_TAIL_BYTES
 from tests.support.memory_replica import MemoryReplica
 
 LOG = "/jobs/sp-0.1/log?stream=stderr"
@@ -33,7 +34,7 @@ async def test_a_search_covers_the_whole_log_and_is_literal(client: httpx.AsyncC
     assert await matches("search=érror") == ["ÉRROR: accents"]
     assert await matches("search=.*") == ["error: a.*b"]
     note, *many_matches = await matches("search=filler&tail=100000")
-    assert note == SEARCH_LIMIT_NOTE.rstrip()
+    assert note == LIMIT_NOTE.rstrip()
     assert set(many_matches) == {"filler line"}
     assert len(many_matches) == MAX_TAIL_BYTES // len("filler line\n")
 

@@ -212,3 +212,15 @@ def test_a_log_is_printed_and_followed_to_its_end(cli: Any, voter: FakeVoter, tm
     assert cli("logs", "w1.1", "-f") == "one\ntwo\nthree\n"
     assert json.loads(cli("logs", "w1.1", "--json")) == {"job": "w1.1", "text": "one\ntwo\nthree\n"}
     assert "unknown.1" in cli("logs", "unknown.1", code=5)
+
+
+@pytest.mark.parametrize(("tail", "expected"), [(0, ""), (2, "998\n999\n"), (200, "800\n801\n"), (5000, "0\n1\n")])
+def test_a_followed_log_starts_at_its_last_lines(
+    cli: Any, voter: FakeVoter, tmp_path: Path, tail: int, expected: str
+) -> None:
+    folder = tmp_path / "jobs" / f"{id_to_file_name('w1.1')}-7"
+    folder.mkdir(parents=True)
+    (folder / "stdout.log").write_text("".join(f"{number}\n" for number in range(1000)))
+    (folder / "exit.json").write_text("{}")
+    output = cli("logs", "w1.1", "-f", "--tail", str(tail))
+    assert (output[: len(expected)], len(output.splitlines())) == (expected, min(tail, 1000))

@@ -15,7 +15,6 @@ from tests.support.messages import mentions
     ("line", "expected_words"),
     [
         ("nodes drain gpu-1 --stop-jobs --deadline 1h", "--stop-jobs --deadline"),
-        ("logs w1 -f --tail 200", "--follow --tail"),
         ("games show --move 3 -o json", "--move --json"),
         ("games --after abc", "--after --config"),
         ("matches void m1 --node gpu-1", "--node MATCH"),
